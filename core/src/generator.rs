@@ -6,6 +6,7 @@
 
 mod invariants;
 
+use crate::change::random_change;
 use crate::cvlan::CvlanCommand;
 use crate::dns::random::name_command;
 use crate::id::{
@@ -279,7 +280,7 @@ impl Generator {
                 Command::Route(drawn.unwrap_or(none))
             }
             "noun" => {
-                let drawn = tenant.as_deref().and_then(|t| nouns::random(&mut self.rng, state, t));
+                let drawn = tenant.as_deref().and_then(|t| noun_command(&mut self.rng, state, t));
                 drawn.unwrap_or(Command::Tenant(TenantCommand::Delete { id }))
             }
             _ => self.user(state, id),
@@ -561,4 +562,14 @@ impl Generator {
             _ => UserCommand::Delete { tenant: some.0, id: some.1 },
         })
     }
+}
+
+/// A random command from one of the nouns that generate their own.
+fn noun_command(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Command> {
+    let draw = |noun: &&str| match *noun {
+        "change" => random_change(rng, state, tenant).map(Command::Change),
+        _ => nouns::random(noun, rng, state, tenant),
+    };
+    let drawn: Vec<_> = nouns::NOUNS.iter().filter_map(draw).collect();
+    rng.pick(drawn.iter()).cloned()
 }

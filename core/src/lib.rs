@@ -12,49 +12,41 @@
 //!
 //! Start reading at `nouns.rs`, then at one noun ([`cvlan`] is the simplest), then [`state`],
 //! [`network_map`] and [`sync`]. Deliberately absent: sockets, files, SQL, async, any knowledge of
-//! Raft.
+//! Raft. `cvlan-base` is below this crate and `cvlan-views` above it.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
 pub mod auth;
-pub mod consequence;
+pub mod change;
 pub mod crypto;
-pub mod document;
 mod event;
+mod event_level;
 pub mod fault;
+mod fold;
 pub mod generator;
-pub mod id;
 pub mod idempotency;
 pub mod install_command;
 pub mod log;
 mod log_time;
-pub mod machine;
 mod meta;
 pub mod moment;
-pub mod name;
-pub mod net;
 mod noun;
 mod nouns;
 pub mod policy;
 mod proto_serde;
 pub mod redact;
-pub mod rejection;
-pub mod released_text;
-mod rng;
 pub mod rules;
-pub mod sentence;
 pub mod settings;
 pub mod state;
 pub mod sync;
-pub mod version;
+pub mod testing;
 
-#[cfg(test)]
-mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use cvlan_base::{id, machine, name, net, rejection, released_text, rng, version};
 pub use meta::{Actor, Meta};
 pub use nouns::*;
 pub use rejection::Rejection;

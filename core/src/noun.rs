@@ -70,3 +70,8 @@ pub(crate) trait Noun: Sized {
         Ok(())
     }
 }
+
+/// The rejection of a command that runs other commands, as a step of a change set. Only [`crate::change`] decides those.
+pub(crate) fn not_nestable() -> Rejection {
+    Rejection::invalid("change_invalid", "this command cannot be a part of a change set")
+}

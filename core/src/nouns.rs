@@ -6,10 +6,10 @@
 //! `log.proto`, `snapshot.proto` and [`Key`].
 //!
 //! The line ends with the feature level that introduced the noun. Below that level, all its
-//! commands are rejected. `event/level.rs` has the levels of later additions to a noun.
+//! commands are rejected. `event_level.rs` has the levels of later additions to a noun.
 
 pub mod api_key;
-pub mod change;
+pub(crate) mod change;
 pub mod cvlan;
 pub mod device;
 pub mod dns;
@@ -148,15 +148,17 @@ macro_rules! nouns {
             }
         }
 
-        /// A random command from one of the nouns that generate their own.
+        /// A random command of this noun, if it generates its own.
         pub(crate) fn random(
+            noun: &str,
             rng: &mut Rng,
             state: &State,
             tenant: &TenantState,
         ) -> Option<Command> {
-            let drawn = [$( $noun::$Command::random(rng, state, tenant).map(Command::$Noun) ),*];
-            let drawn: Vec<_> = drawn.into_iter().flatten().collect();
-            rng.pick(drawn.iter()).cloned()
+            match noun {
+                $( stringify!($noun) => $noun::$Command::random(rng, state, tenant).map(Command::$Noun), )*
+                _ => None,
+            }
         }
 
         /// Checks the invariants of a tenant's resources.

@@ -1,25 +1,23 @@
-//! [`Rules`] implements [`StateMachine`]. It dispatches each command and event to its noun, and wraps
-//! every fact in an event envelope.
+//! [`Rules`] implements [`StateMachine`]. It dispatches each command and event to its noun.
 
 use crate::auth::access::permit_event;
 use crate::auth::forward_policy;
-use crate::event::{Fact, Stamp};
-use crate::id::{CommandId, Seq, TenantId};
+use crate::id::{CommandId, Seq};
 use crate::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::nouns::{self, Command, CommandEnvelope};
 use crate::rejection::{Rejection, level_needed};
 use crate::state::State;
 use crate::state::snapshot;
-use crate::{idempotency, system};
+use crate::{change, fold, idempotency, system};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{Event, event::Body};
 
-pub use crate::event::level::event_level_min;
 pub use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, SESSIONS_LEVEL, tenant_of,
     timestamp, timestamp_ms,
 };
+pub use crate::event_level::event_level_min;
 pub use crate::id::Key;
 pub use crate::nouns::{NOUNS, kind_of};
 
@@ -50,13 +48,13 @@ impl StateMachine for Rules {
                 ctx.time_ms,
             )?;
         }
-        let facts = command.command.decide(state, ctx, meta)?;
+        let facts = change::decide(state, ctx, meta, &command.command)?;
         let level = facts.iter().map(|fact| event_level_min(&fact.body)).max();
         level_needed(ctx.level, level.unwrap_or_default())?;
         if let (Some(_), Some(first)) = (&meta.idempotency, facts.first()) {
             idempotency::check_limit(&state.used_keys, first.tenant, ctx.time_ms)?;
         }
-        let events = envelopes(state, ctx, meta, facts);
+        let events = fold::envelopes(state, ctx, meta, facts);
         if matches!(meta.actor, Actor::ApiKey(..)) {
             for (noun, verb) in events.iter().map(kind_of) {
                 permit_event(&meta.actor, &format!("{noun}.{verb}"))?;
@@ -74,12 +72,7 @@ impl StateMachine for Rules {
     }
 
     fn apply(state: &mut State, event: &Event) {
-        let stamp = Stamp { seq: Seq(event.seq), time_ms: Self::time_ms(event) };
-        idempotency::apply(&mut state.used_keys, stamp, event);
-        nouns::apply(state, stamp, event);
-        if let Some(tenant) = state.tenant_mut(tenant_of(event)) {
-            tenant.events = event.tenant_seq;
-        }
+        fold::apply(state, event);
     }
 
     fn encode(event: &Event, into: &mut Vec<u8>) {
@@ -108,7 +101,7 @@ impl StateMachine for Rules {
     }
 
     fn time_ms(event: &Event) -> u64 {
-        event.time.as_ref().map(timestamp_ms).unwrap_or_default()
+        fold::time_ms(event)
     }
 
     fn dedup_id(command: &CommandEnvelope) -> Option<DedupId> {
@@ -169,49 +162,4 @@ impl StateMachine for Rules {
     fn set_loaded_at(state: &mut State, seq: Seq) {
         snapshot::set_loaded_at(state, seq);
     }
-}
-
-pub(crate) fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fact>) -> Vec<Event> {
-    let (is_single, mut events) = (facts.len() == 1, Vec::with_capacity(facts.len()));
-    // A Vec suffices, because most commands affect one tenant.
-    let mut counts: Vec<(TenantId, u64)> = Vec::new();
-    for (i, fact) in facts.into_iter().enumerate() {
-        let (tenant_id, tenant_seq) = if fact.tenant.is_nil() {
-            (String::new(), 0)
-        } else {
-            let before = || state.tenants.get(&fact.tenant).map_or(0, |t| t.events);
-            let seq = match counts.iter_mut().find(|(tenant, _)| *tenant == fact.tenant) {
-                Some((_, seq)) => {
-                    *seq += 1;
-                    *seq
-                }
-                None if is_single => before() + 1,
-                None => {
-                    let seq = before() + 1;
-                    counts.push((fact.tenant, seq));
-                    seq
-                }
-            };
-            (fact.tenant.text(), seq)
-        };
-        let once = meta.once.filter(|_| i == 0);
-        let idempotency_key = meta.idempotency.as_ref().filter(|_| i == 0);
-        events.push(Event {
-            seq: ctx.next_seq.0 + i as u64,
-            time: Some(timestamp(ctx.time_ms)),
-            tenant_seq,
-            tenant_id,
-            actor: Some(meta.actor.to_proto()),
-            command_id: meta.id.text(),
-            request_id: meta.request_id.clone(),
-            reason: meta.reason.clone(),
-            source: meta.source.clone(),
-            idempotency_key: idempotency_key.map(|g| g.key.clone()).unwrap_or_default(),
-            body_hash: idempotency_key.map(|g| g.body_hash.to_vec()).unwrap_or_default(),
-            session: once.map_or(0, |o| o.session),
-            session_n: once.map_or(0, |o| o.n),
-            body: Some(fact.body),
-        });
-    }
-    events
 }

@@ -7,6 +7,7 @@ use crate::machine::{Context, StateMachine};
 use crate::node::{NodeCommand, Status};
 use crate::sync::network_map::{GATEWAYS, node_view};
 use crate::sync::{HEARTBEAT_MS, Output, Session, View};
+use crate::testing::saved;
 use crate::{Command, Meta, Rules, State};
 use cvlan_proto::v1::{self, Event, SyncFrame, event::Body, sync_frame::Frame};
 use sha2::{Digest, Sha256};
@@ -117,12 +118,6 @@ impl Run {
         }
         Ok(())
     }
-}
-
-pub(crate) fn saved(state: &State) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    Rules::save(state, &mut |row| bytes.extend_from_slice(row));
-    bytes
 }
 
 #[test]

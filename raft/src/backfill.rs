@@ -23,10 +23,10 @@ use crate::sync::lock;
 use crate::types::{Cfg, Entry, entry_bytes, index};
 use crate::{base_snapshot, proofs, tree};
 use bytes::Bytes;
-use cvlan_core::id::Seq;
-use cvlan_core::log::entry_decode;
-use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::id::Seq;
+use cvlan_base::log::entry_decode;
+use cvlan_base::log::merkle::{CompactRange, Hash, leaf_hash};
+use cvlan_base::machine::StateMachine;
 use openraft::async_runtime::{Mutex as _, Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, EntryPayload};
@@ -372,8 +372,8 @@ pub(crate) async fn handle_past<M: StateMachine, RT: AsyncRuntime>(
 mod tests {
     use super::*;
     use crate::types::{Frame, LeaderId, LogId};
-    use cvlan_core::id::Epoch;
-    use cvlan_core::log::EntryWriter;
+    use cvlan_base::id::Epoch;
+    use cvlan_base::log::EntryWriter;
 
     fn entry(index: u64, first: u64, root: Hash, events: &[&[u8]]) -> Entry {
         let mut writer = EntryWriter::new(Epoch([7; 16]), Seq(first), root, events.len(), 64);

@@ -9,7 +9,7 @@
 //! command of a term: to the wall clock, or to the other voters' clocks if a majority agrees on
 //! another time.
 
-use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
+use cvlan_base::machine::CLOCK_SKEW_MAX_MS;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

@@ -4,7 +4,7 @@
 use crate::pipeline::UnloggedCommands;
 use crate::sync::lock;
 use crate::types::{Cfg, Oneshot};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use futures_util::task::AtomicWaker;
 use openraft::AsyncRuntime;
 use openraft::type_config::TypeConfigExt;

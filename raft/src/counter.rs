@@ -2,8 +2,8 @@
 //! crate's tests, the simulation, and as the baseline in benchmarks.
 
 use bytes::Bytes;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
 use serde::{Deserialize, Serialize};
 
 /// The state machine.

@@ -3,7 +3,7 @@
 
 use crate::sync::lock;
 use crate::types::{Cfg, Oneshot};
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::OneshotSender;
 use openraft::type_config::TypeConfigExt;

@@ -2,9 +2,9 @@
 
 use crate::log_store::LogStore;
 use crate::status::LostEvents;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::Unreadable;
-use cvlan_core::released_text::DISK_FULL;
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::machine::Unreadable;
+use cvlan_base::released_text::DISK_FULL;
 use serde::{Deserialize, Serialize};
 use std::fmt::{Debug, Display};
 

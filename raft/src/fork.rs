@@ -26,7 +26,7 @@ use crate::store::fork_marker;
 use crate::store::history::SeekTarget;
 use crate::sync::lock;
 use crate::types::{Cfg, Entry, LeaderId, LogId, SnapshotMeta, index};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, EntryPayload};

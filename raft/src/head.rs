@@ -13,9 +13,9 @@
 use crate::saved_fields::{Reader, YieldCounter, put_len, unreadable};
 use crate::sessions::Sessions;
 use crate::types::Membership;
-use cvlan_core::id::{Checkpoint, Epoch, Seq};
-use cvlan_core::log::{CompactRange, Hash};
-use cvlan_core::machine::{DedupId, StateMachine, SystemFact, Unreadable};
+use cvlan_base::id::{Checkpoint, Epoch, Seq};
+use cvlan_base::log::{CompactRange, Hash};
+use cvlan_base::machine::{DedupId, StateMachine, SystemFact, Unreadable};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

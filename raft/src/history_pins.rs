@@ -6,7 +6,7 @@
 //! ```
 
 use crate::sync::lock;
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

@@ -1,5 +1,5 @@
 //! The replicated log: openraft on a custom write-ahead log, with a sequencer and snapshots. It
-//! knows no resource types. It is generic over [`cvlan_core::machine::Machine`], openraft's async
+//! knows no resource types. It is generic over [`cvlan_base::machine::Machine`], openraft's async
 //! runtime and three interfaces ([`Clock`], [`Disk`], [`Transport`]), so the same code runs in
 //! production and in the simulation.
 //!

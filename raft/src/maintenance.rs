@@ -5,7 +5,7 @@ use crate::membership::finish_joint_consensus;
 use crate::past_state::maintain_cache;
 use crate::running_member::TaskContext;
 use crate::types::Cfg;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, ServerState};

@@ -13,7 +13,7 @@ use crate::ping;
 use crate::replica::Raft;
 use crate::running_member::RunningMember;
 use crate::types::{Cfg, Membership};
-use cvlan_core::machine::{Sender, StateMachine};
+use cvlan_base::machine::{Sender, StateMachine};
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::type_config::TypeConfigExt;

@@ -5,7 +5,7 @@ use crate::disk::Disk;
 use crate::fault_injection::FaultInjection;
 use crate::head::Head;
 use bytes::Bytes;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@
 //! restart, so the cache cannot hold a state of another history.
 
 use crate::head::Head;
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use crate::running_member::TaskContext;
 use crate::store::codec::Id;
 use crate::sync::lock;
 use crate::types::{Cfg, LeaderId, LogId};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime;

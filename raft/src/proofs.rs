@@ -11,10 +11,10 @@ use crate::tree::{
     BLOCK, MAX_LEAVES_AFTER_BASE, TILE, TILE_LEVEL, Tree, View, read_base, write_base,
 };
 use crate::types::{Entry, index};
-use cvlan_core::id::Seq;
-use cvlan_core::log::merkle::{CompactRange, Hash};
-use cvlan_core::log::proof::{self, Subtrees};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::id::Seq;
+use cvlan_base::log::merkle::{CompactRange, Hash};
+use cvlan_base::log::proof::{self, Subtrees};
+use cvlan_base::machine::StateMachine;
 use openraft::{AsyncRuntime, EntryPayload};
 use std::io;
 use std::sync::Arc;

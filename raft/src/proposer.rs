@@ -12,7 +12,7 @@ use crate::member_state::{EssentialTask, MemberState};
 use crate::replica::Raft;
 use crate::sync::yield_now;
 use crate::types::Hook;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::AsyncRuntime;
 use openraft::errors::{ClientWriteError, ForwardReason};
 use std::future::poll_fn;

@@ -7,7 +7,7 @@ use crate::peer::limits::RETRY_PAUSE;
 use crate::peer::peers::Peers;
 use crate::running_member::TaskContext;
 use crate::types::Cfg;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::async_runtime::{OneshotSender, WatchReceiver};
 use openraft::type_config::TypeConfigExt;
 use openraft::{AsyncRuntime, ReadPolicy};

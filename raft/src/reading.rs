@@ -10,9 +10,9 @@ use crate::store::history::SeekTarget;
 use crate::sync::lock;
 use crate::types::{Entry, Frame, index};
 use bytes::Bytes;
-use cvlan_core::id::Seq;
-use cvlan_core::log::{Hash, entry_decode};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::id::Seq;
+use cvlan_base::log::{Hash, entry_decode};
+use cvlan_base::machine::StateMachine;
 use openraft::{AsyncRuntime, EntryPayload, StoredMembership};
 use std::sync::Arc;
 

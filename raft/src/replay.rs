@@ -4,10 +4,10 @@
 use crate::head::{Head, LogFact, Members};
 use crate::types::{Entry, Frame, LogId, Membership};
 use bytes::Bytes;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::log::{EntryError, Hash, entry_decode, leaf_hash};
-use cvlan_core::machine::{StateMachine, SystemFact, Unreadable};
-use cvlan_core::released_text::FEATURE_LEVEL;
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::log::{EntryError, Hash, entry_decode, leaf_hash};
+use cvlan_base::machine::{StateMachine, SystemFact, Unreadable};
+use cvlan_base::released_text::FEATURE_LEVEL;
 use openraft::{BasicNode, EntryPayload, StoredMembership};
 use std::sync::Arc;
 

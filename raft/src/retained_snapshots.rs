@@ -17,7 +17,7 @@ use crate::replay::Replay;
 use crate::store::snapshot::{self, Snapshot};
 use crate::sync::lock;
 use crate::types::{Cfg, Entry, SnapshotMeta};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::AsyncRuntime;
 use openraft::type_config::TypeConfigExt;
 use std::collections::BTreeSet;

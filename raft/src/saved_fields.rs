@@ -1,6 +1,6 @@
 //! Field encoding of a saved state: consecutive little-endian lengths, integers and strings.
 
-use cvlan_core::machine::Unreadable;
+use cvlan_base::machine::Unreadable;
 
 /// A thread that saves a state yields after this many bytes, about every 50 µs.
 const YIELD_INTERVAL_BYTES: usize = 16 << 10;

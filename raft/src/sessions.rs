@@ -7,8 +7,8 @@
 //! This is part of the head. It is folded from the log's events and identical on every replica.
 
 use crate::saved_fields::{Reader, put_len, unreadable};
-use cvlan_core::id::Seq;
-use cvlan_core::machine::{DedupId, Unreadable};
+use cvlan_base::id::Seq;
+use cvlan_base::machine::{DedupId, Unreadable};
 use imbl::OrdMap;
 use std::sync::Arc;
 

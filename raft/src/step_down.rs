@@ -13,7 +13,7 @@ use crate::error::MemberError;
 use crate::membership::{TRANSFER_TIMEOUT, can_hand_over, hand_over};
 use crate::running_member::RunningMember;
 use crate::types::Cfg;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;

@@ -18,10 +18,10 @@
 use crate::disk::{File, Files};
 use crate::error::HistoryError;
 use crate::types::Frame;
-use cvlan_core::id::Seq;
-use cvlan_core::log::entry_decode;
-use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash, node_hash};
-use cvlan_core::log::proof::{self, Subtrees};
+use cvlan_base::id::Seq;
+use cvlan_base::log::entry_decode;
+use cvlan_base::log::merkle::{CompactRange, Hash, leaf_hash, node_hash};
+use cvlan_base::log::proof::{self, Subtrees};
 use std::io;
 
 const DIR: &str = "tiles";

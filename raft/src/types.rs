@@ -90,7 +90,7 @@ pub type Tx<RT, T> = MpscSenderOf<Cfg<RT>, T>;
 pub type Rx<RT, T> = MpscReceiverOf<Cfg<RT>, T>;
 pub(crate) type Oneshot<RT, T> = OneshotSenderOf<Cfg<RT>, T>;
 
-/// One entry's bytes, framed by [`cvlan_core::log`]; stored, sent and served verbatim.
+/// One entry's bytes, framed by [`cvlan_base::log`]; stored, sent and served verbatim.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame(pub Bytes);
 

@@ -15,7 +15,7 @@ use crate::fault_injection::is_injected;
 use crate::peer::limits::LOST_MS;
 use crate::running_member::RunningMember;
 use crate::types::Cfg;
-use cvlan_core::machine::{StateMachine, SystemFact};
+use cvlan_base::machine::{StateMachine, SystemFact};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::type_config::TypeConfigExt;

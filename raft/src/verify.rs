@@ -16,9 +16,9 @@ use crate::store::wal::Wal;
 use crate::sync::lock;
 use crate::types::{Entry, index};
 use bytes::Bytes;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::log::{CompactRange, entry_decode};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::log::{CompactRange, entry_decode};
+use cvlan_base::machine::StateMachine;
 use openraft::{AsyncRuntime, EntryPayload};
 use std::sync::Arc;
 

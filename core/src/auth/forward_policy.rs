@@ -102,13 +102,13 @@ mod tests {
     use crate::node::NodeCommand;
     use crate::presence::PresenceCommand;
     use crate::provider::ProviderCommand;
-    use crate::provider::tests::login;
     use crate::rollout::RolloutCommand;
     use crate::route::RouteCommand;
     use crate::rules::Rules;
     use crate::site::SiteCommand;
     use crate::system::SystemCommand;
     use crate::tenant::{SigningKey, TenantCommand};
+    use crate::testing::provider::login;
     use crate::testing::{
         cvlan_create, machine, node, node_create, tenant, token, token_create, user, user_create,
     };
@@ -261,10 +261,10 @@ mod tests {
                 code: VerifiedCode::Step(1),
             }),
             Command::Totp(TotpCommand::Require { tenant, roles: vec![] }),
-            crate::dns::tests::record(1, "wiki", "web"),
-            crate::dns::tests::edit(1, "web", None),
-            crate::dns::tests::domain(1, ".", "192.0.2.53"),
-            crate::dns::tests::delete(1),
+            crate::testing::dns::record(1, "wiki", "web"),
+            crate::testing::dns::edit(1, "web", None),
+            crate::testing::dns::domain(1, ".", "192.0.2.53"),
+            crate::testing::dns::delete(1),
             Command::Rollout(RolloutCommand::Create {
                 tenant,
                 id: Default::default(),

@@ -10,7 +10,6 @@
 use crate::event::{timestamp, timestamp_ms};
 use crate::id::{MemberId, NodeId, VRouterId};
 use crate::machine::Unreadable;
-use crate::member::urls_checksum;
 use crate::rejection::Rejection;
 use crate::state::saved_row::{id, raw};
 use crate::state::{Node, State, TenantState};
@@ -20,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The feature of agents that support CA rotation.
-pub const FEATURE: &str = "ca";
+pub use cvlan_base::sync::pins_checksum;
+
 /// The sealing purpose of the CA's private key in the log.
 pub const KEY_PURPOSE: &str = "cvlan-ca-key-v1";
 /// Maximum number of retired CAs that are announced to clients.
@@ -103,14 +102,6 @@ impl CaState {
         let retired = self.retired.iter().map(|ca| ca.fingerprint.clone()).collect();
         Some(CaPins { trusted, retired })
     }
-}
-
-/// A checksum of the trusted and retired CAs. A client fetches them from a controller when it
-/// changes.
-pub fn pins_checksum(pins: Option<&CaPins>) -> u32 {
-    let Some(CaPins { trusted, retired }) = pins else { return 0 };
-    let retired: Vec<String> = retired.iter().map(|pin| format!("retired {pin}")).collect();
-    urls_checksum(trusted) ^ urls_checksum(&retired)
 }
 
 pub(crate) fn replace(state: &State, event: &v1::CaReplaced) -> Result<Kind, Rejection> {

@@ -131,8 +131,8 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
 mod tests {
     use super::*;
     use crate::Command;
-    use crate::provider::tests::{create_in, edit};
     use crate::system::SystemCommand;
+    use crate::testing::provider::{create_in, edit};
     use crate::testing::{World, given, tenant};
     use serde_json::json;
 

@@ -168,7 +168,7 @@ mod tests {
         created.wg_public_key = key(1, 0, 0).to_vec();
         let mut state = given().state;
         crate::Rules::apply(&mut state, &event);
-        let loaded = crate::Rules::load(&crate::tests::saved(&state)).unwrap();
+        let loaded = crate::Rules::load(&crate::testing::saved(&state)).unwrap();
         assert!(loaded.node_by_key(&key(1, 0, 0)).is_some());
     }
 

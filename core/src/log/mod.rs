@@ -1,23 +1,13 @@
-//! The externally verifiable formats of the log: frames, entries, and the Merkle tree over events.
+//! The files that prove a log's content: notes, exports and backups. [`cvlan_base::log`] has its frames and its tree.
 //!
-//! ```text
-//! frame  = u32 LE length │ u32 LE CRC32C │ u8 format │ Entry (protobuf)       length counts format + Entry
-//! Entry  = {format, epoch, first_seq, prev_root, events…}                     CRC covers format + Entry
-//! leaf   = SHA-256(0x00 ‖ event bytes)                                        RFC 9162 §2.1
-//! ```
 //! A note is a tree head signed by voters (C2SP signed notes). An export holds events, and hashes
-//! for those that it omits. raft/ stores frames verbatim; `cvlanctl log verify FILE` needs only
-//! [`export`] and its dependencies.
+//! for those that it omits. `cvlanctl log verify FILE` needs only [`export`] and its dependencies.
 
 pub mod backup;
-pub mod entry;
 pub mod export;
-pub mod merkle;
 pub mod note;
-pub mod proof;
 pub mod records;
 pub mod stats;
 pub mod trusted_head;
 
-pub use entry::{EntryError, EntryWriter, MAX_FRAME_BYTES, entry_decode};
-pub use merkle::{CompactRange, Hash, leaf_hash};
+pub use cvlan_base::log::*;

@@ -25,17 +25,17 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-pub use crate::crypto::join_token::{
+pub use crate::state::{Admission, Joined, Member};
+pub use cvlan_base::sync::urls_checksum;
+pub use cvlan_base::token::member::URLS_TOTAL_MAX;
+pub use cvlan_base::token::member::{
     JOIN_TOKEN_MAX, MEMBERS_MAX, PREFIX, address_check, join_token_encode, join_token_parse,
     secret_hash,
 };
-pub use crate::state::{Admission, Joined, Member};
 
 /// Maximum number of URLs of each kind that one member may advertise.
 pub const URLS_MAX: usize = 16;
 
-/// Maximum number of URLs of each kind across all members.
-pub const URLS_TOTAL_MAX: usize = 64;
 /// Maximum total size of those URLs in bytes: a registration token carries them all and must stay
 /// below [`crate::token::TOKEN_MAX`].
 pub const URLS_TOTAL_BYTES: usize = 3072;
@@ -671,11 +671,6 @@ pub(crate) fn urls(
         }
     }
     all
-}
-
-/// An order-independent checksum of the URLs.
-pub fn urls_checksum(urls: &[String]) -> u32 {
-    urls.iter().fold(0, |sum, url| sum ^ crc32c::crc32c(url.as_bytes()))
 }
 
 /// The member whose URLs the event carries. Old events name none, because there was only one

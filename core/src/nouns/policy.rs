@@ -13,22 +13,19 @@
 use crate::Command;
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::event::{Fact, LEVEL_7, LEVEL_8, Stamp, check_revision, timestamp, timestamp_ms};
+use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
-use crate::noun::Noun;
-use crate::nouns::change::pending::{
-    Resolution, check_may_join, pending_fact, policy_fact, resolve_change, rules_are_pending,
-};
+use crate::noun::{Noun, not_nestable};
 use crate::nouns::node::NodeCommand;
 use crate::policy::draft::{Draft, RULES_MAX, SERVICES_MAX, TESTS_MAX};
 use crate::policy::names::Names;
-use crate::policy::rollback::{confirm_rules, roll_back_rules};
+use crate::policy::rollback::{policy_fact, roll_back_rules, rules_are_pending};
 use crate::policy::rule::{PendingRules, Policy};
 use crate::policy::selector::Term;
 use crate::policy::tenant::relabel;
-use crate::rejection::{Rejection, level_needed};
+use crate::rejection::Rejection;
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows};
 use crate::state::{State, TenantState};
@@ -71,7 +68,7 @@ pub enum PolicyCommand {
 }
 
 /// Rejects a change that was tested against a state older than the last edit.
-fn check_tested(policy: &Policy, tested: Seq) -> Result<(), Rejection> {
+pub(crate) fn check_tested(policy: &Policy, tested: Seq) -> Result<(), Rejection> {
     if policy.edited <= tested {
         return Ok(());
     }
@@ -101,12 +98,6 @@ fn check_invariants(tenant: &TenantState, policy: &Policy) -> Result<(), String>
         Some(term) => Err(format!("{term} does not exist")),
         None => Ok(()),
     }
-}
-
-fn nothing_to_confirm() -> Rejection {
-    let detail = "no change to the access rules is awaiting confirmation; `cvlanctl policy show` shows \
-         the rules";
-    Rejection::conflict("policy_not_on_trial", detail)
 }
 
 fn policy_row(policy: &Policy) -> v1::SavedPolicy {
@@ -152,29 +143,6 @@ fn policy_from_row(row: v1::SavedPolicy) -> Policy {
     }
 }
 
-/// Confirms or rolls back the pending change that contains the rules.
-fn resolve_rules(
-    state: &State,
-    ctx: &Context,
-    meta: &Meta,
-    tenant: &TenantState,
-    resolution: Resolution,
-) -> Result<Vec<Fact>, Rejection> {
-    let (id, policy) = (tenant.record.id, tenant.policy());
-    check_revision(meta, policy.revision)?;
-    if let Some(change) = tenant.pending_rules_change() {
-        let mut facts = resolve_change(state, ctx, meta, (id, change.id), resolution)?;
-        // The first event of this command is about the policy, which its response shows.
-        facts.sort_by_key(|fact| !matches!(fact.body, Body::Policy(_)));
-        return Ok(facts);
-    }
-    let change = match resolution {
-        Resolution::Confirm => confirm_rules(&policy),
-        Resolution::Rollback => roll_back_rules(&policy, ctx.present_ms()),
-    };
-    Ok(vec![policy_fact(id, change.ok_or_else(nothing_to_confirm)?)])
-}
-
 /// Builds the change that removes expired rules, or that ends a timer from below feature level 8.
 fn expiry_change(tenant: &TenantState, now_ms: u64) -> Option<v1::PolicyChanged> {
     let policy = tenant.policy();
@@ -190,11 +158,13 @@ fn expiry_change(tenant: &TenantState, now_ms: u64) -> Option<v1::PolicyChanged>
     (!changed.ended.is_empty()).then_some(changed)
 }
 
-impl Noun for PolicyCommand {
-    type Event = v1::PolicyEvent;
-    type Row = v1::SavedPolicy;
-
-    fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+impl PolicyCommand {
+    /// The command's tenant, if the actor may run the command there.
+    pub(crate) fn permitted_tenant<'s>(
+        &self,
+        state: &'s State,
+        meta: &Meta,
+    ) -> Result<&'s TenantState, Rejection> {
         let (Self::Change { tenant, .. }
         | Self::Tested { tenant, .. }
         | Self::Expire { tenant }
@@ -204,8 +174,16 @@ impl Noun for PolicyCommand {
         if !is_self_service {
             permit(state, &meta.actor, Permission::PolicyWrite, *tenant)?;
         }
-        level_needed(ctx.level, LEVEL_7)?;
-        let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
+        Ok(state.tenants.get(tenant).ok_or_else(tenant_unknown)?)
+    }
+}
+
+impl Noun for PolicyCommand {
+    type Event = v1::PolicyEvent;
+    type Row = v1::SavedPolicy;
+
+    fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+        let tenant_state = self.permitted_tenant(state, meta)?;
         let policy = tenant_state.policy();
         let change = match self {
             Self::Change { tested, change, .. } => {
@@ -218,27 +196,12 @@ impl Noun for PolicyCommand {
                 if is_change && policy.pending.is_some() && change.confirm_by.is_none() {
                     return Err(rules_are_pending());
                 }
-                if is_change && change.confirm_by.is_some() {
-                    check_may_join(state, meta, tenant_state)?;
-                }
                 is_change.then(|| change.clone())
             }
-            Self::Tested { tested, command, .. } => {
-                check_tested(&policy, *tested)?;
-                return command.decide(state, ctx, meta);
-            }
             Self::Expire { .. } => expiry_change(tenant_state, ctx.present_ms()),
-            Self::Confirm { take_back, .. } => {
-                let resolution =
-                    if *take_back { Resolution::Rollback } else { Resolution::Confirm };
-                return resolve_rules(state, ctx, meta, tenant_state, resolution);
-            }
+            Self::Tested { .. } | Self::Confirm { .. } => return Err(not_nestable()),
         };
-        let confirm_by = change.as_ref().and_then(|change| change.confirm_by.as_ref());
-        let timer = confirm_by
-            .filter(|_| ctx.level >= LEVEL_8)
-            .map(|time| pending_fact(tenant_state, ctx, timestamp_ms(time), (true, Vec::new())));
-        Ok(change.map(|change| policy_fact(*tenant, change)).into_iter().chain(timer).collect())
+        Ok(Vec::from_iter(change.map(|change| policy_fact(tenant_state.record.id, change))))
     }
 
     fn weight(&self) -> usize {
@@ -377,9 +340,10 @@ impl Noun for PolicyCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::event::{LEVEL_7, LEVEL_8};
     use crate::group::GroupCommand;
     use crate::node::NodeCommand;
-    use crate::policy::testing::{DBA, request, world};
+    use crate::testing::policy::{DBA, request, world};
     use crate::testing::{World, machine, node, tenant};
 
     /// Builds the command that a controller would for this request, against the current state.

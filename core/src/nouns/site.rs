@@ -623,7 +623,7 @@ mod tests {
         let warnings = |w: &World, policy: &Policy| {
             enforcement::warnings(&w.state, &w.state.tenants[&tenant(1)], policy, |_| true)
         };
-        let closed = crate::policy::testing::policy(&[
+        let closed = crate::testing::policy::policy(&[
             "a allow all from any to any",
             "b deny udp from any to any",
         ]);

@@ -521,7 +521,7 @@ fn user_of(r: v1::SavedUser) -> Result<User, Unreadable> {
 }
 
 /// Validates a role name for a user or API key in this tenant (nil = global).
-pub(crate) fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> {
+pub fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> {
     let role_names = || Role::ALL.map(Role::as_str).join(", ");
     let role = Role::of(role).ok_or_else(|| {
         Rejection::invalid(

@@ -9,7 +9,6 @@ use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, firs
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::open_ports;
 use crate::policy::memo::Memo;
-use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::segments::{Segment, Space, routed, topologies};
 use crate::policy::topology::Topology;
@@ -17,6 +16,7 @@ use crate::policy::unmatched::{Owner, Unmatched, unmatched};
 use crate::rejection::Rejection;
 use crate::released_text::item_at;
 use crate::state::TenantState;
+use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -379,7 +379,7 @@ pub fn check_change(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::testing::{policy_of, request, tenant_state, world};
+    use crate::testing::policy::{policy_of, request, tenant_state, world};
     use cvlan_proto::v1;
 
     fn test(from: &str, to: &str, port: &str, expect: &str) -> v1::PolicyTest {

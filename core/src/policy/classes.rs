@@ -20,65 +20,7 @@ use crate::policy::subnet::Routers;
 use crate::state::{Node, TenantState};
 use std::collections::BTreeMap;
 
-/// A bit set of rule and test indexes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Bits(Vec<u64>);
-
-impl Bits {
-    /// An empty set with capacity for `len` entries.
-    pub(crate) fn with_capacity(len: usize) -> Self {
-        Self(vec![0; len.div_ceil(64)])
-    }
-
-    pub(crate) fn insert(&mut self, at: usize) {
-        if let Some(word) = self.0.get_mut(at / 64) {
-            *word |= 1 << (at % 64);
-        }
-    }
-
-    pub(crate) fn contains(&self, at: usize) -> bool {
-        self.0.get(at / 64).is_some_and(|word| (word >> (at % 64)) & 1 == 1)
-    }
-
-    pub(crate) fn add(&mut self, more: &Self) {
-        self.0.iter_mut().zip(&more.0).for_each(|(word, more)| *word |= more);
-    }
-
-    pub(crate) fn remove(&mut self, less: &Self) {
-        self.0.iter_mut().zip(&less.0).for_each(|(word, less)| *word &= !less);
-    }
-
-    pub(crate) fn and(&self, other: &Self) -> Self {
-        Self(self.0.iter().zip(&other.0).map(|(one, other)| one & other).collect())
-    }
-
-    /// Returns true if the three sets intersect.
-    fn intersects(&self, other: &Self, third: &Self) -> bool {
-        let mut words = self.0.iter().zip(&other.0).zip(&third.0);
-        words.any(|((one, other), third)| one & other & third != 0)
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
-        set_bits(self.0.iter().copied())
-    }
-
-    /// Iterates over the intersection without allocating.
-    pub(crate) fn common(&self, other: &Self) -> impl Iterator<Item = usize> {
-        set_bits(self.0.iter().zip(&other.0).map(|(one, other)| one & other))
-    }
-}
-
-/// The indexes of the set bits in these words.
-fn set_bits(words: impl Iterator<Item = u64>) -> impl Iterator<Item = usize> {
-    words.enumerate().flat_map(|(at, word)| {
-        let mut rest = word;
-        std::iter::from_fn(move || {
-            let bit = (rest != 0).then(|| rest.trailing_zeros() as usize)?;
-            rest &= rest - 1;
-            Some(at * 64 + bit)
-        })
-    })
-}
+pub(crate) use cvlan_base::policy::bits::Bits;
 
 /// What distinguishes machines: the CVLAN, the owner if a rule compares owners, and the sorted
 /// conditions that they meet.

@@ -12,13 +12,13 @@ use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, sole
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::open_ports;
 use crate::policy::memo::Memo;
-use crate::policy::port::Ports;
 use crate::policy::preview::{Compared, Difference, DifferenceCollector, Preview, Summary};
 use crate::policy::rule::Policy;
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::state::{Status, TenantState};
+use cvlan_base::policy::port::Ports;
 use std::collections::BTreeMap;
 
 /// A tenant at one time, in milliseconds since 1970. The time decides which rules have expired.
@@ -267,8 +267,8 @@ mod tests {
     use crate::id::RouteId;
     use crate::node::NodeCommand;
     use crate::policy::explain::{Subject, explain};
-    use crate::policy::testing::{DBA, policy, tenant_state, world};
     use crate::route::RouteCommand;
+    use crate::testing::policy::{DBA, policy, tenant_state, world};
     use crate::testing::{node, tenant};
     use cvlan_proto::v1;
     use std::sync::Arc;

@@ -13,7 +13,6 @@ use crate::policy::access::{
     Access, Class, Endpoints, Label, Sides, has_both_ends, label, labels, owner_label, pack_labels,
     unpack_labels,
 };
-use crate::policy::external::{AddressTable, LOCAL_ROUTER, NO_ROUTER, Path, REMOTE_ROUTER};
 use crate::policy::fallback::{Router, fallback_rules};
 use crate::policy::rule::{Effect, Policy};
 use crate::policy::same_user::{
@@ -22,6 +21,7 @@ use crate::policy::same_user::{
 use crate::policy::subnet::Routers;
 use crate::policy::topology::Topology;
 use crate::state::{CvlanState, Node, Reached, TenantState};
+use cvlan_base::policy::external::{AddressTable, LOCAL_ROUTER, NO_ROUTER, Path, REMOTE_ROUTER};
 use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};

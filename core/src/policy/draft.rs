@@ -9,7 +9,6 @@ use crate::id::Seq;
 use crate::name::name_check;
 use crate::policy::invalid::{FieldError, invalid};
 use crate::policy::names::Names;
-use crate::policy::port::Ports;
 use crate::policy::replace::is_expired;
 use crate::policy::rule::{Effect, Policy, Rule, Services, Test, ports_of, services_proto};
 use crate::policy::same_user::SAME_USER_RULES_MAX;
@@ -20,6 +19,7 @@ use crate::policy::subnet::{Routers, SUBNETS_MAX, Subnets, parse_subnet, subnets
 use crate::policy::tag_owner_map::{TagOwners, tag_owners_proto};
 use crate::policy::tag_owners::parse_tag_owners;
 use crate::rejection::Rejection;
+use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -489,7 +489,7 @@ impl<'r> RuleParser<'r> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::testing::{names, request, rule, world};
+    use crate::testing::policy::{names, request, rule, world};
 
     #[test]
     fn an_error_names_the_rule_the_field_and_the_value() {

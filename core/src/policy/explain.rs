@@ -3,12 +3,12 @@
 //! that classes and packet filters are tested against.
 
 use crate::id::{CvlanId, GroupId, NodeId, UserId};
-use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::{End, Selector, Term};
 use crate::policy::subnet::Routers;
 use crate::policy::topology::Topology;
 use crate::state::{Group, Node, TenantState};
+use cvlan_base::policy::port::Ports;
 use ipnet::IpNet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -259,7 +259,7 @@ impl<'p> Explanation<'p> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::testing::{node_named, policy, tenant_state};
+    use crate::testing::policy::{node_named, policy, tenant_state};
 
     /// ann-1 and ann-2 of the group dba, ci, and db, all in one CVLAN; far is in another one.
     #[test]

@@ -15,8 +15,8 @@ use crate::policy::access::{
 };
 use crate::policy::classes::Bits;
 use crate::policy::draft::{LIST_MAX, RULES_MAX};
-use crate::policy::port::Ports;
 use crate::policy::selector::Term;
+use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1::{AccessEnd, AccessRule};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,8 +6,8 @@ use crate::policy::budget::{check_budget, check_preview_budget};
 use crate::policy::check::{PolicySnapshot, check, check_change};
 use crate::policy::external_tests::{add_route, base, stored, tenant_state};
 use crate::policy::rule::Policy;
-use crate::policy::testing::{changed, request, rule};
 use crate::testing::World;
+use crate::testing::policy::{changed, request, rule};
 use cvlan_proto::v1;
 
 /// n2 routes a subnet with n3 as its standby, and n4 is an exit node.

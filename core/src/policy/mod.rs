@@ -26,13 +26,11 @@ mod conditions;
 pub mod draft;
 pub mod enforcement;
 pub mod explain;
-pub mod external;
 mod fallback;
 mod invalid;
 mod memo;
 pub mod names;
 mod owned_names;
-pub mod port;
 pub mod preview;
 pub mod reach;
 pub mod replace;
@@ -59,10 +57,9 @@ mod guard_tests;
 #[cfg(test)]
 mod owner_tests;
 #[cfg(test)]
-pub(crate) mod testing;
-#[cfg(test)]
 mod tests;
 
 pub use crate::nouns::policy::{EDITED, PolicyCommand};
 pub use classes::Failover;
+pub use cvlan_base::policy::{external, port};
 pub use rule::Policy;

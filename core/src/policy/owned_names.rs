@@ -22,7 +22,7 @@ fn list<'p>(Pairs { from, to }: &'p Pairs, field: &str) -> &'p [Selector] {
 
 impl Names<'_> {
     /// The nodes with an owner that the rule selects by name, each with its field.
-    pub(crate) fn owned_nodes(&self, rule: &v1::PolicyRule) -> Vec<(&'static str, &Node)> {
+    pub fn owned_nodes(&self, rule: &v1::PolicyRule) -> Vec<(&'static str, &Node)> {
         let mut found = Vec::new();
         let v1::PolicyRule { from, except, to, to_except, .. } = rule;
         for (field, selectors) in
@@ -69,8 +69,8 @@ impl Names<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::node::lifecycle_tests::update;
-    use crate::policy::testing::{names, node_named, policy, request, world};
+    use crate::testing::fleet::update;
+    use crate::testing::policy::{names, node_named, policy, request, world};
     use crate::testing::user_create;
     use serde_json::json;
 

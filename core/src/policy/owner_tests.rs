@@ -11,12 +11,12 @@ use crate::policy::draft::Draft;
 use crate::policy::external_tests::{add_route, base};
 use crate::policy::names::Names;
 use crate::policy::same_user::SAME_USER_RULES_MAX;
-use crate::policy::testing::{DBA, names, policy_of, request, world};
 use crate::policy::tests::{Agent, stream};
 use crate::policy::visibility::{Viewer, VisibilityCache};
 use crate::state::TenantState;
 use crate::sync::COALESCE_MS;
 use crate::sync::network_map::node_view;
+use crate::testing::policy::{DBA, names, policy_of, request, world};
 use crate::testing::{World, cvlan, node, tenant, user, user_create, vrouter, vrouter_joined};
 use crate::user::UserCommand;
 use cvlan_proto::v1;
@@ -165,7 +165,7 @@ fn tag_owners_survive_a_request_without_them_and_return_with_a_rollback() {
     assert_eq!(usable_tags(&w), ["", "web"]);
     let delete = || Command::Group(GroupCommand::Delete { tenant: tenant(1), id: DBA });
     assert_eq!(w.code(delete()), "group_in_use", "a rollback would restore it as an owner");
-    w.state = crate::state::snapshot::load(&crate::tests::saved(&w.state)).unwrap();
+    w.state = crate::state::snapshot::load(&crate::testing::saved(&w.state)).unwrap();
     w.ok(Command::Policy(PolicyCommand::Confirm { tenant: tenant(1), take_back: true }));
     assert_eq!(usable_tags(&w), ["ci lab", "db lab"]);
 

@@ -10,11 +10,11 @@ use crate::policy::classes::{Bits, Class, Classes, Failover, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::open_ports;
 use crate::policy::memo::Memo;
-use crate::policy::port::Ports;
 use crate::policy::rule::{Policy, Rule};
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::selector::Term;
 use crate::state::TenantState;
+use cvlan_base::policy::port::Ports;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -304,7 +304,7 @@ impl<'s> Summary<'s> {
 mod tests {
     use super::*;
     use crate::policy::names::Names;
-    use crate::policy::testing::{changed, names, policy, request, world};
+    use crate::testing::policy::{changed, names, policy, request, world};
 
     /// `2 [group:dba] to 1 [tag:db]: tcp/22`, for each difference.
     fn summarize(names: &Names<'_>, differences: &[Difference]) -> Vec<String> {

@@ -7,12 +7,12 @@ use crate::policy::classes::{
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::{Match, Subject, Verdict, match_rule, open_ports};
 use crate::policy::memo::Memo;
-use crate::policy::port::Ports;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::segments::{Addresses, Space, routed, topologies};
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::topology::Topology;
 use crate::state::{Node, TenantState};
+use cvlan_base::policy::port::Ports;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

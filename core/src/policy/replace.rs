@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 const LISTED_MAX: usize = 50;
 
 /// Returns true if the rule's `until` has passed. A whole policy is applied without such rules.
-pub(crate) fn is_expired(rule: &v1::PolicyRule, now_ms: u64) -> bool {
+pub fn is_expired(rule: &v1::PolicyRule, now_ms: u64) -> bool {
     rule.until.as_ref().is_some_and(|until| timestamp_ms(until) <= now_ms)
 }
 
@@ -158,7 +158,7 @@ mod tests {
     use crate::event::timestamp;
     use crate::id::Seq;
     use crate::policy::draft::Draft;
-    use crate::policy::testing::{names, policy, request, world};
+    use crate::testing::policy::{names, policy, request, world};
     use crate::testing::tenant;
 
     const SSH: &str = "ssh allow tcp/22 from any to any";

@@ -5,39 +5,20 @@
 
 use crate::event::{timestamp, timestamp_ms};
 use crate::id::Seq;
-use crate::policy::port::Ports;
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::subnet::{Routers, Subnets, subnets_from_proto, subnets_proto};
 use crate::policy::tag_owner_map::{TagOwners, tag_owners_from_proto, tag_owners_proto};
+use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1;
 use imbl::OrdMap;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use cvlan_base::policy::access::Effect;
+
 /// The name of every tenant's default rule.
 pub const DEFAULT_RULE: &str = "within-cvlan";
-
-/// Whether a rule allows or denies. A deny overrides every allow.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Effect {
-    #[default]
-    Allow,
-    Deny,
-}
-
-impl Effect {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Allow => "allow",
-            Self::Deny => "deny",
-        }
-    }
-
-    pub fn of(text: &str) -> Option<Self> {
-        [Self::Allow, Self::Deny].into_iter().find(|effect| effect.as_str() == text)
-    }
-}
 
 /// Allows or denies ports between pairs of machines.
 #[derive(Clone, Debug, Default, PartialEq)]

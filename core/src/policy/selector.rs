@@ -2,6 +2,7 @@
 //! `group:ID+tag:db`.
 
 use crate::id::{CvlanId, GroupId, NodeId, UserId};
+use cvlan_base::policy::access::{INTERNET_TERM, NODE_TERM_PREFIX};
 use ipnet::IpNet;
 use std::fmt;
 use std::str::FromStr;
@@ -56,11 +57,11 @@ impl fmt::Display for Term {
             Self::Tag(tag) => write!(f, "tag:{tag}"),
             Self::User(id) => write!(f, "user:{id}"),
             Self::Personal => f.write_str("is:personal"),
-            Self::Node(id) => write!(f, "node:{id}"),
+            Self::Node(id) => write!(f, "{NODE_TERM_PREFIX}{id}"),
             Self::Network(net) => write!(f, "{net}"),
             Self::Subnet(name) => write!(f, "subnet:{name}"),
             Self::Prefix(prefix) => write!(f, "subnet:{prefix}"),
-            Self::Internet => f.write_str("internet"),
+            Self::Internet => f.write_str(INTERNET_TERM),
         }
     }
 }

@@ -75,7 +75,7 @@ impl<'s> Shorthand<'s> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::testing::{names, policy, world};
+    use crate::testing::policy::{names, policy, world};
 
     #[test]
     fn bare_name_is_qualified_or_rejected_with_its_candidates() {

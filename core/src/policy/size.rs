@@ -84,7 +84,7 @@ mod tests {
     use crate::id::Seq;
     use crate::policy::PolicyCommand;
     use crate::policy::draft::{Draft, RULES_MAX};
-    use crate::policy::testing::{changed, names, policy_of, request, rule, world};
+    use crate::testing::policy::{changed, names, policy_of, request, rule, world};
     use crate::testing::tenant;
     use cvlan_proto::v1;
 

@@ -16,10 +16,7 @@ pub(crate) fn tag_owners_from_proto(section: &v1::PolicyTagOwners) -> TagOwners 
 }
 
 /// Converts to the form used by the API and the log. `term` formats each owner.
-pub(crate) fn tag_owners_proto(
-    all: &TagOwners,
-    term: impl Fn(&Term) -> String,
-) -> v1::PolicyTagOwners {
+pub fn tag_owners_proto(all: &TagOwners, term: impl Fn(&Term) -> String) -> v1::PolicyTagOwners {
     let item = |(name, owners): (&String, &Vec<Term>)| v1::PolicyTagOwner {
         name: name.clone(),
         owners: owners.iter().map(&term).collect(),

@@ -2,12 +2,12 @@
 
 use crate::auth::access::tenant_unknown;
 use crate::event::Fact;
+use crate::fold::{self, envelopes};
 use crate::id::{Seq, TenantId};
 use crate::machine::{Context, StateMachine as _};
 use crate::meta::Meta;
 use crate::nouns::Command;
 use crate::rejection::Rejection;
-use crate::rules::{Rules, envelopes};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::Event;
 
@@ -32,18 +32,23 @@ impl Scratch {
         Ok(self.state.tenants.get(&id).ok_or_else(tenant_unknown)?)
     }
 
+    /// Decides the command without applying it.
+    pub fn decide(&self, command: &Command) -> Result<Vec<Fact>, Rejection> {
+        command.decide(&self.state, &self.context, &self.meta)
+    }
+
     /// Decides the command and applies its events. A rejected command changes nothing.
     pub fn run(&mut self, command: Command) -> Result<(), Rejection> {
-        let facts = command.decide(&self.state, &self.context, &self.meta)?;
+        let facts = self.decide(&command)?;
         self.record(facts);
         Ok(())
     }
 
     /// Applies facts that are already decided, and returns them as events.
-    pub(crate) fn record(&mut self, facts: Vec<Fact>) -> Vec<Event> {
+    pub fn record(&mut self, facts: Vec<Fact>) -> Vec<Event> {
         self.facts.extend(facts.iter().cloned());
         let events = envelopes(&self.state, &self.context, &self.meta, facts);
-        events.iter().for_each(|event| Rules::apply(&mut self.state, event));
+        events.iter().for_each(|event| fold::apply(&mut self.state, event));
         self.context.next_seq = Seq(self.context.next_seq.0 + events.len() as u64);
         events
     }

@@ -1,36 +1,12 @@
-//! The fault record in the state, and the fault codes.
+//! The fault record in the state.
 
-use crate::fault::table::{
-    AGENT_OLD, FaultKind, Listed, Severity, UPGRADE_CAUSE_PREFIX, UPGRADE_FAILED,
-    UPGRADE_NOT_PACKAGED,
-};
 use crate::released_text::NOT_PACKAGED;
+use cvlan_base::fault::{
+    AGENT_OLD, FaultKind, Listed, Severity, UPGRADE_CAUSE_PREFIX, UPGRADE_FAILED,
+    UPGRADE_NOT_PACKAGED, severity_of,
+};
 use cvlan_proto::v1;
 use ipnet::IpNet;
-
-/// Agents, events and snapshots encode the severity in `networks`, because released programs read it there. A warning
-/// lists only this network, to which no route leads.
-const WARNING_NETWORK: &str = "255.255.255.255/32";
-
-/// Creates a fault of the table in its wire format. A major fault covers every network.
-pub fn new_fault(code: &str, detail: impl Into<String>) -> v1::Fault {
-    let networks: &[&str] = match FaultKind::find(code).map(|kind| kind.severity) {
-        Some(Severity::Critical) => &[],
-        Some(Severity::Major) => &["0.0.0.0/0", "::/0"],
-        Some(Severity::Warning) | None => &[WARNING_NETWORK],
-    };
-    let networks = networks.iter().map(|&network| network.to_owned()).collect();
-    v1::Fault { code: code.to_owned(), detail: detail.into(), networks, ..v1::Fault::default() }
-}
-
-/// Decodes the severity from the wire format. This also works for codes that this version does not know.
-pub fn severity_of(networks: &[String]) -> Severity {
-    match networks {
-        [] => Severity::Critical,
-        [only] if only == WARNING_NETWORK => Severity::Warning,
-        _ => Severity::Major,
-    }
-}
 
 /// Adds severity and title for a response. Events must not have them: released programs would refuse the export.
 pub(crate) fn describe(fault: v1::Fault) -> v1::Fault {

@@ -26,14 +26,14 @@ pub(crate) mod authorization;
 pub mod change_index;
 pub(crate) mod fault;
 pub(crate) mod group;
-pub(crate) mod name_table;
+pub mod name_table;
 pub(crate) mod pending_change;
 pub(crate) mod provider;
 pub(crate) mod rollout;
 pub(crate) mod saved_row;
 pub mod shared_index;
 pub(crate) mod signing_key;
-pub(crate) mod site;
+pub mod site;
 pub(crate) mod snapshot;
 pub(crate) mod system;
 pub(crate) mod totp;
@@ -66,13 +66,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 pub use crate::auth::role::Role;
+pub use crate::id::WgKey;
 pub use crate::state::authorization::{Approval, Status};
 pub use crate::state::group::Group;
 pub use crate::state::signing_key::SigningKey;
 pub use crate::state::system::SystemState;
-
-/// An X25519 public key.
-pub type WgKey = [u8; 32];
 
 /// The whole replicated state.
 #[derive(Clone, Default)]

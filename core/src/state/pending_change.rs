@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 /// Maximum time that a change may await confirmation.
 pub const CONFIRM_WITHIN_MAX_S: u64 = 24 * 60 * 60;
+/// Maximum number of pending changes per tenant, besides one that changes only the rules.
+pub const PENDING_CHANGES_MAX: usize = 16;
 
 const RULES_KIND: &str = "policy";
 

@@ -37,7 +37,7 @@ pub(crate) fn scopes_switched(tenant: &TenantState, event: &v1::Event) -> Vec<Cv
 mod tests {
     use crate::Command;
     use crate::event::LEVEL_8;
-    use crate::event::level::event_level_min;
+    use crate::event_level::event_level_min;
     use crate::fault::ipv6_off;
     use crate::id::{MemberId, Seq};
     use crate::presence::{PresenceCommand, Transition};

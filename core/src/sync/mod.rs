@@ -16,7 +16,6 @@
 //! can compute a delta when they change. An agent that connects after such a change gets a full
 //! map.
 
-pub(crate) mod agent_feature;
 mod error;
 pub(crate) mod ipv6_off;
 mod names;
@@ -26,14 +25,11 @@ mod routes;
 mod shared_peers;
 mod transfer;
 
+pub use cvlan_base::sync::*;
 pub use error::SyncError;
-pub use routes::prefixes_feature;
 pub use shared_peers::SharedPeers;
 
-use crate::crypto::ca::{self, pins_checksum};
-use crate::fault::HEALTH;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, UserId};
-use crate::member::urls_checksum;
 use crate::net::relay::{FEATURE, relays_of};
 use crate::node::Node;
 use crate::policy::access::labels;
@@ -43,7 +39,7 @@ use crate::state::State;
 use crate::state::change_index::{FIRST_ROW, Row};
 use crate::sync::network_map::{
     AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, NodeView, POLICY,
-    PREFIXES, SUBNETS, node_view,
+    SUBNETS, node_view,
 };
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -54,8 +50,6 @@ use shared_peers::{Blocks, map_frame};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Maximum frame size in either direction.
-pub const FRAME_MAX: usize = 1 << 20;
 /// Size at which a part of a map or delta is closed.
 pub const PART_BYTES: usize = 64 << 10;
 /// How long changes are coalesced after the first.
@@ -64,28 +58,8 @@ pub const COALESCE_MS: u64 = 20;
 /// maximum added delay.
 const STREAMS_PER_COALESCE_MS: u64 = 50;
 const COALESCE_MAX_MS: u64 = 2_000;
-/// Idle time after which a heartbeat is sent.
-pub const HEARTBEAT_MS: u64 = 30_000;
-/// Silence after which the other side is considered dead.
-pub const DEAD_TIMEOUT_MS: u64 = 75_000;
 /// Time within which an agent must send its hello.
 pub const HELLO_TIMEOUT_MS: u64 = 10_000;
-/// The header in which a polling agent advertises its features.
-pub const FEATURES: &str = "cvlan-features";
-/// The header in which a polling agent reports its health, as the base64 of the message.
-pub const HEALTH_HEADER: &str = "cvlan-health";
-/// The feature of agents that install the desired version set by an administrator.
-pub const UPGRADE: &str = "upgrade";
-/// The optional features that agents of this version support.
-pub const SUPPORTED_FEATURES: [&str; 12] = [
-    FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES, LOGIN,
-    NAMES,
-];
-/// An agent advertises this while it holds peers received by an older version of itself, which may
-/// lack newer fields.
-pub const LEARNS: &str = "learns";
-/// Maximum number of nodes in one online-status query from an agent.
-pub const ONLINE_MAX: usize = 64;
 /// Minimum interval between events for an agent's endpoints.
 pub const ENDPOINTS_INTERVAL_MS: u64 = 10_000;
 
@@ -205,7 +179,7 @@ pub struct Session {
     subnets: bool,
     /// The agent supports [`UPGRADE`].
     upgrade: bool,
-    /// The agent supports [`ca::FEATURE`].
+    /// The agent supports [`CA_ROTATION`].
     ca: bool,
     /// The agent supports [`LABELS`].
     labels: bool,
@@ -304,7 +278,7 @@ impl Session {
                 self.policy = supports(POLICY);
                 self.subnets = supports(SUBNETS);
                 self.upgrade = supports(UPGRADE);
-                self.ca = supports(ca::FEATURE);
+                self.ca = supports(CA_ROTATION);
                 self.labels = supports(LABELS);
                 self.login = supports(LOGIN);
                 self.names = supports(NAMES);

@@ -25,7 +25,7 @@ use cvlan_proto::{StringList, v1};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-pub use crate::sync::agent_feature::{
+pub use cvlan_base::sync::agent_feature::{
     EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS,
 };
 

@@ -14,6 +14,7 @@ use crate::net::internet::non_internet_ranges;
 use crate::policy::topology::Topology;
 use crate::policy::visibility::{PeerVisibility, VisibilityCache};
 use crate::sync::network_map::{Changes, GATEWAYS, NodeView, PREFIXES};
+use cvlan_base::sync::prefixes_checksum;
 use cvlan_proto::{StringList, v1};
 use imbl::OrdMap;
 use ipnet::IpNet;
@@ -57,22 +58,6 @@ impl Inputs {
             && self.visibility.as_ref().map(Arc::as_ptr)
                 == other.visibility.as_ref().map(Arc::as_ptr)
     }
-}
-
-/// The entry of `Hello.features` that identifies an agent's stored prefixes; `None` if it has none.
-pub fn prefixes_feature(own: Option<&v1::Self_>) -> Option<String> {
-    let sum = own.map(checksum).filter(|sum| *sum != 0)?;
-    Some(format!("{PREFIXES}={sum:08x}"))
-}
-
-/// Zero if both lists are empty.
-fn checksum(own: &v1::Self_) -> u32 {
-    let lists = [("+", &own.prefixes), ("-", &own.networks_standby)];
-    lists.into_iter().fold(0, |sum, (separator, list)| {
-        let prefixes = list.clone().map(Vec::<String>::from).unwrap_or_default();
-        let parts = prefixes.iter().flat_map(|prefix| [separator, prefix.as_str()]);
-        parts.fold(sum, |sum, part| crc32c::crc32c_append(sum, part.as_bytes()))
-    })
 }
 
 fn to_list(prefixes: &[IpNet]) -> Option<StringList> {
@@ -181,7 +166,7 @@ impl Session {
     ) -> Option<Transfer> {
         let is_outdated = self.routes.update_inputs(&current, None)
             && self.routes.checksum
-                != Some(checksum(&with_prefixes(&current, v1::Self_::default())));
+                != Some(prefixes_checksum(&with_prefixes(&current, v1::Self_::default())));
         if is_outdated && pending.as_ref().is_none_or(|transfer| transfer.own.head.is_none()) {
             current.share_visibility(view.epoch, visibilities, self.viewer());
             let changes = Changes {
@@ -197,7 +182,8 @@ impl Session {
         }
         let mut transfer = pending?;
         transfer.own.head = transfer.own.head.take().map(|own| with_prefixes(&transfer.node, own));
-        self.routes.checksum = transfer.own.head.as_ref().map(checksum).or(self.routes.checksum);
+        self.routes.checksum =
+            transfer.own.head.as_ref().map(prefixes_checksum).or(self.routes.checksum);
         Some(transfer)
     }
 

@@ -1,7 +1,7 @@
 //! The packet filter, derived from the network map.
 
-use cvlan_core::id::NodeId;
-use cvlan_core::policy::access::Access;
+use cvlan_base::id::NodeId;
+use cvlan_base::policy::access::Access;
 use cvlan_link::network_map::{MapDiff, MapPeer, SharedMap};
 use cvlan_proto::{Message as _, v1};
 use cvlan_tunnel::{Filter, FilterMember, FilterMemory};

@@ -4,8 +4,8 @@
 //! the CVLAN's zones, the longest split DNS domain. Reverse lookups in the CVLAN's ranges are
 //! answered too, because no other server knows private addresses (RFC 6303).
 
-use cvlan_core::name::RESERVED_LABELS;
-use cvlan_core::net::address::dns_ipv4;
+use cvlan_base::name::RESERVED_LABELS;
+use cvlan_base::net::address::dns_ipv4;
 use cvlan_link::network_map::{MapName, NetworkMap};
 use ipnet::IpNet;
 use std::iter::successors;

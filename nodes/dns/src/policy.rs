@@ -8,7 +8,7 @@ use crate::reply::{Query, Unsupported, error};
 use crate::resolvers::Resolvers;
 use crate::sockets::{SocketOptions, is_this_host, source_for};
 use crate::transport::Transport;
-use cvlan_core::net::internet::non_internet_ranges;
+use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::Filter;
 use domain::base::iana::OptRcode;

@@ -3,7 +3,7 @@
 
 use crate::https::{HttpsClient, HttpsOptions, RequestError, read_body};
 use crate::proxy::{self, Proxy};
-use cvlan_core::sync::{FEATURES, SUPPORTED_FEATURES};
+use cvlan_base::sync::{FEATURES, SUPPORTED_FEATURES};
 use parking_lot::Mutex;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Upgraded, header};
 use rustls::ClientConfig;

@@ -4,7 +4,7 @@
 //!  main ─► init_logging ─► run ─► work ─► ready ─► … ─► shutdown_signal: SIGTERM ─► exit status
 //! ```
 
-use cvlan_core::rejection::with_causes;
+use cvlan_base::rejection::with_causes;
 use std::error::Error;
 use std::future::Future;
 use std::io::IsTerminal;

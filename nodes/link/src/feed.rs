@@ -9,7 +9,7 @@
 
 use crate::store::{Position, Store, StoreError};
 use crate::sync::Effect;
-use cvlan_core::id::Checkpoint;
+use cvlan_base::id::Checkpoint;
 use cvlan_proto::v1;
 use std::cell::RefCell;
 use std::convert::Infallible;

@@ -177,7 +177,7 @@ impl NetworkMap {
     /// The DNS zones of the CVLAN: `office.internal`, then `office.acme.internal`.
     pub fn zones(&self) -> Vec<String> {
         let Some(v1::Self_ { cvlan, tenant, .. }) = self.own() else { return Vec::new() };
-        let domain = cvlan_core::name::DOMAIN;
+        let domain = cvlan_base::name::DOMAIN;
         vec![format!("{cvlan}.{domain}"), format!("{cvlan}.{tenant}.{domain}")]
     }
 

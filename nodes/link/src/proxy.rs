@@ -7,7 +7,7 @@
 //! read them. Hosts in `NO_PROXY` and loopback addresses bypass the proxy.
 
 use crate::https::RequestError;
-use cvlan_core::name::sanitize_text;
+use cvlan_base::name::sanitize_text;
 use http::{HeaderValue, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::Url;

@@ -15,7 +15,7 @@ use crate::enrol::{EnrolError, KEY_MISMATCH, csr_pem, identity_tls, key_of, matc
 use crate::https::utc;
 use crate::store::{Identity, Store, StoreError};
 use crate::tls::{self, format_pin};
-use cvlan_core::name::plural;
+use cvlan_base::name::plural;
 use cvlan_proto::v1::{CaPins, RenewRequest};
 use serde::Deserialize;
 use std::cell::RefCell;

@@ -4,7 +4,7 @@
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, Parser};
-use cvlan_core::name::path_mistake;
+use cvlan_base::name::path_mistake;
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::platform;
-use cvlan_core::net::scope::AddressScope;
+use cvlan_base::net::scope::AddressScope;
 use ipnet::IpNet;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub use crate::platform::{
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.
-pub const ENDPOINTS_MAX: usize = cvlan_core::name::ENDPOINTS_MAX;
+pub const ENDPOINTS_MAX: usize = cvlan_base::name::ENDPOINTS_MAX;
 
 /// What an interface connects to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use crate::wait::{TEST_TIMEOUT, until};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Buf, BytesMut};
-use cvlan_core::token::{compute_proof, token_parse};
+use cvlan_base::token::registration::{compute_proof, token_parse};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use rcgen::{CertificateParams, KeyPair};

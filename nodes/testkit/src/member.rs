@@ -4,7 +4,7 @@ use crate::machine::AgentListener;
 use crate::process::{Process, free_ports, program};
 use crate::wait::{TEST_TIMEOUT, until_blocking};
 use anyhow::{Context, bail};
-use cvlan_core::released_text::BANNER_METRICS;
+use cvlan_base::released_text::BANNER_METRICS;
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;

@@ -3,8 +3,8 @@
 use crate::machine::{AgentListener, Sync, request_ok, tls_connect};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::id::{CvlanId, VRouterId};
-use cvlan_core::vrouter::key_proof_make;
+use cvlan_base::id::{CvlanId, VRouterId};
+use cvlan_base::token::vrouter::key_proof_make;
 use cvlan_proto::v1;
 use rcgen::{CertificateParams, KeyPair};
 use reqwest::Method;

@@ -17,7 +17,7 @@
 //! the network. Such a network is assumed to cover the whole range.
 
 use crate::{HostNetwork, PrefixAction, PrefixTable};
-use cvlan_core::net::internet::{host_local_ranges, is_on_internet};
+use cvlan_base::net::internet::{host_local_ranges, is_on_internet};
 use cvlan_system::routing::{RouteTarget, RoutingPlan};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::BTreeSet;

@@ -107,8 +107,8 @@ pub fn path_message(bytes: &[u8]) {
     let own = KEYS.get_or_init(|| OwnKey::new(KEY));
     let _ = own.peer_keys(&PEER).open(bytes);
     let _ = Message::decode(bytes);
-    let _ = cvlan_core::net::stun::parse_response(bytes);
-    let _ = cvlan_core::net::stun::parse_request(bytes);
+    let _ = cvlan_base::net::stun::parse_response(bytes);
+    let _ = cvlan_base::net::stun::parse_request(bytes);
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
 use crate::peer_paths::PeerPaths;
-use cvlan_core::net::stun;
+use cvlan_base::net::stun;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};

@@ -6,7 +6,7 @@
 //! IPv6, because the peer may have only one of the two.
 
 use crate::datagram::{MessageTarget, OutgoingMessage};
-use cvlan_core::net::stun::{TransactionId, parse_response, request};
+use cvlan_base::net::stun::{TransactionId, parse_response, request};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -154,7 +154,7 @@ impl StunServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_core::net::stun::{encode_response, parse_request};
+    use cvlan_base::net::stun::{encode_response, parse_request};
 
     const SERVER: &str = "192.0.2.9:1";
     const SEEN: &str = "192.0.2.1:7";

@@ -13,7 +13,7 @@ use crate::endpoint::Endpoint;
 use crate::status::BackupDnsStatus;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::gateway::clean_error;
+use cvlan_base::gateway::clean_error;
 use cvlan_dataplane::access::AccessTable;
 use cvlan_link::feed::{Change, DataPlane, FeedError, Queue};
 use cvlan_link::network_map::{MapDiff, MapPeer, PeerKind};

@@ -4,7 +4,7 @@ use crate::dns::Resolvers;
 use crate::endpoint::Endpoint;
 use crate::status::{GatewayStatus, Status};
 use crate::vpp::Vpp;
-use cvlan_core::gateway::FAILOVER_TIMEOUT_MS;
+use cvlan_base::gateway::FAILOVER_TIMEOUT_MS;
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use cvlan_link::store::{Store, StoreError};
 use std::cell::{Cell, RefCell};

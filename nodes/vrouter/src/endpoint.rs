@@ -1,7 +1,7 @@
 //! The public endpoint at which machines and devices reach a vrouter.
 
 use anyhow::{Context, Result};
-use cvlan_core::member::address_check;
+use cvlan_base::token::member::address_check;
 use std::fmt;
 use std::str::FromStr;
 

@@ -5,7 +5,7 @@
 //!  phone 10.9.0.3 ─► gateway: 10.9.0.3 uses the exit node gw ─► gw ─► internet
 //! ```
 
-use cvlan_core::net::internet::non_internet_ranges;
+use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::network_map::NetworkMap;
 use cvlan_tunnel::PublicKey;
 use ipnet::IpNet;

@@ -10,7 +10,7 @@ use crate::data_plane::VRouterPlane;
 use crate::gateways::Gateways;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::version;
+use cvlan_base::version;
 use cvlan_link::backoff::Backoff;
 use cvlan_link::controller::{ControllerError, ControllerUrl};
 use cvlan_link::store::StoreError;

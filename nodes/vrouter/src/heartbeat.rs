@@ -11,7 +11,7 @@ use crate::gateway::Gateway;
 use crate::gateways::{RunningGateways, activate_shared_gateways};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::state::WgKey;
+use cvlan_base::id::WgKey;
 use cvlan_link::controller::{ControllerError, ControllerUrl};
 use cvlan_link::store::StoreError;
 use cvlan_proto::v1::{PeerEndpoint, VRouterAliveRequest};

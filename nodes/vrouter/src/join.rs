@@ -3,9 +3,9 @@
 //! The certificate's key is durable before it is sent to a controller. Retrying recovers from a
 //! crash at any later point, because the same token and key identify the same vrouter.
 
-use cvlan_core::name::clean_pasted_secret;
-use cvlan_core::version;
-use cvlan_core::vrouter::vrouter_token_parse;
+use cvlan_base::name::clean_pasted_secret;
+use cvlan_base::token::vrouter::vrouter_token_parse;
+use cvlan_base::version;
 use cvlan_link::backoff::Backoff;
 use cvlan_link::controller::{ControllerClient, ControllerError, ControllerUrl};
 use cvlan_link::enrol::{EnrolError, check_certificate, csr_pem, generate_device_key, trust_token};
@@ -135,7 +135,7 @@ fn identity(enrolment: Enrolment, response: JoinResponse) -> Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_core::vrouter::vrouter_token_make;
+    use cvlan_base::token::vrouter::vrouter_token_make;
 
     #[test]
     fn only_the_vrouters_own_token_is_consumed() {

@@ -9,7 +9,7 @@ use crate::dns::{Resolvers, Source};
 use crate::endpoint::Endpoint;
 use crate::vpp::VppSettings;
 use anyhow::{Context, Result, anyhow, ensure};
-use cvlan_core::gateway::GATEWAYS_MAX;
+use cvlan_base::gateway::GATEWAYS_MAX;
 use cvlan_link::settings::check_path;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};

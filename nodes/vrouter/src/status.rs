@@ -3,7 +3,7 @@
 use crate::show::List;
 use anyhow::Result;
 use comfy_table::{Table, presets};
-use cvlan_core::name::plural;
+use cvlan_base::name::plural;
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::local::{Client, ConnectionCounts, DropCounter, Dropped};
 use cvlan_proto::v1::VRouterGateway;

@@ -9,7 +9,7 @@
 use crate::dns::{Dns, Resolvers};
 use crate::exits::exit_for;
 use crate::icmp::{Unreachable, echo_reply, is_icmp_error, unreachable};
-use cvlan_core::net::address::dns_ipv4;
+use cvlan_base::net::address::dns_ipv4;
 use cvlan_link::network_map::SharedMap;
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{

@@ -5,24 +5,29 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates that each crate may import, besides proto and version.
-const MAY_IMPORT: [(&str, &[&str]); 21] = [
+const MAY_IMPORT: [(&str, &[&str]); 23] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
-    ("cvlan-core", &[]),
-    ("cvlan-raft", &["cvlan-core"]),
+    ("cvlan-base", &[]),
+    ("cvlan-core", &["cvlan-base"]),
+    ("cvlan-views", &["cvlan-core"]),
+    ("cvlan-raft", &["cvlan-base"]),
     ("cvlan-projections", &["cvlan-core"]),
-    ("cvlan-api", &["cvlan-core", "cvlan-raft", "cvlan-projections", "cvlan-notify"]),
+    (
+        "cvlan-api",
+        &["cvlan-core", "cvlan-views", "cvlan-raft", "cvlan-projections", "cvlan-notify"],
+    ),
     ("cvlan-notify", &[]),
-    ("cvlan-link", &["cvlan-core", "cvlan-notify", "cvlan-system"]),
-    ("cvlan-system", &["cvlan-core"]),
-    ("cvlan-tunnel", &["cvlan-core", "cvlan-system"]),
-    ("cvlan-dataplane", &["cvlan-core", "cvlan-link", "cvlan-system", "cvlan-tunnel"]),
-    ("cvlan-dns", &["cvlan-core", "cvlan-link", "cvlan-tunnel"]),
+    ("cvlan-link", &["cvlan-base", "cvlan-notify", "cvlan-system"]),
+    ("cvlan-system", &["cvlan-base"]),
+    ("cvlan-tunnel", &["cvlan-base", "cvlan-system"]),
+    ("cvlan-dataplane", &["cvlan-base", "cvlan-link", "cvlan-system", "cvlan-tunnel"]),
+    ("cvlan-dns", &["cvlan-base", "cvlan-link", "cvlan-tunnel"]),
     (
         "cvlan-client",
         &[
-            "cvlan-core",
+            "cvlan-base",
             "cvlan-dns",
             "cvlan-link",
             "cvlan-tunnel",
@@ -30,12 +35,12 @@ const MAY_IMPORT: [(&str, &[&str]); 21] = [
             "cvlan-system",
         ],
     ),
-    ("cvlan-cli", &["cvlan-core", "cvlan-link"]),
-    ("cvlan-testkit", &["cvlan-core"]),
+    ("cvlan-cli", &["cvlan-core", "cvlan-views", "cvlan-link"]),
+    ("cvlan-testkit", &["cvlan-base"]),
     (
         "cvlan-vrouter",
         &[
-            "cvlan-core",
+            "cvlan-base",
             "cvlan-link",
             "cvlan-system",
             "cvlan-tunnel",

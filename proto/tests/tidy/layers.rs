@@ -13,7 +13,7 @@ struct Layers {
     cycle_max: usize,
 }
 
-const CRATES: [Layers; 10] = [
+const CRATES: [Layers; 12] = [
     Layers {
         sources: "nodes/api/src",
         layers: &[&["base"], &["security"], &["cluster"], &["service"], &["http"], &["process"]],
@@ -56,7 +56,44 @@ const CRATES: [Layers; 10] = [
         ],
         cycle_max: 6,
     },
-    Layers { sources: "core/src", layers: &[], cycle_max: 10 },
+    Layers {
+        sources: "core/base/src",
+        layers: &[
+            &["id", "released_text", "rng", "version"],
+            &["log", "machine", "rejection"],
+            &["name", "net"],
+            &["fault", "gateway", "policy", "token"],
+            &["sync"],
+        ],
+        cycle_max: 2,
+    },
+    Layers {
+        sources: "core/src",
+        layers: &[
+            &["install_command", "meta", "moment", "proto_serde"],
+            &["event"],
+            // The state holds types of the nouns and of the policy, so they share a layer.
+            &[
+                "auth",
+                "crypto",
+                "fault",
+                "idempotency",
+                "log_time",
+                "noun",
+                "nouns",
+                "policy",
+                "state",
+                "sync/ipv6_off",
+            ],
+            &["event_level", "fold", "redact", "state/snapshot"],
+            &["log", "settings", "sync"],
+            &["change"],
+            &["rules"],
+            &["generator"],
+        ],
+        cycle_max: 10,
+    },
+    Layers { sources: "core/views/src", layers: &[], cycle_max: 3 },
     Layers { sources: "nodes/link/src", layers: &[], cycle_max: 2 },
     Layers {
         sources: "nodes/tunnel/src",
@@ -135,7 +172,7 @@ fn modules(dir: &Path) -> Vec<(String, String)> {
     };
     let all = files(dir, &["rs"]).into_iter().map(with_text);
     let all = all.map(|(path, text)| (name(&path), text));
-    all.filter(|(name, _)| !name.contains("tests") && !name.ends_with("testing")).collect()
+    all.filter(|(name, _)| !name.contains("tests") && !name.contains("testing")).collect()
 }
 
 #[test]

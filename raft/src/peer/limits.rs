@@ -2,7 +2,7 @@
 
 use crate::options::Limits;
 use crate::peer::codec::EXTENSION_LEVEL;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use std::time::Duration;
 
 /// The kind of log, in a hello.

@@ -21,7 +21,7 @@ use crate::sync::lock;
 use crate::transport::{Pipe, Transport};
 use crate::types::{Cfg, Oneshot, Tx};
 use bytes::{Bytes, BytesMut};
-use cvlan_core::id::Epoch;
+use cvlan_base::id::Epoch;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::{MpscReceiver, MpscSender, OneshotSender, Select2};
 use openraft::base::BoxFuture;

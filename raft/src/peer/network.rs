@@ -9,7 +9,7 @@ use crate::peer::link::{CallError, Conn, Link, Pending};
 use crate::peer::peers::Peers;
 use crate::peer::snapshot_transfer;
 use crate::types::{Cfg, LeaderId, LogId, Snap, Vote};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use futures_util::future::{Either, pending};
 use futures_util::stream::{FuturesOrdered, unfold};
 use futures_util::{Stream, StreamExt};

@@ -4,7 +4,7 @@ use crate::clock::Clock;
 use crate::peer::limits::{Capabilities, LOST_MS};
 use crate::peer::link::{Dial, Link};
 use crate::sync::lock;
-use cvlan_core::id::Epoch;
+use cvlan_base::id::Epoch;
 use openraft::AsyncRuntime;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -21,7 +21,7 @@ use crate::store::snapshot::{self, Saved};
 use crate::sync::lock;
 use crate::types::{Membership, Snap, SnapshotMeta, Vote};
 use bytes::Bytes;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::{AsyncRuntime, StoredMembership};
 use sha2::{Digest, Sha256};
 use std::collections::VecDeque;
@@ -216,11 +216,11 @@ mod tests {
             Head { state: Count { count: notes, sum: 7, history_from: 0 }, ..Head::default() };
         for n in 0..notes {
             head.sessions.record(
-                cvlan_core::machine::DedupId {
+                cvlan_base::machine::DedupId {
                     session: n + 1,
                     n: n.wrapping_mul(0x9e37_79b9_7f4a_7c15),
                 },
-                cvlan_core::id::Seq(n),
+                cvlan_base::id::Seq(n),
             );
         }
         let last = LogId { leader_id: LeaderId { term: 3, node_id: 1 }, index: 9 };

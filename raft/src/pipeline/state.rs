@@ -8,8 +8,8 @@ use crate::pipeline::command::{DecidedCommands, PendingCommand, Verdict};
 use crate::pipeline::entry::{InFlight, Stage};
 use crate::pipeline::injected_heads::InjectedHeads;
 use crate::types::Leader;
-use cvlan_core::id::Seq;
-use cvlan_core::machine::StateMachine;
+use cvlan_base::id::Seq;
+use cvlan_base::machine::StateMachine;
 use openraft::AsyncRuntime;
 use std::collections::VecDeque;
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::clock::SystemClock;
 use crate::counter::{Command, Counter};
 use crate::types::{Cfg, LeaderId};
-use cvlan_core::log::{CompactRange, Hash};
+use cvlan_base::log::{CompactRange, Hash};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::OneshotReceiverOf;
 use openraft_rt_tokio::TokioRuntime as Rt;

@@ -7,7 +7,7 @@ use crate::peer::codec::Response;
 use crate::peer::limits::OPEN_REQUESTS;
 use crate::replica::Raft;
 use crate::types::{Cfg, LogId, Tx};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt};
 use openraft::AsyncRuntime;

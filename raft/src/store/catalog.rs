@@ -4,7 +4,7 @@
 use crate::disk::File;
 use crate::store::codec::Record;
 use crate::types::{LogId, Vote};
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use std::sync::Arc;
 
 /// Distance in bytes between the points of the sparse index.

@@ -13,7 +13,7 @@ use crate::store::state::WalState;
 use crate::store::wal::Wal;
 use crate::sync::lock;
 use crate::types::{Entry, LogId, index};
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;

@@ -16,7 +16,7 @@ use crate::options::Limits;
 use crate::saved_fields::YieldCounter;
 use crate::store::codec::SnapshotHead;
 use crate::types::{LogId, Membership, SnapshotMeta, index};
-use cvlan_core::machine::StateMachine;
+use cvlan_base::machine::StateMachine;
 use openraft::StoredMembership;
 use sha2::{Digest, Sha256};
 use std::io;
@@ -434,8 +434,8 @@ pub(crate) fn decode_received<M: StateMachine>(
 mod tests {
     use super::*;
     use crate::counter::{Count, Counter};
-    use cvlan_core::id::Seq;
-    use cvlan_core::machine::DedupId;
+    use cvlan_base::id::Seq;
+    use cvlan_base::machine::DedupId;
 
     /// Decompresses in one call, like earlier versions, which wrote a single frame.
     #[test]

@@ -6,7 +6,7 @@ use crate::store::codec::{self, Record};
 use crate::store::preallocate::PreallocatedFile;
 use crate::store::segment::BlockBuf;
 use crate::types::{Entry, Frame, LogId, entry_bytes, index};
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use openraft::EntryPayload;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

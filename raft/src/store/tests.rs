@@ -15,7 +15,7 @@ use crate::store::state::{OnDurable, WalSetup};
 use crate::store::wal::Wal;
 use crate::types::{Entry, Frame, LeaderId, LogId, Vote};
 use bytes::Bytes;
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use openraft::EntryPayload;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

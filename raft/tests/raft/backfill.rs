@@ -1,8 +1,8 @@
 //! History that a snapshot replaced is backfilled from the other members.
 
 use crate::common::{Cluster, Counting, EPOCH};
-use cvlan_core::id::Seq;
-use cvlan_core::log::proof::verify_inclusion;
+use cvlan_base::id::Seq;
+use cvlan_base::log::proof::verify_inclusion;
 use cvlan_raft::Item;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_testkit::until_true;
@@ -70,7 +70,7 @@ async fn items(member: &Counting) -> Vec<String> {
         assert!(!page.is_empty());
         for item in page {
             if let Item::Frame(frame) = &item {
-                let entry = cvlan_core::log::entry_decode(&frame.frame).unwrap();
+                let entry = cvlan_base::log::entry_decode(&frame.frame).unwrap();
                 from = Seq(frame.first_seq.0 + entry.events.len() as u64);
             }
             all.push(format!("{item:?}"));

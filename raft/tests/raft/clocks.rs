@@ -2,7 +2,7 @@
 
 use crate::common::Cluster;
 use crate::runtime::TokioClock;
-use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
+use cvlan_base::machine::CLOCK_SKEW_MAX_MS;
 use cvlan_raft::Clock;
 use cvlan_testkit::until_true;
 

@@ -1,7 +1,7 @@
 //! Several members in one process: in-memory connections that can be cut, real files.
 
 use crate::common::{Cluster, EPOCH};
-use cvlan_core::id::Seq;
+use cvlan_base::id::Seq;
 use cvlan_raft::counter::{Command, Counter, Refused};
 use cvlan_raft::{Limits, MemberError, Role, Timing, WriteError};
 use cvlan_testkit::until_true;
@@ -48,7 +48,7 @@ async fn three_members_elect_and_write_from_anywhere_a_learner_too() {
     let not_allowed =
         |command: &str| Some(WriteError::NotAllowed { member: 4, command: command.into() });
     assert_eq!(cluster.member(4).write(Command::Refuse).await.err(), not_allowed("refuse"));
-    let fact = Command::System(cvlan_core::machine::SystemFact::CheckpointOpened);
+    let fact = Command::System(cvlan_base::machine::SystemFact::CheckpointOpened);
     assert_eq!(cluster.member(4).write(fact.clone()).await.err(), not_allowed("system"));
     let seq = cluster.member(leader).head().seq;
     assert!(

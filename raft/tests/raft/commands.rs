@@ -2,9 +2,9 @@
 //! has no field names.
 
 use bincode::config::standard;
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::machine::{Context, DedupId, StateMachine, SystemFact};
 use cvlan_core::generator::{Generator, KINDS};
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::{Context, DedupId, StateMachine, SystemFact};
 use cvlan_core::{CommandEnvelope, Rejection, Rules, State};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

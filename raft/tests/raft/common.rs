@@ -4,7 +4,7 @@
 use crate::disk::{Faults, TestDisk};
 use crate::runtime::{Process, Rt, TokioClock};
 use bytes::Bytes;
-use cvlan_core::id::Epoch;
+use cvlan_base::id::Epoch;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::types::{Cfg, Rx, Tx};
 use cvlan_raft::{Disk, Limits, Member, Options, Pipe, Timing, Transport, WriteError};

@@ -6,8 +6,8 @@ use crate::disk::{Gate, TestDisk};
 use crate::runtime::Rt;
 use crate::runtime::TokioClock;
 use bytes::Bytes;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::{StateMachine, SystemFact};
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::machine::{StateMachine, SystemFact};
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::{
     Disk, FileDisk, Member, NoTransport, OpenError, Options, VerifyError, WriteError, verify_dir,
@@ -475,7 +475,7 @@ impl StateMachine for Older {
     type Key = ();
     fn decide(
         state: &Self::State,
-        context: &cvlan_core::machine::Context,
+        context: &cvlan_base::machine::Context,
         command: &Command,
     ) -> Result<Vec<Self::Event>, Self::Rejection> {
         Counter::decide(state, context, command)
@@ -489,29 +489,29 @@ impl StateMachine for Older {
     fn encoded_len(event: &Self::Event) -> usize {
         Counter::encoded_len(event)
     }
-    fn decode(bytes: &[u8]) -> Result<Self::Event, cvlan_core::machine::Unreadable> {
+    fn decode(bytes: &[u8]) -> Result<Self::Event, cvlan_base::machine::Unreadable> {
         if bytes.len() == 40 + 9 + 13 {
-            return Err(cvlan_core::machine::Unreadable {
+            return Err(cvlan_base::machine::Unreadable {
                 what: "event",
                 detail: "kind 13 is not known".into(),
             });
         }
         Counter::decode(bytes)
     }
-    fn seq(event: &Self::Event) -> cvlan_core::id::Seq {
+    fn seq(event: &Self::Event) -> cvlan_base::id::Seq {
         Counter::seq(event)
     }
     fn time_ms(event: &Self::Event) -> u64 {
         Counter::time_ms(event)
     }
-    fn dedup_id(command: &Command) -> Option<cvlan_core::machine::DedupId> {
+    fn dedup_id(command: &Command) -> Option<cvlan_base::machine::DedupId> {
         Counter::dedup_id(command)
     }
-    fn set_dedup_id(command: &mut Command, once: cvlan_core::machine::DedupId) {
+    fn set_dedup_id(command: &mut Command, once: cvlan_base::machine::DedupId) {
         Counter::set_dedup_id(command, once);
     }
 
-    fn event_dedup_id(event: &Self::Event) -> Option<cvlan_core::machine::DedupId> {
+    fn event_dedup_id(event: &Self::Event) -> Option<cvlan_base::machine::DedupId> {
         Counter::event_dedup_id(event)
     }
     fn system(fact: SystemFact, id: [u8; 16]) -> Command {
@@ -526,7 +526,7 @@ impl StateMachine for Older {
     fn save(state: &Self::State, put: &mut dyn FnMut(&[u8])) {
         Counter::save(state, put);
     }
-    fn load(bytes: &[u8]) -> Result<Self::State, cvlan_core::machine::Unreadable> {
+    fn load(bytes: &[u8]) -> Result<Self::State, cvlan_base::machine::Unreadable> {
         Counter::load(bytes)
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::common::{Cluster, Counting, EPOCH};
 use crate::runtime::Rt;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::machine::SystemFact;
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::machine::SystemFact;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::{WriteError, force_new_cluster, verify_dir};
 use cvlan_testkit::{TEST_TIMEOUT, until_true};

@@ -4,7 +4,7 @@
 use crate::common::{Cluster, Counting, EPOCH};
 use crate::older_copy::copy;
 use crate::runtime::Rt;
-use cvlan_core::id::Epoch;
+use cvlan_base::id::Epoch;
 use cvlan_raft::counter::Counter;
 use cvlan_raft::{
     LostEvents, MemberError, NoTransport, OpenError, force_new_cluster, liveness, verify_dir,

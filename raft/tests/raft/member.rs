@@ -7,8 +7,8 @@ use crate::common::{Counting, EPOCH, single};
 use crate::disk::{TestDisk, file_disk};
 use crate::runtime::Rt;
 use bytes::Bytes;
-use cvlan_core::id::Seq;
-use cvlan_core::machine::DedupId;
+use cvlan_base::id::Seq;
+use cvlan_base::machine::DedupId;
 use cvlan_raft::counter::{Body, Command, Count, Counter, Refused};
 use cvlan_raft::{
     Applied, Limits, LogStore, NoTransport, OpenError, Options, WriteError, verify_dir,

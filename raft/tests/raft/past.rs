@@ -2,9 +2,9 @@
 
 use crate::common::{Cluster, Counting, EPOCH};
 use crate::runtime::{Rt, TokioClock};
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::log::{CompactRange, Hash};
-use cvlan_core::machine::{StateMachine, SystemFact};
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::log::{CompactRange, Hash};
+use cvlan_base::machine::{StateMachine, SystemFact};
 use cvlan_raft::counter::{Command, Count, Counter};
 use cvlan_raft::{
     Applied, Clock, Limits, PAST_QUEUE_MAX, PAST_QUEUE_READER_MAX, PAST_STRETCHES_MAX, PastError,

@@ -4,8 +4,8 @@ use crate::common::{Counting, EPOCH, single};
 use crate::disk::TestDisk;
 use crate::runtime::Rt;
 use bytes::Bytes;
-use cvlan_core::id::{Epoch, Seq};
-use cvlan_core::log::entry_decode;
+use cvlan_base::id::{Epoch, Seq};
+use cvlan_base::log::entry_decode;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_raft::{
     BaseSnapshot, Item, NoTransport, OpenError, Options, Restored, restore, verify_dir,

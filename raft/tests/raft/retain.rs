@@ -2,8 +2,8 @@
 //! rises once all members support it.
 
 use crate::common::{Cluster, Counting};
-use cvlan_core::id::Seq;
-use cvlan_core::log::proof::{check_continuation, verify_inclusion};
+use cvlan_base::id::Seq;
+use cvlan_base::log::proof::{check_continuation, verify_inclusion};
 use cvlan_raft::VerifyReport;
 use cvlan_raft::counter::{Command, Counter};
 use cvlan_testkit::{TEST_TIMEOUT, until, until_true};

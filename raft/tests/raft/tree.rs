@@ -3,9 +3,9 @@
 use crate::common::{Counting, EPOCH, single};
 use crate::disk::TestDisk;
 use bytes::Bytes;
-use cvlan_core::id::Seq;
-use cvlan_core::log::merkle::{CompactRange, Hash, leaf_hash};
-use cvlan_core::log::proof::{check_continuation, verify_inclusion};
+use cvlan_base::id::Seq;
+use cvlan_base::log::merkle::{CompactRange, Hash, leaf_hash};
+use cvlan_base::log::proof::{check_continuation, verify_inclusion};
 use cvlan_raft::NoTransport;
 use cvlan_raft::counter::Command;
 use cvlan_testkit::TEST_TIMEOUT;

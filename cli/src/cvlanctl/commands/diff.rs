@@ -11,9 +11,9 @@ use crate::output::diff::diff_lines;
 use crate::output::print::{Format, document, lines, print_message, sanitize, text};
 use clap::Args;
 use cvlan_core::name::plural;
-use cvlan_core::sentence::render_actor;
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{self, ChangeOrigin, DiffItem};
+use cvlan_views::sentence::render_actor;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -404,7 +404,7 @@ mod tests {
         let mut w = world();
         change(&mut w);
         assert_eq!(states(&w.state), expected);
-        assert_eq!(states(&Rules::load(&crate::tests::saved(&w.state)).unwrap()), expected);
+        assert_eq!(states(&Rules::load(&crate::testing::saved(&w.state)).unwrap()), expected);
     }
 
     #[test]

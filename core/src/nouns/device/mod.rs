@@ -325,6 +325,6 @@ pub(crate) fn node_created(
     })
 }
 
-pub(crate) fn fact(tenant: TenantId, kind: Kind) -> Fact {
+pub fn fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::Node(v1::NodeEvent { kind: Some(kind) }) }
 }

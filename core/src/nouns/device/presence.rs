@@ -205,7 +205,7 @@ mod tests {
             (1, 0)
         );
         assert_eq!(phone(&w), (true, false, Some(last)));
-        let loaded = Rules::load(&crate::tests::saved(&w.state)).unwrap();
+        let loaded = Rules::load(&crate::testing::saved(&w.state)).unwrap();
         assert_eq!(loaded.tenants[&tenant(1)].devices, w.state.tenants[&tenant(1)].devices);
         crate::generator::check_invariants(&w.state).unwrap();
         w.ok(Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(7) }));

@@ -1,61 +1,15 @@
 //! The rules of records and domains: syntax, roles, conflicts, limits, and the lifecycle of their targets.
 
 use super::*;
-use crate::consequence::Consequences;
 use crate::cvlan::CvlanCommand;
 use crate::generator::check_invariants;
-use crate::id::MemberId;
-use crate::node::NodeCommand;
-use crate::node::lifecycle_tests::{machine_with_token, route_via, token_with, update};
-use crate::system::SystemCommand;
-use crate::testing::{
-    World, cvlan, cvlan_create, given, machine, node, node_create, tenant, user, user_create,
+use crate::testing::dns::{
+    delete, delete_node, domain, edit, name_id, record, rename_cvlan, world,
 };
+use crate::testing::fleet::{route_via, token_with, update};
+use crate::testing::{World, cvlan, machine, node, node_create, tenant, user, user_create};
 use crate::{Actor, Command};
 use serde_json::json;
-use uuid::Uuid;
-
-pub(crate) fn name_id(n: u128) -> NameId {
-    NameId(Uuid::from_u128(0x8000 + n))
-}
-
-fn words(text: &str) -> Vec<String> {
-    text.split_whitespace().map(str::to_owned).collect()
-}
-
-pub(crate) fn record(n: u128, name: &str, to: &str) -> Command {
-    let (cvlan, name, to) = (cvlan(1).text(), name.to_owned(), words(to));
-    let request = v1::DnsNameCreateRequest { cvlan, name, to, ..Default::default() };
-    Command::Name(NameCommand::CreateRecord { tenant: tenant(1), id: name_id(n), request })
-}
-
-pub(crate) fn domain(n: u128, name: &str, servers: &str) -> Command {
-    let (cvlan, name, servers) = (cvlan(1).text(), name.to_owned(), words(servers));
-    let request = v1::DnsDomainCreateRequest { cvlan, name, servers, ..Default::default() };
-    Command::Name(NameCommand::CreateDomain { tenant: tenant(1), id: name_id(n), request })
-}
-
-pub(crate) fn edit(n: u128, to: &str, description: Option<&str>) -> Command {
-    let request =
-        v1::DnsNameUpdateRequest { to: words(to), description: description.map(Into::into) };
-    Command::Name(NameCommand::UpdateRecord { tenant: tenant(1), id: name_id(n), request })
-}
-
-pub(crate) fn delete(n: u128) -> Command {
-    Command::Name(NameCommand::Delete { tenant: tenant(1), id: name_id(n) })
-}
-
-pub(crate) fn rename_cvlan(name: &str) -> Command {
-    Command::Cvlan(CvlanCommand::Update {
-        tenant: tenant(1),
-        id: cvlan(1),
-        name: Some(name.into()),
-    })
-}
-
-pub(crate) fn delete_node(n: u128) -> Command {
-    Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(n) })
-}
 
 fn set(n: u128, stored: &str, nodes: &[NodeId]) -> Command {
     let data = NameData::Record { nodes: nodes.to_vec(), addresses: Vec::new() };
@@ -68,19 +22,6 @@ fn set(n: u128, stored: &str, nodes: &[NodeId]) -> Command {
         data,
         description,
     })
-}
-
-/// CVLAN net has the machine web and the device db. CVLAN lab has the device scope.
-fn world() -> World {
-    let mut w = given();
-    w.register(machine(1)).unwrap();
-    w.ok(node_create(1, 1, 2, "db"));
-    w.ok(cvlan_create(1, 3, "lab", "10.3.0.0/24", "fd03::/64"));
-    w.ok(node_create(1, 3, 3, "scope"));
-    let node_urls = words("https://Agents.eu.vpn.example:8444");
-    let (member, api_urls) = (MemberId::FOUNDER, words("https://ctl.net.internal"));
-    w.ok(Command::System(SystemCommand::Advertise { member, node_urls, api_urls }));
-    w
 }
 
 fn shown(w: &World, n: u128) -> v1::DnsName {
@@ -282,51 +223,6 @@ fn a_record_follows_its_cvlan_and_outlives_its_nodes() {
     }
     w.ok(Command::Cvlan(CvlanCommand::Delete { tenant: tenant(1), id: cvlan(1) }));
     assert!(w.state.tenants[&tenant(1)].names.is_empty());
-}
-
-#[test]
-fn a_deletion_lists_the_names_that_it_affects() {
-    let mut w = world();
-    w.ok(record(1, "wiki", "web"));
-    w.ok(domain(2, "corp.example", "192.0.2.53"));
-    let tenant = &w.state.tenants[&tenant(1)];
-    let check = |deletion: &dyn Fn(&mut Consequences<'_>), expected: &[&str]| {
-        let mut list = Consequences::new(&w.state, w.now_ms);
-        deletion(&mut list);
-        let items = list.finish().items.into_iter().filter(|item| item.kind != "token");
-        let found: Vec<_> =
-            items.map(|it| format!("{} {} {}", it.effect, it.kind, it.name)).collect();
-        assert_eq!(found, expected);
-    };
-    check(
-        &|list| list.delete_nodes(tenant, &[node(1)].into()),
-        &["loses_target name wiki.net.internal"],
-    );
-    check(&|list| list.delete_nodes(tenant, &[node(2)].into()), &[]);
-    check(
-        &|list| list.delete_cvlan(tenant, &tenant.cvlans[&cvlan(1)].record),
-        &["deleted domain corp.example", "deleted name wiki.net.internal"],
-    );
-}
-
-#[test]
-fn no_new_node_gets_the_address_of_a_deleted_server_unasked() {
-    let mut w = world();
-    let address = w.stored_node(2).ipv4;
-    let next = std::net::Ipv4Addr::from_bits(address.to_bits() + 1);
-    w.ok(domain(1, ".", &address.to_string()));
-    w.ok(record(2, "printer", &next.to_string()));
-    let mut list = Consequences::new(&w.state, w.now_ms);
-    list.delete_nodes(&w.state.tenants[&tenant(1)], &[node(2)].into());
-    assert!(list.finish().items.iter().any(|it| it.effect == "loses_server" && it.name == "."));
-    w.ok(delete_node(2));
-    // Beyond the quarantine.
-    w.now_ms += 1_800_000;
-    w.ok(node_create(1, 1, 4, "laptop"));
-    w.ok(token_with(5, json!({})));
-    w.register(machine_with_token(5)).unwrap();
-    assert!([4, 5].iter().all(|n| w.stored_node(*n).ipv4 > next));
-    w.ok(update(4, json!({"address": address})));
 }
 
 #[test]

@@ -6,25 +6,24 @@
 //! ```
 //! A report holds for one version of its vrouter, so a rollback withdraws the server from new files.
 
-use crate::fault::table::{BACKUP_DNS_DOWN, VROUTER_OFFLINE};
 use crate::id::{CvlanId, VRouterId};
 use crate::machine::Unreadable;
 use crate::member::address_check;
-use crate::name::sanitize_text;
 use crate::net::address::backup_dns_ipv4;
 use crate::nouns::gateway::backup_dns_record::BackupDnsRecord;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
-use crate::state::fault::{describe, new_fault};
+use crate::state::fault::describe;
 use crate::state::saved_row::{id, raw};
 use crate::state::{CvlanState, Gateway, State, TenantState, VRouter};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_base::fault::new_fault;
+use cvlan_base::fault::{BACKUP_DNS_DOWN, VROUTER_OFFLINE};
 use cvlan_proto::v1::{self, gateway_event::Kind};
 use std::net::Ipv4Addr;
 
-/// Maximum length of a report's error, in bytes.
-const ERROR_MAX: usize = 300;
+pub use cvlan_base::gateway::clean_error;
 
 impl BackupDnsRecord {
     pub(super) fn of(event: &v1::GatewayBackupDnsReported) -> Self {
@@ -155,13 +154,6 @@ pub(super) fn record_report(
         version: vrouter.joined.as_ref().map(|it| it.version.to_string()).unwrap_or_default(),
     };
     Ok(Some(Kind::BackupDnsReported(reported)))
-}
-
-/// A report's error as it is recorded.
-pub fn clean_error(error: &str) -> String {
-    let mut error = sanitize_text(error);
-    error.truncate(error.floor_char_boundary(ERROR_MAX));
-    error
 }
 
 pub(super) fn random_report(rng: &mut Rng) -> v1::BackupDnsReport {

@@ -27,13 +27,10 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Maximum number of gateways per vrouter.
-pub const GATEWAYS_MAX: usize = 1_000;
+pub use cvlan_base::gateway::{FAILOVER_TIMEOUT_MS, GATEWAYS_MAX};
+
 /// Maximum number of vrouters per gateway.
 const VROUTERS_MAX: usize = 2;
-/// A vrouter's gateways fail over, where possible, after the leader has had no heartbeat from it
-/// for this long.
-pub const FAILOVER_TIMEOUT_MS: u64 = 2_500;
 /// A standby takes over only if the leader has had a heartbeat from it within this time.
 pub const CONNECTED_MS: u64 = 1_500;
 /// Size of a sealed private key: 32 bytes of key, 32 of public key and 16 of tag.
@@ -109,7 +106,7 @@ impl Gateway {
 
     /// Returns true if this vrouter can be the active one. Until the gateway has a key, either
     /// vrouter can generate it.
-    pub(crate) fn can_be_hosted_by(&self, vrouter: VRouterId) -> bool {
+    pub fn can_be_hosted_by(&self, vrouter: VRouterId) -> bool {
         self.vrouters.contains(&vrouter)
             && (self.node.is_none() || self.keys.contains_key(&vrouter))
     }

@@ -83,7 +83,7 @@ fn check_assignable(cvlan: &Cvlan, address: IpAddr) -> Result<(), Rejection> {
 }
 
 /// The addresses of a CVLAN that one command may assign.
-pub(crate) struct Pools<'t> {
+pub struct Pools<'t> {
     tenant: &'t TenantState,
     cvlan: &'t CvlanState,
     pool4: Cow<'t, Pool>,
@@ -98,11 +98,7 @@ impl<'t> Pools<'t> {
     }
 
     /// The IPv4 and the IPv6 pool, for a caller that has chosen its addresses.
-    pub(crate) fn parts(
-        tenant: &'t TenantState,
-        cvlan: &'t CvlanState,
-        ctx: &Context,
-    ) -> (Pool, Pool) {
+    pub fn parts(tenant: &'t TenantState, cvlan: &'t CvlanState, ctx: &Context) -> (Pool, Pool) {
         let Self { pool4, pool6, .. } = Self::with_reservation(tenant, cvlan, ctx, None);
         (pool4.into_owned(), pool6.into_owned())
     }
@@ -268,7 +264,7 @@ pub(super) fn change_address(
 
 /// Moves several nodes, each to an address that is free or that another of them releases. An error has the index of its move.
 /// Two nodes may share an address between the events, so apply them only to a copy of the state.
-pub(crate) fn change_addresses(
+pub fn change_addresses(
     tenant: &TenantState,
     ctx: &Context,
     moves: &[(&Node, IpAddr)],

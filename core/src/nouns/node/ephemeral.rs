@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 pub const REMOVALS_MAX: usize = 1_000;
 
 /// The values of `NodeDeleted.cause`.
-pub(crate) const LEFT: &str = "left";
+pub const LEFT: &str = "left";
 const OFFLINE: &str = "offline";
 
 /// One uninterrupted period in which an ephemeral node is offline.

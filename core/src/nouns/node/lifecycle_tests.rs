@@ -1,81 +1,25 @@
 //! Tests of ephemeral nodes, replacements and chosen addresses.
 
 use crate::cvlan::CvlanCommand;
-use crate::generator::check_invariants;
-use crate::group::GroupCommand;
-use crate::id::{GroupId, MemberId, RouteId};
+use crate::id::RouteId;
 use crate::machine::StateMachine as _;
-use crate::node::{NewNode, Node, NodeCommand, OfflineNode, Register, Status};
+use crate::node::{NewNode, Node, NodeCommand, Register, Status};
 use crate::nouns::device::config::Configs;
 use crate::nouns::device::issue::IssueConfig;
-use crate::presence::{PresenceCommand, Transition};
 use crate::route::RouteCommand;
-use crate::sentence::Names;
-use crate::state::TenantState;
 use crate::sync::network_map::node_view;
-use crate::testing::{
-    World, cvlan_create, given, key, machine, node, node_create, tenant, token, user_create,
+use crate::testing::fleet::{
+    GROUP, ROUTE, delete, fleet, group_of, leave, machine_with_token, presence, route_via,
+    token_with, update,
 };
-use crate::tests::saved;
+use crate::testing::{cvlan_create, key, machine, node, node_create, tenant, token, user_create};
 use crate::token::TokenCommand;
-use crate::{Actor, Command, Rules};
+use crate::{Actor, Command};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_proto::v1::{self, Event};
-use serde_json::{Value, json};
+use cvlan_proto::v1::{self};
+use serde_json::json;
 use uuid::Uuid;
-
-pub(crate) const GROUP: GroupId = GroupId(Uuid::from_u128(0x8100));
-const ROUTE: RouteId = RouteId(Uuid::from_u128(0x9100));
-
-/// Creates token `n`, for one machine of CVLAN `net` unless the fields differ.
-pub(crate) fn token_with(n: u128, fields: Value) -> Command {
-    let mut request = json!({"cvlan": "net", "maxUses": 1, "expiresInSeconds": 3600});
-    request.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-    let request = serde_json::from_value(request).unwrap();
-    Command::Token(TokenCommand::Add { tenant: tenant(1), id: token(n), key: key(1), request })
-}
-
-/// Machine `n` with token `n`.
-pub(crate) fn machine_with_token(n: u128) -> Register {
-    Register { token: token(n), ..machine(n) }
-}
-
-pub(crate) fn update(n: u128, fields: Value) -> Command {
-    let request = serde_json::from_value(fields).unwrap();
-    Command::Node(NodeCommand::Change { tenant: tenant(1), id: node(n), request })
-}
-
-fn delete(n: u128) -> Command {
-    Command::Node(NodeCommand::Delete { tenant: tenant(1), id: node(n) })
-}
-
-/// Machine `n` leaves node `id`.
-pub(crate) fn leave(id: u128, n: u8) -> Command {
-    Command::Node(NodeCommand::Leave { tenant: tenant(1), id: node(id), csr_key_hash: [n; 32] })
-}
-
-pub(crate) fn group_of(nodes: &[u128]) -> Command {
-    let nodes = nodes.iter().map(|n| node(*n).text()).collect();
-    let request = v1::GroupCreateRequest { name: "jobs".into(), nodes, ..Default::default() };
-    Command::Group(GroupCommand::Create { tenant: tenant(1), id: GROUP, request })
-}
-
-pub(crate) fn route_via(n: u128, prefix: &str) -> Command {
-    let (prefix, via) = (prefix.to_owned(), node(n).text());
-    let request = v1::RouteCreateRequest { prefix, via, ..Default::default() };
-    Command::Route(RouteCommand::Create { tenant: tenant(1), id: ROUTE, request })
-}
-
-fn presence(n: u128, online: bool) -> Command {
-    let transitions = vec![Transition { node: node(n), session: 7, online }];
-    let (tenant, member) = (tenant(1), MemberId::FOUNDER);
-    Command::Presence(PresenceCommand::Report { tenant, member, transitions })
-}
-
-fn remove(nodes: Vec<OfflineNode>) -> Command {
-    Command::Node(NodeCommand::RemoveEphemeral { tenant: tenant(1), nodes })
-}
 
 /// Devices with consecutive numbers from 20. An empty address is automatic.
 fn devices_at(addresses: &[&str]) -> Command {
@@ -91,100 +35,6 @@ fn devices_at(addresses: &[&str]) -> Command {
     };
     let items = addresses.iter().zip(20..).map(item).collect();
     Command::Node(NodeCommand::Add { tenant: tenant(1), items })
-}
-
-impl World {
-    /// Registers machine `n` with a new token `n`.
-    pub(crate) fn admit(&mut self, n: u128, fields: Value) {
-        self.ok(token_with(n, fields));
-        self.register(machine_with_token(n)).unwrap();
-    }
-
-    fn first_tenant(&self) -> &TenantState {
-        &self.state.tenants[&tenant(1)]
-    }
-
-    pub(crate) fn stored_node(&self, n: u128) -> &Node {
-        &self.first_tenant().nodes[&node(n)]
-    }
-
-    fn offline(&self) -> Vec<OfflineNode> {
-        self.first_tenant().offline_ephemeral_nodes().collect()
-    }
-
-    fn shown_token(&self, n: u128) -> v1::Token {
-        self.first_tenant().token_proto(&self.first_tenant().tokens[&token(n)], self.now_ms)
-    }
-
-    /// Continues from a snapshot of the state.
-    pub(crate) fn restart(&mut self) {
-        check_invariants(&self.state).unwrap();
-        self.state = Rules::load(&saved(&self.state)).unwrap();
-    }
-
-    fn sentences(&mut self, command: Command) -> Vec<String> {
-        let before = self.state.clone();
-        let parts = |event: &Event| Names::describe_in(&[&before], event).parts;
-        let events = self.ok(command);
-        events.iter().map(|event| parts(event).into_iter().map(|it| it.text).collect()).collect()
-    }
-}
-
-/// CVLAN `net` has the permanent machine `web` (node 1, 10.0.0.2, tags a and b) and the ephemeral `job` (node 3).
-pub(crate) fn fleet() -> World {
-    let mut w = given();
-    w.register(machine(1)).unwrap();
-    w.admit(3, json!({"ephemeral": true, "node": "job"}));
-    w
-}
-
-#[test]
-fn an_offline_node_is_removed_unless_it_changed_since_the_leader_saw_it() {
-    let cases = [
-        (vec![], true),
-        (vec![group_of(&[3]), route_via(3, "0.0.0.0/0")], true),
-        (vec![presence(3, true)], false),
-        (vec![presence(3, true), presence(3, false)], false),
-        (vec![update(3, json!({"status": "disabled"}))], false),
-        (vec![delete(3)], false),
-        (
-            vec![
-                token_with(4, json!({"ephemeral": true, "node": "job"})),
-                Command::Node(NodeCommand::Register(Box::new(machine_with_token(4)))),
-            ],
-            false,
-        ),
-    ];
-    for (between, is_removed) in cases {
-        let (mut w, case) = (fleet(), format!("{between:?}"));
-        let seen = w.offline();
-        assert_eq!(seen, [OfflineNode { id: node(3), since_ms: w.now_ms }]);
-        let permanent = OfflineNode { id: node(1), since_ms: w.now_ms };
-        w.now_ms += 1_000;
-        between.into_iter().for_each(|command| drop(w.ok(command)));
-        w.restart();
-        let removed = w.sentences(remove([&seen[..], &seen[..], &[permanent]].concat()));
-        let sentence = "node job removed from net: it is ephemeral, and its machine stayed offline";
-        assert_eq!(removed, Vec::from_iter(is_removed.then_some(sentence)), "{case}");
-        w.restart();
-        assert_eq!(w.state.node_lapsed(node(3)), is_removed, "{case}");
-    }
-}
-
-#[test]
-fn only_the_current_machine_of_an_ephemeral_node_leaves() {
-    let mut w = fleet();
-    let actor = |n| Actor::Node(node(n), String::new());
-    assert_eq!(w.when(actor(1), leave(1, 1)).unwrap(), [], "web is permanent");
-    assert_eq!(w.when(actor(1), leave(3, 3)).unwrap_err().code, "forbidden");
-    w.admit(4, json!({"ephemeral": true, "node": "job"}));
-    assert_eq!(w.when(actor(3), leave(3, 3)).unwrap(), [], "machine 3 was replaced");
-    let sentence = "node job removed from net: it is ephemeral, and its machine left";
-    assert_eq!(w.sentences(leave(3, 4)), [sentence]);
-    for (n, is_remembered) in [(3, true), (4, false)] {
-        w.ok(Command::Token(TokenCommand::Delete { tenant: tenant(1), id: token(n) }));
-        assert_eq!(w.state.node_lapsed(node(3)), is_remembered);
-    }
 }
 
 #[test]

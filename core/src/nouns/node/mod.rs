@@ -1,12 +1,12 @@
 //! Nodes: the machines and devices of a CVLAN. Only the controller decides a node's CVLAN and
 //! address.
 
-pub(crate) mod address;
+pub mod address;
 pub mod authorization;
 pub(crate) mod bulk_change;
 pub(crate) mod change;
 pub(crate) mod details;
-pub(crate) mod ephemeral;
+pub mod ephemeral;
 pub(crate) mod index;
 pub mod own;
 mod owned_name;
@@ -637,7 +637,7 @@ fn indexes_text_changes(state: &State) -> bool {
 }
 
 #[cfg(test)]
-pub(crate) mod lifecycle_tests;
+mod lifecycle_tests;
 #[cfg(test)]
 mod own_tests;
 
@@ -886,7 +886,7 @@ mod tests {
         for _ in 0..2 {
             let events = w.ok(upgrade(node(1), "2.0"));
             assert_eq!(
-                crate::event::level::event_level_min(events[0].body.as_ref().unwrap()),
+                crate::event_level::event_level_min(events[0].body.as_ref().unwrap()),
                 LEVEL_7
             );
             let wanted = wanted(&w).unwrap();

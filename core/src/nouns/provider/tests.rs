@@ -9,8 +9,9 @@ use crate::id::{ApiKeyId, Epoch, GroupId};
 use crate::machine::StateMachine as _;
 use crate::settings::{RevertScope, diff, plan_revert};
 use crate::state::{Role, User};
+use crate::testing::provider::{create_in, edit, login, provider};
+use crate::testing::saved;
 use crate::testing::{World, given, tenant, token, user, user_create};
-use crate::tests::saved;
 use crate::user::UserCommand;
 use crate::{Actor, Command, Rules};
 use serde_json::{Value, json};
@@ -19,31 +20,6 @@ use uuid::Uuid;
 const IT: GroupId = GroupId(Uuid::from_u128(0x8001));
 const OPS: GroupId = GroupId(Uuid::from_u128(0x8002));
 const GOOGLE: &str = "https://accounts.google.com";
-
-pub(crate) fn provider(n: u128) -> ProviderId {
-    ProviderId(Uuid::from_u128(0x9000 + n))
-}
-
-fn change(tenant: TenantId, n: u128, body: Value) -> Box<ProviderChange> {
-    let mut request: v1::ProviderRequest = serde_json::from_value(body).unwrap();
-    let seal = |text: String| Sealed { ciphertext: text.into_bytes(), ..Sealed::default() };
-    let client_secret = request.client_secret.take().map(seal);
-    Box::new(ProviderChange { tenant, id: provider(n), request, client_secret })
-}
-
-/// Creates provider `pN`. `settings` overrides a valid request.
-pub(crate) fn create_in(tenant: TenantId, n: u128, settings: Value) -> Command {
-    let mut body = json!({
-        "name": format!("p{n}"), "issuer": "https://id.example.com/realms/acme",
-        "clientId": "cvlan", "clientSecret": "s", "webUrl": "https://vpn.example.com/",
-    });
-    body.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
-    Command::Provider(ProviderCommand::Create(change(tenant, n, body)))
-}
-
-pub(crate) fn edit(body: Value) -> Command {
-    Command::Provider(ProviderCommand::Update(change(tenant(1), 1, body)))
-}
 
 fn remove() -> Command {
     Command::Provider(ProviderCommand::Delete { tenant: tenant(1), id: provider(1) })
@@ -54,16 +30,6 @@ fn world(settings: Value) -> World {
     let mut w = given();
     w.ok(create_in(tenant(1), 1, settings));
     w
-}
-
-/// A login at provider `n`. A new user's id depends only on the provider and the subject.
-pub(crate) fn login(n: u128, subject: &str, name: &str, groups: Option<&[&str]>) -> Command {
-    let new_id = user(100 + n * 10_000 + subject.bytes().map(u128::from).sum::<u128>());
-    let groups = groups.map(|groups| groups.iter().map(|it| (*it).to_owned()).collect());
-    let (subject, name) = (subject.to_owned(), name.to_owned());
-    let login =
-        VerifiedLogin { provider: provider(n), subject, name, groups, is_email_unverified: false };
-    Command::User(UserCommand::Login { new_id, login })
 }
 
 /// Logs the subject `a` in at provider 1. Returns the user's role, or the rejection's code.

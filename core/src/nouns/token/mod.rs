@@ -1,52 +1,38 @@
 //! Registration tokens, with which machines enrol. A token is signed and carries the controllers'
 //! URLs and the CA pin. Uses are counted in the log, so that the limit holds across all
 //! controllers.
-//!
-//! ```text
-//! cvj_ + base64url( claims (protobuf TokenClaims) ‖ 64-byte Ed25519 signature over "cvlan-token-v1\0" ‖ claims )
-//! ```
 
 mod lifecycle;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::crypto::key_proof::mac;
 use crate::cvlan::cvlan_unknown;
 use crate::event::{Fact, LEVEL_8, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{CvlanId, Key, KeyId, NodeId, Seq, TenantId, TokenId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
-use crate::name::{clean_pasted_secret, tags_check, text_check};
+use crate::name::{tags_check, text_check};
 use crate::noun::Noun;
 use crate::nouns::device::normalize_tags;
 use crate::rejection::{Rejection, check_limit, level_needed};
 use crate::state::saved_row::{self, Rows, array, id, raw};
 use crate::state::{State, TenantState};
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
 use cvlan_proto::Message;
-use cvlan_proto::v1::{self, TokenClaims, event::Body, saved_row::Row, token_event::Kind};
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
-use hmac::{Hmac, Mac};
+use cvlan_proto::v1::{self, event::Body, saved_row::Row, token_event::Kind};
+use hmac::Mac;
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 use std::sync::Arc;
-use uuid::Uuid;
 
 pub use crate::state::Token;
+pub use cvlan_base::token::registration::*;
 
-pub const PREFIX: &str = "cvj_";
-/// Maximum length of a token in bytes.
-pub const TOKEN_MAX: usize = 8192;
 /// Maximum number of machines that one token may enrol.
 pub const USES_MAX: u32 = 1_000_000;
 /// Maximum number of tokens per tenant, including expired ones that are not yet deleted.
 pub const TOKENS_MAX: usize = 100_000;
 /// Minimum and maximum token lifetime in milliseconds.
 pub const LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
-
-const DOMAIN: &[u8] = b"cvlan-token-v1\0";
-const SIGNATURE_BYTES: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TokenCommand {
@@ -166,42 +152,6 @@ pub fn token_unknown() -> Rejection {
     )
 }
 
-/// A parsed token. Its claims are unverified until [`token_verify`].
-#[derive(Clone, Debug, PartialEq)]
-pub struct ParsedToken {
-    pub claims: TokenClaims,
-    signed: Vec<u8>,
-    signature: [u8; SIGNATURE_BYTES],
-}
-
-impl ParsedToken {
-    /// The claimed tenant.
-    pub fn tenant(&self) -> TenantId {
-        TenantId(uuid_of(&self.claims.tenant_id))
-    }
-
-    /// The claimed token ID.
-    pub fn token(&self) -> TokenId {
-        TokenId(uuid_of(&self.claims.token_id))
-    }
-
-    /// The claimed signing key.
-    pub fn key(&self) -> KeyId {
-        KeyId(uuid_of(&self.claims.key_id))
-    }
-}
-
-fn uuid_of(bytes: &[u8]) -> Uuid {
-    Uuid::from_slice(bytes).unwrap_or_default()
-}
-
-fn malformed() -> Rejection {
-    Rejection::invalid(
-        "token_malformed",
-        "this is not a valid registration token; copy the whole token, starting with cvj_",
-    )
-}
-
 fn expired() -> Rejection {
     Rejection::unproven("token_expired", "this token has expired; ask for a new one")
 }
@@ -214,36 +164,6 @@ fn token_invalid() -> Rejection {
     )
 }
 
-/// Signs the claims and encodes them as a token.
-pub fn token_sign(claims: &TokenClaims, seed: &[u8; 32]) -> String {
-    let mut bytes = claims.encode_to_vec();
-    let signature = SigningKey::from_bytes(seed).sign(&[DOMAIN, &bytes].concat());
-    bytes.extend_from_slice(&signature.to_bytes());
-    format!("{PREFIX}{}", BASE64URL.encode(bytes))
-}
-
-/// Parses a token without verifying it.
-pub fn token_parse(text: &str) -> Result<ParsedToken, Rejection> {
-    let text = clean_pasted_secret(text);
-    if text.len() > TOKEN_MAX {
-        return Err(malformed());
-    }
-    let bytes =
-        text.strip_prefix(PREFIX).and_then(|t| BASE64URL.decode(t).ok()).ok_or_else(malformed)?;
-    let at = bytes.len().checked_sub(SIGNATURE_BYTES).ok_or_else(malformed)?;
-    let (signed, signature) = bytes.split_at(at);
-    let claims = TokenClaims::decode(signed).map_err(|_| malformed())?;
-    let ids = [&claims.token_id, &claims.tenant_id, &claims.cvlan_id, &claims.key_id];
-    if ids.iter().any(|id| id.len() != 16) || claims.ca_spki_sha256.len() != 32 {
-        return Err(malformed());
-    }
-    Ok(ParsedToken {
-        claims,
-        signed: signed.to_vec(),
-        signature: signature.try_into().map_err(|_| malformed())?,
-    })
-}
-
 /// Verifies the signature against the claimed tenant's keys. `decide` checks expiry and uses
 /// against the head; this checks only the expiry of a deleted token.
 pub fn token_verify(state: &State, token: &ParsedToken, now_ms: u64) -> Result<(), Rejection> {
@@ -254,10 +174,9 @@ pub fn token_verify(state: &State, token: &ParsedToken, now_ms: u64) -> Result<(
         .iter()
         .find(|k| k.id == token.key())
         .ok_or_else(token_invalid)?;
-    let key = VerifyingKey::from_bytes(&key.public_key).map_err(|_| token_invalid())?;
-    let message = [DOMAIN, &token.signed].concat();
-    key.verify_strict(&message, &Signature::from_bytes(&token.signature))
-        .map_err(|_| token_invalid())?;
+    if !token.is_signed_by(&key.public_key) {
+        return Err(token_invalid());
+    }
     // Tokens are deleted some time after they expire.
     let is_expired = token.claims.expires_at <= now_ms / 1000;
     if is_expired && !tenant.tokens.contains_key(&token.token()) { Err(expired()) } else { Ok(()) }
@@ -281,45 +200,6 @@ pub(crate) fn usable_token<'a>(
         return Err(expired());
     }
     Ok(token)
-}
-
-/// Proof that a machine holds its WireGuard key: HMAC-SHA256 under HKDF-SHA256(X25519 shared
-/// secret), over `"cvlan-register-v1" ‖ tenant ‖ token ‖ WireGuard key ‖ SHA-256(CSR DER) ‖ nonce`
-/// (RFC 2104, RFC 5869, RFC 7748).
-pub fn compute_proof(
-    shared: &[u8; 32],
-    tenant: TenantId,
-    token: TokenId,
-    wg_public: &[u8; 32],
-    csr_sha256: &[u8; 32],
-    nonce: &[u8; 16],
-) -> [u8; 32] {
-    proof_mac(shared, tenant, token, wg_public, csr_sha256, nonce).finalize().into_bytes().into()
-}
-
-/// Verifies the output of [`compute_proof`] in constant time.
-pub fn verify_proof(
-    proof: &[u8],
-    shared: &[u8; 32],
-    tenant: TenantId,
-    token: TokenId,
-    wg_public: &[u8; 32],
-    csr_sha256: &[u8; 32],
-    nonce: &[u8; 16],
-) -> bool {
-    proof_mac(shared, tenant, token, wg_public, csr_sha256, nonce).verify_slice(proof).is_ok()
-}
-
-fn proof_mac(
-    shared: &[u8; 32],
-    tenant: TenantId,
-    token: TokenId,
-    wg_public: &[u8; 32],
-    csr_sha256: &[u8; 32],
-    nonce: &[u8; 16],
-) -> Hmac<Sha256> {
-    let (tenant, token) = (tenant.0.as_bytes(), token.0.as_bytes());
-    mac(b"cvlan-register-v1", shared, &[tenant, token, wg_public, csr_sha256, nonce])
 }
 
 impl Noun for TokenCommand {
@@ -569,6 +449,10 @@ mod tests {
     use crate::node::Register;
     use crate::testing::{cvlan, given, key, machine, seed, tenant, token, token_create};
     use crate::{Actor, Command};
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL;
+    use cvlan_proto::v1::TokenClaims;
+    use uuid::Uuid;
 
     fn claims() -> TokenClaims {
         let id = |u: Uuid| u.as_bytes().to_vec();

@@ -8,7 +8,6 @@
 //! `nouns/vrouter/token.rs` defines the token that a new vrouter receives.
 
 pub mod memory;
-pub(crate) mod token;
 
 use crate::auth::access::{Permission, permit};
 use crate::auth::forward_policy::TrustedSender;
@@ -32,11 +31,11 @@ use cvlan_proto::v1::{self, event::Body, saved_row::Row, v_router_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-pub use crate::nouns::vrouter::token::{
+pub use crate::state::{VRouter, VRouterJoined};
+pub use cvlan_base::token::vrouter::{
     PREFIX, VROUTER_TOKEN_MAX, key_proof_check, key_proof_make, secret_hash, vrouter_token_make,
     vrouter_token_parse,
 };
-pub use crate::state::{VRouter, VRouterJoined};
 
 /// Maximum number of vrouters, including those that have not joined yet.
 pub const VROUTERS_MAX: usize = 256;

@@ -1,16 +1,16 @@
 //! Tests with an agent that follows records and domains, over one stream or with a new session for each change.
 
 use super::*;
-use crate::dns::tests::{delete, delete_node, domain, edit, record, rename_cvlan};
 use crate::generator::{Generator, check_invariants};
 use crate::id::{Epoch, MemberId, NodeId};
 use crate::machine::StateMachine as _;
 use crate::node::Status;
-use crate::node::lifecycle_tests::route_via;
 use crate::presence::{PresenceCommand, Transition};
 use crate::state::name_table::NAME_TOMBSTONES_MAX;
 use crate::sync::network_map::{GATEWAYS, NAMES, scopes};
 use crate::sync::{LEARNS, Output, SharedOutput, SharedPeers, View};
+use crate::testing::dns::{delete, delete_node, domain, edit, record, rename_cvlan};
+use crate::testing::fleet::route_via;
 use crate::testing::{World, given, machine, node, node_create, tenant};
 use crate::{Command, Rules};
 use cvlan_proto::v1::{SyncFrame, sync_frame::Frame};
@@ -160,7 +160,7 @@ fn many_rows_are_split_and_evicted_tombstones_cause_a_full_map() {
         w.ok(create(1));
         w.ok(delete(1));
     }
-    w.state = Rules::load(&crate::tests::saved(&w.state)).unwrap();
+    w.state = Rules::load(&crate::testing::saved(&w.state)).unwrap();
     assert_eq!((agent.sync(&w), agent.rows.len()), ("m".to_owned(), 1));
 }
 
@@ -188,7 +188,7 @@ fn an_exit_node_answers_dns_only_while_its_agent_has_the_feature() {
         (report(1, false), true, 0),
     ] {
         assert_eq!(wakes(&mut w, command), is_woken);
-        w.state = Rules::load(&crate::tests::saved(&w.state)).unwrap();
+        w.state = Rules::load(&crate::testing::saved(&w.state)).unwrap();
         let found = [&mut agent, &mut old].map(|agent| (agent.sync(&w), agent.dns_exits.len()).1);
         assert_eq!(found, [expected, 0]);
     }
@@ -213,7 +213,7 @@ fn a_map_and_its_deltas_equal_the_full_map() {
                 events.iter().flat_map(|event| scopes(&w.state, event)).collect();
             if step % 40 == 0 {
                 check_invariants(&w.state).unwrap();
-                w.state = Rules::load(&crate::tests::saved(&w.state)).unwrap();
+                w.state = Rules::load(&crate::testing::saved(&w.state)).unwrap();
                 crate::state::snapshot::set_loaded_at(&mut w.state, Seq(w.seq));
                 agents.values_mut().for_each(|agent| agent.session = None);
             }

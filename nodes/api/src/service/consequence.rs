@@ -6,7 +6,6 @@ use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, cvlan, group, lineage, node, route, user};
 use cvlan_core::State;
 use cvlan_core::api_key::api_key_unknown;
-use cvlan_core::consequence::Consequences;
 use cvlan_core::gateway::no_gateway;
 use cvlan_core::id::{ApiKeyId, Key, TenantId, UserId};
 use cvlan_core::node::NODES_CHANGED_MAX;
@@ -14,6 +13,7 @@ use cvlan_core::state::TenantState;
 use cvlan_core::vrouter::vrouter_unknown;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use cvlan_views::consequence::Consequences;
 use std::collections::BTreeSet;
 
 type Listed = Result<Output<v1::ConsequenceList>, Problem>;

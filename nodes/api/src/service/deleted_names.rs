@@ -9,10 +9,10 @@ use cvlan_core::State;
 use cvlan_core::auth::access::Permission;
 use cvlan_core::id::Seq;
 use cvlan_core::policy::selector::{Pairs, Term};
-use cvlan_core::sentence::name_in;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use cvlan_views::sentence::name_in;
 use std::collections::BTreeMap;
 use uuid::Uuid;
 

@@ -11,13 +11,13 @@ use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::State;
 use cvlan_core::auth::access::Role;
-use cvlan_core::consequence::Consequences;
 use cvlan_core::id::{
     ApiKeyId, Key, MemberId, NodeId, ProviderId, SiteId, TokenId, UserId, VRouterId,
 };
 use cvlan_projections::{AuditQuery, Creation, Error, Grant, Views};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use cvlan_views::consequence::Consequences;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use uuid::Uuid;
 

@@ -25,7 +25,14 @@ const CONSTRUCTORS: [(&str, u16); 9] = [
 ];
 
 fn controller_code() -> String {
-    let paths = ["core/src", "nodes/api/src", "raft/src/error.rs", "projections/src/error.rs"];
+    let paths = [
+        "core/base/src",
+        "core/src",
+        "core/views/src",
+        "nodes/api/src",
+        "raft/src/error.rs",
+        "projections/src/error.rs",
+    ];
     paths.map(|path| product_code(&root().join(path))).concat()
 }
 

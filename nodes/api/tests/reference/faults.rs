@@ -26,5 +26,5 @@ fn the_page_matches_the_table() {
             .map(str::to_owned)
     });
     let table = table(["code", "severity", "title", "meaning", "what to do"], rows);
-    check_page("faults.md", "core/src/fault/table.rs", &format!("{INTRODUCTION}\n{table}"));
+    check_page("faults.md", "core/base/src/fault/table.rs", &format!("{INTRODUCTION}\n{table}"));
 }

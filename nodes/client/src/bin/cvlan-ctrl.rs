@@ -3,10 +3,10 @@
 use anyhow::{Context, Result};
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use cvlan_base::net::address::prefix_parse;
+use cvlan_base::version;
 use cvlan_client::ctrl::{self, Exit, HostsFile, Settings, status};
 use cvlan_client::names_mode::NamesMode;
-use cvlan_core::net::address::prefix_parse;
-use cvlan_core::version;
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, proxy};
 use ipnet::IpNet;

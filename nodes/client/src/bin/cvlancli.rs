@@ -3,12 +3,12 @@
 use anyhow::{Result, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::CompleteEnv;
+use cvlan_base::rejection::with_causes;
+use cvlan_base::version;
 use cvlan_client::ctrl::{self, status::DaemonLocation};
 use cvlan_client::tool::{
     Format, debug, exit, join, nc, netcheck, peers, ping, settings, status, update,
 };
-use cvlan_core::rejection::with_causes;
-use cvlan_core::version;
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;

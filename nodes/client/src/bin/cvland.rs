@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
+use cvlan_base::version;
 use cvlan_client::cvland::{Daemon, RunMark, SearchMode, remove_dns_guard, serve, watchdog};
 use cvlan_client::names_mode::NamesMode;
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
-use cvlan_core::version;
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, local, proxy, store};
 use cvlan_system::network_watch::{NETWORK_GONE, container_network_gone};

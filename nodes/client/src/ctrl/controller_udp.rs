@@ -1,7 +1,7 @@
 //! Sends STUN requests to controllers. A controller also serves STUN on its port over UDP, unless a
 //! firewall drops it.
 
-use cvlan_core::net::stun::{TransactionId, parse_response, request};
+use cvlan_base::net::stun::{TransactionId, parse_response, request};
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! in order.
 
 use super::{Shared, controllers};
-use cvlan_core::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
+use cvlan_base::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_link::URLS_MAX;
 use cvlan_link::feed::{Change, DataPlane, FeedError};
 use cvlan_link::local::{Client, Config, LocalError, Relays, Reply, Request, Status, StatusQuery};

@@ -10,7 +10,7 @@
 //! responding over UDP proves that the fault is local.
 
 use super::{Shared, controller_udp, online};
-use cvlan_core::fault::gateway_unreached;
+use cvlan_base::fault::gateway_unreached;
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use cvlan_link::local::{AWAY, PeerState, Status, UNREACHED};
 use cvlan_proto::v1;

@@ -2,7 +2,7 @@
 
 use super::Shared;
 use super::gateway_reachability::GatewayReach;
-use cvlan_core::fault::{
+use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, IPV6_OFF, NETWORK_DOWN, TUNNEL_DOWN, new_fault,
     rules_unenforced,
 };

@@ -1,6 +1,6 @@
 //! Generates hosts file lines for a CVLAN's machines. No I/O.
 
-use cvlan_core::name::{DOMAIN, RESERVED_LABELS, name_check};
+use cvlan_base::name::{DOMAIN, RESERVED_LABELS, name_check};
 use cvlan_proto::v1;
 use cvlan_system::name_table::entries;
 use std::collections::{BTreeMap, BTreeSet};

@@ -29,7 +29,7 @@ pub mod status;
 pub(crate) mod token_file;
 pub(crate) mod upgrade;
 
-use cvlan_core::id::Checkpoint;
+use cvlan_base::id::Checkpoint;
 use cvlan_link::feed::Queue;
 use cvlan_link::local::{self, StatusQuery, Warning};
 use cvlan_link::store::{Store, StoreError};

@@ -2,8 +2,8 @@
 //! unreachable peer from an offline one.
 
 use super::status::Status;
-use cvlan_core::fault::{Severity, severity_of};
-use cvlan_core::sync::ONLINE_MAX;
+use cvlan_base::fault::{Severity, severity_of};
+use cvlan_base::sync::ONLINE_MAX;
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use serde::Deserialize;
 use std::collections::BTreeSet;

@@ -10,7 +10,7 @@ use super::{
 use crate::ctrl::upgrade::UpgradeRequest;
 use crate::names_mode::NamesMode;
 use anyhow::{Context, Result, bail};
-use cvlan_core::name::{TEXT_MAX, clean_pasted_secret, sanitize_text};
+use cvlan_base::name::{TEXT_MAX, clean_pasted_secret, sanitize_text};
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::daemon;
 use cvlan_link::enrol::{self, EnrolError, MachineInfo, Prover};

@@ -2,7 +2,7 @@
 
 use super::{CtrlRequest, RESPONSE_TIMEOUT, public_status};
 use anyhow::{anyhow, bail};
-use cvlan_core::fault::{Severity, severity_of};
+use cvlan_base::fault::{Severity, severity_of};
 use cvlan_link::local::{
     self, CLOCK_BEHIND, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, LocalError,
     PeerState, RELAYED, RuleCount, Warning,

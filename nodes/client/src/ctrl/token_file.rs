@@ -3,7 +3,7 @@
 //! A multi-use token left on disk would let a stolen machine enrol again as a new node.
 
 use anyhow::{Context, Result};
-use cvlan_core::name::clean_pasted_secret;
+use cvlan_base::name::clean_pasted_secret;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;

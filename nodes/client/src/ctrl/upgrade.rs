@@ -7,8 +7,8 @@
 //! ```
 
 use crate::update::{ASKED, DIRECTORY, FAILED, Failure, FailureCode, LAUNCHER};
-use cvlan_core::fault::{NOT_PACKAGED, upgrade_failed};
-use cvlan_core::version;
+use cvlan_base::fault::{NOT_PACKAGED, upgrade_failed};
+use cvlan_base::version;
 use cvlan_proto::{Timestamp, v1};
 use std::cell::RefCell;
 use std::fs;
@@ -158,7 +158,7 @@ mod tests {
             (FailureCode::Unknown, &["upgrade_failed"]),
         ] {
             let sent = faults_of(&Failure::new(code, NOT_PACKAGED), "9.0.0");
-            let received = cvlan_core::fault::faults_read(&sent);
+            let received = cvlan_base::fault::faults_read(&sent);
             assert_eq!(received.iter().map(|fault| &fault.code).collect::<Vec<_>>(), codes);
             assert!(sent[0].detail.contains("9.0.0") && sent[0].detail.contains(NOT_PACKAGED));
         }

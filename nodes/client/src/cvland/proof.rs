@@ -2,8 +2,8 @@
 //! daemon.
 
 use super::Daemon;
-use cvlan_core::id::{TenantId, TokenId};
-use cvlan_core::token::compute_proof;
+use cvlan_base::id::{TenantId, TokenId};
+use cvlan_base::token::registration::compute_proof;
 use cvlan_link::local::{Challenge, Proof, Reply};
 use cvlan_tunnel::Tunnel;
 use uuid::Uuid;

@@ -10,8 +10,8 @@
 //! one.
 
 use bytes::{Bytes, BytesMut};
-use cvlan_core::id::NodeId;
-use cvlan_core::net::relay::{
+use cvlan_base::id::NodeId;
+use cvlan_base::net::relay::{
     Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof,
 };
 use cvlan_link::controller::{ConnectionAddrs, ControllerClient, ControllerUrl, Stream};

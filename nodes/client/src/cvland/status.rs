@@ -2,7 +2,7 @@
 
 use super::Daemon;
 use super::config::Peer;
-use cvlan_core::fault::IPV6_OFF;
+use cvlan_base::fault::IPV6_OFF;
 use cvlan_dataplane::report::{connection_counts, drop_counters, dropped, rule_count};
 use cvlan_link::local::{
     AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuery, UNREACHED, Warning,

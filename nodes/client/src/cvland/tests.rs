@@ -4,7 +4,7 @@ mod deltas;
 
 use super::save::ENDPOINTS_AGE_MAX;
 use super::*;
-use cvlan_core::id::{TenantId, TokenId};
+use cvlan_base::id::{TenantId, TokenId};
 use cvlan_dataplane::connections;
 use cvlan_link::local::{Challenge, Proof};
 use cvlan_proto::v1;
@@ -271,7 +271,7 @@ fn own_key_is_not_a_peer_and_the_proof_verifies() {
         };
         let public_key = <[u8; 32]>::try_from(public_key).unwrap();
         let shared = server.diffie_hellman(&PublicKey::from(public_key)).to_bytes();
-        assert!(cvlan_core::token::verify_proof(
+        assert!(cvlan_base::token::registration::verify_proof(
             &<[u8; 32]>::try_from(proof).unwrap(),
             &shared,
             TenantId(Uuid::from_bytes([1; 16])),

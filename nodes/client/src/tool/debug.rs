@@ -41,7 +41,7 @@ pub async fn show(daemon: &DaemonLocation) -> anyhow::Result<()> {
 
 /// Writes the diagnostics to a new archive, and prints its path.
 pub async fn write_bundle(daemon: &DaemonLocation, to: Option<&Path>) -> anyhow::Result<()> {
-    let about = format!("cvlancli {}", cvlan_core::version::get());
+    let about = format!("cvlancli {}", cvlan_base::version::get());
     let mut bundle = SupportBundle::new(&about);
     for (name, text) in sections(daemon).await? {
         bundle.add(&format!("{name}.txt"), &text);
@@ -61,7 +61,7 @@ fn counter_line(DropCounter { reason, packets, meaning }: &DropCounter) -> Strin
 async fn sections(daemon: &DaemonLocation) -> anyhow::Result<Vec<(&'static str, String)>> {
     let status = daemon.status().await?;
     let mut all = vec![
-        ("version", cvlan_core::version::get().to_owned()),
+        ("version", cvlan_base::version::get().to_owned()),
         ("status", serde_json::to_string_pretty(&status)?),
         ("paths", status.to_string()),
         ("drop-counters", status.drop_counters.iter().map(counter_line).collect()),

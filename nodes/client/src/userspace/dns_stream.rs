@@ -1,7 +1,7 @@
 //! Answers the proxy's connections to the CVLAN's DNS address (RFC 7766).
 
 use super::connection::Connection;
-use cvlan_core::net::address::dns_ipv4;
+use cvlan_base::net::address::dns_ipv4;
 use cvlan_dns::Server;
 use ipnet::IpNet;
 use std::io;

@@ -2,7 +2,7 @@
 //! device: the hosts file, the search domains, and then the name itself.
 
 use super::stack::Stack;
-use cvlan_core::name::DOMAIN;
+use cvlan_base::name::DOMAIN;
 use cvlan_dns::{Lookup, Server};
 use cvlan_link::network_map::NetworkMap;
 use cvlan_system::interfaces::search_domains;

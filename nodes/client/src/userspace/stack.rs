@@ -4,7 +4,7 @@
 //! [`Stack::run`] polls it for timers.
 
 use super::socket_table::{CONNECTIONS_MAX, InboundConnection, SocketTable};
-use cvlan_core::fault::CONNECTIONS_EXHAUSTED;
+use cvlan_base::fault::CONNECTIONS_EXHAUSTED;
 use cvlan_dns::PacketClient;
 use cvlan_link::local::Warning;
 use cvlan_link::network_map::{MapDiff, NetworkMap};

@@ -116,7 +116,7 @@ pub struct StatusQuery {
     pub without_peers: bool,
 }
 
-/// The input of a proof; see `cvlan_core::token::compute_proof`.
+/// The input of a proof; see `cvlan_base::token::registration::compute_proof`.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Challenge {
     /// X25519 public key from the controller's discovery.

@@ -1,7 +1,7 @@
 //! The custom records and split DNS domains of a network map.
 
 use crate::NAMES_MAX;
-use cvlan_core::name::NAME_MAX as LABEL_MAX;
+use cvlan_base::name::NAME_MAX as LABEL_MAX;
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -3,8 +3,8 @@
 //! asks for a resync.
 
 use super::{Store, StoreError};
-use cvlan_core::id::Checkpoint;
-use cvlan_core::sync::SUPPORTED_FEATURES;
+use cvlan_base::id::Checkpoint;
+use cvlan_base::sync::SUPPORTED_FEATURES;
 use rusqlite::{Connection, OptionalExtension, Transaction};
 
 /// Returns true if another version synced the peers. An older version leaves this table unchanged.

@@ -2,7 +2,7 @@
 
 use super::{Store, StoreError, features};
 use crate::NAMES_MAX;
-use cvlan_core::sync::network_map::NAMES;
+use cvlan_base::sync::agent_feature::NAMES;
 use cvlan_proto::{Message, v1};
 use rusqlite::{Connection, Transaction, params};
 

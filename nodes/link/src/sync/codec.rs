@@ -1,7 +1,7 @@
 //! Frames on the wire: a varint length, then a protobuf `SyncFrame`, at most [`FRAME_MAX`] bytes
 //! (protobuf's length-delimited form).
 
-use cvlan_core::sync::FRAME_MAX;
+use cvlan_base::sync::FRAME_MAX;
 use cvlan_proto::Message;
 use cvlan_proto::v1::SyncFrame;
 

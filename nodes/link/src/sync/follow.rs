@@ -18,11 +18,11 @@ use crate::URLS_MAX;
 use crate::backoff::Backoff;
 use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPERSEDED, UNKNOWN};
 use crate::store::StoreError;
-use cvlan_core::crypto::ca::{self, pins_checksum};
-use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
-use cvlan_core::id::Checkpoint;
-use cvlan_core::member::urls_checksum;
-use cvlan_core::sync::{DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
+use cvlan_base::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
+use cvlan_base::id::Checkpoint;
+use cvlan_base::sync::urls_checksum;
+use cvlan_base::sync::{CA_ROTATION, pins_checksum};
+use cvlan_base::sync::{DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use serde::Deserialize;
 use std::cell::{Cell, RefCell};
@@ -284,7 +284,7 @@ impl Follow {
             hello.features.extend(sink.needs_resync().then(|| LEARNS.to_owned()));
             hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
             // Polls do not report these features.
-            hello.features.extend([HEALTH, ca::FEATURE, DUPLICATES].map(str::to_owned));
+            hello.features.extend([HEALTH, CA_ROTATION, DUPLICATES].map(str::to_owned));
         }
         if let Err(error) = wire.send(hello).await {
             return Ok(StreamEnd::Broken { error, received: false });

@@ -12,7 +12,7 @@ use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
 use crate::store::StoreError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::sync::{FEATURES, HEALTH_HEADER, prefixes_feature};
+use cvlan_base::sync::{FEATURES, HEALTH_HEADER, prefixes_feature};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use serde::Deserialize;

@@ -13,10 +13,10 @@
 
 use crate::network_map::MapName;
 use crate::{NAMES_MAX, PEERS_MAX};
-use cvlan_core::id::Checkpoint;
-use cvlan_core::policy::access::merge_self_entries;
-use cvlan_core::sync::SUPPORTED_FEATURES;
-use cvlan_core::version;
+use cvlan_base::id::Checkpoint;
+use cvlan_base::policy::access::merge_self_entries;
+use cvlan_base::sync::SUPPORTED_FEATURES;
+use cvlan_base::version;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use uuid::Uuid;
 

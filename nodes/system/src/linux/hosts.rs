@@ -12,7 +12,7 @@
 //! it may be a bind mount that cannot be replaced. Other content need not be UTF-8.
 
 use crate::name_table::{NameEntry, NameTable};
-use cvlan_core::name::DOMAIN;
+use cvlan_base::name::DOMAIN;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};

@@ -3,8 +3,8 @@
 
 use super::flow::{Entry, Side};
 use crate::packet::{Content, Segment};
-use cvlan_core::policy::access::{Access, Evaluation, Sides};
-use cvlan_core::policy::port::Port;
+use cvlan_base::policy::access::{Access, Evaluation, Sides};
+use cvlan_base::policy::port::Port;
 
 /// The first ephemeral port of most systems. It only chooses the port in a drop report, never the verdict.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;

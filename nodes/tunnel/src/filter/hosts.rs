@@ -2,9 +2,9 @@
 
 use super::FastMap;
 use crate::PublicKey;
-use cvlan_core::id::NodeId;
-use cvlan_core::policy::access::{Access, Class, Sides};
-use cvlan_core::policy::external::ExternalSides;
+use cvlan_base::id::NodeId;
+use cvlan_base::policy::access::{Access, Class, Sides};
+use cvlan_base::policy::external::ExternalSides;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

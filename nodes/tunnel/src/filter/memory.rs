@@ -5,7 +5,7 @@ use super::saved::{self, SavedTableError};
 use super::table::{ENTRIES_MAX, Table};
 use super::{Dropped, Port};
 use crate::packet::{Content, Segment};
-use cvlan_core::policy::access::Access;
+use cvlan_base::policy::access::Access;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};

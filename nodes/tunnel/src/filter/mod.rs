@@ -22,7 +22,7 @@ mod verdict_cache;
 
 use crate::PublicKey;
 use crate::packet::{Content, addresses, content, later_fragments, quoted};
-use cvlan_core::policy::access::{Access, Evaluation};
+use cvlan_base::policy::access::{Access, Evaluation};
 use decision::{Decision, Pair, ambiguous_flow, decide};
 use flow::{Entry, Key, PeerTag, Side};
 use foldhash::fast::RandomState;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use verdict_cache::{CacheKey, VerdictCache};
 
-pub use cvlan_core::policy::port::Port;
+pub use cvlan_base::policy::port::Port;
 pub use hosts::FilterMember;
 pub use memory::FilterMemory;
 pub use saved::{SAVED_TABLE_BYTES_MAX, SavedTableError};

@@ -2,11 +2,11 @@
 
 use super::memory::DROPS_MAX;
 use super::*;
+use cvlan_base::id::{CvlanId, Epoch, GroupId, KeyId, NodeId, Seq, TenantId};
+use cvlan_base::machine::{Context, StateMachine};
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
-use cvlan_core::id::{CvlanId, Epoch, GroupId, KeyId, NodeId, Seq, TenantId};
-use cvlan_core::machine::{Context, StateMachine};
 use cvlan_core::node::{Device, NodeCommand};
 use cvlan_core::policy::PolicyCommand;
 use cvlan_core::policy::explain::{Subject, explain};

@@ -5,7 +5,7 @@ use crate::message::{Message, OwnKey};
 use crate::noise::Incoming;
 use crate::noise::kit::{Side, address, key, sealed};
 use crate::source_address::SourceAddresses;
-use cvlan_core::policy::access::Access;
+use cvlan_base::policy::access::Access;
 use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;

@@ -3,8 +3,8 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::CompleteEnv;
-use cvlan_core::rejection::with_causes;
-use cvlan_core::version;
+use cvlan_base::rejection::with_causes;
+use cvlan_base::version;
 use cvlan_link::output::{Format, print, print_json};
 use cvlan_vrouter::settings::SOCKET;
 use cvlan_vrouter::status::{self, Query, Show};

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::Parser;
-use cvlan_core::version;
+use cvlan_base::version;
 use cvlan_link::daemon;
 use cvlan_vrouter::settings::RawSettings;
 use cvlan_vrouter::software::Software;

@@ -2,7 +2,7 @@
 
 use super::name_server;
 use crate::gateway_plane::ExternalNetworks;
-use cvlan_core::net::address::overlap;
+use cvlan_base::net::address::overlap;
 use cvlan_proto::v1::VRouterSite;
 use cvlan_tunnel::{Config, MTU, Patch, Peer};
 use cvlan_vpp_plan::{Cvlan, Member, Number, Parts, PublicKey, Site, State, desired};

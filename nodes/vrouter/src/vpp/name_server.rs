@@ -10,7 +10,7 @@
 use super::Vpp;
 use crate::dns::Resolvers;
 use crate::switch::CvlanSwitch;
-use cvlan_core::net::address::dns_ipv4;
+use cvlan_base::net::address::dns_ipv4;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::{Config, Hub, Patch, Peer, PublicKey, TunnelError};
 use hkdf::Hkdf;

@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_core::id::{CvlanId, VRouterId};
-use cvlan_core::vrouter::{key_proof_check, vrouter_token_make};
+use cvlan_base::id::{CvlanId, VRouterId};
+use cvlan_base::token::vrouter::{key_proof_check, vrouter_token_make};
 use cvlan_link::sync::codec::{self, Decoder};
 use cvlan_link::tls::spki_sha256;
 use cvlan_proto::v1::{self, SyncFrame, VRouterTokenClaims, sync_frame::Frame};

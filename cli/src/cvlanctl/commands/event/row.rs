@@ -3,8 +3,8 @@
 use crate::api::client::Client;
 use crate::failure::Failure;
 use crate::output::print::{text, time};
-use cvlan_core::sentence::{Names, plain_text};
 use cvlan_proto::v1::{Event, Sentence};
+use cvlan_views::sentence::{Names, plain_text};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

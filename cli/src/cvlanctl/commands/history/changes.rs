@@ -7,9 +7,9 @@ use crate::failure::Failure;
 use crate::output::diff::diff_lines;
 use crate::output::print::{Format, Names, Noun, document, lines, print_message, sanitize};
 use cvlan_core::name::plural;
-use cvlan_core::sentence::{plain_text, render_actor};
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{Change, ChangeList};
+use cvlan_views::sentence::{plain_text, render_actor};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

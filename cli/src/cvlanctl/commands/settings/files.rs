@@ -7,8 +7,8 @@ use crate::commands::settings::entry::{
 };
 use crate::failure::{FAILED, Failure};
 use crate::file::io;
-use cvlan_core::document::Section;
 use cvlan_proto::v1;
+use cvlan_views::document::Section;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_saphyr::Spanned;

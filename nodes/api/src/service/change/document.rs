@@ -5,13 +5,14 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::change::commit::{Proposal, commit, planning_context, planning_head};
 use crate::service::{App, Caller, Output};
+use cvlan_core::State;
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::Origin;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
-use cvlan_core::{State, document};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use cvlan_views::document;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 

@@ -1,7 +1,7 @@
 //! The part of the daemon's state that its DNS tasks follow.
 
 use crate::cvland::config::Routes;
-use cvlan_core::net::address::dns_ipv4;
+use cvlan_base::net::address::dns_ipv4;
 use cvlan_link::network_map::NetworkMap;
 use ipnet::IpNet;
 use std::net::IpAddr;

@@ -16,7 +16,7 @@ use super::Forwarding;
 use super::firewall_drops::counters;
 use super::silent_networks::ATTEMPT_TTL_S;
 use crate::cvland::config::Forwarded;
-use cvlan_core::net::internet::non_internet_ranges;
+use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::networks::is_internet;
 use ipnet::IpNet;
 use std::cmp::Reverse;

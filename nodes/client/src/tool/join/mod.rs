@@ -12,7 +12,7 @@ use crate::tool::{Format, status};
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cvlan_core::name::clean_pasted_secret;
+use cvlan_base::name::clean_pasted_secret;
 use cvlan_link::enrol::check_token;
 use cvlan_link::local::Client;
 use cvlan_link::loopback::Callback;

@@ -1,21 +1,21 @@
 //! From a tenant's commands, through the sync, to the verdicts of each agent on external addresses.
 
 use super::*;
+use cvlan_base::id::{
+    CvlanId, Epoch, GroupId, KeyId, MemberId, RouteId, Seq, TenantId, TokenId, UserId,
+};
+use cvlan_base::machine::{Context, StateMachine as _};
+use cvlan_base::policy::access::{Evaluation, merge_self_entries};
+use cvlan_base::policy::port::Port;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::fault::faults_of_agent;
 use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
-use cvlan_core::id::{
-    CvlanId, Epoch, GroupId, KeyId, MemberId, RouteId, Seq, TenantId, TokenId, UserId,
-};
-use cvlan_core::machine::{Context, StateMachine as _};
 use cvlan_core::node::{MachineInfo, NodeCommand, Register, Status};
 use cvlan_core::policy::PolicyCommand;
-use cvlan_core::policy::access::{Evaluation, merge_self_entries};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::explain::{Subject, explain};
 use cvlan_core::policy::names::Names;
-use cvlan_core::policy::port::Port;
 use cvlan_core::policy::topology::Topology;
 use cvlan_core::presence::{PresenceCommand, Transition};
 use cvlan_core::route::RouteCommand;

@@ -10,10 +10,10 @@ use super::settings::{Filter, WebhookSettings};
 use cvlan_core::id::{Key, NodeId, Seq};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::presence::{fault_changes, transitions};
-use cvlan_core::sentence::Names;
 use cvlan_core::state::Status;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, event::Body};
+use cvlan_views::sentence::Names;
 use std::collections::BTreeSet;
 
 /// More changes of one kind in one window make a single message.

@@ -8,9 +8,9 @@ use cvlan_core::machine::StateMachine as _;
 use cvlan_core::name::sanitize_text;
 use cvlan_core::redact::prepare_for_output;
 use cvlan_core::rules::kind_of;
-use cvlan_core::sentence::plain_text;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, Fault, Sentence};
+use cvlan_views::sentence::plain_text;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -1,0 +1,312 @@
+//! IDs, sequence numbers and checkpoints, as newtypes so that they cannot be confused.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+use uuid::Uuid;
+
+macro_rules! uuid_id {
+    ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+        pub struct $name(pub Uuid);
+
+        impl $name {
+            /// Parses the text form used in events. An invalid UUID yields the nil ID, which
+            /// matches nothing. `decide` never writes one, so `apply` needs no error path.
+            pub fn of(text: &str) -> Self {
+                Self(Uuid::parse_str(text).unwrap_or_default())
+            }
+
+            /// The text form used in events. Same output as `Display`, but faster.
+            pub fn text(&self) -> String {
+                self.0.hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
+            }
+
+            pub fn is_nil(&self) -> bool {
+                self.0.is_nil()
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.0.fmt(f)
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, concat!(stringify!($name), "({})"), self.0)
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = uuid::Error;
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                Uuid::parse_str(text).map(Self)
+            }
+        }
+    )*};
+}
+
+uuid_id! {
+    /// A tenant.
+    TenantId,
+    /// A virtual network of a tenant.
+    CvlanId,
+    /// A machine in one CVLAN.
+    NodeId,
+    /// A registration token.
+    TokenId,
+    /// A user.
+    UserId,
+    /// A user's login session.
+    SessionId,
+    /// A signing key of a tenant.
+    KeyId,
+    /// A named set of nodes and users of a tenant.
+    GroupId,
+    /// A vrouter, which hosts gateways.
+    VRouterId,
+    /// A route to a subnet behind a machine.
+    RouteId,
+    /// A remote network behind a gateway.
+    SiteId,
+    /// An identity provider.
+    ProviderId,
+    /// An API key.
+    ApiKeyId,
+    /// A staged update of a tenant's machines.
+    RolloutId,
+    /// A custom DNS record or a split DNS domain.
+    NameId,
+    /// A command. The listener chooses the ID at random, and a retry keeps it.
+    CommandId,
+}
+
+/// A cluster member: its Raft node ID, which is also the seq of the event that admitted it.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
+pub struct MemberId(pub u64);
+
+impl MemberId {
+    /// The member that bootstrapped the log.
+    pub const FOUNDER: Self = Self(1);
+
+    /// The ID as a UUID, for the audit log, which stores the IDs of all nouns together.
+    pub fn uuid(self) -> Uuid {
+        Uuid::from_u128(u128::from(self.0))
+    }
+}
+
+impl fmt::Display for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for MemberId {
+    type Err = std::num::ParseIntError;
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self)
+    }
+}
+
+/// Identifies a resource that events affect. Views and deltas are keyed by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Key {
+    Tenant(TenantId),
+    Cvlan(TenantId, CvlanId),
+    Node(TenantId, NodeId),
+    Token(TenantId, TokenId),
+    /// A user of a tenant; nil = global.
+    User(TenantId, UserId),
+    Group(TenantId, GroupId),
+    Member(MemberId),
+    Vrouter(VRouterId),
+    /// The gateway of a tenant's CVLAN.
+    Gateway(TenantId, CvlanId),
+    Route(TenantId, RouteId),
+    Site(TenantId, SiteId),
+    /// An API key of a tenant; nil = the cluster's.
+    ApiKey(TenantId, ApiKeyId),
+    /// An identity provider of a tenant; nil = a global one.
+    Provider(TenantId, ProviderId),
+    /// The access rules of a tenant.
+    Policy(TenantId),
+    /// A rollout of a tenant.
+    Rollout(TenantId, RolloutId),
+    /// A custom DNS record or a split DNS domain.
+    Name(TenantId, NameId),
+}
+
+impl Key {
+    /// The resource's noun in the audit log.
+    pub fn noun(&self) -> &'static str {
+        match self {
+            Self::Tenant(_) => "tenant",
+            Self::Cvlan(..) => "cvlan",
+            Self::Node(..) => "node",
+            Self::Token(..) => "token",
+            Self::User(..) => "user",
+            Self::Provider(..) => "provider",
+            Self::Group(..) => "group",
+            Self::Member(_) => "member",
+            Self::Vrouter(_) => "vrouter",
+            Self::Gateway(..) => "gateway",
+            Self::Route(..) => "route",
+            Self::Site(..) => "site",
+            Self::ApiKey(..) => "api_key",
+            Self::Policy(_) => "policy",
+            Self::Rollout(..) => "rollout",
+            Self::Name(..) => "name",
+        }
+    }
+
+    /// The resource's ID in the audit log.
+    pub fn uuid(&self) -> Uuid {
+        match self {
+            Self::Tenant(id) | Self::Policy(id) => id.0,
+            Self::Cvlan(_, id) => id.0,
+            Self::Node(_, id) => id.0,
+            Self::Token(_, id) => id.0,
+            Self::User(_, id) => id.0,
+            Self::Provider(_, id) => id.0,
+            Self::Group(_, id) => id.0,
+            Self::Member(id) => id.uuid(),
+            Self::Vrouter(id) => id.0,
+            Self::Gateway(_, id) => id.0,
+            Self::Route(_, id) => id.0,
+            Self::Site(_, id) => id.0,
+            Self::ApiKey(_, id) => id.0,
+            Self::Rollout(_, id) => id.0,
+            Self::Name(_, id) => id.0,
+        }
+    }
+
+    /// The resource's tenant; nil = the cluster.
+    pub fn tenant(&self) -> TenantId {
+        match self {
+            Self::Tenant(tenant)
+            | Self::Policy(tenant)
+            | Self::Cvlan(tenant, _)
+            | Self::Node(tenant, _)
+            | Self::Token(tenant, _)
+            | Self::User(tenant, _)
+            | Self::Provider(tenant, _)
+            | Self::Group(tenant, _)
+            | Self::Gateway(tenant, _)
+            | Self::Route(tenant, _)
+            | Self::Site(tenant, _)
+            | Self::Rollout(tenant, _)
+            | Self::Name(tenant, _)
+            | Self::ApiKey(tenant, _) => *tenant,
+            Self::Member(_) | Self::Vrouter(_) => TenantId::default(),
+        }
+    }
+}
+
+/// An event's sequence number, from 1; 0 is the state before the first event.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
+pub struct Seq(pub u64);
+
+impl fmt::Display for Seq {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// 128-bit id of one incarnation of a log: generated at bootstrap, changed by a restore. All zero =
+/// none yet.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+pub struct Epoch(pub [u8; 16]);
+
+impl fmt::Display for Epoch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(self.0))
+    }
+}
+
+impl FromStr for Epoch {
+    type Err = CheckpointError;
+    fn from_str(text: &str) -> Result<Self, CheckpointError> {
+        let mut bytes = [0u8; 16];
+        hex::decode_to_slice(text, &mut bytes).map_err(|_| CheckpointError)?;
+        Ok(Self(bytes))
+    }
+}
+
+impl fmt::Debug for Epoch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Epoch({self})")
+    }
+}
+
+/// A position in the log up to which a client has seen all events; formatted as `32 hex . decimal`.
+///
+/// ```
+/// use cvlan_core::id::Checkpoint;
+/// let text = "000102030405060708090a0b0c0d0e0f.42";
+/// let checkpoint: Checkpoint = text.parse().unwrap();
+/// assert_eq!(checkpoint.seq.0, 42);
+/// assert_eq!(checkpoint.to_string(), text);
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The incarnation of the log.
+    pub epoch: Epoch,
+    /// The last event seen.
+    pub seq: Seq,
+}
+
+impl fmt::Display for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.epoch, self.seq)
+    }
+}
+
+/// The text is not `32 hex . decimal`.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error("a checkpoint must be 32 hex digits, a dot and a decimal number")]
+pub struct CheckpointError;
+
+impl FromStr for Checkpoint {
+    type Err = CheckpointError;
+    fn from_str(text: &str) -> Result<Self, CheckpointError> {
+        let (epoch, seq) = text.split_once('.').ok_or(CheckpointError)?;
+        let epoch = epoch.parse()?;
+        if seq.is_empty() || !seq.bytes().all(|b| b.is_ascii_digit()) {
+            return Err(CheckpointError);
+        }
+        Ok(Self { epoch, seq: Seq(seq.parse().map_err(|_| CheckpointError)?) })
+    }
+}
+
+/// The first of the member IDs that no real member has.
+pub const ABSENT: MemberId = MemberId(1 << 62);
+
+/// An X25519 public key.
+pub type WgKey = [u8; 32];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_checkpoint_is_an_error() {
+        for text in [
+            "",
+            ".",
+            "00.1",
+            "000102030405060708090a0b0c0d0e0f.",
+            "000102030405060708090a0b0c0d0e0f.+1",
+            "000102030405060708090a0b0c0d0e0f.99999999999999999999",
+            "zz0102030405060708090a0b0c0d0e0f.1",
+        ] {
+            assert_eq!(text.parse::<Checkpoint>(), Err(CheckpointError), "{text}");
+        }
+    }
+}

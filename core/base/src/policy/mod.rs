@@ -1,0 +1,6 @@
+//! The evaluator of compiled access rules. Packet filters and controllers share it, so they agree.
+
+pub mod access;
+pub mod bits;
+pub mod external;
+pub mod port;

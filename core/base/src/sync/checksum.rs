@@ -1,0 +1,33 @@
+//! Checksums by which a controller and an agent find that a list differs, without sending it.
+
+use crate::sync::agent_feature::PREFIXES;
+use cvlan_proto::v1::{self, CaPins};
+
+/// An order-independent checksum of the URLs.
+pub fn urls_checksum(urls: &[String]) -> u32 {
+    urls.iter().fold(0, |sum, url| sum ^ crc32c::crc32c(url.as_bytes()))
+}
+
+/// A checksum of the trusted and retired CAs. A client fetches them from a controller when it
+/// changes.
+pub fn pins_checksum(pins: Option<&CaPins>) -> u32 {
+    let Some(CaPins { trusted, retired }) = pins else { return 0 };
+    let retired: Vec<String> = retired.iter().map(|pin| format!("retired {pin}")).collect();
+    urls_checksum(trusted) ^ urls_checksum(&retired)
+}
+
+/// The entry of `Hello.features` that identifies an agent's stored prefixes; `None` if it has none.
+pub fn prefixes_feature(own: Option<&v1::Self_>) -> Option<String> {
+    let sum = own.map(prefixes_checksum).filter(|sum| *sum != 0)?;
+    Some(format!("{PREFIXES}={sum:08x}"))
+}
+
+/// Zero if both lists are empty.
+pub fn prefixes_checksum(own: &v1::Self_) -> u32 {
+    let lists = [("+", &own.prefixes), ("-", &own.networks_standby)];
+    lists.into_iter().fold(0, |sum, (separator, list)| {
+        let prefixes = list.clone().map(Vec::<String>::from).unwrap_or_default();
+        let parts = prefixes.iter().flat_map(|prefix| [separator, prefix.as_str()]);
+        parts.fold(sum, |sum, part| crc32c::crc32c_append(sum, part.as_bytes()))
+    })
+}

@@ -1,0 +1,29 @@
+//! The limits, timers and headers of the sync protocol that both of its ends need.
+
+pub mod agent_feature;
+mod checksum;
+
+use crate::fault::HEALTH;
+use crate::net::relay::FEATURE;
+use agent_feature::{EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS};
+
+pub use agent_feature::{CA_ROTATION, LEARNS, UPGRADE};
+pub use checksum::{pins_checksum, prefixes_checksum, prefixes_feature, urls_checksum};
+
+/// Maximum frame size in either direction.
+pub const FRAME_MAX: usize = 1 << 20;
+/// Idle time after which a heartbeat is sent.
+pub const HEARTBEAT_MS: u64 = 30_000;
+/// Silence after which the other side is considered dead.
+pub const DEAD_TIMEOUT_MS: u64 = 75_000;
+/// The header in which a polling agent advertises its features.
+pub const FEATURES: &str = "cvlan-features";
+/// The header in which a polling agent reports its health, as the base64 of the message.
+pub const HEALTH_HEADER: &str = "cvlan-health";
+/// The optional features that agents of this version support.
+pub const SUPPORTED_FEATURES: [&str; 12] = [
+    FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES, LOGIN,
+    NAMES,
+];
+/// Maximum number of nodes in one online-status query from an agent.
+pub const ONLINE_MAX: usize = 64;

@@ -1,0 +1,22 @@
+//! Commands that run other commands: change sets, rollback timers, and writes that the policy's tests have checked.
+//!
+//! ```text
+//!  Rules::decide ─► change::decide ─┬─► settings::execute ─► a noun's decide, for each step
+//!                                   └─► a noun's decide
+//! ```
+
+mod decide;
+mod dependency;
+mod pending;
+mod random;
+#[cfg(test)]
+mod tests;
+
+pub use crate::nouns::change::{ChangeCommand, Origin};
+pub use crate::state::pending_change::{CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange};
+pub(crate) use decide::decide;
+pub use pending::{
+    PENDING_ITEMS_MAX, changes_of, check_confirm_within, pending_change_unknown,
+    rollback_impossible, states_after_rollback,
+};
+pub(crate) use random::random_change;

@@ -1,0 +1,102 @@
+//! Fixtures for access rules: a small tenant, and a compact rule syntax.
+
+use crate::group::GroupCommand;
+use crate::id::GroupId;
+use crate::node::NodeCommand;
+use crate::policy::draft::Draft;
+use crate::policy::names::Names;
+use crate::policy::rule::Policy;
+use crate::state::{Node, TenantState};
+use crate::testing::{World, cvlan_create, given, node, node_create, tenant};
+use crate::{Command, Rejection};
+use cvlan_proto::v1;
+use uuid::Uuid;
+
+pub const DBA: GroupId = GroupId(Uuid::from_u128(0x8001));
+
+/// Tenant 1 has ann-1 and ann-2 of the group dba, ci with the tag ci and db with the tag db, all in its first
+/// CVLAN, and far in another one.
+pub fn world() -> World {
+    let mut w = given();
+    w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));
+    for (n, name) in [(1, "ann-1"), (2, "ann-2"), (3, "ci"), (4, "db")] {
+        w.ok(node_create(1, 1, n, name));
+    }
+    w.ok(node_create(1, 11, 5, "far"));
+    for (n, tag) in [(3, "ci"), (4, "db")] {
+        let (tenant, id, tags) = (tenant(1), node(n), vec![tag.to_owned()]);
+        w.ok(Command::Node(NodeCommand::Tags { tenant, id, tags }));
+    }
+    let request = v1::GroupCreateRequest {
+        name: "dba".into(),
+        nodes: vec![node(1).text(), node(2).text()],
+        ..v1::GroupCreateRequest::default()
+    };
+    w.ok(Command::Group(GroupCommand::Create { tenant: tenant(1), id: DBA, request }));
+    w
+}
+
+pub fn tenant_state() -> TenantState {
+    (*world().state.tenants[&tenant(1)]).clone()
+}
+
+pub fn node_named<'s>(tenant: &'s TenantState, name: &str) -> &'s Node {
+    tenant.node_find(name).unwrap().unwrap()
+}
+
+pub fn names<'w>(w: &'w World, policy: &'w Policy) -> Names<'w> {
+    Names { state: &w.state, tenant: &w.state.tenants[&tenant(1)], policy, shows_users: true }
+}
+
+/// `NAME allow|deny PORTS from A,B [except C] to D [except E]`
+pub fn rule(text: &str) -> v1::PolicyRule {
+    let mut words = text.split(' ');
+    let name = words.next().unwrap().to_owned();
+    let mut rule = v1::PolicyRule { name, ..v1::PolicyRule::default() };
+    let mut end = "";
+    while let (Some(word), Some(values)) = (words.next(), words.next()) {
+        let list = match word {
+            "allow" => &mut rule.allow,
+            "deny" => &mut rule.deny,
+            "from" => &mut rule.from,
+            "to" => &mut rule.to,
+            "except" if end == "from" => &mut rule.except,
+            "except" if end == "to" => &mut rule.to_except,
+            _ => panic!("{word:?} in {text:?}"),
+        };
+        *list = values.split(',').map(str::to_owned).collect();
+        end = word;
+    }
+    rule
+}
+
+/// Rules, and the service postgres.
+pub fn request(rules: &[&str]) -> v1::PolicySetRequest {
+    let postgres = v1::PolicyService { name: "postgres".into(), ports: vec!["tcp/5432".into()] };
+    v1::PolicySetRequest {
+        rules: rules.iter().map(|text| rule(text)).collect(),
+        services: vec![postgres],
+        tests: Vec::new(),
+        ..v1::PolicySetRequest::default()
+    }
+}
+
+/// Applies a request to a policy.
+pub fn changed(
+    w: &World,
+    before: &Policy,
+    request: &v1::PolicySetRequest,
+) -> Result<Policy, Rejection> {
+    let draft = Draft::of(&names(w, before), request, 0)?;
+    Ok(draft.change(before).map_or_else(|| before.clone(), |change| before.with(&change)))
+}
+
+/// Applies a request to an empty policy.
+pub fn policy_of(w: &World, request: &v1::PolicySetRequest) -> Result<Policy, Rejection> {
+    changed(w, &Policy::empty(), request)
+}
+
+/// These rules for [`world`].
+pub fn policy(rules: &[&str]) -> Policy {
+    policy_of(&world(), &request(rules)).unwrap()
+}

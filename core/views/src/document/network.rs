@@ -1,0 +1,203 @@
+//! Plans the sections `cvlans`, `gateways`, `sites` and `routes`.
+
+use crate::document::export::{cvlan_name, site_settings, vrouter_names};
+use crate::document::path::{Path, Section};
+use crate::document::planner::Planner;
+use cvlan_core::Command;
+use cvlan_core::cvlan::CvlanCommand;
+use cvlan_core::gateway::GatewayCommand;
+use cvlan_core::id::{CvlanId, RouteId};
+use cvlan_core::name::{description_check, name_check};
+use cvlan_core::net::address::{
+    ipv4_parse, ipv6_parse, ipv6_unique_local, network_parse, prefix_parse,
+};
+use cvlan_core::rejection::Rejection;
+use cvlan_core::route::RouteCommand;
+use cvlan_core::state::{Cvlan, Node, TenantState};
+use cvlan_proto::v1;
+use ipnet::IpNet;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+
+/// The value of `ipv6` that requests a unique local prefix.
+const AUTO: &str = "auto";
+
+pub(super) fn plan_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
+    let mut cvlans: Vec<_> = settings.cvlans.iter().collect();
+    // An automatic range must not be one that a later entry specifies.
+    cvlans.sort_by_key(|(_, cvlan)| cvlan.ipv4.as_deref().unwrap_or_default().is_empty());
+    for (name, cvlan) in cvlans {
+        let path = Section::Cvlans.entry(name);
+        match planner.cvlan_named(name) {
+            Some(current) => check_ranges(path, &current.record, cvlan)?,
+            None => create_cvlan(planner, path, cvlan)?,
+        }
+    }
+    Ok(())
+}
+
+fn check_ranges(
+    path: Path<'_>,
+    current: &Cvlan,
+    wanted: &v1::CvlanSettings,
+) -> Result<(), Rejection> {
+    let remedy = "keep that value, or add a CVLAN with another name";
+    let ipv4 = wanted.ipv4.as_deref().filter(|text| !text.is_empty());
+    if ipv4.is_some_and(|text| network_parse(text) != Some(IpNet::V4(current.ipv4))) {
+        return Err(path.field("ipv4").immutable(&current.ipv4.to_string(), remedy));
+    }
+    let is_same = match (wanted.ipv6.as_deref(), current.ipv6) {
+        (None, _) | (Some(""), None) | (Some(AUTO), Some(_)) => true,
+        (Some(text), Some(range)) => network_parse(text) == Some(IpNet::V6(range)),
+        (Some(_), None) => false,
+    };
+    if is_same {
+        return Ok(());
+    }
+    let range = current.ipv6.map_or_else(|| "empty".to_owned(), |range| range.to_string());
+    Err(path.field("ipv6").immutable(&range, remedy))
+}
+
+fn create_cvlan(
+    planner: &mut Planner,
+    path: Path<'_>,
+    wanted: &v1::CvlanSettings,
+) -> Result<(), Rejection> {
+    let ipv4 = wanted.ipv4.clone().unwrap_or_default();
+    let ipv6 = wanted.ipv6.clone().unwrap_or_default();
+    if !ipv4.is_empty() {
+        ipv4_parse(&ipv4).map_err(|rejection| path.field("ipv4").locate(rejection))?;
+    }
+    if !["", AUTO].contains(&ipv6.as_str()) {
+        ipv6_parse(&ipv6).map_err(|rejection| path.field("ipv6").locate(rejection))?;
+    }
+    let (tenant, global_id) = (planner.tenant_id, free_global_id(planner.tenant(), path.name));
+    let (id, name) = (CvlanId(planner.new_id()), path.name.to_owned());
+    let create = CvlanCommand::Create { tenant, id, name, ipv4, ipv6, global_id };
+    planner.run(path, Command::Cvlan(create))
+}
+
+/// A hash instead of random bytes, so that apply creates the unique local prefix that its plan showed.
+fn free_global_id(tenant: &TenantState, name: &str) -> [u8; 5] {
+    let hash = |attempt: usize| {
+        let digest = Sha256::digest(format!("{} {name} {attempt}", tenant.record.id));
+        digest.first_chunk().copied()
+    };
+    // A renamed CVLAN keeps the prefix of its first name.
+    let is_free = |id: &[u8; 5]| {
+        ipv6_unique_local(*id).is_some_and(|net| !tenant.ranges6.contains_key(&net.network()))
+    };
+    (0..=tenant.ranges6.len()).filter_map(hash).find(is_free).unwrap_or_default()
+}
+
+pub(super) fn plan_gateways(
+    planner: &mut Planner,
+    settings: &v1::Settings,
+) -> Result<(), Rejection> {
+    for (name, gateway) in &settings.gateways {
+        let path = Section::Gateways.entry(name);
+        let cvlan = planner.require_cvlan(path, name)?;
+        let vrouters: Vec<String> = gateway.vrouters.clone().unwrap_or_default().into();
+        let mut sorted = vrouters.clone();
+        sorted.sort();
+        let is_unchanged = planner.tenant().gateways.get(&cvlan).is_some_and(|current| {
+            gateway.vrouters.is_none() || vrouter_names(&planner.scratch.state, current) == sorted
+        });
+        if !is_unchanged {
+            let (tenant, request) = (planner.tenant_id, v1::GatewaySetRequest { vrouters });
+            let set = GatewayCommand::Set { tenant, cvlan, request };
+            planner.run(path.field("vrouters"), Command::Gateway(set))?;
+        }
+    }
+    let tenant = planner.tenant().clone();
+    for gateway in tenant.gateways.values().filter(|gateway| gateway.node.is_none()) {
+        planner.expect_gateway_node(cvlan_name(&tenant, gateway.cvlan));
+    }
+    Ok(())
+}
+
+/// A site needs its secret, so a document can neither create nor change one.
+pub(super) fn check_sites(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
+    let tenant = planner.tenant().clone();
+    for (name, wanted) in &settings.sites {
+        let path = Section::Sites.entry(name);
+        let Some(site) = tenant.sites.values().find(|site| *site.name == **name) else {
+            name_check("site", name).map_err(|rejection| path.locate(rejection))?;
+            let detail = "a site needs a secret; create it with `cvlanctl site add`";
+            planner.note(path, "site_not_found", detail);
+            continue;
+        };
+        let current = site_settings(&tenant, site);
+        let network = wanted.network.as_deref().map(|text| {
+            network_parse(text).map_or_else(|| text.to_owned(), |network| network.to_string())
+        });
+        for (field, wanted, current) in [
+            ("cvlan", &wanted.cvlan, current.cvlan),
+            ("remote", &wanted.remote, current.remote),
+            ("network", &network, current.network),
+        ] {
+            if wanted.is_some() && *wanted != current {
+                let remedy = "keep that value, or delete the site and create it again";
+                return Err(path.field(field).immutable(&current.unwrap_or_default(), remedy));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn plan_routes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
+    let mut seen = BTreeSet::new();
+    for (route, position) in settings.routes.iter().zip(1..) {
+        let (path, via) = (Path { position, ..Section::Routes.entry(&route.prefix) }, &route.via);
+        let prefix = prefix_parse(&route.prefix);
+        let prefix = prefix.map_err(|rejection| path.field("prefix").locate(rejection))?;
+        description_check(route.description())
+            .map_err(|rejection| path.field("description").locate(rejection))?;
+        if !seen.insert((prefix, via)) {
+            return Err(path.invalid(format!("the route via {via} is listed twice; remove one")));
+        }
+        match planner.resolve_node(path.field("via"), via)? {
+            Some(router) => plan_route(planner, path, prefix, &router, route)?,
+            None => {
+                planner.note(path, "node_not_found", format!("its router {via} does not exist"))
+            }
+        }
+    }
+    Ok(())
+}
+
+fn plan_route(
+    planner: &mut Planner,
+    path: Path<'_>,
+    prefix: IpNet,
+    router: &Node,
+    wanted: &v1::RouteSettings,
+) -> Result<(), Rejection> {
+    let v1::RouteSettings { via, masquerade, inbound, description, approved, .. } = wanted.clone();
+    let tenant = planner.tenant_id;
+    let current = planner.tenant().routes_via(router.id).find(|(route, _)| route.prefix == prefix);
+    let command = match current.map(|(route, _)| (route.id, route.awaits_approval)) {
+        Some((id, awaits_approval)) => {
+            if awaits_approval && approved.is_none() {
+                let detail = format!("{via} advertises it; add `approved: true` to enable it");
+                planner.note(path.field("approved"), "route_offered", detail);
+            }
+            let approved = approved.filter(|approved| *approved || !awaits_approval);
+            let request =
+                v1::RouteUpdateRequest { via: None, masquerade, description, approved, inbound };
+            RouteCommand::Update { tenant, id, request }
+        }
+        None if approved == Some(false) => {
+            let detail = format!("it is not approved, and {via} does not advertise it");
+            planner.note(path, "route_not_found", detail);
+            return Ok(());
+        }
+        None => {
+            let (prefix, via) = (prefix.to_string(), router.id.text());
+            let description = description.unwrap_or_default();
+            let request = v1::RouteCreateRequest { prefix, via, masquerade, description, inbound };
+            RouteCommand::Create { tenant, id: RouteId(planner.new_id()), request }
+        }
+    };
+    planner.run(path, Command::Route(command))
+}

@@ -1,0 +1,193 @@
+//! The working state of one plan: a copy of the tenant, the notes, and lookups by name.
+
+use crate::document::export::{node_name, owner_name};
+use crate::document::path::{Path, split_node_name};
+use cvlan_core::Command;
+use cvlan_core::Meta;
+use cvlan_core::auth::access::tenant_unknown;
+use cvlan_core::id::{CvlanId, NodeId, TenantId};
+use cvlan_core::machine::Context;
+use cvlan_core::rejection::Rejection;
+use cvlan_core::settings::{CHANGES_MAX, Plan, ResourceKind, Scratch, diff};
+use cvlan_core::state::{CvlanState, Node, State, TenantState};
+use cvlan_proto::v1;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// Maximum number of notes in a plan. One more note counts the rest.
+const NOTES_MAX: usize = 1_000;
+/// The name that a gateway's node gets once its vrouter has generated a key.
+const GATEWAY_NODE: &str = "gateway";
+
+pub(super) struct Planner {
+    pub scratch: Scratch,
+    pub tenant_id: TenantId,
+    pub shows_users: bool,
+    /// The machines that the document lists and the tenant lacks, as `CVLAN/NAME`.
+    pub absent_machines: BTreeSet<String>,
+    /// The users that the document lists and the tenant lacks.
+    pub absent_users: BTreeSet<String>,
+    /// The nodes whose entry in the document names their owner.
+    pub owner_matches: BTreeSet<NodeId>,
+    /// The tenant before the plan.
+    original: Arc<TenantState>,
+    notes: Vec<v1::ChangeNote>,
+    notes_dropped: usize,
+    next_id: u128,
+}
+
+impl Planner {
+    pub fn new(
+        state: &State,
+        context: &Context,
+        tenant_id: TenantId,
+        shows_users: bool,
+        first_id: Uuid,
+    ) -> Result<Self, Rejection> {
+        Ok(Self {
+            // The system actor, so that a read-only caller can plan.
+            scratch: Scratch::new(state, context, &Meta::default()),
+            tenant_id,
+            shows_users,
+            absent_machines: BTreeSet::new(),
+            absent_users: BTreeSet::new(),
+            owner_matches: BTreeSet::new(),
+            original: state.tenants.get(&tenant_id).ok_or_else(tenant_unknown)?.clone(),
+            notes: Vec::new(),
+            notes_dropped: 0,
+            next_id: first_id.as_u128(),
+        })
+    }
+
+    /// The tenant with the changes so far.
+    pub fn tenant(&self) -> &Arc<TenantState> {
+        self.scratch.state.tenants.get(&self.tenant_id).unwrap_or(&self.original)
+    }
+
+    pub fn new_id(&mut self) -> Uuid {
+        self.next_id = self.next_id.wrapping_add(1);
+        Uuid::from_u128(self.next_id)
+    }
+
+    pub fn run(&mut self, path: Path<'_>, command: Command) -> Result<(), Rejection> {
+        self.scratch.run(command).map_err(|rejection| path.locate(rejection))
+    }
+
+    pub fn cvlan_named(&self, name: &str) -> Option<&Arc<CvlanState>> {
+        let tenant = self.tenant();
+        tenant.cvlans.get(tenant.cvlan_names.get(name)?)
+    }
+
+    pub fn require_cvlan(&self, path: Path<'_>, name: &str) -> Result<CvlanId, Rejection> {
+        Ok(self.require_cvlan_state(path, name)?.record.id)
+    }
+
+    pub fn require_cvlan_state(
+        &self,
+        path: Path<'_>,
+        name: &str,
+    ) -> Result<&Arc<CvlanState>, Rejection> {
+        self.cvlan_named(name).ok_or_else(|| {
+            let detail =
+                format!("CVLAN {name:?} not found; correct the name, or add it to `cvlans`");
+            path.locate(Rejection::not_found("cvlan_not_found", detail))
+        })
+    }
+
+    /// Finds a node by `CVLAN/NAME`, regardless of its owner.
+    pub fn any_node_named(&self, text: &str) -> Option<&Arc<Node>> {
+        let (cvlan, name) = text.split_once('/')?;
+        self.tenant().node_named(self.cvlan_named(cvlan)?, name)
+    }
+
+    /// Finds the node that the document means by `CVLAN/NAME`.
+    pub fn node_named(&self, text: &str) -> Option<&Arc<Node>> {
+        self.any_node_named(text).filter(|node| self.owner_mismatch(node).is_none())
+    }
+
+    /// The explanation if the node has an owner whom the document does not name. That user could have chosen the node's name
+    /// in order to get the tags, groups and routes of a server.
+    pub fn owner_mismatch(&self, node: &Node) -> Option<String> {
+        let owner = owner_name(&self.scratch.state, node)?;
+        (!self.owner_matches.contains(&node.id)).then(|| {
+            let name = node_name(self.tenant(), node);
+            format!(
+                "{name} belongs to user {owner}; if you mean that node, list it in `nodes` with `owner: {owner}`"
+            )
+        })
+    }
+
+    /// The explanation if a user's node has this `CVLAN/NAME`, and the document does not name its owner.
+    pub fn owner_mismatch_of(&self, text: &str) -> Option<String> {
+        self.owner_mismatch(self.any_node_named(text)?)
+    }
+
+    /// Resolves a reference to `CVLAN/NAME`; `None` for a machine that has yet to enrol.
+    pub fn resolve_node(&self, path: Path<'_>, text: &str) -> Result<Option<Arc<Node>>, Rejection> {
+        split_node_name(text).map_err(|rejection| path.locate(rejection))?;
+        let node = self.node_named(text).cloned();
+        if node.is_some() || self.absent_machines.contains(text) {
+            return Ok(node);
+        }
+        let detail = self.owner_mismatch_of(text).unwrap_or_else(|| {
+            format!(
+                "node {text:?} not found; correct the name, or add it to `nodes` if it has yet to enrol"
+            )
+        });
+        Err(path.locate(Rejection::not_found("node_not_found", detail)))
+    }
+
+    /// Counts the node of a gateway that has no key yet among the absent machines.
+    pub fn expect_gateway_node(&mut self, cvlan: &str) {
+        self.absent_machines.insert(format!("{cvlan}/{GATEWAY_NODE}"));
+    }
+
+    /// Reports a part of the document that the plan leaves out.
+    pub fn note(&mut self, path: Path<'_>, code: &str, detail: impl Into<String>) {
+        self.note_about(path.section.kind(), path.name, path.field, code, detail.into());
+    }
+
+    pub fn note_about(
+        &mut self,
+        kind: ResourceKind,
+        name: &str,
+        field: &str,
+        code: &str,
+        detail: String,
+    ) {
+        if self.notes.len() >= NOTES_MAX {
+            self.notes_dropped += 1;
+            return;
+        }
+        self.notes.push(v1::ChangeNote {
+            kind: kind.as_str().to_owned(),
+            id: String::new(),
+            name: name.to_owned(),
+            field: field.to_owned(),
+            code: code.to_owned(),
+            detail,
+        });
+    }
+
+    pub fn finish(mut self, before: &State) -> Result<Plan, Rejection> {
+        let items = diff(before, &self.scratch.state, self.tenant_id);
+        if items.len() > CHANGES_MAX {
+            let detail = format!(
+                "the document changes {} resources, and the maximum is {CHANGES_MAX}; apply it in parts",
+                items.len()
+            );
+            return Err(Rejection::invalid("changes_count", detail));
+        }
+        if self.notes_dropped > 0 {
+            self.notes.push(v1::ChangeNote {
+                kind: ResourceKind::Tenant.as_str().to_owned(),
+                name: self.original.record.slug.to_string(),
+                code: "limit_reached".to_owned(),
+                detail: format!("{} more notes are not shown", self.notes_dropped),
+                ..Default::default()
+            });
+        }
+        Ok(Plan { items, notes: self.notes })
+    }
+}

@@ -1,0 +1,234 @@
+//! Plans the section `policy`, which replaces all access rules.
+
+use crate::document::access::widens_access;
+use crate::document::export::policy_settings;
+use crate::document::path::invalid;
+use crate::document::planner::Planner;
+use cvlan_core::Command;
+use cvlan_core::policy::PolicyCommand;
+use cvlan_core::policy::draft::Draft;
+use cvlan_core::policy::names::Names;
+use cvlan_core::policy::replace::{Replacement, is_expired};
+use cvlan_core::policy::rule::Policy;
+use cvlan_core::rejection::Rejection;
+use cvlan_core::settings::ResourceKind;
+use cvlan_proto::v1;
+use std::collections::BTreeSet;
+use uuid::Uuid;
+
+pub(super) fn plan_policy(
+    planner: &mut Planner,
+    request: &v1::PolicySetRequest,
+) -> Result<(), Rejection> {
+    replace_policy(planner, request).map_err(with_path)
+}
+
+fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Result<(), Rejection> {
+    if request.confirm_within_seconds > 0 {
+        return Err(invalid("remove confirmWithinSeconds, and use the parameter confirmWithin"));
+    }
+    let (state, tenant) = (planner.scratch.state.clone(), planner.tenant().clone());
+    let (policy, now_ms) = (tenant.policy(), planner.scratch.context.present_ms());
+    let names =
+        Names { state: &state, tenant: &tenant, policy: &policy, shows_users: planner.shows_users };
+    // An older version may have stored rules that fail today's validation.
+    if *request == policy_settings(&names) {
+        return Ok(());
+    }
+    check_node_names(planner, &names, request)?;
+    let reduced = Reduced::new(planner, &names, request)?;
+    let draft = Draft::of(&names, &reduced.request, now_ms);
+    let change = draft.map_err(|rejection| reduced.restore_position(rejection))?.change(&policy);
+    let Some(change) = change.filter(|change| !is_only_expiry(&policy, change, now_ms)) else {
+        return Ok(());
+    };
+    let (tenant, after) = (planner.tenant_id, policy.with(&change));
+    Replacement { tenant, request, before: &policy, after: &after, now_ms }.check_base()?;
+    let command = PolicyCommand::Change { tenant, tested: policy.edited, change };
+    planner.scratch.run(Command::Policy(command))
+}
+
+/// Rejects `node:web` if it resolves to one machine while the document has another of that name that has yet to enrol.
+/// Also rejects the name of a node whose owner the document does not name.
+fn check_node_names(
+    planner: &Planner,
+    names: &Names<'_>,
+    request: &v1::PolicySetRequest,
+) -> Result<(), Rejection> {
+    let mut owned = request.rules.iter().flat_map(|rule| names.owned_nodes(rule));
+    if let Some(detail) = owned.find_map(|(_, node)| planner.owner_mismatch(node)) {
+        return Err(invalid(detail));
+    }
+    let absent: BTreeSet<&str> =
+        planner.absent_machines.iter().filter_map(|it| Some(it.split_once('/')?.1)).collect();
+    let lists = request.rules.iter().flat_map(|it| [&it.from, &it.except, &it.to, &it.to_except]);
+    for term in lists.flatten().flat_map(|selector| selector.split('+')).map(str::trim) {
+        let is_absent = term.strip_prefix("node:").is_some_and(|name| absent.contains(name));
+        if is_absent && names.selector(term).is_ok() {
+            let detail =
+                format!("{term} also names a machine that has yet to enrol; write {term}.CVLAN");
+            return Err(invalid(detail));
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if the change only removes expired rules, as the leader is about to.
+fn is_only_expiry(policy: &Policy, change: &v1::PolicyChanged, now_ms: u64) -> bool {
+    let has_expired = |ended: &v1::PolicyRuleEnded| {
+        policy.rules.get(&ended.number).is_some_and(|rule| !rule.is_live(now_ms))
+    };
+    let rest = v1::PolicyChanged { ended: Vec::new(), ..change.clone() };
+    rest == v1::PolicyChanged::default() && change.ended.iter().all(has_expired)
+}
+
+/// Starts the detail with the path of the item at fault. A test has its position instead of a name.
+fn with_path(rejection: Rejection) -> Rejection {
+    let Some(location) = &rejection.location else {
+        let detail = format!("policy: {}", rejection.detail);
+        let (kind, message) = ("policy".to_owned(), rejection.detail);
+        let location = v1::ProblemLocation { kind, message, ..Default::default() };
+        return Rejection { detail, location: Some(Box::new(location)), ..rejection };
+    };
+    let v1::ProblemLocation { kind, position, name, field, message } = &**location;
+    let item = if name.is_empty() { position.to_string() } else { name.clone() };
+    let separator = if field.is_empty() { "" } else { "." };
+    let kind = if kind == "tag" { "tagOwner" } else { kind.as_str() };
+    Rejection { detail: format!("policy.{kind}s.{item}{separator}{field}: {message}"), ..rejection }
+}
+
+/// A policy without the selectors that name absent machines and users.
+struct Reduced {
+    request: v1::PolicySetRequest,
+    /// The position in the document of each remaining rule.
+    rule_positions: Vec<u32>,
+    test_positions: Vec<u32>,
+}
+
+impl Reduced {
+    fn new(
+        planner: &mut Planner,
+        names: &Names<'_>,
+        request: &v1::PolicySetRequest,
+    ) -> Result<Self, Rejection> {
+        let (absent, now_ms) = (Absent::new(planner, names), planner.scratch.context.present_ms());
+        let mut reduced = Self {
+            request: v1::PolicySetRequest {
+                rules: Vec::new(),
+                tests: Vec::new(),
+                ..request.clone()
+            },
+            rule_positions: Vec::new(),
+            test_positions: Vec::new(),
+        };
+        for (rule, position) in request.rules.iter().zip(1..) {
+            if is_expired(rule, now_ms) {
+                let detail = "`until` is in the past".to_owned();
+                planner.note_about(ResourceKind::Rule, &rule.name, "", "rule_expired", detail);
+            } else if let Some(rule) = absent.reduce_rule(planner, rule, position)? {
+                reduced.request.rules.push(rule);
+                reduced.rule_positions.push(position);
+            }
+        }
+        for (mut test, position) in request.tests.iter().cloned().zip(1_u32..) {
+            let (name, mut is_emptied) = (position.to_string(), false);
+            for (field, list) in [("from", &mut test.from), ("to", &mut test.to)] {
+                is_emptied |= absent.remove(planner, (ResourceKind::Test, &name, field), list);
+            }
+            if !is_emptied {
+                reduced.request.tests.push(test);
+                reduced.test_positions.push(position);
+            }
+        }
+        for tag in reduced.request.tag_owners.iter_mut().flat_map(|section| &mut section.items) {
+            absent.remove(planner, (ResourceKind::TagOwners, &tag.name, "owners"), &mut tag.owners);
+        }
+        Ok(reduced)
+    }
+
+    fn restore_position(&self, mut rejection: Rejection) -> Rejection {
+        if let Some(location) = &mut rejection.location {
+            let positions =
+                if location.kind == "test" { &self.test_positions } else { &self.rule_positions };
+            let index = (location.position as usize).checked_sub(1);
+            location.position = index.and_then(|at| positions.get(at)).copied().unwrap_or_default();
+        }
+        rejection
+    }
+}
+
+/// Recognizes selectors that name a listed machine or user that does not exist, or a deleted resource by its id.
+struct Absent<'n> {
+    names: &'n Names<'n>,
+    terms: BTreeSet<String>,
+}
+
+impl<'n> Absent<'n> {
+    fn new(planner: &Planner, names: &'n Names<'n>) -> Self {
+        let mut terms: BTreeSet<_> =
+            planner.absent_users.iter().map(|name| format!("user:{name}")).collect();
+        for (cvlan, name) in planner.absent_machines.iter().filter_map(|it| it.split_once('/')) {
+            terms.insert(format!("node:{name}.{cvlan}"));
+            terms.insert(format!("node:{name}"));
+        }
+        Self { names, terms }
+    }
+
+    fn matches(&self, selector: &str) -> bool {
+        selector.split('+').map(str::trim).any(|term| {
+            let (kind, name) = term.split_once(':').unwrap_or_default();
+            let is_id = ["node", "user", "cvlan"].contains(&kind) && name.parse::<Uuid>().is_ok();
+            let is_ambiguous = || kind == "node" && self.names.tenant.node_find(name).is_err();
+            (is_id || self.terms.contains(term))
+                && self.names.selector(term).is_err()
+                && !is_ambiguous()
+        })
+    }
+
+    /// Removes the absent selectors from a list, with a note for each. Returns true if that removed the last one.
+    fn remove(
+        &self,
+        planner: &mut Planner,
+        (kind, name, field): (ResourceKind, &str, &str),
+        list: &mut Vec<String>,
+    ) -> bool {
+        let was_empty = list.is_empty();
+        for selector in list.extract_if(.., |selector| self.matches(selector)) {
+            let detail = format!("{selector} does not exist");
+            planner.note_about(kind, name, field, "reference_missing", detail);
+        }
+        list.is_empty() && !was_empty
+    }
+
+    /// The rule without its absent selectors; `None` if it would then match nothing.
+    fn reduce_rule(
+        &self,
+        planner: &mut Planner,
+        rule: &v1::PolicyRule,
+        position: u32,
+    ) -> Result<Option<v1::PolicyRule>, Rejection> {
+        let (mut reduced, is_deny, mut is_emptied) = (rule.clone(), !rule.deny.is_empty(), false);
+        for (field, is_exception, list) in [
+            ("from", false, &mut reduced.from),
+            ("except", true, &mut reduced.except),
+            ("to", false, &mut reduced.to),
+            ("toExcept", true, &mut reduced.to_except),
+        ] {
+            let restricts = is_deny != is_exception;
+            if let Some(selector) = list.iter().find(|it| restricts && self.matches(it)) {
+                let rejection = widens_access(selector, &rule.name);
+                let location = v1::ProblemLocation {
+                    kind: "rule".to_owned(),
+                    position,
+                    name: rule.name.clone(),
+                    field: field.to_owned(),
+                    message: rejection.detail.clone(),
+                };
+                return Err(Rejection { location: Some(Box::new(location)), ..rejection });
+            }
+            let item = (ResourceKind::Rule, rule.name.as_str(), field);
+            is_emptied |= self.remove(planner, item, list) && !is_exception;
+        }
+        Ok((!is_emptied).then_some(reduced))
+    }
+}

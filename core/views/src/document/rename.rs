@@ -1,0 +1,133 @@
+//! Renames the resources that have `was`. A second plan of the same document renames nothing.
+
+use crate::document::path::{Section, split_node_name};
+use crate::document::planner::Planner;
+use cvlan_core::Command;
+use cvlan_core::cvlan::CvlanCommand;
+use cvlan_core::group::GroupCommand;
+use cvlan_core::node::NodeCommand;
+use cvlan_core::rejection::Rejection;
+use cvlan_proto::v1;
+use std::collections::BTreeMap;
+
+/// The old name of each entry with `was`, by its new name.
+type Renames<'d> = BTreeMap<&'d str, String>;
+
+pub(super) fn rename_cvlans(
+    planner: &mut Planner,
+    settings: &v1::Settings,
+) -> Result<(), Rejection> {
+    let cvlans = &settings.cvlans;
+    let renames = cvlans.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));
+    rename_section(planner, Section::Cvlans, renames.collect(), |name| cvlans.contains_key(name))
+}
+
+pub(super) fn rename_nodes_and_groups(
+    planner: &mut Planner,
+    settings: &v1::Settings,
+) -> Result<(), Rejection> {
+    let v1::Settings { nodes, groups, .. } = settings;
+    let renames = node_renames(settings)?;
+    rename_section(planner, Section::Nodes, renames, |name| nodes.contains_key(name))?;
+    let renames = groups.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));
+    rename_section(planner, Section::Groups, renames.collect(), |name| groups.contains_key(name))
+}
+
+/// A node's `was` is `NAME` or `CVLAN/NAME`, with either name of its own CVLAN.
+fn node_renames(settings: &v1::Settings) -> Result<Renames<'_>, Rejection> {
+    let mut renames = Renames::new();
+    for (name, node) in &settings.nodes {
+        let Some(was) = &node.was else { continue };
+        let path = Section::Nodes.entry(name);
+        let (cvlan, _) = split_node_name(name).map_err(|rejection| path.locate(rejection))?;
+        let (old_cvlan, old_name) = was.split_once('/').unwrap_or((cvlan, was));
+        let cvlan_was = settings.cvlans.get(cvlan).and_then(|cvlan| cvlan.was.as_deref());
+        if old_cvlan != cvlan && Some(old_cvlan) != cvlan_was {
+            let detail = "a node cannot move to another CVLAN; delete it there, and remove `was`";
+            return Err(path.field("was").invalid(detail));
+        }
+        renames.insert(name, format!("{cvlan}/{old_name}"));
+    }
+    Ok(renames)
+}
+
+fn rename_section(
+    planner: &mut Planner,
+    section: Section,
+    mut renames: Renames<'_>,
+    is_listed: impl Fn(&str) -> bool,
+) -> Result<(), Rejection> {
+    renames.retain(|new, old| new != old);
+    check_unambiguous(section, &renames)?;
+    let exists = |planner: &Planner, name: &str| command(planner, section, name, name).is_some();
+    // A chain starts at a free name, and each rename releases the name for the next.
+    let free: Vec<&str> = renames.keys().copied().filter(|new| !exists(planner, new)).collect();
+    for first in free {
+        let mut next = renames.remove_entry(first);
+        while let Some((new, old)) = next {
+            let Some(command) = command(planner, section, &old, new) else { break };
+            planner.run(section.entry(new), command)?;
+            next = renames.remove_entry(old.as_str());
+        }
+    }
+    // A listed old name is a resource of its own, which an earlier apply created or renamed.
+    match renames.iter().find(|(_, old)| !is_listed(old) && exists(planner, old)) {
+        Some((new, old)) => Err(section
+            .entry(new)
+            .field("was")
+            .invalid(format!("both {old} and {new} exist; delete {new} first, or remove `was`"))),
+        None => Ok(()),
+    }
+}
+
+/// Rejects two entries with the same old name, and a swap, which every apply would repeat.
+fn check_unambiguous(section: Section, renames: &Renames<'_>) -> Result<(), Rejection> {
+    let mut new_names = BTreeMap::new();
+    for (new, old) in renames {
+        if let Some(other) = new_names.insert(old.as_str(), *new) {
+            let detail = format!("{other} also was {old}; remove `was` from one of them");
+            return Err(section.entry(new).field("was").invalid(detail));
+        }
+    }
+    // Remove the chains. Only cycles remain.
+    for end in renames.values().filter(|old| !renames.contains_key(old.as_str())) {
+        let mut name = end.as_str();
+        while let Some(new) = new_names.remove(name) {
+            name = new;
+        }
+    }
+    match new_names.first_key_value() {
+        Some((old, new)) => Err(section.entry(new).field("was").invalid(format!(
+            "{old} and {new} exchange names, which every apply would repeat; rename one of them \
+             to a temporary name first"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The command that renames a resource; `None` if no resource has the old name.
+fn command(planner: &Planner, section: Section, old: &str, new: &str) -> Option<Command> {
+    let tenant = planner.tenant_id;
+    let name = Some(new.to_owned());
+    match section {
+        Section::Cvlans => {
+            let id = planner.cvlan_named(old)?.record.id;
+            Some(Command::Cvlan(CvlanCommand::Update { tenant, id, name }))
+        }
+        Section::Nodes => {
+            let (id, name) = (planner.any_node_named(old)?.id, new.split_once('/')?.1.to_owned());
+            Some(Command::Node(NodeCommand::Update { tenant, id, name: Some(name), status: None }))
+        }
+        Section::Groups => {
+            let id = planner.tenant().groups.values().find(|group| *group.name == *old)?.id;
+            let request = v1::GroupUpdateRequest { name, ..Default::default() };
+            Some(Command::Group(GroupCommand::Update { tenant, id, request }))
+        }
+        Section::Gateways
+        | Section::Routes
+        | Section::Sites
+        | Section::Names
+        | Section::Domains
+        | Section::Users => None,
+    }
+}

@@ -1,0 +1,12 @@
+//! The state as users read and write it: a [`sentence`] for each event, the settings [`document`], and each
+//! [`consequence`] of a deletion. Pure, like `cvlan-core`.
+//!
+//! Nothing here runs while the leader decides a command or a controller replays the log.
+#![cfg_attr(
+    test,
+    allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
+)]
+
+pub mod consequence;
+pub mod document;
+pub mod sentence;

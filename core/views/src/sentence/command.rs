@@ -1,0 +1,196 @@
+//! One sentence for a whole command: "40 nodes tagged db: a, b, c and 37 more".
+
+use super::Names;
+use super::parts::{Parts, Tone, count, join, named, parts, quote};
+use cvlan_core::kind_of;
+use cvlan_core::settings::{Action, ResourceKind};
+use cvlan_core::state::State;
+use cvlan_proto::v1::{
+    self, Event, FieldChange, ResourceChange, Sentence, change_event, event::Body,
+};
+
+/// A command with more events than this is summarised.
+const EVENTS_SHOWN_MAX: usize = 3;
+/// Maximum number of clauses in a summary.
+const CLAUSES_MAX: usize = 3;
+/// Maximum number of resources or values that a clause lists.
+const LISTED_MAX: usize = 3;
+
+/// Describes the events of one command. `changes` is their effect on the settings, with names; it is empty if that is
+/// unknown. The first of `states` that has a resource gives its name.
+pub fn describe_command(
+    events: &[&Event],
+    changes: &[ResourceChange],
+    states: &[&State],
+) -> Sentence {
+    let describe = |event: &Event| Names::describe_in(states, event);
+    let Some(first) = events.first() else { return Sentence::default() };
+    let lead = describe(first);
+    let is_pending =
+        |event: &Event| matches!(change_kind(event), Some(change_event::Kind::Pending(_)));
+    let others: Vec<&Event> = events.iter().skip(1).copied().filter(|it| !is_pending(it)).collect();
+    let is_rollback =
+        matches!(&first.body, Some(Body::Policy(policy)) if is_policy_rollback(policy));
+    // A tenant's default rule is created and deleted with it.
+    let hides_values = kind_of(first).0 != "tenant" && changes.iter().any(needs_before_values);
+    let parts = match change_kind(first) {
+        Some(_) if changes.is_empty() => lead.parts.clone(),
+        Some(change_event::Kind::Applied(_)) => parts!["settings applied: ", summary(changes)],
+        Some(_) => parts![lead.parts.clone(), ": ", summary(changes)],
+        None if is_rollback && !changes.is_empty() => {
+            parts!["access rules rolled back: ", summary(changes)]
+        }
+        None if is_short(first, &others) && !hides_values => {
+            let others = others.iter().map(|event| describe(event).parts);
+            join([lead.parts.clone()].into_iter().chain(others), "; ")
+        }
+        None if changes.is_empty() => {
+            parts![lead.parts.clone(), "; ", count(others.len(), "more event")]
+        }
+        None => summary(changes),
+    };
+    // A command that changes settings is never dimmed.
+    let is_dimmed = lead.tone == Tone::Quiet.code() && !changes.is_empty();
+    let tone = if is_dimmed { Tone::Change.code().to_owned() } else { lead.tone };
+    Sentence { tone, parts, actor: lead.actor, tenant: lead.tenant }
+}
+
+fn change_kind(event: &Event) -> Option<&change_event::Kind> {
+    let Some(Body::Change(change)) = &event.body else { return None };
+    change.kind.as_ref()
+}
+
+fn is_policy_rollback(event: &v1::PolicyEvent) -> bool {
+    let kind = event.kind.as_ref();
+    kind.is_some_and(|v1::policy_event::Kind::Changed(e)| e.trial_end == "taken_back")
+}
+
+/// Returns true if the command has few events, and is not a bulk command.
+fn is_short(first: &Event, others: &[&Event]) -> bool {
+    others.len() < EVENTS_SHOWN_MAX && others.iter().all(|event| kind_of(event) != kind_of(first))
+}
+
+/// Returns true if the event's own sentence would hide how access changed.
+fn needs_before_values(change: &ResourceChange) -> bool {
+    let is_update = Action::parse(&change.action) == Some(Action::Update);
+    let affects_access = |field: &FieldChange| matches!(field.field.as_str(), "tags" | "role");
+    ResourceKind::parse(&change.kind).is_some_and(ResourceKind::is_policy)
+        || is_update && change.fields.iter().any(affects_access)
+}
+
+/// One clause for each kind of resource and action, in the order of the diff.
+fn summary(changes: &[ResourceChange]) -> Parts {
+    let mut groups: Vec<Vec<&ResourceChange>> = Vec::new();
+    for change in changes {
+        let is_alike = |it: &&ResourceChange| it.kind == change.kind && it.action == change.action;
+        match groups.iter_mut().find(|group| group.first().is_some_and(is_alike)) {
+            Some(group) => group.push(change),
+            None => groups.push(vec![change]),
+        }
+    }
+    let more: usize = groups.iter().skip(CLAUSES_MAX).map(Vec::len).sum();
+    let clauses = groups.iter().take(CLAUSES_MAX).map(|group| match group.as_slice() {
+        [change] => single_clause(change),
+        several => bulk_clause(several),
+    });
+    join(clauses.chain((more > 0).then(|| parts![count(more, "more resource")])), "; ")
+}
+
+/// `rule app: allow tcp/5432 → all`, `node web deleted`.
+fn single_clause(change: &ResourceChange) -> Parts {
+    let kind = ResourceKind::parse(&change.kind);
+    let subject = match kind {
+        Some(ResourceKind::Policy) => parts!["policy"],
+        _ => parts![kind_title(change), " ", resource_name(change)],
+    };
+    let action = Action::parse(&change.action).unwrap_or(Action::Update);
+    let fields = change.fields.iter().map(|field| field_clause(action, field));
+    match action {
+        Action::Update => parts![subject, ": ", join(fields, ", ")],
+        _ if kind.is_some_and(ResourceKind::is_policy) && kind != Some(ResourceKind::Test) => {
+            parts![subject, " ", verb(action), ": ", join(fields, " ")]
+        }
+        _ => parts![subject, " ", verb(action)],
+    }
+}
+
+/// `40 nodes tagged db: a, b, c and 37 more`.
+fn bulk_clause(changes: &[&ResourceChange]) -> Parts {
+    let Some(first) = changes.first() else { return Parts::new() };
+    let action = Action::parse(&first.action).unwrap_or(Action::Update);
+    let is_uniform = changes.iter().all(|change| change.fields == first.fields);
+    let effect = match (action, first.fields.as_slice()) {
+        (Action::Update, [field]) if is_uniform && field.field == "tags" => {
+            let sides = [("tagged ", &field.after), ("untagged ", &field.before)];
+            let sides = sides.into_iter().filter(|(_, tags)| !tags.is_empty());
+            join(sides.map(|(verb, tags)| parts![verb, values(tags, "", ",")]), " and ")
+        }
+        (Action::Update, [field]) if is_uniform && field.field == "status" => {
+            parts![if field.after == ["active"] { "enabled" } else { "disabled" }]
+        }
+        (Action::Update, fields) if is_uniform => {
+            parts!["changed (", join(fields.iter().map(|it| field_clause(action, it)), ", "), ")"]
+        }
+        _ => parts![verb(action)],
+    };
+    let names = join(changes.iter().take(LISTED_MAX).map(|it| resource_name(it)), ", ");
+    let subject = count(changes.len(), kind_title(first));
+    parts![subject, " ", effect, ": ", names, remainder(changes.len())]
+}
+
+fn field_clause(action: Action, field: &FieldChange) -> Parts {
+    let side = |list: &[String]| match list {
+        [] => parts!["(none)"],
+        // Clients isolate text that a user wrote.
+        [text] if field.field == "description" => quote(text),
+        list => values(list, "", ","),
+    };
+    let shown = match action {
+        Action::Create => side(&field.after),
+        Action::Delete => side(&field.before),
+        Action::Update if field.is_set => {
+            let sides = [values(&field.after, "+", " "), values(&field.before, "-", " ")];
+            join(sides.into_iter().filter(|side| !side.is_empty()), " ")
+        }
+        Action::Update => parts![side(&field.before), " → ", side(&field.after)],
+    };
+    parts![format!("{} ", field.field), shown]
+}
+
+fn values(list: &[String], sign: &str, separator: &str) -> Parts {
+    let shown = list.iter().take(LISTED_MAX).map(|value| parts![format!("{sign}{value}")]);
+    parts![join(shown, separator), remainder(list.len())]
+}
+
+fn remainder(total: usize) -> String {
+    match total.saturating_sub(LISTED_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    }
+}
+
+fn resource_name(change: &ResourceChange) -> Parts {
+    match ResourceKind::parse(&change.kind) {
+        Some(kind) if kind.is_policy() => parts![change.name.as_str()],
+        Some(ResourceKind::Gateway) => parts![named("cvlan", &change.id, &change.name)],
+        _ => parts![named(&change.kind, &change.id, &change.name)],
+    }
+}
+
+fn kind_title(change: &ResourceChange) -> &str {
+    match ResourceKind::parse(&change.kind) {
+        Some(ResourceKind::Cvlan) => "CVLAN",
+        Some(ResourceKind::Name) => "DNS record",
+        Some(ResourceKind::Domain) => "split DNS domain",
+        Some(ResourceKind::ApiKey) => "API key",
+        _ => &change.kind,
+    }
+}
+
+fn verb(action: Action) -> &'static str {
+    match action {
+        Action::Create => "added",
+        Action::Update => "changed",
+        Action::Delete => "deleted",
+    }
+}

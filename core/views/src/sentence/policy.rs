@@ -1,0 +1,107 @@
+//! Sentences about access rules.
+
+use super::parts::{Parts, Rendered, join, parts, resource, sentence, time};
+use cvlan_core::policy::rule::DEFAULT_RULE;
+use cvlan_proto::v1::{PolicyChanged, PolicyRule};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of rules that a sentence names for one verb. It counts longer lists.
+const RULES_NAMED_MAX: usize = 5;
+/// An event that changes more rules than this only names them.
+const RULES_SHOWN_MAX: usize = 3;
+/// Maximum number of ports or selectors shown from one list.
+const VALUES_SHOWN_MAX: usize = 4;
+
+/// The rules of one tenant that earlier events added, by number.
+pub(super) type EarlierRules = BTreeMap<u32, PolicyRule>;
+
+pub(super) fn policy(e: &PolicyChanged, earlier: &EarlierRules) -> Rendered {
+    let changes = policy_changes(e, earlier);
+    let separator = if changes.is_empty() { "" } else { ": " };
+    if e.trial_end == "taken_back" {
+        return sentence!(Change, "access rules rolled back", separator, changes);
+    }
+    if changes.is_empty() && e.added.is_empty() {
+        return sentence!(Change, "access rules confirmed");
+    }
+    let pending = if e.confirm_by.is_some() { ", awaiting confirmation" } else { "" };
+    sentence!(Change, "access rules changed", pending, separator, changes)
+}
+
+/// The numbers of the ended rules whose values the sentence shows.
+pub(super) fn ended_rules_shown(e: &PolicyChanged) -> impl Iterator<Item = u32> {
+    let shown = if e.ended.len() <= RULES_SHOWN_MAX { e.ended.len() } else { 0 };
+    e.ended.iter().take(shown).map(|ended| ended.number)
+}
+
+/// The event lists an edited rule as both ended and added. A tenant's first change also lists the
+/// untouched default rule, as number 1; an edit would give it a new number.
+fn policy_changes(e: &PolicyChanged, earlier: &EarlierRules) -> Parts {
+    let after: BTreeMap<&str, &PolicyRule> = e
+        .added
+        .iter()
+        .filter_map(|added| {
+            let rule = added.rule.as_ref()?;
+            (added.number != 1 || rule.name != DEFAULT_RULE).then_some((rule.name.as_str(), rule))
+        })
+        .collect();
+    let before: BTreeMap<&str, Option<&PolicyRule>> =
+        e.ended.iter().map(|ended| (ended.name.as_str(), earlier.get(&ended.number))).collect();
+    let (added, ended): (BTreeSet<&str>, BTreeSet<&str>) =
+        (after.keys().copied().collect(), before.keys().copied().collect());
+    let shows_values = added.union(&ended).count() <= RULES_SHOWN_MAX;
+    let with_values = |name: &str, verb: &str| {
+        let sides = [before.get(name).copied().flatten(), after.get(name).copied()];
+        match join(sides.into_iter().flatten().map(rule_values), " → ") {
+            values if values.is_empty() => parts![format!("{name} {verb}")],
+            values => parts![format!("{name} {verb} ("), values, ")"],
+        }
+    };
+    let rules =
+        [(&added - &ended, "added"), (&added & &ended, "edited"), (&ended - &added, "removed")];
+    let rules = rules.into_iter().filter(|(names, _)| !names.is_empty());
+    let rules = rules.map(|(names, verb)| match names.len() {
+        _ if shows_values => join(names.iter().map(|name| with_values(name, verb)), "; "),
+        ..=RULES_NAMED_MAX => parts![format!("{} {verb}", Vec::from_iter(names).join(", "))],
+        many => parts![format!("{many} {verb}")],
+    });
+    let sections = [
+        e.services.as_ref().map(|_| parts!["services edited"]),
+        e.subnets.as_ref().map(|_| parts!["subnets edited"]),
+        e.tag_owners.as_ref().map(|_| parts!["tag owners edited"]),
+        e.tests.as_ref().map(|_| parts!["tests edited"]),
+        e.routers.as_ref().map(|mode| parts![format!("routers: {mode}")]),
+    ];
+    join(rules.chain(sections.into_iter().flatten()), "; ")
+}
+
+/// `allow tcp/5432 from node:web to tag:db`.
+fn rule_values(rule: &PolicyRule) -> Parts {
+    let lists = [
+        ("allow ", &rule.allow),
+        ("deny ", &rule.deny),
+        ("from ", &rule.from),
+        ("except ", &rule.except),
+        ("to ", &rule.to),
+        ("except ", &rule.to_except),
+    ];
+    let lists = lists.into_iter().filter(|(_, values)| !values.is_empty());
+    let lists = lists.map(|(label, values)| {
+        let shown = join(values.iter().take(VALUES_SHOWN_MAX).map(|it| selector(it)), ",");
+        match values.len().saturating_sub(VALUES_SHOWN_MAX) {
+            0 => parts![label, shown],
+            more => parts![label, shown, format!(" and {more} more")],
+        }
+    });
+    join(lists.chain(rule.until.map(|until| parts!["until ", time(Some(until))])), " ")
+}
+
+fn selector(text: &str) -> Parts {
+    let terms = text.split('+').map(|term| match term.split_once(':') {
+        Some((kind @ ("cvlan" | "group" | "node" | "user"), id)) => {
+            parts![kind, ":", resource(kind, id)]
+        }
+        _ => parts![term],
+    });
+    join(terms, "+")
+}
