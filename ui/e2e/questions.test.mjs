@@ -153,7 +153,7 @@ async function withVersions(versions) {
   );
 }
 
-step("some machines have an earlier version", () => withVersions({ db: "0.2.0", ci: "0.1.0" }));
+step("some machines have an earlier version", () => withVersions({ db: "99.0.0", ci: "0.1.0" }));
 
 question("Which machines are old?", 1, async () => {
   await page.getByRole("navigation", { name: "Views" }).getByRole("link", { name: "Upgrade available 1" }).click();
