@@ -16,6 +16,9 @@ mod node;
 mod policy;
 mod read;
 mod revert;
+#[cfg(test)]
+mod revocation_tests;
+mod revocations;
 mod scratch;
 mod step;
 #[cfg(test)]
@@ -28,5 +31,6 @@ pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};
 pub use names::SettingNames;
 pub use revert::{Plan, RevertScope, is_revertible, plan_revert, select_resource};
+pub use revocations::Revocations;
 pub use scratch::Scratch;
 pub use step::OnConflict;

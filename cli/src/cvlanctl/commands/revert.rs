@@ -51,6 +51,9 @@ pub struct Revert {
     /// With --to: also delete resources that were created since, except enrolled machines. Newer rules are always deleted
     #[arg(long, requires = "to")]
     prune: bool,
+    /// For the whole tenant: also enable nodes that were disabled since, and restore keys that were replaced
+    #[arg(long, requires = "to", conflicts_with = "subject")]
+    undo_revocations: bool,
     /// Refuse the revert if more than N pairs of nodes lose access
     #[arg(long, value_name = "N")]
     max_lost: Option<u64>,
@@ -75,6 +78,11 @@ impl Revert {
         if !prints_result {
             print_message(&sanitize(&heading(&plan)));
             print_plan(global, &plan)?;
+        }
+        if plan.notes.iter().any(|note| note.code == "revocation_kept") {
+            print_message(
+                "revocations stay; revert one by its event number, or all with --undo-revocations",
+            );
         }
         if plan.changes.is_empty() {
             return self.check_nothing_left_out(&plan);
@@ -108,8 +116,15 @@ impl Revert {
         let Self { force, prune, max_lost, .. } = *self;
         let [subject, name, to] =
             [&self.subject, &self.name, &self.to].map(|text| text.clone().unwrap_or_default());
-        let request =
-            v1::RevertRequest { force, prune, max_lost, dry_run: true, ..Default::default() };
+        let undo_revocations = self.undo_revocations.then(|| vec!["all".to_owned()].into());
+        let request = v1::RevertRequest {
+            force,
+            prune,
+            max_lost,
+            undo_revocations,
+            dry_run: true,
+            ..Default::default()
+        };
         let event = subject.trim_start_matches('#').parse::<u64>().ok().filter(|seq| *seq > 0);
         let is_noun = NOUNS.contains(&subject.as_str());
         let mistake = match event {

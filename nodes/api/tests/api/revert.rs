@@ -384,3 +384,41 @@ async fn planned_at_shows_a_member_nothing_of_the_past() {
     member.post("/tenants/acme/apply", unrelated.clone()).await.problem(409, "change_conflict");
     admin.post("/tenants/acme/apply", unrelated).await.expect(200);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_revert_that_names_a_revocation_undoes_it() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let names = ["a", "b", "c", "deleted"];
+    let to = devices(&admin, &names).await.to_string();
+    for name in names {
+        let request = admin.request(Method::PATCH, &format!("{NODES}/{name}"));
+        let edit = json!({"status": "disabled", "tags": ["mistake"]});
+        send(request.header("cvlan-reason", "stolen").json(&edit)).await.expect(200);
+    }
+    admin.delete(&format!("{NODES}/deleted")).await.expect(204);
+
+    let plan = revert(&admin, json!({"to": to})).await;
+    assert_eq!(notes(&plan), ["node revocation_kept"]);
+    let explained = plan.notes.iter().filter(|it| it.detail.ends_with("by admin, reason: stolen"));
+    assert_eq!(explained.count(), names.len(), "{:?}", plan.notes);
+    for name in names {
+        let shown = node(&admin, name).await;
+        assert_eq!(shown["status"], "disabled");
+        assert_eq!(shown["tags"], json!([name]));
+    }
+
+    let by_name = admin.post(REVERT, json!({"to": to, "undoRevocations": ["a"]})).await;
+    assert_eq!(by_name.expect(400).code(), "revert_invalid");
+    let id = node(&admin, "a").await["id"].clone();
+    for (request, enabled) in [
+        (json!({"to": to, "undoRevocations": [id]}), &["a"][..]),
+        (json!({"to": to, "kind": "node", "name": "b"}), &["b"]),
+        (json!({"to": to, "undoRevocations": ["all"]}), &["c", "deleted"]),
+    ] {
+        assert_eq!(revert(&admin, request).await.changes.len(), enabled.len());
+        for name in enabled {
+            assert_eq!(node(&admin, name).await["status"], "active");
+        }
+    }
+}

@@ -4,6 +4,7 @@ import { type ReactNode, useState } from "react";
 import { problemOf } from "../../api/problem";
 import { keysCreate } from "../../api/session";
 import type { Wire } from "../../api/types";
+import type { ChangeNote } from "../../gen/cvlan/v1/change";
 import type { ChangePlan, RevertRequest } from "../../gen/cvlan/v1/history";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
 import { dialogOpen } from "../../kit/open";
@@ -38,7 +39,9 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
   const [rollsBack, setRollsBack] = useState(false);
   const [isReplanned, setReplanned] = useState(false);
   const [applied, setApplied] = useState<ChangePlan>();
-  const body = { ...request, force, prune };
+  const [undone, setUndone] = useState<ChangeNote[]>([]);
+  const undoRevocations = undone.map((note) => note.id);
+  const body = { ...request, force, prune, ...(undone.length > 0 && { undoRevocations }) };
   const dryRun = useQuery({
     queryKey: ["revert-plan", tenantId, body],
     queryFn: ({ signal }) => revert(tenantId, { ...body, dryRun: true }, { signal }),
@@ -97,10 +100,33 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
             Also delete what was added since, except enrolled machines
           </Checkbox>
         )}
+        <RevocationChoices notes={plan?.notes ?? []} undone={undone} onChange={setUndone} />
         <RollbackChoice value={rollsBack} onChange={setRollsBack} />
       </div>
     </FormDialog>
   );
+}
+
+interface RevocationProps {
+  notes: ChangeNote[];
+  /** One note for each chosen node. The plan has none for these. */
+  undone: ChangeNote[];
+  onChange: (undone: ChangeNote[]) => void;
+}
+
+function RevocationChoices({ notes, undone, onChange }: RevocationProps) {
+  const kept = notes.filter((note) => note.code === "revocation_kept");
+  const byNode = new Map([...kept, ...undone].map((note) => [note.id, note]));
+  const sorted = [...byNode.values()].sort((a, b) => a.name.localeCompare(b.name) || a.id.localeCompare(b.id));
+  return sorted.slice(0, CHANGES_MAX).map((note) => (
+    <Checkbox
+      key={note.id}
+      value={undone.includes(note)}
+      onChange={(isChosen) => onChange(isChosen ? [...undone, note] : undone.filter((it) => it !== note))}
+    >
+      Also undo the revocation of {note.name}
+    </Checkbox>
+  ));
 }
 
 function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangePlan; verb: string }) {

@@ -7,3 +7,4 @@ pub mod pending;
 pub mod repeat;
 pub mod revert;
 mod revert_target;
+mod revocations;

@@ -4,6 +4,7 @@ use crate::base::problem::Problem;
 use crate::security::ca::NODE_LIFETIME_MS;
 use crate::service::change::commit::{Proposal, commit, planning_context, planning_head};
 use crate::service::change::revert_target::Target;
+use crate::service::change::revocations::{NamedNodes, read_revocations};
 use crate::service::past::{head_at, resolve_moment};
 use crate::service::rollback_timer::StartedTimer;
 use crate::service::{App, Caller, Output, replay};
@@ -13,7 +14,9 @@ use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::moment::Moment;
 use cvlan_core::rules::{tenant_of, timestamp};
-use cvlan_core::settings::{Action, Plan, RevertScope, diff, diff_events, plan_revert};
+use cvlan_core::settings::{
+    Action, Plan, RevertScope, Revocations, diff, diff_events, plan_revert,
+};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{self, Event, ResourceChange};
 use cvlan_raft::Head;
@@ -28,6 +31,8 @@ const BATCH: usize = 512;
 struct Requested {
     base: Arc<Head<State>>,
     changes: Vec<ResourceChange>,
+    /// The revocations that `changes` keeps.
+    kept: Vec<v1::ChangeNote>,
     scope: RevertScope,
     origin: Origin,
     /// When the machines that are restored last existed, at the earliest; milliseconds since 1970.
@@ -47,7 +52,8 @@ pub async fn revert(
         permit(&app.log.head().state, &caller.actor(), Permission::NetworkWrite, tenant)?;
     }
     check_request(&request).map_err(|detail| Problem::invalid("revert_invalid", detail))?;
-    let Requested { base, changes, scope, origin, time_ms, reverts, to } = match request.event {
+    let Requested { base, changes, kept, scope, origin, time_ms, reverts, to } = match request.event
+    {
         0 => changes_to_moment(app, caller, tenant, &request).await?,
         _ => changes_of_command(app, caller, tenant, &request).await?,
     };
@@ -55,6 +61,7 @@ pub async fn revert(
     let planned =
         spawn_blocking(move || plan_revert(&head.state, &context, tenant, changes, scope));
     let mut plan = planned.await.map_err(Problem::internal)??;
+    plan.notes.splice(0..0, kept);
     if context.time_ms.saturating_sub(time_ms) > NODE_LIFETIME_MS {
         note_expired_certificates(&mut plan);
     }
@@ -122,6 +129,7 @@ async fn changes_of_command(
     Ok(Requested {
         base,
         changes,
+        kept: Vec::new(),
         scope: RevertScope::Command { force: request.force },
         origin: Origin::RevertCommand(first),
         time_ms: Rules::time_ms(&event),
@@ -160,6 +168,7 @@ async fn changes_to_moment(
     request: &v1::RevertRequest,
 ) -> Result<Requested, Problem> {
     let target = Target::parse(&request.kind, &request.name)?;
+    let named = NamedNodes::parse(request)?;
     let reader = caller.session.tenant();
     let seq = resolve_moment(app, reader, "to", &request.to).await?;
     let base = planning_head(app, caller, &request.planned_at).await?;
@@ -187,9 +196,16 @@ async fn changes_to_moment(
             None => Ok(all),
         }
     });
+    let mut changes = compared.await.map_err(Problem::internal)??;
+
+    let since = Seq(seq.0 + 1)..=base.seq;
+    let revocations =
+        read_revocations(app, reader, Revocations::new(tenant, &changes), since).await?;
+    let kept = revocations.keep(&mut changes, |id| named.contains(id));
     Ok(Requested {
         base,
-        changes: compared.await.map_err(Problem::internal)??,
+        changes,
+        kept,
         scope,
         origin: Origin::RevertTo(seq),
         time_ms,

@@ -17,7 +17,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 /// Waits for one of the tenant's permits to read the log.
-async fn audit_permit(app: &App, reader: TenantId) -> Result<OwnedSemaphorePermit, Problem> {
+pub(super) async fn audit_permit(
+    app: &App,
+    reader: TenantId,
+) -> Result<OwnedSemaphorePermit, Problem> {
     let permit = timeout(WAIT_TIMEOUT, app.quotas.audits.acquire(reader)).await;
     Ok(permit.ok().flatten().ok_or(cvlan_projections::Error::Busy)?)
 }
