@@ -1,6 +1,6 @@
 //! [`Rules`] implements [`StateMachine`]. It dispatches each command and event to its noun.
 
-use crate::auth::access::permit_event;
+use crate::auth::events::Authorizer;
 use crate::auth::forward_policy;
 use crate::id::{CommandId, Seq};
 use crate::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
@@ -55,11 +55,8 @@ impl StateMachine for Rules {
             idempotency::check_limit(&state.used_keys, first.tenant, ctx.time_ms)?;
         }
         let events = fold::envelopes(state, ctx, meta, facts);
-        if matches!(meta.actor, Actor::ApiKey(..)) {
-            for (noun, verb) in events.iter().map(kind_of) {
-                permit_event(&meta.actor, &format!("{noun}.{verb}"))?;
-            }
-        }
+        let authorizer = Authorizer { state, actor: &meta.actor, now_ms: ctx.present_ms() };
+        events.iter().try_for_each(|event| authorizer.authorize(event))?;
         Ok(events)
     }
 

@@ -85,7 +85,7 @@ const CRATES: [Layers; 12] = [
                 "state",
                 "sync/ipv6_off",
             ],
-            &["event_level", "fold", "redact", "state/snapshot"],
+            &["auth/events", "event_level", "fold", "redact", "state/snapshot"],
             &["log", "settings", "sync"],
             &["change"],
             &["rules"],

@@ -109,8 +109,7 @@ pub(super) fn check_no_token(
     now_ms: u64,
 ) -> Result<(), Rejection> {
     let DnsName::Relative(label) = name else { return Ok(()) };
-    let mut tokens = tenant.tokens.values().filter(|it| it.node_name() == Some(label));
-    match tokens.find(|it| it.cvlan == cvlan.record.id && it.uses == 0 && it.expires_ms > now_ms) {
+    match tenant.reserving_token(cvlan.record.id, label, now_ms) {
         Some(token) => Err(taken(format!(
             "token {} enrols a machine named {label}; choose another name, or delete that token",
             token.id

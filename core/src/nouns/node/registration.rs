@@ -100,7 +100,7 @@ pub(crate) fn register(
     check_limit("nodes", "tenant", tenant.nodes.len() + 1, TENANT_NODES_MAX)?;
     check_limit("nodes", "CVLAN", cvlan.names.len() + 1, NODES_MAX)?;
     let authorization = authorization_of(state, ctx, (tenant, &cvlan.record), token, &r.wg_key)?;
-    let name = choose_name(tenant, cvlan, token, r)?;
+    let name = choose_name(tenant, cvlan, token, r, ctx.present_ms())?;
     let pools = Pools::for_token(tenant, cvlan, ctx, token)?;
     let addresses = || pools.next(ctx, token.address());
     let created = v1::NodeCreated {
@@ -117,12 +117,16 @@ fn choose_name(
     cvlan: &CvlanState,
     token: &Token,
     r: &Register,
+    now_ms: u64,
 ) -> Result<String, Rejection> {
     token.node_name().map(|name| tenant.check_no_record(token.cvlan, name)).transpose()?;
     let by_owner = token.owner.as_ref().map(|it| &*it.node_name).filter(|it| !it.is_empty());
     let chosen = token.node_name().or(by_owner).map(str::to_owned);
     let host = chosen.unwrap_or_else(|| name_from_hostname(&r.machine.hostname));
-    let taken = |name: &str| tenant.is_name_taken(cvlan, name);
+    let is_reserved = |name: &str| {
+        token.owner.is_some() && tenant.reserving_token(token.cvlan, name, now_ms).is_some()
+    };
+    let taken = |name: &str| tenant.is_name_taken(cvlan, name) || is_reserved(name);
     // The suffix is short and deterministic. Among tens of thousands of machines with one host
     // name, two suffixes may collide.
     let suffix =

@@ -137,6 +137,17 @@ impl TenantState {
         proto
     }
 
+    /// The unused token that is about to enrol a machine under this name.
+    pub(crate) fn reserving_token(
+        &self,
+        cvlan: CvlanId,
+        name: &str,
+        now_ms: u64,
+    ) -> Option<&Arc<Token>> {
+        let mut named = self.tokens.values().filter(|it| it.node_name() == Some(name));
+        named.find(|it| it.cvlan == cvlan && it.uses == 0 && it.expires_ms > now_ms)
+    }
+
     /// Returns true if a new machine can enrol with the token at `now_ms`.
     pub fn is_token_active(&self, token: &Token, now_ms: u64) -> bool {
         let is_valid = token.expires_ms > now_ms && token.uses < token.max_uses;

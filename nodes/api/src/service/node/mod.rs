@@ -12,6 +12,7 @@ use crate::service::list::ListRequest;
 use crate::service::policy::checked_write;
 use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, user};
+use cvlan_core::auth::access::Permission;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId, UserId};
 use cvlan_core::node::state::set_state;
@@ -29,6 +30,7 @@ use cvlan_raft::Head;
 /// Lists a page of the tenant's nodes.
 pub async fn list(
     app: &App,
+    caller: &Caller,
     tenant: &TenantState,
     wanted: &ListRequest,
 ) -> Result<Output<v1::NodeList>, Problem> {
@@ -36,7 +38,11 @@ pub async fn list(
     if let Some(owner) = wanted.params.get("owner") {
         // An id also finds the nodes of a deleted user.
         let by_name = || user::find(&wanted.head(app).state, tenant, owner).map(|user| user.id);
-        query.owner = Some(owner.parse::<UserId>().or_else(|_| by_name())?);
+        query.owner = Some(match owner.parse::<UserId>().or_else(|_| by_name()) {
+            // An unknown name must look like a user without nodes. No node has the nil owner.
+            Err(_) if !caller.has_permission(Permission::UsersRead, tenant) => UserId::default(),
+            found => found?,
+        });
     }
     if let Some(token) = wanted.params.get("token") {
         // The token itself may be deleted. The error omits the value, which may be a secret.

@@ -16,7 +16,7 @@ pub(super) const AREA: Area = area! {
 
     /// Lists a tenant's nodes.
     nodeList: GET(Past) "/tenants/{t}/nodes" Requires(P::NetworkRead, Tenant), query::LIST_NODES, "" => OK "NodeList" ""
-        c reply::ok(service::node::list(&c.app, c.tenant()?, &c.list_query()).await?);
+        c reply::ok(service::node::list(&c.app, c.caller()?, c.tenant()?, &c.list_query()).await?);
     /// Adds a plain WireGuard device.
     nodeCreate: POST "/tenants/{t}/nodes" Requires(P::NetworkWrite, Tenant), &[], "NodeCreateRequest" => CREATED "Node" "node.created"
         c {
