@@ -38,6 +38,18 @@ impl Role {
         }
     }
 
+    /// Orders the roles for role mappings and demotions.
+    pub(crate) fn rank(self) -> u8 {
+        match self {
+            Self::Basic => 0,
+            Self::Readonly => 1,
+            Self::Auditor => 2,
+            Self::Member => 3,
+            Self::Tenantadmin => 4,
+            Self::Superadmin => 5,
+        }
+    }
+
     pub fn of(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|r| r.as_str() == text)
     }

@@ -285,7 +285,9 @@ impl Noun for UserCommand {
                 if user.role.as_str() == role {
                     return Ok(Vec::new());
                 }
-                if let Some(provider) = account::role_provider(state, user) {
+                let is_demotion = Role::of(role).is_some_and(|it| it.rank() < user.role.rank());
+                if let Some(provider) = account::role_provider(state, user).filter(|_| !is_demotion)
+                {
                     let detail = format!(
                         "provider {} sets this user's role at every login; change the user's \
                          groups there",

@@ -66,6 +66,12 @@ impl Provider {
         format!("{}/api/v1{scope}/providers/{}/scim/v2", self.web_url, self.name)
     }
 
+    /// The highest role of a user's groups, or else the default role.
+    pub(crate) fn granted_role(&self, is_member: impl Fn(&str) -> bool) -> Option<Role> {
+        let mapped = self.roles.iter().filter(|(_, group)| is_member(group));
+        mapped.map(|(role, _)| *role).max_by_key(|role| role.rank()).or(self.default_role)
+    }
+
     /// Identifies a name claim without storing it. ASCII case is ignored.
     pub fn name_hash(&self, name: &str) -> String {
         let salted = Sha256::new().chain_update(self.id.0.as_bytes());

@@ -10,16 +10,13 @@ use crate::nouns::group::MEMBERS_MAX;
 use crate::nouns::provider::account::{
     check_user_limit, membership_fact, new_user_name, provider_unknown, user_fact,
 };
+use crate::nouns::provider::provisioning::is_prepared;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::provider::{Identity, Provider};
 use crate::state::{Role, State, User};
 use cvlan_proto::v1::{self, user_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-
-/// The roles that a claim can give, highest first.
-const CLAIMED_ROLES: [Role; 5] =
-    [Role::Tenantadmin, Role::Member, Role::Auditor, Role::Readonly, Role::Basic];
 
 /// The claims of an ID token whose signature, audience and required claims the listener has checked.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,11 +58,8 @@ impl Provider {
 
     /// The user's role after this login; `None` refuses the login.
     fn role_for(&self, user: Option<&User>, groups: Option<&[String]>) -> Option<Role> {
-        let is_claimed = |role: &Role| {
-            let mut mapped = self.roles.iter().filter(|(mapped, _)| mapped == role);
-            mapped.any(|(_, group)| groups.unwrap_or_default().contains(group))
-        };
-        let granted = CLAIMED_ROLES.into_iter().find(is_claimed).or(self.default_role);
+        let is_member = |group: &str| groups.unwrap_or_default().iter().any(|it| it == group);
+        let granted = self.granted_role(is_member);
         let Some(user) = user else { return granted };
         let is_provisioned = user.identity.as_ref().is_some_and(Identity::is_provisioned);
         if self.roles.is_empty() || self.tenant.is_nil() {
@@ -84,13 +78,42 @@ pub fn email_unverified() -> Rejection {
     Rejection::forbidden("email_unverified", detail)
 }
 
-/// The user with this subject, or else the provisioned user with this name who has never logged in.
-fn find_user<'s>(state: &'s State, provider: &Provider, login: &VerifiedLogin) -> Option<&'s User> {
+/// The user with this subject, or else the one who has never logged in and has it as the directory's id.
+fn find_by_id<'s>(state: &'s State, provider: &Provider, subject: &str) -> Option<&'s User> {
+    let is_awaited = |it: &Identity| it.subject.is_empty() && *it.external_id == *subject;
     let provisioned = || {
-        let user = state.user_by_external_name(provider, &login.name)?;
-        user.identity.as_ref()?.subject.is_empty().then_some(user)
+        let users = state.provider_users(provider);
+        // A directory may have deleted the user, and created the user again under another name.
+        users
+            .filter(|user| user.identity.as_ref().is_some_and(is_awaited))
+            .max_by_key(|user| user.created_ms)
     };
-    state.user_by_identity(provider.id, &login.subject).or_else(provisioned).map(|user| &**user)
+    state.user_by_identity(provider.id, subject).or_else(provisioned).map(|user| &**user)
+}
+
+/// The provisioned user with this name who has never logged in.
+fn find_by_name<'s>(state: &'s State, provider: &Provider, name: &str) -> Option<&'s User> {
+    let user = state.user_by_external_name(provider, name)?;
+    user.identity.as_ref()?.subject.is_empty().then_some(&**user)
+}
+
+/// The holder of a provisioning key can set any id. So an account that an administrator prepared also needs its name.
+fn check_claimable(
+    state: &State,
+    provider: &Provider,
+    user: &User,
+    login: &VerifiedLogin,
+) -> Result<(), Rejection> {
+    let Some(identity) = user.identity.as_ref().filter(|it| it.subject.is_empty()) else {
+        return Ok(());
+    };
+    let has_name =
+        !login.is_email_unverified && identity.external_name.eq_ignore_ascii_case(&login.name);
+    if has_name || !is_prepared(state, provider, user) {
+        return Ok(());
+    }
+    let detail = "your account was set up under another name; ask your administrator to run `cvlanctl user link` with your subject";
+    Err(Rejection::conflict("rename_needs_link", detail))
 }
 
 pub(crate) fn decide(
@@ -108,15 +131,16 @@ pub(crate) fn decide(
         return Err(Rejection::invalid("subject_invalid", detail));
     }
     let groups = login.groups.as_deref().filter(|_| !provider.groups_claim.is_empty());
-    let user = find_user(state, provider, login);
+    let by_id = find_by_id(state, provider, &login.subject);
+    let user = by_id.or_else(|| find_by_name(state, provider, &login.name));
     if user.is_some_and(|user| user.disabled) {
         return Err(user_disabled());
     }
-    let is_matched_by_name =
-        user.is_some() && state.user_by_identity(provider.id, &login.subject).is_none();
+    let is_matched_by_name = user.is_some() && by_id.is_none();
     if is_matched_by_name && login.is_email_unverified {
         return Err(email_unverified());
     }
+    by_id.map(|user| check_claimable(state, provider, user, login)).transpose()?;
     provider.check_allowed(groups)?;
     let role = provider.role_for(user, groups).ok_or_else(|| {
         let detail = "your account has no role here; ask your administrator for access";

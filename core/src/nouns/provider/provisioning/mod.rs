@@ -1,10 +1,11 @@
 //! Provisioning: a provider's directory manages the provider's users and the groups whose source it
 //! is. SCIM and `user sync` both send [`Provision`].
 //!
-//! Provisioning never sets a subject, a password or the role of an existing user. It enables only
+//! Provisioning never sets a subject or a password, and never raises a role. It enables only
 //! the users that it disabled.
 
 mod groups;
+mod roles;
 pub mod sync;
 #[cfg(test)]
 mod tests;
@@ -21,8 +22,8 @@ use cvlan_proto::v1;
 use serde::{Deserialize, Serialize};
 
 pub use groups::{GroupEdit, find_group};
-pub(crate) use users::apply;
 pub use users::{UserEdit, find_user, find_user_by_name};
+pub(crate) use users::{apply, is_prepared};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Provision {
@@ -57,15 +58,20 @@ impl Provision {
         permit(state, &meta.actor, Permission::UsersWrite, self.tenant)?;
         let provider = state.providers.get(&self.provider).filter(|it| it.tenant == self.tenant);
         let provider = provider.ok_or_else(provider_unknown)?;
-        match &self.action {
+        let mut facts = match &self.action {
             Action::CreateUser(id, edit) => users::create(state, provider, *id, edit),
             Action::UpdateUser(id, edit) => users::update(state, provider, *id, edit),
             Action::DeleteUser(id) => users::delete(state, provider, *id),
             Action::CreateGroup(id, edit) => groups::create(state, provider, *id, edit),
             Action::UpdateGroup(id, edit) => groups::update(state, provider, *id, edit),
             Action::DeleteGroup(id) => groups::delete(state, provider, *id),
-            Action::Sync { request, new_ids } => sync::decide(state, provider, request, new_ids),
-        }
+            // A file lists all groups of a user, including those that no group mirrors.
+            Action::Sync { request, new_ids } => {
+                return sync::decide(state, provider, request, new_ids);
+            }
+        }?;
+        facts.extend(roles::demote_leavers(state, provider, &facts));
+        Ok(facts)
     }
 
     /// Estimated number of events.

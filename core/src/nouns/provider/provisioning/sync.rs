@@ -5,6 +5,7 @@ use crate::id::{GroupId, TenantId, UserId};
 use crate::name::plural;
 use crate::nouns::provider::account::USERS_MAX;
 use crate::nouns::provider::provisioning::groups::{group_fact, set_users};
+use crate::nouns::provider::provisioning::roles::demote;
 use crate::nouns::provider::provisioning::users::{Account, Directory, UserEdit, name_taken};
 use crate::rejection::{Rejection, check_limit};
 use crate::state::State;
@@ -122,6 +123,12 @@ pub(super) fn decide(
         let updated = set_users(group, members.get(&value.to_ascii_lowercase()).unwrap_or(&none))?;
         facts.extend(updated.map(|it| group_fact(provider, group_event::Kind::Updated(it))));
     }
+    for user in state.provider_users(provider).filter(|_| request.sets_groups) {
+        let is_member = |value: &str| {
+            members.get(&value.to_ascii_lowercase()).is_some_and(|users| users.contains(&user.id))
+        };
+        facts.extend(demote(state, user, is_member));
+    }
     Ok(facts)
 }
 
@@ -153,6 +160,7 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                     plan.disabled += 1;
                     plan.changes.push(change("disable", &e.user_id, ""));
                 }
+                Kind::RoleChanged(e) => plan.changes.push(change("demote", &e.user_id, "")),
                 Kind::Enabled(e) => plan.changes.push(change("enable", &e.user_id, "")),
                 Kind::Provisioned(e) => plan.changes.push(change("update", &e.user_id, "")),
                 _ => {}
@@ -185,8 +193,9 @@ pub fn add_ignored(
     let users = active.filter_map(|entry| directory.holder_of(&entry.external_name));
     let disabled = users.filter(|(user, _)| user.disabled);
     plan.kept_disabled = disabled.map(|(user, _)| user.name.to_string()).collect();
-    let known: BTreeSet<_> =
-        after.provider_groups(provider).map(|(_, value)| value.to_ascii_lowercase()).collect();
+    let mirrored = after.provider_groups(provider).map(|(_, value)| value);
+    let mapped = provider.roles.iter().map(|(_, value)| value.as_str());
+    let known: BTreeSet<_> = mirrored.chain(mapped).map(str::to_ascii_lowercase).collect();
     let named: BTreeSet<_> = request.users.iter().flat_map(|entry| &entry.groups).collect();
     let unknown = named.into_iter().filter(|name| !known.contains(&name.to_ascii_lowercase()));
     plan.ignored_groups = unknown.cloned().collect();

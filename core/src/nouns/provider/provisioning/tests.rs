@@ -276,3 +276,65 @@ fn only_the_providers_groups_and_users_are_combined() {
     let kept = group(&w);
     assert_eq!((kept.nodes.len(), kept.users.len(), kept.source.is_none()), (1, 0, true));
 }
+
+#[test]
+fn a_login_finds_a_provisioned_user_by_id_unless_it_would_inherit_access() {
+    let mut w = world();
+    synced(&mut w, "guest#EXT#@x.org=g root=r", None);
+    w.ok(login(1, "g", "guest@partner.org", None));
+    assert_eq!(w.state.users_of(tenant(1)).count(), 2);
+    w.ok(set_active(find(&w, "guest-ext").id, false));
+    assert_eq!(w.code(login(1, "g", "guest@partner.org", None)), "user_disabled");
+
+    let id = find(&w, "root").id;
+    w.ok(Command::User(UserCommand::Role { tenant: tenant(1), id, role: "tenantadmin".into() }));
+    assert_eq!(w.code(login(1, "r", "other", None)), "rename_needs_link");
+    w.ok(login(1, "r", "root", None));
+    assert_eq!(w.state.user_by_identity(provider(1), "r").unwrap().id, id);
+}
+
+#[test]
+fn leaving_a_mapped_group_lowers_the_role_and_ends_the_sessions() {
+    const OPS: GroupId = GroupId(Uuid::from_u128(0x8002));
+    let ada = user(1);
+    let rename = |name: &str| GroupEdit { name: Some(name.into()), ..GroupEdit::default() };
+    let removal = GroupEdit { removed: [ada].into(), ..GroupEdit::default() };
+    let file = |entries| sync_of(&given(), entries, None);
+    for (command, role) in [
+        (provision(Action::UpdateGroup(IT, removal.clone())), "member"),
+        (provision(Action::UpdateGroup(IT, rename("former"))), "member"),
+        (provision(Action::DeleteGroup(IT)), "member"),
+        (provision(Action::DeleteUser(ada)), "basic"),
+        (provision(Action::UpdateGroup(OPS, removal)), "tenantadmin"),
+        (file("ada+sales"), "basic"),
+        (file("ada+audit"), "auditor"),
+        (file("ada+IT"), "tenantadmin"),
+        (file("ada"), "tenantadmin"),
+        (
+            Command::User(UserCommand::Role { tenant: tenant(1), id: ada, role: "basic".into() }),
+            "basic",
+        ),
+    ] {
+        let mut w = given();
+        w.ok(create_in(
+            tenant(1),
+            1,
+            json!({"roles": ["tenantadmin=it", "member=ops", "auditor=audit"]}),
+        ));
+        w.ok(provision(Action::CreateUser(ada, named("ada", "a"))));
+        for (id, name) in [(IT, "it"), (OPS, "ops")] {
+            w.ok(provision(Action::CreateGroup(
+                id,
+                GroupEdit { added: [ada].into(), ..rename(name) },
+            )));
+        }
+        assert_eq!(find(&w, "ada").role.as_str(), "basic", "provisioning raises no role");
+        w.ok(login(1, "a", "ada", Some(&["it", "ops"])));
+        w.restart();
+
+        let revision = find(&w, "ada").revision;
+        w.ok(command.clone());
+        assert_eq!(find(&w, "ada").role.as_str(), role, "{command:?}");
+        assert_eq!(find(&w, "ada").revision == revision, role == "tenantadmin", "{command:?}");
+    }
+}

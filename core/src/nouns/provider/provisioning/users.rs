@@ -116,10 +116,6 @@ impl<'s> Directory<'s> {
         }
     }
 
-    fn initial_role(&self) -> Option<Role> {
-        self.provider.default_role.or((!self.provider.tenant.is_nil()).then_some(Role::Basic))
-    }
-
     fn push(&mut self, kind: Kind) {
         self.facts.push(user_fact(self.provider.tenant, kind));
     }
@@ -139,7 +135,7 @@ impl<'s> Directory<'s> {
     }
 
     pub fn create(&mut self, id: UserId, edit: &UserEdit) -> Result<(), Rejection> {
-        let role = self.initial_role().ok_or_else(|| {
+        let role = initial_role(self.provider).ok_or_else(|| {
             let detail = "a global provider needs a default role to create users; set one with \
                           `cvlanctl provider update --default-role`";
             Rejection::conflict("default_role_missing", detail)
@@ -197,10 +193,7 @@ impl<'s> Directory<'s> {
     /// Until the first login, the external name decides who gets the account. A rename must not hand
     /// out more than a new user has.
     fn check_nothing_to_inherit(&self, user: &User) -> Result<(), Rejection> {
-        let tenant = self.state.tenants.get(&user.tenant);
-        if Some(user.role) == self.initial_role()
-            && !tenant.is_some_and(|it| has_grants(it, user.id))
-        {
+        if !is_prepared(self.state, self.provider, user) {
             return Ok(());
         }
         let detail = format!(
@@ -217,6 +210,16 @@ impl<'s> Directory<'s> {
         }
         Ok(self.facts)
     }
+}
+
+fn initial_role(provider: &Provider) -> Option<Role> {
+    provider.default_role.or((!provider.tenant.is_nil()).then_some(Role::Basic))
+}
+
+/// Returns true if an administrator gave the user more than a new user has.
+pub(crate) fn is_prepared(state: &State, provider: &Provider, user: &User) -> bool {
+    let tenant = state.tenants.get(&user.tenant);
+    Some(user.role) != initial_role(provider) || tenant.is_some_and(|it| has_grants(it, user.id))
 }
 
 /// Returns true if the user has access that does not come from the directory.
