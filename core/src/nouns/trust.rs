@@ -24,6 +24,54 @@ pub const JWKS_MAX: usize = 16 * 1024;
 pub const NEVER_MS: u64 = 253_370_764_800_000;
 /// Claims that any customer of an issuer can obtain, so they identify no workload.
 const UNSPECIFIC_CLAIMS: [&str; 5] = ["iss", "aud", "exp", "iat", "nbf"];
+/// Issuers that all their customers share, each with the claims that name a customer.
+const SHARED_ISSUERS: [(&str, &[&str]); 2] = [
+    (
+        "https://token.actions.githubusercontent.com",
+        // Any repository can call the public workflow that `job_workflow_ref` names.
+        &[
+            "repository_id",
+            "repository_owner_id",
+            "enterprise_id",
+            "repository",
+            "repository_owner",
+            "enterprise",
+            "workflow_ref",
+            "sub",
+        ],
+    ),
+    (
+        "https://gitlab.com",
+        &[
+            "project_id",
+            "namespace_id",
+            "job_project_id",
+            "job_namespace_id",
+            "project_path",
+            "namespace_path",
+            "job_project_path",
+            "job_namespace_path",
+            "sub",
+        ],
+    ),
+];
+
+/// Rejects a trust that would accept the jobs of every customer of a shared issuer.
+pub fn check_customer_claim(
+    issuer: &str,
+    has_claim: impl Fn(&str) -> bool,
+) -> Result<(), Rejection> {
+    let issuer = issuer.trim_end_matches('/');
+    match SHARED_ISSUERS.iter().find(|(shared, _)| shared.eq_ignore_ascii_case(issuer)) {
+        Some((_, claims)) if !claims.iter().any(|claim| has_claim(claim)) => {
+            Err(trust_invalid(format!(
+                "this trust would accept any customer's job at {issuer}; create it with one of the claims {}",
+                claims.join(", ")
+            )))
+        }
+        _ => Ok(()),
+    }
+}
 
 pub fn trust_invalid(detail: impl Into<String>) -> Rejection {
     Rejection::invalid("trust_invalid", detail)
@@ -82,6 +130,7 @@ pub(crate) fn decide_terms<'r>(
     }
     check_issuer(request)?;
     check_claims(request)?;
+    check_customer_claim(&request.issuer, |claim| request.claims.contains_key(claim))?;
     tags_check(&request.tags)?;
     let (role, cvlan_id) = match (request.role.as_str(), request.cvlan.as_str()) {
         ("", "") => return Err(trust_invalid("a trust needs a role, or a CVLAN to join")),
@@ -193,6 +242,8 @@ mod tests {
             (json!({"claims": {"iss": "https://ci.example"}}), "trust_invalid"),
             (json!({"issuer": "http://ci.example"}), "trust_invalid"),
             (json!({"issuer": "https://ci.example/?a"}), "trust_invalid"),
+            (json!({"issuer": SHARED_ISSUERS[0].0, "claims": {"ref": "main"}}), "trust_invalid"),
+            (json!({"issuer": "https://GitLab.com/", "claims": {"ref": "main"}}), "trust_invalid"),
             (json!({"role": ""}), "trust_invalid"),
             (json!({"cvlan": "net"}), "trust_invalid"),
             (json!({"tags": ["ci"]}), "trust_invalid"),
@@ -204,6 +255,7 @@ mod tests {
             let result = w.when(Actor::User(user(2), "ann".into()), create(1, changes.clone()));
             assert_eq!(result.unwrap_err().code, code, "{changes}");
         }
+        w.ok(create(2, json!({"issuer": "https://gitlab.com", "claims": {"project_id": "4"}})));
         w.level = crate::event::LEVEL_7;
         assert_eq!(w.code(create(1, json!({}))), "feature_level");
     }

@@ -90,7 +90,14 @@ impl UserSync {
             dry_run: true,
             max_disabled: self.max_disabled,
         };
-        let plan = send(client, &path, &request).await?;
+        let mut plan = send(client, &path, &request).await?;
+        if !file.has_state {
+            print_message(
+                "warning: no column shows who is suspended, so disabled users stay disabled; add a column `suspended` or `active`",
+            );
+            keep_disabled(&mut request, &plan);
+            plan = send(client, &path, &request).await?;
+        }
         let is_refused = plan.disabled > plan.max_disabled;
         // Standard output gets one plan: the result with --yes, and else the preview.
         let prints_result = self.yes && !self.dry_run && !is_refused;
@@ -128,6 +135,15 @@ impl UserSync {
         }
         print_message(&format!("applied {}", summary(&result)));
         Ok(())
+    }
+}
+
+/// Marks the users that the plan would enable as suspended.
+fn keep_disabled(request: &mut UserSyncRequest, plan: &UserSyncPlan) {
+    let enabled = plan.changes.iter().filter(|change| change.action == "enable");
+    let names: BTreeSet<_> = enabled.map(|change| &change.external_name).collect();
+    for user in &mut request.users {
+        user.suspended |= names.contains(&user.external_name);
     }
 }
 

@@ -23,7 +23,7 @@ const NAME: [&str; 9] = [
 const ID: [&str; 3] = ["externalid", "objectid", "id"];
 const GROUPS: [&str; 3] = ["groups", "group", "memberof"];
 /// Each with true if "yes" means that the user is active.
-const STATES: [(&str, bool); 11] = [
+const STATES: [(&str, bool); 14] = [
     ("accountenabled", true),
     ("enabled", true),
     ("active", true),
@@ -35,19 +35,44 @@ const STATES: [(&str, bool); 11] = [
     ("archived", false),
     ("disabled", false),
     ("blocksignin", false),
+    ("blockcredential", false),
+    ("blocked", false),
+    ("deactivated", false),
 ];
 /// Spreadsheets translate true and false.
 const YES: [&str; 10] =
     ["true", "yes", "y", "1", "wahr", "ja", "vrai", "verdadero", "vero", "waar"];
 const NO: [&str; 10] =
     ["false", "no", "n", "0", "falsch", "nein", "faux", "falso", "onwaar", "nee"];
-const INACTIVE: [&str; 5] = ["suspended", "archived", "disabled", "inactive", "deprovisioned"];
+/// A user who is locked out or has to set a password is still employed.
+const ACTIVE: [&str; 8] = [
+    "active",
+    "enabled",
+    "provisioned",
+    "pending user action",
+    "recovery",
+    "password reset",
+    "password expired",
+    "locked out",
+];
+const INACTIVE: [&str; 8] = [
+    "deactivated",
+    "blocked",
+    "staged",
+    "suspended",
+    "archived",
+    "disabled",
+    "inactive",
+    "deprovisioned",
+];
 
 #[derive(Debug, PartialEq)]
 pub struct Users {
     /// In file order.
     pub users: Vec<DirectoryUser>,
     pub has_groups: bool,
+    /// A column shows who is suspended.
+    pub has_state: bool,
     /// The headers of the columns that were read, the name's first.
     pub columns: Vec<String>,
 }
@@ -132,7 +157,12 @@ pub fn read(text: &str, name_column: Option<&str>) -> Result<Users, String> {
         return Err(NO_USERS.to_owned());
     }
     let headers = columns.used().map(|at| cell(&header, at).to_owned()).collect();
-    Ok(Users { users, has_groups: columns.groups.is_some(), columns: headers })
+    Ok(Users {
+        users,
+        has_groups: columns.groups.is_some(),
+        has_state: !columns.states.is_empty(),
+        columns: headers,
+    })
 }
 
 const NO_USERS: &str = "it contains no users; nothing was changed";
@@ -256,8 +286,8 @@ impl<'h> Columns<'h> {
     }
 
     fn is_active(&self, row: &Row, at: usize, yes_is_active: bool) -> Result<bool, String> {
-        match cell(row, at).to_lowercase().as_str() {
-            "active" | "enabled" => Ok(true),
+        match cell(row, at).to_lowercase().replace('_', " ").as_str() {
+            word if ACTIVE.contains(&word) => Ok(true),
             "" if !yes_is_active => Ok(true),
             word if INACTIVE.contains(&word) => Ok(false),
             word if YES.contains(&word) => Ok(yes_is_active),
@@ -308,6 +338,18 @@ mod tests {
         );
         assert_eq!(summary(&entra), format!("ada@x.org {id} suspended"));
         assert_eq!(read(&entra, Some("Mail")).unwrap().users[0].external_name, "a@y.org");
+    }
+
+    #[test]
+    fn the_states_of_microsoft_365_and_okta_are_read() {
+        for text in [
+            "Block credential,User principal name\nFalse,ada@x.org\nTrue,bob@x.org\n",
+            "login,status\nada@x.org,PASSWORD_EXPIRED\nbob@x.org,Deactivated\n",
+            "login,status\nada@x.org,Locked out\nbob@x.org,STAGED\n",
+        ] {
+            assert_eq!(summary(text), "ada@x.org, bob@x.org suspended", "{text}");
+        }
+        assert!(!read("email,gesperrt\nada@x.org,ja\n", None).unwrap().has_state);
     }
 
     #[test]

@@ -20,7 +20,9 @@ use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::name::{TEXT_MAX, clean_pasted_secret, sanitize_text};
 use cvlan_core::rules::{LEVEL_8, timestamp};
 use cvlan_core::state::TenantState;
-use cvlan_core::trust::{audience, trust_invalid, trust_to_proto, trust_unknown};
+use cvlan_core::trust::{
+    audience, check_customer_claim, trust_invalid, trust_to_proto, trust_unknown,
+};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1::{self, TrustTerms};
 use cvlan_raft::Head;
@@ -203,6 +205,9 @@ async fn verify(
             return Err(Cause::mismatch(claim, expected, unverified.get(claim)));
         }
     }
+    // An earlier version may have stored such a trust.
+    check_customer_claim(&terms.issuer, |claim| terms.claims.contains_key(claim))
+        .map_err(Problem::from)?;
     let now_s = now_ms() / 1000;
     let claims = if terms.jwks.is_empty() {
         let issuer = app.security.issuers.get(IssuerConfig {

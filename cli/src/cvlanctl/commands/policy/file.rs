@@ -75,13 +75,22 @@ struct Rule {
     #[serde(default, skip_serializing_if = "StringList::is_empty")]
     from: StringList,
     #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    #[serde(deserialize_with = "restriction")]
     except: StringList,
     #[serde(default, skip_serializing_if = "StringList::is_empty")]
     to: StringList,
     #[serde(default, skip_serializing_if = "StringList::is_empty")]
+    #[serde(deserialize_with = "restriction")]
     to_except: StringList,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "restriction")]
     until: Option<String>,
+}
+
+/// A template that leaves such a key empty must not widen its rule.
+fn restriction<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+    let detail = "`except`, `toExcept` and `until` need a value; fill it in, or delete the key";
+    Option::deserialize(from)?.ok_or_else(|| de::Error::custom(detail))
 }
 
 #[derive(Serialize, Deserialize)]
@@ -625,11 +634,15 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
     }
 
     #[test]
-    fn a_key_without_a_value_is_empty() {
-        let text = "revision:\nrouters:\nservices:\ntests:\nrules:\n- name: no\n  allow: on\n  except:\n  until:\n";
+    fn a_key_without_a_value_is_empty_unless_it_restricts_a_rule() {
+        let text = "revision:\nrouters:\nservices:\ntests:\nrules:\n- name: no\n  allow: on\n";
         let wanted =
             json!({"rules": [{"name": "no", "allow": ["on"]}], "services": [], "tests": []});
         assert_eq!(PolicyFile::parse("p", text).unwrap().body, wanted);
+        for key in ["except", "toExcept", "until"] {
+            let error = PolicyFile::parse("p", &format!("{text}  {key}:\n")).err().unwrap().detail;
+            assert!(error.contains("line") && error.contains("need a value"), "{error}");
+        }
     }
 
     #[test]
