@@ -244,3 +244,19 @@ step("an auditor sees the past but cannot revert, and a member has no past", asy
     await context.close();
   }
 });
+
+step("a tenant's revert undoes only the selected revocations", async () => {
+  const [{ lastSeq }] = (await api("GET", `/log/changes?tenant=${slug}&limit=1`)).items;
+  for (const name of ["ci", "scanner"]) await api("PATCH", `${tenant}/nodes/${name}`, { status: "disabled" }, "stolen");
+  await page.goto(`${controller.url}#/${slug}/~events?at=${lastSeq}`);
+  await page.getByRole("button", { name: "Revert all…" }).click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByLabel("Also undo the revocation of scanner").check();
+  await region("Planned changes", dialog).getByText("scanner").waitFor();
+  await region("Not restored", dialog).getByText("reason: stolen").waitFor();
+  await axeCheck(page, "time-revocations", shot);
+  await dialog.getByRole("button", { name: "Revert" }).click();
+  await dialog.waitFor({ state: "detached" });
+  assert.equal((await api("GET", `${tenant}/nodes/scanner`)).status, "active");
+  assert.equal((await api("GET", `${tenant}/nodes/ci`)).status, "disabled");
+});

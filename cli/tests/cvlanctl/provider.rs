@@ -111,4 +111,9 @@ fn a_sync_reads_a_spreadsheet_and_stops_at_its_guards() {
     assert_eq!(states(), "provisioned\nprovisioned\n");
     sync("email\nada@example.com", "--yes --max-disabled 1").ok();
     assert_eq!(states(), "provisioned\ndisabled\n");
+
+    assert!(sync(both, "--yes").ok().err.contains("disabled users stay disabled"));
+    assert_eq!(states(), "provisioned\ndisabled\n");
+    sync("email,active\nada@example.com,yes\nbob@example.com,yes", "--yes").ok();
+    assert_eq!(states(), "provisioned\nprovisioned\n");
 }
