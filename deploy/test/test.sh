@@ -28,7 +28,7 @@ stages_begin
 stages_prepare
 lane rust
 lane simulation
-lane vitest browser recipes contract resolvers
-lane packages manifests selection doctests demo cuts torture
+lane vitest browser manifests selection doctests demo cuts torture
+lane packages recipes contract resolvers
 wait
 stages_report
