@@ -50,7 +50,7 @@ demo-ready: cc
 test: ui cc ## test every feature once; ONLY=rust,browser selects stages
 	@deploy/test/test.sh
 
-changed: ui cc ## test what the difference from a commit can affect; BASE=HEAD~1 names it, DRY_RUN=1 only prints the selection
+changed: $(if $(DRY_RUN),,ui cc) ## test what the difference from a commit can affect; BASE=HEAD~1 names it, DRY_RUN=1 only prints the selection
 	@deploy/test/changed.sh "$(BASE)"
 
 soak: ui cc ## the long campaigns: simulation, updates under systemd, API contract, resolvers, Kubernetes, OpenTofu, torture; ONLY=fleet selects

@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
 # `make changed`: tests what the difference from a commit can affect: deploy/test/changed.sh [BASE]
-# BASE defaults to the merge base with the upstream branch, or else to HEAD. DRY_RUN=1 only prints the selection.
+# It compares with the merge base of HEAD and BASE, by default origin/HEAD or main. DRY_RUN=1 only prints the selection.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . deploy/test/selection.sh
 
-base=${1:-$(git merge-base HEAD '@{upstream}' 2>/dev/null || echo HEAD)}
-commit=$(git rev-parse -q --verify --short "$base^{commit}") || { echo "BASE=$base is not a commit. Try BASE=HEAD~1." >&2; exit 2; }
+# The upstream of a pushed branch is that branch itself, so it would hide the branch's commits.
+base=${1:-$(git rev-parse -q --verify origin/HEAD || git rev-parse -q --verify main || echo HEAD)}
+git rev-parse -q --verify "$base^{commit}" >/dev/null ||
+  { echo "BASE=$base is not a commit. In a shallow clone, run: git fetch --unshallow" >&2; exit 2; }
+commit=$(git rev-parse --short "$(git merge-base HEAD "$base" || echo "$base")")
 # A renamed file affects its old directory too.
-files=$(git diff --name-only --no-renames "$commit" -- && git ls-files --others --exclude-standard)
+files=$(git -c core.quotePath=false diff --name-only --no-renames "$commit" -- && git -c core.quotePath=false ls-files --others --exclude-standard)
 [ -n "$files" ] || { echo "Nothing differs from $commit. To test the last commit, run: make changed BASE=HEAD~1"; exit; }
 
 # The tests of cvlan-proto check the whole tree.

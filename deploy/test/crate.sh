@@ -18,6 +18,6 @@ case $crate in
 esac
 status=0 report=target/nextest/$profile/junit.xml
 rm -f "$report"
-cargo nextest run --profile $profile -p "$crate" "${@:2}" || status=$?
+cargo nextest run --profile $profile -p "$crate" ${2:+--ignore-default-filter} "${@:2}" || status=$?
 skipped_in "$report"
 exit $status

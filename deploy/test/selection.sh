@@ -63,7 +63,11 @@ select_for_crate() { # PATH
 
   # Cargo does not know which tests start a program, or include a module by its path.
   case $1 in
-    nodes/api/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;
+    nodes/api/src/http/admin/routes/*) echo 'campaign contract' ;;&
+    nodes/client/src/update/*) printf '%s\n' 'stage packages' 'campaign packages' 'campaign fleet' ;;&
+    nodes/client/src/cvland/dns/* | nodes/dns/* | */resolved.rs) echo 'campaign resolvers' ;;&
+    cli/src/* | nodes/vrouter/src/*) echo 'tests binary_id(=cvlan-api::reference)' ;;
+    core/* | projections/* | raft/* | nodes/api/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;&
     nodes/client/src/*) printf 'tests package(=%s)\n' cvlan-api cvlan-cli cvlan-vrouter ;;
     nodes/client/tests/namespaces/*) echo 'tests package(=cvlan-vrouter)' ;;
     raft/* | simulation/lab/*) printf 'stage %s\n' cuts torture ;;
@@ -82,5 +86,5 @@ select_readers() { # PATH
       filter+=" & test($(basename "$reader" .rs)::)"
     fi
     echo "tests $filter"
-  done < <(git grep --untracked -lF "../$1\"" -- '*.rs')
+  done < <(git grep --no-color --untracked -lF "../$1\"" -- '*.rs')
 }

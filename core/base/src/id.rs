@@ -248,7 +248,7 @@ impl fmt::Debug for Epoch {
 /// A position in the log up to which a client has seen all events; formatted as `32 hex . decimal`.
 ///
 /// ```
-/// use cvlan_core::id::Checkpoint;
+/// use cvlan_base::id::Checkpoint;
 /// let text = "000102030405060708090a0b0c0d0e0f.42";
 /// let checkpoint: Checkpoint = text.parse().unwrap();
 /// assert_eq!(checkpoint.seq.0, 42);

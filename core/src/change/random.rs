@@ -1,5 +1,6 @@
 //! Random change sets and rollback timers, for generated histories.
 
+use super::decide::decide;
 use super::pending::scratch_context;
 use crate::id::Seq;
 use crate::meta::Meta;
@@ -58,7 +59,8 @@ fn random_change_set(rng: &mut Rng, state: &State, current: &TenantState) -> Opt
     for _ in 0..3 {
         if let Some(edit) = random_edit(rng, &scratch.state, scratch.state.tenants.get(&tenant)?) {
             // A rejected edit changes nothing.
-            let _ = scratch.run(edit);
+            let facts = decide(&scratch.state, &scratch.context, &scratch.meta, &edit);
+            scratch.record(facts.unwrap_or_default());
         }
     }
     let origin = if rng.one_in(2) { Origin::Apply } else { Origin::RevertTo(Seq(1)) };

@@ -6,7 +6,7 @@
 //! Bootstrapped ─► the founder, member 1, is admitted ─► Announce ─► MemberJoined
 //! Rebuild ─► MemberRemoved (the old id), MemberAdmitted and MemberJoined (the same name and key, a new id)
 //! ```
-//! `crypto/join_token.rs` defines the token that a new member receives.
+//! `cvlan_base::token::member` defines the token that a new member receives.
 
 use crate::auth::access::{Permission, permit};
 use crate::auth::forward_policy::TrustedSender;
