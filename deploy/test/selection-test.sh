@@ -12,9 +12,9 @@ edit() { mkdir -p "$(dirname "$1")" && echo "${2:-line}" >>"$1"; } # PATH [LINE]
 commit() { git add -A && git -c user.name=test -c user.email=test@example.com commit -qm change; }
 commit_edit() { edit "$1" && commit; } # PATH
 
-git init -q -b upstream
-for crate in cli core core/base core/fuzz; do edit $crate/Cargo.toml "name = \"${crate##*/}\""; done
-edit core/lib.rs
+git init -q -b main
+for crate in cli raft rules rules/base rules/fuzz; do edit $crate/Cargo.toml "name = \"${crate##*/}\""; done
+edit rules/lib.rs
 edit cli/tests/cli/backup.rs 'include_str!("../../../docs/backup.md")'
 install -D -t deploy/test "$scripts"/{changed,selection}.sh
 install /dev/stdin deploy/test/test.sh <<'END'
@@ -22,7 +22,7 @@ install /dev/stdin deploy/test/test.sh <<'END'
 echo "$ONLY $RUST_FILTER"
 END
 commit
-git checkout -q --track -b topic
+git checkout -q -b topic
 
 status=0
 check() { # CHANGE EXPECTED-PATTERN [BASE]
@@ -34,7 +34,7 @@ check() { # CHANGE EXPECTED-PATTERN [BASE]
     printf 'FAILED: after "%s", expected "%s" at the end of:\n%s\n' "$1" "$2" "$output"
     status=1
   fi
-  git reset -q --hard upstream
+  git reset -q --hard main
   git clean -qfd
 }
 
@@ -42,12 +42,12 @@ tree='package(=cvlan-proto)'
 manual='binary_id(=cvlan-api::reference)'
 crates="demo,rust,simulation $tree"
 everything="default,rust all()|$tree"
-check 'edit core/lib.rs' "$crates|rdeps(=core)"
-check 'edit core/base/src/new.rs' "$crates|rdeps(=base)"
-check 'edit core/baseline/new.rs' "$crates|rdeps(=core)"
-check 'edit core/fuzz/target.rs' "$crates|rdeps(=core)"
-check 'rm core/lib.rs' "$crates|rdeps(=core)"
-check 'git mv core/lib.rs cli' "$crates|rdeps(=cli)|rdeps(=core)"
+check 'edit rules/lib.rs' "$crates|rdeps(=rules)"
+check 'edit rules/base/src/new.rs' "$crates|rdeps(=base)"
+check 'edit rules/baseline/new.rs' "$crates|rdeps(=rules)"
+check 'edit rules/fuzz/target.rs' "$crates|rdeps(=rules)"
+check 'rm rules/lib.rs' "$crates|rdeps(=rules)"
+check 'git mv rules/lib.rs cli' "$crates|rdeps(=cli)|rdeps(=rules)"
 check 'edit ui/src/app.tsx' "browser,rust,vitest $tree"
 check 'edit "docs/a page.md"' "rust $manual|$tree"
 check 'edit docs/backup.md' "rust $manual|package(=cli) & test(backup::)|$tree"
@@ -56,11 +56,13 @@ check 'edit deploy/monitoring/alerts.yml' "manifests,rust $tree"
 check 'edit deploy/systemd/cvland.service' "*make soak ONLY=fleet,packages?packages,rust $tree"
 check 'edit deploy/tools.sh' "$everything"
 check 'edit Cargo.lock' "$everything"
-check 'rm -r core/base' "$everything"
+check 'rm -r rules/base' "$everything"
 check 'edit unknown/file' "$everything"
 check 'edit Makefile; edit deploy/contract/main.py' "contract,$everything"
 check 'commit_edit cli/main.rs' "$crates|rdeps(=cli)"
 check 'commit_edit cli/main.rs' 'Nothing differs*HEAD~1' HEAD
 check true 'BASE=missing is not a commit*exit 2' missing
-check 'git branch --unset-upstream; commit_edit cli/main.rs; edit core/lib.rs' "$crates|rdeps(=core)"
+check 'commit_edit cli/main.rs; edit rules/lib.rs' "$crates|rdeps(=cli)|rdeps(=rules)"
+check 'edit docs/café.md' "rust $manual|$tree"
+check 'edit raft/lib.rs' "cuts,demo,rust,simulation,torture package(=cvlan-cli)|*|rdeps(=raft)"
 [ $status = 0 ]

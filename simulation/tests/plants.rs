@@ -50,6 +50,7 @@ fn a_script_exposes_its_bug_in_every_seed_and_passes_without_it() {
         setup.faults.no_fence = name == "wrong_root";
         let summary = seeds(1..=3, 1, &setup, false, &|_| {});
         assert_eq!(summary.failed.first_key_value(), None, "{script:?}");
+        assert_eq!(summary.seeds, 3, "{script:?}");
 
         let setup = setup.with_injected_bug(name).unwrap();
         let summary = seeds(1..=3, 1, &setup, false, &|_| {});
