@@ -12,7 +12,7 @@ use crate::rejection::{Rejection, check_limit};
 use crate::state::api_key::ApiKey;
 use crate::state::{Role, State};
 use cvlan_proto::v1::{self, TrustCreateRequest, TrustTerms};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of trusts per tenant.
 pub const TRUSTS_MAX: usize = 100;
@@ -37,7 +37,6 @@ const SHARED_ISSUERS: [(&str, &[&str]); 2] = [
             "repository_owner",
             "enterprise",
             "workflow_ref",
-            "sub",
         ],
     ),
     (
@@ -51,26 +50,29 @@ const SHARED_ISSUERS: [(&str, &[&str]); 2] = [
             "namespace_path",
             "job_project_path",
             "job_namespace_path",
-            "sub",
         ],
     ),
 ];
 
-/// Rejects a trust that would accept the jobs of every customer of a shared issuer.
+/// Rejects a trust for a shared issuer that names none of its customers.
 pub fn check_customer_claim(
     issuer: &str,
-    has_claim: impl Fn(&str) -> bool,
+    claims: &BTreeMap<String, String>,
 ) -> Result<(), Rejection> {
     let issuer = issuer.trim_end_matches('/');
-    match SHARED_ISSUERS.iter().find(|(shared, _)| shared.eq_ignore_ascii_case(issuer)) {
-        Some((_, claims)) if !claims.iter().any(|claim| has_claim(claim)) => {
-            Err(trust_invalid(format!(
-                "this trust would accept any customer's job at {issuer}; create it with one of the claims {}",
-                claims.join(", ")
-            )))
-        }
-        _ => Ok(()),
+    let shared = SHARED_ISSUERS.iter().find(|(shared, _)| shared.eq_ignore_ascii_case(issuer));
+    let Some((_, specific)) = shared else { return Ok(()) };
+
+    // A subject is a list of KEY:VALUE, and each customer chooses the keys. GitHub's default begins with `repo`.
+    let subject_keys = claims.get("sub").into_iter().flat_map(|it| it.split(':').step_by(2));
+    let subject_keys = subject_keys.map(|key| if key == "repo" { "repository" } else { key });
+    if claims.keys().map(String::as_str).chain(subject_keys).any(|key| specific.contains(&key)) {
+        return Ok(());
     }
+    Err(trust_invalid(format!(
+        "every customer can get tokens from {issuer}; create the trust with one of the claims {}",
+        specific.join(", ")
+    )))
 }
 
 pub fn trust_invalid(detail: impl Into<String>) -> Rejection {
@@ -130,7 +132,7 @@ pub(crate) fn decide_terms<'r>(
     }
     check_issuer(request)?;
     check_claims(request)?;
-    check_customer_claim(&request.issuer, |claim| request.claims.contains_key(claim))?;
+    check_customer_claim(&request.issuer, &request.claims)?;
     tags_check(&request.tags)?;
     let (role, cvlan_id) = match (request.role.as_str(), request.cvlan.as_str()) {
         ("", "") => return Err(trust_invalid("a trust needs a role, or a CVLAN to join")),
@@ -244,6 +246,10 @@ mod tests {
             (json!({"issuer": "https://ci.example/?a"}), "trust_invalid"),
             (json!({"issuer": SHARED_ISSUERS[0].0, "claims": {"ref": "main"}}), "trust_invalid"),
             (json!({"issuer": "https://GitLab.com/", "claims": {"ref": "main"}}), "trust_invalid"),
+            (
+                json!({"issuer": SHARED_ISSUERS[0].0, "claims": {"sub": "ref:main"}}),
+                "trust_invalid",
+            ),
             (json!({"role": ""}), "trust_invalid"),
             (json!({"cvlan": "net"}), "trust_invalid"),
             (json!({"tags": ["ci"]}), "trust_invalid"),
@@ -256,6 +262,10 @@ mod tests {
             assert_eq!(result.unwrap_err().code, code, "{changes}");
         }
         w.ok(create(2, json!({"issuer": "https://gitlab.com", "claims": {"project_id": "4"}})));
+        w.ok(create(
+            3,
+            json!({"issuer": SHARED_ISSUERS[0].0, "claims": {"sub": "repo:a/b:ref:main"}}),
+        ));
         w.level = crate::event::LEVEL_7;
         assert_eq!(w.code(create(1, json!({}))), "feature_level");
     }

@@ -101,7 +101,7 @@ impl History {
         let mut wanted = diff(&self.world.state, &then, tenant(1));
         let mut revocations = Revocations::new(tenant(1), &wanted);
         self.events[first..].iter().for_each(|event| revocations.observe(event));
-        let notes = revocations.keep(&mut wanted, |_| false);
+        let notes = revocations.keep_revoked(&mut wanted, |_| false);
 
         let items = plan(&self.world, wanted, RevertScope::Tenant { prune: rng.one_in(2) }).items;
         let origin = Origin::RevertTo(Seq(1));

@@ -1,4 +1,4 @@
-//! Keeps the revocations of nodes out of a revert to a moment.
+//! Keeps the revocations of nodes out of a revert.
 //!
 //! Two states do not show that a deleted node was revoked before its deletion. So the events between them are read too.
 
@@ -30,6 +30,8 @@ pub struct Revocations {
 struct NodeHistory {
     /// The origin of the event that disabled the node, unless it was enabled again.
     disabled: Option<String>,
+    /// That origin before the last restore, and the command of the restore.
+    before_restore: Option<(String, String)>,
     new_key: Option<NewKey>,
     owner_id: Option<String>,
 }
@@ -42,14 +44,20 @@ struct NewKey {
 
 impl Revocations {
     /// `wanted` is `diff(now, then)`. Pass every event after `then` to [`Self::observe`], in order.
-    pub fn new(tenant: TenantId, wanted: &[ResourceChange]) -> Self {
+    pub fn new<'c>(tenant: TenantId, wanted: impl IntoIterator<Item = &'c ResourceChange>) -> Self {
         let may_grant = |change: &&ResourceChange| {
             change.kind == ResourceKind::Node.as_str()
                 && (is_restore(change)
                     || change.fields.iter().any(|it| enables(it) || sets_key(it)))
         };
-        let ids = wanted.iter().filter(may_grant).map(|change| change.id.clone());
+        let ids = wanted.into_iter().filter(may_grant).map(|change| change.id.clone());
         Self { tenant, nodes: ids.map(|id| (id, NodeHistory::default())).collect() }
+    }
+
+    /// For the revert of one command, which names its own revocations. A node that it deleted may have been restored, revoked
+    /// and deleted again.
+    pub fn of_restores(tenant: TenantId, wanted: &[ResourceChange]) -> Self {
+        Self::new(tenant, wanted.iter().filter(|change| is_restore(change)))
     }
 
     /// Returns false if no event could matter.
@@ -68,7 +76,7 @@ impl Revocations {
 
     /// Edits the changes so that the revocations stay, and returns a note for each. `is_named` selects the ids of the
     /// nodes whose revocations the caller asked to undo.
-    pub fn keep(
+    pub fn keep_revoked(
         &self,
         wanted: &mut Vec<ResourceChange>,
         is_named: impl Fn(&str) -> bool,
@@ -95,7 +103,7 @@ impl NodeHistory {
         match kind {
             // An earlier revert restored the node. If it stayed disabled, the next event disables it.
             Kind::Created(created) => {
-                self.disabled = None;
+                self.before_restore = self.disabled.take().zip(Some(event.command_id.clone()));
                 self.owner_id = created.authorization.as_ref().and_then(|it| owner(&it.owner_id));
                 if let Some(new_key) = &mut self.new_key {
                     new_key.key.clone_from(&created.wg_public_key);
@@ -103,8 +111,11 @@ impl NodeHistory {
             }
             Kind::Updated(updated) => {
                 if let Some(status) = &updated.status {
-                    self.disabled =
-                        (status != Status::Active.as_str()).then(|| describe_origin(event));
+                    let carried =
+                        self.before_restore.take().filter(|(_, id)| *id == event.command_id);
+                    let origin =
+                        carried.map_or_else(|| describe_origin(event), |(origin, _)| origin);
+                    self.disabled = (status != Status::Active.as_str()).then_some(origin);
                 }
             }
             Kind::ConfigIssued(issued) => {

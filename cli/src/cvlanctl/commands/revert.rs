@@ -51,8 +51,8 @@ pub struct Revert {
     /// With --to: also delete resources that were created since, except enrolled machines. Newer rules are always deleted
     #[arg(long, requires = "to")]
     prune: bool,
-    /// For the whole tenant: also enable nodes that were disabled since, and restore keys that were replaced
-    #[arg(long, requires = "to", conflicts_with = "subject")]
+    /// Also enable nodes that were disabled since, and restore keys that were replaced
+    #[arg(long)]
     undo_revocations: bool,
     /// Refuse the revert if more than N pairs of nodes lose access
     #[arg(long, value_name = "N")]
@@ -81,7 +81,7 @@ impl Revert {
         }
         if plan.notes.iter().any(|note| note.code == "revocation_kept") {
             print_message(
-                "revocations stay; revert one by its event number, or all with --undo-revocations",
+                "revocations stay; undo one with `revert node NAME --to MOMENT`, or all with --undo-revocations",
             );
         }
         if plan.changes.is_empty() {

@@ -77,12 +77,15 @@ impl UserSync {
         let path = format!("{base}/providers/{}", segment(&self.provider)?);
         let provider: Provider =
             serde_json::from_value(client.get(&path).await?).map_err(invalid_json)?;
-        if file.has_groups && !provider.groups_claim.is_empty() {
+        if file.has_groups && !provider.groups_claim.is_empty() && provider.roles.is_empty() {
             print_message(&format!(
                 "warning: every login also sets a user's groups; to leave them to this file, run \
                  `cvlanctl provider update {} --groups-claim ''`",
                 provider.name
             ));
+        }
+        if file.has_groups {
+            warn_of_unlisted_roles(&provider, &file);
         }
         let mut request = UserSyncRequest {
             users: file.users,
@@ -135,6 +138,19 @@ impl UserSync {
         }
         print_message(&format!("applied {}", summary(&result)));
         Ok(())
+    }
+}
+
+/// The file may name a group differently from the provider's claims.
+fn warn_of_unlisted_roles(provider: &Provider, file: &user_file::Users) {
+    let listed: BTreeSet<_> =
+        file.users.iter().flat_map(|user| &user.groups).map(|it| it.to_ascii_lowercase()).collect();
+    for (role, group) in provider.roles.iter().filter_map(|it| it.split_once('=')) {
+        if !listed.contains(&group.to_ascii_lowercase()) {
+            print_message(&sanitize(&format!(
+                "warning: the file has no user in group {group:?}, so that group gives no user the role {role}"
+            )));
+        }
     }
 }
 

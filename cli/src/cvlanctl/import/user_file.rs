@@ -23,7 +23,7 @@ const NAME: [&str; 9] = [
 const ID: [&str; 3] = ["externalid", "objectid", "id"];
 const GROUPS: [&str; 3] = ["groups", "group", "memberof"];
 /// Each with true if "yes" means that the user is active.
-const STATES: [(&str, bool); 14] = [
+const STATES: [(&str, bool); 12] = [
     ("accountenabled", true),
     ("enabled", true),
     ("active", true),
@@ -36,8 +36,6 @@ const STATES: [(&str, bool); 14] = [
     ("disabled", false),
     ("blocksignin", false),
     ("blockcredential", false),
-    ("blocked", false),
-    ("deactivated", false),
 ];
 /// Spreadsheets translate true and false.
 const YES: [&str; 10] =

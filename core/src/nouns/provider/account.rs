@@ -197,11 +197,13 @@ pub(crate) fn link(
         );
         return Err(Rejection::conflict("identity_exists", detail));
     }
+    // A first login matches the external id, so it would return the account to the dropped subject.
+    let with_id = current.filter(|it| !subject.is_empty() || it.external_id != it.subject);
     let identity = Identity {
         provider: provider.id,
         subject: subject.as_str().into(),
         external_name,
-        external_id: current.map(|identity| identity.external_id.clone()).unwrap_or_default(),
+        external_id: with_id.map(|identity| identity.external_id.clone()).unwrap_or_default(),
         ..current.cloned().unwrap_or_default()
     };
     if current == Some(&identity) {

@@ -132,7 +132,13 @@ pub(crate) fn decide(
     }
     let groups = login.groups.as_deref().filter(|_| !provider.groups_claim.is_empty());
     let by_id = find_by_id(state, provider, &login.subject);
-    let user = by_id.or_else(|| find_by_name(state, provider, &login.name));
+    let by_name = || find_by_name(state, provider, &login.name);
+    // A record that the directory deleted before its first login yields to its successor.
+    let is_discarded = |user: &User| {
+        user.identity.as_ref().is_some_and(|it| it.is_deleted && it.subject.is_empty())
+    };
+    let by_id = by_id.filter(|user| !is_discarded(user) || by_name().is_none());
+    let user = by_id.or_else(by_name);
     if user.is_some_and(|user| user.disabled) {
         return Err(user_disabled());
     }

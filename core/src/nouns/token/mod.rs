@@ -17,10 +17,7 @@ use crate::nouns::device::normalize_tags;
 use crate::rejection::{Rejection, check_limit, level_needed};
 use crate::state::saved_row::{self, Rows, array, id, raw};
 use crate::state::{State, TenantState};
-use base64::Engine as _;
-use cvlan_proto::Message;
 use cvlan_proto::v1::{self, event::Body, saved_row::Row, token_event::Kind};
-use hmac::Mac;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -206,8 +206,7 @@ async fn verify(
         }
     }
     // An earlier version may have stored such a trust.
-    check_customer_claim(&terms.issuer, |claim| terms.claims.contains_key(claim))
-        .map_err(Problem::from)?;
+    check_customer_claim(&terms.issuer, &terms.claims).map_err(Problem::from)?;
     let now_s = now_ms() / 1000;
     let claims = if terms.jwks.is_empty() {
         let issuer = app.security.issuers.get(IssuerConfig {

@@ -202,7 +202,7 @@ async fn a_tenant_keeps_newer_resources_unless_pruned_and_never_gets_secrets_bac
     admin.post(GROUPS, json!({"name": "new"})).await.expect(201);
     admin.patch(&format!("{NODES}/db"), json!({"status": "disabled"})).await.expect(200);
 
-    let plan = revert(&admin, json!({"to": moment})).await;
+    let plan = revert(&admin, json!({"to": moment, "undoRevocations": ["all"]})).await;
     assert_eq!((changes(&plan), pairs(&plan)), (vec!["update node db".to_owned()], (2, 0)));
     assert_eq!(notes(&plan), ["group kept", "node kept"]);
     let pruned = revert(&admin, json!({"to": moment, "prune": true})).await;
@@ -420,5 +420,23 @@ async fn only_a_revert_that_names_a_revocation_undoes_it() {
         for name in enabled {
             assert_eq!(node(&admin, name).await["status"], "active");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_revert_of_an_older_deletion_keeps_a_later_revocation() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    devices(&admin, &["db"]).await;
+    let path = format!("{NODES}/db");
+    let event = seq(admin.delete(&path).await);
+    revert(&admin, json!({"event": event})).await;
+    let disabled = seq(admin.patch(&path, json!({"status": "disabled"})).await);
+
+    for _ in 0..2 {
+        admin.delete(&path).await.expect(204);
+        let plan = revert(&admin, json!({"event": event})).await;
+        assert!(plan.notes[0].detail.contains(&format!("event {disabled} ")), "{:?}", plan.notes);
+        assert_eq!(node(&admin, "db").await["status"], "disabled");
     }
 }

@@ -215,7 +215,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("reason_invalid", &[400], "The `Cvlan-Reason` header is not percent-encoded UTF-8."),
     ("reference_missing", &[409], "A settings document restricts a machine or user that does not exist yet."),
     ("remote_invalid", &[400], "The site's remote address is not a valid IPv4 address."),
-    ("rename_needs_link", &[409], "Provisioning cannot rename a user who has nodes or another role and has never logged in. Use `user link`."),
+    ("rename_needs_link", &[409], "A user who has nodes or another role and has never logged in cannot be renamed by provisioning, or log in under another name. Use `user link`."),
     ("request_invalid", &[400], "A request between controllers is malformed."),
     ("resource_not_found", &[404], "The resource exists neither at the given moment nor today."),
     ("revert_invalid", &[400], "The fields of the revert request do not fit together, or the moment precedes the tenant."),

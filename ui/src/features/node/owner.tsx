@@ -48,7 +48,7 @@ export function NodeOwner({ user, tenant, node }: OwnerProps) {
       ) : (
         <span className="text-muted">{node.ownerId ? "a deleted user" : "none"}</span>
       )}
-      {mayManageNetworks(user) && (
+      {mayManageNetworks(user) && (node.ownerId !== "" || mayReadUsers(user, node.tenantId)) && (
         <button type="button" onClick={change} className={link}>
           {node.ownerId ? "Change owner" : "Set owner"}
         </button>

@@ -143,8 +143,8 @@ function RoleDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) 
   const [role, setRole] = useState(user.role);
   const providers = useProviders(user.tenantId, Boolean(user.tenantId && user.identity)).data?.items;
   const isMapped = providers?.some(({ id, roles }) => id === user.identity?.providerId && roles.length > 0);
-  const mapped = `The provider ${user.provider} sets this role at every login. Change the user's groups there, or the provider's roles.`;
-  const refusal = useRefusal(user) ?? (user.tenantId && isMapped && mapped);
+  const mapped = `The provider ${user.provider} sets this role at every login. You can lower it until the next one; also change the user's groups there.`;
+  const refusal = useRefusal(user);
   return (
     <FormDialog
       title={`Role of ${user.name}`}
@@ -159,6 +159,7 @@ function RoleDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) 
       }}
     >
       <RoleField tenantId={user.tenantId} value={role} onChange={setRole} />
+      {user.tenantId && isMapped && <p className="text-warn">{mapped}</p>}
       {own ? (
         <p className="text-warn">
           This is your own account. You are logged out, and only another administrator can restore your role.

@@ -54,7 +54,12 @@ impl<'de> Deserialize<'de> for StringList {
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<StringList, A::Error> {
                 let mut all = Vec::new();
-                while let Some(StringList(some)) = items.next_element()? {
+                while let Some(item) = items.next_element::<Option<StringList>>()? {
+                    let StringList(some) = item.ok_or_else(|| {
+                        de::Error::custom(
+                            "an item of this list has no value; fill it in, or delete it",
+                        )
+                    })?;
                     all.extend(some);
                 }
                 Ok(StringList(all))

@@ -70,7 +70,7 @@ impl Provision {
                 return sync::decide(state, provider, request, new_ids);
             }
         }?;
-        facts.extend(roles::demote_leavers(state, provider, &facts));
+        facts.extend(roles::demote_leavers(state, provider, &self.action, &facts));
         Ok(facts)
     }
 

@@ -1,5 +1,7 @@
 //! Lowers the role of a user who leaves a group that the provider maps to it. Only a login raises a role.
 
+use super::Action;
+use super::users::find_user;
 use crate::event::Fact;
 use crate::id::{GroupId, UserId};
 use crate::nouns::provider::account::{role_provider, user_fact};
@@ -17,8 +19,22 @@ pub(super) fn demote(state: &State, user: &User, is_member: impl Fn(&str) -> boo
 }
 
 /// The demotions that follow from a command's changes of groups.
-pub(super) fn demote_leavers(state: &State, provider: &Provider, facts: &[Fact]) -> Vec<Fact> {
-    let ended: BTreeSet<_> = facts.iter().flat_map(|fact| ended_memberships(state, fact)).collect();
+pub(super) fn demote_leavers(
+    state: &State,
+    provider: &Provider,
+    action: &Action,
+    facts: &[Fact],
+) -> Vec<Fact> {
+    let mut ended: BTreeSet<_> =
+        facts.iter().flat_map(|fact| ended_memberships(state, fact)).collect();
+    // A login may have given the role without the membership, whose removal then has no event.
+    if let Action::UpdateGroup(group, edit) = action {
+        let removed = edit
+            .removed
+            .difference(&edit.added)
+            .filter(|id| find_user(state, provider, **id).is_ok());
+        ended.extend(removed.map(|user| (*user, *group)));
+    }
     let groups: Vec<_> = state.provider_groups(provider).collect();
     let leavers: BTreeSet<UserId> = ended.iter().map(|(user, _)| *user).collect();
 

@@ -107,6 +107,7 @@ async fn changes_of_command(
     let first = first_of_command(app, &event).await?;
     let events = replay::all(app, first).await?.body;
     check_not_pending(&app.log.head().state, tenant, first, &events)?;
+    let since = Seq(first.0 + events.len() as u64)..=base.seq;
     let before = head_at(app, caller.session.tenant(), Seq(first.0.saturating_sub(1))).await?;
     let compared = spawn_blocking(move || {
         let mut after = before.state.clone();
@@ -114,7 +115,7 @@ async fn changes_of_command(
         let had_tenant = before.state.tenants.contains_key(&tenant);
         had_tenant.then(|| diff_events(&after, &before.state, tenant, &events))
     });
-    let changes = compared.await.map_err(Problem::internal)?.ok_or_else(|| {
+    let mut changes = compared.await.map_err(Problem::internal)?.ok_or_else(|| {
         let detail =
             format!("event {seq} created the tenant; use `cvlanctl tenant delete` instead");
         Problem::new(StatusCode::CONFLICT, "nothing_to_revert", detail)
@@ -126,10 +127,15 @@ async fn changes_of_command(
         );
         return Err(Problem::new(StatusCode::CONFLICT, "nothing_to_revert", detail));
     }
+
+    let named = NamedNodes::parse(request)?;
+    let revocations = Revocations::of_restores(tenant, &changes);
+    let revocations = read_revocations(app, caller.session.tenant(), revocations, since).await?;
+    let kept = revocations.keep_revoked(&mut changes, |id| named.contains(id));
     Ok(Requested {
         base,
         changes,
-        kept: Vec::new(),
+        kept,
         scope: RevertScope::Command { force: request.force },
         origin: Origin::RevertCommand(first),
         time_ms: Rules::time_ms(&event),
@@ -201,7 +207,7 @@ async fn changes_to_moment(
     let since = Seq(seq.0 + 1)..=base.seq;
     let revocations =
         read_revocations(app, reader, Revocations::new(tenant, &changes), since).await?;
-    let kept = revocations.keep(&mut changes, |id| named.contains(id));
+    let kept = revocations.keep_revoked(&mut changes, |id| named.contains(id));
     Ok(Requested {
         base,
         changes,

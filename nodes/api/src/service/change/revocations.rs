@@ -1,4 +1,4 @@
-//! Reads the revocations that a revert to a moment has to keep.
+//! Reads the revocations that a revert has to keep.
 
 use crate::base::problem::Problem;
 use crate::service::App;

@@ -69,7 +69,8 @@ export interface ChangeNote {
   /** Empty if the note is about the whole resource. */
   field: string;
   /**
-   * Left out: changed_since, not_restorable, kept (a newer resource), author_deleted, or the error code of the noun that refused.
+   * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, author_deleted, or the error code of
+   * the noun that refused.
    * Applied: address_changed, restart_agent, certificate_expired.
    */
   code: string;

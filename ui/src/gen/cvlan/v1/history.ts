@@ -110,7 +110,14 @@ export interface RevertRequest {
   /** ChangePlan.planned_at of a dry run. Exactly that plan is applied, or it is rejected with change_conflict. */
   plannedAt: string;
   /** Rejects the change if more pairs of machines lose access. */
-  maxLost?: string | undefined;
+  maxLost?:
+    | string
+    | undefined;
+  /**
+   * A tenant's revert keeps a node disabled and a device's new key, with the note revocation_kept. These strings undo that
+   * too: the ids of nodes, or `all`.
+   */
+  undoRevocations?: Array<any> | undefined;
 }
 
 /** ChangePlan is the response to POST tenants/{t}/plan, apply and revert. */
