@@ -5,6 +5,7 @@ NPM ?= npm
 SEED ?= 1
 TIME ?= 1200
 TIMES ?= 10
+BENCH_PROFILE ?= measure
 TORTURE = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab torture --seed $(SEED)
 CUT = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab cut --seed $(SEED)
 # Succeeds if the committed ui/dist was built from the current sources.
@@ -13,6 +14,8 @@ UI_IS_CURRENT = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/n
 BUILD_DEMO = $(CARGO) build --workspace --bin cvlan-api --bin cvlanctl --bin cvland --bin cvlan-ctrl --bin cvlancli
 DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
+# Each program costs minutes of link-time optimisation, so these are only the ones that benchmarks start.
+BENCH_BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-lab --bin cvlan-api --bin cvlan-machine --bin vrouterd --bin cvlan-lab
 
 .DEFAULT_GOAL := help
 .PHONY: help build release dist demo demo-ready cluster test changed soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same lint check check-tidy check-rest fix bench sim gen docs sqlx released ui audit clean
@@ -123,11 +126,11 @@ fix: ui/node_modules/.stamp ## format and apply the linters' fixes
 # The tests of the PostgreSQL view measure its figures, because they start a server. A browser measures those of the web UI.
 bench: ui/node_modules/.stamp ## benchmarks, one CVLAN_BENCH line per figure; ONLY=name selects one, postgres_view those of PostgreSQL, page those of the web UI
 	@$(if $(filter-out postgres_view,$(ONLY)),,deploy/tools.sh cc postgres)
-	@$(if $(filter-out postgres_view,$(ONLY)),,set -o pipefail; CVLAN_FIGURES=1 $(CARGO) test -q --release -p cvlan-projections --lib \
+	@$(if $(filter-out postgres_view,$(ONLY)),,set -o pipefail; CVLAN_FIGURES=1 $(CARGO) test -q --profile $(BENCH_PROFILE) -p cvlan-projections --lib \
 		figures -- --nocapture --test-threads=1 | grep -E 'CVLAN_BENCH|SKIPPED')
-	@$(if $(filter postgres_view,$(ONLY)),,$(CARGO) build --release -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-lab --bins)
-	@$(if $(filter-out page,$(ONLY)),,cd ui && PROFILE=release node e2e/figures.mjs)
-	@$(if $(filter postgres_view page,$(ONLY)),,$${CARGO_TARGET_DIR:-target}/release/cvlan-lab bench $(if $(ONLY),--only $(ONLY)))
+	@$(if $(filter postgres_view,$(ONLY)),,$(CARGO) build --profile $(BENCH_PROFILE) $(BENCH_BINS))
+	@$(if $(filter-out page,$(ONLY)),,cd ui && PROFILE=$(BENCH_PROFILE) node e2e/figures.mjs)
+	@$(if $(filter postgres_view page,$(ONLY)),,$${CARGO_TARGET_DIR:-target}/$(BENCH_PROFILE)/cvlan-lab bench $(if $(ONLY),--only $(ONLY)))
 
 sim: ## one simulated history: make sim SEED=42
 	@$(CARGO) run -q -p cvlan-sim -- run --seed $(SEED)

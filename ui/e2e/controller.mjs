@@ -75,7 +75,7 @@ async function controllerSpawn(program, args, ready, env = {}) {
   return { stop: () => end("SIGTERM"), kill: () => end("SIGKILL") };
 }
 
-/** The output of `make build`, or of `make bench` with PROFILE=release. */
+/** The output of `make build`, or of `make bench` with PROFILE=measure. */
 export function programPath(name) {
   const { PROFILE = "debug" } = process.env;
   const target = process.env.CARGO_TARGET_DIR ?? fileURLToPath(new URL("../../target", import.meta.url));
