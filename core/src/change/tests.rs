@@ -8,7 +8,6 @@ use crate::id::GroupId;
 use crate::id::Seq;
 use crate::machine::StateMachine as _;
 use crate::meta::Meta;
-use crate::noun::Noun;
 use crate::nouns::Command;
 use crate::nouns::group::GroupCommand;
 use crate::nouns::node::NodeCommand;

@@ -4,7 +4,7 @@ use crate::auth::access::tenant_unknown;
 use crate::event::Fact;
 use crate::fold::{self, envelopes};
 use crate::id::{Seq, TenantId};
-use crate::machine::{Context, StateMachine as _};
+use crate::machine::Context;
 use crate::meta::Meta;
 use crate::nouns::Command;
 use crate::rejection::Rejection;

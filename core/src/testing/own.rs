@@ -2,7 +2,6 @@
 
 use crate::cvlan::CvlanCommand;
 use crate::gateway::GatewayCommand;
-use crate::machine::StateMachine as _;
 use crate::node::own::{OwnAction, OwnCommand};
 use crate::node::{MachineInfo, NodeCommand, Register};
 use crate::testing::{

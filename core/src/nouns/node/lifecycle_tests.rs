@@ -2,7 +2,6 @@
 
 use crate::cvlan::CvlanCommand;
 use crate::id::RouteId;
-use crate::machine::StateMachine as _;
 use crate::node::{NewNode, Node, NodeCommand, Register, Status};
 use crate::nouns::device::config::Configs;
 use crate::nouns::device::issue::IssueConfig;
