@@ -5,6 +5,7 @@
 //!                                   └─► a noun's decide
 //! ```
 
+pub mod access_effect;
 mod decide;
 mod dependency;
 mod pending;

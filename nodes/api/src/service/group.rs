@@ -4,7 +4,6 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
-use crate::service::policy::checked_write;
 use crate::service::{App, Caller, Output, node, user};
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::group::{Group, GroupCommand, group_unknown, resolve};
@@ -151,7 +150,7 @@ async fn read_after_write(
     id: GroupId,
     command: GroupCommand,
 ) -> Result<Output<v1::Group>, Problem> {
-    let response = checked_write::write(app, caller, tenant, Command::Group(command)).await?;
+    let response = app.write(caller, Command::Group(command)).await?;
     let head = app.log.head();
     let tenant = head.state.tenants.get(&tenant);
     let group = tenant.and_then(|tenant| tenant.groups.get(&id)).ok_or_else(group_unknown)?;

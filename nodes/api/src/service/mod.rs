@@ -195,7 +195,8 @@ impl App {
         Ok(level_needed(self.log.head().feature_level, level)?)
     }
 
-    /// Executes a caller's command, with the rollback timer that the caller requested.
+    /// Executes a caller's command, with the rollback timer that the caller requested. The policy's
+    /// tests run first if the command can change access.
     pub async fn write(
         &self,
         caller: &Caller,
@@ -204,9 +205,8 @@ impl App {
         if caller.timer.within_s.is_some() {
             self.require_level(LEVEL_8)?;
         }
-        let response = self.command(Self::meta(caller)?, caller.timer.wrap(command)).await?;
-        caller.timer.record(&response.events);
-        Ok(response)
+        // Boxed, or the future of every handler would contain that of the tests.
+        Box::pin(policy::checked_write::write(self, caller, command)).await
     }
 
     /// Returns the state that a caller's command would produce, without writing.

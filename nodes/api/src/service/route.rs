@@ -4,7 +4,6 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
-use crate::service::policy::checked_write;
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
@@ -77,7 +76,7 @@ pub async fn create(
     let is_new = !tenant_state.needs_routes(NodeId::of(&request.via));
     let via = Some(NodeId::of(&request.via)).filter(|_| is_new);
     let command = RouteCommand::Create { tenant, id, request };
-    let response = checked_write::write(app, caller, tenant, Command::Route(command)).await?;
+    let response = app.write(caller, Command::Route(command)).await?;
     if let Some(via) = via {
         await_agent_check(app, via).await;
     }
@@ -127,13 +126,7 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     app.require_level(GATEWAYS_LEVEL)?;
     let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
-    let response = checked_write::write(
-        app,
-        caller,
-        tenant,
-        Command::Route(RouteCommand::Delete { tenant, id }),
-    )
-    .await?;
+    let response = app.write(caller, Command::Route(RouteCommand::Delete { tenant, id })).await?;
     Ok(app.written(&response, ()))
 }
 
@@ -165,7 +158,7 @@ async fn read_after_write(
     id: RouteId,
     command: RouteCommand,
 ) -> Result<Output<v1::Route>, Problem> {
-    let response = checked_write::write(app, caller, tenant, Command::Route(command)).await?;
+    let response = app.write(caller, Command::Route(command)).await?;
     write_response(app, &response, tenant, id)
 }
 

@@ -6,7 +6,6 @@ use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::gateway::hosted_gateway;
 use crate::service::list::Params;
-use crate::service::policy::checked_write;
 use crate::service::{App, Caller, Output, vrouter};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::{CvlanId, RouteId, SiteId, VRouterId};
@@ -62,7 +61,7 @@ pub async fn create(
     let (tenant, id) = (tenant.record.id, SiteId(uuid_sorted(now_ms())));
     let route = RouteId(uuid_sorted(now_ms()));
     let command = SiteCommand::Create { tenant, id, route, request, secret };
-    let response = checked_write::write(app, caller, tenant, Command::Site(command)).await?;
+    let response = app.write(caller, Command::Site(command)).await?;
     let head = app.log.head();
     let tenant = head.state.tenants.get(&tenant);
     let site = tenant.and_then(|tenant| tenant.sites.get(&id)).ok_or_else(site_unknown)?;
@@ -77,13 +76,7 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     app.require_level(GATEWAYS_LEVEL)?;
     let (tenant, id) = (tenant.record.id, tenant.site_find(name).ok_or_else(site_unknown)?.id);
-    let response = checked_write::write(
-        app,
-        caller,
-        tenant,
-        Command::Site(SiteCommand::Delete { tenant, id }),
-    )
-    .await?;
+    let response = app.write(caller, Command::Site(SiteCommand::Delete { tenant, id })).await?;
     Ok(app.written(&response, ()))
 }
 

@@ -190,3 +190,33 @@ async fn a_switch_to_separate_that_loses_access_needs_force() {
     let forced = admin.post(&path, json!({"force": true})).await.expect(200).json();
     assert_eq!(forced["policy"]["routers"], "separate");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tests_guard_each_deletion_of_a_gateway_but_no_revocation() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    office(&controller, &admin).await;
+    let edge = admin.vrouter("edge").await;
+    let about = r#"{"version": "1", "connectsSites": true}"#;
+    assert_eq!(edge.request(&controller, "POST /vrouter/about HTTP/1.1", about).await.0, 200);
+    let gateway = "/tenants/acme/cvlans/prod/gateway";
+    admin.put(gateway, json!({"vrouters": ["edge"]})).await.expect(200);
+    let cvlan = admin.get("/tenants/acme/cvlans/prod").await.expect(200).json();
+    let key = x25519_dalek::StaticSecret::from(crate::common::random::<32>());
+    assert_eq!(edge.offer(&controller, cvlan["id"].as_str().unwrap(), &key).await.0, 200);
+
+    // Without the site, nas-2 would route its subnet.
+    admin.post("/tenants/acme/sites", crate::site::berlin("prod")).await.expect(201);
+    admin.post(ROUTES, json!({"prefix": "10.77.0.0/16", "via": "nas-2"})).await.expect(201);
+    let test = json!({"from": ["node:dev"], "to": ["subnet:10.77.0.0/24"], "ports": ["tcp/22"], "expect": "deny"});
+    let rules = [allow("ssh", "tcp/22", "node:nas-2")];
+    admin.put(POLICY, json!({"rules": rules, "tests": [test]})).await.expect(200);
+
+    admin.delete(gateway).await.problem(409, "policy_test_fails");
+    let refused = admin.delete("/vrouters/edge").await.problem(409, "policy_test_fails");
+    assert!(refused.text.contains("tenant acme: "), "{}", refused.text);
+
+    admin.patch("/tenants/acme/nodes/nas-2", json!({"status": "disabled"})).await.expect(200);
+    admin.delete("/tenants/acme/nodes/dev").await.expect(204);
+    admin.delete("/vrouters/edge").await.expect(204);
+}

@@ -138,7 +138,7 @@ pub async fn commit(
         return Ok(Output::read(&head, body));
     }
     app.require_level(LEVEL_8)?;
-    let response = checked_write::write(app, caller, tenant, command).await?;
+    let response = app.write(caller, command).await?;
     body.first_seq = response.events.first().map_or(0, |event| event.seq);
     body.last_seq = response.events.last().map_or(0, |event| event.seq);
     Ok(app.written(&response, body))

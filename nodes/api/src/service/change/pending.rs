@@ -2,7 +2,6 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::service::policy::checked_write::check_confirmation;
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, tenant_unknown};
 use cvlan_core::change::{ChangeCommand, PendingChange, changes_of, pending_change_unknown};
@@ -113,9 +112,6 @@ async fn resolve(
     let pending = pending.ok_or_else(pending_change_unknown)?;
     app.require_level(LEVEL_8)?;
     let command = Command::Change(command(tenant, id));
-    if matches!(command, Command::Change(ChangeCommand::Confirm { .. })) {
-        check_confirmation(app, caller, tenant, command.clone()).await?;
-    }
     let response = app.write(caller, command).await?;
     Ok(app.written(&response, with_outcome(pending, &response.events)))
 }

@@ -124,9 +124,7 @@ pub async fn unset(
     app.require_level(GATEWAYS_LEVEL)?;
     let (tenant, cvlan) = (tenant.record.id, cvlan_find(tenant, cvlan)?.record.id);
     let command = GatewayCommand::Unset { tenant, cvlan };
-    // Its sites and routes are deleted with it.
-    let response =
-        super::policy::checked_write::write(app, caller, tenant, Command::Gateway(command)).await?;
+    let response = app.write(caller, Command::Gateway(command)).await?;
     Ok(app.written(&response, ()))
 }
 

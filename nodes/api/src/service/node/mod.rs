@@ -220,7 +220,7 @@ pub async fn bulk(
         return bulk_dry_run(app, caller, tenant, items, body.in_batches == Some(true)).await;
     }
     let command = Command::Node(NodeCommand::add(tenant, app.log.head().feature_level, items)?);
-    let response = checked_write::write(app, caller, tenant.record.id, command).await?;
+    let response = app.write(caller, command).await?;
     Ok(app.written(&response, created_nodes(&response.events)))
 }
 
@@ -319,7 +319,7 @@ pub async fn bulk_change(
     }
     let tenant = tenant.record.id;
     let command = Command::Node(NodeCommand::BulkChange { tenant, ids, request });
-    let response = checked_write::write(app, caller, tenant, command).await?;
+    let response = app.write(caller, command).await?;
     Ok(app.written(&response, ()))
 }
 
@@ -378,12 +378,7 @@ pub async fn delete(
 ) -> Result<Output<()>, Problem> {
     let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
     let command = Command::Node(NodeCommand::Delete { tenant, id });
-    // A router's routes are deleted with it, and a less specific route may then match their
-    // traffic.
-    let response = match tenant_state.routes.values().any(|route| route.via == id) {
-        true => checked_write::write(app, caller, tenant, command).await?,
-        false => app.write(caller, command).await?,
-    };
+    let response = app.write(caller, command).await?;
     Ok(app.written(&response, ()))
 }
 
@@ -394,7 +389,7 @@ async fn write_and_read(
     id: NodeId,
     command: NodeCommand,
 ) -> Result<Output<v1::Node>, Problem> {
-    let response = checked_write::write(app, caller, tenant, Command::Node(command)).await?;
+    let response = app.write(caller, Command::Node(command)).await?;
     let head = app.log.head();
     let node =
         head.state.tenants.get(&tenant).and_then(|t| t.nodes.get(&id)).ok_or_else(node_unknown)?;

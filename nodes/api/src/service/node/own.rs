@@ -3,7 +3,6 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{uuid, uuid_sorted};
-use crate::service::policy::checked_write;
 use crate::service::read_time::ReadTime;
 use crate::service::token::TokenSigner;
 use crate::service::{App, Caller, Output, node};
@@ -147,13 +146,13 @@ impl<'s> SelfService<'s> {
     }
 
     /// Writes a change that the policy's tests may reject. Their errors name rules and other nodes.
-    async fn write_tested(
+    async fn write(
         &self,
         caller: &Caller,
         action: OwnAction,
     ) -> Result<CommandResponse<Rules>, Problem> {
         let tenant = self.tenant.record.id;
-        let written = checked_write::write(self.app, caller, tenant, self.command(action)?).await;
+        let written = self.app.write(caller, self.command(action)?).await;
         written.map_err(|problem| {
             if !problem.code.starts_with("policy_")
                 || caller.has_permission(Permission::NetworkRead, tenant)
@@ -213,7 +212,7 @@ impl<'s> SelfService<'s> {
         let (id, key_expires_ms) =
             (NodeId(uuid_sorted(now_ms())), key_expiry_ms(caller, request.utc_offset));
         let response = self
-            .write_tested(caller, OwnAction::AddDevice { id, request, no_dns, key_expires_ms })
+            .write(caller, OwnAction::AddDevice { id, request, no_dns, key_expires_ms })
             .await?;
         self.respond(&response, |after| after.device(id))
     }
@@ -225,7 +224,7 @@ impl<'s> SelfService<'s> {
         request: v1::OwnNodeUpdateRequest,
     ) -> Result<Output<v1::OwnNode>, Problem> {
         let id = self.find(name)?.id;
-        let response = self.write_tested(caller, OwnAction::Update { id, request }).await?;
+        let response = self.write(caller, OwnAction::Update { id, request }).await?;
         self.respond_with_node(&response, id)
     }
 
@@ -240,15 +239,9 @@ impl<'s> SelfService<'s> {
         self.respond_with_node(&self.app.write(caller, command).await?, id)
     }
 
-    /// As for administrators, only the deletion of a subnet router is subject to the policy's tests.
     pub async fn delete(&self, caller: &Caller, name: &str) -> Result<Output<()>, Problem> {
         let id = self.find(name)?.id;
-        let (action, is_router) =
-            (OwnAction::Delete { id }, self.tenant.routes_via(id).next().is_some());
-        let response = match is_router {
-            true => self.write_tested(caller, action).await?,
-            false => self.app.write(caller, self.command(action)?).await?,
-        };
+        let response = self.write(caller, OwnAction::Delete { id }).await?;
         Ok(self.app.written(&response, ()))
     }
 }

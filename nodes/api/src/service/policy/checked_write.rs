@@ -1,18 +1,17 @@
-//! Checks edits of groups, tags and routes, which may open or close connections, against the
-//! tenant's policy tests. An edit must not add a failure, neither at once nor after the rollback of
-//! a pending change.
+//! Runs the policy's tests for [`App::write`], as each command's [`AccessEffect`] requires. An edit
+//! must not add a failure, neither at once nor after the rollback of a pending change.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::{App, Caller};
 use cvlan_core::auth::access::tenant_unknown;
+use cvlan_core::change::access_effect::{AccessEffect, AffectsAccess as _};
 use cvlan_core::change::states_after_rollback;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::{EDITED, PolicyCommand};
-use cvlan_core::rules::LEVEL_8;
 use cvlan_core::{Command, Rejection, Rules, State};
 use cvlan_raft::{CommandResponse, Head};
 use std::sync::Arc;
@@ -21,31 +20,61 @@ use tokio::task::spawn_blocking;
 /// Maximum number of test runs for one request while rules, groups and tags are edited
 /// concurrently.
 pub const RUNS_MAX: usize = 20;
+/// Maximum number of tenants in which the log detects an edit during one command's tests. Each adds a
+/// level of nesting to the command. Further tenants are tested without that detection.
+const NESTED_TENANTS_MAX: usize = 16;
 
-/// Writes a user's edit of a group, tags or routes, or a change set, unless it adds a test failure
-/// or exceeds the analysis budget.
-pub async fn write(
+/// Writes a command, unless it adds a test failure or exceeds the analysis budget.
+pub(in crate::service) async fn write(
     app: &App,
     caller: &Caller,
-    tenant: TenantId,
     command: Command,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let mut runs = 1;
-    let is_checked = |state: &State| {
-        let policy = state.tenants.get(&tenant).and_then(|tenant| tenant.policy.as_ref());
-        // A change set may add the first rules or tests.
-        has_tests(state, tenant)
-            || matches!(command, Command::Change(_))
-            || matches!(command, Command::Route(_) | Command::Site(_))
-                && policy.is_some_and(|policy| policy.uses_addresses())
-    };
-    while is_checked(&app.log.head().state) {
-        match tested(app, caller, tenant, &command).await {
+    loop {
+        let head = app.log.head();
+        let effect = command.access_effect(&head.state);
+        if let AccessEffect::Confirmation(tenant) = effect {
+            check_confirmation(app, caller, tenant, command.clone()).await?;
+        }
+        if tenants_to_test(&head.state, effect).is_empty() {
+            return submit(app, caller, command).await;
+        }
+
+        match test_and_submit(app, caller, command.clone()).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
         }
     }
-    app.write(caller, command).await
+}
+
+/// Private, so that no service can write for a caller without the tests.
+async fn submit(
+    app: &App,
+    caller: &Caller,
+    command: Command,
+) -> Result<CommandResponse<Rules>, Problem> {
+    let response = app.command(App::meta(caller)?, caller.timer.wrap(command)).await?;
+    caller.timer.record(&response.events);
+    Ok(response)
+}
+
+fn tenants_to_test(state: &State, effect: AccessEffect) -> Vec<TenantId> {
+    match effect {
+        AccessEffect::Nodes(tenants) => {
+            tenants.into_iter().filter(|tenant| has_tests(state, *tenant)).collect()
+        }
+        AccessEffect::Routes(tenant) => {
+            let policy = state.tenants.get(&tenant).and_then(|tenant| tenant.policy.as_ref());
+            let uses_addresses = policy.is_some_and(|policy| policy.uses_addresses());
+            Vec::from_iter((uses_addresses || has_tests(state, tenant)).then_some(tenant))
+        }
+        AccessEffect::ChangeSet(tenant) => vec![tenant],
+        AccessEffect::Unchanged
+        | AccessEffect::Exempt
+        | AccessEffect::Tested
+        | AccessEffect::Confirmation(_) => Vec::new(),
+    }
 }
 
 fn has_tests(state: &State, tenant: TenantId) -> bool {
@@ -56,7 +85,7 @@ fn has_tests(state: &State, tenant: TenantId) -> bool {
     })
 }
 
-/// For a dry run: rejects an edit that results in `after` if [`write()`] would reject it.
+/// For a dry run: rejects an edit that results in `after` if [`App::write`] would reject it.
 pub async fn check_dry_run(
     before: Arc<Head<State>>,
     after: State,
@@ -87,7 +116,7 @@ pub(super) async fn check_against_rollbacks(
 
 /// Rejects a confirmation after which the remaining timers would add a test failure. Each edit was tested with the rollbacks
 /// in the order of their deadlines, which covers every combination of two changes, but not of three.
-pub async fn check_confirmation(
+async fn check_confirmation(
     app: &App,
     caller: &Caller,
     tenant: TenantId,
@@ -131,24 +160,40 @@ async fn check_command(
     Ok(checked.await.map_err(Problem::internal)??)
 }
 
-async fn tested(
+async fn test_and_submit(
     app: &App,
     caller: &Caller,
-    tenant: TenantId,
-    command: &Command,
+    mut command: Command,
 ) -> Result<CommandResponse<Rules>, Problem> {
-    // The dry run of a timer would fail below its level, and the edit would go untested.
-    if caller.timer.within_s.is_some() {
-        app.require_level(LEVEL_8)?;
-    }
     let head = app.newest_head().await?;
     let tested = head.seq;
-    let check = move |before: &Head<State>, after: &State| check(before, after, tenant);
-    if !check_command(head, caller, command.clone(), check).await? {
-        return app.write(caller, command.clone()).await;
+    let tenants = tenants_to_test(&head.state, command.access_effect(&head.state));
+
+    // The request names no tenant, so its error has to.
+    let is_cluster_wide = matches!(command, Command::Vrouter(_));
+    let checked_tenants = tenants.clone();
+    let check_all = move |before: &Head<State>, after: &State| {
+        checked_tenants.into_iter().try_for_each(|tenant| match check(before, after, tenant) {
+            Err(rejection) if is_cluster_wide => Err(name_tenant(rejection, after, tenant)),
+            result => result,
+        })
+    };
+    if check_command(head, caller, command.clone(), check_all).await? {
+        for tenant in tenants.into_iter().take(NESTED_TENANTS_MAX) {
+            command = Command::Policy(PolicyCommand::Tested {
+                tenant,
+                tested,
+                command: Box::new(command),
+            });
+        }
     }
-    let command = Box::new(command.clone());
-    app.write(caller, Command::Policy(PolicyCommand::Tested { tenant, tested, command })).await
+    submit(app, caller, command).await
+}
+
+fn name_tenant(rejection: Rejection, state: &State, tenant: TenantId) -> Rejection {
+    let Some(tenant) = state.tenants.get(&tenant) else { return rejection };
+    let detail = format!("tenant {}: {rejection}", tenant.record.slug);
+    Rejection { detail, location: None, ..rejection }
 }
 
 /// Calls `check` with the tenant and its policy in both states.

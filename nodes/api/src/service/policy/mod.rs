@@ -207,10 +207,6 @@ pub async fn confirm(
 ) -> Result<Output<v1::Policy>, Problem> {
     app.require_level(LEVEL_7)?;
     let command = PolicyCommand::Confirm { tenant, take_back: request.take_back };
-    if !request.take_back {
-        let command = Command::Policy(command.clone());
-        checked_write::check_confirmation(app, caller, tenant, command).await?;
-    }
     write_command(app, caller, tenant, command).await
 }
 
