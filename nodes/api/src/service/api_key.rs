@@ -9,6 +9,7 @@ use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::service::list::ListRequest;
 use crate::service::read_time::ReadTime;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output};
 use cvlan_core::api_key::{
     ApiKey, ApiKeyCommand, REPORTED_MAX, api_key_encode, api_key_unknown, secret_hash,
@@ -66,6 +67,16 @@ fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Result<&'s Arc<Ap
     Ok(state.api_keys.find(tenant, name).ok_or_else(api_key_unknown)?)
 }
 
+pub fn render(
+    app: &App,
+    source: Source<'_>,
+    time: ReadTime,
+    id: ApiKeyId,
+) -> Result<Rendered<v1::ApiKey>, Problem> {
+    let key = source.state.api_keys.get(id).ok_or_else(api_key_unknown)?;
+    Ok(Rendered { body: key_to_proto(app, source.context, time, key), revision: key.revision.0 })
+}
+
 /// Gets a key by ID or name.
 pub fn get(
     app: &App,
@@ -75,7 +86,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::ApiKey>, Problem> {
     let key = find(&head.state, tenant, name)?;
-    Ok(Output::read(head, key_to_proto(app, &head.state, time, key)).revision(key.revision.0))
+    Ok(render(app, Source::of(head), time, key.id)?.read(head))
 }
 
 /// Creates a key and returns it with its secret.
@@ -98,14 +109,12 @@ pub async fn create(
         life_ms: lifetime_s.saturating_mul(1000),
     };
     let response = app.write(caller, Command::ApiKey(command)).await?;
-    let head = app.log.head();
-    let key = head.state.api_keys.get(id).ok_or_else(api_key_unknown)?;
-    let body = v1::ApiKeyCreateResponse {
-        api_key: Some(key_to_proto(app, &head.state, ReadTime::Present, key)),
+    let key = render(app, Source::of(&app.log.head()), ReadTime::Present, id)?;
+    Ok(key.written(app, &response).map(|key| v1::ApiKeyCreateResponse {
+        api_key: Some(key),
         secret: api_key_encode(&secret),
         shown_once: false,
-    };
-    Ok(app.written(&response, body).revision(key.revision.0))
+    }))
 }
 
 /// Revokes a key; every cluster member rejects it from now on.

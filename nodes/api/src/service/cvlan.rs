@@ -4,6 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::service::list::ListRequest;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output};
 use cvlan_core::cvlan::{CvlanCommand, cvlan_unknown};
 use cvlan_core::id::{CvlanId, TenantId};
@@ -36,6 +37,19 @@ pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a CvlanS
     Ok(tenant.cvlan_find(name).ok_or_else(cvlan_unknown)?)
 }
 
+pub fn render(
+    source: Source<'_>,
+    tenant: TenantId,
+    id: CvlanId,
+) -> Result<Rendered<v1::Cvlan>, Problem> {
+    let cvlan =
+        source.tenant(tenant).and_then(|it| it.cvlans.get(&id)).ok_or_else(cvlan_unknown)?;
+    let counted = source.context.tenants.get(&tenant).and_then(|it| it.cvlans.get(&id));
+    let node_count = counted.map(|it| it.to_proto().node_count).unwrap_or_default();
+    let body = v1::Cvlan { node_count, ..cvlan.to_proto() };
+    Ok(Rendered { body, revision: cvlan.record.revision.0 })
+}
+
 /// Gets a CVLAN by id or exact name.
 pub fn get(
     head: &Head<State>,
@@ -43,7 +57,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Cvlan>, Problem> {
     let cvlan = find(tenant, name)?;
-    Ok(Output::read(head, cvlan.to_proto()).revision(cvlan.record.revision.0))
+    Ok(render(Source::of(head), tenant.record.id, cvlan.record.id)?.read(head))
 }
 
 pub async fn create(
@@ -103,12 +117,5 @@ async fn read_after_write(
     command: CvlanCommand,
 ) -> Result<Output<v1::Cvlan>, Problem> {
     let response = app.write(caller, Command::Cvlan(command)).await?;
-    let head = app.log.head();
-    let cvlan = head
-        .state
-        .tenants
-        .get(&tenant)
-        .and_then(|t| t.cvlans.get(&id))
-        .ok_or_else(cvlan_unknown)?;
-    Ok(app.written(&response, cvlan.to_proto()).revision(cvlan.record.revision.0))
+    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
 }

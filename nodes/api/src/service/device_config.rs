@@ -3,13 +3,13 @@
 use crate::base::problem::Problem;
 use crate::service::list::Params;
 use crate::service::{App, Caller, Output, node};
+use cvlan_core::State;
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::device::config::{Change, ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
 use cvlan_core::node::{IssueConfig, Node, NodeCommand, Reached, Status, node_unknown};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
-use cvlan_core::{Command, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::net::IpAddr;
@@ -49,10 +49,7 @@ pub async fn issue(
         Configs::new(&head.state, tenant).desired(device, request.no_dns, request.ipv4_only)?
     };
     let command = NodeCommand::IssueConfig(Box::new(IssueConfig { tenant, id, config, wg_key }));
-    let response = app.write(caller, Command::Node(command)).await?;
-    let head = app.log.head();
-    let (_, device) = head.state.node_find(id).ok_or_else(node_unknown)?;
-    Ok(app.written(&response, node::proto(app, device)).revision(device.revision.0))
+    node::write_and_read(app, caller, tenant, id, command).await
 }
 
 /// The active devices of a CVLAN whose file is outdated or not on record.

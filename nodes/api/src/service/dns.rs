@@ -4,6 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::Params;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, cvlan};
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::dns::{DnsName, NameCommand, NameEntry, NameKind};
@@ -145,13 +146,23 @@ pub fn list<R: Resource>(
     Ok(Output { total: Some(total), ..Output::read(head, page) })
 }
 
+pub fn render<R: Resource>(
+    source: Source<'_>,
+    tenant: TenantId,
+    id: NameId,
+) -> Result<Rendered<R>, Problem> {
+    let tenant = source.tenant(tenant).ok_or_else(tenant_unknown)?;
+    let entry = find(tenant, R::KIND, &id.text())?;
+    Ok(Rendered { body: R::new(entry, tenant), revision: entry.revision.0 })
+}
+
 pub fn get<R: Resource>(
     head: &Head<State>,
     tenant: &TenantState,
     name: &str,
 ) -> Result<Output<R>, Problem> {
     let entry = find(tenant, R::KIND, name)?;
-    Ok(Output::read(head, R::new(entry, tenant)).revision(entry.revision.0))
+    Ok(render(Source::of(head), tenant.record.id, entry.id)?.read(head))
 }
 
 pub async fn create<R: Resource>(
@@ -196,8 +207,5 @@ async fn read_after_write<R: Resource>(
 ) -> Result<Output<R>, Problem> {
     app.require_level(LEVEL_8)?;
     let response = app.write(caller, Command::Name(command)).await?;
-    let head = app.log.head();
-    let tenant = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?;
-    let entry = find(tenant, R::KIND, &id.text())?;
-    Ok(app.written(&response, R::new(entry, tenant)).revision(entry.revision.0))
+    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
 }

@@ -4,6 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, node, user};
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::group::{Group, GroupCommand, group_unknown, resolve};
@@ -38,6 +39,16 @@ pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Group,
     Ok(tenant.group_find(name).ok_or_else(group_unknown)?)
 }
 
+pub fn render(
+    source: Source<'_>,
+    tenant: TenantId,
+    id: GroupId,
+) -> Result<Rendered<v1::Group>, Problem> {
+    let group =
+        source.tenant(tenant).and_then(|it| it.groups.get(&id)).ok_or_else(group_unknown)?;
+    Ok(Rendered { body: group.to_proto(source.state), revision: group.revision.0 })
+}
+
 /// Gets a group by id or exact name.
 pub fn get(
     head: &Head<State>,
@@ -45,7 +56,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Group>, Problem> {
     let group = find(tenant, name)?;
-    Ok(Output::read(head, group.to_proto(&head.state)).revision(group.revision.0))
+    Ok(render(Source::of(head), tenant.record.id, group.id)?.read(head))
 }
 
 /// The groups that contain a node, directly or through its owner, sorted by name.
@@ -151,8 +162,5 @@ async fn read_after_write(
     command: GroupCommand,
 ) -> Result<Output<v1::Group>, Problem> {
     let response = app.write(caller, Command::Group(command)).await?;
-    let head = app.log.head();
-    let tenant = head.state.tenants.get(&tenant);
-    let group = tenant.and_then(|tenant| tenant.groups.get(&id)).ok_or_else(group_unknown)?;
-    Ok(app.written(&response, group.to_proto(&head.state)).revision(group.revision.0))
+    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
 }

@@ -6,12 +6,13 @@ use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::cluster::membership_reconciler;
 use crate::service::list::Params;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, creator, warnings};
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::{MemberId, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::member::{Member, MemberCommand, join_token_encode, member_unknown, secret_hash};
-use cvlan_core::{Command, State};
+use cvlan_core::{Actor, Command, State};
 use cvlan_proto::v1;
 use cvlan_raft::liveness;
 use cvlan_raft::{Head, Role, Status};
@@ -61,6 +62,22 @@ pub async fn list(
     }
     let list = v1::MemberList { items, warnings };
     Ok(Output { total: Some(total), ..Output::read(head, list) })
+}
+
+/// The response to a creation by `actor`, without the secret.
+pub fn render_created(
+    app: &App,
+    source: Source<'_>,
+    actor: &Actor,
+    id: MemberId,
+) -> Result<Rendered<v1::MemberAddResponse>, Problem> {
+    let member = source.state.members.get(&id).ok_or_else(member_unknown)?;
+    let mut member = describe(app, &app.log.head(), &app.log.status(), member);
+    member.created_by = creator::from_actor(actor);
+    let revision = member.revision;
+    let body =
+        v1::MemberAddResponse { member: Some(member), join_token: String::new(), shown_once: true };
+    Ok(Rendered { body, revision })
 }
 
 /// Gets a cluster member by id or name.
@@ -137,11 +154,12 @@ pub async fn add(
         ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
         addresses: addresses(&app.log.head()),
     };
-    let (member, join_token) = (describe_by_id(app, id)?, join_token_encode(&claims));
-    let member = v1::Member { created_by: creator::from_actor(&caller.actor()), ..member };
-    let revision = member.revision;
-    let body = v1::MemberAddResponse { member: Some(member), join_token, shown_once: false };
-    Ok(app.written(&response, body).revision(revision))
+    let created = render_created(app, Source::of(&app.log.head()), &caller.actor(), id)?;
+    Ok(created.written(app, &response).map(|body| v1::MemberAddResponse {
+        join_token: join_token_encode(&claims),
+        shown_once: false,
+        ..body
+    }))
 }
 
 /// The addresses that the cluster members advertise.

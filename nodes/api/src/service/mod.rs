@@ -44,6 +44,7 @@ pub mod read_consistency;
 pub mod read_time;
 pub mod refusals;
 pub mod register;
+pub mod render;
 pub mod replay;
 pub mod rollback_timer;
 pub mod rollout;

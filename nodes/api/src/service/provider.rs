@@ -5,6 +5,7 @@ use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::list::Params;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::{ProviderId, TenantId};
 use cvlan_core::provider::request::client_secret_check;
@@ -33,6 +34,11 @@ fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Result<&'s Provid
     Ok(state.provider_find(tenant, name).ok_or_else(provider_unknown)?)
 }
 
+pub fn render(source: Source<'_>, id: ProviderId) -> Result<Rendered<v1::Provider>, Problem> {
+    let provider = source.state.providers.get(&id).ok_or_else(provider_unknown)?;
+    Ok(Rendered { body: provider.to_proto(source.state), revision: provider.revision.0 })
+}
+
 /// Gets a provider by id or exact name.
 pub fn get(
     head: &Head<State>,
@@ -40,7 +46,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Provider>, Problem> {
     let provider = find(&head.state, tenant, name)?;
-    Ok(Output::read(head, provider.to_proto(&head.state)).revision(provider.revision.0))
+    Ok(render(Source::of(head), provider.id)?.read(head))
 }
 
 /// The provider is not contacted: it may be down, and discovery happens at the first login.
@@ -97,9 +103,7 @@ async fn write(
     let client_secret = request.client_secret.take().map(seal).transpose()?;
     let command = command(Box::new(ProviderChange { tenant, id, request, client_secret }));
     let response = app.write(caller, Command::Provider(command)).await?;
-    let head = app.log.head();
-    let provider = head.state.providers.get(&id).ok_or_else(provider_unknown)?;
-    Ok(app.written(&response, provider.to_proto(&head.state)).revision(provider.revision.0))
+    Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
 }
 
 /// A damaged certificate would otherwise fail only at the first login.

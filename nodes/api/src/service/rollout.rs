@@ -4,6 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::Params;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::id::{RolloutId, TenantId};
 use cvlan_core::machine::present_ms;
@@ -35,13 +36,23 @@ pub fn list(
     Ok(Output { total, ..Output::read(head, body) })
 }
 
+pub fn render(
+    source: Source<'_>,
+    tenant: TenantId,
+    id: RolloutId,
+) -> Result<Rendered<v1::Rollout>, Problem> {
+    let rollout =
+        source.tenant(tenant).and_then(|it| it.rollout(id)).ok_or_else(rollout_unknown)?;
+    let tenant = source.context.tenants.get(&tenant).ok_or_else(rollout_unknown)?;
+    Ok(Rendered { body: rollout.to_proto(source.context, tenant), revision: rollout.revision.0 })
+}
+
 pub fn get(
     head: &Head<State>,
     tenant: &TenantState,
     id: &str,
 ) -> Result<Output<v1::Rollout>, Problem> {
-    let rollout = tenant.rollout(RolloutId::of(id)).ok_or_else(rollout_unknown)?;
-    Ok(Output::read(head, rollout.to_proto(&head.state, tenant)).revision(rollout.revision.0))
+    Ok(render(Source::of(head), tenant.record.id, RolloutId::of(id))?.read(head))
 }
 
 pub async fn create(
@@ -77,10 +88,7 @@ async fn write(
     command: RolloutCommand,
 ) -> Result<Output<v1::Rollout>, Problem> {
     let response = app.write(caller, Command::Rollout(command)).await?;
-    let head = app.log.head();
-    let tenant = head.state.tenants.get(&tenant).ok_or_else(rollout_unknown)?;
-    let rollout = tenant.rollout(id).ok_or_else(rollout_unknown)?;
-    Ok(app.written(&response, rollout.to_proto(&head.state, tenant)).revision(rollout.revision.0))
+    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
 }
 
 /// Machines download their package from a controller, so its version is the only possible target.

@@ -4,6 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
@@ -11,9 +12,9 @@ use cvlan_core::route::{Route, RouteCommand, route_unknown};
 use cvlan_core::rules::GATEWAYS_LEVEL;
 use cvlan_core::state::TenantState;
 use cvlan_core::sync::network_map::NodeView;
-use cvlan_core::{Actor, Command, Meta, Rules, State};
+use cvlan_core::{Actor, Command, Meta, State};
 use cvlan_proto::v1;
-use cvlan_raft::{CommandResponse, Head};
+use cvlan_raft::Head;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -54,6 +55,17 @@ pub(super) fn find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Route,
     Ok(found.ok_or_else(route_unknown)?)
 }
 
+pub fn render(
+    source: Source<'_>,
+    tenant: TenantId,
+    id: RouteId,
+) -> Result<Rendered<v1::Route>, Problem> {
+    let route =
+        source.tenant(tenant).and_then(|it| it.routes.get(&id)).ok_or_else(route_unknown)?;
+    let tenant = source.context.tenants.get(&tenant).ok_or_else(route_unknown)?;
+    Ok(Rendered { body: route.to_proto(tenant), revision: route.revision.0 })
+}
+
 /// Gets a route by id, or by a prefix that is unique in the tenant.
 pub fn get(
     head: &Head<State>,
@@ -61,7 +73,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Route>, Problem> {
     let route = find(tenant, name)?;
-    Ok(Output::read(head, route.to_proto(tenant)).revision(route.revision.0))
+    Ok(render(Source::of(head), tenant.record.id, route.id)?.read(head))
 }
 
 pub async fn create(
@@ -80,7 +92,7 @@ pub async fn create(
     if let Some(via) = via {
         await_agent_check(app, via).await;
     }
-    write_response(app, &response, tenant, id)
+    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
 }
 
 /// Waits briefly for an "agent too old for routes" fault, which the response must include. The
@@ -159,17 +171,5 @@ async fn read_after_write(
     command: RouteCommand,
 ) -> Result<Output<v1::Route>, Problem> {
     let response = app.write(caller, Command::Route(command)).await?;
-    write_response(app, &response, tenant, id)
-}
-
-fn write_response(
-    app: &App,
-    response: &CommandResponse<Rules>,
-    tenant: TenantId,
-    id: RouteId,
-) -> Result<Output<v1::Route>, Problem> {
-    let head = app.log.head();
-    let tenant = head.state.tenants.get(&tenant).ok_or_else(route_unknown)?;
-    let route = tenant.routes.get(&id).ok_or_else(route_unknown)?;
-    Ok(app.written(response, route.to_proto(tenant)).revision(route.revision.0))
+    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
 }

@@ -6,9 +6,10 @@ use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::gateway::hosted_gateway;
 use crate::service::list::Params;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, vrouter};
 use cvlan_core::cvlan::cvlan_unknown;
-use cvlan_core::id::{CvlanId, RouteId, SiteId, VRouterId};
+use cvlan_core::id::{CvlanId, RouteId, SiteId, TenantId, VRouterId};
 use cvlan_core::rules::GATEWAYS_LEVEL;
 use cvlan_core::site::{SiteCommand, secret_check, site_unknown};
 use cvlan_core::state::TenantState;
@@ -35,6 +36,15 @@ pub fn list(
     Ok(Output { total: Some(total), ..Output::read(head, v1::SiteList { items }) })
 }
 
+pub fn render(
+    source: Source<'_>,
+    tenant: TenantId,
+    id: SiteId,
+) -> Result<Rendered<v1::Site>, Problem> {
+    let site = source.tenant(tenant).and_then(|it| it.sites.get(&id)).ok_or_else(site_unknown)?;
+    Ok(Rendered { body: site.to_proto(source.context), revision: site.revision.0 })
+}
+
 /// Gets a site by id or name.
 pub fn get(
     head: &Head<State>,
@@ -42,7 +52,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Site>, Problem> {
     let site = tenant.site_find(name).ok_or_else(site_unknown)?;
-    Ok(Output::read(head, site.to_proto(&head.state)).revision(site.revision.0))
+    Ok(render(Source::of(head), tenant.record.id, site.id)?.read(head))
 }
 
 pub async fn create(
@@ -62,10 +72,7 @@ pub async fn create(
     let route = RouteId(uuid_sorted(now_ms()));
     let command = SiteCommand::Create { tenant, id, route, request, secret };
     let response = app.write(caller, Command::Site(command)).await?;
-    let head = app.log.head();
-    let tenant = head.state.tenants.get(&tenant);
-    let site = tenant.and_then(|tenant| tenant.sites.get(&id)).ok_or_else(site_unknown)?;
-    Ok(app.written(&response, site.to_proto(&head.state)).revision(site.revision.0))
+    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
 }
 
 pub async fn delete(

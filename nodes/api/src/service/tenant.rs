@@ -5,6 +5,7 @@ use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::list::ListRequest;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{KeyId, TenantId};
@@ -27,8 +28,19 @@ pub async fn list(
     Ok(page.map(|p| v1::TenantList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-pub fn get(head: &Head<State>, tenant: &TenantState) -> Output<v1::Tenant> {
-    Output::read(head, tenant.to_proto()).revision(tenant.record.revision.0)
+pub fn render(source: Source<'_>, id: TenantId) -> Result<Rendered<v1::Tenant>, Problem> {
+    let tenant = source.tenant(id).ok_or_else(tenant_unknown)?;
+    let counted = source.context.tenants.get(&id).map(|it| it.to_proto()).unwrap_or_default();
+    let body = v1::Tenant {
+        cvlan_count: counted.cvlan_count,
+        node_count: counted.node_count,
+        ..tenant.to_proto()
+    };
+    Ok(Rendered { body, revision: tenant.record.revision.0 })
+}
+
+pub fn get(head: &Head<State>, tenant: &TenantState) -> Result<Output<v1::Tenant>, Problem> {
+    Ok(render(Source::of(head), tenant.record.id)?.read(head))
 }
 
 /// Creates a tenant with a server-held signing key.
@@ -84,7 +96,5 @@ async fn read_after_write(
     command: TenantCommand,
 ) -> Result<Output<v1::Tenant>, Problem> {
     let response = app.write(caller, Command::Tenant(command)).await?;
-    let head = app.log.head();
-    let tenant = head.state.tenants.get(&id).ok_or_else(tenant_unknown)?;
-    Ok(app.written(&response, tenant.to_proto()).revision(tenant.record.revision.0))
+    Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
 }

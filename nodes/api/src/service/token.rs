@@ -7,12 +7,13 @@ use crate::base::urls::is_local;
 use crate::security::cluster_keys::purpose;
 use crate::service::list::ListRequest;
 use crate::service::read_time::ReadTime;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, creator};
-use cvlan_core::id::{KeyId, TokenId};
+use cvlan_core::id::{KeyId, TenantId, TokenId};
 use cvlan_core::install_command::{SCRIPT, install_command};
 use cvlan_core::state::TenantState;
 use cvlan_core::token::{Token, TokenCommand, token_sign, token_unknown};
-use cvlan_core::{Command, Meta, State};
+use cvlan_core::{Actor, Command, Meta, State};
 use cvlan_proto::v1::{self, TokenClaims};
 use cvlan_raft::Head;
 use http::StatusCode;
@@ -51,6 +52,25 @@ pub async fn list(
 fn find<'a>(tenant: &'a TenantState, id: &str) -> Result<&'a Token, Problem> {
     let found = id.parse().ok().and_then(|id: TokenId| tenant.tokens.get(&id));
     Ok(found.ok_or_else(token_unknown)?)
+}
+
+/// The response to a creation by `actor`, without the secret.
+pub fn render_created(
+    source: Source<'_>,
+    time: ReadTime,
+    actor: &Actor,
+    tenant: TenantId,
+    id: TokenId,
+) -> Result<Rendered<v1::TokenCreateResponse>, Problem> {
+    let token =
+        source.tenant(tenant).and_then(|it| it.tokens.get(&id)).ok_or_else(token_unknown)?;
+    let created_by = creator::from_actor(actor);
+    let body = v1::TokenCreateResponse {
+        token: Some(v1::Token { created_by, ..token.to_proto(time.clock_ms()) }),
+        shown_once: true,
+        ..Default::default()
+    };
+    Ok(Rendered { body, revision: token.revision.0 })
 }
 
 /// Gets a token by ID.
@@ -136,16 +156,17 @@ pub async fn create(
         .and_then(|t| t.tokens.get(&id))
         .ok_or_else(token_unknown)?;
     let urls = head.state.node_urls();
-    let created_by = creator::from_actor(&caller.actor());
     let secret = signer.sign(app, tenant_state, token);
-    let body = v1::TokenCreateResponse {
-        token: Some(v1::Token { created_by, ..token.to_proto(now_ms()) }),
-        install_line: command_for_install(app, &secret, &urls).await,
+    let install_line = command_for_install(app, &secret, &urls).await;
+    let created =
+        render_created(Source::of(&head), ReadTime::Present, &caller.actor(), tenant, id)?;
+    Ok(created.written(app, &response).map(|body| v1::TokenCreateResponse {
+        install_line,
         secret,
         warnings: warnings(&urls),
         shown_once: false,
-    };
-    Ok(app.written(&response, body).revision(token.revision.0))
+        ..body
+    }))
 }
 
 /// Builds the install command for this token. Empty if this controller has no packages to serve.

@@ -14,6 +14,7 @@ use crate::security::auth::{Principal, Session};
 use crate::security::oidc::{IssuerConfig, TokenSource, VerifyFailure};
 use crate::service::list::Params;
 use crate::service::read_time::ReadTime;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, api_key, token};
 use cvlan_core::api_key::{ApiKey, ApiKeyCommand};
 use cvlan_core::id::{ApiKeyId, TenantId};
@@ -57,6 +58,17 @@ pub fn list(
     Ok(Output { total, ..Output::read(head, v1::TrustList { items }) })
 }
 
+pub fn render(
+    app: &App,
+    source: Source<'_>,
+    time: ReadTime,
+    id: ApiKeyId,
+) -> Result<Rendered<v1::Trust>, Problem> {
+    let key = source.state.api_keys.get(id).ok_or_else(trust_unknown)?;
+    let body = to_proto(app, source.context, time, key).ok_or_else(trust_unknown)?;
+    Ok(Rendered { body, revision: key.revision.0 })
+}
+
 /// Gets a trust by ID or name.
 pub fn get(
     app: &App,
@@ -66,8 +78,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Trust>, Problem> {
     let key = find(&head.state, tenant, name).ok_or_else(trust_unknown)?;
-    let trust = to_proto(app, &head.state, time, key).ok_or_else(trust_unknown)?;
-    Ok(Output::read(head, trust).revision(key.revision.0))
+    Ok(render(app, Source::of(head), time, key.id)?.read(head))
 }
 
 pub async fn create(

@@ -8,6 +8,7 @@ use crate::security::auth::Principal;
 use crate::security::auth::jwt::{REFRESH_LIFETIME_S, SESSION_LIFETIME_MAX_S};
 use crate::security::key_files::BOOTSTRAP;
 use crate::service::list::ListRequest;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, SESSIONS_LEVEL};
@@ -56,10 +57,15 @@ pub(super) fn find<'a>(
     Ok(by_id.or_else(|| state.user_find(tenant, name)).ok_or_else(user_not_found)?)
 }
 
+pub fn render(source: Source<'_>, id: UserId) -> Result<Rendered<v1::User>, Problem> {
+    let user = source.state.users.get(&id).ok_or_else(user_not_found)?;
+    Ok(Rendered { body: user.to_proto_in(source.state), revision: user.revision.0 })
+}
+
 /// Gets a user by ID or login name.
 pub fn get(head: &Head<State>, tenant: TenantId, name: &str) -> Result<Output<v1::User>, Problem> {
     let user = find(&head.state, tenant, name)?;
-    Ok(Output::read(head, user.to_proto_in(&head.state)).revision(user.revision.0))
+    Ok(render(Source::of(head), user.id)?.read(head))
 }
 
 pub async fn create(
@@ -83,9 +89,7 @@ async fn read_after_write(
     command: UserCommand,
 ) -> Result<Output<v1::User>, Problem> {
     let response = app.write(caller, Command::User(command)).await?;
-    let head = app.log.head();
-    let user = head.state.users.get(&id).ok_or_else(user_not_found)?;
-    Ok(app.written(&response, user.to_proto_in(&head.state)).revision(user.revision.0))
+    Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
 }
 
 /// Changes a user's role, or disables or enables the user. Each revokes all their sessions.

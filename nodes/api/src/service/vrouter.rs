@@ -15,6 +15,7 @@ use crate::service::certificates::restored_ca::may_have_lost_issuer;
 use crate::service::certificates::step_ca::{Holder, issue};
 use crate::service::list::Params;
 use crate::service::read_time::ReadTime;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::crypto::ca::CaLearner;
 use cvlan_core::id::{TenantId, VRouterId};
@@ -56,6 +57,26 @@ pub async fn list(
         vrouter.created_by = creators.get(&VRouterId::of(&vrouter.id).0).cloned();
     }
     Ok(Output { total: Some(total), ..Output::read(head, v1::VRouterList { items }) })
+}
+
+/// Shows the presence that the log has. Reads add the heartbeats.
+pub fn render(source: Source<'_>, id: VRouterId) -> Result<Rendered<v1::VRouter>, Problem> {
+    let vrouter = source.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
+    Ok(Rendered { body: source.context.vrouter_proto(vrouter), revision: vrouter.revision.0 })
+}
+
+/// The response to a creation by `actor`, without the secret.
+pub fn render_created(
+    source: Source<'_>,
+    actor: &Actor,
+    id: VRouterId,
+) -> Result<Rendered<v1::VRouterAddResponse>, Problem> {
+    let created_by = creator::from_actor(actor);
+    Ok(render(source, id)?.map(|vrouter| v1::VRouterAddResponse {
+        vrouter: Some(v1::VRouter { created_by, ..vrouter }),
+        join_token: String::new(),
+        shown_once: true,
+    }))
 }
 
 /// Gets a vrouter by ID or name.
@@ -115,14 +136,12 @@ pub async fn add(
         ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
         urls: head.state.node_urls(),
     };
-    let vrouter = head.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
-    let created_by = creator::from_actor(&caller.actor());
-    let body = v1::VRouterAddResponse {
-        vrouter: Some(v1::VRouter { created_by, ..head.state.vrouter_proto(vrouter) }),
+    let created = render_created(Source::of(&head), &caller.actor(), id)?;
+    Ok(created.written(app, &response).map(|body| v1::VRouterAddResponse {
         join_token: vrouter_token_make(&claims),
         shown_once: false,
-    };
-    Ok(app.written(&response, body).revision(vrouter.revision.0))
+        ..body
+    }))
 }
 
 /// Starts or stops draining a vrouter.
@@ -138,10 +157,7 @@ pub async fn update(
     let (id, is_draining) = (vrouter.id, request.draining.unwrap_or(vrouter.is_draining));
     let command = Command::Vrouter(VRouterCommand::Drain { id, is_draining });
     let response = app.write(caller, command).await?;
-    let head = app.log.head();
-    let vrouter = head.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
-    let body = head.state.vrouter_proto(vrouter);
-    Ok(app.written(&response, body).revision(vrouter.revision.0))
+    Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
 }
 
 /// Removes a vrouter, and every gateway that no other vrouter can host.

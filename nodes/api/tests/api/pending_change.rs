@@ -82,7 +82,7 @@ async fn a_timer_is_never_ignored() {
     let tokens = admin.get("/tenants/acme/tokens").await.json();
     let token = format!("/tenants/acme/tokens/{}", tokens["items"][0]["id"].as_str().unwrap());
     let seq = controller.seq();
-    let others = ROUTES.iter().filter(|route| !route.reads() && !route.accepts_rollback_timer());
+    let others = ROUTES.iter().filter(|route| !route.reads() && !route.accepts_rollback_timer);
     for route in others.filter(|route| route.access != Access::Public) {
         let path = timed(&route.path.replace("{t}", "acme").replace(['{', '}'], ""));
         send(admin.request(route.method.clone(), &path)).await.problem(400, "rollback_impossible");

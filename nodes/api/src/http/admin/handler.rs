@@ -7,11 +7,13 @@ use crate::http::admin::at::{self, Moment, at_unsupported};
 use crate::http::admin::call::{Call, PathParams};
 use crate::http::admin::confirm_within::{read_timer, with_timer_headers};
 use crate::http::admin::login;
-use crate::http::admin::replay::{self, read_key};
+use crate::http::admin::replay::{KeyedRequest, read_key};
 use crate::http::admin::request::{
     Credential, credential, parse_query, read_freshness, read_reason, requests_freshness,
 };
-use crate::http::admin::route::{Access, LOGOUT, PermissionScope, REFRESH, Route, Timeline};
+use crate::http::admin::route::{
+    Access, BodyLimit, LOGOUT, PermissionScope, REFRESH, Route, Timeline,
+};
 use crate::http::admin::routes::ROUTES;
 use crate::http::body::{
     BODY_LARGE_MAX, BODY_MAX, BODY_UNAUTHENTICATED_MAX, CHUNK_BYTES, RESPONSE_READ_TIMEOUT,
@@ -361,83 +363,100 @@ impl RoutedRequest<'_> {
 
     /// Reads the rest of the request, and calls the service.
     async fn execute(mut self, granted: Granted, body: Body) -> Result<Response, Problem> {
-        let (app, route) = (self.app, self.route);
-        let Granted { head, session, tenant, idempotency_key, moment } = granted;
         let conditions = Conditions::read(&self)?;
-        let mut caller = session.map(|session| self.caller_from(session)).transpose()?;
-        if let (Some(caller), Some(moment)) = (&mut caller, moment) {
-            caller.read_time = ReadTime::Past(moment.time_ms);
+        let mut call = self.read_call(&granted, body).await?;
+        let Granted { session, tenant, idempotency_key, moment, .. } = granted;
+
+        let keyed = KeyedRequest::attach(&mut call, self.route, &self.head, idempotency_key)?;
+        if let Some(keyed) = &keyed
+            && let Some(original) = keyed.find_replay(self.app).await?
+        {
+            return Ok(original);
         }
-        let query = match route.is_login_callback() {
-            // Providers add parameters of their own (RFC 6749, section 4.1.2).
-            true => Params(form_urlencoded::parse(self.query().as_bytes()).into_owned().collect()),
-            false => parse_query(self.query(), route.reads(), route.query)?,
+
+        let timer = call.caller.as_ref().map(|caller| caller.timer.clone());
+        let result = match tenant {
+            Ok(tenant) => self.run_handler(Call { tenant, ..call }, &conditions).await,
+            Err(problem) => Err(problem),
         };
-        let timer = read_timer(self.query(), route.accepts_rollback_timer())?;
-        caller.iter_mut().for_each(|caller| caller.timer = timer.clone());
-        let body = self.body(body).await?;
-        let mut keyed = None;
-        if let (Some(key), Some(caller)) = (idempotency_key, &mut caller) {
-            let idempotency =
-                replay::idempotency(app, key, &self.head.method, &self.head.uri, &body)?;
-            let actor = caller.actor();
-            if let Some(result) = replay::find_replay(app, route, &actor, &idempotency).await? {
-                return Ok(result);
-            }
-            caller.idempotency = Some(idempotency.clone());
-            keyed = Some((actor, idempotency));
+        let mut response = match (result, keyed) {
+            (Err(problem), Some(keyed)) => return keyed.replay_or_reject(self.app, problem).await,
+            (result, _) => result?,
+        };
+
+        // The response to a write is never limited, because a completed write must not be retried.
+        if !self.route.reads() {
+            return Ok(with_timer_headers(response, timer.and_then(|timer| timer.started())));
         }
-        let reader = caller.as_ref().map(|caller| caller.session.tenant());
+
+        if let Some(moment) = moment {
+            response = moment.mark(response)?;
+        }
+        let reader = session.map(|session| session.tenant());
+        limit_response_memory(self.app, reader, conditions.apply_to_response(response)?).await
+    }
+
+    /// Builds the handler's input, without its tenant. The headers move into it.
+    async fn read_call(&mut self, granted: &Granted, body: Body) -> Result<Call, Problem> {
+        let reason = read_reason(&self.head.headers)?;
+        let query = self.read_query()?;
+        let timer = read_timer(self.query(), self.route.accepts_rollback_timer)?;
+        let body = self.body(body).await?;
+
         let mut call = Call {
-            app: app.clone(),
-            head,
-            caller,
+            app: self.app.clone(),
+            head: granted.head.clone(),
+            caller: None,
             tenant: None,
             params: self.params.clone(),
             query,
             body,
             source: self.client.address,
             request_id: self.request_id.to_owned(),
-            reason: read_reason(&self.head.headers)?,
+            reason,
             headers: std::mem::take(&mut self.head.headers),
         };
-        let result = match tenant {
-            Ok(tenant) => {
-                call.tenant = tenant;
-                if !route.reads() {
-                    let if_revision = conditions.revision(&call, route).await?;
-                    call.caller.iter_mut().for_each(|caller| caller.if_revision = if_revision);
-                }
-                // After an upgrade, the log keeps its feature level until a request needs the new
-                // one.
-                let retry = app.log.level_is_held().then(|| call.clone());
-                match ((route.run)(call).await, retry) {
-                    (Err(problem), Some(call))
-                        if problem.code == "feature_level"
-                            && app.log.level_raise(LEVEL_RAISE_TIMEOUT).await =>
-                    {
-                        (route.run)(Call { head: app.log.head(), ..call }).await
-                    }
-                    (result, _) => result,
-                }
-            }
-            Err(problem) => Err(problem),
-        };
-        match (result, keyed) {
-            (Err(problem), Some((actor, idempotency))) => {
-                replay::replay_or_reject(app, route, &actor, &idempotency, problem).await
-            }
-            // The response to a write is never limited, because a completed write must not be
-            // retried.
-            (Ok(response), _) if route.reads() => {
-                let response = match moment {
-                    Some(moment) => moment.mark(response)?,
-                    None => response,
-                };
-                limit_response_memory(app, reader, conditions.apply_to_response(response)?).await
-            }
-            (result, _) => Ok(with_timer_headers(result?, timer.started())),
+        if let Some(session) = granted.session.clone() {
+            let read_time =
+                granted.moment.map_or(ReadTime::Present, |at| ReadTime::Past(at.time_ms));
+            call.caller = Some(Caller { read_time, timer, ..call.caller_of(session) });
         }
+        Ok(call)
+    }
+
+    fn read_query(&self) -> Result<Params, Problem> {
+        if self.route.is_login_callback() {
+            // Providers add parameters of their own (RFC 6749, section 4.1.2).
+            let pairs = form_urlencoded::parse(self.query().as_bytes());
+            return Ok(Params(pairs.into_owned().collect()));
+        }
+        parse_query(self.query(), self.route.reads(), self.route.query)
+    }
+
+    async fn run_handler(
+        &self,
+        mut call: Call,
+        conditions: &Conditions,
+    ) -> Result<Response, Problem> {
+        if !self.route.reads() {
+            let if_revision = conditions.revision(&call, self.route).await?;
+            if let Some(caller) = &mut call.caller {
+                caller.if_revision = if_revision;
+            }
+        }
+
+        // After an upgrade, the log keeps its feature level until a request needs the new one.
+        let log = &self.app.log;
+        let retry = log.level_is_held().then(|| call.clone());
+        let result = (self.route.run)(call).await;
+        let needs_level = result.as_ref().is_err_and(|problem| problem.code == "feature_level");
+        if let Some(call) = retry
+            && needs_level
+            && log.level_raise(LEVEL_RAISE_TIMEOUT).await
+        {
+            return (self.route.run)(Call { head: log.head(), ..call }).await;
+        }
+        result
     }
 
     /// Reads the body if the route accepts one. Unauthenticated requests are rate limited first,
@@ -452,7 +471,7 @@ impl RoutedRequest<'_> {
                     .check(self.client.address, &self.app.metrics)?;
                 BODY_UNAUTHENTICATED_MAX
             }
-            Access::Requires(..) if self.route.accepts_large_body() => BODY_LARGE_MAX,
+            Access::Requires(..) if self.route.body_limit == BodyLimit::Large => BODY_LARGE_MAX,
             Access::Session | Access::Requires(..) => BODY_MAX,
         };
         if self.route.request.is_empty() {
@@ -462,19 +481,6 @@ impl RoutedRequest<'_> {
         let body = read_body(body, limit).await?;
         check_object_count(&body)?;
         Ok(body)
-    }
-
-    fn caller_from(&self, session: Session) -> Result<Caller, Problem> {
-        Ok(Caller {
-            session,
-            read_time: ReadTime::Present,
-            request_id: self.request_id.to_owned(),
-            reason: read_reason(&self.head.headers)?,
-            source: self.client.address,
-            if_revision: None,
-            idempotency: None,
-            timer: Default::default(),
-        })
     }
 }
 

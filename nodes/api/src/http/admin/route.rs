@@ -7,7 +7,7 @@ use crate::http::admin::success::Success;
 use crate::http::headers::BASE;
 use axum::response::Response;
 use cvlan_core::auth::access::Permission;
-use http::Method;
+use http::{Method, StatusCode};
 use std::pin::Pin;
 
 /// Ends a session.
@@ -53,6 +53,37 @@ pub enum Timeline {
     Live,
 }
 
+/// Maximum size of an authenticated request's body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BodyLimit {
+    Standard,
+    /// For a whole policy, settings document or import.
+    Large,
+}
+
+/// How the response is rebuilt for a repeated `Idempotency-Key`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replay {
+    /// The default for a route without a response message.
+    NoContent,
+    /// The subject of the request's first event, as the request left it. The default for other routes.
+    Resource,
+    /// Like `Resource`, after it has deleted the remaining tokens of a disabled user.
+    UserUpdate,
+    /// Deletes those tokens too.
+    UserSync,
+    CreatedNodes,
+    /// The response comes from a later command than the request's own.
+    Checkpoint,
+    ChangePlan,
+    PendingChange,
+    PolicySeparation,
+    TotpEnabled,
+    OwnJoin,
+    OwnDevice,
+    OwnNode,
+}
+
 /// The future that a handler returns.
 pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send>>;
 
@@ -80,6 +111,11 @@ pub struct Route {
     pub response: &'static str,
     /// The event that it writes to the log; empty if there is none.
     pub audit: &'static str,
+    pub body_limit: BodyLimit,
+    /// Whether it accepts `?confirmWithin=`; by default, if it changes a tenant. The log decides
+    /// whether the change can be rolled back.
+    pub accepts_rollback_timer: bool,
+    pub replay: Replay,
     /// The handler.
     pub run: fn(Call) -> HandlerFuture,
 }
@@ -116,19 +152,9 @@ impl Route {
         self.method == Method::POST && self.path == CHECKPOINT
     }
 
-    /// Returns true if the body may exceed the usual limit.
-    pub fn accepts_large_body(&self) -> bool {
-        matches!(
-            self.request,
-            "PolicySetRequest" | "NodeBulkRequest" | "ApplyRequest" | "UserSyncRequest"
-        )
-    }
-
-    /// Returns true if the route changes a tenant. The log decides whether the change can be rolled back.
-    pub fn accepts_rollback_timer(&self) -> bool {
-        !self.audit.is_empty()
-            && self.path.starts_with("/tenants/{t}")
-            && self.request != "UserSyncRequest"
+    /// Returns true if the route responds with 201.
+    pub fn creates(&self) -> bool {
+        self.success.iter().any(|success| success.status == StatusCode::CREATED)
     }
 
     /// Returns true if a user who lacks a required second factor may call the route.
@@ -154,31 +180,46 @@ pub struct Area {
 /// ```text
 /// /// Summary.
 /// name: METHOD(timeline) "path" access, query, "request" => SUCCESS "response" "event"
+///     [field: value, …]
 ///     call handler;
 /// ```
+/// The line in brackets is optional, and overrides the defaults of [`Route`].
 macro_rules! area {
     (@timeline) => { None };
     (@timeline $timeline:ident) => { Some($crate::http::admin::route::Timeline::$timeline) };
     ($area:literal $(
         #[doc = $summary:literal]
         $name:ident: $method:ident $(($timeline:ident))? $path:literal $access:expr, $query:expr,
-        $request:literal => $success:ident $response:literal $audit:literal $call:ident $run:expr;
+        $request:literal => $success:ident $response:literal $audit:literal
+        $([$($field:ident: $value:expr),+])? $call:ident $run:expr;
     )*) => {
         $crate::http::admin::route::Area {
             name: $area,
-            routes: &[$($crate::http::admin::route::Route {
-                name: stringify!($name),
-                summary: $summary.trim_ascii(),
-                method: ::http::Method::$method,
-                path: $path,
-                access: $access,
-                timeline: area!(@timeline $($timeline)?),
-                query: $query,
-                request: $request,
-                success: $crate::http::admin::success::$success,
-                response: $response,
-                audit: $audit,
-                run: |$call: $crate::http::admin::call::Call| Box::pin(async move { $run }),
+            routes: &[$({
+                use $crate::http::admin::route::{Access, BodyLimit, PermissionScope, Replay, Route};
+                let route = Route {
+                    name: stringify!($name),
+                    summary: $summary.trim_ascii(),
+                    method: ::http::Method::$method,
+                    path: $path,
+                    access: $access,
+                    timeline: area!(@timeline $($timeline)?),
+                    query: $query,
+                    request: $request,
+                    success: $crate::http::admin::success::$success,
+                    response: $response,
+                    audit: $audit,
+                    body_limit: BodyLimit::Standard,
+                    accepts_rollback_timer: !$audit.is_empty()
+                        && matches!($access, Access::Requires(_, PermissionScope::Tenant)),
+                    replay: if $response.is_empty() { Replay::NoContent } else { Replay::Resource },
+                    run: |$call: $crate::http::admin::call::Call| Box::pin(async move { $run }),
+                };
+                $(
+                    let mut route = route;
+                    $(route.$field = $value;)+
+                )?
+                route
             }),*],
         }
     };

@@ -8,13 +8,14 @@ use crate::base::random::uuid_sorted;
 use crate::service::list::Params;
 use crate::service::node::wg_key;
 use crate::service::register::challenge;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, site, vrouter};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::device::presence::DEVICES_MAX;
 use cvlan_core::gateway::{Gateway, GatewayCommand, hosted_gateways, no_gateway};
-use cvlan_core::id::{Checkpoint, CvlanId, NodeId, VRouterId};
+use cvlan_core::id::{Checkpoint, CvlanId, NodeId, TenantId, VRouterId};
 use cvlan_core::presence::PresenceCommand;
 use cvlan_core::rules::{GATEWAYS_LEVEL, LEVEL_7, LEVEL_8};
 use cvlan_core::state::{CvlanState, TenantState};
@@ -76,6 +77,17 @@ fn cvlan_find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Arc<CvlanSt
     Ok(tenant.cvlan_find(name).ok_or_else(cvlan_unknown)?)
 }
 
+/// Omits the devices, which only [`get`] lists.
+pub fn render(
+    source: Source<'_>,
+    tenant: TenantId,
+    id: CvlanId,
+) -> Result<Rendered<v1::Gateway>, Problem> {
+    let gateway =
+        source.tenant(tenant).and_then(|it| it.gateways.get(&id)).ok_or_else(|| no_gateway(""))?;
+    Ok(Rendered { body: gateway.to_proto(source.context), revision: gateway.revision.0 })
+}
+
 /// Gets a CVLAN's gateway, with the devices that connect through it.
 pub fn get(
     head: &Head<State>,
@@ -106,12 +118,7 @@ pub async fn set(
         // lists them.
         sleep(CHECK_INTERVAL).await;
     }
-    let head = app.log.head();
-    let tenant = head.state.tenants.get(&tenant);
-    let gateway =
-        tenant.and_then(|tenant| tenant.gateways.get(&cvlan)).ok_or_else(|| no_gateway(""))?;
-    let body = gateway.to_proto(&head.state);
-    Ok(app.written(&response, body).revision(gateway.revision.0))
+    Ok(render(Source::of(&app.log.head()), tenant, cvlan)?.written(app, &response))
 }
 
 /// Removes a CVLAN's gateway.

@@ -11,6 +11,7 @@ use crate::base::random::uuid_sorted;
 use crate::service::list::ListRequest;
 use crate::service::policy::checked_write;
 use crate::service::read_time::ReadTime;
+use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, user};
 use cvlan_core::auth::access::Permission;
 use cvlan_core::device::config::{ConfigState, Configs};
@@ -117,19 +118,14 @@ pub(super) fn complete(
 
 /// Converts a node to its API form, with its presence and, for a device, the state of its
 /// configuration file.
-pub fn proto(app: &App, node: &Node) -> v1::Node {
-    proto_at(app, &app.log.head(), ReadTime::Present, node)
-}
-
-fn proto_at(app: &App, head: &Head<State>, time: ReadTime, node: &Node) -> v1::Node {
+fn to_proto(app: &App, state: &State, time: ReadTime, node: &Node) -> v1::Node {
     let mut proto = node.to_proto();
-    let tenant = head.state.tenants.get(&node.tenant);
-    let mut configs = tenant.map(|tenant| Configs::new(&head.state, tenant));
+    let mut configs = state.tenants.get(&node.tenant).map(|tenant| Configs::new(state, tenant));
     if configs.is_none() && node.is_device() {
         // A replayed response can outlive its tenant.
         ConfigState::Unknown.code().clone_into(&mut proto.config_state);
     }
-    complete(app, &head.state, time, configs.as_mut().map(|configs| (configs, node)), &mut proto);
+    complete(app, state, time, configs.as_mut().map(|configs| (configs, node)), &mut proto);
     proto
 }
 
@@ -173,6 +169,17 @@ fn find_for_tags(
     }
 }
 
+pub fn render(
+    app: &App,
+    source: Source<'_>,
+    time: ReadTime,
+    tenant: TenantId,
+    id: NodeId,
+) -> Result<Rendered<v1::Node>, Problem> {
+    let node = source.tenant(tenant).and_then(|it| it.nodes.get(&id)).ok_or_else(node_unknown)?;
+    Ok(Rendered { body: to_proto(app, source.context, time, node), revision: node.revision.0 })
+}
+
 /// Gets a node by ID or by a name that is unique among the tenant's CVLANs.
 pub fn get(
     app: &App,
@@ -182,7 +189,7 @@ pub fn get(
     name: &str,
 ) -> Result<Output<v1::Node>, Problem> {
     let node = find(tenant, name)?;
-    Ok(Output::read(head, proto_at(app, head, time, node)).revision(node.revision.0))
+    Ok(render(app, Source::of(head), time, node.tenant, node.id)?.read(head))
 }
 
 /// Parses a WireGuard key: 32 bytes in base64.
@@ -382,7 +389,7 @@ pub async fn delete(
     Ok(app.written(&response, ()))
 }
 
-async fn write_and_read(
+pub(super) async fn write_and_read(
     app: &App,
     caller: &Caller,
     tenant: TenantId,
@@ -390,8 +397,6 @@ async fn write_and_read(
     command: NodeCommand,
 ) -> Result<Output<v1::Node>, Problem> {
     let response = app.write(caller, Command::Node(command)).await?;
-    let head = app.log.head();
-    let node =
-        head.state.tenants.get(&tenant).and_then(|t| t.nodes.get(&id)).ok_or_else(node_unknown)?;
-    Ok(app.written(&response, proto(app, node)).revision(node.revision.0))
+    Ok(render(app, Source::of(&app.log.head()), ReadTime::Present, tenant, id)?
+        .written(app, &response))
 }

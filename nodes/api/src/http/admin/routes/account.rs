@@ -29,6 +29,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::totp::new_secret(&c.app, &c.head, c.caller()?)?);
     /// Enables the caller's second factor.
     accountTotpEnable: POST "/me/totp" Session, &[], "TotpEnableRequest" => OK "TotpEnableResponse" "totp.enabled"
+        [replay: Replay::TotpEnabled]
         c {
             c.check_rate_limit(&c.app.quotas.rate.login)?;
             reply::ok(service::totp::enable(&c.app, c.caller()?, c.json()?).await?)
@@ -44,12 +45,14 @@ pub(super) const AREA: Area = area! {
         c reply::ok(c.self_service()?.cvlans());
     /// Creates a registration token for a machine of the caller.
     ownJoin: POST "/me/join" Requires(P::OwnNodes, Own), &[], "OwnJoinRequest" => OK "OwnJoinResponse" "token.created"
+        [replay: Replay::OwnJoin]
         c reply::ok(c.self_service()?.join(c.caller()?, c.json()?).await?);
     /// Lists the caller's nodes.
     ownNodeList: GET(Live) "/me/nodes" Requires(P::OwnNodes, Own), &[], "" => OK "OwnNodeList" ""
         c reply::ok(c.self_service()?.list());
     /// Adds a device that belongs to the caller.
     ownNodeCreate: POST "/me/nodes" Requires(P::OwnNodes, Own), query::OWN_DEVICE, "OwnDeviceRequest" => CREATED "OwnDeviceResponse" "node.created"
+        [replay: Replay::OwnDevice]
         c {
             let no_dns = c.query.flag("noDns")?;
             let made = c.self_service()?.add_device(c.caller()?, c.json()?, no_dns).await?;
@@ -61,9 +64,11 @@ pub(super) const AREA: Area = area! {
         c reply::ok(c.self_service()?.get(c.param("node"))?);
     /// Changes a node of the caller.
     ownNodeUpdate: PATCH "/me/nodes/{node}" Requires(P::OwnNodes, Own), &[], "OwnNodeUpdateRequest" => OK "OwnNode" "node.updated"
+        [replay: Replay::OwnNode]
         c reply::ok(c.self_service()?.update(c.caller()?, c.param("node"), c.json()?).await?);
     /// Extends the key expiry of a node of the caller.
     ownNodeRenew: POST "/me/nodes/{node}/renew" Requires(P::OwnNodes, Own), &[], "OwnNodeRenewRequest" => OK "OwnNode" "node.key_renewed"
+        [replay: Replay::OwnNode]
         c reply::ok(c.self_service()?.renew(c.caller()?, c.param("node"), c.json()?).await?);
     /// Deletes a node of the caller.
     ownNodeDelete: DELETE "/me/nodes/{node}" Requires(P::OwnNodes, Own), &[], "" => NO_CONTENT "" "node.deleted"

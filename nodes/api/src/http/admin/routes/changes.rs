@@ -16,20 +16,25 @@ pub(super) const AREA: Area = area! {
         c reply::bytes("application/json", service::change::document::export(&c.app, c.caller()?, &c.head, c.tenant()?.record.id).await?);
     /// Reports what applying a settings document would change.
     settingsPlan: POST "/tenants/{t}/plan" Requires(P::NetworkRead, Tenant), &[], "ApplyRequest" => OK "ChangePlan" ""
+        [body_limit: BodyLimit::Large]
         c reply::ok(service::change::document::apply(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?, true).await?);
     /// Applies a settings document atomically.
     settingsApply: POST "/tenants/{t}/apply" Requires(P::NetworkWrite, Tenant), &[], "ApplyRequest" => OK "ChangePlan" "change.applied"
+        [body_limit: BodyLimit::Large, replay: Replay::ChangePlan]
         c reply::ok(service::change::document::apply(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?, false).await?);
     /// Reverts a command, or restores the settings of a past moment.
     changeRevert: POST "/tenants/{t}/revert" Requires(P::AuditRead, Tenant), &[], "RevertRequest" => OK "ChangePlan" "change.reverted"
+        [replay: Replay::ChangePlan]
         c reply::ok(service::change::revert::revert(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
     /// Lists the changes that await confirmation.
     pendingChangeList: GET(Past) "/tenants/{t}/pending-changes" Requires(P::NetworkRead, Tenant), &[], "" => OK "PendingChangeList" ""
         c reply::ok(service::change::pending::list(c.caller()?, &c.head, c.tenant()?.record.id).await?);
     /// Confirms a change, which stops its rollback timer.
     pendingChangeConfirm: POST "/tenants/{t}/pending-changes/{change}/confirm" Requires(P::NetworkWrite, Tenant), &[], "" => OK "PendingChange" "change.confirmed"
+        [replay: Replay::PendingChange]
         c reply::ok(service::change::pending::confirm(&c.app, c.caller()?, &c.head, (c.tenant()?.record.id, c.param("change"))).await?);
     /// Rolls back a change that awaits confirmation.
     pendingChangeRollBack: POST "/tenants/{t}/pending-changes/{change}/rollback" Requires(P::NetworkWrite, Tenant), &[], "" => OK "PendingChange" "change.rolled_back"
+        [replay: Replay::PendingChange]
         c reply::ok(service::change::pending::roll_back(&c.app, c.caller()?, &c.head, (c.tenant()?.record.id, c.param("change"))).await?);
 };

@@ -27,6 +27,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::user::get(&c.head, TenantId::default(), c.param("user"))?);
     /// Changes a global user's role, or disables or enables the user.
     globalUserUpdate: PATCH "/users/{user}" Requires(P::UsersWrite, Cluster), &[], "UserUpdateRequest" => OK "User" "user.role_changed"
+        [replay: Replay::UserUpdate]
         c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("user"), c.json()?).await?);
     /// Sets a global user's password.
     globalUserPasswordReset: POST "/users/{user}/password" Requires(P::UsersWrite, Cluster), &[], "PasswordResetRequest" => NO_CONTENT "" "user.password_changed"
@@ -66,6 +67,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
     /// Synchronises a global identity provider's users with a directory export.
     globalProviderSync: POST "/providers/{provider}/sync" Requires(P::UsersWrite, Cluster), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
+        [body_limit: BodyLimit::Large, replay: Replay::UserSync]
         c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
     /// Deletes a global identity provider.
     globalProviderDelete: DELETE "/providers/{provider}" Requires(P::UsersWrite, Cluster), &[], "" => NO_CONTENT "" "provider.deleted"

@@ -33,6 +33,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::system::checkpoints(&c.app, &c.head).await);
     /// Opens a checkpoint of the log.
     checkpointCreate: POST "/log/checkpoint" Requires(P::ClusterWrite, Cluster), &[], "" => OK "CheckpointRecord" "system.checkpoint_opened"
+        [replay: Replay::Checkpoint]
         c reply::ok(service::system::checkpoint(&c.app, c.caller()?).await?);
     /// Returns the latest tree head, signed by the voters.
     treeHeadGet: GET(Live) "/log/checkpoint" Requires(P::AuditRead, Own), &[], "" => TEXT "" ""

@@ -23,7 +23,7 @@ pub(super) const AREA: Area = area! {
         };
     /// Returns a tenant.
     tenantGet: GET(Past) "/tenants/{t}" Requires(P::NetworkRead, Tenant), &[], "" => OK "Tenant" ""
-        c reply::ok(service::tenant::get(&c.head, c.tenant()?));
+        c reply::ok(service::tenant::get(&c.head, c.tenant()?)?);
     /// Changes a tenant's display name.
     tenantUpdate: PATCH "/tenants/{t}" Requires(P::ClusterWrite, Tenant), &[], "TenantUpdateRequest" => OK "Tenant" "tenant.updated"
         c reply::ok(service::tenant::update(&c.app, c.caller()?, c.tenant()?, c.json()?).await?);

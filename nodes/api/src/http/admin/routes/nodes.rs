@@ -30,6 +30,7 @@ pub(super) const AREA: Area = area! {
         c reply::no_content(service::node::bulk_change(&c.app, c.caller()?, c.tenant()?, c.json()?).await?);
     /// Adds several plain WireGuard devices atomically.
     nodeBulkCreate: POST "/tenants/{t}/nodes:bulk" Requires(P::NetworkWrite, Tenant), &[], "NodeBulkRequest" => CREATED_OR_OK "NodeBulkResponse" "node.created"
+        [body_limit: BodyLimit::Large, replay: Replay::CreatedNodes]
         c {
             let mut body: v1::NodeBulkRequest = c.json()?;
             apply_legacy_device_defaults(&c.headers, &mut body.items);

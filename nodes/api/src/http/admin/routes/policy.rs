@@ -18,6 +18,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::policy::get(&c.app, c.caller()?, &c.head, c.tenant()?.record.id).await?.map(|policy| policy_for_client(&c.headers, policy)));
     /// Replaces a tenant's policy.
     policySet: PUT "/tenants/{t}/policy" Requires(P::PolicyWrite, Tenant), &[], "PolicySetRequest" => OK "Policy" "policy.changed"
+        [body_limit: BodyLimit::Large]
         c reply::ok(service::policy::change(&c.app, c.caller()?, c.tenant()?.record.id, PolicyRequest::Whole(c.json()?)).await?.map(|policy| policy_for_client(&c.headers, policy)));
     /// Adds, replaces or removes single rules and subnets.
     policyUpdate: PATCH "/tenants/{t}/policy" Requires(P::PolicyWrite, Tenant), &[], "PolicyUpdateRequest" => OK "Policy" "policy.changed"
@@ -27,9 +28,11 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::policy::confirm(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
     /// Rewrites the policy so that a router's selector excludes its subnets.
     policySeparateRouters: POST "/tenants/{t}/policy/separate-routers" Requires(P::PolicyWrite, Tenant), &[], "PolicySeparateRoutersRequest" => OK "PolicySeparation" "policy.changed"
+        [replay: Replay::PolicySeparation]
         c reply::ok(service::policy::separate::separate(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
     /// Reports the access that a draft policy would add and remove.
     policyPreview: POST "/tenants/{t}/policy/preview" Requires(P::NetworkRead, Tenant), &[], "PolicySetRequest" => OK "PolicyPreview" ""
+        [body_limit: BodyLimit::Large]
         c reply::ok(service::policy::preview(c.caller()?, &c.head, c.tenant()?.record.id, c.json()?).await?);
     /// Reports which rules decide a connection.
     policyExplain: GET(Past) "/tenants/{t}/policy/explain" Requires(P::NetworkRead, Tenant), query::CONNECTION, "" => OK "PolicyExplanation" ""

@@ -25,6 +25,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::user::get(&c.head, c.tenant()?.record.id, c.param("user"))?);
     /// Changes a user's role, or disables or enables the user.
     userUpdate: PATCH "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "UserUpdateRequest" => OK "User" "user.role_changed"
+        [replay: Replay::UserUpdate]
         c reply::ok(service::user::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user"), c.json()?).await?);
     /// Sets a user's password.
     userPasswordReset: POST "/tenants/{t}/users/{user}/password" Requires(P::UsersWrite, Tenant), &[], "PasswordResetRequest" => NO_CONTENT "" "user.password_changed"
@@ -64,6 +65,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
     /// Synchronises an identity provider's users with a directory export.
     providerSync: POST "/tenants/{t}/providers/{provider}/sync" Requires(P::UsersWrite, Tenant), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
+        [body_limit: BodyLimit::Large, accepts_rollback_timer: false, replay: Replay::UserSync]
         c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
     /// Deletes an identity provider.
     providerDelete: DELETE "/tenants/{t}/providers/{provider}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "provider.deleted"

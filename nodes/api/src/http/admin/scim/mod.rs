@@ -11,7 +11,7 @@ use crate::base::problem::Problem;
 use crate::http::admin::call::PathParams;
 use crate::http::admin::handler::RoutedRequest;
 use crate::http::admin::query::{CONSISTENCY, Parameter, text};
-use crate::http::admin::route::{Access, PermissionScope, Route, Timeline};
+use crate::http::admin::route::{Access, BodyLimit, PermissionScope, Replay, Route, Timeline};
 use crate::http::headers::IDEMPOTENCY_KEY;
 use crate::http::server::Client;
 use crate::service::App;
@@ -55,6 +55,9 @@ fn routes_at(path: &'static str, scope: PermissionScope) -> [Route; 5] {
         request,
         response: "",
         audit: "user.provisioned",
+        body_limit: BodyLimit::Standard,
+        accepts_rollback_timer: false,
+        replay: Replay::NoContent,
         run,
     };
     [
