@@ -20,7 +20,8 @@ their parameters and messages.
 const OPERATIONS: &str = "nodes/api/tests/reference/operations.txt";
 
 /// Lists the roles with access, as tenant users or global ones.
-pub fn allowed_roles(access: Access) -> String {
+pub fn allowed_roles(route: &Route) -> String {
+    let access = route.access;
     let Access::Requires(permission, scope) = access else {
         return if access == Access::Public { "anyone" } else { "anyone with a session" }
             .to_owned();
@@ -36,7 +37,9 @@ pub fn allowed_roles(access: Access) -> String {
             };
             allowed(role, own, permission, target)
         };
+        let may_commit = route.commit_permission.is_none_or(|it| allowed(role, tenant, it, tenant));
         match (is_allowed(tenant), is_allowed(global)) {
+            (true, _) if !may_commit => Some(format!("{} (dry run only)", role.as_str())),
             (true, _) => Some(role.as_str().to_owned()),
             (false, true) if role == Role::Superadmin => Some(role.as_str().to_owned()),
             (false, true) => Some(format!("{} (global)", role.as_str())),
@@ -60,7 +63,7 @@ fn the_page_matches_the_table() {
             code(route.name),
             code(target.trim_end_matches('?')),
             route.summary.to_owned(),
-            allowed_roles(route.access),
+            allowed_roles(route),
             if messages == " → " { String::new() } else { messages.trim().to_owned() },
             route.audit.to_owned(),
         ]

@@ -99,6 +99,8 @@ pub struct Route {
     /// Relative to [`BASE`].
     pub path: &'static str,
     pub access: Access,
+    /// The permission that the service requires in addition, unless the request is a dry run.
+    pub commit_permission: Option<Permission>,
     /// Every GET declares it; `None` for a write.
     pub timeline: Option<Timeline>,
     /// The query parameters that it accepts.
@@ -203,6 +205,7 @@ macro_rules! area {
                     method: ::http::Method::$method,
                     path: $path,
                     access: $access,
+                    commit_permission: None,
                     timeline: area!(@timeline $($timeline)?),
                     query: $query,
                     request: $request,

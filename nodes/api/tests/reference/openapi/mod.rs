@@ -66,7 +66,7 @@ fn operation(area: &str, route: &Route) -> Value {
         "operationId": route.name,
         "tags": [area],
         "summary": route.summary,
-        "description": format!("Roles: {}.", allowed_roles(route.access)),
+        "description": format!("Roles: {}.", allowed_roles(route)),
         "parameters": Value::from_iter(parameters.chain(common::parameters_of(route))),
         "responses": responses(route),
     });

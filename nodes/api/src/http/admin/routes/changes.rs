@@ -24,7 +24,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(service::change::document::apply(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?, false).await?);
     /// Reverts a command, or restores the settings of a past moment.
     changeRevert: POST "/tenants/{t}/revert" Requires(P::AuditRead, Tenant), &[], "RevertRequest" => OK "ChangePlan" "change.reverted"
-        [replay: Replay::ChangePlan]
+        [commit_permission: Some(P::NetworkWrite), replay: Replay::ChangePlan]
         c reply::ok(service::change::revert::revert(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
     /// Lists the changes that await confirmation.
     pendingChangeList: GET(Past) "/tenants/{t}/pending-changes" Requires(P::NetworkRead, Tenant), &[], "" => OK "PendingChangeList" ""

@@ -50,6 +50,7 @@ fn routes_at(path: &'static str, scope: PermissionScope) -> [Route; 5] {
         method,
         path,
         access: Access::Requires(Permission::UsersWrite, scope),
+        commit_permission: None,
         timeline: None,
         query: QUERY,
         request,
