@@ -61,7 +61,7 @@ pub fn path_of(route: &Route) -> String {
 
 fn operation(area: &str, route: &Route) -> Value {
     let own = route.query.iter().map(|parameter| common::parameter("query", parameter));
-    let parameters = path_parameters(route).into_iter().chain(own);
+    let parameters = path_parameters(route).into_iter().chain(own).chain(accept_parameter(route));
     let mut operation = json!({
         "operationId": route.name,
         "tags": [area],
@@ -86,6 +86,16 @@ fn operation(area: &str, route: &Route) -> Value {
         operation["x-event"] = route.audit.into();
     }
     operation
+}
+
+/// Some generators parse the response as JSON without requesting it. They send this default instead.
+/// The others ignore a parameter of this name, as OpenAPI specifies.
+fn accept_parameter(route: &Route) -> Option<Value> {
+    let description = "Without this header, each line has one event.";
+    let schema = json!({"type": "string", "default": JSON});
+    let parameter =
+        json!({"name": "Accept", "in": "header", "description": description, "schema": schema});
+    (has_media_type(route, JSON) && has_media_type(route, NDJSON)).then_some(parameter)
 }
 
 fn path_parameters(route: &Route) -> Vec<Value> {
