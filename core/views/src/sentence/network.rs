@@ -6,8 +6,8 @@ use super::parts::{
 };
 use cvlan_core::node::ephemeral::LEFT;
 use cvlan_proto::v1::{
-    NodeUpdated, RouteUpdated, cvlan_event, gateway_event, node_event, presence_event, route_event,
-    site_event,
+    NodeCreated, NodeUpdated, RouteUpdated, cvlan_event, gateway_event, node_event, presence_event,
+    route_event, site_event,
 };
 
 pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
@@ -54,6 +54,7 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
             " as ",
             list(&[&e.ipv4, &e.ipv6], " and "),
             if e.ephemeral() { " (ephemeral)" } else { "" },
+            pending_approval(e),
         ),
         Kind::Updated(e) => sentence!(Change, subject(&e.node_id), " ", node_changes(e)),
         Kind::Deleted(e) => {
@@ -98,6 +99,15 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
             sentence!(Change, subject(&e.node_id), " renewed until ", time(e.key_expires_at))
         }
         Kind::KeyExpired(e) => sentence!(Remove, "the key of ", subject(&e.node_id), " expired"),
+    }
+}
+
+fn pending_approval(e: &NodeCreated) -> Parts {
+    let pending = e.authorization.as_ref().filter(|it| it.awaits_approval);
+    match pending.map(|it| it.owner_id.as_str()) {
+        None => Parts::new(),
+        Some("") => parts![", awaiting approval"],
+        Some(owner) => parts![", owned by ", resource("user", owner), ", awaiting approval"],
     }
 }
 

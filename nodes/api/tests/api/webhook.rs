@@ -137,6 +137,26 @@ async fn a_failing_receiver_and_a_restart_lose_only_the_refused_message() {
     assert!(!stats.text.contains(WEBHOOK_PATH) && !metrics.contains(WEBHOOK_PATH));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_awaits_approval_has_a_type_of_its_own() {
+    let (_dir, [nodes, pending], sinks) =
+        receivers(["type=node.*", "type=node.pending_approval"]).await;
+    let controller = started(Controller::with(with_sinks(&sinks)).await).await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    add_node(&admin, "web", &[]).await;
+    admin.patch("/tenants/acme/cvlans/prod", json!({"approval": "all"})).await.expect(200);
+    Agent::register(&controller, "guest", &admin.token(1).await).await;
+    admin.delete("/tenants/acme/nodes/guest").await.expect(204);
+
+    let events = nodes.until_accepted("deleted").await;
+    assert_eq!(types(&events), ["node.created", "node.created", "node.deleted"]);
+    let requests = pending.until_accepted("awaiting approval").await;
+    assert_eq!(types(&requests), ["node.pending_approval"]);
+    assert_eq!(requests[0].text(), events[1].text());
+    assert_ne!(requests[0].id, events[1].id);
+}
+
 struct Agent(Machine, RegisterResponse);
 
 impl Agent {

@@ -6,13 +6,13 @@
 use super::message::{Message, NodeData, event_type};
 use super::node_watch::{Alert, Change, NodeStatus};
 use super::position::Position;
-use super::settings::{Filter, WebhookSettings};
+use super::settings::{Filter, PENDING_APPROVAL, WebhookSettings};
 use cvlan_core::id::{Key, NodeId, Seq};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::presence::{fault_changes, transitions};
 use cvlan_core::state::Status;
 use cvlan_core::{Rules, State};
-use cvlan_proto::v1::{Event, event::Body};
+use cvlan_proto::v1::{Event, event::Body, node_event};
 use cvlan_views::sentence::Names;
 use std::collections::BTreeSet;
 
@@ -86,17 +86,19 @@ impl<'a> Composer<'a> {
         let sentence = Names::describe_in(&[before, &self.state], event);
         let [earlier, later] = [before, &self.state].map(|it| NodeData::find(it, subject?));
         let tags = Vec::from_iter(earlier.iter().chain(&later).flat_map(|it| it.tags.clone()));
-        if filter.accepts_type(&kind, sentence.tone == "quiet")
-            && filter.accepts_tenant(&sentence.tenant)
-            && filter.accepts_tags(&tags)
-        {
-            let (epoch, node) = (self.position.read.epoch, later.or(earlier));
-            self.position.outbox.push_back(Message::of_event(
-                epoch,
-                event,
-                &sentence,
-                node.as_ref(),
-            ));
+        if !filter.accepts_tenant(&sentence.tenant) || !filter.accepts_tags(&tags) {
+            return;
+        }
+
+        let epoch = self.position.read.epoch;
+        let node = later.or(earlier);
+        let message = |kind| Message::of_event(epoch, kind, event, &sentence, node.as_ref());
+        if filter.accepts_type(&kind, sentence.tone == "quiet") {
+            self.position.outbox.push_back(message(&kind));
+        }
+        // It repeats the event's message, so only its full name selects it.
+        if requests_approval(event) && filter.accepts_type(PENDING_APPROVAL, true) {
+            self.position.outbox.push_back(message(PENDING_APPROVAL));
         }
     }
 
@@ -112,6 +114,17 @@ impl<'a> Composer<'a> {
         let epoch = self.position.read.epoch;
         let messages = changes.chunks(per_message).filter_map(|it| Message::of_changes(epoch, it));
         self.position.outbox.extend(messages);
+    }
+}
+
+fn requests_approval(event: &Event) -> bool {
+    let Some(Body::Node(node)) = &event.body else { return false };
+    match &node.kind {
+        Some(node_event::Kind::Created(e)) => {
+            e.authorization.as_ref().is_some_and(|it| it.awaits_approval)
+        }
+        Some(node_event::Kind::Replaced(e)) => e.awaits_approval,
+        _ => false,
     }
 }
 

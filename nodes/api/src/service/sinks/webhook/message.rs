@@ -44,6 +44,9 @@ pub(super) struct NodeData {
     ipv4: String,
     pub tags: Vec<String>,
     ephemeral: bool,
+    /// The name of the user who owns it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
     /// Only critical faults.
     faults: Vec<Fault>,
 }
@@ -60,6 +63,7 @@ impl NodeData {
             ipv4: node.ipv4.to_string(),
             tags: node.tags.to_vec(),
             ephemeral: tenant.ephemeral_nodes.contains(&id),
+            owner: node.owner.and_then(|id| state.users.get(&id)).map(|it| it.name.to_string()),
             faults: faults.map(|fault| fault.to_response()).collect(),
         })
     }
@@ -107,6 +111,7 @@ impl Message {
     /// `node` is the subject of a node's event.
     pub fn of_event(
         epoch: Epoch,
+        kind: &str,
         event: &Event,
         sentence: &Sentence,
         node: Option<&NodeData>,
@@ -129,8 +134,12 @@ impl Message {
         if let Some(actor) = sentence.actor.as_ref().filter(|actor| actor.kind != "system") {
             text = format!("{text} (by {})", actor.text);
         }
-        let id = format!("{epoch}_{}", event.seq);
-        Self::new(id, &event_type(event), Rules::time_ms(event), &data, &text)
+        let mut id = format!("{epoch}_{}", event.seq);
+        // Receivers drop a repeated id, so an event's second message needs its own.
+        if kind != event_type(event) {
+            id = format!("{id}_{}", kind.replace('.', "_"));
+        }
+        Self::new(id, kind, Rules::time_ms(event), &data, &text)
     }
 
     /// One message for changes of the same kind; `None` if there are none.

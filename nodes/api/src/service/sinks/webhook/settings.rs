@@ -13,6 +13,7 @@ pub(super) const OFFLINE: &str = "node.offline";
 pub(super) const ONLINE: &str = "node.online";
 pub(super) const FAULTY: &str = "node.faulty";
 pub(super) const RECOVERED: &str = "node.recovered";
+pub(super) const PENDING_APPROVAL: &str = "node.pending_approval";
 
 const OWN_OPTIONS: [&str; 3] = ["secret-file", "ca-file", "offline-after"];
 const FILTER_OPTIONS: [&str; 3] = ["type", "tenant", "tag"];
@@ -135,7 +136,7 @@ fn is_type(text: &str) -> bool {
         let event = serde_json::from_value::<Event>(json!({ noun: { verb: {} } }));
         event.is_ok_and(|event| !verb.is_empty() && kind_of(&event) == (noun, verb))
     };
-    [OFFLINE, ONLINE, FAULTY, RECOVERED].contains(&text)
+    [OFFLINE, ONLINE, FAULTY, RECOVERED, PENDING_APPROVAL].contains(&text)
         || noun != "presence" && NOUNS.contains(&noun) && (verb == "*" || is_event())
 }
 
