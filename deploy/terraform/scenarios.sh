@@ -143,6 +143,35 @@ edits_replace_nothing() {
   expect "the device" "$(get /nodes/printer-2 '[.ipv6, .tags[]?, .endpoints[]?]')" '["fd00:55::a"]'
 }
 
+only_an_edit_changes_a_key_and_none_enables_a_device() {
+  key_of() { jq -nr --arg text "$1" '$text * 8 | @base64'; } # four characters
+  configure() { printf '%s\n' 'resource "cvlan_device" "phone" {' "public_key = \"$(key_of "$1")\"" "${2:-}" '}' >key_override.tf; }
+  phone() { get /nodes/phone '"\(.id) \(.wgPublicKey) \(.status)"'; }
+  local id
+  id=$(get /nodes/phone .id)
+  configure leak
+  apply "0 added, 1 changed, 0 destroyed"
+  expect "the device" "$(phone)" "$id $(key_of leak) active"
+
+  api PUT /nodes/phone/config "{\"wgPublicKey\": \"$(key_of safe)\"}"
+  configure leak 'network_id = cvlan_network.lab.id'
+  tofu_run plan && fail "a replacement would reinstall the key"
+  printed "would install the old one"
+  api PATCH /nodes/phone '{"status": "disabled"}'
+  tofu_run plan && fail "a replacement would enable the device"
+  printed 'device "phone" is disabled'
+
+  configure leak 'description = "unrelated"'
+  apply "0 added, 1 changed, 0 destroyed"
+  printed "key was replaced outside Terraform"
+  expect "the device" "$(phone)" "$id $(key_of safe) disabled"
+
+  configure next
+  apply "0 added, 1 changed, 0 destroyed"
+  expect "the device" "$(phone)" "$id $(key_of next) disabled"
+  api PATCH /nodes/phone '{"status": "active"}'
+}
+
 a_used_token_stays_after_its_deletion() {
   api DELETE "/tokens/$(state cvlan_token web id)"
   apply "0 added, 0 changed, 0 destroyed"
@@ -226,6 +255,10 @@ resource "cvlan_machine" "taken" {
   network_id = "$(get /cvlans/office .id)"
   name       = "web"
 }
+resource "cvlan_group_member" "taken" {
+  group_id = "$(get /groups/servers .id)"
+  node_id  = "$(get /nodes/web .id)"
+}
 resource "cvlan_network" "overlapping" {
   name      = "overlapping"
   ipv4_cidr = "10.64.0.0/25"
@@ -234,6 +267,7 @@ END
   tofu_run apply -auto-approve && fail "the mistakes were applied"
   printed 'rule "within-cvlan" exists in this tenant'
   printed 'the network has a node "web"'
+  printed 'the group already has this member'
   printed overlap
   expect "the default rule" "$(get /policy '.rules[0].allow')" '["all"]'
   cd ../main || exit
@@ -278,6 +312,7 @@ scenarios=(
   an_import_plans_no_change
   drift_is_repaired
   edits_replace_nothing
+  only_an_edit_changes_a_key_and_none_enables_a_device
   a_used_token_stays_after_its_deletion
   a_token_is_renewed_before_it_expires
   an_expired_rule_is_added_only_for_a_later_time

@@ -151,6 +151,11 @@ func Patch[T any](ctx context.Context, c *Client, path string, fields Fields) (T
 	return result, err
 }
 
+// Put replaces a resource.
+func Put(ctx context.Context, c *Client, path string, fields Fields) error {
+	return c.write(ctx, http.MethodPut, path, fields, nil)
+}
+
 // Delete deletes a resource.
 func Delete(ctx context.Context, c *Client, path string) error {
 	return c.write(ctx, http.MethodDelete, path, nil, nil)

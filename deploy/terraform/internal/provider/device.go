@@ -40,8 +40,8 @@ func newDevice() resource.Resource {
 			"network_id": networkIDAttribute(),
 			"name":       nameAttribute("The name, unique in the network."),
 			"public_key": schema.StringAttribute{
-				Description: "The WireGuard public key. A change replaces the device.",
-				Required:    true, Validators: []validator.String{keySpelling}, PlanModifiers: []planmodifier.String{keySpelling, replace},
+				Description: "The WireGuard public key. An edit changes the key in place. A key that was replaced outside Terraform stays.",
+				Required:    true, Validators: []validator.String{keySpelling}, PlanModifiers: []planmodifier.String{keySpelling},
 			},
 			"address": schema.StringAttribute{
 				Description: "The requested IPv4 or IPv6 address. Default: the controller chooses one.",
@@ -78,13 +78,38 @@ func resolveDevice(op operation, name string) (map[string]string, error) {
 }
 
 // plan changes the address only if the device has the requested one in neither family.
-func (d *device) plan(_ operation, prior *device) (path.Paths, error) {
+func (d *device) plan(op operation, prior *device) (path.Paths, error) {
 	if addressSpelling.isSame(d.Address, prior.IPv4) || addressSpelling.isSame(d.Address, prior.IPv6) {
 		d.Address = prior.Address
 	} else {
 		d.IPv4, d.IPv6 = types.StringUnknown(), types.StringUnknown()
 	}
-	return nil, nil
+	if d.NetworkID.Equal(prior.NetworkID) {
+		return nil, nil
+	}
+	actual, err := api.Get[api.Node](op, op.client, prior.path())
+	if api.IsNotFound(err, "node") {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return nil, d.checkReplacement(prior, actual)
+}
+
+// checkReplacement refuses to create the device again with a revoked key.
+func (d *device) checkReplacement(prior *device, actual api.Node) error {
+	if actual.Status == "disabled" {
+		return fmt.Errorf("device %q is disabled, and a new network_id would create it enabled; enable or delete it first", actual.Name)
+	}
+	if keySpelling.isSame(d.PublicKey, prior.PublicKey) && !d.hasKeyOf(actual) {
+		return fmt.Errorf("the key of device %q was replaced outside Terraform, and a new network_id would install the old one; "+
+			"set public_key to %q", actual.Name, actual.WgPublicKey)
+	}
+	return nil
+}
+
+func (d *device) hasKeyOf(actual api.Node) bool {
+	return keySpelling.isSame(d.PublicKey, types.StringValue(actual.WgPublicKey))
 }
 
 func (d *device) path() string { return api.Path("nodes", d.ID.ValueString()) }
@@ -112,7 +137,12 @@ func (d *device) store(actual api.Node, err error) error {
 		return err
 	}
 	d.ID, d.NetworkID, d.Name = types.StringValue(actual.ID), types.StringValue(actual.CvlanID), types.StringValue(actual.Name)
-	d.PublicKey, d.Description = keySpelling.keep(d.PublicKey, actual.WgPublicKey), types.StringValue(actual.Description)
+	// The state keeps the last configured key, so that only an edit plans a change. Repairing drift
+	// would reinstall a key that an administrator revoked.
+	if !isSet(d.PublicKey) {
+		d.PublicKey = types.StringValue(actual.WgPublicKey)
+	}
+	d.Description = types.StringValue(actual.Description)
 	d.Tags, d.Endpoints = setOf(actual.Tags), listOf(actual.Endpoints)
 	d.ThroughGateway, d.ExitNodeID = types.BoolValue(actual.ThroughGateway), stringOrNull(actual.ExitID)
 	d.IPv4, d.IPv6 = types.StringValue(actual.IPv4), stringOrNull(actual.IPv6)
@@ -131,10 +161,33 @@ func (d *device) create(op operation) error {
 }
 
 func (d *device) read(op operation) error {
-	return d.store(api.Get[api.Node](op, op.client, d.path()))
+	actual, err := api.Get[api.Node](op, op.client, d.path())
+	if api.IsNotFound(err, "node") {
+		op.diagnostics.AddWarning("The device was deleted outside Terraform", fmt.Sprintf(
+			"An apply creates device %s again with the configured key. If it was lost or stolen, remove its block.", d.Name))
+	} else if err == nil && isSet(d.PublicKey) && !d.hasKeyOf(actual) {
+		op.diagnostics.AddWarning("The device's key was replaced outside Terraform", fmt.Sprintf(
+			"Device %q keeps its new key. Set public_key to %q.", actual.Name, actual.WgPublicKey))
+	}
+	return d.store(actual, err)
+}
+
+// installKey skips a key that the device has, because the request also records a new WireGuard file.
+func (d *device) installKey(op operation) error {
+	actual, err := api.Get[api.Node](op, op.client, d.path())
+	if err != nil || d.hasKeyOf(actual) {
+		return err
+	}
+	return api.Put(op, op.client, d.path()+"/config", api.Fields{"wgPublicKey": strings.TrimSpace(d.PublicKey.ValueString())})
 }
 
 func (d *device) update(op operation, prior *device) error {
+	// The key comes first, so that a refused edit does not leave the old key valid.
+	if !keySpelling.isSame(d.PublicKey, prior.PublicKey) {
+		if err := d.installKey(op); err != nil {
+			return err
+		}
+	}
 	return d.store(api.Patch[api.Node](op, op.client, d.path(), d.fields(prior)))
 }
 

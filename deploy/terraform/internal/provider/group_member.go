@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
@@ -14,6 +15,10 @@ import (
 
 	"cvlan.invalid/terraform-provider-cvlan/internal/api"
 )
+
+// Two resources must not own one membership: destroying either would remove it without a trace in the other.
+var errMemberExists = errors.New("the group already has this member. To manage the existing membership, import it. " +
+	"If you renamed its block, apply again now to add it back, and use a moved block next time")
 
 type groupMember struct {
 	GroupID types.String `tfsdk:"group_id"`
@@ -94,7 +99,14 @@ func (m *groupMember) change(op operation, fields api.Fields) error {
 	return err
 }
 
-func (m *groupMember) create(op operation) error { return m.change(op, m.addition()) }
+func (m *groupMember) create(op operation) error {
+	if _, err := m.find(op); err == nil {
+		return errMemberExists
+	} else if err != errGone {
+		return err
+	}
+	return m.change(op, m.addition())
+}
 
 func (m *groupMember) read(op operation) error {
 	_, err := m.find(op)
@@ -109,8 +121,13 @@ func (m *groupMember) update(op operation, prior *groupMember) error {
 	} else if err != nil {
 		return err
 	}
-	// A user's name may have been replaced by the same user's ID.
-	if current, err := m.find(op); err != errGone && (err != nil || current == former) {
+	switch current, err := m.find(op); {
+	case err == nil && current == former:
+		// A user's name was replaced by the same user's ID.
+		return nil
+	case err == nil:
+		return errMemberExists
+	case err != errGone:
 		return err
 	}
 	return m.change(op, addRemoval(m.addition(), former))
