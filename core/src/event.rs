@@ -23,9 +23,10 @@ pub const GATEWAYS_LEVEL: u32 = 6;
 /// Feature level that added fault reports, inbound routes, exit nodes for devices, log time repair,
 /// API keys, access rules and CA rotation.
 pub const LEVEL_7: u32 = 7;
-/// Feature level that added change sets, rollouts, single sign-on, owners and DNS records. It is released, so a new
-/// kind of event or a new field needs level 9.
+/// Feature level that added change sets, rollouts, single sign-on, owners and DNS records.
 pub const LEVEL_8: u32 = 8;
+/// Feature level that added the ledger of revocations, scopes, and the writers of groups. It is not released yet.
+pub const LEVEL_9: u32 = 9;
 
 /// An event body without its envelope.
 #[derive(Clone, Debug, PartialEq)]

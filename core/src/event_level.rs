@@ -7,7 +7,7 @@
 use crate::auth::role::Role;
 use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HISTORY_LEVEL, LEVEL_7, LEVEL_8,
-    SESSIONS_LEVEL,
+    LEVEL_9, SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
 use crate::policy::rule::needs_level_8;
@@ -17,7 +17,32 @@ use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, use
 
 /// The lowest log level that may contain this event.
 pub fn event_level_min(body: &Body) -> u32 {
+    if needs_level_9(body) {
+        return LEVEL_9;
+    }
     noun_level(body).max(later_level(body))
+}
+
+fn needs_level_9(body: &Body) -> bool {
+    match body {
+        Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Deleted(e)) }) => e.lost.is_some(),
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::RoleChanged(e)) }) => {
+            e.cause.is_some()
+        }
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::Disabled(e)) }) => {
+            e.not_admitted.is_some()
+        }
+        Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) }) => {
+            e.source.as_ref().is_some_and(|it| it.provisioned.is_some() || it.external_id.is_some())
+        }
+        Body::ApiKey(v1::ApiKeyEvent { kind: Some(v1::api_key_event::Kind::Created(e)) }) => {
+            e.scopes.is_some()
+        }
+        Body::Change(v1::ChangeEvent { kind: Some(v1::change_event::Kind::Applied(e)) }) => {
+            e.acknowledged.is_some()
+        }
+        _ => false,
+    }
 }
 
 /// The level of an event kind or field that was added after its noun.

@@ -1,14 +1,19 @@
 //! Wraps facts in event envelopes, and folds events into the state.
 
-use crate::event::{Fact, Stamp, tenant_of, timestamp, timestamp_ms};
+use crate::event::{Fact, LEVEL_9, Stamp, tenant_of, timestamp, timestamp_ms};
 use crate::id::{Seq, TenantId};
 use crate::machine::Context;
 use crate::meta::Meta;
 use crate::state::State;
-use crate::{idempotency, nouns};
+use crate::{idempotency, ledger_fold, nouns};
 use cvlan_proto::v1::Event;
 
 pub(crate) fn apply(state: &mut State, event: &Event) {
+    // An older cluster member has no ledger, and must compute the same state.
+    if state.system.feature_level >= LEVEL_9 {
+        ledger_fold::observe(state, event);
+    }
+
     let stamp = Stamp { seq: Seq(event.seq), time_ms: time_ms(event) };
     idempotency::apply(&mut state.used_keys, stamp, event);
     nouns::apply(state, stamp, event);
@@ -64,4 +69,13 @@ pub(crate) fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fa
         });
     }
     events
+}
+
+/// Applies an event, and records it at any feature level. A controller uses this on a copy, to learn the revocations that
+/// precede a tenant's ledger.
+pub fn apply_with_ledger(state: &mut State, event: &Event) {
+    if state.system.feature_level < LEVEL_9 {
+        ledger_fold::observe(state, event);
+    }
+    apply(state, event);
 }

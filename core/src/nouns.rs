@@ -45,7 +45,7 @@ use crate::meta::Meta;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
-use crate::state::saved_row::Rows;
+use crate::state::saved_row::{self, Rows};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{Event, event::Body, saved_row::Row};
 use serde::{Deserialize, Serialize};
@@ -169,6 +169,7 @@ macro_rules! nouns {
 
         pub(crate) fn save_tenant(tenant: &TenantState, rows: &mut Rows<'_>) {
             $( $noun::$Command::save_tenant(tenant, rows); )*
+            tenant.ledger.rows().for_each(|row| rows.put(row));
         }
 
         pub(crate) fn save_cluster(state: &State, rows: &mut Rows<'_>) {
@@ -178,6 +179,8 @@ macro_rules! nouns {
         pub(crate) fn load(state: &mut State, tenant: TenantId, row: Row) -> Result<(), Unreadable> {
             match row {
                 $( Row::$Noun(row) => $noun::$Command::load(state, tenant, row), )*
+                Row::Ledger(row) => saved_row::ledger(state, tenant)?.load_header(&row),
+                Row::LedgerEntry(row) => saved_row::ledger(state, tenant)?.load_entry(row),
                 Row::Nonce(row) => token::load_nonce(state, tenant, row),
                 Row::Replacement(row) => node::replacement::load(state, tenant, &row),
                 Row::UsedKey(row) => idempotency::load(&mut state.used_keys, row),

@@ -14,10 +14,11 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{Event, event::Body};
 
 pub use crate::event::{
-    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, SESSIONS_LEVEL, tenant_of,
-    timestamp, timestamp_ms,
+    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, SESSIONS_LEVEL,
+    tenant_of, timestamp, timestamp_ms,
 };
 pub use crate::event_level::event_level_min;
+pub use crate::fold::apply_with_ledger;
 pub use crate::id::Key;
 pub use crate::nouns::{NOUNS, kind_of};
 
@@ -32,7 +33,7 @@ impl StateMachine for Rules {
     type Rejection = Rejection;
     type Key = Key;
 
-    const LEVEL: u32 = LEVEL_8;
+    const LEVEL: u32 = LEVEL_9;
 
     fn decide(
         state: &State,
@@ -49,13 +50,18 @@ impl StateMachine for Rules {
             )?;
         }
         let facts = change::decide(state, ctx, meta, &command.command)?;
+        change::provisional::check_command(state, ctx, meta, &command.command, &facts)?;
         let level = facts.iter().map(|fact| event_level_min(&fact.body)).max();
         level_needed(ctx.level, level.unwrap_or_default())?;
         if let (Some(_), Some(first)) = (&meta.idempotency, facts.first()) {
             idempotency::check_limit(&state.used_keys, first.tenant, ctx.time_ms)?;
         }
         let events = fold::envelopes(state, ctx, meta, facts);
-        let authorizer = Authorizer { state, actor: &meta.actor, now_ms: ctx.present_ms() };
+        let is_change_set = events
+            .iter()
+            .any(|it| matches!(kind_of(it), ("change", "applied" | "reverted" | "rolled_back")));
+        let authorizer =
+            Authorizer { state, actor: &meta.actor, now_ms: ctx.present_ms(), is_change_set };
         events.iter().try_for_each(|event| authorizer.authorize(event))?;
         Ok(events)
     }

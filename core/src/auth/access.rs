@@ -7,86 +7,25 @@ use crate::id::TenantId;
 use crate::meta::Actor;
 use crate::rejection::Rejection;
 use crate::state::State;
+use crate::state::api_key::ApiKey;
 
+pub use crate::auth::permission::Permission;
 pub use crate::auth::role::Role;
-
-/// A permission that an operation requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Permission {
-    /// Create, update and delete tenants and the cluster.
-    ClusterWrite,
-    /// Read all tenants and the cluster's status.
-    ClusterRead,
-    /// Create, update and delete a tenant's users and API keys.
-    UsersWrite,
-    /// Read a tenant's users.
-    UsersRead,
-    /// Read the audit log, history and exports.
-    AuditRead,
-    /// Create, update and delete CVLANs, nodes and tokens.
-    NetworkWrite,
-    /// Read CVLANs, nodes and tokens.
-    NetworkRead,
-    /// Change the access rules. Rules name groups and tags, which [`Self::NetworkWrite`] changes.
-    PolicyWrite,
-    /// Add, read and remove the caller's own nodes.
-    OwnNodes,
-}
-
-impl Permission {
-    pub const ALL: [Self; 9] = [
-        Self::ClusterWrite,
-        Self::ClusterRead,
-        Self::UsersWrite,
-        Self::UsersRead,
-        Self::AuditRead,
-        Self::NetworkWrite,
-        Self::NetworkRead,
-        Self::PolicyWrite,
-        Self::OwnNodes,
-    ];
-}
 
 /// Returns true if a user or API key with this role and own tenant (nil = global) has the
 /// permission in the target tenant (nil = the cluster).
 pub fn allowed(role: Role, own_tenant: TenantId, permission: Permission, tenant: TenantId) -> bool {
     use Permission as P;
     let is_in_scope = own_tenant.is_nil() || own_tenant == tenant;
-    let role_allows = match role {
-        Role::Superadmin => own_tenant.is_nil(),
-        Role::Tenantadmin => match permission {
-            P::UsersWrite
-            | P::UsersRead
-            | P::AuditRead
-            | P::NetworkWrite
-            | P::NetworkRead
-            | P::PolicyWrite
-            | P::OwnNodes => true,
-            P::ClusterWrite | P::ClusterRead => false,
-        },
-        Role::Member => match permission {
-            P::NetworkWrite | P::NetworkRead | P::PolicyWrite | P::OwnNodes => true,
-            P::ClusterWrite | P::ClusterRead | P::UsersWrite | P::UsersRead | P::AuditRead => false,
-        },
-        Role::Readonly => match permission {
-            P::NetworkRead => true,
-            P::ClusterWrite
-            | P::ClusterRead
-            | P::UsersWrite
-            | P::UsersRead
-            | P::AuditRead
-            | P::NetworkWrite
-            | P::PolicyWrite
-            | P::OwnNodes => false,
-        },
-        Role::Auditor => match permission {
-            P::UsersRead | P::AuditRead | P::NetworkRead => true,
-            P::ClusterRead => own_tenant.is_nil(),
-            P::ClusterWrite | P::UsersWrite | P::NetworkWrite | P::PolicyWrite | P::OwnNodes => {
-                false
-            }
-        },
-        Role::Basic => permission == P::OwnNodes,
+    let role_allows = match permission {
+        _ if role == Role::Superadmin => own_tenant.is_nil(),
+        P::ClusterWrite => false,
+        P::ClusterRead => role == Role::Auditor && own_tenant.is_nil(),
+        P::UsersWrite | P::DnsRedirect | P::Provision => role == Role::Tenantadmin,
+        P::UsersRead | P::AuditRead => matches!(role, Role::Tenantadmin | Role::Auditor),
+        P::NetworkWrite | P::PolicyWrite => matches!(role, Role::Tenantadmin | Role::Member),
+        P::NetworkRead => role != Role::Basic,
+        P::OwnNodes => !own_tenant.is_nil(),
     };
     // Only a superadmin and a global auditor have access to more than one tenant.
     let global = matches!(role, Role::Superadmin | Role::Auditor);
@@ -112,6 +51,9 @@ pub fn permit(
         }
         Actor::ApiKey(id, _) => {
             let key = state.api_keys.get(*id).ok_or_else(api_key_invalid)?;
+            if allowed(key.role, key.tenant, permission, tenant) {
+                key.scopes.check(permission)?;
+            }
             (key.role, key.tenant)
         }
         Actor::Node(..) | Actor::Token(_) | Actor::VRouter(..) => {
@@ -127,8 +69,8 @@ pub fn permit(
     Err(forbidden(permission))
 }
 
-/// Events that an API key never causes, whatever its role, and what each would do. With a password
-/// or a second key, the holder of a leaked key would keep access after its deletion.
+/// Events that an API key never causes, and what each would do. `auth/events.rs` decides; with this list the listener can
+/// refuse before it hashes a password.
 const USER_ONLY_EVENTS: &[(&str, &str)] = &[
     ("provider.created", "create an identity provider"),
     ("provider.updated", "change an identity provider"),
@@ -152,6 +94,15 @@ pub fn permit_event(actor: &Actor, event: &str) -> Result<(), Rejection> {
             format!("an API key cannot {action}; log in as a user"),
         )),
         _ => Ok(()),
+    }
+}
+
+impl ApiKey {
+    /// Returns true if the user who created the key could not do so today. That user may still hold its secret.
+    pub fn is_creator_offboarded(&self, state: &State) -> bool {
+        let creator = Actor::User(self.creator, String::new());
+        !self.creator.is_nil()
+            && permit(state, &creator, Permission::UsersWrite, self.tenant).is_err()
     }
 }
 
@@ -182,11 +133,13 @@ fn forbidden(permission: Permission) -> Rejection {
     let who = match permission {
         Permission::ClusterWrite => "a superadmin",
         Permission::ClusterRead => "a superadmin or a global auditor",
-        Permission::UsersWrite => "a superadmin or tenantadmin",
+        Permission::UsersWrite | Permission::DnsRedirect | Permission::Provision => {
+            "a superadmin or tenantadmin"
+        }
         Permission::UsersRead | Permission::AuditRead => "a superadmin, tenantadmin or auditor",
         Permission::NetworkWrite | Permission::PolicyWrite => "a superadmin, tenantadmin or member",
         Permission::NetworkRead => "the role readonly or a higher one in this tenant",
-        Permission::OwnNodes => "a tenantadmin, member or basic user",
+        Permission::OwnNodes => "a user of this tenant",
     };
     Rejection::forbidden("forbidden", format!("your role does not allow this; it requires {who}"))
 }

@@ -1,55 +1,135 @@
 //! Authorizes the events of a decided command, whichever route or change set led to them.
 //!
 //! A command checks its own permission first. This module has the effects that need more. Its matches are exhaustive, so a
-//! new noun, or a new event of a node or group, does not compile without a decision. Replay never passes here.
+//! new noun, or a new event about nodes, groups or accounts, does not compile without a decision. Replay never passes here.
 
 use crate::auth::access::{Permission, permit, permit_event};
+use crate::auth::role::Role;
 use crate::event::tenant_of;
+use crate::id::{ApiKeyId, UserId};
 use crate::id::{CvlanId, GroupId, NodeId};
 use crate::meta::Actor;
 use crate::nouns::kind_of;
 use crate::rejection::Rejection;
+use crate::state::ledger::EntryKind;
+use crate::state::provider::GroupSource;
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{Event, event::Body, group_event, node_event};
+use cvlan_proto::v1::{GroupUpdated, UserRoleChanged, api_key_event, user_event};
 
 pub(crate) struct Authorizer<'a> {
     /// The state before the command.
     pub state: &'a State,
     pub actor: &'a Actor,
     pub now_ms: u64,
+    /// The command applies a change set, which has listed the revocations that it undoes.
+    pub is_change_set: bool,
 }
 
 impl Authorizer<'_> {
     pub(crate) fn authorize(&self, event: &Event) -> Result<(), Rejection> {
-        if matches!(self.actor, Actor::ApiKey(..)) {
-            let (noun, verb) = kind_of(event);
-            permit_event(self.actor, &format!("{noun}.{verb}"))?;
-        }
-
         let Some(body) = &event.body else { return Ok(()) };
-        let Some(tenant) = self.state.tenants.get(&tenant_of(event)) else { return Ok(()) };
+        let tenant = self.state.tenants.get(&tenant_of(event));
         match body {
-            Body::Node(e) => e.kind.iter().try_for_each(|kind| self.authorize_node(tenant, kind)),
-            Body::Group(e) => e.kind.iter().try_for_each(|kind| self.authorize_group(tenant, kind)),
+            Body::Node(e) => tenant
+                .zip(e.kind.as_ref())
+                .map_or(Ok(()), |(tenant, kind)| self.authorize_node(tenant, kind)),
+            Body::Group(e) => tenant
+                .zip(e.kind.as_ref())
+                .map_or(Ok(()), |(tenant, kind)| self.authorize_group(tenant, kind)),
+            Body::User(e) => e.kind.iter().try_for_each(|kind| self.authorize_user(event, kind)),
+            Body::ApiKey(e) => {
+                e.kind.iter().try_for_each(|kind| self.authorize_api_key(event, kind))
+            }
+            Body::Provider(_) | Body::Totp(_) => self.require_session(event),
             Body::System(_)
             | Body::Tenant(_)
             | Body::Cvlan(_)
             | Body::Token(_)
-            | Body::User(_)
             | Body::Member(_)
             | Body::Presence(_)
             | Body::Vrouter(_)
             | Body::Gateway(_)
             | Body::Route(_)
             | Body::Site(_)
-            | Body::ApiKey(_)
             | Body::Policy(_)
             | Body::Rollout(_)
             | Body::Change(_)
-            | Body::Provider(_)
-            | Body::Totp(_)
             | Body::Name(_) => Ok(()),
         }
+    }
+
+    fn authorize_user(&self, event: &Event, kind: &user_event::Kind) -> Result<(), Rejection> {
+        use user_event::Kind;
+        let is_demotion = |changed: &UserRoleChanged| {
+            let user = self.state.users.get(&UserId::of(&changed.user_id));
+            user.zip(Role::of(&changed.role))
+                .is_some_and(|(user, role)| role.rank() < user.role.rank())
+        };
+        match kind {
+            Kind::PasswordChanged(_) | Kind::SessionEnded(_) | Kind::Linked(_) => {
+                self.require_session(event)
+            }
+            // Offboarding must go on after the administrator who set up the directory has left.
+            Kind::Disabled(e) if e.by_provisioning() || e.not_admitted() => Ok(()),
+            Kind::Provisioned(e) if e.deleted => Ok(()),
+            Kind::RoleChanged(e) if e.cause.is_some() && is_demotion(e) => Ok(()),
+            Kind::Created(_)
+            | Kind::Deleted(_)
+            | Kind::RoleChanged(_)
+            | Kind::Disabled(_)
+            | Kind::Enabled(_)
+            | Kind::Provisioned(_) => self.require_active_creator(),
+        }
+    }
+
+    fn authorize_api_key(
+        &self,
+        event: &Event,
+        kind: &api_key_event::Kind,
+    ) -> Result<(), Rejection> {
+        use api_key_event::Kind;
+        match kind {
+            Kind::Created(_) => self.require_session(event),
+            Kind::Deleted(e) if ApiKeyId::of(&e.api_key_id).0 != self.actor.uuid() => {
+                self.require_active_creator()
+            }
+            Kind::Deleted(_) | Kind::Used(_) => Ok(()),
+        }
+    }
+
+    /// With a password or a second key, the holder of a leaked key would keep access after its deletion.
+    fn require_session(&self, event: &Event) -> Result<(), Rejection> {
+        if !matches!(self.actor, Actor::ApiKey(..)) {
+            return Ok(());
+        }
+        let (noun, verb) = kind_of(event);
+        permit_event(self.actor, &format!("{noun}.{verb}"))?;
+        Err(Rejection::forbidden("forbidden", "an API key cannot do this; log in as a user"))
+    }
+
+    fn require_active_creator(&self) -> Result<(), Rejection> {
+        let Actor::ApiKey(id, _) = self.actor else { return Ok(()) };
+        let Some(key) =
+            self.state.api_keys.get(*id).filter(|it| it.is_creator_offboarded(self.state))
+        else {
+            return Ok(());
+        };
+        let detail = format!(
+            "this key cannot manage users, because its creator {} was disabled, deleted or demoted; have an administrator create a new one",
+            key.creator_name
+        );
+        Err(Rejection::forbidden("creator_offboarded", detail))
+    }
+
+    fn check_not_lost(&self, tenant: &TenantState, wg_key: &[u8]) -> Result<(), Rejection> {
+        let entry = tenant.ledger.of_wg_key(wg_key).filter(|_| !self.is_change_set);
+        let Some(lost) = entry.filter(|it| it.key.kind == EntryKind::Lost) else { return Ok(()) };
+        let detail = format!(
+            "this WireGuard key belongs to a node that was reported lost or stolen; use a new key, or have an administrator run `cvlanctl revert {}`",
+            lost.seq
+        );
+        Err(Rejection::conflict("wg_key_revoked", detail))
     }
 
     fn authorize_node(
@@ -60,7 +140,10 @@ impl Authorizer<'_> {
         use node_event::Kind;
         let find = |id: &str| tenant.nodes.get(&NodeId::of(id));
         match kind {
+            Kind::ConfigIssued(issued) => self.check_not_lost(tenant, issued.wg_public_key())?,
+            Kind::Replaced(replaced) => self.check_not_lost(tenant, &replaced.wg_public_key)?,
             Kind::Created(created) => {
+                self.check_not_lost(tenant, &created.wg_public_key)?;
                 let has_owner =
                     created.authorization.as_ref().is_some_and(|it| !it.owner_id.is_empty());
                 if has_owner && created.restored.is_none() {
@@ -85,11 +168,9 @@ impl Authorizer<'_> {
             Kind::Deleted(_)
             | Kind::EndpointsChanged(_)
             | Kind::TagsChanged(_)
-            | Kind::ConfigIssued(_)
             | Kind::Approved(_)
             | Kind::KeyRenewed(_)
             | Kind::KeyExpired(_)
-            | Kind::Replaced(_)
             | Kind::AddressChanged(_) => {}
         }
         Ok(())
@@ -101,18 +182,36 @@ impl Authorizer<'_> {
         kind: &group_event::Kind,
     ) -> Result<(), Rejection> {
         use group_event::Kind;
+        let has_new_source = |updated: &GroupUpdated| {
+            let current = tenant
+                .groups
+                .get(&GroupId::of(&updated.group_id))
+                .and_then(|it| it.source.as_ref());
+            let new = updated.source.as_ref().and_then(GroupSource::from_proto);
+            new.is_some_and(|new| {
+                current
+                    .is_none_or(|it| !it.is_same_group(&new) || it.external_id != new.external_id)
+            })
+        };
         let has_source =
             |id: &str| tenant.groups.get(&GroupId::of(id)).is_some_and(|it| it.source.is_some());
         match kind {
             Kind::Deleted(deleted) if has_source(&deleted.group_id) => {
-                self.require_users_write(tenant)
+                permit(self.state, self.actor, Permission::Provision, tenant.record.id)
+            }
+            // A provider's groups give roles, by their users and by their names there.
+            Kind::Updated(e)
+                if has_source(&e.group_id) && !e.added_user_ids.is_empty() || has_new_source(e) =>
+            {
+                self.require_active_creator()
             }
             Kind::Created(_) | Kind::Updated(_) | Kind::Deleted(_) => Ok(()),
         }
     }
 
     fn require_users_write(&self, tenant: &TenantState) -> Result<(), Rejection> {
-        permit(self.state, self.actor, Permission::UsersWrite, tenant.record.id)
+        permit(self.state, self.actor, Permission::UsersWrite, tenant.record.id)?;
+        self.require_active_creator()
     }
 
     /// The message does not name the token, which the owner may not see.
@@ -122,7 +221,9 @@ impl Authorizer<'_> {
         cvlan: CvlanId,
         name: &str,
     ) -> Result<(), Rejection> {
-        if tenant.reserving_token(cvlan, name, self.now_ms).is_none() {
+        let is_held = tenant.ledger.hold_on(cvlan, name, self.now_ms).is_some()
+            && permit(self.state, self.actor, Permission::NetworkWrite, tenant.record.id).is_err();
+        if !is_held && tenant.reserving_token(cvlan, name, self.now_ms).is_none() {
             return Ok(());
         }
         let detail = format!("the name {name:?} is reserved for another node; choose another name");

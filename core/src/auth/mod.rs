@@ -4,4 +4,6 @@ pub mod access;
 pub(crate) mod events;
 pub(crate) mod forward_policy;
 pub mod login_expiry;
+mod permission;
 pub(crate) mod role;
+pub mod scope;

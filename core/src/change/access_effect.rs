@@ -120,6 +120,7 @@ impl AffectsAccess for NodeCommand {
                 update_effect(*tenant, request.status.as_deref(), edits_access(request))
             }
             Self::Delete { tenant, id } => deletion_effect(state, *tenant, &[*id]),
+            Self::BulkChange { request, .. } if request.lost() => Exempt,
             Self::BulkChange { tenant, ids, request } if request.delete => {
                 deletion_effect(state, *tenant, ids)
             }
@@ -155,7 +156,7 @@ impl AffectsAccess for UserCommand {
     fn access_effect(&self, _: &State) -> AccessEffect {
         match self {
             // Offboarding is never refused.
-            Self::Delete { .. } | Self::Disable { .. } => Exempt,
+            Self::Delete { .. } | Self::Disable { .. } | Self::RefuseLogin { .. } => Exempt,
             // The user's nodes kept their tags and groups, and the tests covered them meanwhile.
             Self::Enable { .. } => Exempt,
             // The identity provider decides about its users and their groups.
@@ -163,6 +164,7 @@ impl AffectsAccess for UserCommand {
             Self::Create { .. }
             | Self::Password { .. }
             | Self::EndSession { .. }
+            | Self::EndSessions { .. }
             | Self::Role { .. } => Unchanged,
         }
     }
@@ -321,6 +323,7 @@ impl AffectsAccess for ApiKeyCommand {
             Self::Create { .. }
             | Self::CreateTrust { .. }
             | Self::Delete { .. }
+            | Self::Scoped { .. }
             | Self::ReportUse { .. } => Unchanged,
         }
     }

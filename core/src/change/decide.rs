@@ -4,7 +4,7 @@ use super::pending::{
     Resolution, check_confirm_within, check_may_join, expire_change, fact, pending_fact,
     resolve_change, start_timer,
 };
-use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit};
 use crate::event::{Fact, LEVEL_7, LEVEL_8, check_revision, timestamp_ms};
 use crate::machine::Context;
 use crate::meta::Meta;
@@ -15,7 +15,7 @@ use crate::nouns::policy::{PolicyCommand, check_tested};
 use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact, roll_back_rules};
 use crate::policy::rule::Policy;
 use crate::rejection::{Rejection, level_needed};
-use crate::settings::{OnConflict, Scratch, execute};
+use crate::settings::{Lookup, OnConflict, Scratch, check_named, execute};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::event::Body;
 use std::sync::Arc;
@@ -43,13 +43,15 @@ fn decide_change(
     match command {
         ChangeCommand::Apply { tenant, origin, set } => {
             permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
-            state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
-            if set.items.is_empty() {
+            check_named(Lookup::new(state, *tenant)?, set)?;
+            let acknowledged = set.basis.as_ref().and_then(|it| it.acknowledged.clone());
+            if set.items.is_empty() && acknowledged.is_none() {
                 return Ok(Vec::new());
             }
 
             let mut scratch = Scratch::new(state, ctx, meta);
-            scratch.record(vec![fact(*tenant, origin.to_event(set.items.len() as u32))]);
+            scratch
+                .record(vec![fact(*tenant, origin.to_event(set.items.len() as u32, acknowledged))]);
             execute(&mut scratch, *tenant, &set.items, OnConflict::Reject)?;
             Ok(scratch.into_facts())
         }

@@ -1,10 +1,8 @@
 //! Finds the pending changes that have to be rolled back in order, newest first.
 
+use crate::settings::ResourceKind;
 use cvlan_proto::v1::{FieldChange, ResourceChange};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Fields whose value only one resource of a kind can have.
-const UNIQUE_FIELDS: [&str; 5] = ["name", "ipv4", "ipv6", "key", "prefix"];
 
 /// What a rollback reads and writes.
 #[derive(Default)]
@@ -28,14 +26,14 @@ impl<'c> Footprint<'c> {
             *found.ids.entry(&item.id).or_default() |= item.action != "update";
             for field in &item.fields {
                 let (kind, name) = (item.kind.as_str(), field.field.as_str());
+                let unique_among =
+                    ResourceKind::parse(kind).and_then(|it| it.field(name).unique_among);
                 for value in values(field) {
                     let member = if field.is_set { value } else { "" };
                     found.fields.insert((kind, &item.id, name, member));
                     found.ids.entry(value).or_default();
-                    if UNIQUE_FIELDS.contains(&name) {
-                        // A DNS record and a node cannot have the same name.
-                        let kind = if kind == "name" { "node" } else { kind };
-                        found.unique_values.insert((kind, name, value));
+                    if let Some(among) = unique_among {
+                        found.unique_values.insert((among.as_str(), name, value));
                     }
                 }
             }

@@ -9,6 +9,7 @@ pub mod access_effect;
 mod decide;
 mod dependency;
 mod pending;
+pub(crate) mod provisional;
 mod random;
 #[cfg(test)]
 mod tests;
@@ -20,4 +21,5 @@ pub use pending::{
     PENDING_ITEMS_MAX, changes_of, check_confirm_within, pending_change_unknown,
     rollback_impossible, states_after_rollback,
 };
+pub use provisional::check_outlasts_timers;
 pub(crate) use random::random_change;

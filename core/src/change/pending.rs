@@ -10,7 +10,7 @@
 
 use super::dependency::Footprint;
 use crate::auth::access::{Permission, permit, tenant_unknown};
-use crate::event::{Fact, LEVEL_8, timestamp};
+use crate::event::{Fact, LEVEL_9, timestamp};
 use crate::fold::envelopes;
 use crate::id::{ApiKeyId, Epoch, GroupId, NodeId, RouteId, Seq, TenantId, UserId};
 use crate::machine::Context;
@@ -20,8 +20,10 @@ use crate::policy::rule::Policy;
 use crate::policy::selector::{Pairs, Term};
 use crate::rejection::Rejection;
 use crate::settings::{
-    Action, OnConflict, ResourceKind, Scratch, diff_events, execute, redirects_traffic,
+    Action, Lookup, OnConflict, Plan, ResourceKind, Scratch, Verdict, diff_events, execute,
+    redirects_traffic,
 };
+use crate::state::ledger::Source;
 use crate::state::pending_change::{
     CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange, rules_marker,
 };
@@ -172,6 +174,9 @@ fn check_events(facts: &[Fact]) -> Result<(), Rejection> {
         {
             Some("a rollback never changes self-service or approval")
         }
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::SessionEnded(_)) }) => {
+            Some("a rollback cannot restore a session")
+        }
         Body::Rollout(_) => Some("a rollback cannot undo a rollout or its cancellation"),
         Body::User(v1::UserEvent { kind: Some(user_event::Kind::PasswordChanged(_)) }) => {
             Some("a rollback cannot restore a password")
@@ -301,10 +306,11 @@ impl Rollback {
         scratch.record(rules.map(|rules| policy_fact(tenant, rules)).into_iter().collect());
         let mut attempt = scratch.clone();
         let (items, withheld) = without_revoked_access(state, change, expired);
-        let mut notes = match execute(&mut attempt, tenant, &items, OnConflict::Skip) {
+        let plan = without_later_revocations(state, tenant, change, items);
+        let mut notes = match execute(&mut attempt, tenant, &plan.items, OnConflict::Skip) {
             Ok(notes) => {
                 scratch = attempt;
-                [withheld, notes].concat()
+                [withheld, plan.notes, notes].concat()
             }
             Err(Rejection { code, detail, .. }) => {
                 vec![v1::ChangeNote { code: code.to_owned(), detail, ..Default::default() }]
@@ -322,6 +328,36 @@ impl Rollback {
             notes,
         }
     }
+}
+
+/// A timer names only the revocations of its own command.
+fn without_later_revocations(
+    state: &State,
+    tenant: TenantId,
+    change: &PendingChange,
+    items: Vec<ResourceChange>,
+) -> Plan {
+    let Ok(lookup) = Lookup::new(state, tenant) else { return Plan::default() };
+    Plan::reviewed(lookup, items, |entry| {
+        // The rollback of a later change returns to this change's value. An entry without an author precedes the ledger.
+        let is_own =
+            entry.timer == change.id || entry.source == Source::Rollback || entry.author.is_empty();
+        if is_own || entry.seq.0 < change.id || !entry.is_revocation() {
+            Verdict::Named
+        } else {
+            Verdict::Keep
+        }
+    })
+}
+
+/// The state after the timer of one change has expired.
+pub(super) fn state_after_timer(
+    state: &State,
+    ctx: &Context,
+    tenant: TenantId,
+    change: &PendingChange,
+) -> State {
+    Rollback::run(state, ctx, tenant, change, true).state
 }
 
 /// Returns the items to execute, and notes for the others. A timer does not restore a node or a role after its author was
@@ -459,13 +495,11 @@ fn check_permissions(
         let routes_via_gateway =
             || item.fields.iter().any(|it| it.field == "via" && it.before.iter().any(is_gateway));
         let permission = match ResourceKind::parse(&item.kind) {
-            Some(ResourceKind::Tenant) => Permission::ClusterWrite,
             Some(ResourceKind::Route) if routes_via_gateway() => Permission::ClusterWrite,
-            Some(ResourceKind::User | ResourceKind::ApiKey) => Permission::UsersWrite,
-            _ if redirects_traffic(item) => Permission::UsersWrite,
+            _ if redirects_traffic(item) => Permission::DnsRedirect,
             Some(ResourceKind::Group) if edits_users => Permission::UsersRead,
-            Some(kind) if kind.is_policy() => Permission::PolicyWrite,
-            _ => Permission::NetworkWrite,
+            Some(kind) => kind.resource().permission,
+            None => Permission::ClusterWrite,
         };
         permit(state, &meta.actor, permission, tenant)
     })
@@ -525,8 +559,8 @@ pub(super) fn scratch_context(now_ms: u64) -> Context {
         next_seq: Seq(1 << 62),
         time_ms: now_ms,
         clock_ms: now_ms,
-        level: LEVEL_8,
-        supported_level: LEVEL_8,
+        level: LEVEL_9,
+        supported_level: LEVEL_9,
     }
 }
 

@@ -64,6 +64,6 @@ fn random_change_set(rng: &mut Rng, state: &State, current: &TenantState) -> Opt
         }
     }
     let origin = if rng.one_in(2) { Origin::Apply } else { Origin::RevertTo(Seq(1)) };
-    let set = v1::ChangeSet { items: diff(state, &scratch.state, tenant) };
+    let set = v1::ChangeSet { items: diff(state, &scratch.state, tenant), basis: None };
     Some(ChangeCommand::Apply { tenant, origin, set })
 }

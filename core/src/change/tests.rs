@@ -238,7 +238,7 @@ fn a_restored_deny_rule_gets_its_group_even_if_the_name_is_taken() {
     let (before, seq) = (w.state.clone(), w.seq);
     w.ok(rules(&w, &[]));
     w.ok(delete_group(DBA));
-    let set = v1::ChangeSet { items: diff(&before, &w.state, tenant(1)) };
+    let set = v1::ChangeSet { items: diff(&before, &w.state, tenant(1)), basis: None };
     (w.state, w.seq) = (before, seq);
     let apply = ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set };
     start(&mut w, 60, Command::Change(apply));
@@ -321,7 +321,7 @@ fn a_timer_restores_no_node_of_a_deleted_author_even_if_the_rules_have_another()
     let (before, seq) = (w.state.clone(), w.seq);
     w.ok(rules(&w, &["b allow all from any to any"]));
     w.ok(status(1, "disabled"));
-    let set = v1::ChangeSet { items: diff(&before, &w.state, tenant(1)) };
+    let set = v1::ChangeSet { items: diff(&before, &w.state, tenant(1)), basis: None };
     (w.state, w.seq) = (before, seq);
     let apply = ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set };
     let (apply, command) =

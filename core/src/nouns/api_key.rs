@@ -8,6 +8,7 @@
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::auth::scope::Scopes;
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{ApiKeyId, Key, MemberId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
@@ -81,6 +82,8 @@ pub enum ApiKeyCommand {
         #[serde(with = "crate::proto_serde")]
         request: v1::TrustCreateRequest,
     },
+    /// Limits the key that `create` creates. Requires feature level 9.
+    Scoped { scopes: Vec<String>, create: Box<ApiKeyCommand> },
 }
 
 impl ApiKey {
@@ -108,6 +111,8 @@ impl ApiKey {
             created_by: None,
             revision: self.revision.0,
             trust: self.trust.is_some().then_some(true),
+            scopes: self.scopes.to_proto(),
+            creator_offboarded: None,
         }
     }
 
@@ -199,6 +204,10 @@ fn check_new_key(
     check_limit("API keys", "tenant", keys.of(tenant).count() + 1, API_KEYS_MAX)
 }
 
+fn parse_scopes(state: &State, tenant: TenantId, texts: Vec<String>) -> Result<Scopes, Rejection> {
+    Scopes::parse(texts, |name| state.providers_of(tenant).any(|it| *it.name == *name))
+}
+
 fn check_lifetime(life_ms: u64) -> Result<(), Rejection> {
     if LIFETIME_MS.contains(&life_ms) {
         return Ok(());
@@ -247,6 +256,7 @@ impl Noun for ApiKeyCommand {
                     secret_hash: secret_hash.to_vec(),
                     expires_at: Some(timestamp(ctx.present_ms() + life_ms)),
                     trust: None,
+                    scopes: None,
                 };
                 Ok(vec![fact(*tenant, Kind::Created(created.into()))])
             }
@@ -255,6 +265,10 @@ impl Noun for ApiKeyCommand {
                 let (role, terms) = decide_terms(state, meta, *tenant, request)?;
                 name_check("trust", &request.name)?;
                 check_new_key(state, *tenant, *id, &request.name, role)?;
+                let scopes = match request.scopes.clone() {
+                    Some(scopes) => parse_scopes(state, *tenant, scopes.into())?.to_proto(),
+                    None => None,
+                };
                 let created = v1::ApiKeyCreated {
                     api_key_id: id.text(),
                     name: request.name.clone(),
@@ -262,8 +276,23 @@ impl Noun for ApiKeyCommand {
                     secret_hash: Vec::new(),
                     expires_at: Some(timestamp(NEVER_MS)),
                     trust: Some(terms),
+                    scopes,
                 };
                 Ok(vec![fact(*tenant, Kind::Created(created.into()))])
+            }
+            Self::Scoped { scopes, create } => {
+                let mut facts = create.decide(state, ctx, meta)?;
+                let [
+                    Fact {
+                        tenant,
+                        body: Body::ApiKey(v1::ApiKeyEvent { kind: Some(Kind::Created(created)) }),
+                    },
+                ] = facts.as_mut_slice()
+                else {
+                    return Err(Rejection::invalid("scope_invalid", "only a new key takes scopes"));
+                };
+                created.scopes = parse_scopes(state, *tenant, scopes.clone())?.to_proto();
+                Ok(facts)
             }
             Self::Delete { tenant, id } => {
                 permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
@@ -294,7 +323,7 @@ impl Noun for ApiKeyCommand {
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
-            Self::Create { .. } => (TrustedSender::User, "api_key.create"),
+            Self::Create { .. } | Self::Scoped { .. } => (TrustedSender::User, "api_key.create"),
             Self::CreateTrust { .. } => (TrustedSender::User, "api_key.create_trust"),
             Self::Delete { .. } => (TrustedSender::User, "api_key.delete"),
             Self::ReportUse { member, .. } => (TrustedSender::Own(member.0), "api_key.report_use"),
@@ -314,6 +343,7 @@ impl Noun for ApiKeyCommand {
                     expires_ms: e.expires_at.as_ref().map(timestamp_ms).unwrap_or_default(),
                     used_ms: 0,
                     trust: e.trust.clone().map(Arc::new),
+                    scopes: Scopes::new(e.scopes.clone().unwrap_or_default()),
                     creator: UserId::default(),
                     creator_name: "".into(),
                     created_ms: stamp.time_ms,
@@ -446,6 +476,7 @@ fn api_key_row(key: &ApiKey) -> v1::SavedApiKey {
         maker_id: if key.creator.is_nil() { Vec::new() } else { raw(key.creator.0) },
         maker_name: key.creator_name.to_string(),
         trust: key.trust.as_deref().cloned(),
+        scopes: key.scopes.texts().to_vec(),
     }
 }
 
@@ -459,6 +490,7 @@ fn api_key_of(r: v1::SavedApiKey) -> Result<ApiKey, Unreadable> {
         expires_ms: r.expires_ms,
         used_ms: r.used_ms,
         trust: r.trust.map(Arc::new),
+        scopes: Scopes::new(r.scopes),
         creator: UserId(if r.maker_id.is_empty() { Uuid::nil() } else { id(&r.maker_id)? }),
         creator_name: r.maker_name.into(),
         created_ms: r.created_ms,

@@ -47,10 +47,14 @@ pub enum Origin {
 }
 
 impl Origin {
-    pub(crate) fn to_event(self, resources: u32) -> Kind {
+    pub(crate) fn to_event(
+        self,
+        resources: u32,
+        acknowledged: Option<v1::LedgerReferences>,
+    ) -> Kind {
         let reverted = v1::ChangeReverted { resources, ..Default::default() };
         match self {
-            Self::Apply => Kind::Applied(v1::ChangeApplied { resources }),
+            Self::Apply => Kind::Applied(v1::ChangeApplied { resources, acknowledged }),
             Self::RevertCommand(seq) => {
                 Kind::Reverted(v1::ChangeReverted { reverted_seq: seq.0, ..reverted })
             }

@@ -191,6 +191,7 @@ impl MemberLookup<'_> {
         Ok(Some(GroupSource {
             provider: provider.ok_or_else(provider_unknown)?.id,
             value: value.into(),
+            ..GroupSource::default()
         }))
     }
 }
@@ -259,7 +260,10 @@ fn update(
     description_check(description.as_deref().unwrap_or_default())?;
     let (nodes, mut users) = (lookup.nodes(add_nodes)?, lookup.users(add_users)?);
     let source = source.as_deref().map(|text| lookup.source(text)).transpose()?;
-    let source = source.filter(|source| *source != group.source);
+    let source = source.filter(|source| match (source, &group.source) {
+        (Some(new), Some(old)) => !new.is_same_group(old),
+        (new, old) => new != old,
+    });
     let leaving = |texts: &[String], stays: &dyn Fn(Uuid) -> bool| -> BTreeSet<Uuid> {
         let ids = texts.iter().filter_map(|text| text.parse::<Uuid>().ok());
         ids.filter(|id| !stays(*id)).collect()

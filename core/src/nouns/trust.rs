@@ -115,6 +115,7 @@ pub fn trust_to_proto(state: &State, key: &ApiKey) -> Option<v1::Trust> {
         created_by: None,
         revision: key.revision.0,
         ephemeral: terms.ephemeral,
+        scopes: key.scopes.to_proto(),
     })
 }
 
@@ -136,6 +137,9 @@ pub(crate) fn decide_terms<'r>(
     tags_check(&request.tags)?;
     let (role, cvlan_id) = match (request.role.as_str(), request.cvlan.as_str()) {
         ("", "") => return Err(trust_invalid("a trust needs a role, or a CVLAN to join")),
+        ("", _) if request.scopes.is_some() => {
+            return Err(trust_invalid("only a trust with a role has scopes"));
+        }
         (_, "") if request.ephemeral() => {
             return Err(trust_invalid("only a trust that joins a CVLAN can be ephemeral"));
         }

@@ -15,7 +15,9 @@ use crate::nouns::provider::account::{
 };
 use crate::nouns::provider::login::{self, VerifiedLogin};
 use crate::nouns::provider::provisioning::{self, Provision};
+use crate::nouns::provider::standing;
 use crate::rejection::{Rejection, level_needed};
+use crate::state::ledger::Source;
 use crate::state::pending_change::check_not_provisional;
 use crate::state::provider::Identity;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
@@ -109,6 +111,10 @@ pub enum UserCommand {
     },
     /// A change from a provider's directory.
     Provision(Box<Provision>),
+    /// Revokes all the user's sessions. This variant and the next require feature level 9.
+    EndSessions { tenant: TenantId, id: UserId },
+    /// Cuts off a user whose login the provider's settings have refused. `tokens` is as in [`Self::Disable`].
+    RefuseLogin { id: UserId, tokens: Vec<(TenantId, TokenId)> },
 }
 
 impl User {
@@ -285,8 +291,11 @@ impl Noun for UserCommand {
                 if user.role.as_str() == role {
                     return Ok(Vec::new());
                 }
+                let lifts_demotion = Role::of(role)
+                    .is_some_and(|it| standing::is_held_back(state, user, it, Source::Login));
                 let is_demotion = Role::of(role).is_some_and(|it| it.rank() < user.role.rank());
-                if let Some(provider) = account::role_provider(state, user).filter(|_| !is_demotion)
+                if let Some(provider) =
+                    account::role_provider(state, user).filter(|_| !is_demotion && !lifts_demotion)
                 {
                     let detail = format!(
                         "provider {} sets this user's role at every login; change the user's \
@@ -297,7 +306,11 @@ impl Noun for UserCommand {
                 }
                 check_not_last_superadmin(state, user)?;
                 level_needed(context.level, EDITS_LEVEL)?;
-                let changed = v1::UserRoleChanged { user_id: id.to_string(), role: role.clone() };
+                let changed = v1::UserRoleChanged {
+                    user_id: id.to_string(),
+                    role: role.clone(),
+                    cause: None,
+                };
                 Ok(vec![fact(*tenant, Kind::RoleChanged(changed))])
             }
             Self::EndSession { id, session } => {
@@ -319,12 +332,23 @@ impl Noun for UserCommand {
                 };
                 Ok(vec![fact(user.tenant, Kind::SessionEnded(ended))])
             }
-            Self::Login { new_id, login } => {
-                if meta.actor != Actor::System {
-                    let detail = "only a controller may report a login";
-                    return Err(Rejection::forbidden("forbidden", detail));
-                }
-                login::decide(state, *new_id, login)
+            Self::Login { .. } | Self::RefuseLogin { .. } if meta.actor != Actor::System => {
+                Err(Rejection::forbidden("forbidden", "only a controller may report a login"))
+            }
+            Self::Login { new_id, login } => login::decide(state, context.level, *new_id, login),
+            Self::RefuseLogin { id, tokens } => {
+                let user = state
+                    .users
+                    .get(id)
+                    .filter(|it| it.identity.is_some())
+                    .ok_or_else(user_unknown)?;
+                Ok(standing::suspend(user)
+                    .into_iter()
+                    .chain(account::delete_tokens(state, user, tokens))
+                    .collect())
+            }
+            Self::EndSessions { tenant, id } => {
+                Ok(vec![standing::end_sessions(managed_user(state, meta, *tenant, *id)?)])
             }
             Self::Link { tenant, id, request } => {
                 account::link(state, managed_user(state, meta, *tenant, *id)?, request)
@@ -337,7 +361,7 @@ impl Noun for UserCommand {
                 let enabled = Kind::Enabled(v1::UserEnabled { user_id: id.text() });
                 Ok(Vec::from_iter(user.disabled.then(|| fact(*tenant, enabled))))
             }
-            Self::Provision(provision) => provision.decide(state, meta),
+            Self::Provision(provision) => provision.decide(state, context, meta),
         }
     }
 
@@ -354,6 +378,8 @@ impl Noun for UserCommand {
             Self::Delete { .. } => (TrustedSender::User, "user.delete"),
             Self::EndSession { .. } => (TrustedSender::User, "user.end_session"),
             Self::Login { .. } => (TrustedSender::Voter, "user.login"),
+            Self::RefuseLogin { .. } => (TrustedSender::Voter, "user.refuse_login"),
+            Self::EndSessions { .. } => (TrustedSender::User, "user.end_sessions"),
             Self::Link { .. } => (TrustedSender::User, "user.link"),
             Self::Disable { .. } => (TrustedSender::User, "user.disable"),
             Self::Enable { .. } => (TrustedSender::User, "user.enable"),
@@ -579,6 +605,7 @@ fn set_disabled(state: &mut State, stamp: Stamp, id: &str, disabled: Option<&v1:
         user.disabled = disabled.is_some();
         if let Some(identity) = &mut user.identity {
             identity.is_disabled_by_provisioning = disabled.is_some_and(|e| e.by_provisioning());
+            identity.is_not_admitted = disabled.is_some_and(|e| e.not_admitted());
             identity.is_deleted &= user.disabled;
         }
         revoke_all_sessions(user, stamp);

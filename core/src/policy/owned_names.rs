@@ -21,8 +21,8 @@ fn list<'p>(Pairs { from, to }: &'p Pairs, field: &str) -> &'p [Selector] {
 }
 
 impl Names<'_> {
-    /// The nodes with an owner that the rule selects by name, each with its field.
-    pub fn owned_nodes(&self, rule: &v1::PolicyRule) -> Vec<(&'static str, &Node)> {
+    /// The nodes that the rule selects by name, each with its field.
+    pub fn named_nodes(&self, rule: &v1::PolicyRule) -> Vec<(&'static str, &Node)> {
         let mut found = Vec::new();
         let v1::PolicyRule { from, except, to, to_except, .. } = rule;
         for (field, selectors) in
@@ -34,7 +34,7 @@ impl Names<'_> {
             let names = names.map(|term| term.strip_prefix("node:").unwrap_or(term));
             let names = names.filter(|name| name.parse::<NodeId>().is_err());
             let nodes = names.filter_map(|name| self.node(name).ok()?);
-            found.extend(nodes.filter(|node| node.owner.is_some()).map(|node| (field, node)));
+            found.extend(nodes.map(|node| (field, node)));
         }
         found
     }
@@ -49,7 +49,7 @@ impl Names<'_> {
             self.policy.rules.values().map(|rule| (&*rule.name, &**rule)).collect();
         for rule in rules {
             let before = current.get(&*rule.name);
-            for (field, node) in self.owned_nodes(rule) {
+            for (field, node) in self.named_nodes(rule) {
                 let selectors = before.iter().flat_map(|rule| list(&rule.pairs, field));
                 if selectors.flat_map(|it| &it.0).any(|term| *term == Term::Node(node.id)) {
                     continue;

@@ -4,6 +4,7 @@
 //! number.
 
 use crate::event::{timestamp, timestamp_ms};
+use crate::id::GroupId;
 use crate::id::Seq;
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::subnet::{Routers, Subnets, subnets_from_proto, subnets_proto};
@@ -35,6 +36,14 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// Returns true if the rule denies the group, or excepts it from an allow.
+    pub fn restricts(&self, group: GroupId) -> bool {
+        [&self.pairs.from, &self.pairs.to].into_iter().any(|end| {
+            let selectors = if self.effect == Effect::Deny { &end.any_of } else { &end.except };
+            selectors.iter().any(|selector| selector.0.contains(&Term::Group(group)))
+        })
+    }
+
     /// Converts to the form used by the API and the log. `term` formats each term.
     pub fn to_proto(&self, term: impl Fn(&Term) -> String) -> v1::PolicyRule {
         let (allow, deny) = match self.effect {

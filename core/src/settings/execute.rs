@@ -8,7 +8,8 @@ use crate::rejection::{Kind, Rejection};
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::node::move_aside;
 use crate::settings::policy::write_policy;
-use crate::settings::read::{key_of, policy_parts, read};
+use crate::settings::policy_parts::policy_parts;
+use crate::settings::resource::Lookup;
 use crate::settings::scratch::Scratch;
 use crate::settings::step::{Conflict, OnConflict, Step, label, note, resolve};
 use crate::settings::write::Writer;
@@ -84,13 +85,14 @@ fn resolve_all<'a>(
                 parts.get_or_insert_with(|| policy_parts(&tenant_state.policy(), |_, _| true));
             parts.get(&(kind, item.id.clone())).cloned()
         } else {
-            read(state, tenant_state, kind, &item.id).map(|resource| resource.fields)
+            kind.read(Lookup { state, tenant: tenant_state }, &item.id)
+                .map(|resource| resource.fields)
         };
         let is_gone = |id: &String| !tenant_state.nodes.contains_key(&NodeId::of(id));
         let (step, conflicts) = resolve(item, (kind, action), current, on_conflict, is_gone);
         let is_overwritten = on_conflict == OnConflict::Overwrite && step.is_some();
         for Conflict { field, what, is_done } in conflicts {
-            let revision = state.revision(&key_of(tenant, kind, &item.id));
+            let revision = state.revision(&(kind.resource().key)(tenant, &item.id));
             let last = revision.map(|seq| format!(" (last event: {seq})")).unwrap_or_default();
             let subject = if field.is_empty() { "it" } else { &field };
             if on_conflict == OnConflict::Reject {

@@ -1,27 +1,8 @@
 //! The kinds of resource that have settings, and how their fields compare.
 
+use crate::named_enum::named_enum;
 use cvlan_proto::v1::FieldChange;
 use std::collections::BTreeSet;
-
-macro_rules! named_enum {
-    ($(#[$doc:meta])* $Name:ident { $($Variant:ident = $text:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum $Name { $($Variant,)* }
-
-        impl $Name {
-            pub const ALL: &[Self] = &[$(Self::$Variant,)*];
-
-            pub fn as_str(self) -> &'static str {
-                match self { $(Self::$Variant => $text,)* }
-            }
-
-            pub fn parse(text: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|it| it.as_str() == text)
-            }
-        }
-    };
-}
 
 named_enum! {
     /// `ResourceChange.kind`, in the order of a diff.
@@ -44,6 +25,8 @@ named_enum! {
         User = "user",
         Token = "token",
         ApiKey = "api_key",
+        Provider = "provider",
+        Totp = "totp",
     }
 }
 
@@ -53,26 +36,6 @@ named_enum! {
         Create = "create",
         Update = "update",
         Delete = "delete",
-    }
-}
-
-impl ResourceKind {
-    /// Returns true for custom DNS records and split DNS domains.
-    pub fn is_dns(self) -> bool {
-        matches!(self, Self::Name | Self::Domain)
-    }
-
-    /// The noun of the kind's events. Records and domains share theirs.
-    pub fn event_noun(self) -> &'static str {
-        if self.is_dns() { Self::Name } else { self }.as_str()
-    }
-
-    /// Returns true for the parts of the access rules, which change together.
-    pub fn is_policy(self) -> bool {
-        matches!(
-            self,
-            Self::Policy | Self::Service | Self::Subnet | Self::TagOwners | Self::Rule | Self::Test
-        )
     }
 }
 
@@ -103,6 +66,11 @@ impl Fields {
     }
 
     pub(super) fn list(&self, field: &str) -> &[String] {
+        #[cfg(test)]
+        assert!(
+            ResourceKind::ALL.iter().any(|kind| kind.field(field).name == field),
+            "no resource declares {field}"
+        );
         self.0.iter().find(|(name, _)| name == field).map_or(&[], |(_, values)| values)
     }
 
@@ -131,24 +99,17 @@ impl Fields {
         let added = after.0.iter().map(|(name, _)| name).filter(is_new);
         let compare = |field: &String| {
             let (before, after) = (self.list(field), after.list(field));
-            let is_set = matches!(
-                (kind, field.as_str()),
-                (ResourceKind::Node, "tags") | (ResourceKind::Group, "nodes" | "users")
-            );
+            let declared = kind.field(field);
+            let is_set = declared.is_set;
             let (before, after) = match is_set {
                 true => (subtract(before, after), subtract(after, before)),
                 false => (before.to_vec(), after.to_vec()),
             };
             let change = FieldChange { field: field.clone(), before, after, is_set };
-            (!is_same(field, &change.before, &change.after)).then_some(change)
+            (!declared.is_same(&change.before, &change.after)).then_some(change)
         };
         self.0.iter().map(|(name, _)| name).chain(added).filter_map(compare).collect()
     }
-}
-
-/// A failover reorders a gateway's vrouters, which is not a change of its settings.
-pub(super) fn is_same(field: &str, a: &[String], b: &[String]) -> bool {
-    a == b || field == "vrouters" && a.len() == b.len() && subtract(a, b).is_empty()
 }
 
 pub(super) fn subtract(values: &[String], removed: &[String]) -> Vec<String> {

@@ -6,18 +6,20 @@
 //! ```
 
 mod diff;
-mod dns;
+
 #[cfg(test)]
 mod dns_tests;
 mod execute;
 mod fields;
 mod names;
 mod node;
+mod plan;
 mod policy;
-mod read;
+mod policy_parts;
+mod resource;
+mod resources;
 mod revert;
-#[cfg(test)]
-mod revocation_tests;
+
 mod revocations;
 mod scratch;
 mod step;
@@ -26,11 +28,14 @@ mod tests;
 mod write;
 
 pub use diff::{diff, diff_events};
-pub(crate) use dns::redirects_traffic;
 pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};
 pub use names::SettingNames;
-pub use revert::{Plan, RevertScope, is_revertible, plan_revert, select_resource};
-pub use revocations::Revocations;
+pub use plan::Plan;
+pub use resource::Lookup;
+pub(crate) use resources::dns::redirects_traffic;
+pub use revert::{RevertScope, is_revertible, plan_revert, select_resource};
+pub(crate) use revocations::check_named;
+pub use revocations::{Intent, Verdict, note_kept, undone_by};
 pub use scratch::Scratch;
 pub use step::OnConflict;

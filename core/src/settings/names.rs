@@ -4,7 +4,8 @@ use crate::id::{NodeId, TenantId, VRouterId};
 use crate::policy::names::Names;
 use crate::policy::selector::Term;
 use crate::settings::fields::{Fields, ResourceKind};
-use crate::settings::read::test_text;
+use crate::settings::policy_parts::test_text;
+use crate::settings::resource::Reference;
 use crate::state::State;
 use cvlan_proto::v1::{FieldChange, ResourceChange};
 
@@ -23,17 +24,23 @@ impl SettingNames<'_> {
         let mut shown = ResourceChange { record: None, ..change.clone() };
         shown.fields.retain(|field| self.shows_users || field.field != "users");
         let kind = ResourceKind::parse(&change.kind);
-        let is_dns = kind.is_some_and(ResourceKind::is_dns);
         for field in &mut shown.fields {
-            let values = field.before.iter_mut().chain(&mut field.after);
-            match field.field.as_str() {
-                "name" if is_dns => values.for_each(|name| name.clone_from(&change.name)),
-                "to" if is_dns => values.for_each(|target| self.name_target(target)),
-                _ => self.name_values(field),
+            let Some(reference) = kind.and_then(|kind| kind.field(&field.field).refers_to) else {
+                continue;
+            };
+            for values in [&mut field.before, &mut field.after] {
+                for value in values.iter_mut() {
+                    if let Some(name) = self.name_value(change, reference, value) {
+                        *value = name;
+                    }
+                }
+                if field.is_set {
+                    values.sort();
+                }
             }
         }
         match kind {
-            Some(ResourceKind::User | ResourceKind::ApiKey) if !self.shows_users => {
+            Some(kind) if kind.is_account() && !self.shows_users => {
                 (shown.name, shown.fields) = (change.id.clone(), Vec::new());
             }
             Some(ResourceKind::Test) => {
@@ -48,45 +55,34 @@ impl SettingNames<'_> {
         shown
     }
 
-    /// A record's target is an IP address or the id of a node.
-    fn name_target(&self, target: &mut String) {
-        let Ok(id) = target.parse::<NodeId>() else { return };
-        let mut tenants = self.states.iter().filter_map(|state| state.tenants.get(&self.tenant));
-        if let Some(node) = tenants.find_map(|tenant| tenant.nodes.get(&id)) {
-            *target = node.name.to_string();
-        }
-    }
-
-    fn name_values(&self, change: &mut FieldChange) {
-        for values in [&mut change.before, &mut change.after] {
-            for value in values.iter_mut() {
-                if let Some(name) = self.name_value(&change.field, value) {
-                    *value = name;
-                }
-            }
-            if change.is_set {
-                values.sort();
-            }
-        }
-    }
-
-    fn name_value(&self, field: &str, value: &str) -> Option<String> {
+    fn name_value(
+        &self,
+        change: &ResourceChange,
+        reference: Reference,
+        value: &str,
+    ) -> Option<String> {
         let resource = |noun: &str| {
             let term = self.name_term(&format!("{noun}:{value}"))?;
             Some(term.split_once(':')?.1.to_owned())
         };
-        match field {
-            "cvlan" => resource("cvlan"),
-            "nodes" | "via" | "exit" => resource("node"),
-            "users" | "owner" => resource("user"),
-            "vrouters" => self.states.iter().find_map(|state| {
+        match reference {
+            Reference::Cvlan => resource("cvlan"),
+            Reference::Node => resource("node"),
+            Reference::User => resource("user"),
+            Reference::VRouter => self.states.iter().find_map(|state| {
                 Some(state.vrouters.get(&VRouterId::of(value))?.name.to_string())
             }),
-            "from" | "except" | "to" | "toExcept" | "owners" => {
+            Reference::Selector => {
                 let name = |term: &str| self.name_term(term).unwrap_or_else(|| term.to_owned());
                 Some(value.split('+').map(name).collect::<Vec<_>>().join("+"))
             }
-            _ => None,
+            Reference::Target => {
+                let id: NodeId = value.parse().ok()?;
+                self.states.iter().find_map(|state| {
+                    Some(state.tenants.get(&self.tenant)?.nodes.get(&id)?.name.to_string())
+                })
+            }
+            Reference::DnsName => Some(change.name.clone()),
         }
     }
 

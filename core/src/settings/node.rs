@@ -160,6 +160,10 @@ pub(super) fn update_node(
         let detail = "a permanent node never becomes ephemeral";
         return Err(Rejection::conflict("not_restorable", detail));
     }
+    if step.change("awaitsApproval").is_some() {
+        let detail = "an approval is not reverted; use `cvlanctl node disable` or `node approve`";
+        return Err(Rejection::conflict("not_restorable", detail));
+    }
     // Another owner could lift a cut-off or an expiry.
     if step.change("owner").is_some() {
         let detail = "a node's owner is not restored; use `cvlanctl node update --owner`";

@@ -9,7 +9,7 @@ use crate::policy::selector::{Pairs, Term};
 use crate::policy::subnet::Routers;
 use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
-use crate::settings::read::{test_fields, test_text};
+use crate::settings::policy_parts::{test_fields, test_text};
 use crate::settings::step::{Step, note};
 use crate::settings::write::Writer;
 use cvlan_base::policy::port::Ports;

@@ -2,23 +2,14 @@
 
 use crate::id::TenantId;
 use crate::machine::Context;
-use crate::meta::Meta;
 use crate::rejection::Rejection;
-use crate::settings::diff::diff;
-use crate::settings::execute::execute;
 use crate::settings::fields::{Action, ResourceKind};
-use crate::settings::scratch::Scratch;
+use crate::settings::plan::Plan;
+use crate::settings::resource::{Lookup, TenantRevert};
+use crate::settings::revocations::{Intent, note_kept, undone_by};
 use crate::settings::step::{OnConflict, note};
 use crate::state::State;
-use cvlan_proto::v1::{ChangeNote, FieldChange, ResourceChange};
-use std::collections::BTreeMap;
-
-/// A change set that applies to the current state without conflicts, and what it leaves out.
-#[derive(Clone, Debug, Default)]
-pub struct Plan {
-    pub items: Vec<ResourceChange>,
-    pub notes: Vec<ChangeNote>,
-}
+use cvlan_proto::v1::{FieldChange, ResourceChange};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RevertScope {
@@ -47,14 +38,12 @@ fn is_ephemeral_node(change: &ResourceChange) -> bool {
 
 /// Returns true if a revert can undo this change.
 pub fn is_revertible(change: &ResourceChange) -> bool {
-    use ResourceKind as K;
-    let is_removal = change.action == Action::Delete.as_str() && is_ephemeral_node(change);
-    !is_removal
-        && !matches!(
-            classify(change),
-            None | Some((K::Tenant, Action::Create | Action::Delete))
-                | Some((K::Site | K::User | K::Token | K::ApiKey, Action::Delete))
-        )
+    classify(change).is_some_and(|(kind, action)| match action {
+        _ if kind.resource().is_read_only => false,
+        Action::Delete => !kind.resource().has_secret && !is_ephemeral_node(change),
+        Action::Create => kind != ResourceKind::Tenant,
+        Action::Update => true,
+    })
 }
 
 /// Selects one resource from `diff(now, then)`; the kind `policy` selects all its parts. A deleted node comes with its
@@ -98,7 +87,7 @@ pub fn select_resource(
 }
 
 /// Whether the scope includes a wanted change.
-enum Verdict {
+enum Inclusion {
     Include,
     /// Left out without a note, because it is outside the scope.
     Ignore,
@@ -106,33 +95,41 @@ enum Verdict {
     Keep(&'static str),
 }
 
-fn judge(change: &ResourceChange, scope: RevertScope) -> Verdict {
+fn judge(change: &ResourceChange, scope: RevertScope) -> Inclusion {
     use ResourceKind as K;
     let (prune, is_tenant) = match scope {
-        RevertScope::Command { .. } => return Verdict::Include,
+        RevertScope::Command { .. } => return Inclusion::Include,
         RevertScope::Resource { prune } => (prune, false),
         RevertScope::Tenant { prune } => (prune, true),
     };
+    if let Some((kind, action)) = classify(change).filter(|_| is_tenant) {
+        match (kind.resource().tenant_revert, action) {
+            (TenantRevert::Restore, _) => {}
+            (TenantRevert::Keep(reason), _)
+            | (TenantRevert::NoteUpdates(reason), Action::Update) => {
+                return Inclusion::Keep(reason);
+            }
+            (TenantRevert::NoteUpdates(_), _) => return Inclusion::Ignore,
+        }
+    }
+
     let awaits_approval = field(change, "approved")
         .is_some_and(|approved| approved.before.iter().chain(&approved.after).eq(["false"]));
     match classify(change) {
         // Rules form one policy. A newer allow rule that stayed would defeat the revert.
-        Some((kind, _)) if kind.is_policy() => Verdict::Include,
-        Some((K::User | K::Token | K::ApiKey, _)) if is_tenant => Verdict::Ignore,
-        _ if is_tenant && is_ephemeral_node(change) => Verdict::Ignore,
-        // Only a superadmin may rename a tenant.
-        Some((K::Tenant, _)) if is_tenant => {
-            Verdict::Keep("its display name stays; revert the resource `tenant` to restore it")
-        }
+        Some((kind, _)) if kind.is_policy() => Inclusion::Include,
+
+        _ if is_tenant && is_ephemeral_node(change) => Inclusion::Ignore,
+
         // Machines advertise and withdraw these routes themselves.
-        Some((K::Route, _)) if is_tenant && awaits_approval => Verdict::Ignore,
+        Some((K::Route, _)) if is_tenant && awaits_approval => Inclusion::Ignore,
         Some((K::Node, Action::Delete)) if is_tenant && field(change, "key").is_none() => {
-            Verdict::Keep("this machine enrolled since, and a tenant's revert never deletes one")
+            Inclusion::Keep("this machine enrolled since, and a tenant's revert never deletes one")
         }
         Some((_, Action::Delete)) if !prune => {
-            Verdict::Keep("it was created since, and only pruning deletes it")
+            Inclusion::Keep("it was created since, and only pruning deletes it")
         }
-        _ => Verdict::Include,
+        _ => Inclusion::Include,
     }
 }
 
@@ -143,28 +140,29 @@ pub fn plan_revert(
     tenant: TenantId,
     mut wanted: Vec<ResourceChange>,
     scope: RevertScope,
+    intent: &Intent,
 ) -> Result<Plan, Rejection> {
+    let lookup = Lookup::new(now, tenant)?;
     let mut kept = Vec::new();
     wanted.retain(|change| match judge(change, scope) {
-        Verdict::Include => true,
-        Verdict::Ignore => false,
-        Verdict::Keep(reason) => {
-            kept.push(note(change, "", "kept", reason));
+        Inclusion::Include => true,
+        Inclusion::Ignore => false,
+        Inclusion::Keep(reason) => {
+            let revocations =
+                undone_by(lookup, change).into_iter().map(|it| note_kept(change, &it).detail);
+            let details: Vec<_> = [reason.to_owned()].into_iter().chain(revocations).collect();
+            kept.push(note(change, "", "kept", &details.join("; ")));
             false
         }
     });
     let forced = scope == RevertScope::Command { force: true };
     let on_conflict = if forced { OnConflict::Overwrite } else { OnConflict::Skip };
-    let mut scratch = Scratch::new(now, context, &Meta::default());
-    let mut notes = execute(&mut scratch, tenant, &wanted, on_conflict)?;
-    let mut records: BTreeMap<_, _> =
-        wanted.into_iter().filter_map(|change| Some((change.id, change.record?))).collect();
-    let mut items = diff(now, &scratch.state, tenant);
-    for item in &mut items {
+    let mut plan = Plan::reviewed(lookup, wanted, |entry| intent.verdict(entry));
+    let mut notes = plan.reduce(now, context, tenant, on_conflict)?;
+    for item in &plan.items {
         match classify(item) {
-            Some((ResourceKind::Node, _)) => item.record = records.remove(&item.id),
             Some((ResourceKind::Cvlan, Action::Create)) => {
-                let mut tokens = scratch.tenant(tenant)?.tokens.values();
+                let mut tokens = lookup.tenant.tokens.values();
                 if tokens.any(|it| it.cvlan.text() == item.id && it.uses < it.max_uses) {
                     let detail = "its unexpired tokens can enrol machines again";
                     notes.push(note(item, "", "tokens_usable", detail));
@@ -177,6 +175,6 @@ pub fn plan_revert(
             _ => {}
         }
     }
-    notes.append(&mut kept);
-    Ok(Plan { items, notes })
+    plan.notes.extend(notes.into_iter().chain(kept));
+    Ok(plan)
 }

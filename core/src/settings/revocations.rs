@@ -1,206 +1,291 @@
-//! Keeps the revocations of nodes out of a revert.
+//! Keeps revocations out of change sets. Files, reverts and rollbacks all pass here, and differ only in what they name.
 //!
-//! Two states do not show that a deleted node was revoked before its deletion. So the events between them are read too.
+//! ```text
+//!  change set ─► the ledger's entries that it would undo ─► named? ─► no ─► left out, with a note
+//!                                                                └─► yes ─► listed in the set; the leader checks that again
+//! ```
 
-use crate::event::tenant_of;
-use crate::id::TenantId;
-use crate::nouns::node::subject_of;
+use crate::rejection::Rejection;
 use crate::settings::fields::{Action, ResourceKind};
+use crate::settings::plan::Plan;
+use crate::settings::resource::{Lookup, new_value};
+use crate::settings::step::label;
 use crate::settings::step::note;
 use crate::state::Status;
+use crate::state::ledger::{Entry, EntryKind};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_proto::v1::{
-    self, ChangeNote, Event, FieldChange, ResourceChange, event::Body, node_event::Kind,
-};
-use std::collections::BTreeMap;
+use cvlan_proto::v1;
+use cvlan_proto::v1::{ChangeNote, ResourceChange};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
 
-/// The code of a note about a revocation that stays.
-const REVOCATION_KEPT: &str = "revocation_kept";
+/// Maximum number of notes about restrictions. Each revocation has its note.
+const RESTRICTION_NOTES_MAX: usize = 1_000;
 
-/// The revocations since a moment, of the nodes to which a revert would give access.
-pub struct Revocations {
-    tenant: TenantId,
-    /// By node id.
-    nodes: BTreeMap<String, NodeHistory>,
+/// What a change set does about an entry that it would undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Keep,
+    /// The entry is undone, with a note.
+    Undo,
+    /// Undoing the entry is the purpose of the command, so it needs no note.
+    Named,
 }
 
-/// The last of a node's changes since the moment.
-#[derive(Default)]
-struct NodeHistory {
-    /// The origin of the event that disabled the node, unless it was enabled again.
-    disabled: Option<String>,
-    /// That origin before the last restore, and the command of the restore.
-    before_restore: Option<(String, String)>,
-    new_key: Option<NewKey>,
-    owner_id: Option<String>,
+/// What the caller of `apply` or `revert` has asked for.
+#[derive(Clone, Debug, Default)]
+pub struct Intent {
+    /// The events that the command itself names.
+    pub events: Range<u64>,
+    pub undoes_all: bool,
+    /// The nodes and users whose revocations are undone.
+    pub subjects: BTreeSet<String>,
+    pub keeps_restrictions: bool,
 }
 
-struct NewKey {
-    key: Vec<u8>,
-    config: Option<v1::DeviceConfig>,
-    origin: String,
-}
+impl Intent {
+    /// Reads the fields `undoRevocations` and `keepRestrictions`.
+    pub fn parse(
+        undone: Option<cvlan_proto::StringList>,
+        keeps_restrictions: bool,
+    ) -> Result<Self, &'static str> {
+        let mut intent = Self { keeps_restrictions, ..Self::default() };
+        for text in Vec::from(undone.unwrap_or_default()) {
+            match text.parse::<uuid::Uuid>() {
+                Ok(id) => intent.subjects.extend([id.to_string()]),
+                Err(_) if text == "all" => intent.undoes_all = true,
+                Err(_) => {
+                    return Err("`undoRevocations` takes the ids of nodes and users, or `all`");
+                }
+            }
+        }
+        Ok(intent)
+    }
 
-impl Revocations {
-    /// `wanted` is `diff(now, then)`. Pass every event after `then` to [`Self::observe`], in order.
-    pub fn new<'c>(tenant: TenantId, wanted: impl IntoIterator<Item = &'c ResourceChange>) -> Self {
-        let may_grant = |change: &&ResourceChange| {
-            change.kind == ResourceKind::Node.as_str()
-                && (is_restore(change)
-                    || change.fields.iter().any(|it| enables(it) || sets_key(it)))
+    pub fn naming_all() -> Self {
+        Self { events: 0..u64::MAX, ..Self::default() }
+    }
+
+    pub fn verdict(&self, entry: &Entry) -> Verdict {
+        let is_undone = match entry.is_revocation() {
+            true => self.undoes_all || self.subjects.contains(&entry.key.subject),
+            false => !self.keeps_restrictions,
         };
-        let ids = wanted.into_iter().filter(may_grant).map(|change| change.id.clone());
-        Self { tenant, nodes: ids.map(|id| (id, NodeHistory::default())).collect() }
-    }
-
-    /// For the revert of one command, which names its own revocations. A node that it deleted may have been restored, revoked
-    /// and deleted again.
-    pub fn of_restores(tenant: TenantId, wanted: &[ResourceChange]) -> Self {
-        Self::new(tenant, wanted.iter().filter(|change| is_restore(change)))
-    }
-
-    /// Returns false if no event could matter.
-    pub fn needs_events(&self) -> bool {
-        !self.nodes.is_empty()
-    }
-
-    pub fn observe(&mut self, event: &Event) {
-        let Some(Body::Node(v1::NodeEvent { kind: Some(kind) })) = &event.body else { return };
-        if tenant_of(event) == self.tenant
-            && let Some(history) = self.nodes.get_mut(subject_of(kind))
-        {
-            history.record(kind, event);
+        match (self.events.contains(&entry.seq.0), is_undone) {
+            (true, _) => Verdict::Named,
+            (false, true) => Verdict::Undo,
+            (false, false) => Verdict::Keep,
         }
     }
+}
 
-    /// Edits the changes so that the revocations stay, and returns a note for each. `is_named` selects the ids of the
-    /// nodes whose revocations the caller asked to undo.
-    pub fn keep_revoked(
-        &self,
-        wanted: &mut Vec<ResourceChange>,
-        is_named: impl Fn(&str) -> bool,
-    ) -> Vec<ChangeNote> {
-        let mut notes = Vec::new();
-        for change in wanted.iter_mut() {
-            let Some(history) = self.nodes.get(&change.id) else { continue };
-            // Naming a node does not name the revocation of its owner.
-            history.keep_owner(change);
-            if !is_named(&change.id) {
-                notes.extend(history.keep_disabled(change));
-                notes.extend(history.keep_key(change));
+/// The entries of the ledger that a change would undo.
+pub fn undone_by(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
+    ResourceKind::parse(&change.kind)
+        .map(|kind| (kind.resource().undoes)(lookup, change))
+        .unwrap_or_default()
+}
+
+/// Rejects a set that would undo a revocation that it does not list, such as one that followed a saved plan.
+pub(crate) fn check_named(lookup: Lookup<'_>, set: &v1::ChangeSet) -> Result<(), Rejection> {
+    let named: BTreeSet<u64> = set.basis.iter().flat_map(|it| &it.undone).copied().collect();
+    // The planner may know the real event of an entry that precedes the ledger.
+    let is_unnamed = |entry: &&Arc<Entry>| {
+        entry.is_revocation() && !entry.author.is_empty() && !named.contains(&entry.seq.0)
+    };
+    for item in &set.items {
+        if let Some(entry) = undone_by(lookup, item).iter().find(is_unnamed) {
+            let detail = format!(
+                "{}: this would undo a revocation that the plan did not show ({}); nothing was applied, so plan again",
+                label(item),
+                entry.origin()
+            );
+            return Err(Rejection::conflict("change_conflict", detail));
+        }
+    }
+    Ok(())
+}
+
+impl Plan {
+    /// Edits the items so that the entries stay which `verdict` keeps. Other items may depend on what is left out: see
+    /// [`Plan::reduce`].
+    pub fn reviewed(
+        lookup: Lookup<'_>,
+        items: Vec<ResourceChange>,
+        verdict: impl Fn(&Entry) -> Verdict,
+    ) -> Self {
+        let mut plan = Self::default();
+        let mut restrictions = Vec::new();
+        let mut absent = BTreeSet::new();
+        for mut item in items {
+            restore_last_owner(lookup, &mut item);
+            let judged: Vec<_> =
+                undone_by(lookup, &item).into_iter().map(|it| (verdict(&it), it)).collect();
+            let kept: Vec<&Entry> =
+                judged.iter().filter(|(it, _)| *it == Verdict::Keep).map(|(_, it)| &**it).collect();
+            withhold(lookup, &mut item, &kept);
+
+            let is_dropped = item.fields.is_empty();
+            let mut noted = BTreeSet::new();
+            for (verdict, entry) in
+                judged.iter().filter(|(it, _)| *it == Verdict::Keep || !is_dropped)
+            {
+                if *verdict != Verdict::Keep && entry.is_revocation() {
+                    plan.basis.undone.push(entry.seq.0);
+                }
+                if *verdict != Verdict::Named && noted.insert((entry.seq, entry.key.kind)) {
+                    let notes =
+                        if entry.is_revocation() { &mut plan.notes } else { &mut restrictions };
+                    notes.push(describe(&item, entry, *verdict));
+                }
+            }
+            if !is_dropped {
+                plan.items.push(item);
+            } else if item.action == Action::Create.as_str() {
+                absent.insert(item.id);
             }
         }
 
-        wanted.retain(|change| !change.fields.is_empty());
-        notes
+        plan.items.retain_mut(|item| omit_absent_nodes(item, &absent));
+        plan.notes.extend(truncate(restrictions));
+        plan
     }
 }
 
-impl NodeHistory {
-    fn record(&mut self, kind: &Kind, event: &Event) {
-        let owner = |id: &String| (!id.is_empty()).then(|| id.clone());
-        match kind {
-            // An earlier revert restored the node. If it stayed disabled, the next event disables it.
-            Kind::Created(created) => {
-                self.before_restore = self.disabled.take().zip(Some(event.command_id.clone()));
-                self.owner_id = created.authorization.as_ref().and_then(|it| owner(&it.owner_id));
-                if let Some(new_key) = &mut self.new_key {
-                    new_key.key.clone_from(&created.wg_public_key);
+fn truncate(mut notes: Vec<ChangeNote>) -> Vec<ChangeNote> {
+    let omitted = notes.len().saturating_sub(RESTRICTION_NOTES_MAX);
+    notes.truncate(RESTRICTION_NOTES_MAX);
+    if let Some(last) = notes.last_mut().filter(|_| omitted > 0) {
+        last.detail += &format!("; {omitted} more restrictions are not shown");
+    }
+    notes
+}
+
+/// A restored node gets its last owner, and so stays cut off if that user is disabled. No option changes that.
+fn restore_last_owner(lookup: Lookup<'_>, item: &mut ResourceChange) {
+    if item.record.is_none() {
+        return;
+    }
+    let owned = undone_by(lookup, item)
+        .into_iter()
+        .filter(|it| it.key.kind == EntryKind::Owned)
+        .max_by_key(|it| it.seq);
+    if let Some((owned, record)) = owned.zip(item.record.as_mut()) {
+        record.authorization.get_or_insert_default().owner_id.clone_from(&owned.key.detail);
+    }
+}
+
+/// An item that ends without fields is left out.
+fn withhold(lookup: Lookup<'_>, item: &mut ResourceChange, kept: &[&Entry]) {
+    let is_update = item.action == Action::Update.as_str();
+    let is_restore = !is_update && item.record.is_some();
+    let mut members = BTreeSet::new();
+    for entry in kept {
+        match entry.key.kind {
+            EntryKind::MemberRemoved => members.extend([entry.key.detail.clone()]),
+            EntryKind::Disabled if is_restore => {
+                set_value(item, "status", Status::Disabled.as_str())
+            }
+            EntryKind::KeyReplaced if is_restore => {
+                if restore_last_key(lookup, item).is_none() {
+                    item.fields.clear();
                 }
             }
-            Kind::Updated(updated) => {
-                if let Some(status) = &updated.status {
-                    let carried =
-                        self.before_restore.take().filter(|(_, id)| *id == event.command_id);
-                    let origin =
-                        carried.map_or_else(|| describe_origin(event), |(origin, _)| origin);
-                    self.disabled = (status != Status::Active.as_str()).then_some(origin);
-                }
+            kind if is_update && !field_of(kind).is_empty() => {
+                item.fields.retain(|it| it.field != field_of(kind));
+                item.record.take_if(|_| kind == EntryKind::KeyReplaced);
             }
-            Kind::ConfigIssued(issued) => {
-                if let Some(key) = issued.wg_public_key.clone() {
-                    self.new_key =
-                        Some(NewKey { key, config: None, origin: describe_origin(event) });
-                }
-                if let Some(new_key) = &mut self.new_key {
-                    new_key.config.clone_from(&issued.config);
-                }
-            }
-            Kind::OwnerChanged(changed) => self.owner_id = owner(&changed.owner_id),
-            // No revert undoes a replacement or an expiry: see `node.rs`.
-            Kind::Replaced(_) | Kind::KeyExpired(_) => {}
-            Kind::Deleted(_)
-            | Kind::EndpointsChanged(_)
-            | Kind::TagsChanged(_)
-            | Kind::Approved(_)
-            | Kind::KeyRenewed(_)
-            | Kind::AddressChanged(_) => {}
+            _ => item.fields.clear(),
         }
     }
+    omit_members(item, &members);
+}
 
-    /// A restored node gets its last owner, and so stays cut off if that user is disabled.
-    fn keep_owner(&self, change: &mut ResourceChange) {
-        if is_restore(change)
-            && let Some(owner_id) = &self.owner_id
-            && let Some(record) = &mut change.record
-        {
-            record.authorization.get_or_insert_default().owner_id.clone_from(owner_id);
-        }
-    }
-
-    fn keep_disabled(&self, change: &mut ResourceChange) -> Option<ChangeNote> {
-        let origin = self.disabled.as_deref();
-        let is_restore = is_restore(change);
-        let field = change.fields.iter_mut().find(|it| enables(it))?;
-        if is_restore {
-            origin?;
-            field.after = vec![Status::Disabled.as_str().to_owned()];
-        } else {
-            change.fields.retain(|it| !enables(it));
-        }
-
-        let detail = format!("it stays disabled{}", origin.unwrap_or_default());
-        Some(note(change, "status", REVOCATION_KEPT, &detail))
-    }
-
-    fn keep_key(&self, change: &mut ResourceChange) -> Option<ChangeNote> {
-        let is_restore = is_restore(change);
-        let field = change.fields.iter_mut().find(|it| sets_key(it))?;
-        if is_restore {
-            let record = change.record.as_mut()?;
-            let new_key = self.new_key.as_ref().filter(|it| it.key != record.wg_public_key)?;
-            field.after = vec![BASE64.encode(&new_key.key)];
-            record.wg_public_key.clone_from(&new_key.key);
-            record.config.clone_from(&new_key.config);
-        } else {
-            change.fields.retain(|it| !sets_key(it));
-            change.record = None;
-        }
-
-        let origin = self.new_key.as_ref().map_or("", |it| &it.origin);
-        Some(note(change, "key", REVOCATION_KEPT, &format!("it keeps its new key{origin}")))
+fn set_value(item: &mut ResourceChange, field: &str, value: &str) {
+    if let Some(field) = item.fields.iter_mut().find(|it| it.field == field) {
+        field.after = vec![value.to_owned()];
     }
 }
 
-fn is_restore(change: &ResourceChange) -> bool {
-    change.action == Action::Create.as_str()
+/// Restores a device with the key that it had when it was deleted.
+fn restore_last_key(lookup: Lookup<'_>, item: &mut ResourceChange) -> Option<()> {
+    let deleted = lookup
+        .tenant
+        .ledger
+        .of_subject(item.id.clone())
+        .find(|it| matches!(it.key.kind, EntryKind::Deleted | EntryKind::Lost))?;
+    let record = item.record.as_mut()?;
+    record.wg_public_key = BASE64.decode(&deleted.key.detail).ok()?;
+    record.config = deleted.config.as_deref().cloned();
+    set_value(item, "key", &deleted.key.detail);
+    Some(())
 }
 
-fn enables(field: &FieldChange) -> bool {
-    field.field == "status" && field.after == [Status::Active.as_str()]
-}
-
-fn sets_key(field: &FieldChange) -> bool {
-    field.field == "key" && !field.after.is_empty()
-}
-
-/// `; event 12 by ann, reason: stolen`
-fn describe_origin(event: &Event) -> String {
-    let actor = event.actor.clone().unwrap_or_default();
-    let author = if actor.name.is_empty() { actor.kind } else { actor.name };
-    match event.reason.as_str() {
-        "" => format!("; event {} by {author}", event.seq),
-        reason => format!("; event {} by {author}, reason: {reason}", event.seq),
+fn omit_members(item: &mut ResourceChange, ids: &BTreeSet<String>) {
+    let Some(kind) = ResourceKind::parse(&item.kind).filter(|_| !ids.is_empty()) else { return };
+    for field in
+        item.fields.iter_mut().filter(|it| it.is_set && kind.field(&it.field).refers_to.is_some())
+    {
+        field.after.retain(|id| !ids.contains(id));
     }
+    item.fields.retain(|it| !it.before.is_empty() || !it.after.is_empty());
+}
+
+/// A node that stays deleted joins no group, and gets no route. Returns false if nothing is left of the item.
+fn omit_absent_nodes(item: &mut ResourceChange, absent: &BTreeSet<String>) -> bool {
+    omit_members(item, absent);
+    !item.fields.is_empty() && !absent.contains(new_value(item, "via"))
+}
+
+/// The field that undoes an entry; empty if the whole item does.
+fn field_of(kind: EntryKind) -> &'static str {
+    match kind {
+        EntryKind::Disabled => "status",
+        EntryKind::KeyReplaced => "key",
+        EntryKind::Demoted => "role",
+        EntryKind::UserDisabled => "disabled",
+        _ => "",
+    }
+}
+
+/// The note about an entry that stays.
+pub fn note_kept(item: &ResourceChange, entry: &Entry) -> ChangeNote {
+    describe(item, entry, Verdict::Keep)
+}
+
+fn describe(item: &ResourceChange, entry: &Entry, verdict: Verdict) -> ChangeNote {
+    let is_absent = item.action == Action::Create.as_str() && item.fields.is_empty();
+    let (kept, undone) = match entry.key.kind {
+        EntryKind::Disabled if is_absent => ("it was disabled, so it stays deleted", ""),
+        EntryKind::KeyReplaced if is_absent => ("this key was replaced, so it stays deleted", ""),
+        EntryKind::Disabled | EntryKind::UserDisabled => {
+            ("it stays disabled", "it was disabled, and is enabled again")
+        }
+        EntryKind::KeyReplaced => ("it keeps its new key", "its replaced key works again"),
+        EntryKind::Lost => {
+            ("it was lost or stolen, so it stays deleted", "it was lost or stolen, and is restored")
+        }
+        EntryKind::Owned => {
+            ("it belonged to a user, so it stays deleted", "it is created without its last owner")
+        }
+        EntryKind::Demoted => ("it keeps its lower role", "its lowered role is raised again"),
+        EntryKind::MemberRemoved => ("removed members stay out", "removed members are added again"),
+        EntryKind::DenyAdded => ("this deny stays", "this deny is deleted or overwritten"),
+        _ => ("it stays deleted", "it was deleted, and is created again"),
+    };
+    let (code, text) = match (entry.is_revocation(), verdict == Verdict::Keep) {
+        (true, true) => ("revocation_kept", kept),
+        (true, false) => ("revocation_undone", undone),
+        (false, true) => ("restriction_kept", kept),
+        (false, false) => ("restriction_undone", undone),
+    };
+    let mut note =
+        note(item, field_of(entry.key.kind), code, &format!("{text}; {}", entry.origin()));
+    // `undoRevocations` takes this id.
+    if entry.is_revocation() {
+        note.id.clone_from(&entry.key.subject);
+    }
+    note
 }

@@ -1,7 +1,7 @@
 //! Checks each item of a change set against the current settings, and turns it into a step to execute.
 
 use crate::rejection::Rejection;
-use crate::settings::fields::{Action, Fields, ResourceKind, is_same, subtract};
+use crate::settings::fields::{Action, Fields, ResourceKind, subtract};
 use cvlan_proto::v1::{ChangeNote, FieldChange, ResourceChange};
 
 /// What happens if a field no longer has its `before` value, or a noun rejects an item.
@@ -96,7 +96,8 @@ pub(super) fn resolve<'a>(
         item.fields.iter().for_each(|field| expected.set(&field.field, field.before.clone()));
         let mut changed = expected.compare(&current, kind);
         // A new description must not keep a route whose rollback ends a lockout.
-        changed.retain(|it| on_conflict == OnConflict::Reject || it.field != "description");
+        changed
+            .retain(|it| on_conflict == OnConflict::Reject || !kind.field(&it.field).is_incidental);
         changed.retain(|it| {
             it.field != "nodes" || !it.after.is_empty() || !it.before.iter().all(&is_gone)
         });
@@ -138,7 +139,9 @@ fn merge(
                 let missing = subtract(before, value);
                 (missing.iter().all(has_left) && subtract(after, value) == *after, true)
             }
-            false => (is_same(field, value, before), is_same(field, value, after)),
+            false => {
+                (kind.field(field).is_same(value, before), kind.field(field).is_same(value, after))
+            }
         };
         if !is_expected {
             conflicts.push(conflict(field, "was changed", is_done));
@@ -172,9 +175,12 @@ pub(super) fn label(item: &ResourceChange) -> String {
 }
 
 pub(super) fn not_restorable(kind: ResourceKind) -> Rejection {
-    let noun = kind.as_str().replace("api_key", "API key");
+    let noun = kind.resource().title;
     let detail = match kind {
         ResourceKind::Tenant => "a tenant is not restored or deleted by a revert".to_owned(),
+        _ if kind.resource().is_read_only => {
+            format!("the {noun} is not restored; `cvlanctl diff` shows its earlier settings")
+        }
         _ => format!("a deleted {noun} has a secret, so it is not restored; create a new one"),
     };
     Rejection::conflict("not_restorable", detail)

@@ -37,12 +37,20 @@ pub(super) fn apply_as(
     tenant: TenantId,
     plan: &Plan,
 ) -> Result<(), Rejection> {
-    let (origin, set) = (Origin::RevertTo(Seq(1)), v1::ChangeSet { items: plan.items.clone() });
+    let (origin, set) = (Origin::RevertTo(Seq(1)), plan.to_set());
     w.when(actor, Command::Change(ChangeCommand::Apply { tenant, origin, set })).map(drop)
 }
 
 pub(super) fn plan(w: &World, wanted: Vec<v1::ResourceChange>, scope: RevertScope) -> Plan {
-    plan_revert(&w.state, &context(w), tenant(1), wanted, scope).unwrap()
+    plan_revert(
+        &w.state,
+        &context(w),
+        tenant(1),
+        wanted,
+        scope,
+        &crate::settings::Intent::naming_all(),
+    )
+    .unwrap()
 }
 
 /// Executes the revert, and returns its notes as `name field code`.
@@ -324,7 +332,7 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
             seq: 0,
             now_ms: 1 << 40,
             clock_ms: None,
-            level: crate::rules::LEVEL_8,
+            level: crate::rules::LEVEL_9,
         };
         let mut generator = Generator::new(seed);
         generator.weights[KINDS.len() - 1] = 60;
@@ -344,7 +352,15 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
         let tenants = then.tenants.keys().filter(|id| w.state.tenants.contains_key(*id));
         for id in tenants.copied().collect::<Vec<_>>() {
             let (now, scope) = (w.state.clone(), RevertScope::Tenant { prune: true });
-            let plan = plan_revert(&now, &context(&w), id, diff(&now, &then, id), scope).unwrap();
+            let plan = plan_revert(
+                &now,
+                &context(&w),
+                id,
+                diff(&now, &then, id),
+                scope,
+                &crate::settings::Intent::naming_all(),
+            )
+            .unwrap();
             apply_as(&mut w, Actor::System, id, &plan).unwrap_or_else(|e| panic!("{seed}: {e}"));
             let fields = |changes: Vec<v1::ResourceChange>| -> Vec<_> {
                 changes.into_iter().map(|it| (it.id, it.action, it.fields)).collect()

@@ -1,6 +1,7 @@
 //! The API key record, and its lookup by id, by name and by secret hash.
 
 use crate::auth::role::Role;
+use crate::auth::scope::Scopes;
 use crate::id::{ApiKeyId, Seq, TenantId, UserId};
 use imbl::OrdMap;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ pub struct ApiKey {
     /// Unique in its tenant.
     pub name: Arc<str>,
     pub role: Role,
+    pub scopes: Scopes,
     /// Hash of the secret; zeros for a trust.
     pub secret_hash: [u8; 32],
     /// Set if the key is a trust, which has no secret.

@@ -26,6 +26,7 @@ pub(crate) mod authorization;
 pub mod change_index;
 pub(crate) mod fault;
 pub(crate) mod group;
+pub mod ledger;
 pub mod name_table;
 pub(crate) mod pending_change;
 pub(crate) mod provider;
@@ -52,6 +53,7 @@ use crate::policy::rule::Policy;
 use crate::state::api_key::ApiKeys;
 use crate::state::change_index::ChangeIndex;
 use crate::state::fault::Fault;
+use crate::state::ledger::Ledger;
 use crate::state::name_table::NameTable;
 use crate::state::pending_change::PendingChange;
 use crate::state::provider::{Identity, Provider};
@@ -162,6 +164,8 @@ pub struct TenantState {
     pub rollouts: Vec<Arc<Rollout>>,
     /// Oldest first; see [`crate::change::PENDING_CHANGES_MAX`].
     pub pending_changes: Vec<Arc<PendingChange>>,
+    /// Revocations, and the other changes that a stale file or a revert could undo unnoticed.
+    pub ledger: Arc<Ledger>,
 }
 
 impl TenantState {
@@ -196,6 +200,7 @@ impl TenantState {
             policy: None,
             rollouts: Vec::new(),
             pending_changes: Vec::new(),
+            ledger: Arc::default(),
         }
     }
 

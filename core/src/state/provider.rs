@@ -148,6 +148,8 @@ pub struct Identity {
     pub is_disabled_by_provisioning: bool,
     /// Set by a SCIM DELETE. The user is disabled, and SCIM hides the user.
     pub is_deleted: bool,
+    /// The user is disabled only because the provider's settings do not admit the user.
+    pub is_not_admitted: bool,
 }
 
 impl Identity {
@@ -165,6 +167,7 @@ impl Identity {
             name_hash: identity.name_hash().into(),
             is_disabled_by_provisioning: identity.disabled_by_provisioning(),
             is_deleted: identity.deleted(),
+            is_not_admitted: identity.not_admitted(),
         }
     }
 
@@ -177,26 +180,52 @@ impl Identity {
             name_hash: (!self.name_hash.is_empty()).then(|| self.name_hash.to_string()),
             disabled_by_provisioning: self.is_disabled_by_provisioning.then_some(true),
             deleted: self.is_deleted.then_some(true),
+            not_admitted: self.is_not_admitted.then_some(true),
         }
     }
 }
 
 /// The group at a provider that a group mirrors. The provider exists, in the group's tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupSource {
     pub provider: ProviderId,
     /// A value of the groups claim, or the name of a provisioned group.
     pub value: Arc<str>,
+    /// A group has one writer: the directory if this is set, and logins otherwise.
+    pub is_provisioned: bool,
+    /// The SCIM `externalId`. Entra's groups claim has this id instead of the name.
+    pub external_id: Arc<str>,
 }
 
 impl GroupSource {
     /// Returns `None` for the empty message, which removes a source.
     pub fn from_proto(source: &v1::GroupSource) -> Option<Self> {
         let provider = ProviderId::of(&source.provider_id);
-        (!provider.is_nil()).then(|| Self { provider, value: source.value.as_str().into() })
+        (!provider.is_nil()).then(|| Self {
+            provider,
+            value: source.value.as_str().into(),
+            is_provisioned: source.provisioned(),
+            external_id: source.external_id().into(),
+        })
     }
 
     pub fn to_proto(&self) -> v1::GroupSource {
-        v1::GroupSource { provider_id: self.provider.text(), value: self.value.to_string() }
+        v1::GroupSource {
+            provider_id: self.provider.text(),
+            value: self.value.to_string(),
+            provisioned: self.is_provisioned.then_some(true),
+            external_id: (!self.external_id.is_empty()).then(|| self.external_id.to_string()),
+        }
+    }
+
+    pub(crate) fn is_same_group(&self, other: &Self) -> bool {
+        self.provider == other.provider && self.value == other.value
+    }
+
+    /// Returns true if a role mapping or an allowed group means this group.
+    pub(crate) fn is_named(&self, value: &str) -> bool {
+        !value.is_empty()
+            && (self.value.eq_ignore_ascii_case(value)
+                || self.external_id.eq_ignore_ascii_case(value))
     }
 }

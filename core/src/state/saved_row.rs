@@ -3,9 +3,11 @@
 
 use crate::id::TenantId;
 use crate::machine::Unreadable;
+use crate::state::ledger::Ledger;
 use crate::state::{State, TenantState};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{SavedRow, saved_row::Row};
+use std::sync::Arc;
 use uuid::Uuid;
 
 /// Encodes rows with a length prefix and passes on their bytes.
@@ -60,4 +62,8 @@ pub(crate) fn array<const N: usize>(bytes: &[u8]) -> Result<[u8; N], Unreadable>
 /// The tenant that a row belongs to.
 pub(crate) fn tenant(state: &mut State, id: TenantId) -> Result<&mut TenantState, Unreadable> {
     state.tenant_mut(id).ok_or_else(|| corrupt("a row precedes its tenant's row"))
+}
+
+pub(crate) fn ledger(state: &mut State, id: TenantId) -> Result<&mut Ledger, Unreadable> {
+    Ok(Arc::make_mut(&mut tenant(state, id)?.ledger))
 }

@@ -92,19 +92,27 @@ impl World {
         self.when_meta(Meta { actor, ..Meta::default() }, command)
     }
 
-    pub fn when_meta(&mut self, meta: Meta, command: Command) -> Result<Vec<Event>, Rejection> {
-        let ctx = Context {
+    pub fn when_meta(&mut self, mut meta: Meta, command: Command) -> Result<Vec<Event>, Rejection> {
+        if meta.id.is_nil() {
+            meta.id.0 = Uuid::from_u128(u128::from(self.seq) + 1);
+        }
+        let ctx = self.context();
+        let events = Rules::decide(&self.state, &ctx, &CommandEnvelope { meta, command })?;
+        self.seq += events.len() as u64;
+        events.iter().for_each(|e| Rules::apply(&mut self.state, e));
+        Ok(events)
+    }
+
+    /// The context of the next command.
+    pub fn context(&self) -> Context {
+        Context {
             epoch: Epoch([1; 16]),
             next_seq: Seq(self.seq + 1),
             time_ms: self.now_ms,
             clock_ms: self.clock_ms.unwrap_or(self.now_ms),
             level: self.level,
             supported_level: Rules::LEVEL,
-        };
-        let events = Rules::decide(&self.state, &ctx, &CommandEnvelope { meta, command })?;
-        self.seq += events.len() as u64;
-        events.iter().for_each(|e| Rules::apply(&mut self.state, e));
-        Ok(events)
+        }
     }
 
     pub fn ok(&mut self, command: Command) -> Vec<Event> {

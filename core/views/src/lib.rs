@@ -7,6 +7,10 @@
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
+pub mod access_warning;
 pub mod consequence;
 pub mod document;
 pub mod sentence;
+
+#[cfg(test)]
+mod invariant_tests;

@@ -23,6 +23,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 mod data_owner;
+mod lost_revocations;
 mod offline;
 mod ready;
 mod service_user;
@@ -151,6 +152,10 @@ procedure.")]
         /// backup
         #[arg(long, value_name = "FILE")]
         voters: Option<PathBuf>,
+        /// List the revocations that the backup lacks. FILE is a newer `cvlanctl log export`, a file sink, or the output of
+        /// `cvlan-api log events`
+        #[arg(long, value_name = "FILE")]
+        newer: Option<PathBuf>,
     },
     /// Check whether the controller with these settings is ready: exit status 0, or 1 with the
     /// reason. For container health checks
@@ -335,8 +340,8 @@ fn run(cli: Cli, options: Options) -> anyhow::Result<ExitCode> {
             Some(Sub::Config { what: ConfigSub::Check }) => check_config(&options),
             Some(Sub::Ready) => ready::check(options.metrics_listen).await,
             Some(Sub::TestWebhooks) => test_webhooks::run(&options.sinks).await,
-            Some(Sub::Restore { from, keys, voters }) => {
-                offline::restore(&options, &from, &keys, voters.as_deref()).await
+            Some(Sub::Restore { from, keys, voters, newer }) => {
+                offline::restore(&options, &from, &keys, voters.as_deref(), newer.as_deref()).await
             }
             Some(Sub::Rebuild { yes, from }) => offline::rebuild(&options, &from, yes).await,
             Some(Sub::Log { what: LogSub::Verify { .. } }) => {

@@ -2,6 +2,7 @@
 //! controller.
 
 use crate::data_owner::{DataOwner, reject_symlinks};
+use crate::lost_revocations;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use cvlan_api::base::clock::now_ms;
@@ -317,7 +318,9 @@ pub async fn restore(
     from: &Path,
     keys: &Path,
     voters: Option<&Path>,
+    newer: Option<&Path>,
 ) -> anyhow::Result<ExitCode> {
+    newer.map(lost_revocations::check_readable).transpose()?;
     let voter_keys = verifiers(voters)?;
     let data = &options.data_dir;
     // The backup and the keys may be readable only by root, so this command keeps its privileges.
@@ -349,6 +352,18 @@ pub async fn restore(
     }
     println!("signed by   {signed}");
     println!("restored    member {member} as the only member, in epoch {}", restored.epoch);
+    println!(
+        "WARNING     revocations after event {} are lost: nodes, users and keys that were revoked since have access again",
+        backup.events
+    );
+    match newer {
+        Some(path) => lost_revocations::list(path, restored.state.clone(), backup.events)?
+            .iter()
+            .for_each(|line| println!("{line}")),
+        None => println!(
+            "            repeat them after the start; `restore --newer FILE` lists them from a newer export or log"
+        ),
+    }
     println!(
         "now         start cvlan-api --data-dir {} with that member's settings, then run \
          `cvlanctl cluster add`",

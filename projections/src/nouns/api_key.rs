@@ -86,6 +86,8 @@ pub(crate) fn read(r: &mut Reader<'_>, now_ms: u64) -> Result<v1::ApiKey, Error>
         created_at: r.time()?,
         created_by: None,
         trust: None,
+        scopes: None,
+        creator_offboarded: None,
         revision: r.number()?,
     })
 }

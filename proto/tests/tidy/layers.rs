@@ -70,7 +70,7 @@ const CRATES: [Layers; 12] = [
     Layers {
         sources: "core/src",
         layers: &[
-            &["install_command", "meta", "moment", "proto_serde"],
+            &["install_command", "meta", "moment", "named_enum", "proto_serde"],
             &["event"],
             // The state holds types of the nouns and of the policy, so they share a layer.
             &[
@@ -85,7 +85,7 @@ const CRATES: [Layers; 12] = [
                 "state",
                 "sync/ipv6_off",
             ],
-            &["auth/events", "event_level", "fold", "redact", "state/snapshot"],
+            &["auth/events", "event_level", "fold", "ledger_fold", "redact", "state/snapshot"],
             &["log", "settings", "sync"],
             &["change"],
             &["rules"],

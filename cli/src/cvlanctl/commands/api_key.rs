@@ -12,6 +12,8 @@ use crate::output::print::{
     Column, Format, Names, Noun, document, lines, print_message, text, time,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use cvlan_proto::StringList;
+use cvlan_proto::v1::ApiKeyCreateRequest;
 use serde_json::{Value, json};
 
 /// API key subcommands.
@@ -53,6 +55,7 @@ pub enum Verb {
 #[command(after_help = "\
 Examples:
   cvlanctl -t acme api-key create ci --role member --expires 90d
+  cvlanctl api-key create scim --role tenantadmin --scope provision:corp
   cvlanctl api-key create audit --global --role auditor -o name > audit.key
 
 The key is shown only once. In a script:
@@ -67,11 +70,42 @@ pub struct Create {
     /// Role granted to the key
     #[arg(long, value_enum)]
     role: Role,
+    #[command(flatten)]
+    scopes: Scopes,
     /// Lifetime of the key, at most a year: 12h, 7d, 90d
     #[arg(long, value_name = "TIME", default_value = "90d", value_parser = parse_seconds)]
     expires: u64,
     #[command(flatten)]
     whose: KeyScope,
+}
+
+/// The scopes of a new key or trust.
+#[derive(Args)]
+pub struct Scopes {
+    /// Limit the role: network, users, or provision:PROVIDER for SCIM and `user sync`; repeatable [default: the whole role]
+    #[arg(long, value_name = "SCOPE", value_delimiter = ',', requires = "role")]
+    scope: Vec<String>,
+}
+
+impl Scopes {
+    /// Warns if the key could create administrators.
+    pub fn for_role(&self, role: &str) -> Option<StringList> {
+        if self.scope.is_empty() && role == "tenantadmin" {
+            print_message(
+                "warning: without --scope, its holder can create administrators who outlive it; most scripts need only --scope network",
+            );
+        }
+        (!self.scope.is_empty()).then(|| self.scope.clone().into())
+    }
+}
+
+fn maker(key: &Value) -> String {
+    let is_deleted = key.pointer("/createdBy/deleted") == Some(&Value::Bool(true));
+    if key.get("creatorOffboarded").is_some() && !is_deleted {
+        format!("{} (offboarded)", creator(key))
+    } else {
+        creator(key)
+    }
 }
 
 /// Status of an API key.
@@ -122,11 +156,12 @@ pub const NOUN: Noun = Noun {
         Column { name: "status", wide: false, value: |i, _| text(i, "status") },
         Column { name: "expires", wide: false, value: |i, _| expiry(i) },
         Column { name: "used", wide: false, value: |i, _| time(i, "lastUsedAt") },
-        Column { name: "maker", wide: false, value: |i, _| creator(i) },
+        Column { name: "maker", wide: false, value: |i, _| maker(i) },
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
         Column { name: "tenant", wide: true, value: |i, _| text(i, "tenantId") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "scopes", wide: true, value: |i, _| text(i, "scopes") },
     ],
 };
 
@@ -167,9 +202,14 @@ impl Verb {
 
 impl Create {
     async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
-        let Self { name, role, expires, whose } = self;
+        let Self { name, role, scopes, expires, whose } = self;
         let (tenant_path, role) = (whose.path_prefix(&mut client, global).await?, role.name());
-        let body = json!({"name": name, "role": role, "expiresInSeconds": expires.to_string()});
+        let body = json!(ApiKeyCreateRequest {
+            name: name.clone(),
+            role: role.to_owned(),
+            expires_in_seconds: expires,
+            scopes: scopes.for_role(role)
+        });
         let created = client.post(&format!("{tenant_path}/api-keys"), Some(body)).await?;
         let secret = text(&created, "secret");
         let key = created.get("apiKey").unwrap_or(&Value::Null);

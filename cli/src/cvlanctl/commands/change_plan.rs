@@ -5,22 +5,113 @@ use crate::commands::policy::output::{warn, warnings};
 use crate::commands::policy::query::print_preview;
 use crate::failure::Failure;
 use crate::output::diff::diff_lines;
-use crate::output::print::{Format, document, lines, print_message, sanitize};
+use crate::output::print::{Format, document, is_interactive, lines, print_message, sanitize};
+use crate::output::prompt::ask_yes_no;
+use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_core::settings::Action;
+use cvlan_proto::StringList;
 use cvlan_proto::v1;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Prints the changes, the notes, and who gains and loses access. A summary follows on stderr.
+const REVOCATION_KEPT: &str = "revocation_kept";
+const RESTRICTION_KEPT: &str = "restriction_kept";
+const RESTRICTION_UNDONE: &str = "restriction_undone";
+
+/// The notes that are listed apart, each code with its heading.
+const HEADINGS: [(&str, &str); 4] = [
+    (REVOCATION_KEPT, "Revocations that stay:"),
+    (RESTRICTION_KEPT, "Restrictions that stay:"),
+    ("revocation_undone", "Revocations that this undoes:"),
+    (RESTRICTION_UNDONE, "Restrictions that this undoes:"),
+];
+
+/// What a change may give back.
+#[derive(Args, Clone, Copy)]
+pub struct Safeguards {
+    /// Also enable disabled nodes, restore lost nodes and replaced keys, and raise lowered roles
+    #[arg(long)]
+    undo_revocations: bool,
+    /// Also keep plain deletions, added denies and removed group members
+    #[arg(long)]
+    keep_restrictions: bool,
+    /// Fail if more than N pairs of nodes gain access
+    #[arg(long, value_name = "N")]
+    pub max_gained: Option<u64>,
+}
+
+// An older controller refuses these fields, so they are absent unless they are set.
+impl Safeguards {
+    pub fn undo_revocations(self) -> Option<StringList> {
+        self.undo_revocations.then(|| vec!["all".to_owned()].into())
+    }
+
+    pub fn keep_restrictions(self) -> Option<bool> {
+        self.keep_restrictions.then_some(true)
+    }
+}
+
+/// Returns true if the tenant would still differ from what was asked.
+pub fn keeps_anything(plan: &v1::ChangePlan) -> bool {
+    plan.notes.iter().any(|note| [REVOCATION_KEPT, RESTRICTION_KEPT].contains(&note.code.as_str()))
+}
+
+/// Asks on a terminal about the restrictions that the plan undoes. Returns true if they are to stay.
+pub fn ask_to_keep_restrictions(plan: &v1::ChangePlan, may_ask: bool) -> Result<bool, Failure> {
+    let undone: Vec<_> = plan.notes.iter().filter(|note| note.code == RESTRICTION_UNDONE).collect();
+    if undone.is_empty() || !may_ask || !is_interactive() {
+        return Ok(false);
+    }
+    print_message("This would undo changes that took access away:");
+    undone.iter().for_each(|note| print_message(&note_line(note)));
+    Ok(!ask_yes_no("undo them too")?)
+}
+
+fn print_notes(notes: &[v1::ChangeNote]) -> Result<(), Failure> {
+    lines(
+        notes
+            .iter()
+            .filter(|note| HEADINGS.iter().all(|(code, _)| *code != note.code))
+            .map(note_line),
+    )?;
+    for (code, heading) in HEADINGS {
+        let listed: Vec<_> = notes.iter().filter(|note| note.code == code).map(note_line).collect();
+        if !listed.is_empty() {
+            lines([String::new(), heading.to_owned()].into_iter().chain(listed))?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints the plan, and then warnings on stderr, which a script's log shows in every format.
 pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure> {
+    print_changes(global, plan)?;
+    let count = |code| plan.notes.iter().filter(|note| note.code == code).count();
+    if let count @ 1.. = count(RESTRICTION_UNDONE) {
+        print_message(&format!(
+            "warning: this undoes {}; --keep-restrictions prevents that",
+            plural(count, "restriction")
+        ));
+    }
+    if let count @ 1.. = count(REVOCATION_KEPT) {
+        print_message(&format!(
+            "warning: {} kept; undo one with `cvlanctl revert EVENT`, or all with --undo-revocations",
+            plural(count, "revocation")
+        ));
+    }
+    Ok(())
+}
+
+/// Prints the changes, the notes, and who gains and loses access. A summary follows on stderr.
+fn print_changes(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure> {
     match global.output {
         Format::Json | Format::Yaml => return document(global.output, &to_json(plan)?),
         Format::Name => return lines(plan.changes.iter().map(qualified_name)),
         Format::Table | Format::Wide => {}
     }
     lines(plan.changes.iter().flat_map(diff_lines))?;
-    lines(plan.notes.iter().map(note_line))?;
+    print_notes(&plan.notes)?;
     if let Some(access) = plan.access.as_ref().filter(|_| !plan.changes.is_empty()) {
         if !access.gains.is_empty() || !access.losses.is_empty() {
             lines([String::new()])?;

@@ -1,5 +1,6 @@
 //! The subcommands: one file or directory for each noun.
 
+pub mod access_warning;
 pub mod account;
 pub mod api_key;
 pub mod change_plan;

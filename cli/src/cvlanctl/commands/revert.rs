@@ -3,18 +3,21 @@
 use crate::Global;
 use crate::api::client::Client;
 use crate::clock::{moment, rfc_3339};
-use crate::commands::change_plan::print_plan;
+use crate::commands::change_plan::{Safeguards, ask_to_keep_restrictions, print_plan};
 use crate::failure::Failure;
 use crate::output::print::{Format, is_interactive, print_message, sanitize};
 use crate::output::prompt::confirm;
 use clap::Args;
+use cvlan_core::settings::ResourceKind;
 use cvlan_proto::{Timestamp, v1};
 
 /// The resource types that are followed by a name.
-const NOUNS: [&str; 12] = [
-    "node", "cvlan", "group", "route", "gateway", "site", "name", "domain", "user", "rule",
-    "service", "subnet",
-];
+fn nouns() -> Vec<&'static str> {
+    let kinds = ResourceKind::ALL
+        .iter()
+        .filter(|kind| kind.resource().find.is_some() && **kind != ResourceKind::Policy);
+    kinds.map(|kind| kind.as_str()).collect()
+}
 
 /// `cvlanctl revert`
 #[derive(Args)]
@@ -51,9 +54,8 @@ pub struct Revert {
     /// With --to: also delete resources that were created since, except enrolled machines. Newer rules are always deleted
     #[arg(long, requires = "to")]
     prune: bool,
-    /// Also enable nodes that were disabled since, and restore keys that were replaced
-    #[arg(long)]
-    undo_revocations: bool,
+    #[command(flatten)]
+    safeguards: Safeguards,
     /// Refuse the revert if more than N pairs of nodes lose access
     #[arg(long, value_name = "N")]
     max_lost: Option<u64>,
@@ -67,10 +69,14 @@ pub struct Revert {
 
 impl Revert {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let request = self.request()?;
+        let mut request = self.request()?;
         let mut client = Client::open(global)?;
         let path = format!("{}/revert", client.tenant_path(global).await?);
-        let plan = send(&mut client, &path, &request).await?;
+        let mut plan = send(&mut client, &path, &request).await?;
+        if ask_to_keep_restrictions(&plan, !self.yes && !self.dry_run)? {
+            request.keep_restrictions = Some(true);
+            plan = send(&mut client, &path, &request).await?;
+        }
         let applies = !plan.changes.is_empty() && !self.dry_run && (self.yes || is_interactive());
         // A script gets one document: the result, or the plan if nothing is applied.
         let prints_result =
@@ -79,11 +85,7 @@ impl Revert {
             print_message(&sanitize(&heading(&plan)));
             print_plan(global, &plan)?;
         }
-        if plan.notes.iter().any(|note| note.code == "revocation_kept") {
-            print_message(
-                "revocations stay; undo one with `revert node NAME --to MOMENT`, or all with --undo-revocations",
-            );
-        }
+
         if plan.changes.is_empty() {
             return self.check_nothing_left_out(&plan);
         }
@@ -116,17 +118,19 @@ impl Revert {
         let Self { force, prune, max_lost, .. } = *self;
         let [subject, name, to] =
             [&self.subject, &self.name, &self.to].map(|text| text.clone().unwrap_or_default());
-        let undo_revocations = self.undo_revocations.then(|| vec!["all".to_owned()].into());
+
         let request = v1::RevertRequest {
             force,
             prune,
             max_lost,
-            undo_revocations,
+            max_gained: self.safeguards.max_gained,
+            undo_revocations: self.safeguards.undo_revocations(),
+            keep_restrictions: self.safeguards.keep_restrictions(),
             dry_run: true,
             ..Default::default()
         };
         let event = subject.trim_start_matches('#').parse::<u64>().ok().filter(|seq| *seq > 0);
-        let is_noun = NOUNS.contains(&subject.as_str());
+        let is_noun = nouns().contains(&subject.as_str());
         let mistake = match event {
             Some(event) if name.is_empty() && to.is_empty() => {
                 return Ok(v1::RevertRequest { event, ..request });
@@ -138,7 +142,7 @@ impl Revert {
             }
             None if self.subject.is_some() && !is_noun && subject != "policy" => format!(
                 "{subject:?} is neither an event number nor one of policy, {}",
-                NOUNS.join(", ")
+                nouns().join(", ")
             ),
             None if is_noun && name.is_empty() => format!("specify the name of the {subject}"),
             None if !is_noun && !name.is_empty() => {

@@ -3,6 +3,7 @@
 use crate::Global;
 use crate::api::client::Client;
 pub use crate::clock::duration;
+use crate::commands::access_warning;
 use crate::commands::pending_change::status_fields;
 use crate::failure::Failure;
 use crate::output::print::{Format, document, lines, number, print_details, text};
@@ -79,6 +80,7 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
                 fields.push(("postgres", postgres(view, seq(&text(&cluster, "checkpoint")))));
             }
             fields.extend(status_fields(&mut client, global).await);
+            fields.extend(access_warning::status_fields(&mut client, global).await);
             print_details(&fields)
         }
     }
@@ -160,6 +162,7 @@ async fn tenant(mut client: Client, global: &Global, me: &Value) -> Result<(), F
                 fields.push(("WARNING", format!("{tests}; run `cvlanctl policy check`")));
             }
             fields.extend(status_fields(&mut client, global).await);
+            fields.extend(access_warning::status_fields(&mut client, global).await);
             print_details(&fields)
         }
     }

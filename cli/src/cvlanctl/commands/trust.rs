@@ -5,6 +5,7 @@ use crate::api::client::{Client, LIST_MAX};
 use crate::api::context_store::{Context, validate_url};
 use crate::api::target::{DeleteArgs, Target, find, find_for_delete};
 use crate::clock::now_s;
+use crate::commands::api_key::Scopes;
 use crate::commands::change_plan::to_json;
 use crate::commands::revocation::{Creator, Revoke};
 use crate::commands::rollout::decode;
@@ -81,6 +82,8 @@ pub struct Create {
     /// Give jobs a session of 15 minutes with this role; not superadmin or basic
     #[arg(long, value_enum, required_unless_present = "join", conflicts_with_all = ["join", "tags"])]
     role: Option<Role>,
+    #[command(flatten)]
+    scopes: Scopes,
     /// Give jobs a single-use registration token for this CVLAN instead
     #[arg(long, value_name = "CVLAN")]
     join: Option<String>,
@@ -136,6 +139,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "scopes", wide: true, value: |i, _| text(i, "scopes") },
         Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
     ],
 };
@@ -163,6 +167,7 @@ impl Create {
             name: self.name,
             issuer: self.issuer,
             claims,
+            scopes: self.scopes.for_role(self.role.map_or("", |role| role.name())),
             role: self.role.map(|role| role.name().to_owned()).unwrap_or_default(),
             cvlan: self.join.unwrap_or_default(),
             tags: self.tags,

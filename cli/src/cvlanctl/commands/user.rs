@@ -100,6 +100,11 @@ The first login whose name claim is ada@example.com becomes the user ada:
         #[command(flatten)]
         whose: UserScope,
     },
+    /// End all sessions of a user, as after the loss of a laptop; the user can log in again
+    Logout {
+        #[command(flatten)]
+        target: Target,
+    },
     /// Enable a disabled user again, with the user's nodes
     Enable {
         #[command(flatten)]
@@ -333,6 +338,14 @@ impl Verb {
                 let creator = Creator::new(&base, NOUN.path, &user)?;
                 let print = |user: &Value| NOUN.row(global, user, &none);
                 creator.disable(&mut client, global, print, (revoke, yes)).await
+            }
+            Self::Logout { target } => {
+                let base = client.tenant_path(global).await?;
+                client
+                    .delete(&format!("{base}/users/{}/sessions", segment(&target.target)?))
+                    .await?;
+                print_message(&format!("ended the sessions of {}", target.target));
+                Ok(())
             }
             Self::Enable { target, whose } => {
                 let (base, user) = whose.find_user(&mut client, global, "enable", &target).await?;

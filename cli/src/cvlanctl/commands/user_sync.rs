@@ -2,6 +2,7 @@
 
 use crate::Global;
 use crate::api::client::{Client, segment};
+use crate::commands::access_warning;
 use crate::failure::Failure;
 use crate::file::read_input;
 use crate::import::user_file;
@@ -77,13 +78,7 @@ impl UserSync {
         let path = format!("{base}/providers/{}", segment(&self.provider)?);
         let provider: Provider =
             serde_json::from_value(client.get(&path).await?).map_err(invalid_json)?;
-        if file.has_groups && !provider.groups_claim.is_empty() && provider.roles.is_empty() {
-            print_message(&format!(
-                "warning: every login also sets a user's groups; to leave them to this file, run \
-                 `cvlanctl provider update {} --groups-claim ''`",
-                provider.name
-            ));
-        }
+
         if file.has_groups {
             warn_of_unlisted_roles(&provider, &file);
         }
@@ -137,6 +132,13 @@ impl UserSync {
             print_plan(global, &result)?;
         }
         print_message(&format!("applied {}", summary(&result)));
+        for warning in access_warning::fetch(client, base)
+            .await
+            .iter()
+            .filter(|it| it.code == "creator_offboarded")
+        {
+            print_message(&sanitize(&format!("warning: {}", warning.detail)));
+        }
         Ok(())
     }
 }

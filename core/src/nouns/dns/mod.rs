@@ -223,7 +223,7 @@ fn permit_name(
         }
         DnsName::Relative(_) => return Ok(()),
     };
-    permit(state, &meta.actor, Permission::UsersWrite, tenant.record.id).map_err(|_| {
+    permit(state, &meta.actor, Permission::DnsRedirect, tenant.record.id).map_err(|_| {
         let detail =
             format!("DNS name {:?} {cause}, so it needs the role tenantadmin", name.labels());
         Rejection::forbidden("forbidden", detail)

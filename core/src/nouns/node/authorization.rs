@@ -92,9 +92,11 @@ pub(super) fn change_owner(
     Ok(Some(Kind::OwnerChanged(v1::NodeOwnerChanged { node_id: node.id.text(), owner_id })))
 }
 
-pub(super) fn approve(node: &Node) -> Option<Kind> {
+/// An approval also accepts the name that a machine chose.
+pub(super) fn approve(tenant: &TenantState, node: &Node) -> Option<Kind> {
     let approved = || Kind::Approved(v1::NodeApproved { node_id: node.id.text() });
-    node.details.authorization().awaits_approval.then(approved)
+    (node.details.authorization().awaits_approval || tenant.unaccepted_name(node).is_some())
+        .then(approved)
 }
 
 /// A renewal never shortens a key's life, and gives no expiry to a key without one.

@@ -1,6 +1,7 @@
 //! Bulk changes of nodes: validates the request and derives the change for each node.
 
 use crate::event::LEVEL_7;
+use crate::event::LEVEL_9;
 use crate::id::NodeId;
 use crate::rejection::{Rejection, level_needed};
 use crate::state::Node;
@@ -13,8 +14,21 @@ pub const NODES_CHANGED_MAX: usize = 10_000;
 /// Rejects a request that is invalid in any state, before the nodes are looked up.
 pub fn check_bulk_change(level: u32, request: &v1::NodeBulkChangeRequest) -> Result<(), Rejection> {
     level_needed(level, LEVEL_7)?;
-    let v1::NodeBulkChangeRequest { nodes, add_tags, remove_tags, status, delete, upgrade_to } =
-        request;
+    let v1::NodeBulkChangeRequest {
+        nodes,
+        add_tags,
+        remove_tags,
+        status,
+        delete,
+        upgrade_to,
+        lost,
+    } = request;
+    if *lost == Some(true) {
+        level_needed(level, LEVEL_9)?;
+        if !delete {
+            return Err(Rejection::invalid("change_invalid", "`lost` needs `delete`"));
+        }
+    }
     if !(1..=NODES_CHANGED_MAX).contains(&nodes.len()) {
         let detail = format!("{} nodes; a request accepts 1 to {NODES_CHANGED_MAX}", nodes.len());
         return Err(Rejection::invalid("nodes_count", detail));

@@ -115,19 +115,30 @@ pub(crate) fn deleted(node: &Node) -> Kind {
 
 pub(super) fn deleted_for(node: &Node, cause: Option<&str>) -> Kind {
     let (node_id, cvlan_id) = (node.id.text(), node.cvlan.text());
-    Kind::Deleted(v1::NodeDeleted { node_id, cvlan_id, cause: cause.map(str::to_owned) })
+    Kind::Deleted(v1::NodeDeleted {
+        node_id,
+        cvlan_id,
+        cause: cause.map(str::to_owned),
+        lost: None,
+    })
 }
 
 pub(super) fn decide_delete(
     tenant: &TenantState,
     meta: &Meta,
     node: &Node,
+    is_lost: bool,
 ) -> Result<Vec<Kind>, Rejection> {
     check_revision(meta, node.revision)?;
     if node.reached == Reached::AsGateway {
         return Err(gateway_not_deletable(tenant, node));
     }
-    Ok(vec![deleted(node)])
+    Ok(vec![Kind::Deleted(v1::NodeDeleted {
+        node_id: node.id.text(),
+        cvlan_id: node.cvlan.text(),
+        cause: None,
+        lost: is_lost.then_some(true),
+    })])
 }
 
 fn gateway_not_deletable(tenant: &TenantState, node: &Node) -> Rejection {

@@ -153,7 +153,7 @@ pub enum NodeCommand {
 }
 
 impl NodeCommand {
-    fn tenant(&self) -> TenantId {
+    pub(crate) fn tenant(&self) -> TenantId {
         match self {
             Self::Create { tenant, .. }
             | Self::Update { tenant, .. }
@@ -311,14 +311,14 @@ impl Noun for NodeCommand {
                     tenant_state.nodes.get(id).map(|node| &**node).ok_or_else(node_unknown)
                 };
                 facts_of_all(ids, find, |node| match request.delete {
-                    true => decide_delete(tenant_state, meta, node),
+                    true => decide_delete(tenant_state, meta, node, request.lost()),
                     false => change(&node.id, &update_for_node(node, request)),
                 })?
             }
             Self::Approve { id, .. } => {
                 let node = tenant_state.nodes.get(id).ok_or_else(node_unknown)?;
                 check_revision(meta, node.revision)?;
-                authorization::approve(node).into_iter().collect()
+                authorization::approve(tenant_state, node).into_iter().collect()
             }
             Self::Expire { ids, .. } => authorization::expire(tenant_state, ctx, ids),
             Self::RemoveEphemeral { nodes, .. } => ephemeral::remove_offline(tenant_state, nodes),
@@ -330,6 +330,7 @@ impl Noun for NodeCommand {
                 tenant_state,
                 meta,
                 tenant_state.nodes.get(id).ok_or_else(node_unknown)?,
+                false,
             )?,
         };
         Ok(kinds.into_iter().map(|kind| fact(tenant, kind)).collect())

@@ -322,7 +322,9 @@ impl OwnCommand {
                 let renewed = renew(owner.node(*id)?, *key_expires_ms);
                 renewed.filter(|_| *key_expires_ms > ctx.present_ms()).into_iter().collect()
             }
-            OwnAction::Delete { id } => decide_delete(tenant, meta, owner.editable_node(*id)?)?,
+            OwnAction::Delete { id } => {
+                decide_delete(tenant, meta, owner.editable_node(*id)?, false)?
+            }
         };
         Ok(kinds.into_iter().map(|kind| fact(self.tenant, kind)).collect())
     }

@@ -428,8 +428,16 @@ fn revert_to(w: &mut World, then: &State) -> Vec<String> {
         supported_level: level,
     };
     let (wanted, scope) = (diff(&w.state, then, tenant(1)), RevertScope::Tenant { prune: false });
-    let plan = plan_revert(&w.state, &context, tenant(1), wanted, scope).unwrap();
-    let (origin, set) = (Origin::RevertTo(Seq(1)), v1::ChangeSet { items: plan.items });
+    let plan = plan_revert(
+        &w.state,
+        &context,
+        tenant(1),
+        wanted,
+        scope,
+        &crate::settings::Intent::naming_all(),
+    )
+    .unwrap();
+    let (origin, set) = (Origin::RevertTo(Seq(1)), plan.to_set());
     w.ok(Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set }));
     reload(w);
     plan.notes.into_iter().map(|note| note.code).collect()

@@ -123,10 +123,9 @@ fn choose_name(
     let by_owner = token.owner.as_ref().map(|it| &*it.node_name).filter(|it| !it.is_empty());
     let chosen = token.node_name().or(by_owner).map(str::to_owned);
     let host = chosen.unwrap_or_else(|| name_from_hostname(&r.machine.hostname));
-    let is_reserved = |name: &str| {
-        token.owner.is_some() && tenant.reserving_token(token.cvlan, name, now_ms).is_some()
+    let taken = |name: &str| {
+        tenant.is_name_taken(cvlan, name) || tenant.withholds_name(token, name, now_ms)
     };
-    let taken = |name: &str| tenant.is_name_taken(cvlan, name) || is_reserved(name);
     // The suffix is short and deterministic. Among tens of thousands of machines with one host
     // name, two suffixes may collide.
     let suffix =

@@ -2,9 +2,11 @@
 //! user.
 
 use crate::event::Fact;
+use crate::id::UserId;
 use crate::id::{ProviderId, TenantId, TokenId};
 use crate::name::{NAME_MAX, text_check};
 use crate::rejection::{Rejection, check_limit};
+use crate::state::Ambiguous;
 use crate::state::provider::{Identity, Provider};
 use crate::state::{Group, Role, State, User};
 use cvlan_proto::v1::{self, event::Body, group_event, token_event, user_event::Kind};
@@ -59,6 +61,34 @@ impl State {
         })
     }
 
+    /// Finds a user by id, by login name, or by the user's name at a provider.
+    pub fn user_named(
+        &self,
+        tenant: TenantId,
+        text: &str,
+    ) -> Result<Option<&Arc<User>>, Ambiguous> {
+        let by_id = text
+            .parse()
+            .ok()
+            .and_then(|id: UserId| self.users.get(&id))
+            .filter(|it| it.tenant == tenant);
+        if let Some(user) = by_id.or_else(|| self.user_find(tenant, text)) {
+            return Ok(Some(user));
+        }
+
+        let mut found = self.providers_of(tenant).flat_map(|provider| {
+            let hash = provider.name_hash(text);
+            self.provider_users(provider).filter(move |user| {
+                user.identity.as_ref().is_some_and(|it| {
+                    *it.name_hash == hash
+                        || it.is_provisioned() && it.external_name.eq_ignore_ascii_case(text)
+                })
+            })
+        });
+        let first = found.next();
+        if found.next().is_some() { Err(Ambiguous) } else { Ok(first) }
+    }
+
     /// Only ASCII case is ignored: Unicode case folding would equate different names.
     pub fn user_by_external_name(&self, provider: &Provider, name: &str) -> Option<&Arc<User>> {
         let is_named = |identity: &Identity| {
@@ -74,6 +104,11 @@ impl User {
         self.identity.as_ref().map(|identity| identity.provider)
     }
 
+    /// Returns true if an administrator or the directory disabled the user. No login or group lifts that.
+    pub fn is_deactivated(&self) -> bool {
+        self.disabled && !self.identity.as_ref().is_some_and(|it| it.is_not_admitted)
+    }
+
     /// Returns true for a superadmin who can log in while every provider is down.
     pub fn is_local_superadmin(&self) -> bool {
         self.role == Role::Superadmin && self.identity.is_none() && !self.disabled
@@ -85,7 +120,7 @@ pub fn provider_unknown() -> Rejection {
     Rejection::not_found("provider_not_found", detail)
 }
 
-pub(crate) fn user_fact(tenant: TenantId, kind: Kind) -> Fact {
+pub fn user_fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::User(v1::UserEvent { kind: Some(kind) }) }
 }
 
@@ -228,11 +263,21 @@ pub(crate) fn disable(
 ) -> Result<Vec<Fact>, Rejection> {
     check_not_last_superadmin(state, user)?;
     let disabled =
-        Kind::Disabled(v1::UserDisabled { user_id: user.id.text(), by_provisioning: None });
+        Kind::Disabled(v1::UserDisabled { user_id: user.id.text(), ..Default::default() });
     // If provisioning disabled the user, this event stops it from enabling the user again.
-    let changes =
-        !user.disabled || user.identity.as_ref().is_some_and(|it| it.is_disabled_by_provisioning);
+    let changes = !user.is_deactivated()
+        || user.identity.as_ref().is_some_and(|it| it.is_disabled_by_provisioning);
     let mut facts = Vec::from_iter(changes.then(|| user_fact(user.tenant, disabled)));
+    facts.extend(delete_tokens(state, user, tokens));
+    Ok(facts)
+}
+
+pub(crate) fn delete_tokens(
+    state: &State,
+    user: &User,
+    tokens: &[(TenantId, TokenId)],
+) -> Vec<Fact> {
+    let mut facts = Vec::new();
     for (tenant, id) in std::collections::BTreeSet::from_iter(tokens.iter().copied()) {
         let exists = state.tenants.get(&tenant).is_some_and(|it| it.tokens.contains_key(&id));
         if exists && (user.tenant.is_nil() || user.tenant == tenant) {
@@ -240,5 +285,5 @@ pub(crate) fn disable(
             facts.push(Fact { tenant, body: Body::Token(v1::TokenEvent { kind }) });
         }
     }
-    Ok(facts)
+    facts
 }

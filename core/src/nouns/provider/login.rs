@@ -2,6 +2,7 @@
 //!
 //! A login that changes none of them has no event, so a returning user needs no leader.
 
+use super::standing::{Memberships, RoleWriter, readmit};
 use crate::auth::access::user_disabled;
 use crate::event::Fact;
 use crate::id::{ProviderId, UserId};
@@ -12,6 +13,8 @@ use crate::nouns::provider::account::{
 };
 use crate::nouns::provider::provisioning::is_prepared;
 use crate::rejection::{Rejection, check_limit};
+use crate::state::Group;
+use crate::state::ledger::Source;
 use crate::state::provider::{Identity, Provider};
 use crate::state::{Role, State, User};
 use cvlan_proto::v1::{self, user_event::Kind};
@@ -40,10 +43,14 @@ impl Provider {
         known
     }
 
-    fn check_allowed(&self, groups: Option<&[String]>) -> Result<(), Rejection> {
+    fn check_allowed(
+        &self,
+        groups: Option<&[String]>,
+        is_member: impl Fn(&str) -> bool,
+    ) -> Result<(), Rejection> {
         match groups {
             _ if self.allowed_groups.is_empty() => Ok(()),
-            Some(groups) if groups.iter().any(|it| self.allowed_groups.contains(it)) => Ok(()),
+            _ if self.allowed_groups.iter().any(|it| is_member(it)) => Ok(()),
             Some(_) => Err(Rejection::forbidden(
                 "group_not_allowed",
                 "your account is in none of the groups that may log in; ask your administrator",
@@ -57,15 +64,12 @@ impl Provider {
     }
 
     /// The user's role after this login; `None` refuses the login.
-    fn role_for(&self, user: Option<&User>, groups: Option<&[String]>) -> Option<Role> {
-        let is_member = |group: &str| groups.unwrap_or_default().iter().any(|it| it == group);
+    fn role_for(&self, user: Option<&User>, is_member: impl Fn(&str) -> bool) -> Option<Role> {
         let granted = self.granted_role(is_member);
         let Some(user) = user else { return granted };
         let is_provisioned = user.identity.as_ref().is_some_and(Identity::is_provisioned);
         if self.roles.is_empty() || self.tenant.is_nil() {
             (granted.is_some() || is_provisioned).then_some(user.role)
-        } else if groups.is_none() {
-            Some(user.role)
         } else {
             granted.or(is_provisioned.then_some(Role::Basic))
         }
@@ -118,6 +122,7 @@ fn check_claimable(
 
 pub(crate) fn decide(
     state: &State,
+    level: u32,
     new_id: UserId,
     login: &VerifiedLogin,
 ) -> Result<Vec<Fact>, Rejection> {
@@ -139,7 +144,7 @@ pub(crate) fn decide(
     };
     let by_id = by_id.filter(|user| !is_discarded(user) || by_name().is_none());
     let user = by_id.or_else(by_name);
-    if user.is_some_and(|user| user.disabled) {
+    if user.is_some_and(User::is_deactivated) {
         return Err(user_disabled());
     }
     let is_matched_by_name = user.is_some() && by_id.is_none();
@@ -147,20 +152,42 @@ pub(crate) fn decide(
         return Err(email_unverified());
     }
     by_id.map(|user| check_claimable(state, provider, user, login)).transpose()?;
-    provider.check_allowed(groups)?;
-    let role = provider.role_for(user, groups).ok_or_else(|| {
+
+    // The directory decides the groups that it writes. A claim that is missing proves no membership.
+    let id = user.map_or(new_id, |user| user.id);
+    let stored = Memberships::new(state, provider);
+    let is_member = |value: &str| {
+        stored
+            .provisioned(id, value)
+            .unwrap_or_else(|| groups.unwrap_or_default().iter().any(|it| it == value))
+    };
+    provider.check_allowed(groups, is_member)?;
+    let role = provider.role_for(user, is_member).ok_or_else(|| {
         let detail = "your account has no role here; ask your administrator for access";
         Rejection::forbidden("role_missing", detail)
     })?;
-    let kinds = match user {
-        Some(user) => update_user(provider, user, role, login),
-        None => vec![create_user(state, provider, new_id, role, login)?],
+
+    let account = match user {
+        Some(user) => update_identity(provider, user, login),
+        None => Some(create_user(state, provider, new_id, role, login)?),
     };
-    let mut facts: Vec<_> = kinds.into_iter().map(|it| user_fact(provider.tenant, it)).collect();
-    let (Some(groups), id) = (groups, user.map_or(new_id, |user| user.id)) else {
-        return Ok(facts);
-    };
+    let mut facts = Vec::from_iter(account.map(|it| user_fact(provider.tenant, it)));
+    if let Some(user) = user {
+        facts.extend(readmit(user));
+        facts.extend(RoleWriter { state, level, source: Source::Login }.set(user, role));
+    }
+
+    let Some(groups) = groups else { return Ok(facts) };
+    // A group that the directory has not written since feature level 9 is not marked as provisioned.
+    let may_lack_claim = groups.is_empty()
+        && user.and_then(|it| it.identity.as_ref()).is_some_and(Identity::is_provisioned);
     for (group, value) in state.provider_groups(provider) {
+        let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);
+        if is_provisioned
+            || may_lack_claim && group.users.contains(&id) && is_restricted(state, group)
+        {
+            continue;
+        }
         let is_member = groups.iter().any(|claimed| claimed == value);
         if is_member != group.users.contains(&id) {
             let members = group.nodes.len() + group.users.len() + usize::from(is_member);
@@ -200,8 +227,8 @@ fn name_hash(provider: &Provider, login: &VerifiedLogin) -> Option<String> {
     (!login.is_email_unverified).then(|| provider.name_hash(&login.name))
 }
 
-fn update_user(provider: &Provider, user: &User, role: Role, login: &VerifiedLogin) -> Vec<Kind> {
-    let linked = user.identity.as_ref().and_then(|current| {
+fn update_identity(provider: &Provider, user: &User, login: &VerifiedLogin) -> Option<Kind> {
+    user.identity.as_ref().and_then(|current| {
         let mut identity = Identity { subject: login.subject.as_str().into(), ..current.clone() };
         if let Some(hash) = name_hash(provider, login) {
             let is_known = current.external_name.eq_ignore_ascii_case(&login.name);
@@ -210,10 +237,12 @@ fn update_user(provider: &Provider, user: &User, role: Role, login: &VerifiedLog
         let linked =
             v1::UserLinked { user_id: user.id.text(), identity: Some(identity.to_proto()) };
         (identity != *current).then_some(Kind::Linked(linked))
-    });
-    let changed = (role != user.role).then(|| {
-        let role = role.as_str().to_owned();
-        Kind::RoleChanged(v1::UserRoleChanged { user_id: user.id.text(), role })
-    });
-    linked.into_iter().chain(changed).collect()
+    })
+}
+
+fn is_restricted(state: &State, group: &Group) -> bool {
+    state
+        .tenants
+        .get(&group.tenant)
+        .is_some_and(|it| it.policy().rules.values().any(|rule| rule.restricts(group.id)))
 }

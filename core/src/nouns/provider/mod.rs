@@ -7,6 +7,7 @@ pub mod account;
 pub mod login;
 pub mod provisioning;
 pub mod request;
+pub(crate) mod standing;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -191,7 +192,7 @@ impl Noun for ProviderCommand {
     type Event = v1::ProviderEvent;
     type Row = v1::SavedProvider;
 
-    fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+    fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (tenant, id) = match self {
             Self::Create(change) | Self::Update(change) => (change.tenant, change.id),
             Self::Delete { tenant, id } => (*tenant, *id),
@@ -209,7 +210,16 @@ impl Noun for ProviderCommand {
         };
         let fact =
             |kind| Fact { tenant, body: Body::Provider(v1::ProviderEvent { kind: Some(kind) }) };
-        Ok(kind.map(fact).into_iter().collect())
+        let of_users = match &kind {
+            Some(Kind::Updated(new)) => standing::follow_settings(
+                state,
+                ctx.level,
+                existing()?,
+                &Provider::from_settings(tenant, (**new).clone()),
+            ),
+            _ => Vec::new(),
+        };
+        Ok(kind.map(fact).into_iter().chain(of_users).collect())
     }
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {

@@ -465,8 +465,17 @@ fn revert_to(w: &mut World, before: &State) {
     let (tenant, scope) = (tenant(1), RevertScope::Command { force: true });
     let wanted = diff(&w.state, before, tenant);
     assert!(!wanted.is_empty());
-    let items = plan_revert(&w.state, &context, tenant, wanted, scope).unwrap().items;
-    let (origin, set) = (Origin::RevertTo(Seq(1)), v1::ChangeSet { items });
+    let items = plan_revert(
+        &w.state,
+        &context,
+        tenant,
+        wanted,
+        scope,
+        &crate::settings::Intent::naming_all(),
+    )
+    .unwrap()
+    .items;
+    let (origin, set) = (Origin::RevertTo(Seq(1)), v1::ChangeSet { items, basis: None });
     w.ok(Command::Change(ChangeCommand::Apply { tenant, origin, set }));
 }
 

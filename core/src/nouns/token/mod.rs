@@ -217,7 +217,12 @@ impl Noun for TokenCommand {
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (Self::Create { tenant, .. } | Self::Add { tenant, .. } | Self::Delete { tenant, .. }) =
             self;
-        permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
+        // A directory deletes the tokens of the users that it disables.
+        let is_offboarding = matches!(self, Self::Delete { .. })
+            && permit(state, &meta.actor, Permission::Provision, *tenant).is_ok();
+        if !is_offboarding {
+            permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
+        }
         let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         let kind = match self {
             Self::Create { cvlan, id, key, tags, max_uses, life_ms, note, .. } => {

@@ -6,9 +6,10 @@ use cvlan_core::Command;
 use cvlan_core::group::{GroupCommand, REQUEST_MEMBERS_MAX};
 use cvlan_core::id::{GroupId, NodeId, UserId};
 use cvlan_core::name::login_check;
-use cvlan_core::policy::rule::{Effect, Rule};
-use cvlan_core::policy::selector::Term;
+use cvlan_core::provider::account::user_fact;
 use cvlan_core::rejection::Rejection;
+use cvlan_core::settings::Verdict;
+use cvlan_core::state::Role;
 use cvlan_core::state::{Group, User};
 use cvlan_core::user::{UserCommand, role_check};
 use cvlan_proto::v1;
@@ -62,7 +63,26 @@ pub(super) fn plan_users(planner: &mut Planner, settings: &v1::Settings) -> Resu
         };
         check_subject(found, user).map_err(|detail| path.invalid(detail))?;
         let id = found.id;
-        if let Some(role) = user.role.clone() {
+        // The provider would refuse the former role, and the whole document with it. The review leaves this change out.
+        let demotion = Role::of(user.role())
+            .and_then(|role| {
+                planner
+                    .original
+                    .ledger
+                    .demotions_undone(id, role)
+                    .find(|it| planner.verdict(it) == Verdict::Keep)
+            })
+            .cloned();
+        if demotion.is_some() {
+            let changed = v1::UserRoleChanged {
+                user_id: id.text(),
+                role: user.role().to_owned(),
+                cause: None,
+            };
+            planner
+                .scratch
+                .record(vec![user_fact(tenant, v1::user_event::Kind::RoleChanged(changed))]);
+        } else if let Some(role) = user.role.clone() {
             planner
                 .run(path.field("role"), Command::User(UserCommand::Role { tenant, id, role }))?;
         }
@@ -218,19 +238,11 @@ pub(super) fn check_omitted_members(
 ) -> Result<(), Rejection> {
     let (policy, now_ms) = (planner.tenant().policy(), planner.scratch.context.present_ms());
     for OmittedMember { path, group, name } in omitted {
-        if let Some(rule) = policy.live(now_ms).find(|rule| restricts(rule, *group)) {
+        if let Some(rule) = policy.live(now_ms).find(|rule| rule.restricts(*group)) {
             return Err(path.locate(widens_access(name, &rule.name)));
         }
     }
     Ok(())
-}
-
-/// Returns true if the rule denies the group, or excepts it from an allow.
-fn restricts(rule: &Rule, group: GroupId) -> bool {
-    [&rule.pairs.from, &rule.pairs.to].into_iter().any(|end| {
-        let selectors = if rule.effect == Effect::Deny { &end.any_of } else { &end.except };
-        selectors.iter().any(|selector| selector.0.contains(&Term::Group(group)))
-    })
 }
 
 pub(super) fn widens_access(name: &str, rule: &str) -> Rejection {

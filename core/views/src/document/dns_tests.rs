@@ -141,7 +141,11 @@ fn a_name_that_a_controller_takes_later_stays_but_is_not_created() {
         advertise_controller(&mut world, host);
         assert_export_is_stable(&mut world);
     }
-    let apply = ChangeCommand::Apply { tenant: tenant(1), origin, set: v1::ChangeSet { items } };
+    let apply = ChangeCommand::Apply {
+        tenant: tenant(1),
+        origin,
+        set: v1::ChangeSet { items, basis: None },
+    };
     let rejection = world.when(Actor::System, Command::Change(apply)).unwrap_err();
     assert_eq!(rejection.code, "dns_name_reserved");
 }
@@ -226,7 +230,7 @@ fn a_member_applies_only_records_of_the_zone() {
         let mut world = with_names();
         world.ok(user_create(Some(1), 2, "bob", "tenantadmin"));
         let items = world.plan(tenant(1), &request(settings.clone(), prune), true).unwrap().items;
-        let (origin, set) = (Origin::Apply, v1::ChangeSet { items });
+        let (origin, set) = (Origin::Apply, v1::ChangeSet { items, basis: None });
         let apply = Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set });
         let mut apply_as = |n| world.when(Actor::User(user(n), String::new()), apply.clone());
         let code = apply_as(1).err().map(|rejection| rejection.code);

@@ -11,6 +11,8 @@ use cvlan_core::policy::rule::services_proto;
 use cvlan_core::policy::selector::Term;
 use cvlan_core::policy::subnet::subnets_proto;
 use cvlan_core::policy::tag_owner_map::tag_owners_proto;
+use cvlan_core::state::User;
+use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::state::site::Site;
 use cvlan_core::state::{Gateway, Group, Node, Reached, Route, State, TenantState};
 use cvlan_proto::{StringList, v1};
@@ -22,7 +24,14 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
     let cvlans = tenant.cvlans.values().map(|cvlan| {
         let (ipv4, ipv6) = (cvlan.record.ipv4.to_string(), cvlan.record.ipv6);
         let ipv6 = ipv6.map(|range| range.to_string());
-        (cvlan.record.name.to_string(), v1::CvlanSettings { was: None, ipv4: Some(ipv4), ipv6 })
+        let settings = v1::CvlanSettings {
+            was: None,
+            ipv4: Some(ipv4),
+            ipv6,
+            self_service: Some(cvlan.record.self_service),
+            approval: Some(cvlan.record.approval.as_str().to_owned()),
+        };
+        (cvlan.record.name.to_string(), settings)
     });
     let nodes = tenant.nodes.values().filter(|node| node.reached != Reached::AsGateway);
     let nodes = nodes.filter(|node| !node.is_ephemeral());
@@ -41,7 +50,10 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
     let users = users.map(|user| {
         let role = Some(user.role.as_str().to_owned());
         let subject = required_subject(user).map(str::to_owned);
-        (user.name.to_string(), v1::UserSettings { role, subject })
+        (
+            user.name.to_string(),
+            v1::UserSettings { role, subject, seen: seen_of_user(tenant, user) },
+        )
     });
     let policy = tenant.policy();
     v1::Settings {
@@ -102,6 +114,7 @@ pub(super) fn owner_name(state: &State, node: &Node) -> Option<String> {
 pub(super) fn node_settings(state: &State, tenant: &TenantState, node: &Node) -> v1::NodeSettings {
     let common = v1::NodeSettings {
         owner: owner_name(state, node),
+        seen: seen_of_node(tenant, node),
         tags: Some(node.tags.to_vec().into()),
         description: Some(node.details.description().to_owned()),
         status: Some(node.status.setting().as_str().to_owned()),
@@ -217,4 +230,19 @@ pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {
         tag_owners: Some(tag_owners_proto(&policy.tag_owners, term)),
         ..Default::default()
     }
+}
+
+/// The value of `seen` in the export of a node.
+pub(super) fn seen_of_node(tenant: &TenantState, node: &Node) -> Option<u64> {
+    let disabling = tenant.disabling_of(node);
+    disabling.iter().chain(tenant.unaccepted_name(node)).map(|it| it.seq.0).max()
+}
+
+pub(super) fn seen_of_user(tenant: &TenantState, user: &User) -> Option<u64> {
+    tenant
+        .ledger
+        .of_subject(user.id.text())
+        .filter(|it| it.key.kind == EntryKind::Demoted)
+        .map(|it| it.seq.0)
+        .max()
 }

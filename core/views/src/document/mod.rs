@@ -18,7 +18,10 @@ mod policy;
 mod prune;
 mod rename;
 #[cfg(test)]
-mod tests;
+mod revocation_tests;
+mod revocations;
+#[cfg(test)]
+pub(crate) mod tests;
 
 pub use export::export;
 pub use path::Section;
@@ -27,7 +30,7 @@ use crate::document::planner::Planner;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
-use cvlan_core::settings::Plan;
+use cvlan_core::settings::{Intent, Plan};
 use cvlan_core::state::State;
 use cvlan_proto::v1;
 use uuid::Uuid;
@@ -48,13 +51,17 @@ pub fn plan(
     })?;
     let pruned = prune::parse_sections(&request.prune)?;
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
+    planner.intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
+        .map_err(path::invalid)?;
+    planner.accepts_machines = request.accept_machines();
 
     rename::rename_cvlans(&mut planner, settings)?;
     // A node may take the name of a pruned record.
     dns::prune_names(&mut planner, settings, &pruned)?;
     rename::rename_nodes_and_groups(&mut planner, settings)?;
     nodes::match_owners(&mut planner, settings);
-    nodes::check_keys(&planner, settings)?;
+    revocations::read_seen(&mut planner, settings);
+    nodes::plan_keys(&mut planner, settings)?;
     // Deletions come first, because they release ranges, addresses and keys.
     prune::prune_network(&mut planner, settings, &pruned)?;
     network::plan_cvlans(&mut planner, settings)?;
@@ -73,5 +80,9 @@ pub fn plan(
     access::check_omitted_members(&planner, &omitted)?;
     // The previous policy may have used these groups.
     prune::prune_groups(&mut planner, settings, &pruned)?;
-    planner.finish(state)
+
+    let items = planner.changes(state)?;
+    let mut plan = revocations::review(&planner, request, state, context, items)?;
+    plan.notes.extend(planner.into_notes());
+    Ok(plan)
 }

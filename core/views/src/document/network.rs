@@ -32,6 +32,19 @@ pub(super) fn plan_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Res
             Some(current) => check_ranges(path, &current.record, cvlan)?,
             None => create_cvlan(planner, path, cvlan)?,
         }
+
+        if cvlan.self_service.is_some() || cvlan.approval.is_some() {
+            let id = planner.require_cvlan(path, name)?;
+            let request = v1::CvlanUpdateRequest {
+                name: None,
+                self_service: cvlan.self_service,
+                approval: cvlan.approval.clone(),
+            };
+            planner.run(
+                path.field("approval"),
+                Command::Cvlan(CvlanCommand::Change { tenant: planner.tenant_id, id, request }),
+            )?;
+        }
     }
     Ok(())
 }

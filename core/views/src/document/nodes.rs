@@ -7,24 +7,27 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::Command;
 use cvlan_core::device::fact;
+use cvlan_core::id::WgKey;
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::name::{name_check, tags_check};
 use cvlan_core::net::address::{Pool, ipv4_text, ipv6_text};
 use cvlan_core::node::address::{Pools, change_addresses};
 use cvlan_core::node::{NewNode, NodeCommand, wg_key_parse};
 use cvlan_core::rejection::Rejection;
+use cvlan_core::settings::Verdict;
+use cvlan_core::state::ledger::{Entry, EntryKind};
 use cvlan_core::state::{Node, Reached};
 use cvlan_proto::v1::{self, event::Body, node_event::Kind};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 /// Finds the nodes whose entry names their owner.
 pub(super) fn match_owners(planner: &mut Planner, settings: &v1::Settings) {
     for (name, wanted) in &settings.nodes {
         let Some(owner) = wanted.owner.as_ref().filter(|owner| !owner.is_empty()) else { continue };
         let Some(node) = planner.any_node_named(name).cloned() else { continue };
-        let names = [owner_name(&planner.scratch.state, &node), node.owner.map(|id| id.text())];
-        if names.iter().flatten().any(|name| name == owner) {
+        if names_owner(planner, &node, owner) {
             planner.owner_matches.insert(node.id);
         } else if node.owner.is_none() {
             let detail = "this node has no owner; set one with `cvlanctl node update --owner`";
@@ -33,20 +36,66 @@ pub(super) fn match_owners(planner: &mut Planner, settings: &v1::Settings) {
     }
 }
 
+pub(super) fn names_owner(planner: &Planner, node: &Node, owner: &str) -> bool {
+    let names = [owner_name(&planner.scratch.state, node), node.owner.map(|id| id.text())];
+    names.iter().flatten().any(|name| name == owner)
+}
+
+/// Plans an existing node whose entry has a revoked key. The review of the plan decides whether a replaced key returns.
+fn plan_revoked_key(planner: &mut Planner, node: &Node, key: WgKey, revoked: &Entry) {
+    if revoked.key.subject == node.id.text() {
+        let issued = v1::NodeConfigIssued {
+            node_id: node.id.text(),
+            config: Some(Default::default()),
+            wg_public_key: Some(key.to_vec()),
+        };
+        planner.scratch.record(vec![fact(node.tenant, Kind::ConfigIssued(issued.into()))]);
+        return;
+    }
+    let detail = format!(
+        "the key in the file is revoked, and another device has this name; {}",
+        revoked.origin()
+    );
+    planner.note(Section::Nodes.entry(&node.name).field("key"), "revocation_kept", detail);
+}
+
+/// The former id of a device that stays deleted. The plan creates it under that id, so that rules and records are unchanged,
+/// and the review then leaves it out.
+fn withheld_id(planner: &Planner, settings: &v1::NodeSettings) -> Option<NodeId> {
+    let ledger = &planner.original.ledger;
+    let by_key = ledger.of_wg_key(&wg_key_parse(settings.key()).ok()?)?;
+    let is_undone = |entry: &&Arc<Entry>| match entry.key.kind {
+        EntryKind::Disabled => settings.status() != "disabled",
+        EntryKind::KeyReplaced => entry.key == by_key.key,
+        kind => matches!(kind, EntryKind::Lost | EntryKind::Deleted | EntryKind::Owned),
+    };
+    let is_kept = ledger
+        .of_subject(by_key.key.subject.clone())
+        .filter(is_undone)
+        .any(|it| planner.verdict(it) == Verdict::Keep);
+    is_kept.then(|| NodeId::of(&by_key.key.subject))
+}
+
 /// Rejects a changed key, and a device under a new name without `was`, which a prune would delete and create again.
-pub(super) fn check_keys(planner: &Planner, settings: &v1::Settings) -> Result<(), Rejection> {
+pub(super) fn plan_keys(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
     for (name, node) in &settings.nodes {
         let Some(key) = &node.key else { continue };
         let path = Section::Nodes.entry(name).field("key");
         let key = wg_key_parse(key).map_err(|rejection| path.locate(rejection))?;
-        if let Some(current) = planner.node_named(name) {
+        if let Some(current) = planner.node_named(name).cloned() {
             if current.wg_key == key {
+                continue;
+            }
+            if let Some(revoked) =
+                planner.original.ledger.of_wg_key(&key).filter(|it| it.is_pinned).cloned()
+            {
+                plan_revoked_key(planner, &current, key, &revoked);
                 continue;
             }
             let remedy = "keep that value, or issue a new key with `cvlanctl node config`";
             return Err(path.immutable(&BASE64.encode(current.wg_key), remedy));
         }
-        if let Some(detail) = planner.owner_mismatch_of(name) {
+        if let Some(detail) = planner.mismatch_of(name) {
             return Err(Section::Nodes.entry(name).invalid(detail));
         }
         let Some((tenant, owner)) = planner.scratch.state.node_by_key(&key) else { continue };
@@ -87,7 +136,7 @@ pub(super) fn find_absent_machines(
             return Err(path.invalid("a new device needs `key`, its WireGuard public key"));
         }
         planner.absent_machines.insert(name.clone());
-        let detail = planner.owner_mismatch_of(name).unwrap_or_else(|| {
+        let detail = planner.mismatch_of(name).unwrap_or_else(|| {
             "no machine of this name has enrolled; apply again once it has".to_owned()
         });
         planner.note(path, "node_not_found", detail);
@@ -120,6 +169,7 @@ struct NewDevice<'d> {
     path: Path<'d>,
     cvlan: CvlanId,
     name: &'d str,
+    withheld: Option<NodeId>,
     settings: &'d v1::NodeSettings,
     ipv4: Option<Ipv4Addr>,
     ipv6: Option<Ipv6Addr>,
@@ -138,8 +188,11 @@ impl AddressPools {
     ) -> Result<NewDevice<'d>, Rejection> {
         let (cvlan, name) = split_node_name(path.name)?;
         let id = planner.require_cvlan(path, cvlan)?;
-        let (ipv4, ipv6) = parse_addresses(path, settings)?;
-        let device = NewDevice { path, cvlan: id, name, settings, ipv4, ipv6 };
+        let withheld = withheld_id(planner, settings);
+        // Another node may have its addresses by now.
+        let (ipv4, ipv6) =
+            if withheld.is_some() { (None, None) } else { parse_addresses(path, settings)? };
+        let device = NewDevice { path, withheld, cvlan: id, name, settings, ipv4, ipv6 };
         let Some(cvlan) = planner.tenant().cvlans.get(&id) else { return Ok(device) };
         let unreserved = || Pools::parts(planner.tenant(), cvlan, &planner.scratch.context);
         let (pool4, pool6) = self.0.entry(id).or_insert_with(unreserved);
@@ -211,7 +264,11 @@ fn create_device(
         wg_public_key: device.settings.key().to_owned(),
         ..Default::default()
     };
-    let items = vec![NewNode { id: NodeId(planner.new_id()), request }];
+    let is_free = |id: &NodeId| {
+        !planner.original.nodes.contains_key(id) && !planner.tenant().nodes.contains_key(id)
+    };
+    let id = device.withheld.filter(is_free).unwrap_or_else(|| NodeId(planner.new_id()));
+    let items = vec![NewNode { id, request }];
     let command = Command::Node(NodeCommand::Add { tenant: planner.tenant_id, items });
     let scratch = &mut planner.scratch;
     let facts = scratch.decide(&command);
@@ -285,7 +342,19 @@ fn update_node(
         (changed(&wanted.tags, &current.tags), changed(&wanted.status, &current.status));
     let description = changed(&wanted.description, &current.description);
     let endpoints = changed(&wanted.endpoints, &current.endpoints);
-    let through_gateway = changed(&wanted.through_gateway, &current.through_gateway);
+    let mut through_gateway = changed(&wanted.through_gateway, &current.through_gateway);
+    // A device keeps this setting when its gateway is deleted, so an export can have it.
+    if through_gateway == Some(true)
+        && node.enrolment.is_none()
+        && !planner.tenant().gateways.contains_key(&node.cvlan)
+    {
+        through_gateway = None;
+        planner.note(
+            path.field("throughGateway"),
+            "gateway_not_found",
+            "the CVLAN has no gateway; apply again once it has one",
+        );
+    }
     let unchanged = v1::NodeUpdateRequest::default;
     // One command, because the noun validates the combination of both.
     let path_field = if exit.is_some() { "exit" } else { "throughGateway" };

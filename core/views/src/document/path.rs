@@ -5,60 +5,44 @@ use cvlan_core::settings::ResourceKind;
 use cvlan_proto::v1;
 use std::fmt;
 
-/// A top-level key of the document, other than `policy`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Section {
-    Cvlans,
-    Gateways,
-    Nodes,
-    Groups,
-    Routes,
-    Sites,
-    Names,
-    Domains,
-    Users,
+macro_rules! sections {
+    ($($Section:ident = $key:literal for $Kind:ident,)*) => {
+        /// A top-level key of the document, other than `policy`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Section { $($Section,)* }
+
+        impl Section {
+            /// In the order of a file.
+            pub const ALL: &[Self] = &[$(Self::$Section,)*];
+
+            /// The key, which is also the `kind` of an error's location.
+            pub fn as_str(self) -> &'static str {
+                match self { $(Self::$Section => $key,)* }
+            }
+
+            pub fn kind(self) -> ResourceKind {
+                match self { $(Self::$Section => ResourceKind::$Kind,)* }
+            }
+        }
+    };
+}
+
+sections! {
+    Cvlans = "cvlans" for Cvlan,
+    Gateways = "gateways" for Gateway,
+    Nodes = "nodes" for Node,
+    Groups = "groups" for Group,
+    Routes = "routes" for Route,
+    Sites = "sites" for Site,
+    Names = "names" for Name,
+    Domains = "domains" for Domain,
+    Users = "users" for User,
 }
 
 impl Section {
     /// The sections that `ApplyRequest.prune` accepts.
-    pub const PRUNABLE: [Self; 8] = [
-        Self::Cvlans,
-        Self::Gateways,
-        Self::Nodes,
-        Self::Groups,
-        Self::Routes,
-        Self::Sites,
-        Self::Names,
-        Self::Domains,
-    ];
-
-    /// The key, which is also the `kind` of an error's location.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Cvlans => "cvlans",
-            Self::Gateways => "gateways",
-            Self::Nodes => "nodes",
-            Self::Groups => "groups",
-            Self::Routes => "routes",
-            Self::Sites => "sites",
-            Self::Names => "names",
-            Self::Domains => "domains",
-            Self::Users => "users",
-        }
-    }
-
-    pub(super) fn kind(self) -> ResourceKind {
-        match self {
-            Self::Cvlans => ResourceKind::Cvlan,
-            Self::Gateways => ResourceKind::Gateway,
-            Self::Nodes => ResourceKind::Node,
-            Self::Groups => ResourceKind::Group,
-            Self::Routes => ResourceKind::Route,
-            Self::Sites => ResourceKind::Site,
-            Self::Names => ResourceKind::Name,
-            Self::Domains => ResourceKind::Domain,
-            Self::Users => ResourceKind::User,
-        }
+    pub fn prunable() -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().filter(|it| !it.kind().is_account())
     }
 
     pub(super) fn entry(self, name: &str) -> Path<'_> {
@@ -122,4 +106,20 @@ pub(super) fn split_node_name(text: &str) -> Result<(&str, &str), Rejection> {
     text.split_once('/').ok_or_else(|| {
         invalid(format!("{text:?} does not name a CVLAN; write CVLAN/NAME, such as office/printer"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ResourceKind, Section};
+
+    #[test]
+    fn each_kind_that_a_change_set_can_create_has_a_section() {
+        let keys = serde_json::to_value(cvlan_proto::v1::Settings::default()).unwrap();
+        for kind in ResourceKind::ALL.iter().filter(|it| {
+            !it.is_policy() && !it.resource().has_secret && !it.resource().is_read_only
+        }) {
+            let section = Section::ALL.iter().find(|it| it.kind() == *kind);
+            assert!(section.is_some_and(|it| keys.get(it.as_str()).is_some()), "{kind:?}");
+        }
+    }
 }

@@ -8,9 +8,12 @@ use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
-use cvlan_core::settings::{CHANGES_MAX, Plan, ResourceKind, Scratch, diff};
+use cvlan_core::settings::{CHANGES_MAX, ResourceKind, Scratch, diff};
+use cvlan_core::settings::{Intent, Verdict};
+use cvlan_core::state::ledger::Entry;
 use cvlan_core::state::{CvlanState, Node, State, TenantState};
 use cvlan_proto::v1;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use uuid::Uuid;
@@ -30,9 +33,13 @@ pub(super) struct Planner {
     pub absent_users: BTreeSet<String>,
     /// The nodes whose entry in the document names their owner.
     pub owner_matches: BTreeSet<NodeId>,
+    pub intent: Intent,
+    pub accepts_machines: bool,
+    /// The valid values of `seen`, by the id of the node or user.
+    pub seen: BTreeMap<String, u64>,
     /// The tenant before the plan.
-    original: Arc<TenantState>,
-    notes: Vec<v1::ChangeNote>,
+    pub original: Arc<TenantState>,
+    pub notes: Vec<v1::ChangeNote>,
     notes_dropped: usize,
     next_id: u128,
 }
@@ -56,6 +63,9 @@ impl Planner {
             original: state.tenants.get(&tenant_id).ok_or_else(tenant_unknown)?.clone(),
             notes: Vec::new(),
             notes_dropped: 0,
+            intent: Intent::default(),
+            accepts_machines: false,
+            seen: BTreeMap::new(),
             next_id: first_id.as_u128(),
         })
     }
@@ -103,12 +113,30 @@ impl Planner {
 
     /// Finds the node that the document means by `CVLAN/NAME`.
     pub fn node_named(&self, text: &str) -> Option<&Arc<Node>> {
-        self.any_node_named(text).filter(|node| self.owner_mismatch(node).is_none())
+        self.any_node_named(text).filter(|node| self.mismatch(node).is_none())
     }
 
-    /// The explanation if the node has an owner whom the document does not name. That user could have chosen the node's name
-    /// in order to get the tags, groups and routes of a server.
-    pub fn owner_mismatch(&self, node: &Node) -> Option<String> {
+    /// The explanation if the node or its owner may have chosen its name, in order to get the tags, groups and routes of a
+    /// server.
+    pub fn mismatch(&self, node: &Node) -> Option<String> {
+        if node.is_ephemeral() {
+            return Some(format!(
+                "{} is an ephemeral node, which no file matches by name; give it tags with its token",
+                node_name(self.tenant(), node)
+            ));
+        }
+        if self
+            .original
+            .unaccepted_name(node)
+            .is_some_and(|it| !self.accepts_machines && !self.has_seen(it))
+        {
+            return Some(format!(
+                "a machine enrolled as {} by its own host name; if it is the one that you mean, run `cvlanctl node approve {}`, or apply with --accept-machines",
+                node_name(self.tenant(), node),
+                node.id
+            ));
+        }
+
         let owner = owner_name(&self.scratch.state, node)?;
         (!self.owner_matches.contains(&node.id)).then(|| {
             let name = node_name(self.tenant(), node);
@@ -118,9 +146,9 @@ impl Planner {
         })
     }
 
-    /// The explanation if a user's node has this `CVLAN/NAME`, and the document does not name its owner.
-    pub fn owner_mismatch_of(&self, text: &str) -> Option<String> {
-        self.owner_mismatch(self.any_node_named(text)?)
+    /// The same for the node that has this `CVLAN/NAME`.
+    pub fn mismatch_of(&self, text: &str) -> Option<String> {
+        self.mismatch(self.any_node_named(text)?)
     }
 
     /// Resolves a reference to `CVLAN/NAME`; `None` for a machine that has yet to enrol.
@@ -130,7 +158,7 @@ impl Planner {
         if node.is_some() || self.absent_machines.contains(text) {
             return Ok(node);
         }
-        let detail = self.owner_mismatch_of(text).unwrap_or_else(|| {
+        let detail = self.mismatch_of(text).unwrap_or_else(|| {
             format!(
                 "node {text:?} not found; correct the name, or add it to `nodes` if it has yet to enrol"
             )
@@ -170,7 +198,19 @@ impl Planner {
         });
     }
 
-    pub fn finish(mut self, before: &State) -> Result<Plan, Rejection> {
+    pub fn has_seen(&self, entry: &Entry) -> bool {
+        self.seen.get(&entry.key.subject).is_some_and(|seen| entry.seq.0 <= *seen)
+    }
+
+    pub fn verdict(&self, entry: &Entry) -> Verdict {
+        match (entry.is_acknowledged || self.has_seen(entry), entry.is_revocation()) {
+            (true, true) => Verdict::Undo,
+            (true, false) => Verdict::Named,
+            (false, _) => self.intent.verdict(entry),
+        }
+    }
+
+    pub fn changes(&self, before: &State) -> Result<Vec<v1::ResourceChange>, Rejection> {
         let items = diff(before, &self.scratch.state, self.tenant_id);
         if items.len() > CHANGES_MAX {
             let detail = format!(
@@ -179,6 +219,10 @@ impl Planner {
             );
             return Err(Rejection::invalid("changes_count", detail));
         }
+        Ok(items)
+    }
+
+    pub fn into_notes(mut self) -> Vec<v1::ChangeNote> {
         if self.notes_dropped > 0 {
             self.notes.push(v1::ChangeNote {
                 kind: ResourceKind::Tenant.as_str().to_owned(),
@@ -188,6 +232,6 @@ impl Planner {
                 ..Default::default()
             });
         }
-        Ok(Plan { items, notes: self.notes })
+        self.notes
     }
 }

@@ -1,15 +1,17 @@
 //! Plans the section `policy`, which replaces all access rules.
 
 use crate::document::access::widens_access;
-use crate::document::export::policy_settings;
+use crate::document::export::{node_name, policy_settings};
 use crate::document::path::invalid;
 use crate::document::planner::Planner;
 use cvlan_core::Command;
+use cvlan_core::id::NodeId;
 use cvlan_core::policy::PolicyCommand;
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::replace::{Replacement, is_expired};
 use cvlan_core::policy::rule::Policy;
+use cvlan_core::policy::selector::Term;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::ResourceKind;
 use cvlan_proto::v1;
@@ -55,16 +57,21 @@ fn check_node_names(
     names: &Names<'_>,
     request: &v1::PolicySetRequest,
 ) -> Result<(), Rejection> {
-    let mut owned = request.rules.iter().flat_map(|rule| names.owned_nodes(rule));
-    if let Some(detail) = owned.find_map(|(_, node)| planner.owner_mismatch(node)) {
+    let named = request.rules.iter().flat_map(|rule| names.named_nodes(rule));
+    // The selectors of a listed machine are left out instead.
+    let mut named = named.filter(|(_, node)| {
+        node.owner.is_some() || !planner.absent_machines.contains(&node_name(names.tenant, node))
+    });
+    if let Some(detail) = named.find_map(|(_, node)| planner.mismatch(node)) {
         return Err(invalid(detail));
     }
+    let listed = Absent::new(planner, names);
     let absent: BTreeSet<&str> =
         planner.absent_machines.iter().filter_map(|it| Some(it.split_once('/')?.1)).collect();
     let lists = request.rules.iter().flat_map(|it| [&it.from, &it.except, &it.to, &it.to_except]);
     for term in lists.flatten().flat_map(|selector| selector.split('+')).map(str::trim) {
         let is_absent = term.strip_prefix("node:").is_some_and(|name| absent.contains(name));
-        if is_absent && names.selector(term).is_ok() {
+        if is_absent && !listed.is_impostor(term) && names.selector(term).is_ok() {
             let detail =
                 format!("{term} also names a machine that has yet to enrol; write {term}.CVLAN");
             return Err(invalid(detail));
@@ -161,6 +168,8 @@ impl Reduced {
 struct Absent<'n> {
     names: &'n Names<'n>,
     terms: BTreeSet<String>,
+    /// The nodes that have a listed machine's name without being that machine.
+    impostors: BTreeSet<NodeId>,
 }
 
 impl<'n> Absent<'n> {
@@ -171,7 +180,20 @@ impl<'n> Absent<'n> {
             terms.insert(format!("node:{name}.{cvlan}"));
             terms.insert(format!("node:{name}"));
         }
-        Self { names, terms }
+        let impostors = planner
+            .absent_machines
+            .iter()
+            .filter_map(|it| Some(planner.any_node_named(it)?.id))
+            .collect();
+        Self { names, terms, impostors }
+    }
+
+    fn is_impostor(&self, term: &str) -> bool {
+        let is_named = |id: &NodeId| self.impostors.contains(id) && !term.ends_with(&id.text());
+        !self.impostors.is_empty()
+            && self.names.selector(term).is_ok_and(|it| {
+                it.0.iter().any(|term| matches!(term, Term::Node(id) if is_named(id)))
+            })
     }
 
     fn matches(&self, selector: &str) -> bool {
@@ -182,6 +204,7 @@ impl<'n> Absent<'n> {
             (is_id || self.terms.contains(term))
                 && self.names.selector(term).is_err()
                 && !is_ambiguous()
+                || self.is_impostor(term)
         })
     }
 

@@ -24,8 +24,8 @@ type PruneStep = fn(&mut Planner, &v1::Settings) -> Result<(), Rejection>;
 
 pub(super) fn parse_sections(names: &[String]) -> Result<BTreeSet<Section>, Rejection> {
     let parse = |name: &String| {
-        Section::PRUNABLE.into_iter().find(|section| section.as_str() == name).ok_or_else(|| {
-            let sections = Section::PRUNABLE.map(Section::as_str).join(", ");
+        Section::prunable().find(|section| section.as_str() == name).ok_or_else(|| {
+            let sections = Vec::from_iter(Section::prunable().map(Section::as_str)).join(", ");
             invalid(format!("prune: {name:?} cannot be pruned; use {sections}"))
         })
     };
@@ -151,6 +151,14 @@ pub(super) fn prune_groups(
     }
     let tenant = planner.tenant().clone();
     for group in tenant.groups.values().filter(|it| !settings.groups.contains_key(&*it.name)) {
+        if group.source.as_ref().is_some_and(|it| it.is_provisioned) {
+            planner.note(
+                Section::Groups.entry(&group.name),
+                KEPT,
+                "a provider's directory manages this group",
+            );
+            continue;
+        }
         let delete = GroupCommand::Delete { tenant: group.tenant, id: group.id };
         planner.run(Section::Groups.entry(&group.name), Command::Group(delete))?;
     }

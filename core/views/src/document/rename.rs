@@ -1,5 +1,7 @@
 //! Renames the resources that have `was`. A second plan of the same document renames nothing.
 
+use crate::document::export::seen_of_node;
+use crate::document::nodes::names_owner;
 use crate::document::path::{Section, split_node_name};
 use crate::document::planner::Planner;
 use cvlan_core::Command;
@@ -27,7 +29,15 @@ pub(super) fn rename_nodes_and_groups(
     settings: &v1::Settings,
 ) -> Result<(), Rejection> {
     let v1::Settings { nodes, groups, .. } = settings;
-    let renames = node_renames(settings)?;
+    let mut renames = node_renames(settings)?;
+    // `was` must not give a server's name to a node that chose the old one.
+    renames.retain(|new, old| {
+        let Some((node, wanted)) = planner.any_node_named(old).zip(nodes.get(*new)) else {
+            return true;
+        };
+        let is_seen = wanted.seen.is_some() && wanted.seen == seen_of_node(planner.tenant(), node);
+        planner.mismatch(node).is_none() || is_seen || names_owner(planner, node, wanted.owner())
+    });
     rename_section(planner, Section::Nodes, renames, |name| nodes.contains_key(name))?;
     let renames = groups.iter().filter_map(|(name, it)| Some((name.as_str(), it.was.clone()?)));
     rename_section(planner, Section::Groups, renames.collect(), |name| groups.contains_key(name))

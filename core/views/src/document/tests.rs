@@ -15,12 +15,12 @@ use cvlan_core::{Command, Rejection, Rules, State};
 use cvlan_proto::v1;
 use serde_json::{Value, json};
 
-pub(super) fn key(n: u8) -> String {
+pub(crate) fn key(n: u8) -> String {
     BASE64.encode([n; 32])
 }
 
 /// CVLAN `net` has the machine `web` (10.0.0.2) and the devices `printer` and `tv`. `ann` is a member.
-pub(super) fn office() -> World {
+pub(crate) fn office() -> World {
     let mut world = given();
     world.register(machine(1)).unwrap();
     world.ok(node_create(1, 1, 2, "printer"));
@@ -29,7 +29,7 @@ pub(super) fn office() -> World {
     world
 }
 
-pub(super) trait Documents {
+pub(crate) trait Documents {
     fn plan(
         &self,
         tenant: TenantId,
@@ -62,12 +62,12 @@ impl Documents for World {
     /// Applies a document to tenant 1, and checks that a second plan is empty. Returns the changes and the notes, sorted.
     #[track_caller]
     fn apply_document(&mut self, request: &v1::ApplyRequest) -> Vec<String> {
-        let Plan { items, notes } = self.plan(tenant(1), request, true).unwrap();
+        let Plan { items, notes, basis } = self.plan(tenant(1), request, true).unwrap();
         let changes = items.iter().map(|it| format!("{} {} {}", it.action, it.kind, it.name));
         let notes = notes.iter().map(|it| format!("{} {} {}", it.code, it.kind, it.name));
         let mut lines: Vec<_> = changes.chain(notes).collect();
         lines.sort();
-        let (origin, set) = (Origin::Apply, v1::ChangeSet { items });
+        let (origin, set) = (Origin::Apply, v1::ChangeSet { items, basis: Some(basis) });
         self.ok(Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set }));
         assert_eq!(self.plan(tenant(1), request, true).unwrap().items, [], "{lines:?}");
         lines
@@ -86,7 +86,7 @@ impl Documents for World {
     }
 }
 
-pub(super) fn request(settings: Value, prune: &[&str]) -> v1::ApplyRequest {
+pub(crate) fn request(settings: Value, prune: &[&str]) -> v1::ApplyRequest {
     serde_json::from_value(json!({"settings": settings, "prune": prune})).unwrap()
 }
 
@@ -266,7 +266,7 @@ fn random_history(seed: u64) -> World {
         seq: 0,
         now_ms,
         clock_ms: None,
-        level: cvlan_core::rules::LEVEL_8,
+        level: cvlan_core::rules::LEVEL_9,
     };
     let (mut generator, mut rng) = (Generator::new(seed), Rng(!seed));
     world.ok(generator.bootstrap().command);
@@ -290,7 +290,7 @@ fn random_history(seed: u64) -> World {
 #[test]
 fn the_plan_of_an_export_is_empty_at_scale() {
     let histories = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 20 };
-    let prune = super::Section::PRUNABLE.map(|section| section.as_str().to_owned()).to_vec();
+    let prune: Vec<_> = super::Section::prunable().map(|it| it.as_str().to_owned()).collect();
     let mut counts = [0; 6];
     for seed in 0..histories {
         let world = random_history(seed);
@@ -315,7 +315,7 @@ fn the_plan_of_an_export_is_empty_at_scale() {
                 let (settings, prune) = (Some(settings), prune.clone());
                 let request = v1::ApplyRequest { settings, prune, ..Default::default() };
                 let plan = world.plan(*id, &request, shows_users);
-                let Plan { items, notes } = plan.unwrap_or_else(|e| panic!("seed {seed}: {e}"));
+                let Plan { items, notes, .. } = plan.unwrap_or_else(|e| panic!("seed {seed}: {e}"));
                 assert_eq!(items, [], "seed {seed}");
                 let is_expected = |note: &v1::ChangeNote| is_edited && note.code == "rule_expired";
                 assert!(notes.iter().all(is_expected), "seed {seed}: {notes:?}");

@@ -51,6 +51,14 @@ pub(super) fn user(kind: &user_event::Kind) -> Rendered {
         Kind::Provisioned(e) => {
             sentence!(Change, subject(&e.user_id), " updated by the identity provider")
         }
+        Kind::Disabled(e) if e.not_admitted() => sentence!(
+            Remove,
+            subject(&e.user_id),
+            " disabled until the identity provider admits the user again"
+        ),
+        Kind::SessionEnded(e) if e.session_id.is_empty() => {
+            sentence!(Change, subject(&e.user_id), " logged out everywhere")
+        }
         Kind::Disabled(e) => sentence!(Remove, subject(&e.user_id), " disabled"),
         Kind::Enabled(e) => sentence!(Change, subject(&e.user_id), " enabled"),
         Kind::SessionEnded(e) => sentence!(Quiet, subject(&e.user_id), " logged out"),

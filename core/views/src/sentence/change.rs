@@ -6,6 +6,9 @@ use cvlan_proto::v1::change_event::Kind;
 pub(super) fn change(kind: &Kind) -> Rendered {
     let resources = |number: u32| count(number as usize, "resource");
     match kind {
+        Kind::Applied(e) if e.resources == 0 => {
+            sentence!(Quiet, "settings applied without a change")
+        }
         Kind::Applied(e) => sentence!(Change, "settings applied to ", resources(e.resources)),
         Kind::Reverted(e) if e.reverted_seq != 0 => {
             sentence!(Change, format!("change {} reverted", e.reverted_seq))

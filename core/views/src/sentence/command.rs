@@ -178,13 +178,7 @@ fn resource_name(change: &ResourceChange) -> Parts {
 }
 
 fn kind_title(change: &ResourceChange) -> &str {
-    match ResourceKind::parse(&change.kind) {
-        Some(ResourceKind::Cvlan) => "CVLAN",
-        Some(ResourceKind::Name) => "DNS record",
-        Some(ResourceKind::Domain) => "split DNS domain",
-        Some(ResourceKind::ApiKey) => "API key",
-        _ => &change.kind,
-    }
+    ResourceKind::parse(&change.kind).map_or(&change.kind, |kind| kind.resource().title)
 }
 
 fn verb(action: Action) -> &'static str {

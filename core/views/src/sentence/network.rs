@@ -59,6 +59,7 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
         Kind::Updated(e) => sentence!(Change, subject(&e.node_id), " ", node_changes(e)),
         Kind::Deleted(e) => {
             let (verb, cause) = match e.cause() {
+                "" if e.lost() => (" deleted from ", " as lost or stolen"),
                 "" => (" deleted from ", ""),
                 LEFT => (" removed from ", ": it is ephemeral, and its machine left"),
                 _ => (" removed from ", ": it is ephemeral, and its machine stayed offline"),

@@ -70,6 +70,8 @@ pub struct Restored {
     pub member: u64,
     /// The new epoch.
     pub epoch: Epoch,
+    /// The state at the end of the backup.
+    pub state: State,
 }
 
 fn io(path: &Path) -> impl Fn(std::io::Error) -> RestoreError {
@@ -100,7 +102,7 @@ pub async fn restore_backup(
     }
     remove_dir_if_exists(&staging)?;
     let built = build_data_dir((from, keys_dir), &staging, store, identity.member, &backup).await;
-    let moved = built.and_then(|epoch| move_into_place(&staging, data).map(|()| epoch));
+    let moved = built.and_then(|built| move_into_place(&staging, data).map(|()| built));
     if moved.is_err()
         && let Ok(names) = leftovers(data)
     {
@@ -110,7 +112,8 @@ pub async fn restore_backup(
     // leftovers.
     remove_dir_if_exists(&staging)?;
     drop(locked);
-    Ok(Restored { backup, member: identity.member, epoch: moved? })
+    let (epoch, state) = moved?;
+    Ok(Restored { backup, member: identity.member, epoch, state })
 }
 
 /// Returns true if a restore into this directory was started but not finished. One that left only
@@ -166,7 +169,7 @@ async fn build_data_dir(
     store: Option<LogStore>,
     member: u64,
     backup: &BackupReport,
-) -> Result<Epoch, RestoreError> {
+) -> Result<(Epoch, State), RestoreError> {
     std::fs::create_dir(dir).map_err(io(dir))?;
     let keys = copy_keys(keys_dir, dir)?;
     let mismatch = |e: &dyn std::fmt::Display| {
@@ -184,7 +187,9 @@ async fn build_data_dir(
     let mut reader = Reader::open(from, Vec::new())?;
     let base = reader.base()?;
     let next = || Ok(reader.entry().map_err(std::io::Error::other)?.map(entry_restored));
+    let restored = std::sync::OnceLock::new();
     let check_keys = |state: &State| {
+        restored.get_or_init(|| state.clone());
         // The first start writes a newer CA into the log (service/restored_ca.rs).
         let is_later = ca.can_succeed(&state.system)
             && secrets.can_open(state)
@@ -225,7 +230,7 @@ async fn build_data_dir(
     }
     keys.restored_write(now_ms())?;
     keys.identity_write(&Identity { epoch, member, settled: true, left: None })?;
-    Ok(epoch)
+    Ok((epoch, restored.into_inner().unwrap_or_default()))
 }
 
 /// Moves everything into place, the keys last, because nothing starts without them.

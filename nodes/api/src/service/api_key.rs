@@ -15,6 +15,7 @@ use cvlan_core::api_key::{
     ApiKey, ApiKeyCommand, REPORTED_MAX, api_key_encode, api_key_unknown, secret_hash,
 };
 use cvlan_core::id::{ApiKeyId, TenantId};
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::{Command, Meta, State};
 use cvlan_proto::v1;
@@ -60,7 +61,8 @@ pub(super) fn key_to_proto(app: &App, state: &State, time: ReadTime, key: &ApiKe
         kind: "user".to_owned(),
     });
     let last_used_at = (used_ms > 0).then(|| timestamp(used_ms));
-    v1::ApiKey { created_by, last_used_at, ..key.to_proto(time.clock_ms()) }
+    let creator_offboarded = key.is_creator_offboarded(state).then_some(true);
+    v1::ApiKey { created_by, last_used_at, creator_offboarded, ..key.to_proto(time.clock_ms()) }
 }
 
 fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Result<&'s Arc<ApiKey>, Problem> {
@@ -97,7 +99,7 @@ pub async fn create(
     body: v1::ApiKeyCreateRequest,
 ) -> Result<Output<v1::ApiKeyCreateResponse>, Problem> {
     app.require_level(LEVEL_7)?;
-    let v1::ApiKeyCreateRequest { name, role, expires_in_seconds } = body;
+    let v1::ApiKeyCreateRequest { name, role, expires_in_seconds, scopes } = body;
     let lifetime_s = if expires_in_seconds == 0 { DEFAULT_LIFETIME_S } else { expires_in_seconds };
     let (id, secret) = (ApiKeyId(uuid_sorted(now_ms())), bytes::<32>());
     let command = ApiKeyCommand::Create {
@@ -107,6 +109,13 @@ pub async fn create(
         role,
         secret_hash: secret_hash(&secret),
         life_ms: lifetime_s.saturating_mul(1000),
+    };
+    let command = match scopes {
+        Some(scopes) => {
+            app.require_level(LEVEL_9)?;
+            ApiKeyCommand::Scoped { scopes: scopes.into(), create: command.into() }
+        }
+        None => command,
     };
     let response = app.write(caller, Command::ApiKey(command)).await?;
     let key = render(app, Source::of(&app.log.head()), ReadTime::Present, id)?;

@@ -7,7 +7,7 @@ use crate::service::list::Params;
 use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, cvlan};
 use cvlan_core::auth::access::tenant_unknown;
-use cvlan_core::dns::{DnsName, NameCommand, NameEntry, NameKind};
+use cvlan_core::dns::{NameCommand, NameEntry, NameKind};
 use cvlan_core::id::{NameId, TenantId};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
@@ -85,28 +85,13 @@ impl Resource for v1::DnsDomain {
     }
 }
 
-/// Returns true if the text is the entry's id, or its name in any form that a request may use. `CVLAN/` may
-/// precede the name.
-fn is_named(entry: &NameEntry, tenant: &TenantState, text: &str) -> bool {
-    let parse = match entry.kind() {
-        NameKind::Record => DnsName::parse_record,
-        NameKind::Domain => DnsName::parse_domain,
-    };
-    entry.id == NameId::of(text)
-        || tenant.cvlans.get(&entry.cvlan).is_some_and(|cvlan| {
-            let name = text.strip_prefix(&format!("{}/", cvlan.record.name)).unwrap_or(text);
-            parse(name, tenant, &cvlan.record).is_ok_and(|name| name == entry.name)
-        })
-}
-
 /// Finds an entry by id, or by a name that only one CVLAN of the tenant has.
 pub(super) fn find<'a>(
     tenant: &'a TenantState,
     kind: NameKind,
     text: &str,
 ) -> Result<&'a Arc<NameEntry>, Problem> {
-    let mut named =
-        tenant.names.iter().filter(|it| it.kind() == kind && is_named(it, tenant, text));
+    let mut named = tenant.names.iter().filter(|it| it.kind() == kind && it.is_named(tenant, text));
     match (named.next(), named.next(), kind) {
         (Some(entry), None, _) => Ok(entry),
         (Some(_), Some(_), _) => {
@@ -129,7 +114,7 @@ pub fn list<R: Resource>(
     let entries = tenant.names.iter().filter(|entry| {
         entry.kind() == R::KIND
             && only_cvlan.is_none_or(|cvlan| cvlan.record.id == entry.cvlan)
-            && params.get("name").is_none_or(|text| is_named(entry, tenant, text))
+            && params.get("name").is_none_or(|text| entry.is_named(tenant, text))
     });
     let keyed = entries.filter_map(|entry| {
         let name = entry.name.absolute(&tenant.cvlans.get(&entry.cvlan)?.record);

@@ -7,7 +7,7 @@ use crate::security::auth::Session;
 use crate::service::list::Params;
 use crate::service::{App, Caller, Output};
 use cvlan_core::Rules;
-use cvlan_core::auth::access::{Permission, allowed};
+use cvlan_core::auth::access::Permission;
 use cvlan_core::id::{Checkpoint, MemberId, Seq, TenantId};
 use cvlan_core::machine::{StateMachine, present_ms};
 use cvlan_core::presence::transitions;
@@ -119,7 +119,7 @@ pub fn has_permission(app: &App, session: &Session, permission: Permission) -> b
     let (head, tenant) = (app.log.head(), session.tenant());
     let present_ms = present_ms(head.time_ms, now_ms());
     app.security.auth.is_still_valid(&head.state, session, present_ms)
-        && allowed(session.principal.role(), tenant, permission, tenant)
+        && session.principal.has_permission(permission, tenant)
 }
 
 /// Returns a page of the events that the caller may audit. Requests of one tenant are serialised,

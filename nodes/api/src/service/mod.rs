@@ -75,7 +75,7 @@ use crate::service::policy::findings::FindingsCache;
 use crate::service::read_time::ReadTime;
 use crate::service::refusals::Refusals;
 use crate::service::rollback_timer::RollbackTimer;
-use cvlan_core::auth::access::{Permission, allowed};
+use cvlan_core::auth::access::Permission;
 use cvlan_core::id::{Checkpoint, CommandId, MemberId, Seq, TenantId};
 use cvlan_core::idempotency::Idempotency;
 use cvlan_core::machine::{Context, StateMachine};
@@ -147,7 +147,7 @@ impl Caller {
 
     /// Checks the caller's present role. A past state may lack the caller, or have another role.
     pub fn has_permission(&self, permission: Permission, tenant: TenantId) -> bool {
-        allowed(self.session.principal.role(), self.session.tenant(), permission, tenant)
+        self.session.principal.has_permission(permission, tenant)
     }
 }
 

@@ -5,12 +5,14 @@ use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
 use crate::service::list::Params;
+use crate::service::provisioning;
 use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::{ProviderId, TenantId};
 use cvlan_core::provider::request::client_secret_check;
 use cvlan_core::provider::{Provider, ProviderChange, ProviderCommand, provider_unknown};
 use cvlan_core::rules::LEVEL_8;
+use cvlan_core::rules::kind_of;
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -103,6 +105,9 @@ async fn write(
     let client_secret = request.client_secret.take().map(seal).transpose()?;
     let command = command(Box::new(ProviderChange { tenant, id, request, client_secret }));
     let response = app.write(caller, Command::Provider(command)).await?;
+    if response.events.iter().any(|it| kind_of(it) == ("user", "disabled")) {
+        provisioning::delete_tokens(app, &caller.actor(), tenant).await?;
+    }
     Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
 }
 

@@ -5,9 +5,11 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::id::{TenantId, UserId};
+use cvlan_core::node::authorization::switched_user;
 use cvlan_core::provider::provisioning::{Action, Provision, sync};
 use cvlan_core::provider::{Provider, provider_unknown};
 use cvlan_core::rules::LEVEL_8;
+use cvlan_core::rules::kind_of;
 use cvlan_core::token::TokenCommand;
 use cvlan_core::user::{USERS_MAX, UserCommand};
 use cvlan_core::{Actor, Command, Meta, State};
@@ -31,11 +33,29 @@ pub async fn write(
     let may_disable = match &action {
         Action::CreateUser(_, edit) | Action::UpdateUser(_, edit) => edit.active == Some(false),
         Action::DeleteUser(_) | Action::Sync { .. } => true,
-        Action::CreateGroup(..) | Action::UpdateGroup(..) | Action::DeleteGroup(_) => false,
+        Action::CreateGroup(..)
+        | Action::UpdateGroup(..)
+        | Action::DeleteGroup(_)
+        | Action::IdentifiedGroup { .. } => false,
     };
     let result = app.write(caller, command(provider, action)).await;
+    let events = result.iter().flat_map(|response| response.events.iter());
+    let disabled: Vec<_> =
+        events.filter(|it| kind_of(it) == ("user", "disabled")).filter_map(switched_user).collect();
+    for key in app.log.head().state.api_keys.values().filter(|key| disabled.contains(&key.creator))
+    {
+        tracing::warn!(
+            tenant = key.tenant.text(),
+            api_key = &*key.name,
+            user = &*key.creator_name,
+            "a disabled user's API key is still valid, except for managing users"
+        );
+    }
+
     // A repeated DELETE finds no user.
-    if may_disable && result.as_ref().err().is_none_or(|it| it.code == "user_not_found") {
+    if (may_disable || !disabled.is_empty())
+        && result.as_ref().err().is_none_or(|it| it.code == "user_not_found")
+    {
         delete_tokens(app, &caller.actor(), provider.tenant).await?;
     }
     let response = result?;

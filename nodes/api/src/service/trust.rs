@@ -19,6 +19,7 @@ use crate::service::{App, Caller, Output, api_key, token};
 use cvlan_core::api_key::{ApiKey, ApiKeyCommand};
 use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::name::{TEXT_MAX, clean_pasted_secret, sanitize_text};
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{LEVEL_8, timestamp};
 use cvlan_core::state::TenantState;
 use cvlan_core::trust::{
@@ -87,7 +88,7 @@ pub async fn create(
     tenant: TenantId,
     request: v1::TrustCreateRequest,
 ) -> Result<Output<v1::Trust>, Problem> {
-    app.require_level(LEVEL_8)?;
+    app.require_level(if request.scopes.is_some() { LEVEL_9 } else { LEVEL_8 })?;
     check_jwks(&request.jwks)?;
     let id = ApiKeyId(uuid_sorted(now_ms()));
     let command = ApiKeyCommand::CreateTrust { tenant, id, request };

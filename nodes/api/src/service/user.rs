@@ -11,13 +11,16 @@ use crate::service::list::ListRequest;
 use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, SESSIONS_LEVEL};
+use cvlan_core::state::TenantState;
 use cvlan_core::user::{
     PASSWORD_MAX, REVOCATION_RETENTION_MS, User, UserCommand, check_local, password_check,
 };
 use cvlan_core::{Command, Rejection, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use cvlan_views::access_warning;
 use std::sync::Arc;
 
 /// Lists a page of a tenant's users; a nil tenant selects the global users.
@@ -49,12 +52,11 @@ pub(super) fn find<'a>(
     tenant: TenantId,
     name: &str,
 ) -> Result<&'a Arc<User>, Problem> {
-    let by_id = name
-        .parse()
-        .ok()
-        .and_then(|id: UserId| state.users.get(&id))
-        .filter(|u| u.tenant == tenant);
-    Ok(by_id.or_else(|| state.user_find(tenant, name)).ok_or_else(user_not_found)?)
+    let found = state.user_named(tenant, name).map_err(|_| {
+let detail = format!("several users have logged in as {name:?}; specify one by its name in `cvlanctl user list`");
+Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail)
+})?;
+    Ok(found.ok_or_else(user_not_found)?)
 }
 
 pub fn render(source: Source<'_>, id: UserId) -> Result<Rendered<v1::User>, Problem> {
@@ -186,6 +188,26 @@ pub async fn delete(
     let id = find(&head.state, tenant, name)?.id;
     let response = app.write(caller, Command::User(UserCommand::Delete { tenant, id })).await?;
     Ok(app.written(&response, ()))
+}
+
+/// Logs a user out everywhere.
+pub async fn end_sessions(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+) -> Result<Output<()>, Problem> {
+    app.require_level(LEVEL_9)?;
+    let id = find(&head.state, tenant, name)?.id;
+    let response =
+        app.write(caller, Command::User(UserCommand::EndSessions { tenant, id })).await?;
+    Ok(app.written(&response, ()))
+}
+
+pub fn access_warnings(head: &Head<State>, tenant: &TenantState) -> Output<v1::AccessWarningList> {
+    let items = access_warning::access_warnings(&head.state, tenant, now_ms());
+    Output::read(head, v1::AccessWarningList { items })
 }
 
 /// Returns the caller. An API key is represented as a user.

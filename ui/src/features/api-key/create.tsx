@@ -8,6 +8,7 @@ import { Choice, Field } from "../../kit/field";
 import { timeFull } from "../../lib/format";
 import { RoleField } from "../user/fields";
 import { apiKeyCreate, useApiKeysRefresh } from "./api";
+import { DEFAULT_SCOPE, ScopeField, scopesOf } from "./scope";
 
 const LIFETIMES = [
   ["86400", "1 day"],
@@ -21,6 +22,7 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
   const tenantId = tenant?.id ?? "";
   const [name, setName] = useState("");
   const [role, setRole] = useState(tenant ? "readonly" : "auditor");
+  const [scope, setScope] = useState(DEFAULT_SCOPE);
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("7776000");
   const [created, setCreated] = useState<Wire<ApiKeyCreateResponse>>();
   const [keys] = useState(keysCreate);
@@ -33,7 +35,9 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        setCreated(await apiKeyCreate(tenantId, { name, role, expiresInSeconds: lifetime }, keys));
+        setCreated(
+          await apiKeyCreate(tenantId, { name, role, expiresInSeconds: lifetime, ...scopesOf(role, scope) }, keys),
+        );
         await refresh();
       }}
     >
@@ -48,6 +52,7 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
         required
       />
       <RoleField tenantId={tenantId} value={role} onChange={setRole} isForScript />
+      <ScopeField {...{ tenantId, role }} value={scope} onChange={setScope} />
       <Choice label="Valid for" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
     </FormDialog>
   );

@@ -96,10 +96,12 @@ function KeyLine({ apiKey, mayWrite }: { apiKey: ApiKey; mayWrite: boolean }) {
   return (
     <li className="flex items-center gap-2.5 py-1.5">
       <span className="min-w-0 flex-1 wrap-anywhere">
-        <span className="font-medium">{name}</span> <span className="ml-1 text-muted">{role}</span>
+        <span className="font-medium">{name}</span>{" "}
+        <span className="ml-1 text-muted">{[role, ...(apiKey.scopes ?? [])].join(" · ")}</span>
         <span className="block text-xs text-muted">
           <span title={timeFull(lastUsedAt)}>{lastUsedAt ? `Last used ${moment(lastUsedAt, now)}` : "Never used"}</span>
           {createdBy && ` · created by ${createdBy.name}${createdBy.deleted ? " (deleted)" : ""}`}
+          {apiKey.creatorOffboarded && <span className="text-warn"> · its creator is offboarded; replace it</span>}
         </span>
       </span>
       <span className="shrink-0" title={timeFull(expiresAt)}>

@@ -14,6 +14,8 @@ const KINDS: Readonly<Record<string, string>> = {
   name: "DNS record",
   domain: "split DNS domain",
   api_key: "API key",
+  provider: "Identity provider",
+  totp: "TOTP requirement",
   policy: "access rules",
 };
 
@@ -45,6 +47,7 @@ export const fieldsShown = ({ action, fields }: ResourceChange): FieldChange[] =
 
 /** The verb of the button that undoes a difference. A deleted resource with a secret cannot be restored. */
 export function undoOf({ kind, action }: ResourceChange): "Restore" | "Revert" | undefined {
+  if (["provider", "totp"].includes(kind)) return undefined;
   if (action !== "delete") return "Revert";
   return ["site", "user", "token", "api_key"].includes(kind) ? undefined : "Restore";
 }
@@ -67,9 +70,12 @@ export const resourceFilled = (wire: Wire<ResourceChange>): ResourceChange => ({
 
 const CAVEATS = ["address_changed", "restart_agent", "certificate_expired", "new_key"];
 
+const UNDONE = ["revocation_undone", "restriction_undone"];
+
 /** `caveats` are about changes that are applied, but not exactly or not without further work. */
 export const notesSplit = (notes: readonly ChangeNote[]) => ({
-  leftOut: notes.filter(({ code }) => !CAVEATS.includes(code)),
+  leftOut: notes.filter(({ code }) => !CAVEATS.includes(code) && !UNDONE.includes(code)),
+  undone: notes.filter(({ code }) => UNDONE.includes(code)),
   caveats: notes.filter(({ code }) => CAVEATS.includes(code)),
 });
 

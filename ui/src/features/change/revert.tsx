@@ -40,8 +40,15 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
   const [isReplanned, setReplanned] = useState(false);
   const [applied, setApplied] = useState<ChangePlan>();
   const [undone, setUndone] = useState<ChangeNote[]>([]);
+  const [keepRestrictions, setKeepRestrictions] = useState(false);
   const undoRevocations = undone.map((note) => note.id);
-  const body = { ...request, force, prune, ...(undone.length > 0 && { undoRevocations }) };
+  const body = {
+    ...request,
+    force,
+    prune,
+    ...(keepRestrictions && { keepRestrictions }),
+    ...(undone.length > 0 && { undoRevocations }),
+  };
   const dryRun = useQuery({
     queryKey: ["revert-plan", tenantId, body],
     queryFn: ({ signal }) => revert(tenantId, { ...body, dryRun: true }, { signal }),
@@ -100,6 +107,11 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
             Also delete what was added since, except enrolled machines
           </Checkbox>
         )}
+        {(keepRestrictions || hasNote("restriction_undone")) && (
+          <Checkbox value={keepRestrictions} onChange={setKeepRestrictions}>
+            Keep the deletions, denies and removals from groups
+          </Checkbox>
+        )}
         <RevocationChoices notes={plan?.notes ?? []} undone={undone} onChange={setUndone} />
         <RollbackChoice value={rollsBack} onChange={setRollsBack} />
       </div>
@@ -109,7 +121,7 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
 
 interface RevocationProps {
   notes: ChangeNote[];
-  /** One note for each chosen node. The plan has none for these. */
+  /** One note for each chosen node or user. */
   undone: ChangeNote[];
   onChange: (undone: ChangeNote[]) => void;
 }
@@ -130,7 +142,7 @@ function RevocationChoices({ notes, undone, onChange }: RevocationProps) {
 }
 
 function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangePlan; verb: string }) {
-  const { leftOut, caveats } = notesSplit(notes);
+  const { leftOut, undone, caveats } = notesSplit(notes);
   return (
     <>
       <section aria-label="Planned changes" className="min-w-0">
@@ -140,6 +152,7 @@ function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangePlan; ve
           <p role="status">{leftOut.length > 0 ? "None." : "None. The settings already have these values."}</p>
         )}
       </section>
+      <Notes title="Gives access back" notes={undone} />
       <Notes title="Not restored" notes={leftOut} />
       <Notes title="Needs attention" notes={caveats} />
       {access && changes.length > 0 && (

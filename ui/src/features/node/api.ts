@@ -117,6 +117,13 @@ export async function nodeApprove({ tenantId, id }: Node): Promise<void> {
   await request("POST", `${nodePath(tenantId, id)}/approve`);
 }
 
+export async function nodeDeleteLost(tenantId: string, id: string, reason: string): Promise<void> {
+  await request("PATCH", `/tenants/${segment(tenantId)}/nodes`, {
+    body: { nodes: [id], delete: true, lost: true },
+    reason,
+  });
+}
+
 export async function nodeDelete(tenantId: string, id: string, reason: string): Promise<void> {
   await request("DELETE", nodePath(tenantId, id), { reason });
 }

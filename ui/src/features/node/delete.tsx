@@ -1,12 +1,17 @@
+import { useState } from "react";
 import type { Node } from "../../api/types";
 import { FormDialog } from "../../kit/dialog";
+import { Checkbox } from "../../kit/field";
 import { routeGo, routeHref, useRoute } from "../../lib/route";
 import { Consequences } from "../consequences/list";
-import { nodeDelete, useNodesRefresh } from "./api";
+import { nodeDelete, nodeDeleteLost, useNodesRefresh } from "./api";
+import { useOwnerSessions } from "./owner-sessions";
 
 export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () => void }) {
   const route = useRoute();
   const refresh = useNodesRefresh();
+  const [isLost, setLost] = useState(false);
+  const sessions = useOwnerSessions(node);
   const device = node.tokenId === "";
   return (
     <FormDialog
@@ -16,7 +21,8 @@ export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () =>
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await nodeDelete(node.tenantId, node.id, reason);
+        await (isLost ? nodeDeleteLost : nodeDelete)(node.tenantId, node.id, reason);
+        await sessions.submit(reason);
         await refresh(node);
         onClose();
         if (route.node === node.name) routeGo(routeHref(route.tenant), true);
@@ -30,6 +36,13 @@ export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () =>
       <p className="text-muted">
         To rejoin, {device ? "the device must be added again" : "the machine needs a valid registration token"}.
       </p>
+      <Checkbox
+        label="It was lost or stolen"
+        hint="Its key is revoked. No settings file and no revert of the tenant brings it back."
+        checked={isLost}
+        onChange={setLost}
+      />
+      {sessions.choice}
     </FormDialog>
   );
 }

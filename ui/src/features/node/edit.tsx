@@ -8,6 +8,7 @@ import { useGateway } from "../gateway";
 import { nodeRead, nodeUpdate, useNodesRefresh } from "./api";
 import { NODE_TEXTS } from "./fields";
 import { NODE_LABELS, type NodeDraft, nodeDraft, nodeTidy, nodeUpdateOf } from "./form";
+import { useOwnerSessions } from "./owner-sessions";
 
 interface FieldsProps {
   draft: NodeDraft;
@@ -93,6 +94,7 @@ export function NodeEditDialog({ node, onClose }: { node: Node; onClose: () => v
 export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () => void }) {
   const refresh = useNodesRefresh();
   const enable = node.status === "disabled";
+  const sessions = useOwnerSessions(node);
   return (
     <FormDialog
       title={`${enable ? "Enable" : "Disable"} ${node.name}?`}
@@ -102,6 +104,7 @@ export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () =>
       askReason
       onSubmit={async (reason) => {
         await nodeUpdate(node, { status: enable ? "active" : "disabled" }, { reason });
+        await sessions.submit(reason);
         await refresh(node);
         onClose();
       }}
@@ -114,6 +117,7 @@ export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () =>
         </p>
       )}
       {!enable && <Consequences of={{ tenantId: node.tenantId, nodes: [node.id], disable: true }} />}
+      {!enable && sessions.choice}
     </FormDialog>
   );
 }

@@ -10,7 +10,7 @@ export const OWN_HREF = `#/${ROUTE_OWN}`;
 /** `cvlancli status` warns equally early. */
 const EXPIRY_WARNING_MS = 3 * 86_400_000;
 
-export const mayOwnNodes = (user: User) => ["basic", "member", "tenantadmin"].includes(user.role);
+export const mayOwnNodes = (user: User) => user.tenantId !== "";
 
 /** The role `basic` has no other pages. */
 export const isOwnPage = (user: User, route: Route) =>

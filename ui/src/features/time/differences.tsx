@@ -27,7 +27,7 @@ const KINDS: Partial<Record<PageName, readonly string[]>> = {
   networks: ["tenant", "cvlan", "gateway", "route", "site", "token"],
   dns: ["name", "domain"],
   access: [...POLICY_KINDS, "group"],
-  users: ["user"],
+  users: ["user", "provider", "totp"],
   "api-keys": ["api_key"],
   events: [],
 };

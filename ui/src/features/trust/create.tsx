@@ -5,6 +5,7 @@ import type { TrustCreateRequest } from "../../gen/cvlan/v1/trust";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox, Choice, Field, MoreFields, Select, TextArea } from "../../kit/field";
 import { words } from "../../lib/format";
+import { DEFAULT_SCOPE, ScopeField, scopesOf } from "../api-key/scope";
 import { useCvlans } from "../cvlan/api";
 import { cvlansBySize } from "../cvlan/model";
 import { RoleField } from "../user/fields";
@@ -17,7 +18,17 @@ const GRANTS = [
   ["token", "A registration token"],
 ] as const;
 
-const DRAFT = { name: "", issuer: "", claims: "", role: "readonly", cvlan: "", tags: "", jwks: "", caCertificate: "" };
+const DRAFT = {
+  name: "",
+  issuer: "",
+  claims: "",
+  role: "readonly",
+  scope: DEFAULT_SCOPE,
+  cvlan: "",
+  tags: "",
+  jwks: "",
+  caCertificate: "",
+};
 
 export function TrustCreateDialog({ user, tenant, onClose }: { user: User; tenant: Tenant; onClose: () => void }) {
   const [draft, setDraft] = useState(DRAFT);
@@ -43,7 +54,9 @@ export function TrustCreateDialog({ user, tenant, onClose }: { user: User; tenan
           name: draft.name.trim().toLowerCase(),
           issuer: draft.issuer.trim(),
           claims: claimsParse(draft.claims),
-          ...(grant === "session" ? { role: draft.role } : { cvlan, tags: words(draft.tags) }),
+          ...(grant === "session"
+            ? { role: draft.role, ...scopesOf(draft.role, draft.scope) }
+            : { cvlan, tags: words(draft.tags) }),
           jwks: draft.jwks.trim(),
           caCertificate: draft.caCertificate.trim(),
           allowsPrivateAddresses,
@@ -73,7 +86,10 @@ export function TrustCreateDialog({ user, tenant, onClose }: { user: User; tenan
       />
       {cvlans.length > 0 && <Choice label="A job gets" value={grant} options={GRANTS} onChange={setGrant} />}
       {grant === "session" ? (
-        <RoleField tenantId={tenant.id} {...field("role")} isForScript />
+        <>
+          <RoleField tenantId={tenant.id} {...field("role")} isForScript />
+          <ScopeField tenantId={tenant.id} role={draft.role} {...field("scope")} />
+        </>
       ) : (
         <div className="grid grid-cols-2 items-start gap-4 phone:grid-cols-1">
           <Select label="Network" {...field("cvlan")} value={cvlan} options={cvlans} />

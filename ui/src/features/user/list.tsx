@@ -15,6 +15,7 @@ import { KeyExpiry } from "../node/owner";
 import { useUsers } from "./api";
 import { type UserAction, UserDialog } from "./dialogs";
 import { mayManageUsers, userMatches } from "./model";
+import { AccessWarnings } from "./warnings";
 
 /** A longer list has a search field. */
 const FIND_ABOVE = 10;
@@ -32,7 +33,7 @@ interface UserListProps {
 export function UserList({ me, tenant }: UserListProps) {
   const tenantId = tenant?.id ?? "";
   const mayWrite = mayManageUsers(me, tenantId);
-  const { data, error, refetch } = useUsers(tenantId, true);
+  const { data, dataUpdatedAt, error, refetch } = useUsers(tenantId, true);
   const { machines } = useMachines(tenant);
   const owned = useMemo(() => machinesByOwner(machines ?? []), [machines]);
   const [text, setText] = useState("");
@@ -47,6 +48,7 @@ export function UserList({ me, tenant }: UserListProps) {
         total={all.length}
         add={mayWrite && { label: "New user", onClick: () => action({ what: "create", tenant }) }}
       />
+      {tenant && mayWrite && data && <AccessWarnings key={tenant.id} tenantId={tenant.id} revision={dataUpdatedAt} />}
       {!data && !error && <Skeleton rows={2} />}
       {!data && <ProblemBox error={error} onRetry={() => void refetch()} />}
       {data && all.length === 0 && <p className="py-2 text-muted">No users yet. Superadmins manage this tenant.</p>}

@@ -190,6 +190,11 @@ impl NodeFilter {
         unknown.map_or(Ok(()), |name| Err(format!("not network: CVLAN {name:?} does not exist")))
     }
 
+    /// Returns true if the filter matches text, such as a name that an owner can choose.
+    pub fn matches_text(&self) -> bool {
+        self.0.iter().any(|(negated, term)| !negated && matches!(term, Term::Text(_)))
+    }
+
     /// Rejects a negated term that excludes none of `nodes`: text that matches no node, such as
     /// `not online`, or an owner who has none.
     pub fn check_negations(&self, nodes: &[Value]) -> Result<(), Failure> {

@@ -5,6 +5,7 @@ pub mod device;
 pub mod device_config;
 pub mod filter;
 pub mod import;
+mod owner_sessions;
 pub mod selection;
 pub mod upgrade;
 
@@ -18,6 +19,7 @@ pub use crate::commands::node::columns::NOUN;
 use crate::commands::node::device::{ConfigOptions, Key, Reissue, create};
 use crate::commands::node::filter::NodeFilter;
 use crate::commands::node::import::Import;
+use crate::commands::node::owner_sessions::OwnerSessions;
 use crate::commands::node::selection::{Selection, change_all, describe_nodes, filter_nodes};
 use crate::commands::node::upgrade::Upgrade;
 use crate::commands::tenant::{Filter, limit_range};
@@ -220,7 +222,12 @@ Example:
         none: bool,
     },
     /// Disable nodes until you enable them again; they keep their addresses
-    Disable(Selection),
+    Disable {
+        #[command(flatten)]
+        nodes: Selection,
+        #[command(flatten)]
+        sessions: OwnerSessions,
+    },
     /// Enable disabled nodes
     Enable(Selection),
     /// Upgrade machines to the controller's version in a staged rollout
@@ -241,8 +248,17 @@ The controller runs the rollout, so it continues after Ctrl-C. See `cvlanctl rol
     #[command(after_help = "\
 Examples:
   cvlanctl node delete web-1 web-2
+  cvlanctl node delete laptop --stolen --end-sessions
   cvlanctl node delete --where 'tag lab off 90 days'")]
-    Delete(Selection),
+    Delete {
+        #[command(flatten)]
+        nodes: Selection,
+        /// The nodes were lost or stolen: revoke their keys, so that no settings file and no revert of the tenant brings them back
+        #[arg(long, visible_alias = "stolen")]
+        lost: bool,
+        #[command(flatten)]
+        sessions: OwnerSessions,
+    },
 }
 
 /// Administrative status of a node.
@@ -333,7 +349,12 @@ impl Verb {
             Self::Import(import) => return import.run(client, global, &tenant_path).await,
             Self::Config(reissue) => return reissue.run(client, global, &tenant_path).await,
             Self::Upgrade(upgrade) => return upgrade.run(client, global, &tenant_path).await,
-            Self::Delete(nodes) => return delete(client, &tenant_path, nodes).await,
+            Self::Delete { nodes, lost, sessions } => {
+                let deleted = delete(&mut client, &tenant_path, &nodes, lost).await?;
+                return sessions
+                    .review(&mut client, &tenant_path, &deleted, lost && !nodes.yes)
+                    .await;
+            }
             Self::Create {
                 name,
                 cvlan,
@@ -427,8 +448,12 @@ impl Verb {
                 let path = path(&mut client, &tenant_path, &target.target).await?;
                 client.put(&format!("{path}/endpoints"), json!({"endpoints": endpoints})).await?
             }
-            Self::Disable(nodes) => {
-                match change_status(&mut client, &tenant_path, &nodes, Status::Disabled).await? {
+            Self::Disable { nodes, sessions } => {
+                let selected = nodes.find(&mut client, &tenant_path).await?;
+                let changed =
+                    change_status(&mut client, &tenant_path, &nodes, Status::Disabled).await?;
+                sessions.review(&mut client, &tenant_path, &selected, !nodes.yes).await?;
+                match changed {
                     Some(node) => node,
                     None => return Ok(()),
                 }
@@ -493,7 +518,10 @@ async fn change(
             .await?
             .warn();
     }
-    client.patch(&format!("{tenant_path}/nodes/{}", segment(&text(&node, "id"))?), body).await
+    let is_grant =
+        ["address", "tags"].iter().any(|field| body.get(field).is_some_and(|it| !it.is_null()));
+    let target = if is_grant { grant_target(&node, target) } else { text(&node, "id") };
+    client.patch(&format!("{tenant_path}/nodes/{}", segment(&target)?), body).await
 }
 
 async fn tag(
@@ -526,29 +554,37 @@ fn apply_tag_changes(mut tags: BTreeSet<String>, changes: Vec<String>) -> BTreeS
     tags
 }
 
-async fn delete(mut client: Client, tenant_path: &str, nodes: Selection) -> Result<(), Failure> {
-    let Some(target) = nodes.single() else {
-        let found = nodes.find(&mut client, tenant_path).await?;
+/// Returns the deleted nodes.
+async fn delete(
+    client: &mut Client,
+    tenant_path: &str,
+    nodes: &Selection,
+    is_lost: bool,
+) -> Result<Vec<Value>, Failure> {
+    let Some(target) = nodes.single().filter(|_| !is_lost) else {
+        let found = nodes.find(client, tenant_path).await?;
         nodes.preview(&found);
-        let consequences = Consequences::of_nodes(&mut client, tenant_path, &found, false).await?;
+        let consequences = Consequences::of_nodes(client, tenant_path, &found, false).await?;
         consequences.warn();
         confirm(&format!("delete {}", describe_nodes(&found)), nodes.yes)?;
         let ids: Vec<_> = found.iter().map(|node| text(node, "id")).collect();
-        change_all(&mut client, tenant_path, &ids, json!({"delete": true})).await?;
+        let request =
+            if is_lost { json!({"delete": true, "lost": true}) } else { json!({"delete": true}) };
+        change_all(client, tenant_path, &ids, request).await?;
         print_message(&format!(
             "deleted {}{}",
             describe_nodes(&found),
             consequences.summary_suffix("")
         ));
-        return Ok(());
+        return Ok(found);
     };
-    let item = find_for_delete(&mut client, &NOUN, tenant_path, target, nodes.yes).await?;
+    let item = find_for_delete(client, &NOUN, tenant_path, target, nodes.yes).await?;
     let (name, id) = (NOUN.name_of(&item), text(&item, "id"));
     let found = std::slice::from_ref(&item);
-    let consequences = Consequences::of_nodes(&mut client, tenant_path, found, false).await?;
+    let consequences = Consequences::of_nodes(client, tenant_path, found, false).await?;
     consequences.warn();
     confirm(&format!("delete node {name} ({})", text(&item, "ipv4")), nodes.yes)?;
     client.delete(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await?;
     print_message(&format!("deleted node {name}{}", consequences.summary_suffix("")));
-    Ok(())
+    Ok(vec![item])
 }

@@ -107,6 +107,17 @@ impl Selection {
             targets =
                 found.iter().zip(&self.nodes).map(|(it, typed)| grant_target(it, typed)).collect();
         }
+        if let Some(words) = &self.wanted
+            && NodeFilter::parse(words).is_ok_and(|it| it.matches_text())
+        {
+            // The controller refuses to grant anything to a user's node by its name.
+            targets = found
+                .iter()
+                .map(|it| {
+                    grant_target(it, &format!("{}.{}", text(it, "name"), text(it, "cvlanName")))
+                })
+                .collect();
+        }
         change_all(client, tenant_path, &targets, change).await?;
         if self.single().is_none() {
             print_message(&format!("updated {}", describe_nodes(&found)));

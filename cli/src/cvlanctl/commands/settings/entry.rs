@@ -110,6 +110,8 @@ entry!(CvlanEntry => CvlanSettings {
     "was" was: String,
     "ipv4" ipv4: String,
     "ipv6" ipv6: String,
+    "selfService" self_service: bool,
+    "approval" approval: String,
 });
 
 entry!(NodeEntry => NodeSettings {
@@ -118,6 +120,7 @@ entry!(NodeEntry => NodeSettings {
     "description" description: String,
     "status" status: String,
     "owner" owner: String,
+    "seen" seen: u64,
     "key" key: String,
     "endpoints" endpoints: List,
     "throughGateway" through_gateway: bool,
@@ -156,6 +159,7 @@ entry!(DomainEntry => DomainSettings {
 entry!(UserEntry => UserSettings {
     "role" role: String,
     "subject" subject: String,
+    "seen" seen: u64,
 });
 
 #[derive(Default, Deserialize)]

@@ -8,6 +8,7 @@ use crate::file::{io, write_atomically};
 use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
 use cvlan_proto::v1;
+use cvlan_views::document::Section;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -19,24 +20,9 @@ Examples:
 
 The export has no secrets. `cvlanctl plan` and `cvlanctl apply` read it.";
 
-/// The order of the sections in a file.
-const SECTIONS: [&str; 10] = [
-    "cvlans", "gateways", "nodes", "groups", "routes", "sites", "names", "domains", "users",
-    "policy",
-];
-
-/// Fields that are omitted if they are empty. Empty tags and members stay, so that a plan detects additions.
-const OMITTED_IF_EMPTY: [&str; 9] = [
-    "description",
-    "endpoints",
-    "exit",
-    "services",
-    "tests",
-    "allow",
-    "deny",
-    "except",
-    "toExcept",
-];
+/// The fields of the policy that are omitted if they are empty. Elsewhere an absent field is unmanaged, so a plan would miss
+/// its first value.
+const OMITTED_IF_EMPTY: [&str; 6] = ["services", "tests", "allow", "deny", "except", "toExcept"];
 
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
@@ -55,7 +41,7 @@ impl Export {
         let mut client = Client::open(global)?;
         let path = format!("{}/settings", client.tenant_path(global).await?);
         let sections = sections(client.get(&path).await?)?;
-        let filled = sections.iter().filter(|(_, value)| !is_empty(value));
+        let filled = sections.iter().filter(is_written);
         let text = || filled.clone().map(section_text).collect::<Vec<_>>().join("\n");
         match out {
             None if global.output == Format::Json => {
@@ -78,12 +64,8 @@ fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
 
 fn write_directory(directory: &Path, sections: &[(&str, Value)]) -> Result<(), Failure> {
     std::fs::create_dir_all(directory).map_err(io(directory))?;
-    for section @ (name, value) in sections {
-        let path = directory.join(format!("{name}.yaml"));
-        // An earlier export must not keep deleted resources. Users may only be hidden from the caller.
-        if !is_empty(value) || path.exists() && *name != "users" {
-            write_file(&path, &section_text(section))?;
-        }
+    for section @ (name, _) in sections.iter().filter(is_written) {
+        write_file(&directory.join(format!("{name}.yaml")), &section_text(section))?;
     }
     Ok(())
 }
@@ -104,11 +86,11 @@ fn sections(response: Value) -> Result<Vec<(&'static str, Value)>, Failure> {
             section.as_object_mut().and_then(|policy| policy.remove("confirmWithinSeconds"));
             entries(section.get_mut("rules")).into_iter().for_each(omit_empty_fields);
         } else {
-            entries(Some(&mut section)).into_iter().for_each(omit_empty_fields);
+            entries(Some(&mut section)).into_iter().for_each(unquote_seen);
         }
         (name, section)
     };
-    Ok(SECTIONS.map(section).into())
+    Ok(Section::ALL.iter().map(|it| it.as_str()).chain(["policy"]).map(section).collect())
 }
 
 fn entries(section: Option<&mut Value>) -> Vec<&mut Value> {
@@ -117,6 +99,20 @@ fn entries(section: Option<&mut Value>) -> Vec<&mut Value> {
         Some(Value::Object(items)) => items.values_mut().collect(),
         _ => Vec::new(),
     }
+}
+
+/// The API sends 64-bit numbers as strings.
+fn unquote_seen(entry: &mut Value) {
+    if let Some(seen) = entry.get_mut("seen")
+        && let Some(number) = seen.as_str().and_then(|it| it.parse::<u64>().ok())
+    {
+        *seen = number.into();
+    }
+}
+
+/// An empty section stays, so that `plan --prune` detects its first resource. Users may only be hidden from the caller.
+fn is_written((name, value): &&(&str, Value)) -> bool {
+    *name != "users" || !is_empty(value)
 }
 
 fn omit_empty_fields(entry: &mut Value) {

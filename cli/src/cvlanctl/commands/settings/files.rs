@@ -262,7 +262,7 @@ impl SourceMap {
 
     /// The sections that `--prune` applies to: those in the files.
     pub fn pruned_sections(&self) -> Result<Vec<String>, Failure> {
-        let sections = Section::PRUNABLE.into_iter().filter(|it| self.sections.contains(it));
+        let sections = Section::prunable().filter(|it| self.sections.contains(it));
         let name = |section: Section| {
             let name = section.as_str();
             let Some(at) = self.empty_sections.get(&section) else { return Ok(name.to_owned()) };

@@ -2,7 +2,9 @@
 
 use crate::Global;
 use crate::api::client::Client;
-use crate::commands::change_plan::print_plan;
+use crate::commands::change_plan::{
+    Safeguards, ask_to_keep_restrictions, keeps_anything, print_plan,
+};
 use crate::commands::settings::files::{SourceMap, invalid, parse, read_sources};
 use crate::commands::settings::plan_file::PlanFile;
 use crate::failure::{DIFFERS, Failure};
@@ -27,10 +29,10 @@ Exit status: 0 no difference, 3 the tenant differs, 1 error, 2 usage error.";
 const APPLY_EXAMPLES: &str = "\
 Examples:
   cvlanctl apply acme.yaml                  shows the plan, then asks
-  cvlanctl apply acme/ --prune --max-lost 100 --yes --reason 'ticket 4711'
+  cvlanctl apply acme/ --prune --keep-restrictions --yes --reason 'ticket 4711'
   cvlanctl apply plan.json --yes            saved by `cvlanctl plan --out`
 
-Resources and fields that the files lack stay unchanged.";
+Resources and fields that the files lack stay unchanged. So do revocations that the files do not know.";
 
 #[derive(Args)]
 struct Input {
@@ -43,6 +45,11 @@ struct Input {
     /// Fail if more than N pairs of machines lose access
     #[arg(long, value_name = "N")]
     max_lost: Option<u64>,
+    #[command(flatten)]
+    safeguards: Safeguards,
+    /// Let entries match machines that enrolled under a listed name by their own host name
+    #[arg(long)]
+    accept_machines: bool,
 }
 
 #[derive(Args)]
@@ -77,8 +84,14 @@ impl Input {
     async fn open(self, global: &Global) -> Result<Submission, Failure> {
         let sources = read_sources(&self.files)?;
         let saved = sources.iter().find(|source| PlanFile::is_plan(source));
-        if saved.is_some() && (self.prune || sources.len() > 1) {
-            return Err(Failure::usage("a saved plan takes neither other files nor --prune"));
+        let alters_plan = self.prune
+            || self.accept_machines
+            || self.safeguards.undo_revocations().is_some()
+            || self.safeguards.keep_restrictions().is_some();
+        if saved.is_some() && (alters_plan || sources.len() > 1) {
+            return Err(Failure::usage(
+                "a saved plan takes neither other files nor options that alter it, such as --prune",
+            ));
         }
         let saved = saved.map(PlanFile::parse).transpose()?;
         let (mut request, sources) = match &saved {
@@ -87,12 +100,20 @@ impl Input {
                 let (settings, sources) = parse(&sources)?;
                 let prune = if self.prune { sources.pruned_sections()? } else { Vec::new() };
                 (
-                    v1::ApplyRequest { settings: Some(settings), prune, ..Default::default() },
+                    v1::ApplyRequest {
+                        settings: Some(settings),
+                        prune,
+                        undo_revocations: self.safeguards.undo_revocations(),
+                        keep_restrictions: self.safeguards.keep_restrictions(),
+                        accept_machines: self.accept_machines.then_some(true),
+                        ..Default::default()
+                    },
                     sources,
                 )
             }
         };
         request.max_lost = self.max_lost.or(request.max_lost);
+        request.max_gained = self.safeguards.max_gained.or(request.max_gained);
 
         let mut client = Client::open(global)?;
         let path = client.tenant_path(global).await?;
@@ -140,7 +161,7 @@ impl Plan {
         }
         // A closed pipe must not turn a difference into exit status 0.
         print_plan(global, &plan).or_else(|e| if e.is_broken_pipe() { Ok(()) } else { Err(e) })?;
-        match plan.changes.is_empty() {
+        match plan.changes.is_empty() && !keeps_anything(&plan) {
             true => Ok(()),
             false => Err(Failure { exit: DIFFERS, ..Failure::new("differs", detail) }),
         }
@@ -150,8 +171,18 @@ impl Plan {
 impl Apply {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut submission = self.input.open(global).await?;
-        let plan = submission.send("plan").await?;
+        let is_saved = !submission.request.planned_at.is_empty();
+        let mut plan = submission.send("plan").await?;
+        if ask_to_keep_restrictions(&plan, !self.yes && !is_saved)? {
+            submission.request.keep_restrictions = Some(true);
+            plan = submission.send("plan").await?;
+        }
         if plan.changes.is_empty() {
+            // The controller records the revocations and the names that the files have. A reader may still run this.
+            match submission.send("apply").await {
+                Err(failure) if failure.code != "forbidden" => return Err(failure),
+                _ => {}
+            }
             return print_plan(global, &plan);
         }
         let is_table = matches!(global.output, Format::Table | Format::Wide);

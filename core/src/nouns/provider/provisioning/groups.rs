@@ -2,12 +2,14 @@
 //! change together.
 
 use crate::event::Fact;
+use crate::event::LEVEL_9;
 use crate::id::{GroupId, UserId};
 use crate::name::NAME_MAX;
 use crate::nouns::group::{GROUPS_MAX, MEMBERS_MAX, group_unknown};
 use crate::nouns::provider::provisioning::users::{external_name_check, find_user};
 use crate::policy::tenant::check_group_unused;
 use crate::rejection::{Rejection, check_limit};
+use crate::state::provider::GroupSource;
 use crate::state::provider::Provider;
 use crate::state::{Group, State, TenantState};
 use cvlan_proto::v1::{self, event::Body, group_event::Kind};
@@ -35,12 +37,12 @@ pub fn find_group<'s>(
     found.map(|(group, value)| (&**group, value)).ok_or_else(group_unknown)
 }
 
-pub(super) fn group_fact(provider: &Provider, kind: Kind) -> Fact {
+fn group_fact(provider: &Provider, kind: Kind) -> Fact {
     Fact { tenant: provider.tenant, body: Body::Group(v1::GroupEvent { kind: Some(kind) }) }
 }
 
 /// The update that leaves exactly these users in the group; `None` if it has them.
-pub(super) fn set_users(
+fn set_users(
     group: &Group,
     users: &BTreeSet<UserId>,
 ) -> Result<Option<v1::GroupUpdated>, Rejection> {
@@ -57,8 +59,42 @@ pub(super) fn set_users(
     }))
 }
 
-fn source(provider: &Provider, name: &str) -> v1::GroupSource {
-    v1::GroupSource { provider_id: provider.id.text(), value: name.to_owned() }
+/// What the directory records in the source of each group that it writes.
+#[derive(Clone, Copy)]
+pub(super) struct Mark<'a> {
+    pub level: u32,
+    /// `None` keeps the stored id.
+    pub external_id: Option<&'a str>,
+}
+
+impl Mark<'_> {
+    fn source(self, provider: &Provider, name: &str, stored_id: &str) -> GroupSource {
+        GroupSource {
+            provider: provider.id,
+            value: name.into(),
+            is_provisioned: self.level >= LEVEL_9,
+            external_id: self.external_id.unwrap_or(stored_id).into(),
+        }
+    }
+
+    /// The event that gives the group this name at the provider, and exactly these users.
+    pub fn write(
+        self,
+        provider: &Provider,
+        group: &Group,
+        name: &str,
+        users: &BTreeSet<UserId>,
+    ) -> Result<Option<Fact>, Rejection> {
+        let mut updated = set_users(group, users)?;
+        let source =
+            self.source(provider, name, group.source.as_ref().map_or("", |it| &it.external_id));
+        if group.source.as_ref() != Some(&source) {
+            let updated = updated.get_or_insert_default();
+            updated.group_id = group.id.text();
+            updated.source = Some(source.to_proto());
+        }
+        Ok(updated.map(|it| group_fact(provider, Kind::Updated(it))))
+    }
 }
 
 /// `own` is the present name of a group that is being renamed.
@@ -104,6 +140,7 @@ pub(super) fn create(
     provider: &Provider,
     id: GroupId,
     edit: &GroupEdit,
+    mark: Mark<'_>,
 ) -> Result<Vec<Fact>, Rejection> {
     let tenant = state.tenants.get(&provider.tenant).ok_or_else(|| {
         let detail = "a global provider has no groups; turn off the provisioning of groups";
@@ -122,7 +159,7 @@ pub(super) fn create(
     };
     let updated = v1::GroupUpdated {
         group_id: id.text(),
-        source: Some(source(provider, name)),
+        source: Some(mark.source(provider, name, "").to_proto()),
         added_user_ids: added_users(state, provider, edit).iter().map(UserId::text).collect(),
         ..Default::default()
     };
@@ -134,6 +171,7 @@ pub(super) fn update(
     provider: &Provider,
     id: GroupId,
     edit: &GroupEdit,
+    mark: Mark<'_>,
 ) -> Result<Vec<Fact>, Rejection> {
     let (_, own) = find_group(state, provider, id)?;
     let name = edit.name.as_deref().filter(|name| *name != own);
@@ -143,12 +181,12 @@ pub(super) fn update(
     let (added, mut facts) = (added_users(state, provider, edit), Vec::new());
     for (group, _) in state.provider_groups(provider).filter(|(_, value)| *value == own) {
         let kept = group.users.iter().filter(|id| !edit.clears && !edit.removed.contains(*id));
-        let mut updated = set_users(group, &kept.chain(&added).copied().collect())?;
-        if let Some(name) = name {
-            let updated = updated.get_or_insert_default();
-            (updated.group_id, updated.source) = (group.id.text(), Some(source(provider, name)));
-        }
-        facts.extend(updated.map(|updated| group_fact(provider, Kind::Updated(updated))));
+        facts.extend(mark.write(
+            provider,
+            group,
+            name.unwrap_or(own),
+            &kept.chain(&added).copied().collect(),
+        )?);
     }
     Ok(facts)
 }

@@ -1,8 +1,7 @@
 //! Provisioning: a provider's directory manages the provider's users and the groups whose source it
 //! is. SCIM and `user sync` both send [`Provision`].
 //!
-//! Provisioning never sets a subject or a password, and never raises a role. It enables only
-//! the users that it disabled.
+//! Provisioning never sets a subject or a password. It lifts only its own revocations.
 
 mod groups;
 mod roles;
@@ -14,7 +13,11 @@ mod users;
 use crate::auth::access::{Permission, permit};
 use crate::event::Fact;
 use crate::id::{GroupId, ProviderId, TenantId, UserId};
+use crate::machine::Context;
+use crate::meta::Actor;
 use crate::meta::Meta;
+use crate::name::text_check;
+use crate::noun::not_nestable;
 use crate::nouns::provider::account::provider_unknown;
 use crate::rejection::Rejection;
 use crate::state::State;
@@ -51,26 +54,63 @@ pub enum Action {
         /// One for each user of the request.
         new_ids: Vec<UserId>,
     },
+    /// Creates or updates a group that has a SCIM `externalId`. Requires feature level 9.
+    IdentifiedGroup {
+        external_id: String,
+        action: Box<Action>,
+    },
 }
 
 impl Provision {
-    pub(crate) fn decide(&self, state: &State, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
-        permit(state, &meta.actor, Permission::UsersWrite, self.tenant)?;
+    pub(crate) fn decide(
+        &self,
+        state: &State,
+        ctx: &Context,
+        meta: &Meta,
+    ) -> Result<Vec<Fact>, Rejection> {
+        permit(state, &meta.actor, Permission::Provision, self.tenant)?;
         let provider = state.providers.get(&self.provider).filter(|it| it.tenant == self.tenant);
         let provider = provider.ok_or_else(provider_unknown)?;
-        let mut facts = match &self.action {
-            Action::CreateUser(id, edit) => users::create(state, provider, *id, edit),
-            Action::UpdateUser(id, edit) => users::update(state, provider, *id, edit),
+        let key = match &meta.actor {
+            Actor::ApiKey(id, _) => state.api_keys.get(*id),
+            _ => None,
+        };
+        key.map(|it| it.scopes.check_provider(&provider.name)).transpose()?;
+
+        let (action, external_id) = match &self.action {
+            Action::IdentifiedGroup { external_id, action } => {
+                (&**action, Some(external_id.as_str()))
+            }
+            action => (action, None),
+        };
+        text_check("the external id", external_id.unwrap_or_default())?;
+        let mark = groups::Mark { level: ctx.level, external_id };
+        let mut facts = match action {
+            Action::CreateUser(id, edit) => return users::create(state, provider, *id, edit),
+            // Such a key may only deactivate, and Entra renames the users that it deactivates.
+            Action::UpdateUser(id, edit)
+                if edit.active == Some(false)
+                    && key.is_some_and(|it| it.is_creator_offboarded(state)) =>
+            {
+                return users::update(
+                    state,
+                    provider,
+                    *id,
+                    &UserEdit { active: Some(false), ..UserEdit::default() },
+                );
+            }
+            Action::UpdateUser(id, edit) => return users::update(state, provider, *id, edit),
             Action::DeleteUser(id) => users::delete(state, provider, *id),
-            Action::CreateGroup(id, edit) => groups::create(state, provider, *id, edit),
-            Action::UpdateGroup(id, edit) => groups::update(state, provider, *id, edit),
+            Action::CreateGroup(id, edit) => groups::create(state, provider, *id, edit, mark),
+            Action::UpdateGroup(id, edit) => groups::update(state, provider, *id, edit, mark),
             Action::DeleteGroup(id) => groups::delete(state, provider, *id),
             // A file lists all groups of a user, including those that no group mirrors.
             Action::Sync { request, new_ids } => {
-                return sync::decide(state, provider, request, new_ids);
+                return sync::decide(state, provider, request, new_ids, mark);
             }
+            Action::IdentifiedGroup { .. } => Err(not_nestable()),
         }?;
-        facts.extend(roles::demote_leavers(state, provider, &self.action, &facts));
+        facts.extend(roles::follow_groups(state, ctx, provider, action, &facts));
         Ok(facts)
     }
 

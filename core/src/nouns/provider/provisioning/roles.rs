@@ -1,74 +1,113 @@
-//! Lowers the role of a user who leaves a group that the provider maps to it. Only a login raises a role.
+//! Makes roles and admission follow a change of the groups that SCIM writes.
 
 use super::Action;
-use super::users::find_user;
-use crate::event::Fact;
-use crate::id::{GroupId, UserId};
-use crate::nouns::provider::account::{role_provider, user_fact};
+use super::groups::find_group;
+use crate::event::{Fact, LEVEL_9, Stamp};
+use crate::id::UserId;
+use crate::machine::Context;
+use crate::noun::Noun as _;
+use crate::nouns::group::GroupCommand;
+use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, readmit, suspend};
+use crate::state::State;
+use crate::state::ledger::Source;
 use crate::state::provider::Provider;
-use crate::state::{Role, State, User};
-use cvlan_proto::v1::{self, event::Body, group_event, user_event};
-use std::collections::BTreeSet;
+use cvlan_proto::v1::event::Body;
 
-/// The event that gives the user the role of these groups, if that is lower. It also ends the user's sessions.
-pub(super) fn demote(state: &State, user: &User, is_member: impl Fn(&str) -> bool) -> Option<Fact> {
-    let role = role_provider(state, user)?.granted_role(is_member).unwrap_or(Role::Basic);
-    let changed = v1::UserRoleChanged { user_id: user.id.text(), role: role.as_str().to_owned() };
-    (role.rank() < user.role.rank())
-        .then(|| user_fact(user.tenant, user_event::Kind::RoleChanged(changed)))
-}
-
-/// The demotions that follow from a command's changes of groups.
-pub(super) fn demote_leavers(
+/// `facts` are the result of the action.
+pub(super) fn follow_groups(
     state: &State,
+    ctx: &Context,
     provider: &Provider,
     action: &Action,
     facts: &[Fact],
 ) -> Vec<Fact> {
-    let mut ended: BTreeSet<_> =
-        facts.iter().flat_map(|fact| ended_memberships(state, fact)).collect();
-    // A login may have given the role without the membership, whose removal then has no event.
-    if let Action::UpdateGroup(group, edit) = action {
-        let removed = edit
-            .removed
-            .difference(&edit.added)
-            .filter(|id| find_user(state, provider, **id).is_ok());
-        ended.extend(removed.map(|user| (*user, *group)));
+    if provider.roles.is_empty() && provider.allowed_groups.is_empty() {
+        return Vec::new();
     }
-    let groups: Vec<_> = state.provider_groups(provider).collect();
-    let leavers: BTreeSet<UserId> = ended.iter().map(|(user, _)| *user).collect();
+    let changed = with_group_facts(state, ctx, facts);
+    let before = Memberships::new(state, provider);
+    let after = Memberships::new(&changed, provider);
+    let writer = RoleWriter { state, level: ctx.level, source: Source::Directory };
 
-    let demotion = |user: &User| {
+    let mut derived = Vec::new();
+    for user in state.provider_users(provider) {
+        let is_member = |value: &str| after.contains(user.id, value);
+        let has_joined = |value: &str| {
+            is_member(value)
+                && before.provisioned(user.id, value) != Some(true)
+                && after.provisioned(user.id, value) == Some(true)
+        };
         let has_left = |value: &str| {
-            groups.iter().any(|(group, source)| {
-                source.eq_ignore_ascii_case(value) && ended.contains(&(user.id, group.id))
-            })
+            !is_member(value)
+                && (before.contains(user.id, value)
+                    || is_removed(state, provider, action, user.id, value))
         };
-        let was_member = |value: &str| {
-            groups.iter().any(|(group, source)| {
-                source.eq_ignore_ascii_case(value) && group.users.contains(&user.id)
-            })
+        // Clients create a group first and fill it later, so an empty group omits no user yet.
+        let is_omitted = |value: &str| {
+            after.provisioned(user.id, value) == Some(false) && after.has_users(value)
         };
-        // The role may come from a group that the directory does not provision.
-        provider.roles.iter().find(|(role, value)| *role == user.role && has_left(value))?;
-        demote(state, user, |value| was_member(value) && !has_left(value))
-    };
-    leavers.iter().filter_map(|id| demotion(state.users.get(id)?)).collect()
-}
 
-/// A group that is deleted or renamed loses all its users, because roles are mapped by its name.
-fn ended_memberships(state: &State, fact: &Fact) -> Vec<(UserId, GroupId)> {
-    let Body::Group(v1::GroupEvent { kind: Some(kind) }) = &fact.body else { return Vec::new() };
-    let all = |id: GroupId| {
-        let group = state.tenants.get(&fact.tenant).and_then(|tenant| tenant.groups.get(&id));
-        group.iter().flat_map(|group| &group.users).map(|user| (*user, id)).collect()
-    };
-    match kind {
-        group_event::Kind::Created(_) => Vec::new(),
-        group_event::Kind::Deleted(e) => all(GroupId::of(&e.group_id)),
-        group_event::Kind::Updated(e) if e.source.is_some() => all(GroupId::of(&e.group_id)),
-        group_event::Kind::Updated(e) => {
-            e.removed_user_ids.iter().map(|id| (UserId::of(id), GroupId::of(&e.group_id))).collect()
+        // The role may come from a group that the directory does not write.
+        let support: Vec<&str> = provider
+            .roles
+            .iter()
+            .filter(|(role, _)| *role == user.role)
+            .map(|(_, value)| value.as_str())
+            .collect();
+        let lost_support = support.iter().any(|it| has_left(it))
+            || !support.is_empty() && support.iter().all(|it| is_omitted(it));
+        let joined = provider
+            .roles
+            .iter()
+            .filter(|(role, value)| role.rank() > user.role.rank() && has_joined(value));
+        let raise = joined
+            .max_by_key(|(role, _)| role.rank())
+            .and_then(|(role, _)| writer.set(user, *role));
+        derived.extend(raise.or_else(|| {
+            writer.lower(user, provider.granted_role(is_member)).filter(|_| lost_support)
+        }));
+
+        if ctx.level < LEVEL_9 || *action == Action::DeleteUser(user.id) {
+            continue;
+        }
+        let allowed = &provider.allowed_groups;
+        if allowed.iter().any(|it| has_joined(it)) {
+            derived.extend(readmit(user));
+        } else if has_logged_in(user)
+            && allowed.iter().any(|it| has_left(it))
+            && !allowed.iter().any(|it| is_member(it))
+        {
+            derived.extend(suspend(user));
         }
     }
+    derived
+}
+
+fn with_group_facts(state: &State, ctx: &Context, facts: &[Fact]) -> State {
+    let mut changed = state.clone();
+    for fact in facts {
+        if let Body::Group(event) = &fact.body {
+            GroupCommand::apply(
+                &mut changed,
+                Stamp { seq: ctx.next_seq, time_ms: ctx.time_ms },
+                fact.tenant,
+                event,
+            );
+        }
+    }
+    changed
+}
+
+/// A login may have given the role without the membership, whose removal then has no event.
+fn is_removed(
+    state: &State,
+    provider: &Provider,
+    action: &Action,
+    user: UserId,
+    value: &str,
+) -> bool {
+    let Action::UpdateGroup(id, edit) = action else { return false };
+    edit.removed.contains(&user)
+        && find_group(state, provider, *id)
+            .is_ok_and(|(group, _)| group.source.as_ref().is_some_and(|it| it.is_named(value)))
 }

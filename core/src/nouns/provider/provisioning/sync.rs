@@ -1,14 +1,16 @@
 //! Makes a provider's users equal to a complete export of its directory.
 
+use super::groups::Mark;
+use crate::auth::role::Role;
 use crate::event::Fact;
 use crate::id::{GroupId, TenantId, UserId};
 use crate::name::plural;
 use crate::nouns::provider::account::USERS_MAX;
-use crate::nouns::provider::provisioning::groups::{group_fact, set_users};
-use crate::nouns::provider::provisioning::roles::demote;
 use crate::nouns::provider::provisioning::users::{Account, Directory, UserEdit, name_taken};
+use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, readmit};
 use crate::rejection::{Rejection, check_limit};
 use crate::state::State;
+use crate::state::ledger::Source;
 use crate::state::provider::Provider;
 use cvlan_proto::v1::{self, Event, event::Body, group_event, user_event::Kind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +86,7 @@ pub(super) fn decide(
     provider: &Provider,
     request: &v1::UserSyncRequest,
     new_ids: &[UserId],
+    mark: Mark<'_>,
 ) -> Result<Vec<Fact>, Rejection> {
     check_entries(&request.users)?;
     if new_ids.len() != request.users.len() {
@@ -91,21 +94,33 @@ pub(super) fn decide(
     }
     let mut directory = Directory::new(state, provider);
     let matches = match_entries(&directory, &request.users)?;
+    directory.groups.take_if(|_| request.sets_groups);
+    let decides_admission = decides_admission(state, provider, request);
+    let mut readmitted = Vec::new();
     let (mut active, mut listed) = (BTreeSet::new(), BTreeSet::new());
     let mut members: BTreeMap<String, BTreeSet<UserId>> = BTreeMap::new();
     for ((entry, found), new_id) in request.users.iter().zip(matches).zip(new_ids) {
+        let is_allowed = provider.allowed_groups.iter().any(|it| lists_group(entry, it));
+        let is_excluded =
+            decides_admission && !is_allowed && found.is_some_and(|(user, _)| has_logged_in(user));
+        let is_active = !entry.suspended && !is_excluded;
+        let edit = UserEdit { active: Some(is_active), ..edit_of(entry) };
         match found {
-            Some(account) => directory.update(account, &edit_of(entry))?,
-            None => directory.create(*new_id, &edit_of(entry))?,
+            Some(account) => directory.update(account, &edit)?,
+            None => directory.create(*new_id, &edit)?,
         }
+        if is_active && is_allowed && request.sets_groups {
+            readmitted.extend(found.and_then(|(user, _)| readmit(user)));
+        }
+
         let id = found.map_or(*new_id, |(user, _)| user.id);
         listed.insert(id);
-        active.extend((!entry.suspended).then_some(id));
+        active.extend(is_active.then_some(id));
         for group in &entry.groups {
             members.entry(group.to_ascii_lowercase()).or_default().insert(id);
         }
     }
-    let enabled = directory.accounts.iter().filter(|(user, _)| !user.disabled);
+    let enabled = directory.accounts.iter().filter(|(user, _)| !user.is_deactivated());
     let leaving: Vec<_> = enabled.map(|it| it.0.id).filter(|id| !active.contains(id)).collect();
     let limit = max_disabled(state, provider, request);
     if leaving.len() > limit as usize {
@@ -120,16 +135,38 @@ pub(super) fn decide(
     leaving.into_iter().filter(|id| !listed.contains(id)).for_each(|id| directory.disable(id));
     let (mut facts, none) = (directory.finish()?, BTreeSet::new());
     for (group, value) in state.provider_groups(provider).filter(|_| request.sets_groups) {
-        let updated = set_users(group, members.get(&value.to_ascii_lowercase()).unwrap_or(&none))?;
-        facts.extend(updated.map(|it| group_fact(provider, group_event::Kind::Updated(it))));
+        facts.extend(mark.write(
+            provider,
+            group,
+            value,
+            members.get(&value.to_ascii_lowercase()).unwrap_or(&none),
+        )?);
     }
-    for user in state.provider_users(provider).filter(|_| request.sets_groups) {
+    facts.extend(readmitted);
+
+    let writer = RoleWriter { state, level: mark.level, source: Source::Directory };
+    for user in
+        state.provider_users(provider).filter(|_| request.sets_groups && !provider.roles.is_empty())
+    {
         let is_member = |value: &str| {
             members.get(&value.to_ascii_lowercase()).is_some_and(|users| users.contains(&user.id))
         };
-        facts.extend(demote(state, user, is_member));
+        facts.extend(writer.set(user, provider.granted_role(is_member).unwrap_or(Role::Basic)));
     }
     Ok(facts)
+}
+
+fn lists_group(entry: &v1::DirectoryUser, value: &str) -> bool {
+    entry.groups.iter().any(|it| it.eq_ignore_ascii_case(value))
+}
+
+/// Returns true if the list covers the allowed groups. It may know them under other names than the claim does.
+fn decides_admission(state: &State, provider: &Provider, request: &v1::UserSyncRequest) -> bool {
+    let stored = Memberships::new(state, provider);
+    let is_covered = |value: &String| {
+        stored.has_users(value) || request.users.iter().any(|it| lists_group(it, value))
+    };
+    request.sets_groups && provider.allowed_groups.iter().any(is_covered)
 }
 
 /// Describes the events of a sync. `after` is a state that includes them.
@@ -160,7 +197,19 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                     plan.disabled += 1;
                     plan.changes.push(change("disable", &e.user_id, ""));
                 }
-                Kind::RoleChanged(e) => plan.changes.push(change("demote", &e.user_id, "")),
+                Kind::RoleChanged(e) => {
+                    let ledger =
+                        after.tenants.get(&TenantId::of(&event.tenant_id)).map(|it| &it.ledger);
+                    let is_demotion = e.cause.is_none()
+                        || ledger.is_some_and(|it| {
+                            it.of_subject(e.user_id.clone()).any(|entry| entry.seq.0 == event.seq)
+                        });
+                    plan.changes.push(change(
+                        if is_demotion { "demote" } else { "promote" },
+                        &e.user_id,
+                        "",
+                    ));
+                }
                 Kind::Enabled(e) => plan.changes.push(change("enable", &e.user_id, "")),
                 Kind::Provisioned(e) => plan.changes.push(change("update", &e.user_id, "")),
                 _ => {}
@@ -191,7 +240,8 @@ pub fn add_ignored(
     let directory = Directory::new(after, provider);
     let active = request.users.iter().filter(|entry| !entry.suspended);
     let users = active.filter_map(|entry| directory.holder_of(&entry.external_name));
-    let disabled = users.filter(|(user, _)| user.disabled);
+    let disabled =
+        users.filter(|(user, it)| user.is_deactivated() && !it.is_disabled_by_provisioning);
     plan.kept_disabled = disabled.map(|(user, _)| user.name.to_string()).collect();
     let mirrored = after.provider_groups(provider).map(|(_, value)| value);
     let mapped = provider.roles.iter().map(|(_, value)| value.as_str());

@@ -6,6 +6,7 @@ use crate::name::text_check;
 use crate::nouns::provider::account::{
     check_user_limit, membership_fact, new_user_name, user_fact,
 };
+use crate::nouns::provider::standing::{Memberships, has_logged_in, not_admitted};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::state::provider::{Identity, Provider};
@@ -44,7 +45,10 @@ pub fn find_user_by_name<'s>(
     provider: &'s Provider,
     name: &str,
 ) -> Option<&'s User> {
-    Directory::new(state, provider).by_name(name, "").map(|(user, _)| user)
+    let directory = Directory::new(state, provider);
+    // The directory may have set only the id of a user whom it found by this name.
+    let unnamed = || directory.by_login(name).filter(|(_, it)| !it.is_provisioned());
+    directory.by_name(name, "").or_else(unnamed).map(|(user, _)| user)
 }
 
 /// An index of a provider's users, and the facts that a command has produced so far.
@@ -52,6 +56,8 @@ pub(super) struct Directory<'s> {
     state: &'s State,
     provider: &'s Provider,
     pub accounts: Vec<Account<'s>>,
+    /// `None` if the command replaces the groups.
+    pub groups: Option<Memberships<'s>>,
     /// Provisioned users, by lower-case external name.
     by_name: BTreeMap<String, Account<'s>>,
     /// Users by the hash of their name claim. The newest user gets a name that several have sent.
@@ -80,6 +86,7 @@ impl<'s> Directory<'s> {
             state,
             provider,
             accounts,
+            groups: Some(Memberships::new(state, provider)),
             by_name,
             by_name_hash,
             created_ids: BTreeSet::new(),
@@ -165,7 +172,11 @@ impl<'s> Directory<'s> {
     }
 
     pub fn disable(&mut self, id: UserId) {
-        let disabled = v1::UserDisabled { user_id: id.text(), by_provisioning: Some(true) };
+        let disabled = v1::UserDisabled {
+            user_id: id.text(),
+            by_provisioning: Some(true),
+            not_admitted: None,
+        };
         self.push(Kind::Disabled(disabled));
     }
 
@@ -181,9 +192,17 @@ impl<'s> Directory<'s> {
             self.push(provisioned(user, (name, id), false));
         }
         match edit.active {
-            Some(false) if !user.disabled => self.disable(user.id),
+            Some(false) if !user.is_deactivated() => self.disable(user.id),
             Some(true) if user.disabled && identity.is_disabled_by_provisioning => {
-                self.push(Kind::Enabled(v1::UserEnabled { user_id: user.id.text() }));
+                let is_excluded = self
+                    .groups
+                    .as_ref()
+                    .is_some_and(|it| has_logged_in(user) && it.excludes(self.provider, user.id));
+                self.push(if is_excluded {
+                    not_admitted(user)
+                } else {
+                    Kind::Enabled(v1::UserEnabled { user_id: user.id.text() })
+                });
             }
             Some(_) | None => {}
         }
@@ -330,7 +349,7 @@ pub(super) fn delete(
 ) -> Result<Vec<Fact>, Rejection> {
     let (user, identity) = find_user(state, provider, id)?;
     let mut directory = Directory::new(state, provider);
-    if !user.disabled {
+    if !user.is_deactivated() {
         directory.disable(id);
     }
     directory.push(provisioned(user, (&identity.external_name, &identity.external_id), true));

@@ -16,7 +16,7 @@ use crate::service::App;
 use crate::service::past::{head_at, resolve_moment};
 use axum::response::Response;
 use cvlan_core::State;
-use cvlan_core::auth::access::{Permission, allowed, tenant_unknown};
+use cvlan_core::auth::access::{Permission, tenant_unknown};
 use cvlan_core::id::{Checkpoint, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::state::TenantState;
@@ -48,7 +48,7 @@ pub(super) fn check_single_moment(query: &str) -> Result<(), Problem> {
 /// The past shows deleted resources, so it needs the same permission as the events.
 pub(super) fn permit_past(session: &Session) -> Result<(), Problem> {
     let (role, tenant) = (session.principal.role(), session.tenant());
-    if allowed(role, tenant, Permission::AuditRead, tenant) {
+    if session.principal.has_permission(Permission::AuditRead, tenant) {
         return Ok(());
     }
     let detail = format!(

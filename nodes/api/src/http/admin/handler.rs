@@ -32,9 +32,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use cvlan_core::State;
 use cvlan_core::api_key::api_key_parse;
-use cvlan_core::auth::access::{
-    Permission, allowed, api_key_invalid, permit, permit_event, tenant_unknown,
-};
+use cvlan_core::auth::access::{Permission, api_key_invalid, permit, permit_event, tenant_unknown};
 use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::rules::LEVEL_8;
@@ -352,7 +350,7 @@ impl RoutedRequest<'_> {
                 (Some(tenant.clone()), tenant.record.id)
             }
         };
-        if allowed(principal.role(), principal.tenant(), permission, tenant) {
+        if principal.has_permission(permission, tenant) {
             return Ok(tenant_state);
         }
         // Use the core rule's own error, so that another tenant's resource is reported as not

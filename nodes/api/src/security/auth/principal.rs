@@ -3,6 +3,7 @@
 use cvlan_core::Actor;
 use cvlan_core::api_key::ApiKey;
 use cvlan_core::auth::access::Role;
+use cvlan_core::auth::access::{Permission, allowed};
 use cvlan_core::id::TenantId;
 use cvlan_core::user::User;
 use std::sync::Arc;
@@ -28,6 +29,15 @@ impl Principal {
             Self::User(user) => user.tenant,
             Self::ApiKey(key) => key.tenant,
         }
+    }
+
+    /// Checks the role and the scopes.
+    pub fn has_permission(&self, permission: Permission, tenant: TenantId) -> bool {
+        let is_in_scope = match self {
+            Self::User(_) => true,
+            Self::ApiKey(key) => key.scopes.allows(permission),
+        };
+        is_in_scope && allowed(self.role(), self.tenant(), permission, tenant)
     }
 
     /// The actor recorded in commands.

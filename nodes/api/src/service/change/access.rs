@@ -11,8 +11,9 @@ use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use http::StatusCode;
 
-/// Maximum number of losses that a rejection describes.
-const LOSSES_SHOWN_MAX: usize = 3;
+/// Maximum number of gains or losses that a rejection describes.
+const SHOWN_MAX: usize = 3;
+const REMEDY: &str = "Nothing was changed; narrow the change, or raise the limit";
 
 /// A state, and the time at which its rules are evaluated, in milliseconds since 1970.
 pub(super) type StateAt<'s> = (&'s State, u64);
@@ -60,14 +61,40 @@ pub(super) fn compare(
 
 /// Rejects a change that removes access for more than `max_lost` pairs, or whose effect is unknown.
 pub(super) fn check_max_lost(access: &v1::PolicyPreview, max_lost: u64) -> Result<(), Problem> {
-    if !access.enforced {
-        let detail = "this change exceeds the analysis budget, so its losses cannot be counted; \
-             split it, or omit the limit on lost access";
-        return Err(Problem::new(StatusCode::CONFLICT, "policy_too_complex", detail));
-    }
+    check_known(access)?;
     if access.pairs_losing <= max_lost {
         return Ok(());
     }
+    let detail = format!(
+        "node pairs that would lose access: {}, and the limit is {max_lost}. The largest losses: {}. {REMEDY}",
+        access.pairs_losing,
+        list_largest(&access.losses)
+    );
+    Err(Problem::new(StatusCode::CONFLICT, "max_lost_exceeded", detail))
+}
+
+pub(super) fn check_max_gained(access: &v1::PolicyPreview, max_gained: u64) -> Result<(), Problem> {
+    check_known(access)?;
+    if access.pairs_gaining <= max_gained {
+        return Ok(());
+    }
+    let detail = format!(
+        "node pairs that would gain access: {}, and the limit is {max_gained}. The largest gains: {}. {REMEDY}",
+        access.pairs_gaining,
+        list_largest(&access.gains)
+    );
+    Err(Problem::new(StatusCode::CONFLICT, "max_gained_exceeded", detail))
+}
+
+fn check_known(access: &v1::PolicyPreview) -> Result<(), Problem> {
+    if access.enforced {
+        return Ok(());
+    }
+    let detail = "this change exceeds the analysis budget, so its gains and losses cannot be counted; split it, or omit the limit";
+    Err(Problem::new(StatusCode::CONFLICT, "policy_too_complex", detail))
+}
+
+fn list_largest(differences: &[v1::PolicyDifference]) -> String {
     let endpoints = |set: &Option<v1::PolicyMachines>| {
         let Some(v1::PolicyMachines { count, names, .. }) = set else { return String::new() };
         match (*count as usize).saturating_sub(names.len()) {
@@ -75,14 +102,9 @@ pub(super) fn check_max_lost(access: &v1::PolicyPreview, max_lost: u64) -> Resul
             more => format!("{} and {more} more", names.join(", ")),
         }
     };
-    let largest = access.losses.iter().take(LOSSES_SHOWN_MAX).map(|loss| {
-        format!("{} to {} on {}", endpoints(&loss.from), endpoints(&loss.to), loss.ports)
-    });
-    let detail = format!(
-        "node pairs that would lose access: {}, and the limit is {max_lost}. The largest losses: {}. \
-         Nothing was changed; narrow the change, or raise the limit",
-        access.pairs_losing,
-        largest.collect::<Vec<_>>().join("; ")
-    );
-    Err(Problem::new(StatusCode::CONFLICT, "max_lost_exceeded", detail))
+    let largest = differences
+        .iter()
+        .take(SHOWN_MAX)
+        .map(|it| format!("{} to {} on {}", endpoints(&it.from), endpoints(&it.to), it.ports));
+    largest.collect::<Vec<_>>().join("; ")
 }

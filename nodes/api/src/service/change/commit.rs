@@ -2,7 +2,7 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::service::change::access::{check_max_lost, compare};
+use crate::service::change::access::{check_max_gained, check_max_lost, compare};
 use crate::service::past::head_at;
 use crate::service::policy::checked_write;
 use crate::service::rollback_timer::RollbackTimer;
@@ -32,6 +32,7 @@ pub struct Proposal {
     /// A dry run checks everything except the caller's permission to write.
     pub dry_run: bool,
     pub max_lost: Option<u64>,
+    pub max_gained: Option<u64>,
 }
 
 /// The state to plan against: that of `planned_at` if it is given, otherwise the newest.
@@ -79,7 +80,7 @@ pub async fn planning_head(
 /// Ignores what cannot alter a network plan: users and API keys.
 fn has_same_settings(past: &State, now: &State, tenant: TenantId) -> bool {
     let is_irrelevant = |change: &v1::ResourceChange| {
-        matches!(ResourceKind::parse(&change.kind), Some(ResourceKind::User | ResourceKind::ApiKey))
+        ResourceKind::parse(&change.kind).is_some_and(ResourceKind::is_account)
     };
     past.tenants.contains_key(&tenant) && diff(past, now, tenant).iter().all(is_irrelevant)
 }
@@ -103,8 +104,18 @@ pub async fn commit(
     caller: &Caller,
     proposal: Proposal,
 ) -> Result<Output<v1::ChangePlan>, Problem> {
-    let Proposal { tenant, base, plan: Plan { items, notes }, origin, dry_run, max_lost } =
-        proposal;
+    let Proposal {
+        tenant,
+        base,
+        plan: Plan { items, notes, mut basis },
+        origin,
+        dry_run,
+        max_lost,
+        max_gained,
+    } = proposal;
+    // A timer needs something to roll back.
+    basis.acknowledged.take_if(|_| items.is_empty() && caller.timer.within_s.is_some());
+    let acknowledges = basis.acknowledged.is_some();
     if caller.if_revision.is_some() {
         let detail = "a change set has no revision; omit If-Match, and use plannedAt instead";
         return Err(Rejection::stale("revision_mismatch", detail).into());
@@ -124,14 +135,18 @@ pub async fn commit(
         origin,
         dry_run,
     };
-    let rehearsed = spawn_blocking(move || rehearsal.run(items)).await;
+    let rehearsed =
+        spawn_blocking(move || rehearsal.run(v1::ChangeSet { items, basis: Some(basis) })).await;
     let (command, after, mut body) = rehearsed.map_err(Problem::internal)??;
     body.notes = notes;
-    if body.changes.is_empty() {
+    if body.changes.is_empty() && (dry_run || !acknowledges) {
         return Ok(Output::read(&head, body));
     }
     if let Some((access, max_lost)) = body.access.as_ref().zip(max_lost) {
         check_max_lost(access, max_lost)?;
+    }
+    if let Some((access, max_gained)) = body.access.as_ref().zip(max_gained) {
+        check_max_gained(access, max_gained)?;
     }
     if dry_run {
         checked_write::check_dry_run(head.clone(), after, tenant).await?;
@@ -166,12 +181,9 @@ struct Rehearsal {
 
 impl Rehearsal {
     /// Returns the command without its timer, the state after it, and the response without its notes.
-    fn run(
-        self,
-        items: Vec<v1::ResourceChange>,
-    ) -> Result<(Command, State, v1::ChangePlan), Problem> {
+    fn run(self, set: v1::ChangeSet) -> Result<(Command, State, v1::ChangePlan), Problem> {
         let Self { head, base, context, meta, timer, tenant, origin, dry_run, shows_users } = self;
-        let set = v1::ChangeSet { items };
+
         let command = Command::Change(ChangeCommand::Apply { tenant, origin, set: set.clone() });
         let mut envelope = CommandEnvelope { meta, command: timer.wrap(command.clone()) };
         let events = match Rules::decide(&head.state, &context, &envelope) {
@@ -188,7 +200,7 @@ impl Rehearsal {
         let states = [&after, &head.state, &base.state];
         let names = SettingNames { states: &states, tenant, shows_users };
         let now_ms = present_ms(head.time_ms, context.clock_ms);
-        let access = match events.is_empty() {
+        let access = match set.items.is_empty() {
             true => None,
             false => Some(compare((&head.state, now_ms), (&after, now_ms), tenant, shows_users)?),
         };

@@ -1,20 +1,27 @@
 //! Exports a tenant's settings as a document, and plans or applies such a document.
 
+use super::revocations::{may_undo_revocation, with_earlier_revocations};
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::change::commit::{Proposal, commit, planning_context, planning_head};
 use crate::service::{App, Caller, Output};
+use cvlan_core::Rejection;
 use cvlan_core::State;
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::Origin;
+use cvlan_core::change::check_outlasts_timers;
+use cvlan_core::id::Seq;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
+use cvlan_core::settings::Plan;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use cvlan_views::document;
+use http::HeaderValue;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
+use uuid::Uuid;
 
 /// Judged by the caller's current role, also for a past state.
 fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool {
@@ -27,12 +34,29 @@ pub async fn export(
     caller: &Caller,
     head: &Arc<Head<State>>,
     tenant: TenantId,
+    user_agent: Option<&HeaderValue>,
 ) -> Result<Output<Vec<u8>>, Problem> {
     let (state, shows_users) = (head.state.clone(), shows_users(app, caller, tenant));
     let tenant = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
-    let json =
-        spawn_blocking(move || serde_json::to_vec(&document::export(&state, &tenant, shows_users)));
+    let is_strict = user_agent.is_some_and(|it| it.as_bytes().starts_with(b"cvlanctl/0.2."));
+    let json = spawn_blocking(move || {
+        let mut settings = document::export(&state, &tenant, shows_users);
+        if is_strict {
+            omit_later_fields(&mut settings);
+        }
+        serde_json::to_vec(&settings)
+    });
     Ok(Output::read(head, json.await.map_err(Problem::internal)?.map_err(Problem::internal)?))
+}
+
+/// cvlanctl 0.2 refuses an export with a field that it does not know.
+fn omit_later_fields(settings: &mut v1::Settings) {
+    settings.nodes.values_mut().for_each(|node| node.seen = None);
+    settings.users.values_mut().for_each(|user| user.seen = None);
+    for cvlan in settings.cvlans.values_mut() {
+        cvlan.self_service = None;
+        cvlan.approval = None;
+    }
 }
 
 /// Plans the request, and applies the plan unless `dry_run` is set.
@@ -44,14 +68,83 @@ pub async fn apply(
     dry_run: bool,
 ) -> Result<Output<v1::ChangePlan>, Problem> {
     let base = planning_head(app, caller, &request.planned_at).await?;
-    let (state, max_lost) = (base.state.clone(), request.max_lost);
+    let v1::ApplyRequest { max_lost, max_gained, .. } = request;
     // The time is that of the base state, so that the end of a quarantine cannot change a planned address.
     let context = Context { time_ms: base.time_ms, ..planning_context(app, &base) };
-    let (shows_users, first_id) = (shows_users(app, caller, tenant), uuid_sorted(now_ms()));
-    let plan = spawn_blocking(move || {
-        document::plan(&state, &context, tenant, &request, shows_users, first_id)
+    let job = Arc::new(PlanJob {
+        context,
+        tenant,
+        request,
+        shows_users: shows_users(app, caller, tenant),
+        first_id: uuid_sorted(now_ms()),
+        is_permanent: !dry_run && caller.timer.within_s.is_none(),
     });
-    let plan = plan.await.map_err(Problem::internal)??;
-    let origin = Origin::Apply;
-    commit(app, caller, Proposal { tenant, base, plan, origin, dry_run, max_lost }).await
+
+    let mut planned = job.clone().run(base.state.clone()).await;
+    let depends_on_ledger = match &planned {
+        Ok(plan) => {
+            plan.items.iter().any(may_undo_revocation)
+                || plan.notes.iter().any(|it| it.code == "revocation_kept")
+        }
+        // The key may have been replaced.
+        Err(problem) => problem.code == "settings_immutable",
+    };
+    if depends_on_ledger
+        && let Some(state) =
+            with_earlier_revocations(app, caller.session.tenant(), &base, tenant, Seq(0)).await?
+    {
+        planned = job.run(state).await;
+    }
+
+    commit(
+        app,
+        caller,
+        Proposal {
+            tenant,
+            base,
+            plan: planned?,
+            origin: Origin::Apply,
+            dry_run,
+            max_lost,
+            max_gained,
+        },
+    )
+    .await
+}
+
+struct PlanJob {
+    context: Context,
+    tenant: TenantId,
+    request: v1::ApplyRequest,
+    shows_users: bool,
+    first_id: Uuid,
+    /// The caller expects the result to stay.
+    is_permanent: bool,
+}
+
+impl PlanJob {
+    async fn run(self: Arc<Self>, state: State) -> Result<Plan, Problem> {
+        let planned = spawn_blocking(move || {
+            let plan = self.plan(&state, &self.context)?;
+            if self.is_permanent {
+                // The rollback's own events precede this context.
+                let later = Context { next_seq: Seq(1 << 62), ..self.context };
+                let repeat =
+                    |state: &State| self.plan(state, &later).map(|it| it.items).unwrap_or_default();
+                check_outlasts_timers(
+                    &state,
+                    &self.context,
+                    self.tenant,
+                    plan.items.is_empty(),
+                    repeat,
+                )?;
+            }
+            Ok(plan)
+        });
+        planned.await.map_err(Problem::internal)?
+    }
+
+    fn plan(&self, state: &State, context: &Context) -> Result<Plan, Rejection> {
+        document::plan(state, context, self.tenant, &self.request, self.shows_users, self.first_id)
+    }
 }

@@ -4,7 +4,7 @@ use crate::base::problem::Problem;
 use crate::security::ca::NODE_LIFETIME_MS;
 use crate::service::change::commit::{Proposal, commit, planning_context, planning_head};
 use crate::service::change::revert_target::Target;
-use crate::service::change::revocations::{NamedNodes, read_revocations};
+use crate::service::change::revocations::with_earlier_revocations;
 use crate::service::past::{head_at, resolve_moment};
 use crate::service::rollback_timer::StartedTimer;
 use crate::service::{App, Caller, Output, replay};
@@ -14,13 +14,12 @@ use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::moment::Moment;
 use cvlan_core::rules::{tenant_of, timestamp};
-use cvlan_core::settings::{
-    Action, Plan, RevertScope, Revocations, diff, diff_events, plan_revert,
-};
+use cvlan_core::settings::{Action, Intent, Plan, RevertScope, diff, diff_events, plan_revert};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{self, Event, ResourceChange};
 use cvlan_raft::Head;
 use http::StatusCode;
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
@@ -31,8 +30,10 @@ const BATCH: usize = 512;
 struct Requested {
     base: Arc<Head<State>>,
     changes: Vec<ResourceChange>,
-    /// The revocations that `changes` keeps.
-    kept: Vec<v1::ChangeNote>,
+    /// The changes lead to the state after this event.
+    since: Seq,
+    /// The events whose revocations the request names.
+    named: Range<u64>,
     scope: RevertScope,
     origin: Origin,
     /// When the machines that are restored last existed, at the earliest; milliseconds since 1970.
@@ -52,22 +53,30 @@ pub async fn revert(
         permit(&app.log.head().state, &caller.actor(), Permission::NetworkWrite, tenant)?;
     }
     check_request(&request).map_err(|detail| Problem::invalid("revert_invalid", detail))?;
-    let Requested { base, changes, kept, scope, origin, time_ms, reverts, to } = match request.event
-    {
-        0 => changes_to_moment(app, caller, tenant, &request).await?,
-        _ => changes_of_command(app, caller, tenant, &request).await?,
-    };
-    let (head, context) = (base.clone(), planning_context(app, &base));
+    let intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
+        .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
+    let Requested { base, changes, since, named, scope, origin, time_ms, reverts, to } =
+        match request.event {
+            0 => changes_to_moment(app, caller, tenant, &request).await?,
+            _ => changes_of_command(app, caller, tenant, &request).await?,
+        };
+
+    let context = planning_context(app, &base);
+    let intent = Intent { events: named, ..intent };
+    let completed =
+        with_earlier_revocations(app, caller.session.tenant(), &base, tenant, since).await?;
+    let now = completed.unwrap_or_else(|| base.state.clone());
     let planned =
-        spawn_blocking(move || plan_revert(&head.state, &context, tenant, changes, scope));
+        spawn_blocking(move || plan_revert(&now, &context, tenant, changes, scope, &intent));
     let mut plan = planned.await.map_err(Problem::internal)??;
-    plan.notes.splice(0..0, kept);
+
     if context.time_ms.saturating_sub(time_ms) > NODE_LIFETIME_MS {
         note_expired_certificates(&mut plan);
     }
-    let (dry_run, max_lost) = (request.dry_run, request.max_lost);
+    let v1::RevertRequest { dry_run, max_lost, max_gained, .. } = request;
     let output =
-        commit(app, caller, Proposal { tenant, base, plan, origin, dry_run, max_lost }).await?;
+        commit(app, caller, Proposal { tenant, base, plan, origin, dry_run, max_lost, max_gained })
+            .await?;
     Ok(output.map(|plan| v1::ChangePlan { reverts, to, ..plan }))
 }
 
@@ -107,7 +116,7 @@ async fn changes_of_command(
     let first = first_of_command(app, &event).await?;
     let events = replay::all(app, first).await?.body;
     check_not_pending(&app.log.head().state, tenant, first, &events)?;
-    let since = Seq(first.0 + events.len() as u64)..=base.seq;
+    let named = first.0..first.0 + events.len() as u64;
     let before = head_at(app, caller.session.tenant(), Seq(first.0.saturating_sub(1))).await?;
     let compared = spawn_blocking(move || {
         let mut after = before.state.clone();
@@ -115,7 +124,7 @@ async fn changes_of_command(
         let had_tenant = before.state.tenants.contains_key(&tenant);
         had_tenant.then(|| diff_events(&after, &before.state, tenant, &events))
     });
-    let mut changes = compared.await.map_err(Problem::internal)?.ok_or_else(|| {
+    let changes = compared.await.map_err(Problem::internal)?.ok_or_else(|| {
         let detail =
             format!("event {seq} created the tenant; use `cvlanctl tenant delete` instead");
         Problem::new(StatusCode::CONFLICT, "nothing_to_revert", detail)
@@ -128,14 +137,11 @@ async fn changes_of_command(
         return Err(Problem::new(StatusCode::CONFLICT, "nothing_to_revert", detail));
     }
 
-    let named = NamedNodes::parse(request)?;
-    let revocations = Revocations::of_restores(tenant, &changes);
-    let revocations = read_revocations(app, caller.session.tenant(), revocations, since).await?;
-    let kept = revocations.keep_revoked(&mut changes, |id| named.contains(id));
     Ok(Requested {
         base,
         changes,
-        kept,
+        since: Seq(first.0.saturating_sub(1)),
+        named,
         scope: RevertScope::Command { force: request.force },
         origin: Origin::RevertCommand(first),
         time_ms: Rules::time_ms(&event),
@@ -174,7 +180,8 @@ async fn changes_to_moment(
     request: &v1::RevertRequest,
 ) -> Result<Requested, Problem> {
     let target = Target::parse(&request.kind, &request.name)?;
-    let named = NamedNodes::parse(request)?;
+    // The revert of one resource names it.
+    let named = if target.is_some() { Intent::naming_all().events } else { 0..0 };
     let reader = caller.session.tenant();
     let seq = resolve_moment(app, reader, "to", &request.to).await?;
     let base = planning_head(app, caller, &request.planned_at).await?;
@@ -202,16 +209,13 @@ async fn changes_to_moment(
             None => Ok(all),
         }
     });
-    let mut changes = compared.await.map_err(Problem::internal)??;
+    let changes = compared.await.map_err(Problem::internal)??;
 
-    let since = Seq(seq.0 + 1)..=base.seq;
-    let revocations =
-        read_revocations(app, reader, Revocations::new(tenant, &changes), since).await?;
-    let kept = revocations.keep_revoked(&mut changes, |id| named.contains(id));
     Ok(Requested {
         base,
         changes,
-        kept,
+        since: seq,
+        named,
         scope,
         origin: Origin::RevertTo(seq),
         time_ms,

@@ -1,72 +1,92 @@
-//! Reads the revocations that a revert has to keep.
+//! Completes a tenant's ledger with the revocations from before feature level 9, by a replay of the log.
 
 use crate::base::problem::Problem;
 use crate::service::App;
 use crate::service::history::audit_permit;
-use cvlan_core::Rules;
-use cvlan_core::id::{NodeId, Seq, TenantId};
+use crate::service::past::{earliest_moment, head_at};
+use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine as _;
-use cvlan_core::settings::Revocations;
-use cvlan_proto::v1::RevertRequest;
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use cvlan_core::rules::{apply_with_ledger, tenant_of};
+use cvlan_core::settings::{Action, ResourceKind};
+use cvlan_core::{Rules, State};
+use cvlan_proto::v1::ResourceChange;
+use cvlan_raft::Head;
+use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 /// Number of events per read.
 const BATCH: usize = 4_096;
-const ALL: &str = "all";
 
-/// The nodes whose revocations a request undoes.
-pub(super) struct NamedNodes {
-    is_all: bool,
-    ids: BTreeSet<NodeId>,
+/// Returns true if the change could undo a revocation, which is worth a replay.
+pub(super) fn may_undo_revocation(change: &ResourceChange) -> bool {
+    matches!(ResourceKind::parse(&change.kind), Some(ResourceKind::Node | ResourceKind::User))
+        && change.action != Action::Delete.as_str()
+        && change.fields.iter().any(|it| {
+            ["key", "role"].contains(&it.field.as_str())
+                || it.field == "status" && it.after == ["active"]
+        })
 }
 
-impl NamedNodes {
-    pub(super) fn parse(request: &RevertRequest) -> Result<Self, Problem> {
-        let texts: Vec<String> = request.undo_revocations.clone().unwrap_or_default().into();
-        let ids: Result<_, _> = texts.iter().filter(|it| *it != ALL).map(|it| it.parse()).collect();
-        let ids = ids.map_err(|_| {
-            Problem::invalid("revert_invalid", "`undoRevocations` takes the ids of nodes, or `all`")
-        })?;
-        // The revert of one resource names it.
-        let is_all = !request.kind.is_empty() || texts.iter().any(|it| it == ALL);
-        Ok(Self { is_all, ids })
+/// The state of `base`, with a ledger that covers the retained events after `since`. `None` if its own ledger does.
+pub(super) async fn with_earlier_revocations(
+    app: &App,
+    reader: TenantId,
+    base: &Head<State>,
+    tenant: TenantId,
+    since: Seq,
+) -> Result<Option<State>, Problem> {
+    let complete_after =
+        base.state.tenants.get(&tenant).and_then(|it| it.ledger.complete_after).unwrap_or(base.seq);
+    if complete_after <= since {
+        return Ok(None);
+    }
+    let since = since.max(earliest_moment(app).await?.0);
+    if complete_after <= since {
+        return Ok(None);
     }
 
-    pub(super) fn contains(&self, id: &str) -> bool {
-        self.is_all || self.ids.contains(&NodeId::of(id))
+    let start = match since {
+        Seq(0) => State::default(),
+        _ => head_at(app, reader, since).await?.state.clone(),
+    };
+    let _permit = audit_permit(app, reader).await?;
+    let replayed = replay(app, start, tenant, Seq(since.0 + 1), base.seq).await?;
+
+    let mut state = base.state.clone();
+    if let Some((current, replayed)) =
+        state.tenants.get_mut(&tenant).zip(replayed.tenants.get(&tenant))
+    {
+        Arc::make_mut(&mut Arc::make_mut(current).ledger).add_earlier(&replayed.ledger);
     }
+    Ok(Some(state))
 }
 
 /// Reads the log itself, because the audit view may lag or be incomplete.
-pub(super) async fn read_revocations(
+async fn replay(
     app: &App,
-    reader: TenantId,
-    mut revocations: Revocations,
-    seqs: RangeInclusive<Seq>,
-) -> Result<Revocations, Problem> {
-    if !revocations.needs_events() {
-        return Ok(revocations);
-    }
-
-    let _permit = audit_permit(app, reader).await?;
-    let mut next = *seqs.start();
-    while seqs.contains(&next) {
+    mut state: State,
+    tenant: TenantId,
+    mut next: Seq,
+    last: Seq,
+) -> Result<State, Problem> {
+    while next <= last {
         let mut page = app.log.history(next, BATCH).await?;
-        page.retain(|(seq, _)| seqs.contains(seq));
+        page.retain(|(seq, _)| *seq <= last);
         if page.first().is_none_or(|(seq, _)| *seq != next) {
             return Err(Problem::internal(format!("the log lacks event {next}")));
         }
         next = Seq(next.0 + page.len() as u64);
 
-        let observed = spawn_blocking(move || {
+        let applied = spawn_blocking(move || {
             for (_, bytes) in &page {
-                revocations.observe(&Rules::decode(bytes).map_err(Problem::internal)?);
+                let event = Rules::decode(bytes).map_err(Problem::internal)?;
+                if [tenant, TenantId::default()].contains(&tenant_of(&event)) {
+                    apply_with_ledger(&mut state, &event);
+                }
             }
-            Ok::<_, Problem>(revocations)
+            Ok::<_, Problem>(state)
         });
-        revocations = observed.await.map_err(Problem::internal)??;
+        state = applied.await.map_err(Problem::internal)??;
     }
-    Ok(revocations)
+    Ok(state)
 }

@@ -86,6 +86,14 @@ fn event_filters(tenant: TenantId, change: &ResourceChange) -> Vec<ChangeFilter>
         let id = Some(Uuid::parse_str(id).ok()?);
         Some(ChangeFilter { tenant: Some(tenant), id, ..ChangeFilter::default() })
     };
+    if kind == ResourceKind::Totp {
+        return vec![ChangeFilter {
+            tenant: Some(tenant),
+            noun: Some(kind.event_noun()),
+            verb: Some("requirement_changed"),
+            id: None,
+        }];
+    }
     let own = of(&change.id).map(|filter| ChangeFilter { noun: Some(kind.event_noun()), ..filter });
     // A CVLAN can be deleted only after its nodes, so its deletion is not the cause of theirs.
     let is_deleted_node =

@@ -293,6 +293,9 @@ pub async fn update(
     name: &str,
     body: v1::NodeUpdateRequest,
 ) -> Result<Output<v1::Node>, Problem> {
+    if body.address.is_some() {
+        find_for_grant(app, tenant, name)?;
+    }
     let tags = body.tags.clone().map(Vec::from).unwrap_or_default();
     let (tenant, id) = (tenant.record.id, find_for_tags(app, tenant, name, &tags)?);
     let level = app.log.head().feature_level;

@@ -1,5 +1,6 @@
 //! The second step of a login: exchanges the provider's code for an ID token, and that for a grant.
 
+use super::refusal;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::security::cluster_keys::purpose;
@@ -92,7 +93,12 @@ impl Callback {
             VerifyFailure::Keys(problem) => problem,
             VerifyFailure::Token(error) => id_token_invalid(error),
         })?;
-        claims::check_id_token(provider, &id_token, &self.login.nonce, now_s)?;
+        if let Err(problem) = claims::check_id_token(provider, &id_token, &self.login.nonce, now_s)
+        {
+            let subject =
+                claims::identifier_claim(&id_token, &provider.subject_claim).unwrap_or_default();
+            return Err(refusal::record(app, provider, &subject, problem).await);
+        }
         let uses_groups = !provider.relevant_groups(state).is_empty();
         let is_required = claims::needs_userinfo(provider, &id_token, uses_groups);
         // Okta sends `email_verified` only in userinfo.

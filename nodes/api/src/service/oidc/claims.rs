@@ -30,7 +30,7 @@ fn find_claim<'c>(claims: &'c ExternalClaims, name: &str) -> Option<&'c Value> {
 }
 
 /// A name or a subject, which is text or an integer.
-fn identifier_claim(claims: &ExternalClaims, name: &str) -> Option<String> {
+pub(super) fn identifier_claim(claims: &ExternalClaims, name: &str) -> Option<String> {
     let value = find_claim(claims, name)?;
     let text = value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     text.or_else(|| value.as_u64().map(|number| number.to_string()))
@@ -122,7 +122,7 @@ pub(super) fn read_login(
                 provider = &*provider.name,
                 ?subject,
                 "the identity provider omitted a user's groups because there are too many; the \
-                 user keeps the current groups and role"
+                 user keeps the current groups, and only provisioned groups give a role"
             );
             None
         }

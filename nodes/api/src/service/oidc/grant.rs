@@ -1,5 +1,6 @@
 //! The last step of a login: the client exchanges the grant and its verifier for a session.
 
+use super::refusal;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
@@ -117,8 +118,14 @@ pub async fn redeem(
     let new_id = UserId(uuid_sorted(now_ms()));
     let command = Command::User(UserCommand::Login { new_id, login: grant.login });
     let command = CommandEnvelope { meta, command };
+    let after = match App::dry_run_envelope(&head, &command) {
+        Ok(after) => after,
+        Err(problem) => {
+            return Err(name_user(refusal::record(app, &provider, &subject, problem).await));
+        }
+    };
     // A login that changes nothing is not written, so a returning user needs no leader.
-    if App::dry_run_envelope(&head, &command).map_err(name_user)?.seq != head.seq {
+    if after.seq != head.seq {
         app.command(command.meta, command.command).await.map_err(name_user)?;
         head = app.log.head();
     }

@@ -37,7 +37,15 @@ export interface ApiKey {
   createdBy?: Maker | undefined;
   revision: string;
   /** Absent unless this is a trust (trust.proto), whose expiry is the end of the year 9999. */
-  trust?: boolean | undefined;
+  trust?:
+    | boolean
+    | undefined;
+  /** Strings that limit the role: network, users, provision:PROVIDER. Absent: the whole role. */
+  scopes?:
+    | Array<any>
+    | undefined;
+  /** The creator was disabled, deleted or demoted, so the key cannot manage users. */
+  creatorOffboarded?: boolean | undefined;
 }
 
 /** ApiKeyCreateRequest is the body of POST tenants/{t}/api-keys and POST api-keys. */
@@ -46,6 +54,8 @@ export interface ApiKeyCreateRequest {
   role: string;
   /** 60 s to 1 year. Defaults to 90 days. */
   expiresInSeconds: string;
+  /** As in ApiKey. */
+  scopes?: Array<any> | undefined;
 }
 
 /** ApiKeyCreateResponse is the only response that contains the secret. */
@@ -85,7 +95,11 @@ export interface ApiKeyCreated {
     | string
     | undefined;
   /** Set for a trust, which has no secret. Since feature level 8. */
-  trust?: TrustTerms | undefined;
+  trust?:
+    | TrustTerms
+    | undefined;
+  /** As in ApiKey. Since feature level 9. */
+  scopes?: Array<any> | undefined;
 }
 
 export interface ApiKeyDeleted {

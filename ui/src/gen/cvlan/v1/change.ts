@@ -13,11 +13,15 @@ export const protobufFileName = "cvlan/v1/change.proto";
 /** ChangeSet is a list of changes that is applied atomically. */
 export interface ChangeSet {
   items: ResourceChange[];
+  basis?: ChangeBasis | undefined;
 }
 
 /** ResourceChange is the difference in one resource. In events and snapshots its values are ids. In responses they are names. */
 export interface ResourceChange {
-  /** tenant, cvlan, node, group, gateway, route, site, name, domain, rule, service, subnet, test, policy, user, token, api_key. */
+  /**
+   * tenant, cvlan, node, group, gateway, route, site, name, domain, rule, service, subnet, test, policy, user, token, api_key,
+   * provider, totp.
+   */
   kind: string;
   /** A gateway has the id of its CVLAN. A rule, service or subnet has its name, and a test its text. */
   id: string;
@@ -69,9 +73,9 @@ export interface ChangeNote {
   /** Empty if the note is about the whole resource. */
   field: string;
   /**
-   * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, author_deleted, or the error code of
-   * the noun that refused.
-   * Applied: address_changed, restart_agent, certificate_expired.
+   * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, restriction_kept, author_deleted, or the
+   * error code of the noun that refused.
+   * Applied: address_changed, restart_agent, certificate_expired, revocation_undone, restriction_undone.
    */
   code: string;
   /** One sentence. */
@@ -91,6 +95,8 @@ export interface ChangeEvent {
 export interface ChangeApplied {
   /** Number of changed resources. */
   resources: number;
+  /** What the document takes into account. Since feature level 9. */
+  acknowledged?: LedgerReferences | undefined;
 }
 
 /** ChangeReverted is the first event of `revert`. The command's other events make the changes. */
@@ -126,4 +132,24 @@ export interface ChangeRolledBack {
   expired: boolean;
   /** What was changed again meanwhile, and therefore stays. */
   notes: ChangeNote[];
+}
+
+/** ChangeBasis relates a change set to the tenant's ledger of revocations. */
+export interface ChangeBasis {
+  /** The events of the revocations that the set undoes. A set that would undo another one is rejected. */
+  undone: string[];
+  acknowledged?: LedgerReferences | undefined;
+}
+
+export interface LedgerReferences {
+  items: LedgerReference[];
+}
+
+/** LedgerReference identifies an entry of a tenant's ledger (core/src/state/ledger.rs). */
+export interface LedgerReference {
+  subject: string;
+  kind: string;
+  detail: string;
+  /** The entry's event; 0 for a name that the document begins to await. */
+  seq: string;
 }

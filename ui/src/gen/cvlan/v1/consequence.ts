@@ -109,3 +109,20 @@ export interface DeletedName {
   /** With the last name of the resource: node:db. Equals `selector` if the log has no event with the name. */
   lastSelector: string;
 }
+
+/** AccessWarning is access that offboarding missed or would miss. */
+export interface AccessWarning {
+  /** creator_offboarded, scopes_missing, trust_too_wide, not_in_directory or source_lost. */
+  code: string;
+  /** api_key, user or group. */
+  kind: string;
+  id: string;
+  name: string;
+  /** One sentence, with the remedy. */
+  detail: string;
+}
+
+/** AccessWarningList is the response to GET tenants/{t}/access-warnings. */
+export interface AccessWarningList {
+  items: AccessWarning[];
+}

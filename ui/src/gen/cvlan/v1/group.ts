@@ -114,6 +114,12 @@ export interface GroupSource {
   providerId: string;
   /** A value of the groups claim, or the name of a provisioned group. */
   value: string;
+  /** SCIM or a sync writes the group, so logins do not. Since feature level 9. */
+  provisioned?:
+    | boolean
+    | undefined;
+  /** The SCIM externalId. Since feature level 9. */
+  externalId?: string | undefined;
 }
 
 export interface GroupDeleted {

@@ -113,11 +113,19 @@ export interface RevertRequest {
   maxLost?:
     | string
     | undefined;
+  /** Revocations stay, each with the note revocation_kept. These strings undo them: the ids in those notes, or `all`. */
+  undoRevocations?:
+    | Array<any>
+    | undefined;
   /**
-   * A tenant's revert keeps a node disabled and a device's new key, with the note revocation_kept. These strings undo that
-   * too: the ids of nodes, or `all`.
+   * Also keeps plain deletions, added denies and removed group members. Otherwise they are undone, each with the note
+   * restriction_undone.
    */
-  undoRevocations?: Array<any> | undefined;
+  keepRestrictions?:
+    | boolean
+    | undefined;
+  /** Rejects the change if more pairs of machines gain access. */
+  maxGained?: string | undefined;
 }
 
 /** ChangePlan is the response to POST tenants/{t}/plan, apply and revert. */

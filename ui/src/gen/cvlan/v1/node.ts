@@ -290,7 +290,11 @@ export interface NodeBulkChangeRequest {
   /** Deletes the nodes and makes no other change. */
   delete: boolean;
   /** As in NodeUpdateRequest. */
-  upgradeTo?: string | undefined;
+  upgradeTo?:
+    | string
+    | undefined;
+  /** With `delete`: the nodes were lost or stolen. Only a revert that names them brings them or their keys back. */
+  lost?: boolean | undefined;
 }
 
 /** NodeTagsRequest is the body of PUT tenants/{t}/nodes/{n}/tags. It replaces all tags. */
@@ -532,7 +536,11 @@ export interface NodeDeleted {
   /** The CVLAN that the node was in. */
   cvlanId: string;
   /** Why an ephemeral node was removed: left or offline. Absent if a caller deleted the node. Added in feature level 8. */
-  cause?: string | undefined;
+  cause?:
+    | string
+    | undefined;
+  /** The node was lost or stolen, so its key is revoked. Since feature level 9. */
+  lost?: boolean | undefined;
 }
 
 export interface NodeEndpointsChanged {

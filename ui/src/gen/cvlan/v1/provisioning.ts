@@ -47,7 +47,7 @@ export interface UserSyncPlan {
 
 /** UserSyncChange is one change of a user. */
 export interface UserSyncChange {
-  /** create, create_disabled, update, disable, enable, join, leave, demote. */
+  /** create, create_disabled, update, disable, enable, join, leave, demote, promote. */
   action: string;
   user: string;
   externalName: string;

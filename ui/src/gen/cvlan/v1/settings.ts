@@ -84,6 +84,11 @@ export interface CvlanSettings {
   was?: string | undefined;
   ipv4?: string | undefined;
   ipv6?: string | undefined;
+  selfService?:
+    | boolean
+    | undefined;
+  /** off, users or all. */
+  approval?: string | undefined;
 }
 
 export interface NodeSettings {
@@ -122,7 +127,11 @@ export interface NodeSettings {
    * The name or id of the node's owner, which apply never changes. An owner can choose any free name, so a document refers
    * to a node that has an owner only if its entry names that owner.
    */
-  owner?: string | undefined;
+  owner?:
+    | string
+    | undefined;
+  /** The event of the last revocation that this entry takes into account. Only such an entry undoes it. */
+  seen?: string | undefined;
 }
 
 export interface GroupSettings {
@@ -183,7 +192,11 @@ export interface UserSettings {
    * The user's subject at the identity provider, which apply never changes. Required if a login created the user, because
    * such a user may have chosen the name.
    */
-  subject?: string | undefined;
+  subject?:
+    | string
+    | undefined;
+  /** As in NodeSettings. */
+  seen?: string | undefined;
 }
 
 /** ApplyRequest is the body of POST tenants/{t}/plan, which changes nothing, and of POST tenants/{t}/apply. */
@@ -199,5 +212,15 @@ export interface ApplyRequest {
   /** ChangePlan.planned_at of an earlier plan. Exactly that plan is applied, or it is rejected with change_conflict. */
   plannedAt: string;
   /** Rejects the change if more pairs of machines lose access. */
-  maxLost?: string | undefined;
+  maxLost?:
+    | string
+    | undefined;
+  /** These three fields are as in RevertRequest. */
+  undoRevocations?: Array<any> | undefined;
+  keepRestrictions?: boolean | undefined;
+  maxGained?:
+    | string
+    | undefined;
+  /** Entries also match the permanent machines that took a listed or deleted node's name from their host name. */
+  acceptMachines?: boolean | undefined;
 }

@@ -3,7 +3,7 @@
 
 /* eslint-disable */
 import type { CaRecord } from "./ca";
-import type { ResourceChange } from "./change";
+import type { LedgerReference, ResourceChange } from "./change";
 import type { GroupSource } from "./group";
 import type { Actor } from "./log";
 import type { DeviceConfig } from "./node";
@@ -27,8 +27,8 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
- * groups, gateways, routes, sites, policy, rollouts, pending changes and DNS names; then users; then members; then vrouters;
- * then API keys; then providers; then second factors; then used keys by seq.
+ * groups, gateways, routes, sites, policy, rollouts, pending changes, DNS names and ledger; then users; then members;
+ * then vrouters; then API keys; then providers; then second factors; then used keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -53,6 +53,8 @@ export interface SavedRow {
   provider?: SavedProvider | undefined;
   replacement?: SavedReplacement | undefined;
   name?: SavedName | undefined;
+  ledger?: SavedLedger | undefined;
+  ledgerEntry?: SavedLedgerEntry | undefined;
   totp?: SavedTotp | undefined;
 }
 
@@ -435,6 +437,7 @@ export interface SavedApiKey {
   makerId: Uint8Array;
   makerName: string;
   trust?: TrustTerms | undefined;
+  scopes: string[];
 }
 
 /** SavedPolicy holds the access rules of a tenant. A tenant that has never changed them has no row. */
@@ -519,4 +522,25 @@ export interface SavedName {
   revision: string;
   /** The last change that agents are notified of. */
   rowRevision: string;
+}
+
+/** SavedLedger precedes the entries of a tenant's ledger. core/src/state/ledger.rs describes both. Since feature level 9. */
+export interface SavedLedger {
+  completeAfter: string;
+  changeSetCommand: Uint8Array;
+  changeSetSource: string;
+}
+
+export interface SavedLedgerEntry {
+  reference?: LedgerReference | undefined;
+  timeMs: string;
+  command: Uint8Array;
+  author: string;
+  reason: string;
+  source: string;
+  timer: string;
+  acknowledged: boolean;
+  pinned: boolean;
+  values: string[];
+  config?: DeviceConfig | undefined;
 }

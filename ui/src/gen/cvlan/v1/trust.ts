@@ -43,7 +43,11 @@ export interface Trust {
   createdBy?: Maker | undefined;
   revision: string;
   /** True or absent. Its registration tokens are ephemeral. */
-  ephemeral?: boolean | undefined;
+  ephemeral?:
+    | boolean
+    | undefined;
+  /** As in ApiKey. */
+  scopes?: Array<any> | undefined;
 }
 
 export interface Trust_ClaimsEntry {
@@ -70,7 +74,11 @@ export interface TrustCreateRequest {
   /** Only a superadmin may set it. */
   allowsPrivateAddresses: boolean;
   /** Only with a CVLAN. The nodes of its jobs are removed when they leave, or stay offline. */
-  ephemeral?: boolean | undefined;
+  ephemeral?:
+    | boolean
+    | undefined;
+  /** As in ApiKey; only with a role. */
+  scopes?: Array<any> | undefined;
 }
 
 export interface TrustCreateRequest_ClaimsEntry {

@@ -63,7 +63,11 @@ export interface UserIdentity {
     | boolean
     | undefined;
   /** True after a SCIM DELETE. */
-  deleted?: boolean | undefined;
+  deleted?:
+    | boolean
+    | undefined;
+  /** As in UserDisabled. */
+  notAdmitted?: boolean | undefined;
 }
 
 /**
@@ -151,7 +155,11 @@ export interface UserLinked {
 export interface UserDisabled {
   userId: string;
   /** Absent if an administrator disabled the user; provisioning then cannot enable the user. */
-  byProvisioning?: boolean | undefined;
+  byProvisioning?:
+    | boolean
+    | undefined;
+  /** The provider's settings do not admit the user, who is enabled again once they do. Since feature level 9. */
+  notAdmitted?: boolean | undefined;
 }
 
 /** UserEnabled allows a disabled user to log in again. Since feature level 8. */
@@ -181,6 +189,8 @@ export interface UserSessionEnded {
 export interface UserRoleChanged {
   userId: string;
   role: string;
+  /** Set if the role follows the groups at a provider: login or directory. Since feature level 9. */
+  cause?: string | undefined;
 }
 
 /** LoginRequest is the body of POST /auth/login. */

@@ -13,7 +13,7 @@ pub(super) const AREA: Area = area! {
 
     /// Exports a tenant's settings.
     settingsGet: GET(Past) "/tenants/{t}/settings" Requires(P::NetworkRead, Tenant), &[], "" => OK "Settings" ""
-        c reply::bytes("application/json", service::change::document::export(&c.app, c.caller()?, &c.head, c.tenant()?.record.id).await?);
+        c reply::bytes("application/json", service::change::document::export(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.headers.get(http::header::USER_AGENT)).await?);
     /// Reports what applying a settings document would change.
     settingsPlan: POST "/tenants/{t}/plan" Requires(P::NetworkRead, Tenant), &[], "ApplyRequest" => OK "ChangePlan" ""
         [body_limit: BodyLimit::Large]

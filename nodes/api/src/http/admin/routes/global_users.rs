@@ -66,7 +66,7 @@ pub(super) const AREA: Area = area! {
     globalProviderUpdate: PATCH "/providers/{provider}" Requires(P::UsersWrite, Cluster), &[], "ProviderRequest" => OK "Provider" "provider.updated"
         c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
     /// Synchronises a global identity provider's users with a directory export.
-    globalProviderSync: POST "/providers/{provider}/sync" Requires(P::UsersWrite, Cluster), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
+    globalProviderSync: POST "/providers/{provider}/sync" Requires(P::Provision, Cluster), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
         [body_limit: BodyLimit::Large, replay: Replay::UserSync]
         c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, TenantId::default(), c.param("provider"), c.json()?).await?);
     /// Deletes a global identity provider.

@@ -36,6 +36,12 @@ pub(super) const AREA: Area = area! {
     /// Removes a user's second factor.
     userTotpReset: DELETE "/tenants/{t}/users/{user}/totp" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "totp.disabled"
         c reply::no_content(service::totp::reset(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
+    /// Ends all sessions of a user.
+    userSessionsEnd: DELETE "/tenants/{t}/users/{user}/sessions" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "user.session_ended"
+        c reply::no_content(service::user::end_sessions(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
+    /// Lists the access that offboarding missed or would miss.
+    accessWarningList: GET(Live) "/tenants/{t}/access-warnings" Requires(P::UsersRead, Tenant), &[], "" => OK "AccessWarningList" ""
+        c reply::ok(service::user::access_warnings(&c.head, c.tenant()?));
     /// Deletes a user.
     userDelete: DELETE "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "user.deleted"
         c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
@@ -64,7 +70,7 @@ pub(super) const AREA: Area = area! {
     providerUpdate: PATCH "/tenants/{t}/providers/{provider}" Requires(P::UsersWrite, Tenant), &[], "ProviderRequest" => OK "Provider" "provider.updated"
         c reply::ok(service::provider::update(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
     /// Synchronises an identity provider's users with a directory export.
-    providerSync: POST "/tenants/{t}/providers/{provider}/sync" Requires(P::UsersWrite, Tenant), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
+    providerSync: POST "/tenants/{t}/providers/{provider}/sync" Requires(P::Provision, Tenant), &[], "UserSyncRequest" => OK "UserSyncPlan" "user.created"
         [body_limit: BodyLimit::Large, accepts_rollback_timer: false, replay: Replay::UserSync]
         c reply::ok(service::provisioning::sync(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("provider"), c.json()?).await?);
     /// Deletes an identity provider.

@@ -49,7 +49,7 @@ fn routes_at(path: &'static str, scope: PermissionScope) -> [Route; 5] {
         success: &[],
         method,
         path,
-        access: Access::Requires(Permission::UsersWrite, scope),
+        access: Access::Requires(Permission::Provision, scope),
         commit_permission: None,
         timeline: None,
         query: QUERY,

@@ -152,13 +152,11 @@ impl Operation<'_> {
 
 /// Applies the operations to `edit`, in order.
 pub fn user_edit(mut edit: UserEdit, operations: &[Operation<'_>]) -> Result<UserEdit, Problem> {
+    edit.external_id = external_id(operations)?.or(edit.external_id);
     for operation in operations {
         match operation.path.as_str() {
             "username" => edit.external_name = Some(operation.text()?),
-            "externalid" if operation.op == Op::Remove || operation.value.is_null() => {
-                edit.external_id = Some(String::new())
-            }
-            "externalid" => edit.external_id = Some(operation.text()?),
+
             "active" => edit.active = Some(operation.boolean()?),
             _ => {}
         }
@@ -201,4 +199,13 @@ pub fn group_edit(mut edit: GroupEdit, operations: &[Operation<'_>]) -> Result<G
         }
     }
     Ok(edit)
+}
+
+/// The `externalId` after the operations; empty if they remove it, and `None` if they do not mention it.
+pub fn external_id(operations: &[Operation<'_>]) -> Result<Option<String>, Problem> {
+    let last = operations.iter().rfind(|it| it.path == "externalid");
+    last.map(
+        |it| if it.op == Op::Remove || it.value.is_null() { Ok(String::new()) } else { it.text() },
+    )
+    .transpose()
 }

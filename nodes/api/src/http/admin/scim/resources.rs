@@ -17,6 +17,7 @@ use cvlan_core::provider::provisioning::{
     Action, GroupEdit, UserEdit, find_group, find_user, find_user_by_name,
 };
 use cvlan_core::provider::{Identity, Provider, provider_unknown};
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::user::User;
 use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
@@ -79,7 +80,7 @@ impl<'c> View<'c> {
         let own = json!({
             "userName": name,
             "externalId": Some(&*identity.external_id).filter(|id| !id.is_empty()),
-            "active": !user.disabled,
+            "active": !user.is_deactivated(),
         });
         self.resource("User", user.id.text(), (user.created_ms, user.updated_ms), own)
     }
@@ -89,7 +90,9 @@ impl<'c> View<'c> {
             |id: &UserId| json!({"value": id.text(), "$ref": format!("{}/Users/{id}", self.base)});
         let members: Option<Vec<_>> =
             self.returns("members").then(|| group.users.iter().map(member).collect());
-        let own = json!({"displayName": name, "members": members});
+        let external_id =
+            group.source.as_ref().map(|it| &*it.external_id).filter(|id| !id.is_empty());
+        let own = json!({"displayName": name, "externalId": external_id, "members": members});
         self.resource("Group", group.id.text(), (group.created_ms, group.updated_ms), own)
     }
 
@@ -157,9 +160,15 @@ impl<'c> View<'c> {
         for (name, value) in &self.filter()? {
             match name.as_str() {
                 "id" => groups.retain(|(group, _)| group.id.text() == *value),
+                "externalid" => groups.retain(|(group, _)| {
+                    group
+                        .source
+                        .as_ref()
+                        .is_some_and(|it| !value.is_empty() && *it.external_id == **value)
+                }),
                 "displayname" => groups.retain(|(_, name)| name.eq_ignore_ascii_case(value)),
                 "members" => groups.retain(|(it, _)| it.users.contains(&parse_id::<UserId>(value))),
-                _ => return Err(filter_unsupported("id, displayName and members")),
+                _ => return Err(filter_unsupported("id, displayName, externalId and members")),
             }
         }
         let mut names = BTreeSet::new();
@@ -262,9 +271,13 @@ fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
     }
     let edit = GroupEdit { name: empty(), clears: is_whole, ..GroupEdit::default() };
     let edit = parse::group_edit(edit, &operations)?;
-    Ok(match id {
+    let action = match id {
         "" => Action::CreateGroup(GroupId(new_id), edit),
         id => Action::UpdateGroup(parse_id(id), edit),
+    };
+    Ok(match parse::external_id(&operations)?.filter(|_| call.head.feature_level >= LEVEL_9) {
+        Some(external_id) => Action::IdentifiedGroup { external_id, action: action.into() },
+        None => action,
     })
 }
 
@@ -274,6 +287,10 @@ pub async fn write(call: Call, method: Method) -> Result<Response, Problem> {
     let output = provisioning::write(&call.app, call.caller()?, provider, action.clone()).await?;
     let head = call.app.log.head();
     let view = View::new(&call, &head.state)?;
+    let action = match action {
+        Action::IdentifiedGroup { action, .. } => *action,
+        action => action,
+    };
     let created_id = match action {
         Action::CreateUser(_, edit) => {
             let user =
@@ -290,7 +307,10 @@ pub async fn write(call: Call, method: Method) -> Result<Response, Problem> {
         Action::UpdateUser(..) | Action::UpdateGroup(..) => {
             return respond(StatusCode::OK, &output, &view.one(kind, id)?);
         }
-        Action::DeleteUser(_) | Action::DeleteGroup(_) | Action::Sync { .. } => {
+        Action::DeleteUser(_)
+        | Action::DeleteGroup(_)
+        | Action::Sync { .. }
+        | Action::IdentifiedGroup { .. } => {
             return reply::no_content(output.map(drop));
         }
     };

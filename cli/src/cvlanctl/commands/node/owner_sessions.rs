@@ -1,0 +1,60 @@
+//! The sessions of a revoked node's owner. A browser on a stolen laptop could add another device.
+
+use crate::api::client::Client;
+use crate::failure::Failure;
+use crate::output::print::{is_interactive, print_message, text};
+use crate::output::prompt::ask_yes_no;
+use clap::Args;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Maximum number of owners that a warning names.
+const NAMED_MAX: usize = 10;
+
+#[derive(Args, Clone, Copy)]
+pub struct OwnerSessions {
+    /// Also end the sessions of the nodes' owners, who can log in again
+    #[arg(long)]
+    end_sessions: bool,
+}
+
+impl OwnerSessions {
+    /// Ends the owners' sessions if the flag or the administrator asks for it, and names the owners otherwise.
+    pub async fn review(
+        self,
+        client: &mut Client,
+        tenant_path: &str,
+        nodes: &[Value],
+        may_ask: bool,
+    ) -> Result<(), Failure> {
+        let owned = nodes.iter().filter(|node| !text(node, "owner").is_empty());
+        let owners: BTreeMap<_, _> =
+            owned.map(|node| (text(node, "owner"), text(node, "ownerId"))).collect();
+        if owners.is_empty() {
+            return Ok(());
+        }
+
+        let mut names: Vec<_> = owners.keys().take(NAMED_MAX).cloned().collect();
+        names.extend(
+            (owners.len() > NAMED_MAX).then(|| format!("{} more", owners.len() - NAMED_MAX)),
+        );
+        let names = names.join(", ");
+        if !self.end_sessions {
+            print_message(&format!(
+                "warning: a session of {names} on a lost or stolen machine can add devices; `cvlanctl user logout NAME` or --end-sessions ends it"
+            ));
+            if !(may_ask && is_interactive() && ask_yes_no("end those sessions now")?) {
+                return Ok(());
+            }
+        }
+
+        // The revision and the timer were those of the nodes.
+        client.expect_any_revision();
+        client.confirm_within = None;
+        for id in owners.values() {
+            client.delete(&format!("{tenant_path}/users/{id}/sessions")).await?;
+        }
+        print_message(&format!("ended the sessions of {names}"));
+        Ok(())
+    }
+}

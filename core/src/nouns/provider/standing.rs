@@ -1,0 +1,162 @@
+//! Derives a user's role and admission from the groups. Logins, provisioning and changes of a provider all end here.
+//!
+//! Each source lifts only its own revocations: see [`is_held_back`] and [`User::is_deactivated`].
+
+use super::account::user_fact;
+use crate::event::{Fact, LEVEL_9};
+use crate::id::UserId;
+use crate::state::ledger::Source;
+use crate::state::provider::{GroupSource, Provider};
+use crate::state::{Group, Role, State, User};
+use cvlan_proto::v1;
+use cvlan_proto::v1::user_event::Kind;
+
+/// The stored groups that a provider's role mappings and allowed groups name.
+pub(super) struct Memberships<'s>(Vec<(&'s Group, &'s GroupSource)>);
+
+impl<'s> Memberships<'s> {
+    pub fn new(state: &'s State, provider: &Provider) -> Self {
+        let groups = state
+            .provider_groups(provider)
+            .filter_map(|(group, _)| Some((&**group, group.source.as_ref()?)));
+        let values =
+            || provider.roles.iter().map(|(_, value)| value).chain(&provider.allowed_groups);
+        Self(groups.filter(|(_, source)| values().any(|value| source.is_named(value))).collect())
+    }
+
+    pub fn contains(&self, user: UserId, value: &str) -> bool {
+        self.0.iter().any(|(group, source)| source.is_named(value) && group.users.contains(&user))
+    }
+
+    /// The directory's verdict; `None` unless it writes this group.
+    pub fn provisioned(&self, user: UserId, value: &str) -> Option<bool> {
+        let groups =
+            self.0.iter().filter(|(_, source)| source.is_provisioned && source.is_named(value));
+        groups.map(|(group, _)| group.users.contains(&user)).max()
+    }
+
+    /// Returns true if the directory writes all the allowed groups, and has the user in none.
+    pub fn excludes(&self, provider: &Provider, user: UserId) -> bool {
+        !provider.allowed_groups.is_empty()
+            && provider.allowed_groups.iter().all(|it| self.provisioned(user, it) == Some(false))
+    }
+
+    pub fn has_users(&self, value: &str) -> bool {
+        self.0.iter().any(|(group, source)| source.is_named(value) && !group.users.is_empty())
+    }
+}
+
+/// Returns true if the role would undo a demotion that `source` may not lift. A directory outranks a login.
+pub(crate) fn is_held_back(state: &State, user: &User, role: Role, source: Source) -> bool {
+    let ledger = state.tenants.get(&user.tenant).map(|it| &it.ledger);
+    ledger.is_some_and(|it| {
+        it.demotions_undone(user.id, role)
+            .any(|entry| entry.source != source && entry.source != Source::Login)
+    })
+}
+
+/// Who derives roles, and in which state.
+pub(super) struct RoleWriter<'s> {
+    pub state: &'s State,
+    pub level: u32,
+    pub source: Source,
+}
+
+impl RoleWriter<'_> {
+    /// The event also ends the user's sessions. Administrators set the roles of global users.
+    pub fn set(&self, user: &User, role: Role) -> Option<Fact> {
+        let is_raise = role.rank() > user.role.rank();
+        // Until the first login, a rename could pass the role to another person. Without the ledger, a raise could undo a demotion.
+        let is_early =
+            self.source == Source::Directory && (self.level < LEVEL_9 || !has_logged_in(user));
+        if role == user.role
+            || user.tenant.is_nil()
+            || is_raise && (is_early || is_held_back(self.state, user, role, self.source))
+        {
+            return None;
+        }
+
+        let cause = (self.level >= LEVEL_9).then(|| self.source.as_str().to_owned());
+        let changed =
+            v1::UserRoleChanged { user_id: user.id.text(), role: role.as_str().to_owned(), cause };
+        Some(user_fact(user.tenant, Kind::RoleChanged(changed)))
+    }
+
+    pub fn lower(&self, user: &User, role: Option<Role>) -> Option<Fact> {
+        let role = role.unwrap_or(Role::Basic);
+        self.set(user, role).filter(|_| role.rank() < user.role.rank())
+    }
+}
+
+pub(super) fn has_logged_in(user: &User) -> bool {
+    user.identity.as_ref().is_some_and(|it| !it.subject.is_empty())
+}
+
+pub(super) fn not_admitted(user: &User) -> Kind {
+    Kind::Disabled(v1::UserDisabled {
+        user_id: user.id.text(),
+        by_provisioning: None,
+        not_admitted: Some(true),
+    })
+}
+
+/// Cuts off the user's sessions and nodes until the provider admits the user again.
+pub(crate) fn suspend(user: &User) -> Option<Fact> {
+    (!user.disabled).then(|| user_fact(user.tenant, not_admitted(user)))
+}
+
+pub(super) fn readmit(user: &User) -> Option<Fact> {
+    (user.disabled && !user.is_deactivated())
+        .then(|| user_fact(user.tenant, Kind::Enabled(v1::UserEnabled { user_id: user.id.text() })))
+}
+
+pub(crate) fn end_sessions(user: &User) -> Fact {
+    user_fact(
+        user.tenant,
+        Kind::SessionEnded(v1::UserSessionEnded { user_id: user.id.text(), ..Default::default() }),
+    )
+}
+
+/// What new settings mean for the provider's users. Where the stored groups do not decide, the next login does.
+pub(super) fn follow_settings(
+    state: &State,
+    level: u32,
+    old: &Provider,
+    new: &Provider,
+) -> Vec<Fact> {
+    let groups = Memberships::new(state, new);
+    let writer = RoleWriter { state, level, source: Source::Login };
+    let has_new_claim = old.groups_claim != new.groups_claim;
+    let is_narrowed = !new.allowed_groups.is_empty()
+        && (has_new_claim
+            || old.allowed_groups.is_empty()
+            || old.allowed_groups.iter().any(|it| !new.allowed_groups.contains(it)));
+    let requires_more = new.required_claims.iter().any(|it| !old.required_claims.contains(it));
+    let lost_support = |role: Role| {
+        let was_unmapped =
+            old.roles.iter().any(|it| it.0 == role && (has_new_claim || !new.roles.contains(it)));
+        let was_unconditional = old.roles.is_empty()
+            || old.default_role == Some(role) && new.default_role != Some(role);
+        was_unmapped || was_unconditional && !new.roles.is_empty()
+    };
+
+    let mut facts = Vec::new();
+    for user in state.provider_users(new).filter(|it| has_logged_in(it)) {
+        let granted = new.granted_role(|value| groups.contains(user.id, value));
+        let demotion = writer.lower(user, granted).filter(|_| lost_support(user.role));
+        let is_allowed = new.allowed_groups.iter().any(|it| groups.contains(user.id, it));
+        let lost_role =
+            granted.is_none() && (old.default_role.is_some() || lost_support(user.role));
+
+        if is_narrowed && groups.excludes(new, user.id) {
+            facts.extend(suspend(user));
+        } else if demotion.is_none()
+            && !user.disabled
+            && (requires_more || lost_role || is_narrowed && !is_allowed)
+        {
+            facts.push(end_sessions(user));
+        }
+        facts.extend(demotion);
+    }
+    facts
+}

@@ -1,0 +1,190 @@
+//! The settings of nodes. `settings/node.rs` writes them.
+
+use crate::auth::access::Permission;
+use crate::event::timestamp;
+use crate::id::{Key, NodeId};
+use crate::nouns::Command;
+use crate::nouns::device::wg_key_parse;
+use crate::nouns::node::NodeCommand;
+use crate::rejection::Rejection;
+use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::node::{create_node, update_node};
+use crate::settings::resource::{
+    Field, Lookup, Record, Reference, Resource, TenantRevert, new_value, new_values,
+};
+use crate::settings::step::Step;
+use crate::settings::write::Writer;
+use crate::state::ledger::{Entry, EntryKind};
+use crate::state::{Ambiguous, Node, Reached, Status, TenantState};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_proto::v1;
+use cvlan_proto::v1::ResourceChange;
+use std::sync::Arc;
+
+pub(super) const RESOURCE: Resource = Resource {
+    title: "node",
+    noun: "node",
+    fields: &[
+        Field::unique("name", ResourceKind::Node),
+        Field::value("cvlan").referring_to(Reference::Cvlan),
+        Field::unique("ipv4", ResourceKind::Node),
+        Field::unique("ipv6", ResourceKind::Node),
+        Field::value("status"),
+        Field::value("owner").referring_to(Reference::User),
+        Field::value("ephemeral"),
+        Field::incidental("awaitsApproval"),
+        Field::incidental("description"),
+        Field::set("tags"),
+        Field::unique("key", ResourceKind::Node),
+        Field::value("endpoints"),
+        Field::value("throughGateway"),
+        Field::value("exit").referring_to(Reference::Node),
+        Field::value("replacedByToken"),
+    ],
+    permission: Permission::NetworkWrite,
+    is_read_only: false,
+    has_secret: false,
+    tenant_revert: TenantRevert::Restore,
+    find: Some(find),
+    key: |tenant, id| Key::Node(tenant, NodeId::of(id)),
+    candidates: |sides| sides.differing(|tenant| &tenant.nodes, |a, b| a.revision == b.revision),
+    read,
+    write,
+    delete: |tenant, step| {
+        let id = NodeId::of(&step.item.id);
+        Ok(Command::Node(NodeCommand::Delete { tenant: tenant.record.id, id }))
+    },
+    rename: Some(|tenant, id, name| {
+        Command::Node(NodeCommand::Update {
+            tenant,
+            id: NodeId::of(id),
+            name: Some(name),
+            status: None,
+        })
+    }),
+    undoes,
+};
+
+fn find(lookup: Lookup<'_>, text: &str) -> Result<Option<String>, Ambiguous> {
+    let node = match text.split_once('/') {
+        Some((cvlan, name)) => lookup.tenant.node_in_dns(&format!("{name}.{cvlan}")),
+        None if text.contains('.') => lookup.tenant.node_in_dns(text),
+        None => lookup.tenant.node_find(text)?,
+    };
+    Ok(node.map(|it| it.id.text()))
+}
+
+fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
+    let node = lookup.tenant.nodes.get(&NodeId::of(id))?;
+    let fields =
+        node_fields(node).with_list("replacedByToken", lookup.tenant.replacements.get(&node.id));
+    Some(Record::new(&node.name, fields).in_cvlan(lookup, node.cvlan))
+}
+
+fn node_fields(node: &Node) -> Fields {
+    let fields = Fields::default()
+        .with("name", &node.name)
+        .with("cvlan", node.cvlan)
+        .with("ipv4", node.ipv4)
+        .with_list("ipv6", node.ipv6)
+        .with("status", node.status.setting().as_str())
+        .with_list("owner", node.owner)
+        .with_list("ephemeral", node.is_ephemeral().then_some(true))
+        .with_list("awaitsApproval", node.details.authorization().awaits_approval.then_some(true))
+        .with("description", node.details.description())
+        .with_list("tags", &*node.tags);
+    // A machine reports its own key and endpoints, and a vrouter those of a gateway.
+    if node.enrolment.is_some() || node.reached == Reached::AsGateway {
+        return fields;
+    }
+    fields
+        .with("key", BASE64.encode(node.wg_key))
+        .with_list("endpoints", &*node.endpoints)
+        .with("throughGateway", node.reached == Reached::ThroughGateway)
+        .with_list("exit", node.details.exit())
+}
+
+/// The parts of a node that a restore needs besides its settings.
+pub(in crate::settings) fn node_record(node: &Node) -> v1::NodeRecord {
+    let [hostname, os, agent_version] = node.about().map(str::to_owned);
+    let current = node.details.authorization();
+    let authorization = v1::NodeAuthorization {
+        owner_id: node.owner.map(|owner| owner.text()).unwrap_or_default(),
+        key_expires_at: current.key_expires_ms.map(timestamp),
+        awaits_approval: current.awaits_approval,
+        expired: current.is_expired,
+    };
+    v1::NodeRecord {
+        restored: Some(v1::NodeRestored {
+            created_at: Some(timestamp(node.created_ms)),
+            certs_valid_from: Some(timestamp(node.certs_valid_from_ms)),
+        }),
+        wg_public_key: node.wg_key.to_vec(),
+        endpoints: node.endpoints.to_vec(),
+        enrolment: node.enrolment.as_ref().map(|enrolment| v1::Enrolment {
+            token_id: enrolment.token.text(),
+            csr_key_hash: enrolment.csr_key_hash.to_vec(),
+            nonce: Vec::new(),
+            device_binding: enrolment.device_binding.to_vec(),
+        }),
+        about: Some(v1::NodeAbout { hostname, os, agent_version }),
+        config: node.details.config().map(|issued| issued.config.clone()),
+        authorization: Some(authorization).filter(|it| *it != v1::NodeAuthorization::default()),
+    }
+}
+
+fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
+    if step.action == Action::Update {
+        return update_node(&mut writer.scratch, writer.tenant, step);
+    }
+    let notes = create_node(&mut writer.scratch, writer.tenant, step, writer.allows_fallback)?;
+    writer.notes.extend(notes);
+    Ok(())
+}
+
+impl TenantState {
+    /// The revocation of a disabled node, also of one that was disabled before the ledger began.
+    pub fn disabling_of(&self, node: &Node) -> Option<Arc<Entry>> {
+        (node.status == Status::Disabled).then(|| {
+            let key = EntryKind::Disabled.key(node.id, "");
+            self.ledger
+                .get(&key)
+                .cloned()
+                .unwrap_or_else(|| Arc::new(Entry::new(key, node.revision)))
+        })
+    }
+}
+
+fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
+    let ledger = &lookup.tenant.ledger;
+    let enables = new_value(change, "status") == Status::Active.as_str();
+    let by_key = match &change.record {
+        Some(record) => ledger.of_wg_key(&record.wg_public_key),
+        None => new_values(change, "key")
+            .first()
+            .and_then(|key| ledger.of_wg_key(&wg_key_parse(key).ok()?)),
+    };
+    let existing = lookup.tenant.nodes.get(&NodeId::of(&change.id));
+    let mut undone = Vec::from_iter(
+        existing.filter(|_| enables).and_then(|node| lookup.tenant.disabling_of(node)),
+    );
+
+    // A file creates a device under a new id, so the key leads to its earlier records.
+    let is_creation = existing.is_none() && change.action == Action::Create.as_str();
+    let subjects = by_key
+        .map(|it| &it.key.subject)
+        .filter(|it| **it != change.id)
+        .into_iter()
+        .chain(is_creation.then_some(&change.id));
+    let owner =
+        change.record.as_ref().and_then(|it| it.authorization.as_ref()).map(|it| &it.owner_id);
+    let is_undone = |entry: &&Arc<Entry>| match entry.key.kind {
+        EntryKind::Disabled => enables,
+        EntryKind::Owned => owner != Some(&entry.key.detail),
+        kind => matches!(kind, EntryKind::Lost | EntryKind::Deleted),
+    };
+    undone.extend(subjects.flat_map(|id| ledger.of_subject(id.clone())).filter(is_undone).cloned());
+    undone.extend(by_key.filter(|it| it.key.kind == EntryKind::KeyReplaced).cloned());
+    undone
+}

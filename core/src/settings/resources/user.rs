@@ -1,0 +1,99 @@
+//! The settings of users. A change set writes only the role.
+
+use crate::auth::access::Permission;
+use crate::id::{Key, UserId};
+use crate::nouns::Command;
+use crate::nouns::user::UserCommand;
+use crate::rejection::Rejection;
+use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert, new_value};
+use crate::settings::step::{Step, not_restorable};
+use crate::settings::write::Writer;
+use crate::state::ledger::{Entry, EntryKind};
+use crate::state::{Role, TenantState};
+use cvlan_proto::v1::ResourceChange;
+use std::sync::Arc;
+
+pub(super) const RESOURCE: Resource = Resource {
+    title: "user",
+    noun: "user",
+    fields: &[
+        Field::unique("name", ResourceKind::User),
+        Field::value("role"),
+        Field::value("provider"),
+        Field::value("disabled"),
+        Field::incidental("totp"),
+    ],
+    permission: Permission::UsersWrite,
+    is_read_only: false,
+    has_secret: true,
+    tenant_revert: TenantRevert::NoteUpdates("a tenant's revert changes no user"),
+    find: Some(|lookup, name| {
+        Ok(lookup.state.user_named(lookup.tenant.record.id, name)?.map(|it| it.id.text()))
+    }),
+    key: |tenant, id| Key::User(tenant, UserId::of(id)),
+    candidates: |sides| {
+        sides.listed(
+            |a, b| a.users.ptr_eq(&b.users),
+            |state, tenant| state.users_of(tenant).map(|it| it.id.text()).collect(),
+        )
+    },
+    read,
+    write,
+    delete,
+    rename: None,
+    undoes,
+};
+
+fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
+    let user = lookup
+        .state
+        .users
+        .get(&UserId::of(id))
+        .filter(|it| it.tenant == lookup.tenant.record.id)?;
+    let provider = user.provider().and_then(|id| lookup.state.providers.get(&id));
+    let fields = Fields::default()
+        .with("name", &user.name)
+        .with("role", user.role.as_str())
+        .with_list("provider", provider.map(|it| &it.name))
+        .with_list("disabled", user.disabled.then_some(true))
+        .with_list("totp", user.totp.is_some().then_some(true));
+    Some(Record::new(&user.name, fields))
+}
+
+fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
+    if step.action != Action::Update {
+        return Err(not_restorable(step.kind));
+    }
+    if step.changes.iter().any(|change| change.field != "role") {
+        let detail =
+            "only a user's role is restored; use `cvlanctl user enable`, `disable` or `link`";
+        return Err(Rejection::conflict("not_restorable", detail));
+    }
+
+    let id = UserId::of(&step.item.id);
+    let role = step.target().text("role").to_owned();
+    writer.scratch.run(Command::User(UserCommand::Role { tenant: writer.tenant, id, role }))
+}
+
+fn delete(tenant: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {
+    // The next login would create the user again, even one that is disabled now.
+    if !step.current.text("provider").is_empty() {
+        let detail = "a user of an identity provider stays; use `cvlanctl user disable`";
+        return Err(Rejection::conflict("not_restorable", detail));
+    }
+    Ok(Command::User(UserCommand::Delete {
+        tenant: tenant.record.id,
+        id: UserId::of(&step.item.id),
+    }))
+}
+
+fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
+    let enables = change.action == Action::Update.as_str()
+        && change.fields.iter().any(|it| it.field == "disabled" && it.after.is_empty());
+    let mut undone = lookup.entries(enables.then(|| EntryKind::UserDisabled.key(&change.id, "")));
+    if let Some(role) = Role::of(new_value(change, "role")) {
+        undone.extend(lookup.tenant.ledger.demotions_undone(UserId::of(&change.id), role).cloned());
+    }
+    undone
+}

@@ -1,0 +1,133 @@
+//! Random histories of all actors, checked after each step against a model that knows only what each command names.
+//!
+//! 1. Only a command that names a revocation undoes it (`nodes.rs`, `people.rs`).
+//! 2. A person is one record, whose role and admission follow the stored groups (`people.rs`).
+//! 3. A name that a machine or a user chooses grants nothing (`names.rs`).
+
+mod history;
+mod names;
+mod nodes;
+mod people;
+
+use crate::document::tests::Documents as _;
+use cvlan_core::Command;
+use cvlan_core::change::{ChangeCommand, Origin};
+use cvlan_core::id::Seq;
+use cvlan_core::settings::{Intent, Plan, RevertScope, diff, plan_revert};
+use cvlan_core::testing::tenant;
+use cvlan_proto::v1;
+use history::History;
+
+const SEEDS: u64 = 60;
+const STEPS: usize = 150;
+
+struct Run {
+    history: History,
+    nodes: nodes::Model,
+    people: people::Model,
+    /// Each export, with the last event before it.
+    exports: Vec<(v1::Settings, u64)>,
+    saved_revert: Option<Plan>,
+    /// Number of revocations that a file or a revert would have undone.
+    kept: usize,
+}
+
+impl Run {
+    fn new(seed: u64) -> Self {
+        let mut history = History::new(seed);
+        let nodes = nodes::Model::new(&mut history);
+        let people = people::Model::new(&mut history);
+        names::apply_listing(&mut history);
+        history.moments.clear();
+        let exports = vec![(history.world.exported(), history.world.seq)];
+        Self { history, nodes, people, exports, saved_revert: None, kept: 0 }
+    }
+
+    fn step(&mut self) {
+        let history = &mut self.history;
+        match history.rng.below(30) {
+            0 => history.world.restart(),
+            1 => self.exports.push((history.world.exported(), history.world.seq)),
+            2 | 3 => self.apply_stale_export(),
+            4 | 5 => self.revert_tenant(),
+            6 => {
+                history.world.now_ms += 11_000;
+                history.run_as(
+                    cvlan_core::Actor::System,
+                    Command::Change(ChangeCommand::Expire { tenant: tenant(1) }),
+                );
+            }
+            7..10 => names::step(history),
+            10..20 => self.nodes.step(history),
+            _ => self.people.step(history),
+        }
+    }
+
+    fn apply_stale_export(&mut self) {
+        let (settings, exported_at) = self.history.rng.pick(self.exports.iter()).unwrap().clone();
+        let request = v1::ApplyRequest { settings: Some(settings.clone()), ..Default::default() };
+        let Ok(plan) = self.history.world.plan(tenant(1), &request, true) else { return };
+        if self.apply(&plan, Origin::Apply) {
+            self.nodes.follow_file(&self.history, &settings, exported_at);
+            self.people.follow_file(&settings, exported_at);
+        }
+    }
+
+    /// Half of the plans are applied only at the next revert.
+    fn revert_tenant(&mut self) {
+        if let Some(saved) = self.saved_revert.take() {
+            self.apply(&saved, Origin::RevertTo(Seq(1)));
+        }
+        let history = &mut self.history;
+        let Some(then) = history.rng.pick(history.moments.iter()) else { return };
+        let now = &history.world.state;
+        let scope = RevertScope::Tenant { prune: false };
+        let plan = plan_revert(
+            now,
+            &history.world.context(),
+            tenant(1),
+            diff(now, then, tenant(1)),
+            scope,
+            &Intent::default(),
+        )
+        .unwrap();
+        if history.rng.one_in(2) {
+            self.saved_revert = Some(plan);
+        } else {
+            self.apply(&plan, Origin::RevertTo(Seq(1)));
+        }
+    }
+
+    fn apply(&mut self, plan: &Plan, origin: Origin) -> bool {
+        let is_applied = self.history.run(Command::Change(ChangeCommand::Apply {
+            tenant: tenant(1),
+            origin,
+            set: plan.to_set(),
+        }));
+        self.kept +=
+            plan.notes.iter().filter(|it| is_applied && it.code == "revocation_kept").count();
+        is_applied
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.nodes.check(&self.history)?;
+        self.people.check(&self.history)?;
+        names::check(&self.history)
+    }
+}
+
+#[test]
+fn revoked_access_stays_revoked() {
+    let mut kept = 0;
+    for seed in 0..SEEDS {
+        let mut run = Run::new(seed);
+        for _ in 0..STEPS {
+            run.step();
+            if let Err(violation) = run.check() {
+                panic!("seed {seed}: {violation}, after:\n{}", run.history.story());
+            }
+        }
+        kept += run.kept;
+    }
+    assert!(kept > SEEDS as usize, "only {kept} revocations were at stake");
+}

@@ -1,0 +1,198 @@
+//! People who arrive by login, SCIM or a file in any order, and whom a directory or an administrator offboards.
+
+use super::history::{History, SCIM_KEY, api_key};
+use cvlan_core::id::{GroupId, UserId};
+use cvlan_core::provider::provisioning::{Action, GroupEdit, Provision, UserEdit};
+use cvlan_core::state::{Role, User};
+use cvlan_core::testing::provider::{login, provider};
+use cvlan_core::testing::tenant;
+use cvlan_core::user::UserCommand;
+use cvlan_core::{Actor, Command};
+use cvlan_proto::v1;
+use uuid::Uuid;
+
+/// The provider admits the first group, and maps the second to tenantadmin.
+const GROUPS: [&str; 2] = ["staff", "admins"];
+
+#[derive(Clone, Copy, Default)]
+struct Person {
+    is_suspended: bool,
+    is_disabled_by_admin: bool,
+    /// The event with which an administrator lowered the role.
+    demoted_at: Option<u64>,
+    /// `None` until the directory has written the group.
+    groups: [Option<bool>; 2],
+}
+
+#[derive(Default)]
+pub struct Model([Person; 2]);
+
+fn group_id(index: usize) -> GroupId {
+    GroupId(Uuid::from_u128(0xa000 + index as u128))
+}
+
+fn records(history: &History, n: usize) -> Vec<&User> {
+    let id = format!("id{n}");
+    let users = history.world.state.users.values().map(|it| &**it);
+    users
+        .filter(|user| {
+            user.identity.as_ref().is_some_and(|it| *it.subject == id || *it.external_id == id)
+        })
+        .collect()
+}
+
+fn provision(history: &mut History, action: Action) -> bool {
+    let provision = Provision { tenant: tenant(1), provider: provider(1), action };
+    history.run_as(api_key(SCIM_KEY), Command::User(UserCommand::Provision(provision.into())))
+}
+
+impl Model {
+    pub fn new(history: &mut History) -> Self {
+        let mut model = Self::default();
+        for _ in 0..4 {
+            model.step(history);
+        }
+        model
+    }
+
+    pub fn step(&mut self, history: &mut History) {
+        let n = history.rng.below(2) as usize;
+        let record = records(history, n).first().map(|it| User::clone(it));
+        let grants = !history.rng.one_in(4);
+        let person = &mut self.0[n];
+        match (record, history.rng.below(14)) {
+            // The token's groups are stale or missing, and its name differs from the directory's.
+            (_, 0..4) => {
+                let claims: [Option<&[&str]>; 4] =
+                    [None, Some(&["staff"]), Some(&GROUPS), Some(&GROUPS)];
+                let claim = claims[history.rng.below(4) as usize];
+                history.run_as(
+                    Actor::System,
+                    login(1, &format!("id{n}"), &format!("p{n}@partner.example"), claim),
+                );
+            }
+            (_, 4) => self.sync(history),
+            (None, _) | (_, 5) => {
+                let edit = UserEdit {
+                    external_name: Some(format!("p{n}@example.com")),
+                    external_id: Some(format!("id{n}")),
+                    active: None,
+                };
+                let id = UserId(history.rng.uuid());
+                person.is_suspended &= !provision(history, Action::CreateUser(id, edit));
+            }
+            (Some(record), 6) => {
+                assert!(provision(
+                    history,
+                    Action::UpdateUser(
+                        record.id,
+                        UserEdit { active: Some(grants), ..UserEdit::default() }
+                    )
+                ));
+                person.is_suspended = !grants;
+            }
+            (Some(User { id, tenant, .. }), 7) if person.is_disabled_by_admin => {
+                if history.run(Command::User(UserCommand::Enable { tenant, id }))
+                    && history.may_manage_users()
+                {
+                    *person = Person {
+                        demoted_at: person.demoted_at,
+                        groups: [None, person.groups[1]],
+                        ..Person::default()
+                    };
+                }
+            }
+            (Some(User { id, tenant, .. }), 7) if !grants => {
+                person.is_disabled_by_admin = history.run(Command::User(UserCommand::Disable {
+                    tenant,
+                    id,
+                    tokens: Vec::new(),
+                }));
+            }
+            (Some(User { id, tenant, role: Role::Tenantadmin, .. }), 8 | 9) => {
+                if history.run(Command::User(UserCommand::Role {
+                    tenant,
+                    id,
+                    role: "basic".to_owned(),
+                })) {
+                    person.demoted_at = Some(history.world.seq);
+                }
+            }
+            (Some(record), _) => {
+                let group = history.rng.below(2) as usize;
+                let mut edit =
+                    GroupEdit { name: Some(GROUPS[group].to_owned()), ..GroupEdit::default() };
+                provision(history, Action::CreateGroup(group_id(group), edit.clone()));
+                if grants {
+                    edit.added.insert(record.id)
+                } else {
+                    edit.removed.insert(record.id)
+                };
+                assert!(provision(history, Action::UpdateGroup(group_id(group), edit)));
+                person.groups[group] = Some(grants);
+            }
+        }
+    }
+
+    fn sync(&mut self, history: &mut History) {
+        let entry = |(n, person): (usize, &Person)| v1::DirectoryUser {
+            external_name: format!("p{n}@example.com"),
+            external_id: format!("id{n}"),
+            suspended: person.is_suspended,
+            groups: Vec::new(),
+        };
+        let request = v1::UserSyncRequest {
+            users: self.0.iter().enumerate().map(entry).collect(),
+            max_disabled: Some(2),
+            ..Default::default()
+        };
+        let new_ids = self.0.map(|_| UserId(history.rng.uuid())).into();
+        assert!(provision(history, Action::Sync { request, new_ids }));
+    }
+
+    /// An older file that happens to agree with a demotion was applied with it.
+    pub fn follow_file(&mut self, settings: &v1::Settings, exported_at: u64) {
+        for (n, person) in self.0.iter_mut().enumerate() {
+            let agrees =
+                settings.users.get(&format!("p{n}")).is_some_and(|it| it.role() == "basic");
+            person.demoted_at.take_if(|seq| agrees && exported_at < *seq);
+        }
+    }
+
+    pub fn check(&self, history: &History) -> Result<(), String> {
+        for (n, person) in self.0.iter().enumerate() {
+            let records = records(history, n);
+            let Some(record) = records.first() else { continue };
+            let has_logged_in = record.identity.as_ref().is_some_and(|it| !it.subject.is_empty());
+            let is_admin = record.role == Role::Tenantadmin;
+            let is_stored = |group| {
+                history.world.first_tenant().groups[&group_id(group)].users.contains(&record.id)
+            };
+            let violations = [
+                ("has two records", records.len() > 1),
+                (
+                    "was offboarded, and is enabled",
+                    (person.is_suspended || person.is_disabled_by_admin) && !record.disabled,
+                ),
+                (
+                    "left the allowed group, and is enabled",
+                    person.groups[0] == Some(false) && has_logged_in && !record.disabled,
+                ),
+                (
+                    "left the administrators, and has their role",
+                    person.groups[1] == Some(false) && is_admin,
+                ),
+                ("was demoted, and is an administrator", person.demoted_at.is_some() && is_admin),
+                (
+                    "has other groups than the directory wrote",
+                    (0..2)
+                        .any(|group| person.groups[group].is_some_and(|it| it != is_stored(group))),
+                ),
+            ];
+            if let Some((violation, _)) = violations.iter().find(|(_, applies)| *applies) {
+                return Err(format!("p{n} {violation}"));
+            }
+        }
+        Ok(())
+    }
+}

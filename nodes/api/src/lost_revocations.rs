@@ -1,0 +1,147 @@
+//! `cvlan-api restore --newer`: lists the revocations that followed a backup. The file is not verified, and changes nothing.
+
+use anyhow::{Context as _, anyhow, ensure};
+use cvlan_core::log::export::{FORMAT, MAGIC};
+use cvlan_core::log::records::Splitter;
+use cvlan_core::machine::StateMachine as _;
+use cvlan_core::rules::{apply_with_ledger, kind_of, tenant_of};
+use cvlan_core::state::ledger::Class;
+use cvlan_core::{Rules, State};
+use cvlan_proto::v1::{Event, ExportRecord, export_record::Kind};
+use cvlan_views::sentence::{Names, plain_text};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::Path;
+
+/// Maximum length of a line: an event of 4 MiB, both encoded and decoded.
+const LINE_MAX: u64 = 32 << 20;
+
+pub fn check_readable(path: &Path) -> anyhow::Result<()> {
+    let mut count = 0_u64;
+    read_events(path, &mut |_| count += 1)
+        .with_context(|| format!("--newer {}", path.display()))?;
+    ensure!(count > 0, "--newer {}: the file has no events", path.display());
+    Ok(())
+}
+
+/// Returns the lines to print. `state` is the one after event `last`.
+pub fn list(path: &Path, mut state: State, mut last: u64) -> anyhow::Result<Vec<String>> {
+    let mut candidates = Vec::new();
+    let mut missing = 0;
+    read_events(path, &mut |event| {
+        // A sink may repeat events.
+        if event.seq <= last {
+            return;
+        }
+        missing += event.seq - last - 1;
+        last = event.seq;
+        let before = state.clone();
+        apply_with_ledger(&mut state, &event);
+        let ledger = |state: &State| {
+            state.tenants.get(&tenant_of(&event)).map(|it| std::sync::Arc::as_ptr(&it.ledger))
+        };
+        if is_final(&event) || ledger(&before) != ledger(&state) {
+            candidates.push((event.seq, is_final(&event), describe(&[&before, &state], &event)));
+        }
+    })?;
+
+    let entries = state.tenants.values().flat_map(|tenant| tenant.ledger.iter());
+    let standing: BTreeSet<u64> =
+        entries.filter(|it| it.key.kind.class() != Class::Remark).map(|it| it.seq.0).collect();
+    let lost =
+        candidates.into_iter().filter(|(seq, is_final, _)| *is_final || standing.contains(seq));
+    let mut lines: Vec<_> = lost.map(|(.., text)| format!("repeat      {text}")).collect();
+    lines.push(format!("lost        {} to repeat, up to event {last}", lines.len()));
+    lines.extend((missing > 0).then(|| {
+        format!(
+            "WARNING     the file lacks {missing} of those events, so the list may be incomplete"
+        )
+    }));
+    Ok(lines)
+}
+
+/// Returns true for a revocation that no ledger records, because only a restore can undo it.
+fn is_final(event: &Event) -> bool {
+    match kind_of(event) {
+        ("tenant" | "user" | "api_key" | "token" | "site" | "provider", "deleted")
+        | ("vrouter" | "member", "removed")
+        | ("node", "replaced")
+        | ("user", "password_changed")
+        | ("provider", "updated")
+        | ("totp", "disabled" | "requirement_changed") => true,
+        ("user", "disabled" | "role_changed") => tenant_of(event).is_nil(),
+        _ => false,
+    }
+}
+
+fn describe(states: &[&State], event: &Event) -> String {
+    let tenant = states
+        .iter()
+        .find_map(|state| state.tenants.get(&tenant_of(event)))
+        .map_or("the cluster", |it| &it.record.slug);
+    let actor = event.actor.clone().unwrap_or_default();
+    let author = if actor.name.is_empty() { actor.kind } else { actor.name };
+    let reason =
+        if event.reason.is_empty() { String::new() } else { format!(", reason: {}", event.reason) };
+    let text = format!(
+        "event {} in {tenant}: {}; by {author}{reason}",
+        event.seq,
+        plain_text(&Names::describe_in(states, event))
+    );
+    text.replace(char::is_control, " ")
+}
+
+fn read_events(path: &Path, visit: &mut dyn FnMut(Event)) -> anyhow::Result<()> {
+    let mut file = BufReader::new(File::open(path)?);
+    if file.fill_buf()?.starts_with(MAGIC) {
+        return read_binary_export(file, visit);
+    }
+
+    let mut line = String::new();
+    for number in 1_u64.. {
+        line.clear();
+        let unreadable = || {
+            format!("line {number} is neither an event nor a record of an export, as JSON in UTF-8")
+        };
+        if file.by_ref().take(LINE_MAX).read_line(&mut line).with_context(unreadable)? == 0 {
+            break;
+        }
+        match line.trim_start_matches('\u{feff}').trim() {
+            "" => {}
+            text => match serde_json::from_str::<ExportRecord>(text) {
+                Ok(record) if record.kind.is_some() => visit_record(record, visit)?,
+                _ => visit(
+                    serde_json::from_str::<Event>(text)
+                        .ok()
+                        .filter(|it| it.seq > 0)
+                        .with_context(unreadable)?,
+                ),
+            },
+        }
+    }
+    Ok(())
+}
+
+fn read_binary_export(
+    mut file: BufReader<File>,
+    visit: &mut dyn FnMut(Event),
+) -> anyhow::Result<()> {
+    let mut splitter = Splitter::new(MAGIC, FORMAT);
+    while !file.fill_buf()?.is_empty() {
+        splitter.push(file.buffer());
+        file.consume(file.buffer().len());
+        while let Some((record, _)) = splitter.next_record().map_err(|error| anyhow!(error))? {
+            visit_record(record, visit)?;
+        }
+    }
+    ensure!(splitter.is_empty(), "the export ends within a record");
+    Ok(())
+}
+
+fn visit_record(record: ExportRecord, visit: &mut dyn FnMut(Event)) -> anyhow::Result<()> {
+    if let Some(Kind::Event(shown)) = record.kind {
+        visit(Rules::decode(&shown.event)?);
+    }
+    Ok(())
+}
