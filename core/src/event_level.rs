@@ -30,7 +30,7 @@ fn needs_level_9(body: &Body) -> bool {
             e.cause.is_some()
         }
         Body::User(v1::UserEvent { kind: Some(user_event::Kind::Disabled(e)) }) => {
-            e.not_admitted.is_some()
+            e.not_admitted.is_some() || e.active_removed.is_some()
         }
         Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) }) => {
             e.source.as_ref().is_some_and(|it| it.provisioned.is_some() || it.external_id.is_some())

@@ -7,8 +7,9 @@ use crate::event::{tenant_of, timestamp_ms};
 use crate::id::{CommandId, CvlanId, GroupId, NameId, NodeId, RouteId, Seq, TokenId, UserId};
 use crate::nouns::node::subject_of;
 use crate::policy::rule::Effect;
+use crate::policy::selector::Term;
 use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger, Source};
-use crate::state::{Node, Reached, Role, Route, State, Status, TenantState};
+use crate::state::{Approval, Node, Reached, Role, Route, State, Status, TenantState};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1;
@@ -16,6 +17,7 @@ use cvlan_proto::v1::event::Body;
 use cvlan_proto::v1::{
     Event, change_event, group_event, name_event, node_event, policy_event, route_event, user_event,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Records an event that is about to be applied to the state.
@@ -57,6 +59,7 @@ impl Observer<'_> {
             Body::Route(e) => e.kind.iter().for_each(|kind| self.observe_route(kind)),
             Body::Name(e) => e.kind.iter().for_each(|kind| self.observe_name(kind)),
             Body::Policy(e) => e.kind.iter().for_each(|kind| self.observe_policy(kind)),
+            Body::Cvlan(e) => e.kind.iter().for_each(|kind| self.observe_cvlan(kind)),
             Body::Change(e) => e.kind.iter().for_each(|kind| self.observe_change(kind)),
             // No change set restores these.
             Body::Token(_)
@@ -69,7 +72,6 @@ impl Observer<'_> {
             // These give no access by themselves.
             Body::System(_)
             | Body::Tenant(_)
-            | Body::Cvlan(_)
             | Body::Gateway(_)
             | Body::Presence(_)
             | Body::Rollout(_) => {}
@@ -99,6 +101,7 @@ impl Observer<'_> {
             reason: self.event.reason.clone(),
             source,
             is_acknowledged,
+            outline: if is_acknowledged { self.ledger.outline } else { 0 },
             ..entry
         }
     }
@@ -154,12 +157,12 @@ impl Observer<'_> {
                     self.record(EntryKind::KeyReplaced.key(node.id, BASE64.encode(node.wg_key)));
                 }
             }
+            Kind::TagsChanged(e) => self.observe_tags(node, &e.tags),
             Kind::Deleted(e) => self.observe_deleted_node(node, e.lost()),
             // `replacements` keeps the earlier machine out.
             Kind::Replaced(_) | Kind::Approved(_) | Kind::OwnerChanged(_) => self.accept_name(node),
             Kind::Created(_)
             | Kind::EndpointsChanged(_)
-            | Kind::TagsChanged(_)
             | Kind::KeyRenewed(_)
             | Kind::KeyExpired(_)
             | Kind::AddressChanged(_) => {}
@@ -194,6 +197,28 @@ impl Observer<'_> {
         } else if !is_restore || self.ledger.get(&key).is_none() {
             self.record(key);
         }
+    }
+
+    fn observe_tags(&mut self, node: &Node, tags: &[String]) {
+        for tag in node.tags.iter().filter(|it| !tags.contains(it)) {
+            self.lift(&EntryKind::TagRestricted.key(node.id, tag));
+            if !self.is_restricted(&Term::Tag(tag.as_str().into())) {
+                self.record(EntryKind::TagRemoved.key(node.id, tag));
+            }
+        }
+        for tag in tags.iter().filter(|it| !node.tags.contains(it)) {
+            self.lift(&EntryKind::TagRemoved.key(node.id, tag));
+            if self.is_restricted(&Term::Tag(tag.as_str().into())) {
+                self.record(EntryKind::TagRestricted.key(node.id, tag));
+            }
+        }
+    }
+
+    fn is_restricted(&self, term: &Term) -> bool {
+        self.tenant
+            .policy
+            .as_ref()
+            .is_some_and(|it| it.rules.values().any(|rule| rule.restricts(term)))
     }
 
     fn observe_deleted_node(&mut self, node: &Node, is_lost: bool) {
@@ -257,12 +282,25 @@ impl Observer<'_> {
             Kind::Disabled(e) => self.record(EntryKind::UserDisabled.key(&e.user_id, "")),
             Kind::Enabled(e) => self.lift_all(&e.user_id, &[EntryKind::UserDisabled]),
             Kind::Deleted(e) => {
-                self.lift_all(&e.user_id, &[EntryKind::UserDisabled, EntryKind::Demoted])
+                self.lift_all(&e.user_id, &[EntryKind::UserDisabled, EntryKind::Demoted]);
+                let user =
+                    self.state.users.get(&UserId::of(&e.user_id)).filter(|it| it.is_deactivated());
+                if let Some(identity) =
+                    user.and_then(|it| it.identity.as_ref()).filter(|it| !it.subject.is_empty())
+                {
+                    self.record(EntryKind::UserDeleted.key(identity.provider, &identity.subject));
+                }
+            }
+            Kind::Linked(e) => {
+                if let Some(identity) = &e.identity {
+                    self.lift(
+                        &EntryKind::UserDeleted.key(&identity.provider_id, &identity.subject),
+                    );
+                }
             }
             Kind::Created(_)
             | Kind::PasswordChanged(_)
             | Kind::SessionEnded(_)
-            | Kind::Linked(_)
             | Kind::Provisioned(_) => {}
         }
     }
@@ -271,6 +309,14 @@ impl Observer<'_> {
         let Some(user) = self.state.users.get(&UserId::of(&changed.user_id)) else { return };
         let Some(role) = Role::of(&changed.role) else { return };
         let values = vec![changed.role.clone()];
+        if role == user.role {
+            for entry in self.tenant.ledger.demotions_undone(user.id, Role::Superadmin) {
+                self.insert(Entry {
+                    values: entry.values.clone(),
+                    ..self.entry(entry.key.clone())
+                });
+            }
+        }
         if role.rank() < user.role.rank() {
             let entry = self.entry(EntryKind::Demoted.key(user.id, user.role.as_str()));
             let source = Source::parse(changed.cause()).unwrap_or(entry.source);
@@ -309,15 +355,12 @@ impl Observer<'_> {
         let Some(group) = self.tenant.groups.get(&GroupId::of(&updated.group_id)) else { return };
         let name = updated.name.as_deref().unwrap_or(&group.name);
         if updated.name.is_some() {
-            for entry in self
-                .tenant
-                .ledger
-                .of_subject(group.name.to_string())
-                .filter(|it| it.key.kind == EntryKind::MemberRemoved)
-            {
+            for entry in self.tenant.ledger.of_subject(group.name.to_string()).filter(|it| {
+                matches!(it.key.kind, EntryKind::MemberRemoved | EntryKind::MemberRestricted)
+            }) {
                 self.lift(&entry.key);
                 self.insert(Entry {
-                    key: EntryKind::MemberRemoved.key(name, &entry.key.detail),
+                    key: entry.key.kind.key(name, &entry.key.detail),
                     ..Entry::clone(entry)
                 });
             }
@@ -326,10 +369,18 @@ impl Observer<'_> {
         // No change set edits the users of a provider's group.
         let users = updated.removed_user_ids.iter().filter(|_| group.source.is_none());
         for id in updated.removed_node_ids.iter().chain(users) {
+            self.lift(&EntryKind::MemberRestricted.key(name, id));
             self.record(EntryKind::MemberRemoved.key(name, id));
         }
         for id in updated.added_node_ids.iter().chain(&updated.added_user_ids) {
             self.lift(&EntryKind::MemberRemoved.key(name, id));
+        }
+
+        if self.is_restricted(&Term::Group(group.id)) {
+            let users = updated.added_user_ids.iter().filter(|_| group.source.is_none());
+            for id in updated.added_node_ids.iter().chain(users) {
+                self.record(EntryKind::MemberRestricted.key(name, id));
+            }
         }
 
         let lost = EntryKind::SourceLost.key(group.id, "");
@@ -337,6 +388,22 @@ impl Observer<'_> {
             self.record(lost);
         } else if updated.source.is_some() || !updated.added_user_ids.is_empty() {
             self.lift(&lost);
+        }
+    }
+
+    fn observe_cvlan(&mut self, kind: &v1::cvlan_event::Kind) {
+        let v1::cvlan_event::Kind::Updated(updated) = kind else { return };
+        let Some(cvlan) = self.tenant.cvlans.get(&CvlanId::of(&updated.cvlan_id)) else { return };
+        let approval = Approval::of(updated.approval()).map(|it| it > cvlan.record.approval);
+        let self_service = updated.self_service.map(|is_on| !is_on);
+        for (kind, tightens) in
+            [(EntryKind::ApprovalRequired, approval), (EntryKind::SelfServiceEnded, self_service)]
+        {
+            match tightens {
+                Some(true) => self.record(kind.key(&updated.cvlan_id, "")),
+                Some(false) => self.lift_all(&updated.cvlan_id, &[kind]),
+                None => {}
+            }
         }
     }
 
@@ -383,8 +450,11 @@ impl Observer<'_> {
         let policy_event::Kind::Changed(change) = kind;
         let policy = self.tenant.policy();
         let now_ms = self.event.time.as_ref().map_or(0, timestamp_ms);
+        let mut ended = BTreeMap::new();
         for rule in change.ended.iter().filter_map(|it| policy.rules.get(&it.number)) {
             self.lift(&EntryKind::DenyAdded.key(&rule.name, ""));
+            self.lift(&EntryKind::AllowNarrowed.key(&rule.name, ""));
+            ended.insert(&*rule.name, rule);
             if rule.effect == Effect::Allow && rule.is_live(now_ms) {
                 self.record(EntryKind::AllowDeleted.key(&rule.name, ""));
             }
@@ -393,6 +463,11 @@ impl Observer<'_> {
             self.lift(&EntryKind::AllowDeleted.key(&rule.name, ""));
             if !rule.deny.is_empty() {
                 self.record(EntryKind::DenyAdded.key(&rule.name, ""));
+            } else if ended
+                .get(&*rule.name)
+                .is_some_and(|old| is_narrowed(&old.to_proto(Term::to_string), rule))
+            {
+                self.record(EntryKind::AllowNarrowed.key(&rule.name, ""));
             }
         }
     }
@@ -402,6 +477,8 @@ impl Observer<'_> {
         let command = CommandId::of(&self.event.command_id);
         let source = match kind {
             Kind::Applied(e) => {
+                Arc::make_mut(&mut self.ledger).outline =
+                    e.acknowledged.as_ref().map_or(0, |it| it.outline);
                 e.acknowledged.iter().flat_map(|it| &it.items).for_each(|it| self.acknowledge(it));
                 Source::File
             }
@@ -428,11 +505,17 @@ impl Observer<'_> {
             (EntryKind::NameUnaccepted, _) => {
                 self.lift(&key);
             }
-            (_, Some(entry)) => self.insert(Entry { is_acknowledged: true, ..Entry::clone(entry) }),
+            (_, Some(entry)) => self.insert(Entry {
+                is_acknowledged: true,
+                outline: self.ledger.outline,
+                ..Entry::clone(entry)
+            }),
             // The node was disabled before the ledger began.
-            (EntryKind::Disabled, None) => {
-                self.insert(Entry { is_acknowledged: true, ..Entry::new(key, seq) })
-            }
+            (EntryKind::Disabled, None) => self.insert(Entry {
+                is_acknowledged: true,
+                outline: self.ledger.outline,
+                ..Entry::new(key, seq)
+            }),
             (_, None) => {}
         }
     }
@@ -440,4 +523,20 @@ impl Observer<'_> {
 
 fn is_server(node: &Node) -> bool {
     node.owner.is_none() && !node.is_ephemeral()
+}
+
+/// Returns true if an allow lost a port or a selector, or gained an exception or an end. It may have gained others.
+fn is_narrowed(old: &v1::PolicyRule, new: &v1::PolicyRule) -> bool {
+    let loses = |old: &[String], new: &[String]| {
+        !new.iter().any(|it| it == "any" || it == "all") && old.iter().any(|it| !new.contains(it))
+    };
+    let pairs = [
+        (&old.allow, &new.allow),
+        (&old.from, &new.from),
+        (&old.to, &new.to),
+        (&new.except, &old.except),
+        (&new.to_except, &old.to_except),
+    ];
+    old.deny.is_empty()
+        && (pairs.iter().any(|(a, b)| loses(a, b)) || old.until.is_none() && new.until.is_some())
 }

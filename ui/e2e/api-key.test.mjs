@@ -22,6 +22,8 @@ step("a key is created with its role and lifetime, and works", async () => {
   await keys().getByRole("button", { name: "New API key" }).click();
   await dialog().getByLabel("Name").fill("deploy");
   await dialog().getByText("tenantadmin").click();
+  assert.equal(await dialog().getByLabel("Scope").inputValue(), "network");
+  await dialog().getByLabel("Scope").selectOption("users");
   await dialog().getByText("30 days").click();
   await axeCheck(page, "api-key-create", shot);
   await dialog().getByRole("button", { name: "Create key" }).click();

@@ -260,3 +260,26 @@ step("a tenant's revert undoes only the selected revocations", async () => {
   assert.equal((await api("GET", `${tenant}/nodes/scanner`)).status, "active");
   assert.equal((await api("GET", `${tenant}/nodes/ci`)).status, "disabled");
 });
+
+step("a tenant's revert leaves a stolen device deleted, and keeps a plain deletion on request", async () => {
+  const [{ lastSeq }] = (await api("GET", `/log/changes?tenant=${slug}&limit=1`)).items;
+  const dialog = page.getByRole("dialog");
+  await page.goto(`${controller.url}#/${slug}/prod/scanner`);
+  await region("Machine scanner").getByRole("button", { name: "Delete" }).click();
+  await dialog.getByLabel("It was lost or stolen").check();
+  await dialog.getByRole("button", { name: "Delete machine" }).click();
+  await dialog.waitFor({ state: "detached" });
+  await api("DELETE", `${tenant}/nodes/printer`, undefined, "sold");
+  await api("PATCH", `${tenant}/nodes/www`, { name: "shop" });
+
+  await page.goto(`${controller.url}#/${slug}/~events?at=${lastSeq}`);
+  await page.getByRole("button", { name: "Revert all…" }).click();
+  await dialog.getByLabel("Also undo the revocation of scanner").waitFor();
+  await region("Gives access back", dialog).getByText("reason: sold").waitFor();
+  await dialog.getByLabel("Keep the deletions").check();
+  await region("Not restored", dialog).getByText("reason: sold").waitFor();
+  await dialog.getByRole("button", { name: "Revert" }).click();
+  await dialog.waitFor({ state: "detached" });
+  const { items } = await api("GET", `${tenant}/nodes`);
+  assert.deepEqual(items.map(({ name }) => name).sort(), ["ci", "db", "www"]);
+});

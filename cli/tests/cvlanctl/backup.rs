@@ -49,7 +49,7 @@ fn bash(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> Command {
 }
 
 #[track_caller]
-fn run_line(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> String {
+pub fn run_line(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> String {
     let output = bash(line, at, shell, ports).output().unwrap();
     let (out, err) =
         (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());

@@ -24,6 +24,7 @@ mod proof;
 mod provider;
 mod restart;
 mod revert;
+mod revocations;
 mod rollout;
 mod route;
 mod session;

@@ -21,7 +21,7 @@ fn settings() -> String {
 }
 
 /// Runs a command line in the shell's directory.
-fn run(shell: &Shell, line: &str) -> CommandOutput {
+pub fn run(shell: &Shell, line: &str) -> CommandOutput {
     shell.run(&line.replace("./", &format!("{}/", shell.dir.path().display())))
 }
 
@@ -79,11 +79,11 @@ fn files_are_planned_applied_and_exported() {
 fn dns_names_are_applied_exported_and_reverted() {
     const NAMES: &str = "\
 names:
-  \"office/*.apps\": {to: [printer, \"192.168.1.40\"]}
-  office/print: {to: []}
+  \"office/*.apps\": {to: [printer, \"192.168.1.40\"], description: \"\"}
+  office/print: {to: [], description: \"\"}
 
 domains:
-  \"office/.\": {servers: [\"fd00::53\", \"9.9.9.9\"]}
+  \"office/.\": {description: \"\", servers: [\"fd00::53\", \"9.9.9.9\"]}
 ";
     let controller = Controller::start();
     let shell = Shell::admin(&controller);

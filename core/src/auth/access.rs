@@ -164,6 +164,8 @@ mod tests {
                 own,
                 &[
                     P::UsersWrite,
+                    P::DnsRedirect,
+                    P::Provision,
                     P::UsersRead,
                     P::AuditRead,
                     P::NetworkWrite,
@@ -181,8 +183,14 @@ mod tests {
                 &[],
                 &[],
             ),
-            (Role::Readonly, own, &[P::NetworkRead], &[], &[]),
-            (Role::Auditor, own, &[P::UsersRead, P::AuditRead, P::NetworkRead], &[], &[]),
+            (Role::Readonly, own, &[P::NetworkRead, P::OwnNodes], &[], &[]),
+            (
+                Role::Auditor,
+                own,
+                &[P::UsersRead, P::AuditRead, P::NetworkRead, P::OwnNodes],
+                &[],
+                &[],
+            ),
             (
                 Role::Auditor,
                 nil,

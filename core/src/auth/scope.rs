@@ -67,6 +67,11 @@ impl Scopes {
         if self.allows(permission) { Ok(()) } else { Err(self.refusal()) }
     }
 
+    /// Rejects a key that may only provision other providers.
+    pub fn check_provider_read(&self, name: &str) -> Result<(), Rejection> {
+        if self.allows(Permission::NetworkRead) { Ok(()) } else { self.check_provider(name) }
+    }
+
     pub(crate) fn check_provider(&self, name: &str) -> Result<(), Rejection> {
         if self.0.iter().any(|it| it.strip_prefix(PROVISION) == Some(name)) {
             Ok(())

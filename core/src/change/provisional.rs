@@ -17,7 +17,7 @@ use crate::nouns::policy::PolicyCommand;
 use crate::nouns::route::RouteCommand;
 use crate::nouns::tenant::TenantCommand;
 use crate::rejection::Rejection;
-use crate::settings::{Scratch, diff_events};
+use crate::settings::{ResourceKind, Scratch, diff_events};
 use crate::state::State;
 use cvlan_proto::v1::{FieldChange, ResourceChange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +83,13 @@ pub fn check_outlasts_timers(
         let is_undone = |again: &&ResourceChange| {
             let mut fields =
                 rollback.get(&(&again.kind, &again.id)).into_iter().flat_map(|it| &it.fields);
-            fields.any(|back| again.fields.iter().any(|it| is_inverse(back, it, is_idle)))
+            let is_incidental = |field| {
+                ResourceKind::parse(&again.kind).is_some_and(|it| it.field(field).is_incidental)
+            };
+            fields.any(|back| {
+                !is_incidental(&back.field)
+                    && again.fields.iter().any(|it| is_inverse(back, it, is_idle))
+            })
         };
         if let Some(ResourceChange { kind, name, .. }) = repeated.iter().find(is_undone) {
             let detail = format!(

@@ -17,7 +17,6 @@ use crate::nouns::provider::login::{self, VerifiedLogin};
 use crate::nouns::provider::provisioning::{self, Provision};
 use crate::nouns::provider::standing;
 use crate::rejection::{Rejection, level_needed};
-use crate::state::ledger::Source;
 use crate::state::pending_change::check_not_provisional;
 use crate::state::provider::Identity;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
@@ -288,11 +287,20 @@ impl Noun for UserCommand {
                         ("role", role),
                     )?;
                 }
+                let changed = v1::UserRoleChanged {
+                    user_id: id.to_string(),
+                    role: role.clone(),
+                    cause: None,
+                };
                 if user.role.as_str() == role {
-                    return Ok(Vec::new());
+                    let makes_firm =
+                        meta.actor != Actor::System && standing::has_liftable_demotion(state, user);
+                    return Ok(Vec::from_iter(
+                        makes_firm.then(|| fact(*tenant, Kind::RoleChanged(changed))),
+                    ));
                 }
-                let lifts_demotion = Role::of(role)
-                    .is_some_and(|it| standing::is_held_back(state, user, it, Source::Login));
+                let lifts_demotion =
+                    Role::of(role).is_some_and(|it| standing::may_lift_demotion(state, user, it));
                 let is_demotion = Role::of(role).is_some_and(|it| it.rank() < user.role.rank());
                 if let Some(provider) =
                     account::role_provider(state, user).filter(|_| !is_demotion && !lifts_demotion)
@@ -306,11 +314,6 @@ impl Noun for UserCommand {
                 }
                 check_not_last_superadmin(state, user)?;
                 level_needed(context.level, EDITS_LEVEL)?;
-                let changed = v1::UserRoleChanged {
-                    user_id: id.to_string(),
-                    role: role.clone(),
-                    cause: None,
-                };
                 Ok(vec![fact(*tenant, Kind::RoleChanged(changed))])
             }
             Self::EndSession { id, session } => {
@@ -606,6 +609,7 @@ fn set_disabled(state: &mut State, stamp: Stamp, id: &str, disabled: Option<&v1:
         if let Some(identity) = &mut user.identity {
             identity.is_disabled_by_provisioning = disabled.is_some_and(|e| e.by_provisioning());
             identity.is_not_admitted = disabled.is_some_and(|e| e.not_admitted());
+            identity.is_active_removed = disabled.is_some_and(|e| e.active_removed());
             identity.is_deleted &= user.disabled;
         }
         revoke_all_sessions(user, stamp);

@@ -4,7 +4,6 @@
 //! number.
 
 use crate::event::{timestamp, timestamp_ms};
-use crate::id::GroupId;
 use crate::id::Seq;
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::subnet::{Routers, Subnets, subnets_from_proto, subnets_proto};
@@ -36,11 +35,11 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Returns true if the rule denies the group, or excepts it from an allow.
-    pub fn restricts(&self, group: GroupId) -> bool {
+    /// Returns true if the rule denies the group or tag, or excepts it from an allow.
+    pub fn restricts(&self, term: &Term) -> bool {
         [&self.pairs.from, &self.pairs.to].into_iter().any(|end| {
             let selectors = if self.effect == Effect::Deny { &end.any_of } else { &end.except };
-            selectors.iter().any(|selector| selector.0.contains(&Term::Group(group)))
+            selectors.iter().any(|selector| selector.0.contains(term))
         })
     }
 

@@ -34,7 +34,7 @@ pub use names::SettingNames;
 pub use plan::Plan;
 pub use resource::Lookup;
 pub(crate) use resources::dns::redirects_traffic;
-pub use revert::{RevertScope, is_revertible, plan_revert, select_resource};
+pub use revert::{RevertScope, is_read_only, is_revertible, plan_revert, select_resource};
 pub(crate) use revocations::check_named;
 pub use revocations::{Intent, Verdict, note_kept, undone_by};
 pub use scratch::Scratch;

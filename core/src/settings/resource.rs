@@ -69,6 +69,8 @@ pub struct Field {
     pub is_unordered: bool,
     /// A later change of it does not stop the rollback of the resource's creation.
     pub is_incidental: bool,
+    /// A diff shows it, and no change set writes it.
+    pub is_read_only: bool,
     /// The kind among whose resources the value is unique.
     pub unique_among: Option<ResourceKind>,
     pub refers_to: Option<Reference>,
@@ -96,6 +98,7 @@ impl Field {
             is_set: false,
             is_unordered: false,
             is_incidental: false,
+            is_read_only: false,
             unique_among: None,
             refers_to: None,
         }
@@ -107,6 +110,10 @@ impl Field {
 
     pub(super) const fn incidental(name: &'static str) -> Self {
         Self { is_incidental: true, ..Self::value(name) }
+    }
+
+    pub(super) const fn read_only(name: &'static str) -> Self {
+        Self { is_read_only: true, ..Self::incidental(name) }
     }
 
     pub(super) const fn unique(name: &'static str, among: ResourceKind) -> Self {

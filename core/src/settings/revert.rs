@@ -36,10 +36,18 @@ fn is_ephemeral_node(change: &ResourceChange) -> bool {
         && field(change, "ephemeral").is_some()
 }
 
+/// Returns true if the change has only settings that no change set writes.
+pub fn is_read_only(change: &ResourceChange) -> bool {
+    ResourceKind::parse(&change.kind).is_some_and(|kind| {
+        kind.resource().is_read_only
+            || change.fields.iter().all(|it| kind.field(&it.field).is_read_only)
+    })
+}
+
 /// Returns true if a revert can undo this change.
 pub fn is_revertible(change: &ResourceChange) -> bool {
     classify(change).is_some_and(|(kind, action)| match action {
-        _ if kind.resource().is_read_only => false,
+        _ if is_read_only(change) => false,
         Action::Delete => !kind.resource().has_secret && !is_ephemeral_node(change),
         Action::Create => kind != ResourceKind::Tenant,
         Action::Update => true,

@@ -143,7 +143,9 @@ impl Plan {
             }
             if !is_dropped {
                 plan.items.push(item);
-            } else if item.action == Action::Create.as_str() {
+            } else if item.action == Action::Create.as_str()
+                && item.kind == ResourceKind::Node.as_str()
+            {
                 absent.insert(item.id);
             }
         }
@@ -184,7 +186,10 @@ fn withhold(lookup: Lookup<'_>, item: &mut ResourceChange, kept: &[&Entry]) {
     let mut members = BTreeSet::new();
     for entry in kept {
         match entry.key.kind {
-            EntryKind::MemberRemoved => members.extend([entry.key.detail.clone()]),
+            EntryKind::MemberRemoved
+            | EntryKind::MemberRestricted
+            | EntryKind::TagRemoved
+            | EntryKind::TagRestricted => members.extend([entry.key.detail.clone()]),
             EntryKind::Disabled if is_restore => {
                 set_value(item, "status", Status::Disabled.as_str())
             }
@@ -224,10 +229,8 @@ fn restore_last_key(lookup: Lookup<'_>, item: &mut ResourceChange) -> Option<()>
 }
 
 fn omit_members(item: &mut ResourceChange, ids: &BTreeSet<String>) {
-    let Some(kind) = ResourceKind::parse(&item.kind).filter(|_| !ids.is_empty()) else { return };
-    for field in
-        item.fields.iter_mut().filter(|it| it.is_set && kind.field(&it.field).refers_to.is_some())
-    {
+    for field in item.fields.iter_mut().filter(|it| it.is_set) {
+        field.before.retain(|id| !ids.contains(id));
         field.after.retain(|id| !ids.contains(id));
     }
     item.fields.retain(|it| !it.before.is_empty() || !it.after.is_empty());
@@ -245,6 +248,8 @@ fn field_of(kind: EntryKind) -> &'static str {
         EntryKind::Disabled => "status",
         EntryKind::KeyReplaced => "key",
         EntryKind::Demoted => "role",
+        EntryKind::ApprovalRequired => "approval",
+        EntryKind::SelfServiceEnded => "selfService",
         EntryKind::UserDisabled => "disabled",
         _ => "",
     }
@@ -272,6 +277,21 @@ fn describe(item: &ResourceChange, entry: &Entry, verdict: Verdict) -> ChangeNot
         }
         EntryKind::Demoted => ("it keeps its lower role", "its lowered role is raised again"),
         EntryKind::MemberRemoved => ("removed members stay out", "removed members are added again"),
+        EntryKind::ApprovalRequired => {
+            ("new nodes still need approval", "fewer new nodes need approval")
+        }
+        EntryKind::SelfServiceEnded => {
+            ("users still cannot add nodes", "users can add nodes again")
+        }
+        EntryKind::MemberRestricted => (
+            "members that a rule restricts stay in it",
+            "members that a rule restricts are removed",
+        ),
+        EntryKind::TagRemoved => ("removed tags stay off", "removed tags are added again"),
+        EntryKind::TagRestricted => {
+            ("it keeps a tag that a rule restricts", "it loses a tag that a rule restricts")
+        }
+        EntryKind::AllowNarrowed => ("it stays narrowed", "its narrowing is overwritten"),
         EntryKind::DenyAdded => ("this deny stays", "this deny is deleted or overwritten"),
         _ => ("it stays deleted", "it was deleted, and is created again"),
     };

@@ -88,7 +88,7 @@ impl Authorization {
 }
 
 /// The new nodes of a CVLAN that need an administrator's approval.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Approval {
     #[default]
     Off,

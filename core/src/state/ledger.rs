@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1;
 use cvlan_proto::v1::saved_row::Row;
 use imbl::{OrdMap, OrdSet};
+use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -37,10 +38,20 @@ named_enum! {
         Owned = "owned",
         /// A user.
         UserDisabled = "user_disabled",
+        /// A provider, and the subject of a user who was disabled and then deleted.
+        UserDeleted = "user_deleted",
         /// A user, and the former role. The value is the highest role that was granted since.
         Demoted = "demoted",
         /// A group's name, and the id of a node or user. A file recreates a group under another id.
         MemberRemoved = "member_removed",
+        /// The same for a new member of a group that a rule restricts.
+        MemberRestricted = "member_restricted",
+        /// A node, and the tag.
+        TagRemoved = "tag_removed",
+        /// A node, and its new tag that a rule restricts.
+        TagRestricted = "tag_restricted",
+        /// A rule's name.
+        AllowNarrowed = "allow_narrowed",
         /// The router, and the prefix.
         RouteDeleted = "route_deleted",
         /// A CVLAN, and the record's name.
@@ -51,6 +62,10 @@ named_enum! {
         AllowDeleted = "allow_deleted",
         /// A rule's name.
         DenyAdded = "deny_added",
+        /// A CVLAN.
+        ApprovalRequired = "approval_required",
+        /// A CVLAN.
+        SelfServiceEnded = "self_service_ended",
         /// A CVLAN, and the name that a server had. The values are the server's tags.
         NameHeld = "name_held",
         /// A CVLAN, and the name of a machine that a file lists and that has not enrolled.
@@ -92,14 +107,21 @@ impl EntryKind {
             | Self::Lost
             | Self::Owned
             | Self::UserDisabled
+            | Self::UserDeleted
             | Self::Demoted => Class::Revocation,
             Self::Deleted
             | Self::MemberRemoved
+            | Self::MemberRestricted
+            | Self::TagRemoved
+            | Self::TagRestricted
+            | Self::AllowNarrowed
             | Self::RouteDeleted
             | Self::RecordDeleted
             | Self::DomainDeleted
             | Self::AllowDeleted
-            | Self::DenyAdded => Class::Restriction,
+            | Self::DenyAdded
+            | Self::ApprovalRequired
+            | Self::SelfServiceEnded => Class::Restriction,
             Self::NameHeld | Self::NameAwaited | Self::NameUnaccepted | Self::SourceLost => {
                 Class::Remark
             }
@@ -147,6 +169,8 @@ pub struct Entry {
     pub timer: u64,
     /// A file made this change, or was applied with it. An edit of the file may undo it.
     pub is_acknowledged: bool,
+    /// [`outline_of`] that file; 0 if it was applied below feature level 9.
+    pub outline: u64,
     /// Dropping this entry could give access back.
     pub is_pinned: bool,
     /// See [`EntryKind`].
@@ -170,9 +194,15 @@ impl Entry {
             source: Source::Command,
             timer: 0,
             is_acknowledged: false,
+            outline: 0,
             values: Vec::new(),
             config: None,
         }
+    }
+
+    /// Returns true if a file, a login or a directory could lift it. An administrator who repeats it makes it firm.
+    pub fn is_liftable(&self) -> bool {
+        self.is_acknowledged || matches!(self.source, Source::Login | Source::Directory)
     }
 
     pub fn is_revocation(&self) -> bool {
@@ -200,6 +230,7 @@ impl Entry {
             timer,
             is_acknowledged,
             is_pinned,
+            outline,
             values,
             config,
         } = self.clone();
@@ -212,6 +243,7 @@ impl Entry {
             source: source.as_str().to_owned(),
             timer,
             acknowledged: is_acknowledged,
+            outline,
             pinned: is_pinned,
             values,
             config: config.map(|it| *it),
@@ -230,6 +262,7 @@ impl Entry {
             source: Source::parse(&row.source)?,
             timer: row.timer,
             is_acknowledged: row.acknowledged,
+            outline: row.outline,
             is_pinned: row.pinned,
             values: row.values,
             config: row.config.map(Box::new),
@@ -243,6 +276,8 @@ pub struct Ledger {
     pub complete_after: Option<Seq>,
     /// The last command that applied a change set.
     pub(crate) change_set: Option<(CommandId, Source)>,
+    /// The outline of the last applied file.
+    pub(crate) outline: u64,
     entries: OrdMap<EntryKey, Arc<Entry>>,
     /// A WireGuard key is the detail of at most one entry.
     by_wg_key: OrdMap<String, EntryKey>,
@@ -274,6 +309,13 @@ impl Ledger {
             return None;
         }
         self.entries.get(self.by_wg_key.get(&BASE64.encode(key))?)
+    }
+
+    /// Returns true if the key was replaced, or if its node was deleted with a revocation other than its owner.
+    pub fn is_revoked_wg_key(&self, key: &[u8]) -> bool {
+        self.of_wg_key(key).is_some_and(|it| {
+            it.is_revocation() || self.get(&EntryKind::Disabled.key(&it.key.subject, "")).is_some()
+        })
     }
 
     /// The demotions that this role would undo.
@@ -342,6 +384,7 @@ impl Ledger {
         let header = self.complete_after.map(|seq| {
             Row::Ledger(v1::SavedLedger {
                 complete_after: seq.0,
+                outline: self.outline,
                 change_set_command: self
                     .change_set
                     .map(|(id, _)| id.0.as_bytes().to_vec())
@@ -357,6 +400,7 @@ impl Ledger {
 
     pub(crate) fn load_header(&mut self, row: &v1::SavedLedger) -> Result<(), Unreadable> {
         self.complete_after = Some(Seq(row.complete_after));
+        self.outline = row.outline;
         if !row.change_set_command.is_empty() {
             let command = Uuid::from_slice(&row.change_set_command).ok().map(CommandId);
             self.change_set =
@@ -373,4 +417,13 @@ impl Ledger {
 
 fn unreadable() -> Unreadable {
     Unreadable { what: "saved state", detail: "a row of a ledger is invalid".to_owned() }
+}
+
+/// Tells an edit of a file from another file, such as an old export, by the CVLANs, nodes and users that it lists.
+pub fn outline_of(settings: &v1::Settings) -> u64 {
+    let names = settings.cvlans.keys().chain(settings.nodes.keys()).chain(settings.users.keys());
+    let digest = names
+        .fold(Sha256::new(), |hash, name| hash.chain_update(name).chain_update([0]))
+        .finalize();
+    digest.first_chunk().map_or(1, |bytes| u64::from_le_bytes(*bytes).max(1))
 }

@@ -150,6 +150,8 @@ pub struct Identity {
     pub is_deleted: bool,
     /// The user is disabled only because the provider's settings do not admit the user.
     pub is_not_admitted: bool,
+    /// SCIM disabled the user by removing the attribute `active`.
+    pub is_active_removed: bool,
 }
 
 impl Identity {
@@ -168,6 +170,7 @@ impl Identity {
             is_disabled_by_provisioning: identity.disabled_by_provisioning(),
             is_deleted: identity.deleted(),
             is_not_admitted: identity.not_admitted(),
+            is_active_removed: identity.active_removed(),
         }
     }
 
@@ -181,6 +184,7 @@ impl Identity {
             disabled_by_provisioning: self.is_disabled_by_provisioning.then_some(true),
             deleted: self.is_deleted.then_some(true),
             not_admitted: self.is_not_admitted.then_some(true),
+            active_removed: self.is_active_removed.then_some(true),
         }
     }
 }

@@ -67,7 +67,7 @@ fn is_final(event: &Event) -> bool {
         ("tenant" | "user" | "api_key" | "token" | "site" | "provider", "deleted")
         | ("vrouter" | "member", "removed")
         | ("node", "replaced")
-        | ("user", "password_changed")
+        | ("user", "password_changed" | "session_ended")
         | ("provider", "updated")
         | ("totp", "disabled" | "requirement_changed") => true,
         ("user", "disabled" | "role_changed") => tenant_of(event).is_nil(),
@@ -113,8 +113,8 @@ fn read_events(path: &Path, visit: &mut dyn FnMut(Event)) -> anyhow::Result<()> 
                 Ok(record) if record.kind.is_some() => visit_record(record, visit)?,
                 _ => visit(
                     serde_json::from_str::<Event>(text)
-                        .ok()
-                        .filter(|it| it.seq > 0)
+                        .map_err(anyhow::Error::new)
+                        .and_then(|it| (it.seq > 0).then_some(it).context("it has no `seq`"))
                         .with_context(unreadable)?,
                 ),
             },

@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 const REVOCATION_KEPT: &str = "revocation_kept";
+const REVOCATION_UNDONE: &str = "revocation_undone";
 const RESTRICTION_KEPT: &str = "restriction_kept";
 const RESTRICTION_UNDONE: &str = "restriction_undone";
 
@@ -23,7 +24,7 @@ const RESTRICTION_UNDONE: &str = "restriction_undone";
 const HEADINGS: [(&str, &str); 4] = [
     (REVOCATION_KEPT, "Revocations that stay:"),
     (RESTRICTION_KEPT, "Restrictions that stay:"),
-    ("revocation_undone", "Revocations that this undoes:"),
+    (REVOCATION_UNDONE, "Revocations that this undoes:"),
     (RESTRICTION_UNDONE, "Restrictions that this undoes:"),
 ];
 
@@ -33,7 +34,7 @@ pub struct Safeguards {
     /// Also enable disabled nodes, restore lost nodes and replaced keys, and raise lowered roles
     #[arg(long)]
     undo_revocations: bool,
-    /// Also keep plain deletions, added denies and removed group members
+    /// Also keep plain deletions, added denies, narrowed rules, and removed tags and group members
     #[arg(long)]
     keep_restrictions: bool,
     /// Fail if more than N pairs of nodes gain access
@@ -54,7 +55,9 @@ impl Safeguards {
 
 /// Returns true if the tenant would still differ from what was asked.
 pub fn keeps_anything(plan: &v1::ChangePlan) -> bool {
-    plan.notes.iter().any(|note| [REVOCATION_KEPT, RESTRICTION_KEPT].contains(&note.code.as_str()))
+    plan.notes.iter().any(|note| {
+        [REVOCATION_KEPT, RESTRICTION_KEPT, "name_unaccepted"].contains(&note.code.as_str())
+    })
 }
 
 /// Asks on a terminal about the restrictions that the plan undoes. Returns true if they are to stay.
@@ -93,6 +96,9 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
             "warning: this undoes {}; --keep-restrictions prevents that",
             plural(count, "restriction")
         ));
+    }
+    if let count @ 1.. = count(REVOCATION_UNDONE) {
+        print_message(&format!("warning: this undoes {}", plural(count, "revocation")));
     }
     if let count @ 1.. = count(REVOCATION_KEPT) {
         print_message(&format!(

@@ -51,7 +51,7 @@ pub enum Verb {
         #[command(flatten)]
         whose: UserScope,
     },
-    /// Change a provider's settings; they apply from each user's next login
+    /// Change a provider's settings; users who no longer qualify lose their role or sessions at once
     Update {
         #[command(flatten)]
         target: Target,

@@ -11,6 +11,7 @@ use crate::nouns::gateway::no_gateway;
 use crate::nouns::node::address::change_address;
 use crate::nouns::node::authorization::change_owner;
 use crate::rejection::{Rejection, level_needed};
+use crate::state::ledger::EntryKind;
 use crate::state::pending_change::check_not_provisional;
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1::{self, node_event::Kind};
@@ -45,7 +46,7 @@ pub(crate) fn decide_update(
     if let Some(status) = status {
         check_not_provisional(&tenant.pending_changes, &meta.actor, &node.id, ("status", status))?;
     }
-    let status = status.as_deref().map_or(Ok(None), |status| new_status(node, status))?;
+    let status = status.as_deref().map_or(Ok(None), |status| new_status(tenant, node, status))?;
     let through_gateway = through_gateway
         .map_or(Ok(None), |through| new_through_gateway(tenant, ctx, node, through))?;
     let exit = exit.as_deref().map_or(Ok(None), |exit| exit::change(ctx, tenant, node, exit))?;
@@ -173,14 +174,23 @@ fn new_name(tenant: &TenantState, node: &Node, name: &str) -> Result<Option<Stri
     Ok(Some(name.to_owned()))
 }
 
-fn new_status(node: &Node, status: &str) -> Result<Option<String>, Rejection> {
+fn new_status(
+    tenant: &TenantState,
+    node: &Node,
+    status: &str,
+) -> Result<Option<String>, Rejection> {
     let requested = Status::of(status).ok_or_else(|| {
         Rejection::invalid(
             "status_invalid",
             format!("unknown status {status:?}; use active or disabled"),
         )
     })?;
-    Ok((requested != node.status.setting()).then(|| status.to_owned()))
+    let is_liftable = node.status == Status::Disabled
+        && tenant
+            .ledger
+            .get(&EntryKind::Disabled.key(node.id, ""))
+            .is_some_and(|it| it.is_liftable());
+    Ok((requested != node.status.setting() || is_liftable).then(|| status.to_owned()))
 }
 
 /// Validates a machine's desired version. Requesting the same version again retries the update.
@@ -255,4 +265,20 @@ fn check_endpoints_editable(meta: &Meta, node: &Node) -> Result<(), Rejection> {
     }
     let detail = "this machine runs cvlan-ctrl, which reports its own endpoints; to add one, start it with --endpoint";
     Err(Rejection::conflict("endpoints_reported", detail))
+}
+
+/// A device that is created with a revoked key, as by a stale import, begins disabled.
+pub(super) fn disable_revoked_keys(tenant: &TenantState, kinds: &[Kind]) -> Vec<Kind> {
+    let disable = |kind: &Kind| match kind {
+        Kind::Created(created) if tenant.ledger.is_revoked_wg_key(&created.wg_public_key) => {
+            let status = Some(Status::Disabled.as_str().to_owned());
+            Some(Kind::Updated(v1::NodeUpdated {
+                node_id: created.node_id.clone(),
+                status,
+                ..Default::default()
+            }))
+        }
+        _ => None,
+    };
+    kinds.iter().filter_map(disable).collect()
 }

@@ -333,7 +333,13 @@ impl Noun for NodeCommand {
                 false,
             )?,
         };
-        Ok(kinds.into_iter().map(|kind| fact(tenant, kind)).collect())
+        // The plan of a file runs as the system, and reviews revocations itself.
+        let disabled = if meta.actor == Actor::System {
+            Vec::new()
+        } else {
+            change::disable_revoked_keys(tenant_state, &kinds)
+        };
+        Ok(kinds.into_iter().chain(disabled).map(|kind| fact(tenant, kind)).collect())
     }
 
     fn weight(&self) -> usize {

@@ -12,14 +12,18 @@ use crate::nouns::provider::account::{
     check_user_limit, membership_fact, new_user_name, provider_unknown, user_fact,
 };
 use crate::nouns::provider::provisioning::is_prepared;
+use crate::policy::selector::Term;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::Group;
-use crate::state::ledger::Source;
+use crate::state::ledger::{EntryKind, Source};
 use crate::state::provider::{Identity, Provider};
 use crate::state::{Role, State, User};
 use cvlan_proto::v1::{self, user_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+
+/// The only group of a login whose token lacks the groups claim. No group has this name.
+pub const CLAIM_ABSENT: &str = "";
 
 /// The claims of an ID token whose signature, audience and required claims the listener has checked.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -178,18 +182,20 @@ pub(crate) fn decide(
     }
 
     let Some(groups) = groups else { return Ok(facts) };
-    // A group that the directory has not written since feature level 9 is not marked as provisioned.
-    let may_lack_claim = groups.is_empty()
-        && user.and_then(|it| it.identity.as_ref()).is_some_and(Identity::is_provisioned);
+    let is_in_directory = user
+        .and_then(|it| it.identity.as_ref())
+        .is_some_and(|it| it.is_provisioned() || !it.external_id.is_empty());
     for (group, value) in state.provider_groups(provider) {
-        let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);
-        if is_provisioned
-            || may_lack_claim && group.users.contains(&id) && is_restricted(state, group)
-        {
+        let is_member = groups.iter().any(|claimed| claimed == value);
+        if is_member == group.users.contains(&id) {
             continue;
         }
-        let is_member = groups.iter().any(|claimed| claimed == value);
-        if is_member != group.users.contains(&id) {
+        // A user escapes no deny, neither by a missing claim nor by logging in ahead of the directory.
+        let is_written = match group.source.as_ref().is_some_and(|it| it.is_provisioned) {
+            true => is_member && !is_in_directory && is_restricted(state, group),
+            false => groups != [CLAIM_ABSENT] || !is_restricted(state, group),
+        };
+        if is_written {
             let members = group.nodes.len() + group.users.len() + usize::from(is_member);
             check_limit("members", "group", members, MEMBERS_MAX)?;
             facts.push(membership_fact(group, id.text(), is_member));
@@ -205,6 +211,11 @@ fn create_user(
     role: Role,
     login: &VerifiedLogin,
 ) -> Result<Kind, Rejection> {
+    let deleted = EntryKind::UserDeleted.key(provider.id, &login.subject);
+    if state.tenants.get(&provider.tenant).is_some_and(|it| it.ledger.get(&deleted).is_some()) {
+        let detail = "this user was disabled and deleted; an administrator can provision the user again, or run `cvlanctl user link`";
+        return Err(Rejection::unproven("user_disabled", detail));
+    }
     check_user_limit(state, provider.tenant, 1)?;
     if state.users.contains_key(&id) {
         return Err(Rejection::conflict("user_exists", "a user with this id already exists"));
@@ -241,8 +252,7 @@ fn update_identity(provider: &Provider, user: &User, login: &VerifiedLogin) -> O
 }
 
 fn is_restricted(state: &State, group: &Group) -> bool {
-    state
-        .tenants
-        .get(&group.tenant)
-        .is_some_and(|it| it.policy().rules.values().any(|rule| rule.restricts(group.id)))
+    state.tenants.get(&group.tenant).is_some_and(|it| {
+        it.policy().rules.values().any(|rule| rule.restricts(&Term::Group(group.id)))
+    })
 }

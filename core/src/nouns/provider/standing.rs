@@ -2,7 +2,7 @@
 //!
 //! Each source lifts only its own revocations: see [`is_held_back`] and [`User::is_deactivated`].
 
-use super::account::user_fact;
+use super::account::{role_provider, user_fact};
 use crate::event::{Fact, LEVEL_9};
 use crate::id::UserId;
 use crate::state::ledger::Source;
@@ -47,7 +47,7 @@ impl<'s> Memberships<'s> {
 }
 
 /// Returns true if the role would undo a demotion that `source` may not lift. A directory outranks a login.
-pub(crate) fn is_held_back(state: &State, user: &User, role: Role, source: Source) -> bool {
+fn is_held_back(state: &State, user: &User, role: Role, source: Source) -> bool {
     let ledger = state.tenants.get(&user.tenant).map(|it| &it.ledger);
     ledger.is_some_and(|it| {
         it.demotions_undone(user.id, role)
@@ -55,7 +55,24 @@ pub(crate) fn is_held_back(state: &State, user: &User, role: Role, source: Sourc
     })
 }
 
+/// Returns true if an administrator may give back a role that the provider maps. The directory must not contradict it.
+pub(crate) fn may_lift_demotion(state: &State, user: &User, role: Role) -> bool {
+    let Some(provider) = role_provider(state, user) else { return false };
+    let groups = Memberships::new(state, provider);
+    let possible = provider.granted_role(|value| groups.provisioned(user.id, value) != Some(false));
+    possible.is_some_and(|it| role.rank() <= it.rank())
+        && is_held_back(state, user, role, Source::Login)
+}
+
+pub(crate) fn has_liftable_demotion(state: &State, user: &User) -> bool {
+    let ledger = state.tenants.get(&user.tenant).map(|it| &it.ledger);
+    ledger.is_some_and(|it| {
+        it.demotions_undone(user.id, Role::Superadmin).any(|entry| entry.is_liftable())
+    })
+}
+
 /// Who derives roles, and in which state.
+#[derive(Clone, Copy)]
 pub(super) struct RoleWriter<'s> {
     pub state: &'s State,
     pub level: u32,
@@ -95,8 +112,8 @@ pub(super) fn has_logged_in(user: &User) -> bool {
 pub(super) fn not_admitted(user: &User) -> Kind {
     Kind::Disabled(v1::UserDisabled {
         user_id: user.id.text(),
-        by_provisioning: None,
         not_admitted: Some(true),
+        ..Default::default()
     })
 }
 
@@ -156,7 +173,18 @@ pub(super) fn follow_settings(
         {
             facts.push(end_sessions(user));
         }
-        facts.extend(demotion);
+
+        let mapped = new.roles.iter().filter(|it| {
+            !old.roles.contains(it) && groups.provisioned(user.id, &it.1) == Some(true)
+        });
+        let higher = mapped
+            .map(|it| it.0)
+            .filter(|it| it.rank() > user.role.rank())
+            .max_by_key(|it| it.rank());
+        facts.extend(
+            demotion
+                .or_else(|| RoleWriter { source: Source::Directory, ..writer }.set(user, higher?)),
+        );
     }
     facts
 }

@@ -197,7 +197,7 @@ fn logins_set_the_role() {
                 (Some(&["all", "audit"]), "auditor"),
                 (Some(&["audit", "ops"]), "member"),
                 (Some(&["ops", "it", "unknown"]), "tenantadmin"),
-                (None, "tenantadmin"),
+                (None, "basic"),
                 (Some(&["IT"]), "basic"),
             ],
         ),
@@ -465,16 +465,10 @@ fn revert_to(w: &mut World, before: &State) {
     let (tenant, scope) = (tenant(1), RevertScope::Command { force: true });
     let wanted = diff(&w.state, before, tenant);
     assert!(!wanted.is_empty());
-    let items = plan_revert(
-        &w.state,
-        &context,
-        tenant,
-        wanted,
-        scope,
-        &crate::settings::Intent::naming_all(),
-    )
-    .unwrap()
-    .items;
+    let items =
+        plan_revert(&w.state, &context, tenant, wanted, scope, &crate::settings::Intent::default())
+            .unwrap()
+            .items;
     let (origin, set) = (Origin::RevertTo(Seq(1)), v1::ChangeSet { items, basis: None });
     w.ok(Command::Change(ChangeCommand::Apply { tenant, origin, set }));
 }

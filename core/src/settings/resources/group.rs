@@ -132,5 +132,11 @@ fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
         .get(&GroupId::of(&change.id))
         .map_or(change.name.as_str(), |it| &it.name);
     let added = new_values(change, "nodes").iter().chain(new_values(change, "users"));
-    lookup.entries(added.map(|id| EntryKind::MemberRemoved.key(name, id)))
+    let removed = change
+        .fields
+        .iter()
+        .filter(|it| it.is_set && change.action == Action::Update.as_str())
+        .flat_map(|it| &it.before);
+    let released = removed.map(|id| EntryKind::MemberRestricted.key(name, id));
+    lookup.entries(added.map(|id| EntryKind::MemberRemoved.key(name, id)).chain(released))
 }

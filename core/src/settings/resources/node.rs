@@ -33,7 +33,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::value("status"),
         Field::value("owner").referring_to(Reference::User),
         Field::value("ephemeral"),
-        Field::incidental("awaitsApproval"),
+        Field::read_only("awaitsApproval"),
         Field::incidental("description"),
         Field::set("tags"),
         Field::unique("key", ResourceKind::Node),
@@ -77,8 +77,9 @@ fn find(lookup: Lookup<'_>, text: &str) -> Result<Option<String>, Ambiguous> {
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
     let node = lookup.tenant.nodes.get(&NodeId::of(id))?;
-    let fields =
-        node_fields(node).with_list("replacedByToken", lookup.tenant.replacements.get(&node.id));
+    let fields = node_fields(node)
+        .with_list("replacedByToken", lookup.tenant.replacements.get(&node.id))
+        .with_list("awaitsApproval", node.details.authorization().awaits_approval.then_some(true));
     Some(Record::new(&node.name, fields).in_cvlan(lookup, node.cvlan))
 }
 
@@ -91,7 +92,6 @@ fn node_fields(node: &Node) -> Fields {
         .with("status", node.status.setting().as_str())
         .with_list("owner", node.owner)
         .with_list("ephemeral", node.is_ephemeral().then_some(true))
-        .with_list("awaitsApproval", node.details.authorization().awaits_approval.then_some(true))
         .with("description", node.details.description())
         .with_list("tags", &*node.tags);
     // A machine reports its own key and endpoints, and a vrouter those of a gateway.
@@ -185,6 +185,20 @@ fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
         kind => matches!(kind, EntryKind::Lost | EntryKind::Deleted),
     };
     undone.extend(subjects.flat_map(|id| ledger.of_subject(id.clone())).filter(is_undone).cloned());
+    for tags in change
+        .fields
+        .iter()
+        .filter(|it| it.field == "tags" && change.action == Action::Update.as_str())
+    {
+        undone.extend(
+            lookup.entries(tags.after.iter().map(|tag| EntryKind::TagRemoved.key(&change.id, tag))),
+        );
+        undone.extend(
+            lookup.entries(
+                tags.before.iter().map(|tag| EntryKind::TagRestricted.key(&change.id, tag)),
+            ),
+        );
+    }
     undone.extend(by_key.filter(|it| it.key.kind == EntryKind::KeyReplaced).cloned());
     undone
 }

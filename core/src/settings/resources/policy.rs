@@ -93,11 +93,11 @@ pub(super) const TEST: Resource = Resource {
 };
 
 fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    let kind = if change.action == Action::Create.as_str() {
-        EntryKind::AllowDeleted
-    } else {
-        EntryKind::DenyAdded
+    let kinds: &[EntryKind] = match Action::parse(&change.action) {
+        Some(Action::Create) if new_values(change, "allow").is_empty() => &[],
+        Some(Action::Create) => &[EntryKind::AllowDeleted],
+        Some(Action::Update) => &[EntryKind::DenyAdded, EntryKind::AllowNarrowed],
+        Some(Action::Delete) | None => &[EntryKind::DenyAdded],
     };
-    let is_new_deny = kind == EntryKind::AllowDeleted && new_values(change, "allow").is_empty();
-    lookup.entries((!is_new_deny).then(|| kind.key(&change.id, "")))
+    lookup.entries(kinds.iter().map(|kind| kind.key(&change.id, "")))
 }

@@ -1,4 +1,4 @@
-//! The settings of users. A change set writes only the role.
+//! The settings of users. A change set writes the role, and enables a user.
 
 use crate::auth::access::Permission;
 use crate::id::{Key, UserId};
@@ -22,7 +22,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::value("role"),
         Field::value("provider"),
         Field::value("disabled"),
-        Field::incidental("totp"),
+        Field::read_only("totp"),
     ],
     permission: Permission::UsersWrite,
     is_read_only: false,
@@ -65,15 +65,20 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
     if step.action != Action::Update {
         return Err(not_restorable(step.kind));
     }
-    if step.changes.iter().any(|change| change.field != "role") {
-        let detail =
-            "only a user's role is restored; use `cvlanctl user enable`, `disable` or `link`";
-        return Err(Rejection::conflict("not_restorable", detail));
-    }
-
+    let tenant = writer.tenant;
     let id = UserId::of(&step.item.id);
-    let role = step.target().text("role").to_owned();
-    writer.scratch.run(Command::User(UserCommand::Role { tenant: writer.tenant, id, role }))
+    for change in &step.changes {
+        let command = match (change.field.as_str(), change.after.first()) {
+            ("role", Some(role)) => UserCommand::Role { tenant, id, role: role.clone() },
+            ("disabled", None) => UserCommand::Enable { tenant, id },
+            _ => {
+                let detail = "a revert only restores a user's role, or enables the user; see `cvlanctl user --help`";
+                return Err(Rejection::conflict("not_restorable", detail));
+            }
+        };
+        writer.scratch.run(Command::User(command))?;
+    }
+    Ok(())
 }
 
 fn delete(tenant: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {

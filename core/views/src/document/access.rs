@@ -6,6 +6,7 @@ use cvlan_core::Command;
 use cvlan_core::group::{GroupCommand, REQUEST_MEMBERS_MAX};
 use cvlan_core::id::{GroupId, NodeId, UserId};
 use cvlan_core::name::login_check;
+use cvlan_core::policy::selector::Term;
 use cvlan_core::provider::account::user_fact;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::Verdict;
@@ -238,7 +239,7 @@ pub(super) fn check_omitted_members(
 ) -> Result<(), Rejection> {
     let (policy, now_ms) = (planner.tenant().policy(), planner.scratch.context.present_ms());
     for OmittedMember { path, group, name } in omitted {
-        if let Some(rule) = policy.live(now_ms).find(|rule| rule.restricts(*group)) {
+        if let Some(rule) = policy.live(now_ms).find(|rule| rule.restricts(&Term::Group(*group))) {
             return Err(path.locate(widens_access(name, &rule.name)));
         }
     }

@@ -175,11 +175,18 @@ fn a_record_without_targets_is_exported_and_copied() {
     );
 }
 
+fn record_ci(to: &[&str]) -> Command {
+    let request = serde_json::from_value(json!({"cvlan": "net", "name": "ci", "to": to})).unwrap();
+    let id = cvlan_core::id::NameId(uuid::Uuid::from_u128(1));
+    Command::Name(cvlan_core::dns::NameCommand::CreateRecord { tenant: tenant(1), id, request })
+}
+
 #[test]
 fn a_document_keeps_ephemeral_targets() {
     let mut world = fleet();
     let record = |to: &[&str]| request(json!({"names": {"net/ci": {"to": to}}}), &[]);
-    world.apply_document(&record(&["job", "web"]));
+    assert_eq!(world.plan(tenant(1), &record(&["job"]), true).unwrap_err().code, "node_not_found");
+    world.ok(record_ci(&["job", "web"]));
     assert_eq!(targets(&world, "net/ci"), ["web"]);
     assert_eq!(world.apply_document(&record(&["web"])), [""; 0]);
     world.ok(leave(3, 3));
@@ -190,7 +197,7 @@ fn a_document_keeps_ephemeral_targets() {
 fn other_targets_replace_an_ephemeral_one() {
     let mut world = fleet();
     let record = |to: &str| request(json!({"names": {"net/ci": {"to": [to]}}}), &[]);
-    world.apply_document(&record("job"));
+    world.ok(record_ci(&["job"]));
     world.apply_document(&record("web"));
     let entry = world.state.tenants[&cvlan_core::testing::tenant(1)].names.iter().next().unwrap();
     assert_eq!(entry.data.nodes(), [cvlan_core::testing::node(1)]);

@@ -32,6 +32,7 @@ use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::{Intent, Plan};
 use cvlan_core::state::State;
+use cvlan_core::state::ledger::outline_of;
 use cvlan_proto::v1;
 use uuid::Uuid;
 
@@ -53,6 +54,7 @@ pub fn plan(
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
     planner.intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
         .map_err(path::invalid)?;
+    planner.outline = outline_of(settings);
     planner.accepts_machines = request.accept_machines();
 
     rename::rename_cvlans(&mut planner, settings)?;

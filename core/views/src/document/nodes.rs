@@ -137,9 +137,17 @@ pub(super) fn find_absent_machines(
         }
         planner.absent_machines.insert(name.clone());
         let detail = planner.mismatch_of(name).unwrap_or_else(|| {
-            "no machine of this name has enrolled; apply again once it has".to_owned()
+            "no machine of this name has enrolled; apply again once it has, or remove the entry"
+                .to_owned()
         });
-        planner.note(path, "node_not_found", detail);
+        let is_unaccepted = planner
+            .any_node_named(name)
+            .is_some_and(|it| planner.original.unaccepted_name(it).is_some());
+        planner.note(
+            path,
+            if is_unaccepted { "name_unaccepted" } else { "node_not_found" },
+            detail,
+        );
     }
     Ok(())
 }

@@ -35,6 +35,7 @@ pub(super) struct Planner {
     pub owner_matches: BTreeSet<NodeId>,
     pub intent: Intent,
     pub accepts_machines: bool,
+    pub outline: u64,
     /// The valid values of `seen`, by the id of the node or user.
     pub seen: BTreeMap<String, u64>,
     /// The tenant before the plan.
@@ -65,6 +66,7 @@ impl Planner {
             notes_dropped: 0,
             intent: Intent::default(),
             accepts_machines: false,
+            outline: 0,
             seen: BTreeMap::new(),
             next_id: first_id.as_u128(),
         })
@@ -202,8 +204,14 @@ impl Planner {
         self.seen.get(&entry.key.subject).is_some_and(|seen| entry.seq.0 <= *seen)
     }
 
+    /// Listing a deleted device again changes the outline, so only a revocation needs the same one.
+    pub fn was_applied_with(&self, entry: &Entry) -> bool {
+        entry.is_acknowledged
+            && (!entry.is_revocation() || [0, self.outline].contains(&entry.outline))
+    }
+
     pub fn verdict(&self, entry: &Entry) -> Verdict {
-        match (entry.is_acknowledged || self.has_seen(entry), entry.is_revocation()) {
+        match (self.was_applied_with(entry) || self.has_seen(entry), entry.is_revocation()) {
             (true, true) => Verdict::Undo,
             (true, false) => Verdict::Named,
             (false, _) => self.intent.verdict(entry),

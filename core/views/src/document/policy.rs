@@ -57,7 +57,14 @@ fn check_node_names(
     names: &Names<'_>,
     request: &v1::PolicySetRequest,
 ) -> Result<(), Rejection> {
-    let named = request.rules.iter().flat_map(|rule| names.named_nodes(rule));
+    // A name that a machine chose may restrict it.
+    let named = request.rules.iter().flat_map(|rule| {
+        let grants = move |field| rule.deny.is_empty() == ["from", "to"].contains(&field);
+        names
+            .named_nodes(rule)
+            .into_iter()
+            .filter(move |(field, node)| node.owner.is_some() || grants(*field))
+    });
     // The selectors of a listed machine are left out instead.
     let mut named = named.filter(|(_, node)| {
         node.owner.is_some() || !planner.absent_machines.contains(&node_name(names.tenant, node))

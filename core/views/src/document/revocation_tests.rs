@@ -101,13 +101,24 @@ fn a_file_that_was_exported_with_a_revocation_undoes_only_that_one() {
 fn a_file_that_was_applied_with_a_revocation_undoes_it() {
     for is_made_by_hand in [false, true] {
         let mut w = office();
+        let stale = w.exported();
         if is_made_by_hand {
             w.ok(update(1, json!({"status": "disabled"})));
         }
         w.apply_document(&status("disabled"));
         w.restart();
+        assert_eq!(w.apply_document(&of(&stale)), ["revocation_kept node web"]);
         assert_eq!(w.apply_document(&status("active")), ENABLED);
     }
+}
+
+#[test]
+fn an_administrator_who_repeats_a_files_revocation_makes_it_firm() {
+    let mut w = office();
+    w.apply_document(&status("disabled"));
+    assert_eq!(w.ok(update(1, json!({"status": "disabled"}))).len(), 1);
+    assert_eq!(w.ok(update(1, json!({"status": "disabled"}))).len(), 0);
+    assert_eq!(w.apply_document(&status("active")), ["revocation_kept node web"]);
 }
 
 #[test]
@@ -129,15 +140,21 @@ fn restrictions_are_undone_with_a_note_unless_the_caller_keeps_them() {
         set,
     }));
     w.ok(delete(3));
+    w.ok(cvlan_core::testing::own::set_cvlan(json!({"approval": "all"})));
 
     let noted = |code| {
-        [format!("{code} group {group}"), format!("{code} node tv"), format!("{code} rule stop")]
+        [
+            format!("{code} cvlan net"),
+            format!("{code} group {group}"),
+            format!("{code} node tv"),
+            format!("{code} rule stop"),
+        ]
     };
     assert_eq!(
         w.apply_document(&v1::ApplyRequest { keep_restrictions: Some(true), ..of(&stale) }),
         noted("restriction_kept")
     );
-    assert_eq!(w.apply_document(&of(&stale))[2..5], noted("restriction_undone"));
+    assert_eq!(w.apply_document(&of(&stale))[2..6], noted("restriction_undone"));
     assert_eq!(w.exported(), stale);
 }
 
@@ -148,7 +165,7 @@ fn a_machine_that_takes_a_listed_name_needs_acceptance() {
         let mut file = request(json!({"nodes": {"net/web": {"tags": ["prod"]}}}), &[]);
         w.apply_document(&file);
         w.register(machine(1)).unwrap();
-        assert_eq!(w.apply_document(&file), ["node_not_found node net/web"]);
+        assert_eq!(w.apply_document(&file), ["name_unaccepted node net/web"]);
         assert_eq!(w.apply_document(&of(&w.exported())), [""; 0]);
 
         if is_approved {
@@ -156,7 +173,7 @@ fn a_machine_that_takes_a_listed_name_needs_acceptance() {
         }
         file.accept_machines = Some(!is_approved);
         assert_eq!(w.apply_document(&file), ["update node web"]);
-        assert!(w.first_tenant().ledger.is_empty());
+        assert!(w.first_tenant().unaccepted_name(w.stored_node(1)).is_none());
     }
 }
 
@@ -167,5 +184,32 @@ fn a_device_of_a_deleted_gateway_is_created_with_a_note() {
     assert_eq!(
         office().apply_document(&file),
         ["create node phone", "gateway_not_found node net/phone"]
+    );
+}
+
+#[test]
+fn a_quarantine_a_removed_tag_and_a_narrowed_rule_are_restrictions() {
+    let mut w = office();
+    let file = |tags: &[&str], members: &[&str], ports: &[&str]| {
+        let rules = json!([{"name": "in", "allow": ports, "from": ["any"], "to": ["any"]}, {"name": "out", "deny": ["all"], "from": ["tag:held", "group:held"], "to": ["any"]}]);
+        request(
+            json!({"nodes": {"net/web": {"tags": tags}}, "groups": {"held": {"nodes": members}}, "policy": {"rules": rules}}),
+            &[],
+        )
+    };
+    let stale = file(&["a"], &[], &["tcp/22", "tcp/80"]);
+    w.apply_document(&stale);
+    let set = w.plan(tenant(1), &file(&["held"], &["net/tv"], &["tcp/80"]), true).unwrap().to_set();
+    w.ok(Command::Change(ChangeCommand::Apply {
+        tenant: tenant(1),
+        origin: Origin::RevertTo(Default::default()),
+        set,
+    }));
+
+    let kept = ["group held", "node web", "node web", "rule in"]
+        .map(|it| format!("restriction_kept {it}"));
+    assert_eq!(
+        w.apply_document(&v1::ApplyRequest { keep_restrictions: Some(true), ..stale }),
+        kept
     );
 }

@@ -2,6 +2,7 @@
 //!
 //! A document knows a revocation if its entry has `seen`, which the export writes, or if it was applied with it before.
 
+use crate::document::export::node_name_by_id;
 use crate::document::path::Section;
 use crate::document::planner::Planner;
 use cvlan_core::id::{NodeId, Seq, UserId};
@@ -64,7 +65,8 @@ pub(super) fn review(
         items.retain(|(key, _)| !undone.contains(key));
         let items: Vec<_> =
             items.iter().take(ACKNOWLEDGED_MAX).map(|(key, seq)| key.to_reference(*seq)).collect();
-        plan.basis.acknowledged = (!items.is_empty()).then_some(v1::LedgerReferences { items });
+        plan.basis.acknowledged = (!items.is_empty() || !plan.items.is_empty())
+            .then_some(v1::LedgerReferences { items, outline: planner.outline });
     }
     Ok(plan)
 }
@@ -131,7 +133,8 @@ fn acknowledged(
         );
     }
     // A file with `seen` needs no record, and older copies of it then stay stale.
-    let unknown = entries.iter().filter(|it| !it.is_acknowledged && !planner.has_seen(it));
+    let unknown =
+        entries.iter().filter(|it| !planner.was_applied_with(it) && !planner.has_seen(it));
     names.into_iter().chain(unknown.map(|it| (it.key.clone(), it.seq))).collect()
 }
 
@@ -144,7 +147,10 @@ fn awaited_name(planner: &Planner, text: &str, wanted: &v1::NodeSettings) -> Opt
         .ledger
         .hold_on(cvlan, name, planner.scratch.context.present_ms())
         .is_some();
-    (!is_recorded).then(|| EntryKind::NameAwaited.key(cvlan, name))
+    let is_taken = planner
+        .any_node_named(text)
+        .is_some_and(|it| planner.original.unaccepted_name(it).is_some());
+    (!is_recorded && !is_taken).then(|| EntryKind::NameAwaited.key(cvlan, name))
 }
 
 /// Returns true if the document has the complete list from which the entry removed something.
@@ -154,19 +160,29 @@ fn covers(
     settings: &v1::Settings,
     key: &EntryKey,
 ) -> bool {
+    let cvlan = || settings.cvlans.get(&*planner.tenant().cvlan_find(&key.subject)?.record.name);
     let prunes = |section: Section| request.prune.iter().any(|it| it == section.as_str());
     match key.kind {
         EntryKind::Deleted => prunes(Section::Nodes),
         EntryKind::RouteDeleted => prunes(Section::Routes),
         EntryKind::RecordDeleted => prunes(Section::Names),
         EntryKind::DomainDeleted => prunes(Section::Domains),
-        EntryKind::AllowDeleted | EntryKind::DenyAdded => settings.policy.is_some(),
-        EntryKind::MemberRemoved => {
+        EntryKind::AllowDeleted | EntryKind::AllowNarrowed | EntryKind::DenyAdded => {
+            settings.policy.is_some()
+        }
+        EntryKind::TagRemoved | EntryKind::TagRestricted => {
+            let name =
+                node_name_by_id(planner.tenant(), NodeId::of(&key.subject)).unwrap_or_default();
+            settings.nodes.get(&name).is_some_and(|it| it.tags.is_some())
+        }
+        EntryKind::MemberRemoved | EntryKind::MemberRestricted => {
             settings.groups.get(&key.subject).map_or(prunes(Section::Groups), |group| {
                 let is_user = planner.scratch.state.users.contains_key(&UserId::of(&key.detail));
                 if is_user { group.users.is_some() } else { group.nodes.is_some() }
             })
         }
+        EntryKind::ApprovalRequired => cvlan().is_some_and(|it| it.approval.is_some()),
+        EntryKind::SelfServiceEnded => cvlan().is_some_and(|it| it.self_service.is_some()),
         _ => false,
     }
 }

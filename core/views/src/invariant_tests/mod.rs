@@ -1,13 +1,13 @@
 //! Random histories of all actors, checked after each step against a model that knows only what each command names.
 //!
-//! 1. Only a command that names a revocation undoes it (`nodes.rs`, `people.rs`).
-//! 2. A person is one record, whose role and admission follow the stored groups (`people.rs`).
+//! 1. Only a command that names a revocation undoes it (`nodes.rs`, `users.rs`).
+//! 2. A user is one record, whose role and admission follow the stored groups (`users.rs`).
 //! 3. A name that a machine or a user chooses grants nothing (`names.rs`).
 
 mod history;
 mod names;
 mod nodes;
-mod people;
+mod users;
 
 use crate::document::tests::Documents as _;
 use cvlan_core::Command;
@@ -24,7 +24,7 @@ const STEPS: usize = 150;
 struct Run {
     history: History,
     nodes: nodes::Model,
-    people: people::Model,
+    users: users::Model,
     /// Each export, with the last event before it.
     exports: Vec<(v1::Settings, u64)>,
     saved_revert: Option<Plan>,
@@ -36,11 +36,11 @@ impl Run {
     fn new(seed: u64) -> Self {
         let mut history = History::new(seed);
         let nodes = nodes::Model::new(&mut history);
-        let people = people::Model::new(&mut history);
+        let users = users::Model::new(&mut history);
         names::apply_listing(&mut history);
         history.moments.clear();
         let exports = vec![(history.world.exported(), history.world.seq)];
-        Self { history, nodes, people, exports, saved_revert: None, kept: 0 }
+        Self { history, nodes, users, exports, saved_revert: None, kept: 0 }
     }
 
     fn step(&mut self) {
@@ -59,7 +59,7 @@ impl Run {
             }
             7..10 => names::step(history),
             10..20 => self.nodes.step(history),
-            _ => self.people.step(history),
+            _ => self.users.step(history),
         }
     }
 
@@ -69,7 +69,7 @@ impl Run {
         let Ok(plan) = self.history.world.plan(tenant(1), &request, true) else { return };
         if self.apply(&plan, Origin::Apply) {
             self.nodes.follow_file(&self.history, &settings, exported_at);
-            self.people.follow_file(&settings, exported_at);
+            self.users.follow_file(&settings, exported_at);
         }
     }
 
@@ -111,7 +111,7 @@ impl Run {
 
     fn check(&self) -> Result<(), String> {
         self.nodes.check(&self.history)?;
-        self.people.check(&self.history)?;
+        self.users.check(&self.history)?;
         names::check(&self.history)
     }
 }

@@ -67,7 +67,7 @@ impl Model {
         }
     }
 
-    /// This command has the key in its request, so it names everything but a loss.
+    /// A revoked key comes back disabled, so `node enable` is what names it.
     fn create_again(&mut self, history: &mut History) {
         let Some(former) = history.rng.pick(self.deleted.iter().rev().take(2)) else { return };
         let wg_key = former.wg_key;
@@ -75,8 +75,9 @@ impl Model {
         if history
             .run(Command::Node(NodeCommand::Create { tenant: tenant(1), devices: vec![again] }))
         {
-            self.disabled.remove(&wg_key);
-            self.replaced.remove(&wg_key);
+            if self.replaced.remove(&wg_key) || self.disabled.contains_key(&wg_key) {
+                self.disabled.insert(wg_key, history.world.seq);
+            }
             self.owned.remove(&wg_key);
         }
     }

@@ -9,6 +9,7 @@ use cvlan_core::node::authorization::switched_user;
 use cvlan_core::provider::provisioning::{Action, Provision, sync};
 use cvlan_core::provider::{Provider, provider_unknown};
 use cvlan_core::rules::LEVEL_8;
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::kind_of;
 use cvlan_core::token::TokenCommand;
 use cvlan_core::user::{USERS_MAX, UserCommand};
@@ -32,13 +33,25 @@ pub async fn write(
     app.require_level(LEVEL_8)?;
     let may_disable = match &action {
         Action::CreateUser(_, edit) | Action::UpdateUser(_, edit) => edit.active == Some(false),
-        Action::DeleteUser(_) | Action::Sync { .. } => true,
+        Action::DeleteUser(_)
+        | Action::Sync { .. }
+        | Action::RemoveActive(..)
+        | Action::RevocationsOf(_) => true,
         Action::CreateGroup(..)
         | Action::UpdateGroup(..)
         | Action::DeleteGroup(_)
         | Action::IdentifiedGroup { .. } => false,
     };
-    let result = app.write(caller, command(provider, action)).await;
+    let result = app.write(caller, command(provider, action.clone())).await;
+    // One new employee in the request must not keep a leaver's access.
+    if result.as_ref().is_err_and(|it| it.code == "creator_offboarded")
+        && !matches!(action, Action::RevocationsOf(_))
+    {
+        app.require_level(LEVEL_9)?;
+        let caller = Caller { idempotency: None, ..caller.clone() };
+        Box::pin(write(app, &caller, provider, Action::RevocationsOf(action.into()))).await?;
+    }
+
     let events = result.iter().flat_map(|response| response.events.iter());
     let disabled: Vec<_> =
         events.filter(|it| kind_of(it) == ("user", "disabled")).filter_map(switched_user).collect();
@@ -117,8 +130,16 @@ pub async fn sync(
     let new_ids = (0..count).map(|_| UserId(uuid_sorted(now_ms()))).collect();
     let (after, events) = if request.dry_run {
         let request = v1::UserSyncRequest { max_disabled: Some(u32::MAX), ..request.clone() };
-        let command = command(provider, Action::Sync { request, new_ids });
-        let (after, events) = App::dry_run_events(head, caller, command)?;
+        let action = Action::Sync { request, new_ids };
+        let (after, events) =
+            match App::dry_run_events(head, caller, command(provider, action.clone())) {
+                Err(problem) if problem.code == "creator_offboarded" => App::dry_run_events(
+                    head,
+                    caller,
+                    command(provider, Action::RevocationsOf(action.into())),
+                )?,
+                planned => planned?,
+            };
         (after.state, Output::read(head, events))
     } else {
         let action = Action::Sync { request: request.clone(), new_ids };

@@ -43,7 +43,7 @@ async fn sentences(session: &Session<'_>, query: &str) -> Vec<String> {
 }
 
 /// One line for each item: action, kind, name, and the reason of each origin.
-async fn diff(session: &Session<'_>, query: &str) -> Vec<String> {
+pub async fn diff(session: &Session<'_>, query: &str) -> Vec<String> {
     let diff = session.get(&format!("/tenants/acme/diff?{query}")).await.expect(200).json();
     let line = |item: &Value| {
         let words = ["action", "kind", "name"].map(|field| item["change"][field].as_str().unwrap());

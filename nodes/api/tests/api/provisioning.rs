@@ -12,7 +12,7 @@ const CORP: &str = "/tenants/acme/providers/corp";
 const MEDIA_TYPE: &str = "application/scim+json";
 
 /// Sends a request such as `GET /Users`.
-async fn scim(session: &Session<'_>, line: &str, body: Value) -> Response {
+pub async fn scim(session: &Session<'_>, line: &str, body: Value) -> Response {
     let (method, path) = line.split_once(' ').unwrap();
     let path = format!("/api/v1{CORP}/scim/v2{path}");
     let mut request =
@@ -26,17 +26,17 @@ async fn scim(session: &Session<'_>, line: &str, body: Value) -> Response {
     response
 }
 
-async fn get(session: &Session<'_>, path: &str) -> Value {
+pub async fn get(session: &Session<'_>, path: &str) -> Value {
     scim(session, &format!("GET {path}"), Value::Null).await.expect(200).json()
 }
 
-async fn create(session: &Session<'_>, path: &str, body: Value) -> String {
+pub async fn create(session: &Session<'_>, path: &str, body: Value) -> String {
     let created = scim(session, &format!("POST {path}"), body).await.expect(201);
     assert_eq!(created.json()["meta"]["location"], created.header("location"));
     created.json()["id"].as_str().unwrap().to_owned()
 }
 
-async fn patch(session: &Session<'_>, path: &str, operation: Value) -> Response {
+pub async fn patch(session: &Session<'_>, path: &str, operation: Value) -> Response {
     scim(session, &format!("PATCH {path}"), json!({"Operations": [operation]})).await
 }
 
@@ -49,7 +49,7 @@ fn assert_error(response: Response, status: u16, scim_type: &str) {
 }
 
 /// Tenant `acme` with the provider `corp`. Returns an API key that may provision.
-async fn set_up(controller: &Controller, provider: Value) -> Session<'_> {
+pub async fn set_up(controller: &Controller, provider: Value) -> Session<'_> {
     let admin = controller.admin().await;
     admin.acme().await;
     admin.post("/tenants/acme/providers", provider).await.expect(201);

@@ -13,28 +13,28 @@ const POLICY: &str = "/tenants/acme/policy";
 
 /// The last event of a write.
 #[track_caller]
-fn seq(response: Response) -> u64 {
+pub fn seq(response: Response) -> u64 {
     assert!(response.status < 300, "{}", response.text);
     response.header("cvlan-checkpoint").rsplit('.').next().unwrap().parse().unwrap()
 }
 
 /// Creates acme with these devices, each tagged with its name. Returns the last event.
-async fn devices(admin: &Session<'_>, names: &[&str]) -> u64 {
+pub async fn devices(admin: &Session<'_>, names: &[&str]) -> u64 {
     admin.acme().await;
     let item = |name: &&str| json!({"cvlan": "prod", "name": name, "wgPublicKey": wg_key(), "tags": [name]});
     let items: Vec<_> = names.iter().map(item).collect();
     seq(admin.post(&format!("{NODES}:bulk"), json!({ "items": items })).await)
 }
 
-async fn revert(session: &Session<'_>, request: Value) -> v1::ChangePlan {
+pub async fn revert(session: &Session<'_>, request: Value) -> v1::ChangePlan {
     serde_json::from_value(session.post(REVERT, request).await.expect(200).json()).unwrap()
 }
 
-fn changes(plan: &v1::ChangePlan) -> Vec<String> {
+pub fn changes(plan: &v1::ChangePlan) -> Vec<String> {
     plan.changes.iter().map(|it| format!("{} {} {}", it.action, it.kind, it.name)).collect()
 }
 
-fn notes(plan: &v1::ChangePlan) -> Vec<String> {
+pub fn notes(plan: &v1::ChangePlan) -> Vec<String> {
     let mut all: Vec<_> = plan.notes.iter().map(|it| format!("{} {}", it.kind, it.code)).collect();
     all.sort();
     all.dedup();
@@ -204,7 +204,7 @@ async fn a_tenant_keeps_newer_resources_unless_pruned_and_never_gets_secrets_bac
 
     let plan = revert(&admin, json!({"to": moment, "undoRevocations": ["all"]})).await;
     assert_eq!((changes(&plan), pairs(&plan)), (vec!["update node db".to_owned()], (2, 0)));
-    assert_eq!(notes(&plan), ["group kept", "node kept"]);
+    assert_eq!(notes(&plan), ["group kept", "node kept", "node revocation_undone"]);
     let pruned = revert(&admin, json!({"to": moment, "prune": true})).await;
     assert_eq!(changes(&pruned), ["delete group new"]);
     assert_eq!(notes(&pruned), ["node kept"]);
@@ -399,8 +399,10 @@ async fn only_a_revert_that_names_a_revocation_undoes_it() {
     admin.delete(&format!("{NODES}/deleted")).await.expect(204);
 
     let plan = revert(&admin, json!({"to": to})).await;
-    assert_eq!(notes(&plan), ["node revocation_kept"]);
-    let explained = plan.notes.iter().filter(|it| it.detail.ends_with("by admin, reason: stolen"));
+    assert_eq!(notes(&plan), ["node restriction_undone", "node revocation_kept"]);
+    let explained = plan.notes.iter().filter(|it| {
+        it.code == "revocation_kept" && it.detail.ends_with("by admin, reason: stolen")
+    });
     assert_eq!(explained.count(), names.len(), "{:?}", plan.notes);
     for name in names {
         let shown = node(&admin, name).await;

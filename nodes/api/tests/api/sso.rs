@@ -18,14 +18,14 @@ const PROVIDER: &str = "/tenants/acme/providers/corp";
 const HOUR_MS: u64 = 3_600_000;
 
 /// Tenant `acme` with the provider `corp`, whose account `ada-id` is named ada@example.com.
-struct Fixture {
-    controller: Controller,
-    idp: OidcProvider,
+pub struct Fixture {
+    pub controller: Controller,
+    pub idp: OidcProvider,
     admin_token: String,
 }
 
 impl Fixture {
-    async fn new() -> Self {
+    pub async fn new() -> Self {
         let (controller, idp) = tokio::join!(Controller::new(), OidcProvider::start());
         let admin = controller.admin().await;
         admin.acme().await;
@@ -36,12 +36,12 @@ impl Fixture {
         Self { controller, idp, admin_token }
     }
 
-    fn admin(&self) -> Session<'_> {
+    pub fn admin(&self) -> Session<'_> {
         let token = self.admin_token.clone();
         Session { controller: &self.controller, token, refresh: String::new() }
     }
 
-    async fn update_provider(&self, settings: Value) {
+    pub async fn update_provider(&self, settings: Value) {
         self.admin().patch(PROVIDER, settings).await.expect(200);
     }
 
@@ -53,17 +53,17 @@ impl Fixture {
         sso_start_url(&self.controller.url(""), "acme")
     }
 
-    async fn login(&self, subject: &str) -> Result<Value, String> {
+    pub async fn login(&self, subject: &str) -> Result<Value, String> {
         sso_login(&self.controller.ca_pem(), &self.controller.url(""), "acme", subject).await
     }
 
     /// Returns the user's name, or else the code of the refusal.
-    async fn outcome(&self, subject: &str) -> String {
+    pub async fn outcome(&self, subject: &str) -> String {
         let login = self.login(subject).await;
         login.map_or_else(|code| code, |login| login["user"]["name"].as_str().unwrap().to_owned())
     }
 
-    fn session(&self, login: &Value) -> Session<'_> {
+    pub fn session(&self, login: &Value) -> Session<'_> {
         let text = |key: &str| login[key].as_str().unwrap().to_owned();
         let (token, refresh) = (text("accessToken"), text("refreshToken"));
         Session { controller: &self.controller, token, refresh }
@@ -73,7 +73,7 @@ impl Fixture {
         self.browser().redeem(&self.controller.url(""), grant, verifier).await
     }
 
-    fn users_in_group(&self, name: &str) -> usize {
+    pub fn users_in_group(&self, name: &str) -> usize {
         let head = self.controller.running.app().log.head();
         let mut groups = head.state.tenant_find("acme").unwrap().groups.values();
         groups.find(|group| *group.name == *name).unwrap().users.len()
@@ -169,7 +169,7 @@ async fn claims_decide_admission_role_and_groups() {
         (0..1000).map(|n| format!("/unused-{n:020}")).chain(["/it".into()]).collect();
     for (mut claims, settings, role, members) in [
         (json!({"groups": ["/it", "/unknown"]}), json!({}), "member", 1),
-        (json!({"_claim_names": overage}), json!({}), "member", 1),
+        (json!({"_claim_names": overage}), json!({}), "basic", 1),
         (json!({}), json!({}), "basic", 0),
         (json!({"groups": many}), json!({}), "member", 1),
         (json!({"groups": "/dev"}), json!({}), "basic", 0),

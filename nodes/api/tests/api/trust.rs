@@ -25,12 +25,12 @@ fn with(mut base: Value, changes: Value) -> Value {
 }
 
 /// Creates a trust, and returns claims that satisfy it.
-async fn create(admin: &Session<'_>, request: Value) -> Value {
+pub async fn create(admin: &Session<'_>, request: Value) -> Value {
     let audience = &admin.post(TRUSTS, request).await.expect(201).json()["audience"];
     json!({"aud": audience, "sub": "repo:app", "repository_id": 123, "ref": "main"})
 }
 
-async fn exchange(controller: &Controller, tenant: &str, trust: &str, jwt: &str) -> Response {
+pub async fn exchange(controller: &Controller, tenant: &str, trust: &str, jwt: &str) -> Response {
     let body = json!({"tenant": tenant, "trust": trust, "subject_token": jwt});
     send(controller.request(Method::POST, "/api/v1/auth/exchange").json(&body)).await
 }

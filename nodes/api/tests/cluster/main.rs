@@ -20,6 +20,7 @@ mod proof;
 mod rebuild;
 mod refusals;
 mod revert;
+mod revocations;
 mod scim;
 mod sso;
 mod totp;

@@ -14,7 +14,7 @@ const OLD: [&str; 2] = ["--play-level", "1"];
 const NEW: [&str; 0] = [];
 
 /// The feature level of each cluster member.
-async fn levels(cluster: &Cluster) -> Vec<u64> {
+pub async fn levels(cluster: &Cluster) -> Vec<u64> {
     let mut all = Vec::new();
     for member in &cluster.members {
         all.push(metric(&cluster.http, member.ports[2], "cvlan_feature_level").await);

@@ -52,7 +52,7 @@ impl OwnerSessions {
         client.expect_any_revision();
         client.confirm_within = None;
         for id in owners.values() {
-            client.delete(&format!("{tenant_path}/users/{id}/sessions")).await?;
+            client.delete(&format!("{tenant_path}/users/{id}/sessions")).await.map_err(|failure| failure.hint(format!("the nodes are revoked, but {names} may still be logged in; run `cvlanctl user logout NAME` as a tenantadmin")))?;
         }
         print_message(&format!("ended the sessions of {names}"));
         Ok(())

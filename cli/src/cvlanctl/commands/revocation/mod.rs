@@ -87,6 +87,8 @@ pub struct Creator {
     path: String,
     /// The ids of nodes that lose their peers with their owner, and so need no revocation.
     cut_off: BTreeSet<String>,
+    /// A login could create this user again.
+    has_provider: bool,
 }
 
 impl Creator {
@@ -94,7 +96,14 @@ impl Creator {
     pub fn new(tenant_path: &str, collection: &str, item: &Value) -> Result<Self, Failure> {
         let (id, name) = (text(item, "id"), text(item, "name"));
         let path = format!("{tenant_path}/{collection}/{}", segment(&id)?);
-        Ok(Self { tenant_path: tenant_path.to_owned(), id, name, path, cut_off: BTreeSet::new() })
+        Ok(Self {
+            tenant_path: tenant_path.to_owned(),
+            id,
+            name,
+            path,
+            cut_off: BTreeSet::new(),
+            has_provider: item.get("identity").is_some_and(|it| !it.is_null()),
+        })
     }
 
     async fn list(&self, client: &mut Client, global: &Global) -> Result<ConsequenceList, Failure> {
@@ -145,6 +154,11 @@ impl Creator {
         let revokes_first = is_caller && global.if_revision.is_none();
         if revokes_first {
             self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await?;
+        }
+        // The controller refuses the logins of a user who was disabled before the deletion.
+        if revoke.cascade && self.has_provider && !is_caller {
+            client.patch(&self.path, json!({"disabled": true})).await?;
+            client.expect_any_revision();
         }
         client.delete(&self.path).await?;
         print_message(done);

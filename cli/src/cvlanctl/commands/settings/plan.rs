@@ -180,7 +180,9 @@ impl Apply {
         if plan.changes.is_empty() {
             // The controller records the revocations and the names that the files have. A reader may still run this.
             match submission.send("apply").await {
-                Err(failure) if failure.code != "forbidden" => return Err(failure),
+                Err(failure) if !["forbidden", "change_conflict"].contains(&&*failure.code) => {
+                    return Err(failure);
+                }
                 _ => {}
             }
             return print_plan(global, &plan);

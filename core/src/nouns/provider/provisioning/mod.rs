@@ -5,12 +5,15 @@
 
 mod groups;
 mod roles;
+#[cfg(test)]
+mod standing_tests;
 pub mod sync;
 #[cfg(test)]
 mod tests;
 mod users;
 
 use crate::auth::access::{Permission, permit};
+use crate::auth::role::Role;
 use crate::event::Fact;
 use crate::id::{GroupId, ProviderId, TenantId, UserId};
 use crate::machine::Context;
@@ -22,6 +25,7 @@ use crate::nouns::provider::account::provider_unknown;
 use crate::rejection::Rejection;
 use crate::state::State;
 use cvlan_proto::v1;
+use cvlan_proto::v1::event::Body;
 use serde::{Deserialize, Serialize};
 
 pub use groups::{GroupEdit, find_group};
@@ -59,6 +63,10 @@ pub enum Action {
         external_id: String,
         action: Box<Action>,
     },
+    /// Only the part of an action that takes access away. Requires feature level 9.
+    RevocationsOf(Box<Action>),
+    /// An update that removes the attribute `active`. Requires feature level 9.
+    RemoveActive(UserId, UserEdit),
 }
 
 impl Provision {
@@ -76,6 +84,11 @@ impl Provision {
             _ => None,
         };
         key.map(|it| it.scopes.check_provider(&provider.name)).transpose()?;
+
+        if let Action::RevocationsOf(action) = &self.action {
+            let facts = Self { action: Action::clone(action), ..*self }.decide(state, ctx, meta)?;
+            return Ok(facts.into_iter().filter_map(|fact| revoking_part(state, fact)).collect());
+        }
 
         let (action, external_id) = match &self.action {
             Action::IdentifiedGroup { external_id, action } => {
@@ -100,6 +113,9 @@ impl Provision {
                 );
             }
             Action::UpdateUser(id, edit) => return users::update(state, provider, *id, edit),
+            Action::RemoveActive(id, edit) => {
+                return users::remove_active(state, provider, *id, edit);
+            }
             Action::DeleteUser(id) => users::delete(state, provider, *id),
             Action::CreateGroup(id, edit) => groups::create(state, provider, *id, edit, mark),
             Action::UpdateGroup(id, edit) => groups::update(state, provider, *id, edit, mark),
@@ -108,7 +124,7 @@ impl Provision {
             Action::Sync { request, new_ids } => {
                 return sync::decide(state, provider, request, new_ids, mark);
             }
-            Action::IdentifiedGroup { .. } => Err(not_nestable()),
+            Action::IdentifiedGroup { .. } | Action::RevocationsOf(_) => Err(not_nestable()),
         }?;
         facts.extend(roles::follow_groups(state, ctx, provider, action, &facts));
         Ok(facts)
@@ -141,4 +157,24 @@ impl Provision {
         let new_ids = (0..3).map(|_| UserId(rng.uuid())).collect();
         Self { tenant, provider, action: Action::Sync { request, new_ids } }
     }
+}
+
+fn revoking_part(state: &State, mut fact: Fact) -> Option<Fact> {
+    use v1::user_event::Kind;
+    let user = |id: &str| state.users.get(&UserId::of(id));
+    let revokes = match &mut fact.body {
+        Body::User(v1::UserEvent { kind: Some(Kind::Disabled(e)) }) => {
+            user(&e.user_id).is_some_and(|it| !it.is_deactivated())
+        }
+        Body::User(v1::UserEvent { kind: Some(Kind::RoleChanged(e)) }) => {
+            Role::of(&e.role)?.rank() < user(&e.user_id)?.role.rank()
+        }
+        Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) }) => {
+            e.added_user_ids.clear();
+            e.source = None;
+            !e.removed_user_ids.is_empty()
+        }
+        _ => false,
+    };
+    revokes.then_some(fact)
 }

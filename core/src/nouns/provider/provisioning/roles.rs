@@ -29,6 +29,16 @@ pub(super) fn follow_groups(
     let after = Memberships::new(&changed, provider);
     let writer = RoleWriter { state, level: ctx.level, source: Source::Directory };
 
+    let (id, edit) = match action {
+        Action::CreateGroup(id, edit) | Action::UpdateGroup(id, edit) => (*id, Some(edit)),
+        _ => Default::default(),
+    };
+    let edited = find_group(&changed, provider, id).ok().map(|(group, _)| group);
+    // Clients create a group first and fill it in batches, so only a complete list omits a user.
+    let listed = edited
+        .filter(|it| edit.is_some_and(|it| it.clears) && !it.users.is_empty())
+        .and_then(|it| it.source.as_ref());
+
     let mut derived = Vec::new();
     for user in state.provider_users(provider) {
         let is_member = |value: &str| after.contains(user.id, value);
@@ -42,10 +52,12 @@ pub(super) fn follow_groups(
                 && (before.contains(user.id, value)
                     || is_removed(state, provider, action, user.id, value))
         };
-        // Clients create a group first and fill it later, so an empty group omits no user yet.
-        let is_omitted = |value: &str| {
-            after.provisioned(user.id, value) == Some(false) && after.has_users(value)
-        };
+        let is_omitted =
+            |value: &str| !is_member(value) && listed.is_some_and(|it| it.is_named(value));
+        // A user who is still in the group has left only its former name. A login lifts that demotion.
+        let is_renamed = edited.is_some_and(|it| it.users.contains(&user.id));
+        let demoter =
+            if is_renamed { RoleWriter { source: Source::Login, ..writer } } else { writer };
 
         // The role may come from a group that the directory does not write.
         let support: Vec<&str> = provider
@@ -64,7 +76,7 @@ pub(super) fn follow_groups(
             .max_by_key(|(role, _)| role.rank())
             .and_then(|(role, _)| writer.set(user, *role));
         derived.extend(raise.or_else(|| {
-            writer.lower(user, provider.granted_role(is_member)).filter(|_| lost_support)
+            demoter.lower(user, provider.granted_role(is_member)).filter(|_| lost_support)
         }));
 
         if ctx.level < LEVEL_9 || *action == Action::DeleteUser(user.id) {
@@ -74,6 +86,7 @@ pub(super) fn follow_groups(
         if allowed.iter().any(|it| has_joined(it)) {
             derived.extend(readmit(user));
         } else if has_logged_in(user)
+            && !is_renamed
             && allowed.iter().any(|it| has_left(it))
             && !allowed.iter().any(|it| is_member(it))
         {

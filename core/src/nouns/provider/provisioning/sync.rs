@@ -3,11 +3,12 @@
 use super::groups::Mark;
 use crate::auth::role::Role;
 use crate::event::Fact;
+use crate::event::LEVEL_9;
 use crate::id::{GroupId, TenantId, UserId};
 use crate::name::plural;
 use crate::nouns::provider::account::USERS_MAX;
 use crate::nouns::provider::provisioning::users::{Account, Directory, UserEdit, name_taken};
-use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, readmit};
+use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, readmit, suspend};
 use crate::rejection::{Rejection, check_limit};
 use crate::state::State;
 use crate::state::ledger::Source;
@@ -95,8 +96,11 @@ pub(super) fn decide(
     let mut directory = Directory::new(state, provider);
     let matches = match_entries(&directory, &request.users)?;
     directory.groups.take_if(|_| request.sets_groups);
-    let decides_admission = decides_admission(state, provider, request);
-    let mut readmitted = Vec::new();
+    let stored = Memberships::new(state, provider);
+    let covered = covered_groups(&stored, provider, request);
+    let allowed = &provider.allowed_groups;
+    let decides_admission = !allowed.is_empty() && allowed.iter().all(|it| covered.contains(it));
+    let mut admissions = Vec::new();
     let (mut active, mut listed) = (BTreeSet::new(), BTreeSet::new());
     let mut members: BTreeMap<String, BTreeSet<UserId>> = BTreeMap::new();
     for ((entry, found), new_id) in request.users.iter().zip(matches).zip(new_ids) {
@@ -109,8 +113,16 @@ pub(super) fn decide(
             Some(account) => directory.update(account, &edit)?,
             None => directory.create(*new_id, &edit)?,
         }
-        if is_active && is_allowed && request.sets_groups {
-            readmitted.extend(found.and_then(|(user, _)| readmit(user)));
+        if let Some((user, _)) = found.filter(|_| is_active && request.sets_groups) {
+            // A group that the list does not cover may still admit the user, at the next login.
+            let has_left = mark.level >= LEVEL_9
+                && has_logged_in(user)
+                && allowed.iter().any(|it| stored.contains(user.id, it));
+            admissions.extend(if is_allowed {
+                readmit(user)
+            } else {
+                suspend(user).filter(|_| has_left)
+            });
         }
 
         let id = found.map_or(*new_id, |(user, _)| user.id);
@@ -142,7 +154,7 @@ pub(super) fn decide(
             members.get(&value.to_ascii_lowercase()).unwrap_or(&none),
         )?);
     }
-    facts.extend(readmitted);
+    facts.extend(admissions);
 
     let writer = RoleWriter { state, level: mark.level, source: Source::Directory };
     for user in
@@ -151,22 +163,23 @@ pub(super) fn decide(
         let is_member = |value: &str| {
             members.get(&value.to_ascii_lowercase()).is_some_and(|users| users.contains(&user.id))
         };
-        facts.extend(writer.set(user, provider.granted_role(is_member).unwrap_or(Role::Basic)));
+        let role = provider.granted_role(is_member).unwrap_or(Role::Basic);
+        // A login may show that the user is in a group that the list does not cover.
+        let is_doubtful = role.rank() < user.role.rank()
+            && provider
+                .roles
+                .iter()
+                .any(|(it, value)| *it == user.role && !covered.contains(value));
+        facts.extend(
+            if is_doubtful { RoleWriter { source: Source::Login, ..writer } } else { writer }
+                .set(user, role),
+        );
     }
     Ok(facts)
 }
 
 fn lists_group(entry: &v1::DirectoryUser, value: &str) -> bool {
     entry.groups.iter().any(|it| it.eq_ignore_ascii_case(value))
-}
-
-/// Returns true if the list covers the allowed groups. It may know them under other names than the claim does.
-fn decides_admission(state: &State, provider: &Provider, request: &v1::UserSyncRequest) -> bool {
-    let stored = Memberships::new(state, provider);
-    let is_covered = |value: &String| {
-        stored.has_users(value) || request.users.iter().any(|it| lists_group(it, value))
-    };
-    request.sets_groups && provider.allowed_groups.iter().any(is_covered)
 }
 
 /// Describes the events of a sync. `after` is a state that includes them.
@@ -249,4 +262,17 @@ pub fn add_ignored(
     let named: BTreeSet<_> = request.users.iter().flat_map(|entry| &entry.groups).collect();
     let unknown = named.into_iter().filter(|name| !known.contains(&name.to_ascii_lowercase()));
     plan.ignored_groups = unknown.cloned().collect();
+}
+
+/// The mapped and allowed groups that the list covers. It may know the others under another name than the claim does.
+fn covered_groups<'p>(
+    stored: &Memberships<'_>,
+    provider: &'p Provider,
+    request: &v1::UserSyncRequest,
+) -> BTreeSet<&'p String> {
+    let is_covered = |value: &&String| {
+        stored.has_users(value) || request.users.iter().any(|it| lists_group(it, value))
+    };
+    let values = provider.roles.iter().map(|(_, value)| value).chain(&provider.allowed_groups);
+    values.filter(|_| request.sets_groups).filter(is_covered).collect()
 }

@@ -18,7 +18,7 @@ use crate::{Actor, Command, Rules};
 use serde_json::json;
 use uuid::Uuid;
 
-const IT: GroupId = GroupId(Uuid::from_u128(0x8001));
+pub(super) const IT: GroupId = GroupId(Uuid::from_u128(0x8001));
 
 /// Tenant 1 has the providers 1 and 2.
 fn world() -> World {
@@ -29,7 +29,7 @@ fn world() -> World {
     w
 }
 
-fn provision(action: Action) -> Command {
+pub(super) fn provision(action: Action) -> Command {
     let provision = Provision { tenant: tenant(1), provider: provider(1), action };
     Command::User(UserCommand::Provision(Box::new(provision)))
 }
@@ -63,7 +63,7 @@ fn sync_of(w: &World, entries: &str, max_disabled: Option<u32>) -> Command {
 }
 
 /// Returns the changes, or the rejection's code. Also checks that the state survives a snapshot.
-fn synced(w: &mut World, entries: &str, max_disabled: Option<u32>) -> String {
+pub(super) fn synced(w: &mut World, entries: &str, max_disabled: Option<u32>) -> String {
     let events = match w.when(Actor::System, sync_of(w, entries, max_disabled)) {
         Ok(events) => events,
         Err(rejection) => return rejection.code.to_owned(),
@@ -75,7 +75,7 @@ fn synced(w: &mut World, entries: &str, max_disabled: Option<u32>) -> String {
     changes.map(|it| format!("{} {}", it.action, it.user)).collect::<Vec<_>>().join(", ")
 }
 
-fn find(w: &World, name: &str) -> User {
+pub(super) fn find(w: &World, name: &str) -> User {
     User::clone(w.state.user_find(tenant(1), name).unwrap())
 }
 

@@ -175,7 +175,7 @@ impl<'s> Directory<'s> {
         let disabled = v1::UserDisabled {
             user_id: id.text(),
             by_provisioning: Some(true),
-            not_admitted: None,
+            ..Default::default()
         };
         self.push(Kind::Disabled(disabled));
     }
@@ -192,7 +192,9 @@ impl<'s> Directory<'s> {
             self.push(provisioned(user, (name, id), false));
         }
         match edit.active {
-            Some(false) if !user.is_deactivated() => self.disable(user.id),
+            Some(false) if !user.is_deactivated() || identity.is_active_removed => {
+                self.disable(user.id)
+            }
             Some(true) if user.disabled && identity.is_disabled_by_provisioning => {
                 let is_excluded = self
                     .groups
@@ -299,7 +301,8 @@ pub(super) fn create(
     {
         return Err(name_taken(name, holder));
     }
-    let edit = UserEdit { active: edit.active.or(Some(true)), ..edit.clone() };
+    let is_new = found.is_none_or(|(_, identity)| identity.is_deleted);
+    let edit = UserEdit { active: edit.active.or(is_new.then_some(true)), ..edit.clone() };
     match found {
         Some(account) => directory.update(account, &edit)?,
         None => directory.create(id, &edit)?,
@@ -322,6 +325,30 @@ pub(super) fn update(
         }
         Some(true) | None => Err(rejection),
     })
+}
+
+/// A missing attribute grants nothing, so its removal deactivates the user. `edit` has the rest of the request.
+pub(super) fn remove_active(
+    state: &State,
+    provider: &Provider,
+    id: UserId,
+    edit: &UserEdit,
+) -> Result<Vec<Fact>, Rejection> {
+    let (user, identity) = find_user(state, provider, id)?;
+    let mut facts = update_all(state, provider, id, &UserEdit { active: None, ..edit.clone() })
+        .unwrap_or_default();
+    // An administrator's disabling must not become the directory's.
+    if !user.is_deactivated() || identity.is_disabled_by_provisioning && !identity.is_active_removed
+    {
+        let disabled = v1::UserDisabled {
+            user_id: id.text(),
+            by_provisioning: Some(true),
+            not_admitted: None,
+            active_removed: Some(true),
+        };
+        facts.push(user_fact(user.tenant, Kind::Disabled(disabled)));
+    }
+    Ok(facts)
 }
 
 fn update_all(

@@ -17,7 +17,7 @@ use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::rules::{kind_of, tenant_of, timestamp};
-use cvlan_core::settings::{SettingNames, diff_events, is_revertible};
+use cvlan_core::settings::{SettingNames, diff_events, is_read_only, is_revertible};
 use cvlan_core::{Rules, State};
 use cvlan_projections::{ChangeFilter, Views};
 use cvlan_proto::Message;
@@ -297,7 +297,9 @@ impl ChangeQuery {
         if let Some((before, after)) = states {
             name_sources = vec![before, after, current];
             for tenant in command.iter().map(tenant_of).collect::<BTreeSet<_>>() {
-                let changes = diff_events(before, after, tenant, command);
+                let mut changes = diff_events(before, after, tenant, command);
+                // The command's sentence describes these.
+                changes.retain(|change| !is_read_only(change));
                 // A tenant's creation or deletion also changes its rules, but a revert cannot undo it.
                 let exists = |state: &State| state.tenants.contains_key(&tenant);
                 revertible |= !tenant.is_nil()

@@ -10,7 +10,7 @@ use crate::service::{App, Caller, Output};
 use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::rules::timestamp;
-use cvlan_core::settings::{ResourceKind, SettingNames, diff};
+use cvlan_core::settings::{ResourceKind, SettingNames, diff, is_read_only};
 use cvlan_proto::v1::{self, ResourceChange};
 use cvlan_raft::Head;
 use std::sync::Arc;
@@ -135,6 +135,8 @@ fn compare_states(
         filter.matches_kind(change)
             && (filter.target.is_none() || filter.matches_target(&names.display(change)))
     });
+    // What a revert can restore comes first.
+    changes.sort_by_key(is_read_only);
     let omitted = changes.len().saturating_sub(limit) as u32;
     changes.truncate(limit);
     let shown = changes.iter().map(|change| names.display(change)).collect();

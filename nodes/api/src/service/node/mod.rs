@@ -16,6 +16,7 @@ use crate::service::{App, Caller, Output, user};
 use cvlan_core::auth::access::Permission;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId, UserId};
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{
     DEVICES_MAX, DRY_RUN_DEVICES_MAX, NewNode, Node, NodeCommand, Reached, check_bulk_change,
@@ -23,6 +24,7 @@ use cvlan_core::node::{
 };
 use cvlan_core::rejection::locate_device;
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, timestamp};
+use cvlan_core::rules::{Key, Rules, kind_of};
 use cvlan_core::state::{TenantState, WgKey};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -276,8 +278,17 @@ fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
 /// Returns the nodes that these events created, as of their creation.
 pub fn created_nodes(events: &[v1::Event]) -> v1::NodeBulkResponse {
     let config_state = || ConfigState::Unknown.code().to_owned();
+    // The only update in such a command disables a device whose key was revoked.
+    let disabled: Vec<_> = events
+        .iter()
+        .filter(|it| kind_of(it) == ("node", "updated"))
+        .flat_map(Rules::touched)
+        .collect();
     let items = events.iter().filter_map(created_by);
-    let items = items.map(|node| {
+    let items = items.map(|mut node| {
+        if disabled.contains(&Key::Node(node.tenant, node.id)) {
+            node.status = cvlan_core::node::Status::Disabled;
+        }
         let mut shown = v1::Node { config_state: config_state(), ..node.to_proto() };
         set_state(&mut shown, false);
         shown

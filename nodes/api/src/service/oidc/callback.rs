@@ -123,12 +123,13 @@ impl Callback {
         let login = claims::read_login(provider, id_token, userinfo, uses_groups)?;
         // An administrator needs the provider's spelling of the groups to map them.
         if let Some(groups) = login.groups.as_ref().filter(|_| !provider.groups_claim.is_empty()) {
+            let groups: Vec<_> = groups.iter().filter(|it| !it.is_empty()).collect();
             tracing::info!(
                 tenant = provider.tenant.text(),
                 provider = &*provider.name,
                 subject = ?login.subject,
                 count = groups.len(),
-                groups = ?groups.get(..LOGGED_GROUPS_MAX).unwrap_or(groups),
+                groups = ?groups.get(..LOGGED_GROUPS_MAX).unwrap_or(&groups),
                 "the identity provider sent a user's groups"
             );
         }

@@ -5,6 +5,7 @@ use crate::security::auth::external_jwt::{
     ExternalClaims, LEEWAY_S, TokenError, claim_values, time_claim,
 };
 use cvlan_core::name::TEXT_MAX;
+use cvlan_core::provider::login::CLAIM_ABSENT;
 use cvlan_core::provider::login::email_unverified;
 use cvlan_core::provider::{Provider, VerifiedLogin};
 use http::StatusCode;
@@ -130,6 +131,7 @@ pub(super) fn read_login(
         Some(claim) if uses_groups && claim.get(0).unwrap_or(claim).is_object() => {
             return Err(missing("groups"));
         }
+        None => Some(vec![CLAIM_ABSENT.to_owned()]),
         claim => Some(claim_values(claim)),
     };
     // Some providers send this claim as a string.

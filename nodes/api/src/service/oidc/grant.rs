@@ -10,6 +10,7 @@ use crate::service::oidc::start::{ReturnTo, StartRequest};
 use crate::service::{App, Output};
 use cvlan_core::auth::login_expiry::login_expiry_ms;
 use cvlan_core::id::UserId;
+use cvlan_core::provider::login::CLAIM_ABSENT;
 use cvlan_core::provider::{Provider, VerifiedLogin};
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, State};
@@ -43,6 +44,8 @@ struct PackedGroups {
     /// Identifies the list to which the bits refer.
     relevant_hash: String,
     bits: Vec<u64>,
+    #[serde(default)]
+    is_claim_absent: bool,
 }
 
 impl PackedGroups {
@@ -54,14 +57,20 @@ impl PackedGroups {
         let claimed: BTreeSet<&str> = claimed.iter().map(String::as_str).collect();
         let flags: Vec<_> = relevant.iter().map(|it| u64::from(claimed.contains(it))).collect();
         let word = |flags: &[u64]| flags.iter().rev().fold(0, |word, flag| (word << 1) | flag);
-        Self { relevant_hash: Self::hash(relevant), bits: flags.chunks(64).map(word).collect() }
+        Self {
+            relevant_hash: Self::hash(relevant),
+            bits: flags.chunks(64).map(word).collect(),
+            is_claim_absent: claimed.contains(CLAIM_ABSENT),
+        }
     }
 
     /// `None` if the relevant groups have changed.
     fn unpack(&self, relevant: &BTreeSet<&str>) -> Option<Vec<String>> {
         let flags = self.bits.iter().flat_map(|word| (0..64).map(move |n| (word >> n) & 1 == 1));
         let claimed = relevant.iter().zip(flags).filter(|(_, is_claimed)| *is_claimed);
-        let claimed = claimed.map(|(group, _)| (*group).to_owned());
+        let claimed = claimed
+            .map(|(group, _)| (*group).to_owned())
+            .chain(self.is_claim_absent.then(|| CLAIM_ABSENT.to_owned()));
         (self.relevant_hash == Self::hash(relevant)).then(|| claimed.collect())
     }
 }

@@ -7,7 +7,8 @@ use cvlan_core::rules::LEVEL_9;
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Command, Meta};
 
-/// The refusals that the provider's verified claims prove. An outage or an omitted claim proves nothing.
+/// The refusals that the provider's verified claims prove. An outage or a group overage proves nothing. A token without
+/// groups does, because Okta omits an empty claim.
 const NOT_ADMITTED: [&str; 3] = ["group_not_allowed", "role_missing", "claim_required"];
 
 /// Returns the refusal, whether or not the user could be cut off.

@@ -143,6 +143,8 @@ export interface ChangeBasis {
 
 export interface LedgerReferences {
   items: LedgerReference[];
+  /** Identifies the document by the CVLANs, nodes and users that it lists. */
+  outline: string;
 }
 
 /** LedgerReference identifies an entry of a tenant's ledger (core/src/state/ledger.rs). */

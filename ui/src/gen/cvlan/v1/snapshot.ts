@@ -529,6 +529,7 @@ export interface SavedLedger {
   completeAfter: string;
   changeSetCommand: Uint8Array;
   changeSetSource: string;
+  outline: string;
 }
 
 export interface SavedLedgerEntry {
@@ -543,4 +544,5 @@ export interface SavedLedgerEntry {
   pinned: boolean;
   values: string[];
   config?: DeviceConfig | undefined;
+  outline: string;
 }

@@ -67,7 +67,11 @@ export interface UserIdentity {
     | boolean
     | undefined;
   /** As in UserDisabled. */
-  notAdmitted?: boolean | undefined;
+  notAdmitted?:
+    | boolean
+    | undefined;
+  /** As in UserDisabled. */
+  activeRemoved?: boolean | undefined;
 }
 
 /**
@@ -159,7 +163,11 @@ export interface UserDisabled {
     | boolean
     | undefined;
   /** The provider's settings do not admit the user, who is enabled again once they do. Since feature level 9. */
-  notAdmitted?: boolean | undefined;
+  notAdmitted?:
+    | boolean
+    | undefined;
+  /** SCIM removed the attribute `active`, so its responses omit it. Since feature level 9. */
+  activeRemoved?: boolean | undefined;
 }
 
 /** UserEnabled allows a disabled user to log in again. Since feature level 8. */

@@ -70,7 +70,11 @@ pub fn schemas(base: &str) -> Vec<Value> {
             "required": false, "mutability": "readWrite", "returned": "default",
         }],
     });
-    let user = [required("userName", "string", "server"), required("active", "boolean", "none")];
+    let active = json!({
+        "name": "active", "type": "boolean", "multiValued": false, "required": false,
+        "mutability": "readWrite", "returned": "default",
+    });
+    let user = [required("userName", "string", "server"), active];
     vec![
         schema("User", json!(user)),
         schema("Group", json!([required("displayName", "string", "server"), members])),

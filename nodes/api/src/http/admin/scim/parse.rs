@@ -31,9 +31,8 @@ fn comparisons(mut text: &str) -> Option<Vec<(String, String)>> {
     while comparisons.len() < COMPARISONS_MAX {
         let (path, rest) = text.trim_start().split_once(' ')?;
         let rest = after_keyword(rest, "eq")?;
-        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<String>();
-        let value = values.next()?.ok()?;
-        let rest = rest.get(values.byte_offset()..)?.trim();
+        let (value, rest) = comparison_value(rest.trim_start())?;
+        let rest = rest.trim();
         let (name, rest) = match attribute(path).as_str() {
             "members[value" => ("members".to_owned(), rest.strip_prefix(']')?),
             "members.value" => ("members".to_owned(), rest),
@@ -46,6 +45,16 @@ fn comparisons(mut text: &str) -> Option<Vec<(String, String)>> {
         text = after_keyword(rest, "and")?;
     }
     None
+}
+
+/// A JSON string, and the text after it. Entra documents a last value without quotes.
+fn comparison_value(text: &str) -> Option<(String, &str)> {
+    if !text.is_empty() && !text.contains(['"', '\'', ' ', '(', ')', ']']) {
+        return Some((text.to_owned(), ""));
+    }
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<String>();
+    let value = values.next()?.ok()?;
+    Some((value, text.get(values.byte_offset()..)?))
 }
 
 fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
@@ -157,6 +166,7 @@ pub fn user_edit(mut edit: UserEdit, operations: &[Operation<'_>]) -> Result<Use
         match operation.path.as_str() {
             "username" => edit.external_name = Some(operation.text()?),
 
+            "active" if operation.op == Op::Remove => edit.active = Some(false),
             "active" => edit.active = Some(operation.boolean()?),
             _ => {}
         }
@@ -208,4 +218,8 @@ pub fn external_id(operations: &[Operation<'_>]) -> Result<Option<String>, Probl
         |it| if it.op == Op::Remove || it.value.is_null() { Ok(String::new()) } else { it.text() },
     )
     .transpose()
+}
+
+pub fn removes_active(operations: &[Operation<'_>]) -> bool {
+    operations.iter().rfind(|it| it.path == "active").is_some_and(|it| it.op == Op::Remove)
 }

@@ -7,6 +7,7 @@ use crate::http::admin::call::Call;
 use crate::http::admin::reply;
 use crate::http::admin::scim::discovery::{self, CORE, PAGE_MAX};
 use crate::http::admin::scim::parse;
+use crate::security::auth::Principal;
 use crate::service::{Output, provisioning};
 use axum::body::Body;
 use axum::response::Response;
@@ -40,6 +41,9 @@ impl<'c> View<'c> {
         let tenant = call.tenant.as_ref().map_or(TenantId::default(), |it| it.record.id);
         let provider = state.provider_find(tenant, call.param("provider"));
         let provider = provider.ok_or_else(provider_unknown)?;
+        if let Principal::ApiKey(key) = &call.caller()?.session.principal {
+            key.scopes.check_provider_read(&provider.name)?;
+        }
         Ok(Self { call, state, provider, base: provider.scim_url() })
     }
 
@@ -80,7 +84,7 @@ impl<'c> View<'c> {
         let own = json!({
             "userName": name,
             "externalId": Some(&*identity.external_id).filter(|id| !id.is_empty()),
-            "active": !user.is_deactivated(),
+            "active": (!identity.is_active_removed).then_some(!user.is_deactivated()),
         });
         self.resource("User", user.id.text(), (user.created_ms, user.updated_ms), own)
     }
@@ -266,6 +270,9 @@ fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
         let edit = parse::user_edit(edit, &operations)?;
         return Ok(match id {
             "" => Action::CreateUser(UserId(new_id), edit),
+            id if parse::removes_active(&operations) && call.head.feature_level >= LEVEL_9 => {
+                Action::RemoveActive(parse_id(id), edit)
+            }
             id => Action::UpdateUser(parse_id(id), edit),
         });
     }
@@ -275,10 +282,15 @@ fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
         "" => Action::CreateGroup(GroupId(new_id), edit),
         id => Action::UpdateGroup(parse_id(id), edit),
     };
-    Ok(match parse::external_id(&operations)?.filter(|_| call.head.feature_level >= LEVEL_9) {
-        Some(external_id) => Action::IdentifiedGroup { external_id, action: action.into() },
-        None => action,
-    })
+    Ok(
+        match parse::external_id(&operations)?
+            .or_else(empty)
+            .filter(|_| call.head.feature_level >= LEVEL_9)
+        {
+            Some(external_id) => Action::IdentifiedGroup { external_id, action: action.into() },
+            None => action,
+        },
+    )
 }
 
 pub async fn write(call: Call, method: Method) -> Result<Response, Problem> {
@@ -304,13 +316,14 @@ pub async fn write(call: Call, method: Method) -> Result<Response, Problem> {
         {
             return reply::no_content(output.map(drop));
         }
-        Action::UpdateUser(..) | Action::UpdateGroup(..) => {
+        Action::UpdateUser(..) | Action::RemoveActive(..) | Action::UpdateGroup(..) => {
             return respond(StatusCode::OK, &output, &view.one(kind, id)?);
         }
         Action::DeleteUser(_)
         | Action::DeleteGroup(_)
         | Action::Sync { .. }
-        | Action::IdentifiedGroup { .. } => {
+        | Action::IdentifiedGroup { .. }
+        | Action::RevocationsOf(_) => {
             return reply::no_content(output.map(drop));
         }
     };

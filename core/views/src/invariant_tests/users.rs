@@ -1,4 +1,4 @@
-//! People who arrive by login, SCIM or a file in any order, and whom a directory or an administrator offboards.
+//! Users who arrive by login, SCIM or a file in any order, and whom a directory or an administrator offboards.
 
 use super::history::{History, SCIM_KEY, api_key};
 use cvlan_core::id::{GroupId, UserId};
@@ -15,7 +15,7 @@ use uuid::Uuid;
 const GROUPS: [&str; 2] = ["staff", "admins"];
 
 #[derive(Clone, Copy, Default)]
-struct Person {
+struct Expected {
     is_suspended: bool,
     is_disabled_by_admin: bool,
     /// The event with which an administrator lowered the role.
@@ -25,7 +25,7 @@ struct Person {
 }
 
 #[derive(Default)]
-pub struct Model([Person; 2]);
+pub struct Model([Expected; 2]);
 
 fn group_id(index: usize) -> GroupId {
     GroupId(Uuid::from_u128(0xa000 + index as u128))
@@ -59,7 +59,7 @@ impl Model {
         let n = history.rng.below(2) as usize;
         let record = records(history, n).first().map(|it| User::clone(it));
         let grants = !history.rng.one_in(4);
-        let person = &mut self.0[n];
+        let expected = &mut self.0[n];
         match (record, history.rng.below(14)) {
             // The token's groups are stale or missing, and its name differs from the directory's.
             (_, 0..4) => {
@@ -79,7 +79,7 @@ impl Model {
                     active: None,
                 };
                 let id = UserId(history.rng.uuid());
-                person.is_suspended &= !provision(history, Action::CreateUser(id, edit));
+                provision(history, Action::CreateUser(id, edit));
             }
             (Some(record), 6) => {
                 assert!(provision(
@@ -89,21 +89,21 @@ impl Model {
                         UserEdit { active: Some(grants), ..UserEdit::default() }
                     )
                 ));
-                person.is_suspended = !grants;
+                expected.is_suspended = !grants;
             }
-            (Some(User { id, tenant, .. }), 7) if person.is_disabled_by_admin => {
+            (Some(User { id, tenant, .. }), 7) if expected.is_disabled_by_admin => {
                 if history.run(Command::User(UserCommand::Enable { tenant, id }))
                     && history.may_manage_users()
                 {
-                    *person = Person {
-                        demoted_at: person.demoted_at,
-                        groups: [None, person.groups[1]],
-                        ..Person::default()
+                    *expected = Expected {
+                        demoted_at: expected.demoted_at,
+                        groups: [None, expected.groups[1]],
+                        ..Expected::default()
                     };
                 }
             }
             (Some(User { id, tenant, .. }), 7) if !grants => {
-                person.is_disabled_by_admin = history.run(Command::User(UserCommand::Disable {
+                expected.is_disabled_by_admin = history.run(Command::User(UserCommand::Disable {
                     tenant,
                     id,
                     tokens: Vec::new(),
@@ -115,7 +115,7 @@ impl Model {
                     id,
                     role: "basic".to_owned(),
                 })) {
-                    person.demoted_at = Some(history.world.seq);
+                    expected.demoted_at = Some(history.world.seq);
                 }
             }
             (Some(record), _) => {
@@ -129,16 +129,16 @@ impl Model {
                     edit.removed.insert(record.id)
                 };
                 assert!(provision(history, Action::UpdateGroup(group_id(group), edit)));
-                person.groups[group] = Some(grants);
+                expected.groups[group] = Some(grants);
             }
         }
     }
 
     fn sync(&mut self, history: &mut History) {
-        let entry = |(n, person): (usize, &Person)| v1::DirectoryUser {
+        let entry = |(n, expected): (usize, &Expected)| v1::DirectoryUser {
             external_name: format!("p{n}@example.com"),
             external_id: format!("id{n}"),
-            suspended: person.is_suspended,
+            suspended: expected.is_suspended,
             groups: Vec::new(),
         };
         let request = v1::UserSyncRequest {
@@ -152,15 +152,15 @@ impl Model {
 
     /// An older file that happens to agree with a demotion was applied with it.
     pub fn follow_file(&mut self, settings: &v1::Settings, exported_at: u64) {
-        for (n, person) in self.0.iter_mut().enumerate() {
+        for (n, expected) in self.0.iter_mut().enumerate() {
             let agrees =
                 settings.users.get(&format!("p{n}")).is_some_and(|it| it.role() == "basic");
-            person.demoted_at.take_if(|seq| agrees && exported_at < *seq);
+            expected.demoted_at.take_if(|seq| agrees && exported_at < *seq);
         }
     }
 
     pub fn check(&self, history: &History) -> Result<(), String> {
-        for (n, person) in self.0.iter().enumerate() {
+        for (n, expected) in self.0.iter().enumerate() {
             let records = records(history, n);
             let Some(record) = records.first() else { continue };
             let has_logged_in = record.identity.as_ref().is_some_and(|it| !it.subject.is_empty());
@@ -172,21 +172,22 @@ impl Model {
                 ("has two records", records.len() > 1),
                 (
                     "was offboarded, and is enabled",
-                    (person.is_suspended || person.is_disabled_by_admin) && !record.disabled,
+                    (expected.is_suspended || expected.is_disabled_by_admin) && !record.disabled,
                 ),
                 (
                     "left the allowed group, and is enabled",
-                    person.groups[0] == Some(false) && has_logged_in && !record.disabled,
+                    expected.groups[0] == Some(false) && has_logged_in && !record.disabled,
                 ),
                 (
                     "left the administrators, and has their role",
-                    person.groups[1] == Some(false) && is_admin,
+                    expected.groups[1] == Some(false) && is_admin,
                 ),
-                ("was demoted, and is an administrator", person.demoted_at.is_some() && is_admin),
+                ("was demoted, and is an administrator", expected.demoted_at.is_some() && is_admin),
                 (
                     "has other groups than the directory wrote",
-                    (0..2)
-                        .any(|group| person.groups[group].is_some_and(|it| it != is_stored(group))),
+                    (0..2).any(|group| {
+                        expected.groups[group].is_some_and(|it| it != is_stored(group))
+                    }),
                 ),
             ];
             if let Some((violation, _)) = violations.iter().find(|(_, applies)| *applies) {

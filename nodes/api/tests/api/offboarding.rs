@@ -1,0 +1,184 @@
+//! Tests how users lose access, and the warnings about access that remains.
+
+use crate::account::provider;
+use crate::common::{Controller, PASSWORD, Session};
+use crate::provisioning::{create, patch, scim, set_up};
+use crate::scopes::{administrator, scoped_key};
+use crate::sso::Fixture;
+use serde_json::{Value, json};
+
+const USERS: &str = "/tenants/acme/users";
+const ADA: &str = "/tenants/acme/users/ada";
+
+/// Returns `disabled`, or else the user's role.
+pub async fn standing(session: &Session<'_>, name: &str) -> String {
+    let user = session.get(&format!("{USERS}/{name}")).await.expect(200).json();
+    if user["disabled"] == true { "disabled" } else { user["role"].as_str().unwrap() }.to_owned()
+}
+
+/// Logs ada in. Null omits the groups claim.
+pub async fn log_in(f: &Fixture, groups: Value) -> Result<Session<'_>, String> {
+    let mut claims = json!({"email": "ada@example.com", "groups": groups});
+    claims.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+    f.idp.set_account("ada-id", claims).await;
+    Ok(f.session(&f.login("ada-id").await?))
+}
+
+async fn deny_group(admin: &Session<'_>, name: &str) {
+    let from = format!("group:{name}");
+    let rule = json!({"name": "closed", "deny": ["all"], "from": [from], "to": ["any"]});
+    admin.patch("/tenants/acme/policy", json!({"setRules": [rule]})).await.expect(200);
+}
+
+async fn warnings(admin: &Session<'_>) -> Vec<String> {
+    let list = admin.get("/tenants/acme/access-warnings").await.expect(200).json();
+    let line = |it: &Value| ["code", "name"].map(|field| it[field].as_str().unwrap()).join(" ");
+    list["items"].as_array().unwrap().iter().map(line).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_key_of_an_offboarded_creator_only_takes_access_away() {
+    for change in [Some(json!({"disabled": true})), Some(json!({"role": "member"})), None] {
+        let controller = Controller::new().await;
+        set_up(&controller, provider("corp")).await;
+        let admin = controller.admin().await;
+        admin.post(USERS, administrator("ada")).await.expect(201);
+        let ada = controller.session("acme", "ada", PASSWORD).await;
+        let key = scoped_key(&ada, "left", "users").await;
+        let bob = format!("/Users/{}", create(&key, "/Users", json!({"userName": "bob"})).await);
+        create(&key, "/Users", json!({"userName": "cyd"})).await;
+        match change {
+            Some(change) => admin.patch(ADA, change).await.expect(200),
+            None => admin.delete(ADA).await.expect(204),
+        };
+        assert!(warnings(&admin).await.contains(&"creator_offboarded left".to_owned()));
+
+        for (active, status) in [(false, 200), (true, 403)] {
+            let operation = json!({"op": "replace", "path": "active", "value": active});
+            patch(&key, &bob, operation).await.expect(status);
+        }
+        let replaces_cyd = json!({"users": [{"externalName": "eve"}], "maxDisabled": 1});
+        for response in [
+            key.post(USERS, administrator("eve")).await,
+            key.patch(&format!("{USERS}/bob"), json!({"disabled": false})).await,
+            key.post("/tenants/acme/providers/corp/sync", replaces_cyd).await,
+        ] {
+            response.problem(403, "creator_offboarded");
+        }
+        assert_eq!([standing(&admin, "bob").await, standing(&admin, "cyd").await], ["disabled"; 2]);
+        admin.get(&format!("{USERS}/eve")).await.expect(404);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_request_of_such_a_key_removes_the_leaver_and_adds_no_user() {
+    let f = Fixture::new().await;
+    f.update_provider(json!({"roles": ["tenantadmin=/it"]})).await;
+    let key =
+        scoped_key(&log_in(&f, json!(["/it"])).await.unwrap(), "left", "provision:corp").await;
+    let member =
+        async |name| json!([{"value": create(&key, "/Users", json!({"userName": name})).await}]);
+    let (bob, eve) = (member("bob").await, member("eve").await);
+    let id = create(&key, "/Groups", json!({"displayName": "ops", "members": bob})).await;
+    f.admin().patch(ADA, json!({"disabled": true})).await.expect(200);
+    let operation = json!({"op": "replace", "path": "members", "value": eve});
+    patch(&key, &format!("/Groups/{id}"), operation).await.expect(403);
+    assert_eq!(f.users_in_group("ops"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn warnings_name_what_offboarding_would_miss() {
+    let f = Fixture::new().await;
+    let admin = f.admin();
+    let key = scoped_key(&admin, "scim", "provision:corp").await;
+    let ada = log_in(&f, json!([])).await.unwrap();
+    assert_eq!(warnings(&admin).await, [""; 0]);
+
+    admin.api_key("acme", "wide", "tenantadmin").await;
+    create(&key, "/Users", json!({"userName": "bob"})).await;
+    let id = create(&key, "/Groups", json!({"displayName": "guests"})).await;
+    deny_group(&admin, "guests").await;
+    scim(&key, &format!("DELETE /Groups/{id}"), Value::Null).await.expect(204);
+    let expected = ["scopes_missing wide", "source_lost guests", "not_in_directory ada"];
+    assert_eq!(warnings(&admin).await, expected);
+    ada.get("/tenants/acme/access-warnings").await.problem(403, "forbidden");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_login_disables_the_user_until_an_admitted_one() {
+    let f = Fixture::new().await;
+    for (settings, groups, code) in [
+        (json!({"roles": ["member=/it"], "defaultRole": "none"}), json!(["/dev"]), "role_missing"),
+        (json!({"allowedGroups": ["/it"]}), json!(["/dev"]), "group_not_allowed"),
+        (json!({"allowedGroups": ["/it"]}), Value::Null, "group_not_allowed"),
+    ] {
+        f.update_provider(settings).await;
+        let earlier = log_in(&f, json!(["/it"])).await.unwrap();
+        assert_eq!(log_in(&f, groups).await.err().unwrap(), code);
+        assert_eq!(standing(&f.admin(), "ada").await, "disabled");
+        log_in(&f, json!(["/it"])).await.unwrap().get("/me").await.expect(200);
+        earlier.get("/me").await.expect(401);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_without_the_groups_claim_escapes_no_deny() {
+    let f = Fixture::new().await;
+    let (admin, names) = (f.admin(), ["guests", "it"]);
+    for name in names {
+        admin.post("/tenants/acme/groups", json!({"name": name})).await.expect(201);
+        let source = json!({"source": format!("corp:{name}")});
+        admin.patch(&format!("/tenants/acme/groups/{name}"), source).await.expect(200);
+    }
+    deny_group(&admin, "guests").await;
+    for (groups, expected) in [(json!(names), [1, 1]), (Value::Null, [1, 0]), (json!([]), [0, 0])] {
+        log_in(&f, groups.clone()).await.unwrap();
+        assert_eq!(names.map(|name| f.users_in_group(name)), expected, "{groups}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stricter_provider_settings_end_sessions_and_demote() {
+    let f = Fixture::new().await;
+    f.update_provider(json!({"roles": ["member=/it"]})).await;
+    for (settings, status, role) in [
+        (json!({"roles": ["member=/it", "auditor=/audit"]}), 200, "member"),
+        (json!({"allowedGroups": ["/it"]}), 401, "member"),
+        (json!({"allowedGroups": ["/it", "/dev"]}), 200, "member"),
+        (json!({"roles": ["member=/dev"]}), 401, "basic"),
+        (json!({"requiredClaims": ["hd=example.com"]}), 401, "basic"),
+    ] {
+        let ada = log_in(&f, json!(["/it"])).await.unwrap();
+        f.update_provider(settings.clone()).await;
+        assert_eq!(ada.get("/me").await.status, status, "{settings}");
+        assert_eq!(standing(&f.admin(), "ada").await, role, "{settings}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_creates_a_deleted_user_again_unless_the_user_was_disabled() {
+    let f = Fixture::new().await;
+    f.login("ada-id").await.unwrap();
+    for (disabled, outcome) in [(false, "ada"), (true, "user_disabled")] {
+        f.admin().patch(ADA, json!({"disabled": disabled})).await.expect(200);
+        f.admin().delete(ADA).await.expect(204);
+        assert_eq!(f.outcome("ada-id").await, outcome);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_administrator_ends_sessions_by_the_login_name_or_the_name_at_the_provider() {
+    let f = Fixture::new().await;
+    let member = f.admin().api_key("acme", "ci", "member").await;
+    for name in ["ada", "Ada@example.com"] {
+        let ada = log_in(&f, json!([])).await.unwrap();
+        assert_eq!(standing(&f.admin(), name).await, "basic");
+        let path = format!("{USERS}/{name}/sessions");
+        member.delete(&path).await.problem(403, "forbidden");
+        ada.get("/me").await.expect(200);
+        f.admin().delete(&path).await.expect(204);
+        ada.get("/me").await.expect(401);
+        ada.post("/auth/refresh", json!({"refreshToken": ada.refresh})).await.expect(401);
+    }
+    f.admin().get(&format!("{USERS}/ada@example.org")).await.problem(404, "user_not_found");
+}
