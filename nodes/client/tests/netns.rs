@@ -8,6 +8,7 @@
 //! Needs root, iproute2 and ping (iputils-ping). If any is missing, the tests report that and pass.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod host_guard;
 mod namespaces;
 mod reject_routes;
 mod web_page;

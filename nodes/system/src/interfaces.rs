@@ -142,6 +142,12 @@ impl Interfaces {
         self.addresses.iter().any(|found| found.net.addr() == address)
     }
 
+    /// The interfaces that have this address.
+    pub fn names_with(&self, address: IpAddr) -> BTreeSet<String> {
+        let owners = self.addresses.iter().filter(|found| found.net.addr() == address);
+        owners.map(|found| found.interface.clone()).collect()
+    }
+
     /// This machine's next-hop routers, excluding those behind `ifname`.
     pub fn routers(&self, ifname: &str) -> Vec<IpAddr> {
         let through = self.routers.iter().filter(|(interface, _)| interface != ifname);

@@ -7,10 +7,12 @@ pub const DUPLICATE_IDENTITY: &str = "duplicate_identity";
 pub const FORWARDING_BLOCKED: &str = "forwarding_blocked";
 pub const GATEWAY_OTHER_KEY: &str = "gateway_other_key";
 pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
+pub const HOST_UNPROTECTED: &str = "host_unprotected";
 pub const IPV6_OFF: &str = "ipv6_off";
 pub const NETWORK_DOWN: &str = "network_down";
 pub const NODE_OFFLINE: &str = "node_offline";
 pub const PORT_TAKEN: &str = "port_taken";
+pub const ROUTE_SHADOWED: &str = "route_shadowed";
 pub const RULES_UNENFORCED: &str = "rules_unenforced";
 pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
 pub const TUNNEL_DOWN: &str = "tunnel_down";
@@ -191,6 +193,22 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "IPv6 disabled",
         meaning: "IPv6 is disabled on the machine, so its name resolves to IPv4 only.",
         remedy: "Enable IPv6 on the machine if you need it.",
+    },
+    FaultKind {
+        code: HOST_UNPROTECTED,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Host unprotected",
+        meaning: "`cvland` cannot install its nftables rules, so hosts of the local network can reach the machine's CVLAN addresses.",
+        remedy: "Install nftables on the machine. The detail names any other cause.",
+    },
+    FaultKind {
+        code: ROUTE_SHADOWED,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Route shadowed",
+        meaning: "A local network or another VPN takes the machine's packets for a prefix of the CVLAN.",
+        remedy: "Run `cvlancli status` on the machine, which names the prefix and the remedy.",
     },
     FaultKind {
         code: BACKUP_DNS_DOWN,

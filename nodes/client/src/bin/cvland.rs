@@ -4,7 +4,9 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
 use cvlan_base::version;
-use cvlan_client::cvland::{Daemon, RunMark, SearchMode, remove_dns_guard, serve, watchdog};
+use cvlan_client::cvland::{
+    Daemon, RunMark, SearchMode, remove_dns_guard, remove_host_guard, serve, watchdog,
+};
 use cvlan_client::names_mode::NamesMode;
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
 use cvlan_link::settings::List;
@@ -91,6 +93,10 @@ struct Args {
     /// such as `db` only with one
     #[arg(long, env = "CVLAN_SEARCH", value_name = "WHEN", value_enum, default_value_t)]
     search: SearchMode,
+    /// Comma-separated interfaces that may carry the CVLAN's packets outside the tunnel, without
+    /// access rules. A name may end in `*`
+    #[arg(long, env = "CVLAN_TRUSTED_INTERFACES", value_name = "NAMES")]
+    trusted_interfaces: Vec<List<InterfacePattern>>,
     /// Remove the routing rules that a killed cvland with this --ifname and --listen-port has
     /// left, and exit
     #[arg(long)]
@@ -123,6 +129,18 @@ struct Args {
     /// variable [default: HTTPS_PROXY, except for hosts in NO_PROXY]
     #[arg(long, env = "CVLAN_PROXY", hide_env_values = true, value_name = "URL")]
     proxy: Option<String>,
+}
+
+/// An interface name, which may end in a wildcard.
+#[derive(Clone)]
+struct InterfacePattern(String);
+
+impl std::str::FromStr for InterfacePattern {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse_ifname(text).map(Self).map_err(|error| error.to_string())
+    }
 }
 
 fn parse_ifname(name: &str) -> Result<String> {
@@ -165,6 +183,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
     if args.clean_up {
         remove_dns_guard(args.listen_port).await;
+        remove_host_guard(args.listen_port).await;
         purge_rules(&args.ifname, args.listen_port).context("cannot remove the routing rules")?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -185,11 +204,11 @@ async fn run(args: &Args) -> Result<ExitCode> {
     if let Some(port) = port {
         tokio::spawn(cvland.connector(port).run());
     }
-    let mut dns_tasks = match args.userspace {
+    let mut tasks = match args.userspace {
         true => JoinSet::new(),
         false => cvland.start_dns(args.names).context("cannot start the DNS server")?,
     };
-    dns_tasks.spawn(cvland.start_exit_dns());
+    tasks.spawn(cvland.start_exit_dns());
     let forwarder: Pin<Box<dyn Future<Output = ()> + Send>> = match userspace {
         Some((stack, publisher)) => {
             start_proxy(&mut cvland, args.proxy_listen, published(), stack, publisher).await?;
@@ -198,6 +217,11 @@ async fn run(args: &Args) -> Result<ExitCode> {
         None => Box::pin(cvland.forwarder().run()),
     };
     let listener = local::listen(&args.socket).context("--socket")?;
+    if !args.userspace {
+        let trusted = args.trusted_interfaces.iter().flat_map(|list| &list.0);
+        let guard = cvland.start_host_guard(trusted.map(|name| name.0.clone()).collect()).await;
+        tasks.spawn(guard.run());
+    }
     tracing::info!(
         %ifname,
         port = args.listen_port,
@@ -224,7 +248,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     serve::serve(cvland, listener, ifname, run_mark, shutdown).await;
     // The forwarder removes its nft rules on shutdown.
     let _ = forwarder.await;
-    dns_tasks.join_all().await;
+    tasks.join_all().await;
     let _ = std::fs::remove_file(&args.socket);
     anyhow::ensure!(!is_network_lost, "{NETWORK_GONE}");
     tracing::info!("ended");

@@ -3,8 +3,8 @@
 use super::Shared;
 use super::gateway_reachability::GatewayReach;
 use cvlan_base::fault::{
-    CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, IPV6_OFF, NETWORK_DOWN, TUNNEL_DOWN, new_fault,
-    rules_unenforced,
+    CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, NETWORK_DOWN,
+    ROUTE_SHADOWED, TUNNEL_DOWN, new_fault, rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
@@ -103,10 +103,13 @@ pub(crate) async fn watch(
     }
 }
 
-/// The fault for a warning about networks behind this machine, or about a full connection table.
+/// The fault for a warning that administrators need to see.
 fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     let code = match warning.code.as_str() {
         CONNECTIONS_EXHAUSTED => CONNECTIONS_EXHAUSTED,
+        HOST_UNPROTECTED | ROUTE_SHADOWED => {
+            return Some(new_fault(&warning.code, &warning.detail));
+        }
         _ if warning.networks.is_empty() => return None,
         "network_down" | "network_unreachable" => NETWORK_DOWN,
         _ => FORWARDING_BLOCKED,
@@ -227,6 +230,10 @@ mod tests {
             ..Warning::default()
         };
         assert_eq!(fault_of(&warning("network_is_own", "")), None);
+        for code in [HOST_UNPROTECTED, ROUTE_SHADOWED] {
+            let networks = fault_of(&warning(code, "")).unwrap().networks;
+            assert_eq!(cvlan_base::fault::severity_of(&networks).as_str(), "warning");
+        }
         let down = fault_of(&warning("network_unreachable", "10.1.0.0/24")).unwrap();
         let blocked = fault_of(&warning("firewall_drops", "10.1.0.0/24")).unwrap();
         assert_eq!([&*down.code, &*blocked.code], ["network_down", "forwarding_blocked"]);

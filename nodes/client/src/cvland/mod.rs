@@ -12,6 +12,7 @@ mod dns;
 mod exit_dns;
 mod files;
 mod forward;
+mod host_guard;
 mod networks;
 mod proof;
 mod relay;
@@ -42,6 +43,7 @@ use x25519_dalek::{PublicKey, StaticSecret};
 pub use dns::SearchMode;
 pub use exit_dns::remove_dns_guard;
 pub use forward::{Forwarder, ForwardingRefusal};
+pub use host_guard::{HostGuard, remove_host_guard};
 pub use relay::Connector;
 pub use run_mark::RunMark;
 
@@ -50,6 +52,7 @@ use dns::Dns;
 use exit_dns::ExitDnsState;
 use files::{ConfigFile, SavedState};
 use forward::{CounterRequests, Forwarding};
+use host_guard::HostGuardHandle;
 use relay::Relays;
 use routes::{ByRouter, by_router, prefix_table};
 
@@ -98,6 +101,7 @@ pub struct Daemon<T> {
     /// The DNS names of the controllers and of the control daemon's proxy.
     control_names: Vec<String>,
     exit_dns: Option<ExitDnsState>,
+    host_guard: HostGuardHandle,
     /// Replaces the TUN device in userspace mode.
     proxy: Option<SocketAddr>,
     stack: Option<Arc<Stack>>,
@@ -178,6 +182,7 @@ impl<T: Tunnel> Daemon<T> {
             controllers,
             control_names,
             exit_dns: None,
+            host_guard: HostGuardHandle::default(),
             proxy: None,
             stack: None,
             tunnel,
@@ -225,13 +230,15 @@ impl<T: Tunnel> Daemon<T> {
     /// Handles a request. [`Reply::Done`] means that the change is applied and, except for peer
     /// endpoints, durable.
     pub async fn handle(&mut self, request: Request, now: Instant) -> Reply {
-        match request {
+        let reply = match request {
             Request::Status(query) => Reply::Status(Box::new(self.status(query).await)),
             Request::Prove(challenge) => self.prove(&challenge),
             Request::Configure(config) => to_reply(self.apply_config(*config, now).await),
             Request::Down(()) => to_reply(self.down().await),
             Request::Query(_) => Reply::unknown(),
-        }
+        };
+        self.update_host_guard();
+        reply
     }
 
     /// Applies a full configuration, or a delta to the running one.
@@ -373,6 +380,7 @@ impl<T: Tunnel> Daemon<T> {
     pub async fn tick(&mut self, now: Instant) -> Duration {
         self.update_forwarding();
         self.update_exit_dns();
+        self.update_host_guard();
         self.save_endpoints_if_due(now);
         let backoff = self
             .retry_at

@@ -13,6 +13,7 @@ mod hosts;
 mod interfaces;
 mod netlink;
 mod nft;
+mod nft_watch;
 pub mod resolved;
 mod routing;
 mod search_list;
@@ -33,6 +34,7 @@ pub use interfaces::{
 };
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable};
+pub use nft_watch::{RuleLoss, TableWatch};
 pub use routing::{DeviceRouting, MARK, purge_rules, release_rules};
 pub use search_list::search_domains;
 pub use tcp_sockets::tcp_connections;

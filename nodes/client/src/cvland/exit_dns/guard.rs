@@ -6,18 +6,17 @@
 //!   `cvland`, but stop blocking after a crash, a purge or a rollback.
 //! - UDP queries for the control plane's names always pass, also without `cvland`.
 
-use crate::cvland::forward::delete_table_script;
+use crate::cvland::forward::remove_table;
 use cvlan_link::local::Warning;
 use cvlan_system::dns_capture::UNCAPTURED_MARK;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
-use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter};
+use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter, TableWatch};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 const LEASE_S: u64 = 15;
-/// Each renewal also restores the rules after a firewall restart.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// Offset of QNAME from the start of the UDP header (RFC 1035, 4.1).
 const QNAME_OFFSET: usize = 8 + 12;
@@ -42,12 +41,13 @@ impl Guard {
     /// Runs until the sender of `desired` is dropped. Its last value stays in force for one lease.
     pub async fn run(self, mut desired: watch::Receiver<Guarded>) {
         let (mut network, mut is_running) = (Watch::new(), true);
+        let table = TableWatch::new(self.table.name());
         loop {
             let names = desired.borrow_and_update().clone();
             if let Some(names) = &names {
                 self.report(self.renew(names).await.err());
             } else {
-                remove(&self.table).await;
+                remove_table(&self.table).await;
                 self.report(None);
             }
             if !is_running {
@@ -56,6 +56,7 @@ impl Guard {
             tokio::select! {
                 changed = desired.changed() => is_running = changed.is_ok(),
                 () = network.changed(), if names.is_some() => {}
+                _ = table.rules_lost(), if names.is_some() => {}
                 () = sleep(RENEW_INTERVAL), if names.is_some() => {}
             }
         }
@@ -86,19 +87,11 @@ impl Guard {
 
 /// Removes the table that a killed daemon with this UDP port has left.
 pub async fn remove_dns_guard(port: u16) {
-    remove(&table(port)).await;
+    remove_table(&table(port)).await;
 }
 
 fn table(port: u16) -> FilterTable {
     FilterTable::new(format!("cvlan-dns-{port}"))
-}
-
-async fn remove(table: &FilterTable) {
-    if table.rules().await.is_ok()
-        && let Err(error) = table.apply(&delete_table_script(table.name())).await
-    {
-        tracing::warn!("cannot remove the table {}: {error}", table.name());
-    }
 }
 
 /// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.

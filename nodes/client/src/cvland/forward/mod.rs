@@ -28,13 +28,13 @@ use cvlan_system::interfaces::{
 };
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
-    Families, FilterError, FilterTable, PacketFilter, forwarding_set, is_forwarding,
-    is_forwarding_from,
+    Families, FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, forwarding_set,
+    is_forwarding, is_forwarding_from,
 };
 use firewall_drops::FirewallDrops;
 use ipnet::IpNet;
 use lost_networks::LostNetwork;
-use rules::{SWITCHED_ON, ordered, rules};
+use rules::{SWITCHED_ON, delete_table_script, ordered, rules};
 use silent_networks::{ATTEMPT_TTL_S, SilentNetworks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -45,9 +45,8 @@ use tokio::time::sleep;
 
 pub(super) use counter_request::CounterRequests;
 pub use refusal::ForwardingRefusal;
-pub(super) use rules::delete_table_script;
 
-/// Interval between rule checks. A firewall restart removes the rules of other programs.
+/// Interval between rule checks. They find the changes that [`TableWatch`] does not report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between counter checks, which cost nothing while there is no traffic.
 const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -153,6 +152,7 @@ impl Forwarder {
             self.rules = Some(Rules { script: String::new(), listing: String::new() });
         }
         let mut watch = Watch::new();
+        let table = TableWatch::new(self.filter.name());
         loop {
             let desired = self.desired.borrow_and_update().clone();
             let (idle, now) = (desired.networks.is_empty(), Instant::now());
@@ -173,6 +173,10 @@ impl Forwarder {
             tokio::select! {
                 changed = changed.changed() => if changed.is_err() { break },
                 () = watch.changed(), if !is_dormant => {}
+                loss = table.rules_lost(), if !idle => if loss == RuleLoss::Certain {
+                    // This takes effect at once, whereas `nft` has to start first.
+                    self.disable_forwarding(|_| true);
+                },
                 () = sleep(CHECK_INTERVAL), if !is_dormant => {}
                 () = self.watch_packets(&desired), if !idle => {}
             }
@@ -455,6 +459,15 @@ impl Forwarder {
                 Err(error) => tracing::warn!("cannot remove the table {table}: {error}"),
             }
         }
+    }
+}
+
+/// Removes a table if it exists.
+pub(super) async fn remove_table(table: &FilterTable) {
+    if table.rules().await.is_ok()
+        && let Err(error) = table.apply(&delete_table_script(table.name())).await
+    {
+        tracing::warn!("cannot remove the table {}: {error}", table.name());
     }
 }
 

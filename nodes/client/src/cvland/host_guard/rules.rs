@@ -1,0 +1,92 @@
+//! Renders the rules of the host guard. No I/O.
+//!
+//! The rules are stateless, because one `ct` expression would make the kernel track all connections of the host.
+
+use cvlan_system::interfaces::Interfaces;
+use ipnet::IpNet;
+use std::net::IpAddr;
+
+/// The interfaces of Calico and Cilium. Their pods are on no bridge.
+const POD_INTERFACES: [&str; 3] = ["cali*", "lxc*", "cilium_*"];
+
+/// The part of the daemon's state that the rules depend on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct GuardedState {
+    /// This machine's CVLAN addresses; empty while it is in no CVLAN.
+    pub addresses: Vec<IpAddr>,
+    /// The subnets whose hosts may connect to the CVLAN through this machine.
+    pub inbound: Vec<IpNet>,
+}
+
+pub(super) struct GuardRules<'a> {
+    pub ifname: &'a str,
+    /// The interfaces that the administrator exempts.
+    pub trusted: &'a [String],
+    pub state: &'a GuardedState,
+    pub interfaces: &'a Interfaces,
+}
+
+impl GuardRules<'_> {
+    /// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.
+    pub fn script(&self, table: &str) -> String {
+        let chains = [
+            chain("from_outside", &self.outside_rules()),
+            chain("prerouting", &self.prerouting_rules()),
+        ];
+        format!(
+            "add table inet {table}\nflush table inet {table}\ntable inet {table} {{\n{}}}\n",
+            chains.concat()
+        )
+    }
+
+    /// The hook precedes destination NAT, so it also covers the published ports of containers.
+    fn prerouting_rules(&self) -> Vec<String> {
+        let mut rules = vec!["type filter hook prerouting priority -310;".to_owned()];
+        rules.extend(accept_on("iifname", [self.ifname, "lo"]));
+        for address in &self.state.addresses {
+            rules.push(format!("{} daddr {address} jump from_outside", family(*address)));
+        }
+        rules
+    }
+
+    fn outside_rules(&self) -> Vec<String> {
+        let bridges = self.interfaces.container_networks().into_iter().map(|(name, _)| name);
+        let mut rules = accept_on("iifname", bridges);
+        rules.extend(accept_on("iifname", POD_INTERFACES));
+        rules.extend(accept_on("iifname", self.trusted));
+
+        // An overlapping network may have given the machine the same address.
+        for address in &self.state.addresses {
+            let mut owners = self.interfaces.names_with(*address);
+            owners.remove(self.ifname);
+            rules.extend(accept_on(
+                &format!("{} daddr {address} iifname", family(*address)),
+                owners,
+            ));
+        }
+        for subnet in &self.state.inbound {
+            let selector = format!("{} saddr {subnet} iifname", family(subnet.addr()));
+            rules.extend(accept_on(
+                &selector,
+                self.interfaces.egress_interfaces(subnet, self.ifname),
+            ));
+        }
+
+        rules.push("counter drop".to_owned());
+        rules
+    }
+}
+
+fn chain(name: &str, rules: &[String]) -> String {
+    format!("  chain {name} {{\n    {}\n  }}\n", rules.join("\n    "))
+}
+
+fn accept_on(selector: &str, names: impl IntoIterator<Item: AsRef<str>>) -> Vec<String> {
+    // nft has no escape for these characters.
+    let names = names.into_iter().filter(|name| !name.as_ref().contains(['"', '\\']));
+    names.map(|name| format!("{selector} \"{}\" accept", name.as_ref())).collect()
+}
+
+fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv6() { "ip6" } else { "ip" }
+}

@@ -1,0 +1,69 @@
+//! Private traffic uses the tunnel or fails, whatever the local network and other programs do.
+
+use crate::namespaces::{Netns, ip, tool, wait_for};
+use crate::{Lan, connected_with_clocks, routed};
+use cvlan_link::local::{Request, StatusQuery};
+use cvlan_testkit::skip;
+
+fn output(netns: &Netns, line: &str) -> String {
+    let output = netns.command("sh").args(["-ec", line]).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn has_nft() -> bool {
+    let is_installed = tool("nft", &["--version"]);
+    if !is_installed {
+        skip("nft is missing (apt-get install nftables)");
+    }
+    is_installed
+}
+
+/// The daemon's clocks stand still, so only the kernel's notification can bring the rules back.
+#[test]
+fn cvlan_addresses_are_closed_to_the_lan_also_after_a_firewall_reload() {
+    if !has_nft() {
+        return;
+    }
+    let Some((a, b, daemon_a, daemon_b, clocks)) = connected_with_clocks() else { return };
+    let lan = Lan::new(&a.netns);
+    lan.join("192.168.7.1/24");
+    lan.join("fd07::1/64");
+    lan.others(&["192.168.7.9/24", "fd07::9/64"]);
+    ip(&format!("-n {} route add 10.77.0.1 via 192.168.7.1", lan.there.0));
+    ip(&format!("-n {} route add fd77::1 via fd07::1", lan.there.0));
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    let addresses = ["10.77.0.1", "fd77::1"];
+    let ruleset = || output(&a.netns, "nft list ruleset");
+    // The daemon schedules a tick after it has replied. A second request shows that it has done so.
+    let tick = || {
+        daemon_a.request(Request::Status(StatusQuery { without_peers: true }));
+        clocks.add(1, 1);
+    };
+
+    let inbound = ["192.168.7.0/24 inbound", "fd07::/64 inbound"];
+    daemon_a.apply_config(routed(&a, &peer, (&[], &inbound), false));
+    tick();
+    for address in addresses {
+        lan.there.wait_until_reachable(address);
+    }
+
+    daemon_a.apply_config(routed(&a, &peer, (&[], &["192.168.7.0/24"]), false));
+    tick();
+    wait_for("the exceptions are gone", || !ruleset().contains("saddr fd07::/64"));
+    for reload in ["true", "nft flush ruleset", "nft flush ruleset"] {
+        output(&a.netns, reload);
+        for rule in ["jump from_outside", "masquerade"] {
+            wait_for(rule, || ruleset().contains(rule));
+        }
+        for address in addresses {
+            assert!(!lan.there.pings(address), "{address} after {reload}");
+            a.netns.wait_until_reachable(address);
+        }
+        lan.there.wait_until_reachable("192.168.7.1");
+    }
+
+    daemon_a.request(Request::Down(()));
+    tick();
+    wait_for("no table is left", || ruleset().is_empty());
+}
