@@ -62,6 +62,14 @@ impl RoutingPlan {
     }
 }
 
+/// A route of the plan that has no effect, because another program's rule comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ShadowedRoute {
+    pub prefix: IpNet,
+    /// The priority of that rule.
+    pub priority: u32,
+}
+
 /// The system rejected an address for the device. All other errors are only logged.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot add address {address} to {ifname}: {source}")]
@@ -79,6 +87,9 @@ pub trait Routing: Sized {
 
     /// Applies a new plan, or restores missing parts of the current one.
     fn set(&mut self, plan: RoutingPlan) -> Result<(), AddressRefused>;
+
+    /// Tests the plan's effect. Returns at most one route for each address family.
+    fn find_shadowed(&self) -> Vec<ShadowedRoute>;
 }
 
 #[cfg(test)]

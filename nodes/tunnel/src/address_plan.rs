@@ -17,8 +17,9 @@
 //! the network. Such a network is assumed to cover the whole range.
 
 use crate::{HostNetwork, PrefixAction, PrefixTable};
+use cvlan_base::fault::ROUTE_SHADOWED;
 use cvlan_base::net::internet::{host_local_ranges, is_on_internet};
-use cvlan_system::routing::{RouteTarget, RoutingPlan};
+use cvlan_system::routing::{RouteTarget, RoutingPlan, ShadowedRoute};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -61,6 +62,8 @@ pub enum Conflict {
         /// The address of a router, name server or controller.
         address: IpAddr,
     },
+    /// Another program routes a prefix of the CVLAN.
+    Shadowed(ShadowedRoute),
 }
 
 impl Conflict {
@@ -72,6 +75,7 @@ impl Conflict {
             Conflict::Own(_) => "own_address_needed",
             Conflict::Network { .. } => "network_is_own",
             Conflict::Needed { .. } => "network_address_needed",
+            Conflict::Shadowed(_) => ROUTE_SHADOWED,
         }
     }
 }
@@ -84,6 +88,11 @@ impl fmt::Display for Conflict {
                 "the CVLAN's range {range} overlaps this machine's local network {network}: a \
                  local host with the same address as a CVLAN machine is unreachable; give the \
                  CVLAN another range"
+            ),
+            Conflict::Shadowed(ShadowedRoute { prefix, priority }) => write!(
+                f,
+                "routing rule {priority} of another program diverts the packets for {prefix} from \
+                 the tunnel; find it with `ip rule` or `ip -6 rule`, and give it a priority above 5183"
             ),
             Conflict::Peer(address) => write!(
                 f,

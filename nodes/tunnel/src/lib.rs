@@ -75,8 +75,9 @@ mod reachability;
 mod source_address;
 mod wireguard;
 
-use cvlan_system::routing::AddressRefused;
+use cvlan_system::routing::{AddressRefused, RouteTarget};
 use ipnet::IpNet;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -367,6 +368,11 @@ pub trait Tunnel: Send {
 
     /// Addresses in which the CVLAN overlaps the machine's own networks.
     fn conflicts(&self) -> Vec<Conflict>;
+
+    /// The routes for the CVLAN's ranges and subnets, with their exceptions.
+    fn routes(&self) -> Arc<BTreeMap<IpNet, RouteTarget>> {
+        Arc::default()
+    }
 
     /// Sets the active offloads, within those that the device's settings allow.
     fn offloads_set(&mut self, offloads: Offloads) {

@@ -15,7 +15,9 @@ use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
     Patch, Peer, PeerStats, PrefixAction, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
-use cvlan_system::routing::{DeviceRouting, MARK, Routing, RoutingPlan, release_rules};
+use cvlan_system::routing::{
+    DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
+};
 use cvlan_system::tun_device::{Tun, TunDevice};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -90,6 +92,7 @@ struct Running {
     /// As configured.
     addresses: Vec<IpNet>,
     conflicts: Vec<Conflict>,
+    routes: Arc<BTreeMap<IpNet, RouteTarget>>,
     /// Some peers have host routes, so a new peer requires a new plan.
     has_per_peer_routes: bool,
     host_network: HostNetwork,
@@ -179,6 +182,7 @@ impl WireGuard {
                 routing,
                 addresses,
                 conflicts,
+                routes: Arc::default(),
                 has_per_peer_routes: false,
                 host_network,
                 prefixes: self.prefixes.clone(),
@@ -281,6 +285,10 @@ impl Tunnel for WireGuard {
 
     fn conflicts(&self) -> Vec<Conflict> {
         self.running.as_ref().map(|running| running.conflicts.clone()).unwrap_or_default()
+    }
+
+    fn routes(&self) -> Arc<BTreeMap<IpNet, RouteTarget>> {
+        self.running.as_ref().map(|running| running.routes.clone()).unwrap_or_default()
     }
 
     fn offloads_set(&mut self, offloads: Offloads) {
@@ -463,17 +471,21 @@ impl Running {
             &self.prefixes,
             &self.host_network,
         );
-        for conflict in plan.conflicts.iter().filter(|c| !self.conflicts.contains(c)) {
-            tracing::warn!("{conflict}");
-        }
         self.searches.tunnels_set(plan.tunneled_networks(&self.host_network));
         (self.needs_repair, self.has_per_peer_routes) = (false, plan.has_per_peer_routes());
-        self.conflicts = plan.conflicts;
+        let known = std::mem::replace(&mut self.conflicts, plan.conflicts);
+        self.routes = Arc::new(plan.routing.routes.clone());
         match &mut self.routing {
-            HostRouting::Kernel(routing) => routing.set(plan.routing)?,
+            HostRouting::Kernel(routing) => {
+                routing.set(plan.routing)?;
+                self.conflicts.extend(routing.find_shadowed().into_iter().map(Conflict::Shadowed));
+            }
             HostRouting::User(stack) => {
                 stack.set_routing(plan.routing, &self.host_network.networks)
             }
+        }
+        for conflict in self.conflicts.iter().filter(|conflict| !known.contains(conflict)) {
+            tracing::warn!("{conflict}");
         }
         Ok(())
     }

@@ -380,7 +380,6 @@ impl<T: Tunnel> Daemon<T> {
     pub async fn tick(&mut self, now: Instant) -> Duration {
         self.update_forwarding();
         self.update_exit_dns();
-        self.update_host_guard();
         self.save_endpoints_if_due(now);
         let backoff = self
             .retry_at
@@ -405,7 +404,9 @@ impl<T: Tunnel> Daemon<T> {
         }
         self.update_dns();
         let until_rule_expiry = self.update_filter();
-        self.tunnel.tick(now).await.min(until_rule_expiry)
+        let until_tick = self.tunnel.tick(now).await;
+        self.update_host_guard();
+        until_tick.min(until_rule_expiry)
     }
 
     /// Handles a resume from suspend.

@@ -121,6 +121,7 @@ fn warning(conflict: &Conflict) -> Warning {
         Conflict::Peer(address) => Some(address.to_string()),
         Conflict::Range { .. }
         | Conflict::Own(_)
+        | Conflict::Shadowed(_)
         | Conflict::Network { .. }
         | Conflict::Needed { .. } => None,
     };

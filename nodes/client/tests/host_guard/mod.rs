@@ -1,7 +1,7 @@
 //! Private traffic uses the tunnel or fails, whatever the local network and other programs do.
 
 use crate::namespaces::{Netns, ip, tool, wait_for};
-use crate::{Lan, connected_with_clocks, routed};
+use crate::{Lan, connected, connected_with_clocks, device, routed};
 use cvlan_link::local::{Request, StatusQuery};
 use cvlan_testkit::skip;
 
@@ -66,4 +66,41 @@ fn cvlan_addresses_are_closed_to_the_lan_also_after_a_firewall_reload() {
     daemon_a.request(Request::Down(()));
     tick();
     wait_for("no table is left", || ruleset().is_empty());
+}
+
+#[test]
+fn a_second_vpn_gets_no_packet_for_a_routed_subnet() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&["192.168.7.0/24", "fd07::/64"], &[]), false));
+    let run = |line: &str| output(&a.netns, line);
+    run("ip tuntap add vpn mode tun; ip link set vpn up");
+    run("ip addr add 10.8.0.2/24 dev vpn; ip addr add fd08::2/64 dev vpn nodad");
+    let is_reported = || {
+        let warnings = daemon_a.status().warnings;
+        warnings.iter().any(|it| it.code == "route_shadowed" && it.detail.contains("rule 100 "))
+    };
+    let can_send = |to: &str| {
+        let line = format!("echo >/dev/udp/{to}/9");
+        a.netns.command("bash").args(["-c", &line]).output().unwrap().status.success()
+    };
+
+    for (ip, private, public) in
+        [("ip -4", "192.168.7.9", "203.0.113.9"), ("ip -6", "fd07::9", "2001:db8::9")]
+    {
+        // The commands of wg-quick.
+        run(&format!("{ip} route add default dev vpn table 777"));
+        run(&format!("{ip} rule add not fwmark 777 table 777"));
+        run(&format!("{ip} rule add table main suppress_prefixlength 0"));
+        wait_for("the subnet has precedence", || device(&a.netns, private) == "cvlan0");
+        assert_eq!(device(&a.netns, public), "vpn");
+        assert_eq!(device(&a.netns, "192.0.2.2"), "veth");
+
+        run(&format!("{ip} rule add priority 100 table 777"));
+        wait_for("status names the rule", is_reported);
+        wait_for("the packets are dropped", || !can_send(private));
+        assert!(can_send(public));
+        run(&format!("{ip} rule delete priority 100"));
+        wait_for("the warning ends", || !is_reported());
+    }
 }

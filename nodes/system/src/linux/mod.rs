@@ -8,6 +8,7 @@ use tokio::io::unix::AsyncFd;
 mod dns_device;
 mod dns_rules;
 mod file_watch;
+mod foreign_rules;
 mod forwarding;
 mod hosts;
 mod interfaces;

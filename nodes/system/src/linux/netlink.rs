@@ -11,7 +11,7 @@ use netlink_packet_core::{
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use netlink_packet_route::link::{LinkFlags, LinkMessage};
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::rule::{
     RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
@@ -248,6 +248,25 @@ impl Netlink {
         Ok(routes.flatten().find_map(source))
     }
 
+    /// The table that routes a program's packets for `to`, if they leave by another interface than `device`.
+    pub fn table_bypassing(&self, device: u32, to: IpAddr) -> Option<u32> {
+        let mut message = RouteMessage::default();
+        message.header.address_family = family(to.is_ipv6());
+        message.header.destination_prefix_length = IpNet::from(to).prefix_len();
+        // IPv6 always reports the table, and rejects this flag.
+        message.header.flags.set(RouteFlags::LookupTable, to.is_ipv4());
+        message.attributes.push(RouteAttribute::Destination(to.into()));
+        self.send(Message::GetRoute(message), NLM_F_ACK).ok()?;
+
+        let Message::NewRoute(route) = self.read_replies().ok()?.pop()? else { return None };
+        let is_bypassing = route.header.kind == RouteType::Unicast
+            && !route.attributes.contains(&RouteAttribute::Oif(device));
+        route.attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Table(table) if is_bypassing => Some(*table),
+            _ => None,
+        })
+    }
+
     /// Adds a rule for one family. Succeeds if it already exists.
     pub fn rule_add(&self, rule: &Rule, ipv6: bool) -> io::Result<()> {
         self.rule_create(rule, ipv6).map(drop)
@@ -270,7 +289,7 @@ impl Netlink {
         has_changed(removed, io::ErrorKind::NotFound)
     }
 
-    fn dump_rules(&self, ipv6: bool) -> io::Result<Vec<RuleMessage>> {
+    pub fn dump_rules(&self, ipv6: bool) -> io::Result<Vec<RuleMessage>> {
         let mut message = RuleMessage::default();
         message.header.family = family(ipv6);
         let read_replies = self.dump(Message::GetRule(message))?;

@@ -21,10 +21,11 @@
 //! [`release_rules`]. Older versions empty both tables when they start, so a rollback leaves no stale route.
 
 use super::dns_rules::CaptureRouting;
+use super::foreign_rules;
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
 use super::source_rules;
 use super::sysctls::{Sysctls, sysctl_path};
-use crate::routing::{AddressRefused, RouteTarget, Routing, RoutingPlan};
+use crate::routing::{AddressRefused, RouteTarget, Routing, RoutingPlan, ShadowedRoute};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +91,15 @@ impl Routing for DeviceRouting {
         );
         let result = self.set_sysctls();
         self.log_once("other hosts with the same address may be unreachable", result);
+        let result = for_families(|ipv6| foreign_rules::move_behind(&self.netlink, ipv6));
+        self.log_once("the rules of another VPN take precedence", result);
         Ok(())
+    }
+
+    fn find_shadowed(&self) -> Vec<ShadowedRoute> {
+        let find =
+            |ipv6| foreign_rules::find_shadowed(&self.netlink, self.device, &self.plan, ipv6);
+        [false, true].into_iter().filter_map(find).collect()
     }
 }
 

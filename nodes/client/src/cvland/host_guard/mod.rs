@@ -67,6 +67,7 @@ impl<T: Tunnel> Daemon<T> {
         let desired = GuardedState {
             addresses: addresses.map(IpNet::addr).collect(),
             inbound: inbound.map(|subnet| subnet.network).collect(),
+            routes: self.tunnel.routes(),
         };
         if *self.host_guard.state.borrow() != desired {
             self.host_guard.state.send_replace(desired);

@@ -3,11 +3,16 @@
 //! The rules are stateless, because one `ct` expression would make the kernel track all connections of the host.
 
 use cvlan_system::interfaces::Interfaces;
+use cvlan_system::routing::{MARK, RouteTarget};
 use ipnet::IpNet;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The interfaces of Calico and Cilium. Their pods are on no bridge.
 const POD_INTERFACES: [&str; 3] = ["cali*", "lxc*", "cilium_*"];
+/// The interface type of WireGuard and TUN devices.
+const ARPHRD_NONE: u16 = 65_534;
 
 /// The part of the daemon's state that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +21,7 @@ pub(super) struct GuardedState {
     pub addresses: Vec<IpAddr>,
     /// The subnets whose hosts may connect to the CVLAN through this machine.
     pub inbound: Vec<IpNet>,
+    pub routes: Arc<BTreeMap<IpNet, RouteTarget>>,
 }
 
 pub(super) struct GuardRules<'a> {
@@ -32,6 +38,7 @@ impl GuardRules<'_> {
         let chains = [
             chain("from_outside", &self.outside_rules()),
             chain("prerouting", &self.prerouting_rules()),
+            chain("postrouting", &self.postrouting_rules()),
         ];
         format!(
             "add table inet {table}\nflush table inet {table}\ntable inet {table} {{\n{}}}\n",
@@ -45,6 +52,30 @@ impl GuardRules<'_> {
         rules.extend(accept_on("iifname", [self.ifname, "lo"]));
         for address in &self.state.addresses {
             rules.push(format!("{} daddr {address} jump from_outside", family(*address)));
+        }
+        rules
+    }
+
+    /// Keeps the CVLAN's packets out of another VPN, whatever its routing rules are.
+    fn postrouting_rules(&self) -> Vec<String> {
+        let mut rules = vec![
+            "type filter hook postrouting priority 0;".to_owned(),
+            format!("meta oiftype != {ARPHRD_NONE} accept"),
+            format!("meta mark {MARK:#x} accept"),
+        ];
+        // Two CVLANs of a machine may route the same prefix. Each would otherwise block the other.
+        rules.extend(accept_on("oifname", [self.ifname, "cvlan*"]));
+        rules.extend(accept_on("oifname", self.trusted));
+
+        // One set for each prefix length bounds the number of rules.
+        let mut sets = BTreeMap::<_, Vec<String>>::new();
+        for (prefix, target) in self.state.routes.iter() {
+            let verdict = if *target == RouteTarget::Outside { "accept" } else { "counter drop" };
+            let key = (prefix.prefix_len(), family(prefix.addr()), verdict);
+            sets.entry(key).or_default().push(prefix.to_string());
+        }
+        for ((_, family, verdict), prefixes) in sets.iter().rev() {
+            rules.push(format!("{family} daddr {{ {} }} {verdict}", prefixes.join(", ")));
         }
         rules
     }
