@@ -43,6 +43,10 @@ pub struct RoutingPlan {
     /// Own addresses that conflict with a host that the machine needs. They are local only for
     /// packets received from the tunnel.
     pub yielded: BTreeSet<IpAddr>,
+    /// The machine's addresses on the local networks that `routes` override. Packets from them stay there.
+    pub overridden: BTreeSet<IpNet>,
+    /// Routed subnets that other programs, such as Docker, must not choose for their own networks.
+    pub reserved: BTreeSet<IpNet>,
 }
 
 impl RoutingPlan {

@@ -5,12 +5,12 @@
 //!  no overlap                      the range                 ─► tunnel
 //!  a network inside the range      the range but the network ─► tunnel; peers in the network ─► tunnel
 //!  a network around it, or equal   peers alone               ─► tunnel
-//!  behind a peer                   the network but own ones  ─► tunnel
+//!  behind a peer                   the longer prefix wins; a setting decides between equal ones
 //!  a rejected prefix               the same; the tunnel returns the error, which also ends open connections
 //! ```
 //! - Every peer is reachable, unless its address is that of a router, name server or controller
 //!   that the machine needs. Packets for a peer enter the tunnel or are dropped.
-//! - Routing to all other addresses of the machine's local networks is unchanged.
+//! - Routing to all other addresses of the machine's local networks is unchanged, unless a subnet overrides them.
 //! - An exit node gets internet traffic, but none for ranges that are local to every machine.
 //!
 //! Cloud providers assign addresses with a full-length prefix, which does not reveal the size of
@@ -138,7 +138,7 @@ impl AddressPlan {
         let routed = networks.iter().copied().chain(prefixes.with_action(PrefixAction::Route));
         let routed: BTreeSet<IpNet> = routed.filter(|network| network.prefix_len() > 0).collect();
         for network in &routed {
-            plan.add_subnet(network, own, host);
+            plan.add_routed_subnet(network, own, host);
         }
         // An overlap with a rejected prefix costs the machine nothing, so it is not a conflict.
         let conflicts = plan.conflicts.len();
@@ -206,7 +206,33 @@ impl AddressPlan {
         }
     }
 
-    /// The subnet stays out of the main table: the tunnel's own UDP packets use that table, and a
+    /// Routes the subnet as if the local networks that it overrides did not exist.
+    fn add_routed_subnet(&mut self, subnet: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
+        let is_overridden = |local: &IpNet| {
+            let is_wider = local.prefix_len() < subnet.prefix_len();
+            local.contains(subnet) && (is_wider || host.prefers_routes && !is_host(local))
+        };
+        let mut remaining = host.clone();
+        remaining.networks.retain(|local| !is_overridden(local));
+        let overridden = Vec::from_iter(host.networks.iter().copied().filter(is_overridden));
+        // DHCPv6 assigns single addresses, which must not count as a network of unknown size.
+        remaining.networks.retain(|local| overridden.is_empty() || !is_host(local));
+        self.add_subnet(subnet, ranges, &remaining);
+
+        if self.routing.routes.get(subnet) == Some(&RouteTarget::Tunnel) {
+            for network in overridden {
+                let own = host.networks.iter().map(IpNet::addr).filter(|own| network.contains(own));
+                self.routing
+                    .overridden
+                    .extend(own.flat_map(|own| IpNet::new(own, network.prefix_len())));
+            }
+            if subnet.addr().is_ipv4() {
+                self.routing.reserved.insert(*subnet);
+            }
+        }
+    }
+
+    /// The subnet gets no ordinary route in the main table: the tunnel's own UDP packets use that table, and a
     /// peer's endpoint may be in the subnet.
     fn add_subnet(&mut self, network: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
         let own = overlapping(network, host);
@@ -228,6 +254,13 @@ impl AddressPlan {
             .collect();
         self.conflicts
             .extend(needed.iter().map(|ip| Conflict::Needed { network: *network, address: *ip }));
+        if needed.iter().any(|address| IpNet::from(*address) == *network) {
+            return;
+        }
+        // This replaces the exception that a wider subnet has made for an overridden network.
+        if !ranges.iter().any(|range| range.contains(network)) {
+            self.routing.routes.remove(network);
+        }
         self.routing.routes.entry(*network).or_insert(RouteTarget::Tunnel);
         self.routing.fallback.insert(*network, RouteTarget::Unreachable);
         for outside in own.into_iter().chain(needed.into_iter().map(IpNet::from)) {
@@ -568,7 +601,23 @@ mod tests {
                 "192.168.1.1 192.168.1.9",
                 "network_is_own",
             ),
-            ("192.168.1.0/24", "192.168.0.7/16", "", "", "192.168.1.9", "network_is_own"),
+            ("192.168.1.0/24", "192.168.0.7/16", "", "192.168.1.9", "192.168.2.9", ""),
+            (
+                "fd01::/80",
+                "fd01::7/64 fd01::8/128",
+                "fd01::1",
+                "fd01::9",
+                "fd01::1",
+                "network_address_needed",
+            ),
+            (
+                "192.168.1.1/32",
+                "192.168.1.7/24",
+                "192.168.1.1",
+                "",
+                "192.168.1.1",
+                "network_address_needed",
+            ),
             (
                 "192.168.0.0/16",
                 "192.168.1.7/24",
@@ -618,6 +667,26 @@ mod tests {
             assert_eq!(found.join(" "), conflicts, "{network}, {own}");
             // The tunnel's own packets to a peer in that network do not go into the tunnel.
             assert_eq!(plan.routing.ranges, list("10.20.0.0/24"), "{network}, {own}");
+        }
+    }
+
+    #[test]
+    fn a_setting_decides_between_equal_prefixes() {
+        for (prefers_routes, expected) in
+            [(false, RouteTarget::Outside), (true, RouteTarget::Tunnel)]
+        {
+            let host = HostNetwork {
+                networks: list("192.168.1.7/24"),
+                required: list("192.168.1.1"),
+                prefers_routes,
+                ..HostNetwork::default()
+            };
+            let subnets = list("192.168.0.0/16 192.168.1.0/24").into_iter().collect();
+            let plan =
+                AddressPlan::new(&[], &BTreeSet::new(), &subnets, &PrefixTable::default(), &host);
+            assert_eq!(target(&plan.routing.routes, "192.168.1.9"), expected);
+            assert_eq!(target(&plan.routing.routes, "192.168.1.1"), RouteTarget::Outside);
+            assert_eq!(plan.routing.overridden.len(), usize::from(prefers_routes));
         }
     }
 

@@ -216,6 +216,8 @@ pub struct HostNetwork {
     /// The machine uses an exit node: packets outside its own networks enter the tunnel or are
     /// dropped.
     pub exit: bool,
+    /// A routed subnet overrides a local network with the same prefix.
+    pub prefers_routes: bool,
 }
 
 /// A WireGuard peer.

@@ -5,7 +5,7 @@ use clap::Parser;
 use clap::builder::FalseyValueParser;
 use cvlan_base::version;
 use cvlan_client::cvland::{
-    Daemon, RunMark, SearchMode, remove_dns_guard, remove_host_guard, serve, watchdog,
+    Daemon, OverlapMode, RunMark, SearchMode, remove_dns_guard, remove_host_guard, serve, watchdog,
 };
 use cvlan_client::names_mode::NamesMode;
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
@@ -97,6 +97,9 @@ struct Args {
     /// access rules. A name may end in `*`
     #[arg(long, env = "CVLAN_TRUSTED_INTERFACES", value_name = "NAMES")]
     trusted_interfaces: Vec<List<InterfacePattern>>,
+    /// Which network gets the packets if a local network and a routed subnet have the same prefix
+    #[arg(long, env = "CVLAN_OVERLAP", value_name = "WINNER", value_enum, default_value_t)]
+    overlap: OverlapMode,
     /// Remove the routing rules that a killed cvland with this --ifname and --listen-port has
     /// left, and exit
     #[arg(long)]
@@ -201,6 +204,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
         port = tunnel.relay_port();
         tunnel
     })?;
+    cvland.set_overlap_mode(args.overlap);
     if let Some(port) = port {
         tokio::spawn(cvland.connector(port).run());
     }

@@ -14,6 +14,7 @@ mod files;
 mod forward;
 mod host_guard;
 mod networks;
+mod overlap;
 mod proof;
 mod relay;
 mod routes;
@@ -44,6 +45,7 @@ pub use dns::SearchMode;
 pub use exit_dns::remove_dns_guard;
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use host_guard::{HostGuard, remove_host_guard};
+pub use overlap::OverlapMode;
 pub use relay::Connector;
 pub use run_mark::RunMark;
 
@@ -97,6 +99,8 @@ pub struct Daemon<T> {
     counters: Option<CounterRequests>,
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
+    overlap_mode: OverlapMode,
+    remote_subnets: overlap::RemoteSubnets,
     controllers: Vec<IpAddr>,
     /// The DNS names of the controllers and of the control daemon's proxy.
     control_names: Vec<String>,
@@ -179,6 +183,8 @@ impl<T: Tunnel> Daemon<T> {
             forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
             host_network: HostNetwork::default(),
+            overlap_mode: OverlapMode::default(),
+            remote_subnets: overlap::RemoteSubnets::default(),
             controllers,
             control_names,
             exit_dns: None,
@@ -339,6 +345,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Updates the host's network. Call it before the first tick, because it determines which
     /// endpoint of a peer is tried first.
     pub fn set_host_network(&mut self, host_network: HostNetwork) {
+        self.remote_subnets.retain_local(&host_network.networks);
         self.host_network = host_network;
         match cvlan_system::interfaces::host_addresses() {
             Ok(addresses) => self.access.set_host_addresses(addresses),
@@ -353,6 +360,7 @@ impl<T: Tunnel> Daemon<T> {
         host_network.required.extend(&self.controllers);
         self.remove_own_name_server(&mut host_network);
         host_network.exit = self.routes.exit.is_some();
+        host_network.prefers_routes = self.overlap_mode == OverlapMode::Cvlan;
         self.tunnel.host_network_set(host_network);
     }
 

@@ -27,6 +27,7 @@ impl<T: Tunnel> Daemon<T> {
             true => tunnel::FilterReport::default(),
             false => self.tunnel.filter_report(),
         };
+        let hidden_subnet = self.hidden_subnet_warning(&conflicts).await;
         Status {
             public_key: self.public_key().to_vec(),
             listen_port: self.listen_port.into(),
@@ -38,6 +39,7 @@ impl<T: Tunnel> Daemon<T> {
                 .iter()
                 .map(warning)
                 .chain(faults)
+                .chain(hidden_subnet)
                 .chain(self.ipv6_off())
                 .chain(self.dns.warnings())
                 .chain(self.exit_dns_warning())

@@ -104,3 +104,32 @@ fn a_second_vpn_gets_no_packet_for_a_routed_subnet() {
         wait_for("the warning ends", || !is_reported());
     }
 }
+
+#[test]
+fn a_longer_prefix_overrides_the_lan_whose_hosts_still_get_replies() {
+    let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
+    let lan = Lan::new(&a.netns);
+    lan.join("192.168.7.1/24");
+    lan.join("fd07::1/64");
+    lan.others(&["192.168.7.9/24", "fd07::9/64"]);
+    output(&a.netns, "sysctl -w net.ipv4.conf.all.rp_filter=1");
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&["192.168.7.8/30", "fd07::9/128"], &[]), false));
+    let check = |expected: &str| {
+        for (own, other) in [("192.168.7.1", "192.168.7.9"), ("fd07::1", "fd07::9")] {
+            lan.there.wait_until_reachable(own);
+            wait_for(other, || device(&a.netns, other) == expected);
+        }
+    };
+
+    check("cvlan0");
+    assert!(output(&a.netns, "ip route show scope link").contains("192.168.7.8/30"));
+    daemon_a.kill();
+    check("");
+
+    let daemon_a = a.start();
+    check("cvlan0");
+    daemon_a.request(Request::Down(()));
+    check("lan");
+    assert!(!output(&a.netns, "ip rule; ip -6 rule").contains("5178:"));
+}

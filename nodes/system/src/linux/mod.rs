@@ -15,6 +15,7 @@ mod interfaces;
 mod netlink;
 mod nft;
 mod nft_watch;
+mod reply_rules;
 pub mod resolved;
 mod routing;
 mod search_list;

@@ -38,6 +38,8 @@ const DNS_MARK_MASK: u32 = 0x1074;
 const LOOPBACK: &str = "lo";
 /// Metric that the kernel gives the route of an IPv6 address (`IP6_RT_PRIO_ADDRCONF`).
 const IPV6_METRIC: u32 = 256;
+/// DSCP 63, which is for experiments (RFC 2474, section 6).
+const RESERVATION_TOS: u8 = 0xfc;
 
 /// A connected rtnetlink socket.
 pub(crate) struct Netlink(Socket);
@@ -56,6 +58,8 @@ pub(crate) enum RouteKind {
     To(RouteTarget),
     /// A local route: the address belongs to this machine.
     Local,
+    /// An IPv4 route that other programs see, but that ordinary packets do not match.
+    Reservation,
 }
 
 /// A policy routing rule, which selects a table before the main one.
@@ -422,7 +426,9 @@ fn route_message(device: u32, route: &KernelRoute) -> RouteMessage {
     (header.address_family, header.destination_prefix_length) = (family(ipv6), range.prefix_len());
     header.protocol = RouteProtocol::Kernel;
     (header.kind, header.scope) = match kind {
-        RouteKind::To(RouteTarget::Tunnel) => (RouteType::Unicast, RouteScope::Link),
+        RouteKind::To(RouteTarget::Tunnel) | RouteKind::Reservation => {
+            (RouteType::Unicast, RouteScope::Link)
+        }
         RouteKind::To(RouteTarget::Outside) => (RouteType::Throw, RouteScope::Universe),
         RouteKind::To(RouteTarget::Unreachable) => (RouteType::Unreachable, RouteScope::Universe),
         RouteKind::Local => (RouteType::Local, RouteScope::Host),
@@ -431,8 +437,14 @@ fn route_message(device: u32, route: &KernelRoute) -> RouteMessage {
         RouteAttribute::Table(*table),
         RouteAttribute::Destination(RouteAddress::from(range.network())),
     ];
-    if matches!(kind, RouteKind::To(RouteTarget::Tunnel) | RouteKind::Local) {
+    if matches!(
+        kind,
+        RouteKind::To(RouteTarget::Tunnel) | RouteKind::Local | RouteKind::Reservation
+    ) {
         message.attributes.push(RouteAttribute::Oif(device));
+    }
+    if *kind == RouteKind::Reservation {
+        message.header.tos = RESERVATION_TOS;
     }
     if ipv6 && *table == MAIN {
         message.attributes.push(RouteAttribute::Priority(IPV6_METRIC));

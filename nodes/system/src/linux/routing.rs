@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  rule 5170  DNS queries               ─► see `dns_rules.rs`
+//!  rule 5178  replies to a local network ─► see `reply_rules.rs`
 //!  rule 5179  packets out of the device ─► TABLE_INSIDE: own addresses that also exist elsewhere
 //!             replies to the tunnel     ─► main, for the reverse-path check of peers inside a routed subnet
 //!  rule 5180  all packets               ─► TABLE: the plan's routes
@@ -23,6 +24,7 @@
 use super::dns_rules::CaptureRouting;
 use super::foreign_rules;
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
+use super::reply_rules;
 use super::source_rules;
 use super::sysctls::{Sysctls, sysctl_path};
 use crate::routing::{AddressRefused, RouteTarget, Routing, RoutingPlan, ShadowedRoute};
@@ -75,6 +77,8 @@ impl Routing for DeviceRouting {
         self.addresses_set(&before)?;
         let result = self.sources_set();
         self.log_once("packets of connections whose route was removed may leak", result);
+        let result = reply_rules::set(&self.netlink, &before.overridden, &self.plan.overridden);
+        self.log_once("local hosts inside a routed subnet may get no replies", result);
         // Update the highest-priority table first, so that peer traffic never leaks in between.
         let result = self.routes_set(false).and_then(|()| self.routes_set(true));
         self.log_once("CVLAN traffic may be misrouted", result);
@@ -84,6 +88,8 @@ impl Routing for DeviceRouting {
         self.log_once("internet traffic may bypass the exit node", result);
         let result = self.ranges_set(&before);
         self.log_once("cannot add its route", result);
+        let result = self.set_reservations(&before);
+        self.log_once("Docker may choose a routed subnet for a network", result);
         let result = self.yielded_set(&before);
         self.log_once(
             "an address that the machine needs on another network is delivered locally",
@@ -245,6 +251,20 @@ impl DeviceRouting {
         stale.map(route).try_for_each(|route| self.netlink.route_remove(self.device, &route))
     }
 
+    /// An ordinary route would also take the tunnel's own packets, and those for a controller in the subnet.
+    fn set_reservations(&self, before: &RoutingPlan) -> io::Result<()> {
+        let route = |range: &IpNet| KernelRoute {
+            table: MAIN,
+            range: *range,
+            kind: RouteKind::Reservation,
+        };
+        for stale in before.reserved.difference(&self.plan.reserved) {
+            self.netlink.route_remove(self.device, &route(stale))?;
+        }
+        let mut desired = self.plan.reserved.iter().map(route);
+        desired.try_for_each(|route| self.netlink.route_add(self.device, &route, None))
+    }
+
     fn yielded_set(&self, before: &RoutingPlan) -> io::Result<()> {
         let inside = TABLE_INSIDE + u32::from(self.port);
         let local_route = |table, address: IpAddr| {
@@ -385,7 +405,8 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
         exit_rules_remove(&netlink, ifname, port, ipv6)?;
         source_rules::set(&netlink, source, &BTreeSet::new(), ipv6)?;
         flush_table(&netlink, internet, ipv6)?;
-        flush_table(&netlink, source, ipv6)
+        flush_table(&netlink, source, ipv6)?;
+        reply_rules::release(&netlink, ipv6)
     })?;
     CaptureRouting::new(ifname, port).release()
 }

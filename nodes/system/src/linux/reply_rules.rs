@@ -1,0 +1,45 @@
+//! Keeps packets from the machine's address on a local network on that network, although the CVLAN routes a part of it.
+//!
+//! A neighbour's connection, such as an administrator's SSH session, thus gets its replies. A new connection has no
+//! source address yet, and enters the tunnel.
+
+use super::netlink::{MAIN, Netlink, Rule, RuleSelector};
+use ipnet::IpNet;
+use netlink_packet_route::RouteNetlinkMessage as Message;
+use netlink_packet_route::route::RouteProtocol;
+use netlink_packet_route::rule::RuleAttribute;
+use std::collections::BTreeSet;
+use std::io;
+
+const PRIORITY: u32 = 5178;
+
+/// All tunnels of a machine share these rules. Each one restores those that it needs.
+pub(super) fn set(
+    netlink: &Netlink,
+    before: &BTreeSet<IpNet>,
+    desired: &BTreeSet<IpNet>,
+) -> io::Result<()> {
+    for address in before.difference(desired) {
+        netlink.rule_remove(&rule(address), address.addr().is_ipv6())?;
+    }
+    desired
+        .iter()
+        .try_for_each(|address| netlink.rule_add(&rule(address), address.addr().is_ipv6()))
+}
+
+/// Removes all rules, including those of an earlier process.
+pub(super) fn release(netlink: &Netlink, ipv6: bool) -> io::Result<()> {
+    let own = [RuleAttribute::Priority(PRIORITY), RuleAttribute::Protocol(RouteProtocol::Kernel)];
+    let mut rules = netlink.dump_rules(ipv6)?;
+    rules.retain(|rule| own.iter().all(|attribute| rule.attributes.contains(attribute)));
+    rules.into_iter().try_for_each(|rule| netlink.change(Message::DelRule(rule), 0))
+}
+
+fn rule(address: &IpNet) -> Rule {
+    Rule {
+        table: MAIN,
+        priority: PRIORITY,
+        selector: RuleSelector::Source(address.addr()),
+        suppress_length: address.prefix_len().checked_sub(1),
+    }
+}
