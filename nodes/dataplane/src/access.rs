@@ -144,8 +144,8 @@ fn member(peer: &MapPeer) -> FilterMember {
     }
 }
 
-/// What [`member`] reads.
-fn saved_peer(peer: &MapPeer) -> v1::Peer {
+/// The fields of a peer that the filter reads.
+pub fn saved_peer(peer: &MapPeer) -> v1::Peer {
     let address = |is_ipv4: bool| {
         let of_family = peer.addresses.iter().find(|ip| ip.is_ipv4() == is_ipv4);
         of_family.map(ToString::to_string).unwrap_or_default()

@@ -232,7 +232,13 @@ async fn run(args: &Args) -> Result<ExitCode> {
         socket = %args.socket.display(),
         "started"
     );
-    daemon::ready();
+    // The service manager holds the network back until the saved routes and names are in force.
+    serve::restore(&mut cvland, ifname).await;
+    let capture = cvland.wait_for_capture();
+    tokio::spawn(async {
+        capture.await;
+        daemon::ready();
+    });
     if !args.userspace && args.names == NamesMode::Auto {
         cvland.start_resolved(args.search);
         watchdog::start().context("cannot start the watchdog")?;

@@ -30,6 +30,8 @@ pub(crate) struct SavedState {
     pub routes: Routes,
     /// A serialised [`AccessTable`]; empty if there are no access rules.
     pub access: Vec<u8>,
+    /// See `saved_names.rs`; empty in the file of an older version.
+    pub names: Vec<u8>,
 }
 
 /// The file that holds the last configuration.
@@ -51,6 +53,9 @@ struct SavedConfig {
     /// Base64.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     access: String,
+    /// Base64.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    names: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -85,7 +90,15 @@ impl ConfigFile {
         let access = BASE64.decode(&saved.access).ok();
         let access = access.filter(|access| AccessTable::from_bytes(access).is_some());
         let access = access.ok_or_else(|| damaged("invalid access rules".to_owned()))?;
-        Ok(Some(SavedState { config: Some(config), controllers, control_names, routes, access }))
+        let names = BASE64.decode(&saved.names).unwrap_or_default();
+        Ok(Some(SavedState {
+            config: Some(config),
+            controllers,
+            control_names,
+            routes,
+            access,
+            names,
+        }))
     }
 
     /// Does nothing if there is no configuration.
@@ -109,6 +122,7 @@ impl ConfigFile {
             control_names,
             routes,
             access,
+            names: BASE64.encode(&state.names),
         };
         let text = serde_json::to_vec(&saved).map_err(|error| FileError::Config {
             path: self.path.display().to_string(),
@@ -173,7 +187,14 @@ mod tests {
         // A field of a network map.
         let access = vec![10, 1, b'a'];
         let control_names = vec!["ctl.example".to_owned()];
-        let state = SavedState { config: Some(config), controllers, control_names, routes, access };
+        let state = SavedState {
+            config: Some(config),
+            controllers,
+            control_names,
+            routes,
+            access,
+            names: vec![7],
+        };
         file.save(&state).unwrap();
         assert_eq!(file.load().unwrap(), Some(state));
         let text = fs::read_to_string(&file.path).unwrap();

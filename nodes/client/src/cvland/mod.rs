@@ -20,6 +20,7 @@ mod relay;
 mod routes;
 mod run_mark;
 mod save;
+mod saved_names;
 pub mod serve;
 mod status;
 pub mod watchdog;
@@ -86,7 +87,7 @@ pub struct Daemon<T> {
     relay: watch::Receiver<String>,
     /// Subnet routes and the exit node.
     routes: Routes,
-    /// Until the first configuration since the start, it has only what the filter needs.
+    /// Until the first configuration since the start, it has only what the filter and DNS need.
     map: SharedMap,
     access: AccessTable,
     connections: ConnectionFile,
@@ -143,7 +144,7 @@ impl<T: Tunnel> Daemon<T> {
             }
             error => Err(error),
         })?;
-        let SavedState { config, controllers, control_names, routes, access } =
+        let SavedState { config, controllers, control_names, routes, access, names } =
             loaded.unwrap_or_default();
         let device = tunnel::Device {
             ifname: ifname.to_owned(),
@@ -156,6 +157,7 @@ impl<T: Tunnel> Daemon<T> {
         tunnel.prefixes_set(prefix_table(&routes));
         // Cannot fail: loading the file has already validated it.
         let mut access = AccessTable::from_bytes(&access).unwrap_or_default();
+        saved_names::restore(access.network_map(), &names);
         let connections = ConnectionFile::load(state_dir, access.memory());
         let own = config.iter().flat_map(|config| &config.addresses).map(IpNet::addr);
         connections.adopt_sockets(&own.collect::<Vec<_>>());
@@ -278,11 +280,15 @@ impl<T: Tunnel> Daemon<T> {
         let exit = exit.and_then(|exit| exit.parse().ok());
         let removed: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
         let names = names.unwrap_or_default();
+        let may_change_rows = base.is_none() || names != Default::default();
+        let rows = may_change_rows.then(|| Vec::from_iter(self.map.read().names().cloned()));
         let diff = match base {
             Some(_) => self.map.apply_delta_with_names(own.as_ref(), &peers, &removed, &names),
             None => self.map.apply_full_with_names(own.as_ref(), &peers, &names),
         };
         self.needs_save |= self.access.invalidate(&diff);
+        self.needs_save |= saved_names::is_renamed(&diff);
+        self.needs_save |= rows.is_some_and(|rows| self.map.read().names().ne(&rows));
         self.update_filter();
         let mut routes = networks::routes(&self.map.read(), exit);
         networks::keep_exit_dns(&mut routes, &self.routes);

@@ -1,7 +1,7 @@
 //! Decides when the daemon saves its configuration, and persists peer endpoints.
 
 use super::files::SavedState;
-use super::{Daemon, RunningConfig};
+use super::{Daemon, RunningConfig, saved_names};
 use cvlan_dataplane::files::FileError;
 use cvlan_tunnel::Tunnel;
 use std::collections::BTreeMap;
@@ -55,6 +55,7 @@ impl<T: Tunnel> Daemon<T> {
             control_names,
             routes,
             access,
+            names: saved_names::encode(&self.map.read()),
         })?;
         (self.unsaved, self.needs_save) = (None, false);
         Ok(())

@@ -34,6 +34,13 @@ pub enum Shutdown {
     Restart,
 }
 
+/// Brings the tunnel up from the saved state. Call this before [`serve`], which retries after a failure.
+pub async fn restore<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
+    daemon.set_host_network(read_host_network(ifname));
+    daemon.clean_up_stale_rules().await;
+    daemon.tick(std::time::Instant::now()).await;
+}
+
 /// Serves `daemon` on `listener` until `shutdown` resolves; the tunnel is then down. `run_mark`
 /// must be read before this process writes to its state directory.
 pub async fn serve<T: Tunnel>(
@@ -48,9 +55,8 @@ pub async fn serve<T: Tunnel>(
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut watch = Watch::with_routes();
     let mut clock = ClockOffset::read();
-    // Before any request, so that the tunnel knows the host's networks.
+    // The network may have changed before the watch began.
     daemon.set_host_network(read_host_network(ifname));
-    daemon.clean_up_stale_rules().await;
     let after = daemon.tick(std::time::Instant::now()).await;
     let (mut due, mut awake_until) =
         (Instant::now() + after, since_boot() + after + SUSPEND_THRESHOLD);

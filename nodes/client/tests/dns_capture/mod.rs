@@ -365,3 +365,21 @@ fn two_cvlans_resolve_on_one_machine() {
     assert_eq!(resolve(&site.web, "bench"), bench);
     assert_eq!(resolve(&site.web, "bank.example"), PUBLIC);
 }
+
+#[test]
+fn names_resolve_from_the_saved_state_without_the_control_daemon() {
+    let Some(site) = Site::new() else { return };
+    let mut office = site.start_resolving();
+    NameServer::start(&site.db, &office.db_address, PRIVATE);
+    office
+        .controller
+        .ctl(&format!("-t acme domain add bank.example --servers {}", office.db_address));
+    wait_for_address(&site.web, "bank.example", PRIVATE);
+    // The daemon replies only after it has saved the change.
+    dns_status(&office.web);
+
+    office.web.daemons.clear();
+    office.web.start_cvland(&[]);
+    wait_for_address(&site.web, "db.office.acme.internal", &office.db_address);
+    wait_for_address(&site.web, "bank.example", PRIVATE);
+}

@@ -209,9 +209,11 @@ impl DeviceRouting {
         let (table, has_exit) =
             (TABLE_INTERNET + u32::from(self.port), !self.plan.internet.is_empty());
         let desired = if has_exit { &self.plan.internet } else { &self.plan.fallback };
+        // At boot the local networks are still unknown. They must work even if this process dies before they appear.
+        let awaits_network = self.plan.local.is_empty() && !desired.is_empty();
         for_families(|ipv6| {
             let routes = self.table_set(table, desired, ipv6);
-            if has_exit {
+            if has_exit || awaits_network {
                 for rule in exit_rules(&self.ifname, self.port) {
                     self.netlink.rule_add(&rule, ipv6)?;
                 }

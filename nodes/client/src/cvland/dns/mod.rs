@@ -19,6 +19,7 @@ pub use resolved::SearchMode;
 pub(super) use state::DnsState;
 
 use super::Daemon;
+use super::saved_names::has_names;
 use crate::names_mode::NamesMode;
 use capture::Capture;
 use cvlan_dns::{Resolvers, Role, Server, Settings};
@@ -105,6 +106,18 @@ impl<T: Tunnel> Daemon<T> {
         Ok(tasks)
     }
 
+    /// Returns once the capture works or has failed its self-test, which is bounded. Returns at once if there is none.
+    pub fn wait_for_capture(&self) -> impl Future<Output = ()> + Send + use<T> {
+        let mut state = self.dns.state.subscribe();
+        let mut report = self.dns.report.subscribe();
+        async move {
+            tokio::select! {
+                _ = state.wait_for(Option::is_none) => {}
+                _ = report.wait_for(|report| *report != CaptureReport::default()) => {}
+            }
+        }
+    }
+
     /// The CVLAN address at which this daemon answers.
     pub(super) fn dns_address(&self) -> Option<IpAddr> {
         self.dns.running.as_ref().filter(|running| running.mode == NamesMode::Auto)?;
@@ -133,8 +146,9 @@ impl<T: Tunnel> Daemon<T> {
     /// Publishes the state for the DNS tasks.
     pub(super) fn update_dns(&self) {
         let is_enabled = self.dns.running.as_ref().is_some_and(|it| it.mode == NamesMode::Auto);
-        // The saved state has no names. With an exit node, waiting for them would expose queries to the local network.
-        let is_ready = self.was_configured || self.routes.exit.is_some();
+        // An older version saved no names. With an exit node, waiting for them would expose queries to the local network.
+        let is_ready =
+            self.was_configured || has_names(&self.map.read()) || self.routes.exit.is_some();
         let config = self.config.as_ref().filter(|_| is_enabled && is_ready && self.up);
         let desired = config.map(|config| DnsState {
             ifname: self.ifname.clone(),

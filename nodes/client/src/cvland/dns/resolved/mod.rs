@@ -6,6 +6,7 @@ mod domains;
 use super::capture::CaptureReport;
 use super::state::DnsState;
 use crate::cvland::Daemon;
+use crate::cvland::saved_names::has_names;
 use cvlan_dns::DOH_CANARY;
 use cvlan_link::local::Warning;
 use cvlan_link::network_map::{MapName, NetworkMap};
@@ -73,9 +74,7 @@ struct Link {
 impl Inputs {
     fn new(state: &DnsState, map: &NetworkMap) -> Option<Self> {
         let server = state.address?;
-        // The map that is saved for the next start has no names.
-        let has_names = map.own().is_some_and(|own| !own.cvlan.is_empty());
-        let zones = if has_names { map.zones() } else { Vec::new() };
+        let zones = if has_names(map) { map.zones() } else { Vec::new() };
         let is_in_zones = |name: &str| {
             let mut prefixes = zones.iter().filter_map(|zone| name.strip_suffix(zone));
             prefixes.any(|prefix| prefix.ends_with('.'))

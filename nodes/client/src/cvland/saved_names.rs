@@ -1,0 +1,63 @@
+//! The part of the network map that DNS needs. It is saved, so private names resolve before `cvlan-ctrl` starts.
+
+use cvlan_link::local;
+use cvlan_link::network_map::{MapDiff, MapName, MapPeer, NetworkMap, SharedMap};
+use cvlan_proto::{Message as _, v1};
+
+/// Returns true if this update has renamed a node, the CVLAN or the tenant.
+pub(super) fn is_renamed(diff: &MapDiff) -> bool {
+    diff.own.iter().any(|own| own.changes(|own| (&own.name, &own.cvlan, &own.tenant)))
+        || diff.peers.iter().any(|peer| peer.changes(|peer| &peer.name))
+}
+
+/// Returns false for a map from the file of an older version.
+pub(super) fn has_names(map: &NetworkMap) -> bool {
+    map.own().is_some_and(|own| !own.cvlan.is_empty())
+}
+
+pub(super) fn encode(map: &NetworkMap) -> Vec<u8> {
+    if !has_names(map) {
+        return Vec::new();
+    }
+    let upserts = map.names().map(saved_row).collect();
+    let saved = local::Config {
+        own: map.own().cloned(),
+        peers: map.peers().map(saved_peer).collect(),
+        names: Some(v1::Names { upserts, removed: Vec::new() }),
+        ..local::Config::default()
+    };
+    saved.encode_to_vec()
+}
+
+/// Replaces the map, unless the bytes are empty or damaged.
+pub(super) fn restore(map: &SharedMap, bytes: &[u8]) {
+    if let Ok(local::Config { own: Some(own), peers, names: Some(names), .. }) =
+        local::Config::decode(bytes)
+    {
+        map.apply_full_with_names(Some(&own), &peers, &names);
+    }
+}
+
+/// The packet filter reads the same map, so this includes its fields.
+fn saved_peer(peer: &MapPeer) -> v1::Peer {
+    v1::Peer {
+        name: peer.name.clone(),
+        routes: Some(texts(&peer.subnets).into()),
+        ..cvlan_dataplane::access::saved_peer(peer)
+    }
+}
+
+fn saved_row(row: &MapName) -> v1::Name {
+    v1::Name {
+        id: row.id.to_string(),
+        name: row.name.clone(),
+        nodes: texts(&row.nodes),
+        offline: texts(&row.offline),
+        addresses: texts(&row.addresses),
+        servers: texts(&row.servers),
+    }
+}
+
+fn texts(values: &[impl ToString]) -> Vec<String> {
+    values.iter().map(ToString::to_string).collect()
+}
