@@ -11,7 +11,8 @@ use crate::transport::Transport;
 use cvlan_base::net::internet::non_internet_ranges;
 use cvlan_link::network_map::SharedMap;
 use cvlan_tunnel::Filter;
-use domain::base::iana::OptRcode;
+use domain::base::Message;
+use domain::base::iana::{OptRcode, Rcode};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +120,12 @@ impl Policy {
                 return respond(error(message, OptRcode::NXDOMAIN));
             }
             _ if is_guest => return Decision::Forward(Plan(self.network_servers(origin))),
-            Err(_) => return Decision::Forward(Plan(self.default_servers(origin))),
+            Err(Unsupported::Rejected(rcode)) => {
+                return self.decide_unsupported(origin, message, rcode);
+            }
+            Err(Unsupported::Class) => {
+                return self.decide_unsupported(origin, message, OptRcode::REFUSED);
+            }
             Ok(query) => query,
         };
         if self.local_names.contains(&query.name) {
@@ -143,6 +149,40 @@ impl Policy {
             found => return respond(query.answer(&found)),
         };
         Decision::Forward(Plan(attempts))
+    }
+
+    /// Another server may support the message, but a private name must not reach the default servers.
+    fn decide_unsupported(&self, origin: Origin, message: &[u8], rcode: OptRcode) -> Decision {
+        let query =
+            Query::first_question(message).filter(|it| !self.local_names.contains(&it.name));
+        let found = query.map(|it| self.find(origin.client, &it.name, it.may_be_for_host()));
+        let attempts = match found {
+            Some(Lookup::Split { domain, servers }) if domain != ROOT => {
+                self.split_servers(origin, false, &servers)
+            }
+            None | Some(Lookup::OtherDomain | Lookup::Split { .. }) => self.default_servers(origin),
+            Some(_) => return error(message, rcode).map_or(Decision::Ignore, Decision::Answer),
+        };
+        Decision::Forward(Plan(attempts))
+    }
+
+    /// Turns NXDOMAIN for an ancestor of the CVLAN's zones into NODATA, because it would deny the zones too (RFC 8020).
+    /// Such a name is still forwarded: the local network may have a real `acme.internal`.
+    pub fn correct_denial(&self, query: &[u8], response: Vec<u8>) -> Vec<u8> {
+        let is_denial = Message::from_slice(&response).is_ok_and(|it| {
+            it.header().rcode() == Rcode::NXDOMAIN && it.header_counts().ancount() == 0
+        });
+        let is_ancestor = |query: Query| {
+            let suffix = format!(".{}", query.name);
+            self.map.read().zones().iter().any(|zone| zone.ends_with(&suffix))
+        };
+        if is_denial
+            && self.settings.role != Role::Exit
+            && Query::parse(query).is_ok_and(is_ancestor)
+        {
+            return error(query, OptRcode::NOERROR).unwrap_or(response);
+        }
+        response
     }
 
     /// Looks a name up as the client sees it. Only a gateway's map has nodes that it must hide.

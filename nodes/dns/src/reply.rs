@@ -24,7 +24,7 @@ const ADDRESSES_MAX: usize = 32;
 type Buffer = StaticCompressor<Array<MESSAGE_MAX>>;
 type OwnedName = Name<Array<255>>;
 
-/// A standard query with one question of the class IN.
+/// A standard query with one question of the class IN or ANY.
 pub(crate) struct Query<'a> {
     message: &'a Message<[u8]>,
     /// In lower case, without the trailing dot.
@@ -36,7 +36,7 @@ pub(crate) struct Query<'a> {
 pub(crate) enum Unsupported {
     /// It is a response, or shorter than a header.
     NotAQuery,
-    /// Its class is not IN.
+    /// Its class is neither IN nor ANY.
     Class,
     /// This server rejects it with this code. Another server may support it.
     Rejected(OptRcode),
@@ -57,9 +57,17 @@ impl<'a> Query<'a> {
         if message.opt().is_some_and(|opt| opt.version() > 0) {
             return Err(Unsupported::Rejected(OptRcode::BADVERS));
         }
-        if question.qclass() != Class::IN {
+        if ![Class::IN, Class::ANY].contains(&question.qclass()) {
             return Err(Unsupported::Class);
         }
+        Self::first_question(message.as_slice()).ok_or(Unsupported::NotAQuery)
+    }
+
+    /// Reads the first question of a standard query, even if [`Self::parse`] rejects the message.
+    pub fn first_question(message: &'a [u8]) -> Option<Self> {
+        let message = Message::from_slice(message).ok()?;
+        let question =
+            message.first_question().filter(|_| message.header().opcode() == Opcode::QUERY)?;
         let mut name = String::with_capacity(64);
         for label in question.qname().iter() {
             if !name.is_empty() && !label.is_root() {
@@ -71,7 +79,7 @@ impl<'a> Query<'a> {
                 _ => char::from(byte.to_ascii_lowercase()),
             }));
         }
-        Ok(Self { message, name, qtype: question.qtype() })
+        Some(Self { message, name, qtype: question.qtype() })
     }
 
     /// Returns false for the queries that a recursive resolver sends to authoritative servers.

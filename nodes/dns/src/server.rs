@@ -220,7 +220,9 @@ impl Server {
     ) -> Option<Vec<u8>> {
         let is_transparent = pending.plan.is_transparent();
         let response = match self.0.forwarder.resolve(pending, query, Protocol::Udp).await {
-            Ok(response) => truncate_to_fit(query, response, MESSAGE_MAX)?,
+            Ok(response) => {
+                truncate_to_fit(query, self.policy().correct_denial(query, response), MESSAGE_MAX)?
+            }
             Err(_) if !is_transparent => error(query, OptRcode::SERVFAIL)?,
             Err(error) if error.kind() == ErrorKind::TimedOut => return None,
             Err(_) => return flow.port_unreachable(query),
@@ -234,7 +236,7 @@ impl Server {
         if let Some(pending) = self.admit(client, plan)
             && let Ok(response) = self.0.forwarder.resolve(pending, query, Protocol::Tcp).await
         {
-            return Some(response);
+            return Some(self.policy().correct_denial(query, response));
         }
         error(query, OptRcode::SERVFAIL).filter(|_| !is_transparent)
     }

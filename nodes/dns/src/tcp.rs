@@ -3,7 +3,7 @@
 //! ```text
 //!  segment ─► Listener ─► task with a Stack ─► Respond ─► task ─► Sink
 //! ```
-//! The task runs only while clients have connections. A connection handles one query at a time.
+//! The task runs only while clients have connections. Pipelined queries are answered in any order (section 6.2.1.1).
 
 use crate::packet::{Flow, Origin, PORT, Segment};
 use crate::stack::Stack;
@@ -22,6 +22,8 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 
 /// Maximum number of connections. A further one replaces the one that has been idle longest.
 pub(crate) const CONNECTIONS_MAX: usize = 64;
+/// Maximum number of queries in progress on one connection. Further ones wait.
+const PIPELINED_MAX: usize = 8;
 /// Maximum number of packets queued for the task. Senders retransmit dropped ones.
 const PACKETS_MAX: usize = 256;
 /// A connection is closed after being idle for this long.
@@ -194,24 +196,24 @@ struct Connection {
     /// When it last sent or received data.
     last_active: Instant,
     received: Vec<u8>,
-    /// The responses to the query in progress.
-    responses: Option<Receiver<Vec<u8>>>,
-    /// The query in progress has had a response.
-    is_answered: bool,
+    queries: Vec<PipelinedQuery>,
     unsent: Vec<u8>,
+}
+
+struct PipelinedQuery {
+    responses: Receiver<Vec<u8>>,
+    is_answered: bool,
 }
 
 impl Connection {
     fn new(handle: SocketHandle, origin: Origin) -> Self {
-        let (received, responses, is_answered, unsent) = Default::default();
         Self {
             handle,
             origin,
             last_active: Instant::now(),
-            received,
-            responses,
-            is_answered,
-            unsent,
+            received: Vec::new(),
+            queries: Vec::new(),
+            unsent: Vec::new(),
         }
     }
 
@@ -220,7 +222,7 @@ impl Connection {
         &mut self,
         socket: &mut Socket<'_>,
         query_max: usize,
-        start: impl FnOnce(Vec<u8>) -> Receiver<Vec<u8>>,
+        mut start: impl FnMut(Vec<u8>) -> Receiver<Vec<u8>>,
     ) -> Option<()> {
         if !socket.is_active() || self.last_active.elapsed() >= IDLE_TIMEOUT {
             return None;
@@ -230,28 +232,35 @@ impl Connection {
             socket.recv(|bytes| (bytes.len(), self.received.extend_from_slice(bytes))).ok()?;
             self.last_active = Instant::now();
         }
-        if frame_length(&self.received).is_some_and(|length| length > query_max) {
-            return None;
-        }
-        if self.responses.is_none() {
-            match pop_frame(&mut self.received) {
-                Some(query) => (self.responses, self.is_answered) = (Some(start(query)), false),
-                None if socket.state() == State::CloseWait => socket.close(),
-                None => {}
+        while self.queries.len() < PIPELINED_MAX {
+            if frame_length(&self.received).is_some_and(|length| length > query_max) {
+                return None;
             }
+            let Some(query) = pop_frame(&mut self.received) else { break };
+            self.queries.push(PipelinedQuery { responses: start(query), is_answered: false });
+        }
+        if self.queries.is_empty() && socket.state() == State::CloseWait {
+            socket.close();
         }
         Some(())
     }
 
-    /// Writes responses until the socket is full or none is ready.
+    /// Writes responses until the socket is full or none is ready. A query stays listed until its responses are written.
     fn send_responses(&mut self, socket: &mut Socket<'_>) -> Option<()> {
-        while let Some(responses) = &mut self.responses {
+        let mut index = 0;
+        while let Some(query) = self.queries.get_mut(index) {
             if self.unsent.is_empty() {
-                match responses.try_recv() {
-                    Ok(message) => (self.unsent, self.is_answered) = (framed(&message).ok()?, true),
-                    Err(TryRecvError::Empty) => break,
-                    Err(TryRecvError::Disconnected) if self.is_answered => self.responses = None,
-                    Err(TryRecvError::Disconnected) => return None,
+                match query.responses.try_recv() {
+                    Ok(message) => {
+                        self.unsent = framed(&message).ok()?;
+                        query.is_answered = true;
+                    }
+                    Err(TryRecvError::Disconnected) if query.is_answered => {
+                        drop(self.queries.remove(index))
+                    }
+                    // A failure resets the connection only after the earlier queries have ended.
+                    Err(TryRecvError::Disconnected) if index == 0 => return None,
+                    Err(_) => index += 1,
                 }
             } else if socket.can_send() {
                 let sent = socket.send_slice(&self.unsent).ok()?;
@@ -277,9 +286,8 @@ mod tests {
 
     const QUERY_MAX: usize = 4_096;
 
-    /// Returns true if a connection is aborted when it receives the start of a query of this
-    /// length.
-    fn is_refused(length: usize) -> bool {
+    /// A connection whose socket has received these bytes.
+    fn connection_with(bytes: &[u8]) -> (Connection, SocketSet<'static>) {
         let mut link = Loopback::new(Medium::Ip);
         let mut interface = Interface::new(Config::new(HardwareAddress::Ip), &mut link, Time::ZERO);
         let ip = Ipv4Addr::LOCALHOST;
@@ -295,14 +303,39 @@ mod tests {
             }
         };
         deliver(&mut sockets);
-        let prefix = u16::try_from(length).unwrap().to_be_bytes();
-        sockets.get_mut::<Socket>(client).send_slice(&prefix).unwrap();
+        sockets.get_mut::<Socket>(client).send_slice(bytes).unwrap();
         deliver(&mut sockets);
 
         // An activity time in the future keeps the idle timer from firing.
         let last_active = Instant::now() + Duration::from_secs(86_400);
         let origin = Origin { client: [10, 9, 0, 1].into(), asked: None, is_relayed: false };
-        let mut connection = Connection { last_active, ..Connection::new(server, origin) };
+        (Connection { last_active, ..Connection::new(server, origin) }, sockets)
+    }
+
+    #[test]
+    fn a_slow_query_does_not_delay_the_next_one() {
+        let (mut connection, mut sockets) = connection_with(&[0, 1, 7].repeat(PIPELINED_MAX + 1));
+        let socket = sockets.get_mut::<Socket>(connection.handle);
+        let mut started = Vec::new();
+        let start = |_| {
+            let (sender, receiver) = mpsc::channel(1);
+            started.push(sender);
+            receiver
+        };
+        connection.poll(socket, QUERY_MAX, start).unwrap();
+        assert_eq!(started.len(), PIPELINED_MAX);
+
+        started[1].try_send(vec![0; 12]).unwrap();
+        connection.send_responses(socket).unwrap();
+        assert_eq!(socket.send_queue(), 2 + 12);
+    }
+
+    /// Returns true if a connection is aborted when it receives the start of a query of this
+    /// length.
+    fn is_refused(length: usize) -> bool {
+        let prefix = u16::try_from(length).unwrap().to_be_bytes();
+        let (mut connection, mut sockets) = connection_with(&prefix);
+        let server = connection.handle;
         let worked = connection.poll(sockets.get_mut(server), QUERY_MAX, |_| mpsc::channel(1).1);
         assert_eq!(connection.received, prefix);
         worked.is_none()

@@ -27,6 +27,7 @@ const ASKED: &str = "192.0.2.2";
 const SILENT: &str = "192.0.2.100";
 const FAILING: &str = "192.0.2.111";
 const REFUSING: &str = "192.0.2.110";
+const DENYING: &str = "192.0.2.112";
 const CLOSED: &str = "192.0.2.120";
 const BIG: &str = "192.0.2.130";
 const CONFUSED: &str = "192.0.2.140";
@@ -87,6 +88,7 @@ impl Transport for Network {
                 "100" | "101" => std::future::pending().await,
                 "110" => Ok(error(query, OptRcode::REFUSED).unwrap()),
                 "111" => Ok(error(query, OptRcode::SERVFAIL).unwrap()),
+                "112" => Ok(error(query, OptRcode::NXDOMAIN).unwrap()),
                 "120" => Err(ErrorKind::ConnectionRefused.into()),
                 "130" => Ok(response(query, server, BIG_COUNT)),
                 "140" => Ok(response(&self::query("other.example", Rtype::A), server, 1)),

@@ -158,3 +158,34 @@ async fn a_gateway_forwards_no_short_name_and_hides_nodes_from_other_hosts() {
     fixture.server.set_filter(Some(Arc::new(filter)));
     assert_eq!(fixture.exchange("192.168.9.9", DNS, &db).await, "NXDOMAIN");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unusual_query_takes_no_private_name_to_the_local_network() {
+    let mut fixture = Fixture::new(Role::Machine, &ROWS);
+    for (name, servers) in [
+        ("db.office.internal", &[][..]),
+        ("x.corp.example", &["192.0.2.53"]),
+        ("example.com", &[ASKED]),
+    ] {
+        let plain = query(name, Rtype::A);
+        let with_class = |class| [&plain[..plain.len() - 1], &[class]].concat();
+        let mut edns_1 = [&plain[..], &[0, 0, 41, 4, 0, 0, 1, 0, 0, 0, 0]].concat();
+        edns_1[11] = 1;
+        for message in [with_class(255), with_class(3), edns_1] {
+            assert_ne!(fixture.exchange(OWN, ASKED, &message).await, "silence");
+            assert_eq!(fixture.queried(), servers, "{message:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ancestor_of_the_zones_exists() {
+    let mut fixture = Fixture::new(Role::Machine, &[]);
+    for (server, name, wanted) in [
+        (DENYING, "acme.internal", "NODATA"),
+        (DENYING, "me.internal", "NXDOMAIN"),
+        (ASKED, "acme.internal", ASKED),
+    ] {
+        assert_eq!(fixture.ask(server, name).await, wanted, "{name}");
+    }
+}
