@@ -71,6 +71,8 @@ pub(crate) struct Policy {
     pub settings: Settings,
     pub filter: Option<Arc<Filter>>,
     pub local_names: Arc<BTreeSet<String>>,
+    /// The clients that get no short names.
+    pub full_name_clients: Vec<IpNet>,
     pub exit: Option<Remote>,
     pub tunnel_routes: Option<Arc<dyn Fn(IpAddr) -> bool + Send + Sync>>,
     pub socket_options: Option<Arc<ChooseSocket>>,
@@ -93,6 +95,7 @@ impl Policy {
         Self {
             map,
             settings,
+            full_name_clients: Vec::new(),
             filter,
             local_names,
             exit,
@@ -196,6 +199,8 @@ impl Policy {
             }) && map.peer_at(address).is_some_and(|peer| !peer.addresses.contains(&client))
         };
         let view = View::new(&map, &is_hidden);
+        let may_be_short =
+            may_be_short && !self.full_name_clients.iter().any(|it| it.contains(&client));
         may_be_short.then(|| view.find_short(name)).flatten().unwrap_or_else(|| view.find(name))
     }
 

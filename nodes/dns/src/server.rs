@@ -106,6 +106,11 @@ impl Server {
         self.update(|policy| policy.local_names = Arc::new(names));
     }
 
+    /// Sets the networks whose clients get no short names, because they have service names of their own.
+    pub fn set_full_name_clients(&self, networks: Vec<ipnet::IpNet>) {
+        self.update(|policy| policy.full_name_clients = networks);
+    }
+
     /// Sends foreign names to an exit node, with no fallback to the local network.
     pub fn set_exit(&self, exit: Option<Remote>) {
         self.update(|policy| policy.exit = exit);

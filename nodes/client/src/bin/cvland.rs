@@ -100,6 +100,10 @@ struct Args {
     /// Which network gets the packets if a local network and a routed subnet have the same prefix
     #[arg(long, env = "CVLAN_OVERLAP", value_name = "WINNER", value_enum, default_value_t)]
     overlap: OverlapMode,
+    /// Resolve short names also for containers on Docker's user-defined networks. A node then
+    /// answers for a stopped container of the same name
+    #[arg(long, env = "CVLAN_DOCKER_SHORT_NAMES", value_parser = FalseyValueParser::new())]
+    docker_short_names: bool,
     /// Remove the routing rules that a killed cvland with this --ifname and --listen-port has
     /// left, and exit
     #[arg(long)]
@@ -210,7 +214,9 @@ async fn run(args: &Args) -> Result<ExitCode> {
     }
     let mut tasks = match args.userspace {
         true => JoinSet::new(),
-        false => cvland.start_dns(args.names).context("cannot start the DNS server")?,
+        false => cvland
+            .start_dns(args.names, args.docker_short_names)
+            .context("cannot start the DNS server")?,
     };
     tasks.spawn(cvland.start_exit_dns());
     let forwarder: Pin<Box<dyn Future<Output = ()> + Send>> = match userspace {

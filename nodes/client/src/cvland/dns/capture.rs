@@ -3,6 +3,7 @@
 //! An address family is captured only while its [`Probe`] succeeds. Until then its rules match the probe's
 //! socket alone, so a capture that cannot work never takes a program's query.
 
+use super::docker;
 use super::plan::{CapturePlan, Host, is_link_local};
 use super::probe::{Outcome, Probe, ProbeResult};
 use super::responder::Responder;
@@ -52,6 +53,8 @@ pub(super) struct Capture {
     pub report: watch::Sender<CaptureReport>,
     /// For IPv4 and IPv6.
     pub probes: [Option<ProbeResult>; 2],
+    /// Containers on Docker's user-defined networks get short names too.
+    pub docker_short_names: bool,
 }
 
 impl Capture {
@@ -100,6 +103,9 @@ impl Capture {
         let listed = (!upstream.is_empty()).then(|| Resolvers::new(Source::List(upstream.clone())));
         self.server.set_resolvers(listed.unwrap_or_default());
         self.set_socket_options(&plan);
+        if !self.docker_short_names {
+            self.server.set_full_name_clients(docker::user_defined_networks(&host));
+        }
         let routes = plan.clone();
         self.server.set_tunnel_routes(move |server| routes.is_inside(server));
         *self.responder.plan.write() = plan.clone();
@@ -133,6 +139,9 @@ impl Capture {
         let is_partial = report.is_active;
         report.warnings.extend(failure.map(|it| failure_warning(&state.ifname, &it, is_partial)));
         report.warnings.extend(first.filter(is_link_local).map(link_local_warning));
+        if report.is_active {
+            report.warnings.extend(docker::find_bypass(&host, &self.responder).await);
+        }
         self.publish(report);
     }
 

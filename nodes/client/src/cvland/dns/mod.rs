@@ -7,6 +7,7 @@
 //! ```
 
 mod capture;
+mod docker;
 mod flood;
 mod plan;
 mod probe;
@@ -15,6 +16,7 @@ mod responder;
 mod state;
 
 pub(super) use capture::CaptureReport;
+pub(super) use docker::is_user_defined_bridge;
 pub use resolved::SearchMode;
 pub(super) use state::DnsState;
 
@@ -78,7 +80,11 @@ impl Dns {
 impl<T: Tunnel> Daemon<T> {
     /// Starts the DNS server of a machine with a TUN device. Call it before the first tick. The tasks clean up and
     /// end after the daemon is dropped.
-    pub fn start_dns(&mut self, mode: NamesMode) -> io::Result<JoinSet<()>> {
+    pub fn start_dns(
+        &mut self,
+        mode: NamesMode,
+        docker_short_names: bool,
+    ) -> io::Result<JoinSet<()>> {
         let (responder, runtime) = Responder::start(self.dns.server.clone())?;
         runtime.spawn(monitor_runtime("DNS"));
         let responder = Arc::new(responder);
@@ -89,6 +95,7 @@ impl<T: Tunnel> Daemon<T> {
             responder: responder.clone(),
             report: self.dns.report.clone(),
             probes: Default::default(),
+            docker_short_names,
         };
         let mut tasks = JoinSet::new();
         let capturing = capture.run(self.dns.state.subscribe());

@@ -6,6 +6,7 @@
 mod rules;
 
 use super::Daemon;
+use super::dns::CaptureReport;
 use super::forward::remove_table;
 use cvlan_base::fault::HOST_UNPROTECTED;
 use cvlan_link::local::Warning;
@@ -35,6 +36,7 @@ pub struct HostGuard {
     table_watch: TableWatch,
     network: Watch,
     state: watch::Receiver<GuardedState>,
+    capture: watch::Receiver<CaptureReport>,
     warning: watch::Sender<Option<Warning>>,
     /// The script in force, and the kernel's listing of it.
     script: String,
@@ -53,6 +55,7 @@ impl<T: Tunnel> Daemon<T> {
             table,
             network: Watch::with_routes(),
             state: self.host_guard.state.subscribe(),
+            capture: self.dns.report.subscribe(),
             warning: self.host_guard.warning.clone(),
             script: String::new(),
             listing: String::new(),
@@ -68,6 +71,7 @@ impl<T: Tunnel> Daemon<T> {
             addresses: addresses.map(IpNet::addr).collect(),
             inbound: inbound.map(|subnet| subnet.network).collect(),
             routes: self.tunnel.routes(),
+            dns_address: self.dns_address(),
         };
         if *self.host_guard.state.borrow() != desired {
             self.host_guard.state.send_replace(desired);
@@ -81,6 +85,7 @@ impl HostGuard {
         loop {
             tokio::select! {
                 changed = self.state.changed() => if changed.is_err() { break },
+                Ok(()) = self.capture.changed() => {}
                 _ = self.table_watch.rules_lost() => {}
                 () = self.network.changed() => {}
             }
@@ -111,10 +116,13 @@ impl HostGuard {
             return Ok(());
         }
 
+        let mut dns_servers = self.capture.borrow_and_update().servers.clone();
+        dns_servers.extend(state.dns_address);
         let rules = GuardRules {
             ifname: &self.ifname,
             trusted: &self.trusted,
             state: &state,
+            dns_servers: &dns_servers,
             interfaces: &Interfaces::read().unwrap_or_default(),
         };
         let script = rules.script(self.table.name());

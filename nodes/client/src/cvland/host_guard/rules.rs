@@ -1,7 +1,8 @@
 //! Renders the rules of the host guard. No I/O.
 //!
-//! The rules are stateless, because one `ct` expression would make the kernel track all connections of the host.
+//! The filter rules are stateless, because one `ct` expression would make the kernel track all connections of the host.
 
+use crate::cvland::dns::is_user_defined_bridge;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::routing::{MARK, RouteTarget};
 use ipnet::IpNet;
@@ -22,6 +23,7 @@ pub(super) struct GuardedState {
     /// The subnets whose hosts may connect to the CVLAN through this machine.
     pub inbound: Vec<IpNet>,
     pub routes: Arc<BTreeMap<IpNet, RouteTarget>>,
+    pub dns_address: Option<IpAddr>,
 }
 
 pub(super) struct GuardRules<'a> {
@@ -29,6 +31,8 @@ pub(super) struct GuardRules<'a> {
     /// The interfaces that the administrator exempts.
     pub trusted: &'a [String],
     pub state: &'a GuardedState,
+    /// The addresses whose queries `cvland` answers.
+    pub dns_servers: &'a [IpAddr],
     pub interfaces: &'a Interfaces,
 }
 
@@ -36,6 +40,7 @@ impl GuardRules<'_> {
     /// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.
     pub fn script(&self, table: &str) -> String {
         let chains = [
+            self.docker_dns_chain(),
             chain("from_outside", &self.outside_rules()),
             chain("prerouting", &self.prerouting_rules()),
             chain("postrouting", &self.postrouting_rules()),
@@ -44,6 +49,28 @@ impl GuardRules<'_> {
             "add table inet {table}\nflush table inet {table}\ntable inet {table} {{\n{}}}\n",
             chains.concat()
         )
+    }
+
+    /// Preempts Docker's masquerading, which would hide from the DNS server that a container asks.
+    fn docker_dns_chain(&self) -> String {
+        let mut networks = self.interfaces.container_networks();
+        networks.retain(|(bridge, _)| is_user_defined_bridge(bridge));
+        if networks.is_empty() {
+            return String::new();
+        }
+
+        let queries =
+            format!("oifname \"{}\" meta l4proto {{ tcp, udp }} th dport 53", self.ifname);
+        let mut rules = vec!["type nat hook postrouting priority 99;".to_owned()];
+        for (_, network) in networks {
+            let ip = family(network.addr());
+            for server in self.dns_servers.iter().filter(|server| family(**server) == ip) {
+                rules.push(format!(
+                    "{queries} {ip} saddr {network} {ip} daddr {server} snat {ip} to {ip} saddr"
+                ));
+            }
+        }
+        chain("docker_dns", &rules)
     }
 
     /// The hook precedes destination NAT, so it also covers the published ports of containers.

@@ -189,3 +189,16 @@ async fn an_ancestor_of_the_zones_exists() {
         assert_eq!(fixture.ask(server, name).await, wanted, "{name}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_network_with_its_own_service_names_gets_no_short_names() {
+    let mut fixture = Fixture::new(Role::Machine, &[]);
+    fixture.server.set_full_name_clients(vec!["172.18.0.0/16".parse().unwrap()]);
+    for (client, name, wanted) in [
+        ("172.18.0.2", "db", ASKED),
+        ("172.18.0.2", "db.office.internal", "10.9.0.2"),
+        ("172.17.0.2", "db", "10.9.0.2"),
+    ] {
+        assert_eq!(fixture.exchange(client, ASKED, &query(name, Rtype::A)).await, wanted);
+    }
+}
