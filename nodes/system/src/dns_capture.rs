@@ -5,7 +5,7 @@ use crate::routing::RouteTarget;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use crate::platform::{CaptureRouting, QueryDevice, UNCAPTURED_MARK};
+pub use crate::platform::{CaptureRouting, QueryDevice, RESPONSE_MARK, UNCAPTURED_MARK};
 
 /// A sender whose queries are captured.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -383,3 +383,17 @@ fn names_resolve_from_the_saved_state_without_the_control_daemon() {
     wait_for_address(&site.web, "db.office.acme.internal", &office.db_address);
     wait_for_address(&site.web, "bank.example", PRIVATE);
 }
+
+#[test]
+fn an_ipv6_server_is_captured_behind_a_strict_reverse_path_filter() {
+    let Some(site) = Site::new() else { return };
+    ip(&format!("-n {} addr add 2001:db8::50/64 dev wan nodad", site.web.0));
+    set_name_servers(&site.web, &["2001:db8::1"]);
+    // The rule of firewalld.
+    let rules = "table ip6 strict { chain prerouting { type filter hook prerouting priority 10; \
+                 fib saddr . mark . iif oif missing drop; }; }";
+    assert!(site.web.command("nft").arg(rules).status().unwrap().success());
+
+    let office = site.start_resolving();
+    assert_eq!(dig(&site.web, "+tcp db"), office.db_address);
+}

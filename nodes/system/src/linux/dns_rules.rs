@@ -18,6 +18,9 @@ use std::ops::RangeInclusive;
 
 /// Packets with this mark skip the capture of every tunnel, and are otherwise routed like unmarked ones.
 pub const UNCAPTURED_MARK: u32 = 0x1074;
+/// Marks the responses of a captured IPv6 server while they pass the firewall.
+pub const RESPONSE_MARK: u32 = 0x1075;
+const RESPONSE_PRIORITY: u32 = 5179;
 const PRIORITIES: RangeInclusive<u32> = 5170..=5177;
 /// Base table ids, to which the tunnel's UDP port is added.
 const TABLE_UDP: u32 = 5_000_000;
@@ -108,6 +111,16 @@ impl CaptureRouting {
         rules.retain(|rule| PRIORITIES.contains(&rule.priority));
         let tables = [false, true].map(|is_tcp| self.table(is_tcp));
         Ok(rules.into_iter().partition(|rule| tables.contains(&rule.table)))
+    }
+}
+
+/// A firewall's reverse-path filter looks up a response's source with its mark, but without ports.
+pub(super) fn response_rule(port: u16) -> Rule {
+    Rule {
+        table: TABLE_UDP + u32::from(port),
+        priority: RESPONSE_PRIORITY,
+        selector: RuleSelector::Marked(RESPONSE_MARK),
+        suppress_length: None,
     }
 }
 

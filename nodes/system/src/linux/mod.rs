@@ -27,7 +27,7 @@ mod upstream;
 mod watch;
 
 pub use dns_device::QueryDevice;
-pub use dns_rules::{CaptureRouting, UNCAPTURED_MARK};
+pub use dns_rules::{CaptureRouting, RESPONSE_MARK, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
 pub use hosts::{NameBlock, entries, record_section, system_hosts_file};

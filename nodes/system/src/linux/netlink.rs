@@ -79,6 +79,8 @@ pub(crate) enum RuleSelector {
     InputInterface(String),
     /// All packets without this firewall mark.
     Unmarked(u32),
+    /// Packets with exactly this mark.
+    Marked(u32),
     /// Packets with this source address.
     Source(IpAddr),
     /// Packets with this source address and exactly this mark.
@@ -522,6 +524,10 @@ fn rule_message(rule: &Rule, ipv6: bool) -> RuleMessage {
         RuleSelector::MarkedSource(address, mark) => {
             message.header.src_len = IpNet::from(*address).prefix_len();
             message.attributes.push(RuleAttribute::Source(*address));
+            message.attributes.push(RuleAttribute::FwMark(*mark));
+            message.attributes.push(RuleAttribute::FwMask(u32::MAX));
+        }
+        RuleSelector::Marked(mark) => {
             message.attributes.push(RuleAttribute::FwMark(*mark));
             message.attributes.push(RuleAttribute::FwMask(u32::MAX));
         }

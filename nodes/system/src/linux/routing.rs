@@ -21,7 +21,7 @@
 //! Rules 5181 to 5183 outlive the device. Their packets are rejected until the device is back, or until
 //! [`release_rules`]. Older versions empty both tables when they start, so a rollback leaves no stale route.
 
-use super::dns_rules::CaptureRouting;
+use super::dns_rules::{CaptureRouting, response_rule};
 use super::foreign_rules;
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
 use super::reply_rules;
@@ -84,6 +84,8 @@ impl Routing for DeviceRouting {
         self.log_once("CVLAN traffic may be misrouted", result);
         let result = self.endpoint_rule_set();
         self.log_once("peers inside a routed subnet may fail the reverse-path check", result);
+        // This fails without IPv6. The capture's self-test reports any other failure that matters.
+        let _ = self.netlink.rule_add(&response_rule(self.port), true);
         let result = self.internet_set();
         self.log_once("internet traffic may bypass the exit node", result);
         let result = self.ranges_set(&before);
@@ -443,7 +445,7 @@ impl Drop for DeviceRouting {
     /// The kernel removes addresses and routes with the device, but not rules.
     fn drop(&mut self) {
         for ipv6 in [false, true] {
-            for rule in [self.rule(), self.rule_inside()] {
+            for rule in [self.rule(), self.rule_inside(), response_rule(self.port)] {
                 let _ = self.netlink.rule_remove(&rule, ipv6);
             }
             let routes = self.plan.routes.iter();

@@ -3,6 +3,7 @@
 //! The filter rules are stateless, because one `ct` expression would make the kernel track all connections of the host.
 
 use crate::cvland::dns::is_user_defined_bridge;
+use cvlan_system::dns_capture::RESPONSE_MARK;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::routing::{MARK, RouteTarget};
 use ipnet::IpNet;
@@ -44,6 +45,8 @@ impl GuardRules<'_> {
             chain("from_outside", &self.outside_rules()),
             chain("prerouting", &self.prerouting_rules()),
             chain("postrouting", &self.postrouting_rules()),
+            chain("mark_dns", &self.response_mark_rules(-310, 0, RESPONSE_MARK)),
+            chain("unmark_dns", &self.response_mark_rules(300, RESPONSE_MARK, 0)),
         ];
         format!(
             "add table inet {table}\nflush table inet {table}\ntable inet {table} {{\n{}}}\n",
@@ -105,6 +108,18 @@ impl GuardRules<'_> {
             rules.push(format!("{family} daddr {{ {} }} {verdict}", prefixes.join(", ")));
         }
         rules
+    }
+
+    /// Lets DNS responses pass firewalld's IPv6 reverse-path filter. They lose the mark before they are routed.
+    fn response_mark_rules(&self, priority: i32, from: u32, to: u32) -> Vec<String> {
+        let responses = "meta l4proto { tcp, udp } th sport 53";
+        vec![
+            format!("type filter hook prerouting priority {priority};"),
+            format!(
+                "meta nfproto ipv6 iifname \"{}\" {responses} meta mark {from} meta mark set {to}",
+                self.ifname
+            ),
+        ]
     }
 
     fn outside_rules(&self) -> Vec<String> {
