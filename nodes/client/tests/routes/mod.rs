@@ -187,3 +187,28 @@ fn machine_advertises_routes_and_serves_as_exit_node() {
     laptop.wait_until_reachable(SERVER);
     assert!(!web_page::accepts(&laptop, SERVER));
 }
+
+#[test]
+fn why_names_a_rule_that_diverts_the_route() {
+    let Some(net) = net() else { return };
+    let [laptop, nas] = ["laptop", "nas"].map(|name| Netns::new(name).unwrap());
+    wire(&net, &laptop, "192.0.2.50/24");
+    wire(&net, &nas, "192.0.2.60/24");
+    ip(&format!("-n {} route add {LAN} via 192.0.2.1 table 7", laptop.0));
+    ip(&format!("-n {} rule add priority 100 table 7", laptop.0));
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
+    let _machines =
+        [Machine::start(&laptop, "laptop", &token), Machine::start(&nas, "nas", &token)];
+    controller.wait_for_nodes(2);
+    controller.ctl(&format!("-t acme route add {LAN} --via nas"));
+
+    let names_rule = |to: &str| {
+        let mut why = net.command(crate::program("cvlanctl").to_str().unwrap());
+        why.env("CVLAN_CONTEXT_DIR", dir.path())
+            .args(["-t", "acme", "why", "laptop", to, "-o", "json"]);
+        String::from_utf8(why.output().unwrap().stdout).unwrap().contains("routing rule 100")
+    };
+    wait_for("why names the rule", || names_rule(PRINTER));
+    assert!(!names_rule("nas"));
+}

@@ -22,17 +22,19 @@ pub(crate) struct End<'s> {
     pub node: Option<&'s Node>,
     /// One of the addresses behind a subnet router.
     pub address: Option<IpAddr>,
+    /// The route that matches `address`.
+    pub prefix: Option<IpNet>,
     /// The link between the node and the external addresses. `None` for a machine.
     pub network: Option<LinkStatus>,
 }
 
 impl<'s> End<'s> {
     pub fn machine(node: &'s Node) -> Self {
-        Self { node: Some(node), address: None, network: None }
+        Self { node: Some(node), address: None, prefix: None, network: None }
     }
 
     fn unreachable(network: LinkStatus) -> Self {
-        Self { node: None, address: None, network: Some(network) }
+        Self { node: None, address: None, prefix: None, network: Some(network) }
     }
 }
 
@@ -113,7 +115,12 @@ impl Addresses<'_> {
                 _ => format!("part of {}", self.name),
             };
             let network = route_link(tenant, &name, (router, route), is_source);
-            Some(End { node: Some(router), address: Some(address), network: Some(network) })
+            Some(End {
+                node: Some(router),
+                address: Some(address),
+                prefix: Some(prefix),
+                network: Some(network),
+            })
         });
         ends.min_by_key(|end| {
             let is_local = end.node.zip(other).is_some_and(|(router, other)| router.id == other.id);
@@ -167,7 +174,7 @@ impl Addresses<'_> {
                  `cvlancli exit {via}` there"
             )),
         };
-        Some(End { node: Some(exit), address: None, network: Some(network) })
+        Some(End { node: Some(exit), address: None, prefix: None, network: Some(network) })
     }
 
     fn unrouted<'s>(&self, view: &'s View) -> End<'s> {

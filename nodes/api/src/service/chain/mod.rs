@@ -8,6 +8,7 @@
 pub(crate) mod end;
 pub(crate) mod link;
 pub(crate) mod rules;
+mod shadowed;
 
 use crate::base::problem::Problem;
 use crate::service::chain::end::{Addresses, End};
@@ -85,9 +86,13 @@ pub fn get(
             check_path(caller.read_time.is_present().then_some(app), state, tenant, one, other)
         }
     };
+    let sender = source.node.map(|node| {
+        shadowed::check(tenant, node, &destination)
+            .unwrap_or_else(|| check_node(state, tenant, node))
+    });
     let links = [
         ("sender_network", source.network),
-        ("sender", source.node.map(|node| check_node(state, tenant, node))),
+        ("sender", sender),
         ("config", nodes.and_then(|(one, other)| file(one, other, destination.address))),
         ("rules", rules),
         ("way", nodes.map(path)),

@@ -1,0 +1,26 @@
+//! A sender whose packets for the destination do not enter its tunnel.
+
+use crate::service::chain::end::End;
+use crate::service::chain::link::{LinkStatus, broken};
+use cvlan_core::fault::ROUTE_SHADOWED;
+use cvlan_core::node::Node;
+use cvlan_core::state::TenantState;
+use ipnet::IpNet;
+use std::net::IpAddr;
+
+/// Returns a broken link if the sender reports that the destination's route is shadowed.
+pub(super) fn check(tenant: &TenantState, sender: &Node, destination: &End) -> Option<LinkStatus> {
+    // An offline sender's last report is out of date.
+    let receiver = destination.node.filter(|_| tenant.fault_of(sender.id).is_none())?;
+    let is_used = |prefix: IpNet| match (destination.prefix, &destination.network) {
+        (Some(route), _) => prefix == route,
+        (None, Some(_)) => prefix.prefix_len() == 0,
+        (None, None) => prefix.prefix_len() > 0 && prefix.contains(&IpAddr::from(receiver.ipv4)),
+    };
+
+    // A warning has no field for networks, so agents write the prefix as a word of the detail.
+    let mut faults = tenant.faults(sender.id).iter().filter(|fault| *fault.code == *ROUTE_SHADOWED);
+    let fault =
+        faults.find(|fault| fault.detail.split([' ', ',']).flat_map(str::parse).any(is_used))?;
+    Some(broken(format!("{} routes these packets outside the tunnel", sender.name), &*fault.detail))
+}
