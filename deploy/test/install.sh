@@ -86,8 +86,27 @@ install_debian() {
   mv "$TOOLS/debian.part" "$TOOLS/debian"
 }
 
+# The root file system of the real hosts in nodes/testkit.
+install_debian_host() {
+  local root=$TOOLS/debian-host.part
+  local packages=(systemd systemd-sysv dbus procps iproute2 iputils-ping nftables iptables busybox-static docker.io docker-cli
+    network-manager firewalld ufw)
+  deploy/tools.sh mmdebstrap
+  rm -rf --one-file-system "$root"
+  mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io --dpkgopt=path-exclude=/usr/share/{doc,man,locale}/'*' \
+    --include="${packages[*]}" trixie "$root"
+  # Each test starts the services that it needs.
+  find "$root/etc/systemd/system" -mindepth 1 -delete
+  rm -f "$root/etc/resolv.conf"
+  echo host >"$root/etc/hostname"
+  echo '127.0.0.1 localhost host' >"$root/etc/hosts"
+  # NetworkManager ignores veth devices by default.
+  printf '[main]\nrc-manager=file\n[device]\nmatch-device=interface-name:wan\nmanaged=1\n' >"$root/etc/NetworkManager/conf.d/tests.conf"
+  mv "$root" "$TOOLS/debian-host"
+}
+
 for program in "$@"; do
-  if [ -x "$TOOLS/bin/$program" ] || [[ $program = debian && -d $TOOLS/debian ]]; then continue; fi
+  if [ -x "$TOOLS/bin/$program" ] || [[ $program = debian* && -d $TOOLS/$program ]]; then continue; fi
   echo "Installing $program into $TOOLS" >&2
   case $program in
     cargo-nextest) from_conda "$program" cargo-nextest=0.9.132 || from_crates "$program" 0.9.132 ;;
@@ -100,6 +119,7 @@ for program in "$@"; do
     # `go install` cannot build OpenTofu, whose go.mod has replace directives.
     tofu) from_conda "$program" opentofu=1.11 || command -v tofu >/dev/null || { echo "Install OpenTofu, or micromamba" >&2; exit 77; } ;;
     debian) install_debian ;;
+    debian-host) install_debian_host ;;
     systemd-resolved) (install_resolved) ;;
     promtool) command -v promtool >/dev/null || (install_promtool) ;;
     *) echo "$0: unknown tool $program" >&2; exit 2 ;;

@@ -19,6 +19,7 @@ mod join;
 mod lifecycle;
 mod namespaces;
 mod pairs;
+mod real_hosts;
 mod routes;
 mod rules;
 mod userspace;

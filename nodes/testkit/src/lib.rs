@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 pub mod credentials;
+mod host;
 mod machine;
 mod member;
 mod oidc;
@@ -19,6 +20,7 @@ mod vrouter;
 mod wait;
 mod webhook;
 
+pub use host::DebianHost;
 pub use machine::{
     AgentListener, Machine, Sync, crypto_provider, http_client, install_tls_provider, is_transient,
     random, tls_connect, wg_key, wg_key_of,

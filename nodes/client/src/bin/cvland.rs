@@ -231,6 +231,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
         let trusted = args.trusted_interfaces.iter().flat_map(|list| &list.0);
         let guard = cvland.start_host_guard(trusted.map(|name| name.0.clone()).collect()).await;
         tasks.spawn(guard.run());
+        cvland.watch_host_firewall();
     }
     tracing::info!(
         %ifname,

@@ -12,6 +12,7 @@ mod dns;
 mod exit_dns;
 mod files;
 mod forward;
+mod host_firewall;
 mod host_guard;
 mod networks;
 mod overlap;
@@ -107,6 +108,7 @@ pub struct Daemon<T> {
     control_names: Vec<String>,
     exit_dns: Option<ExitDnsState>,
     host_guard: HostGuardHandle,
+    firewall_warning: watch::Sender<Option<Warning>>,
     /// Replaces the TUN device in userspace mode.
     proxy: Option<SocketAddr>,
     stack: Option<Arc<Stack>>,
@@ -191,6 +193,7 @@ impl<T: Tunnel> Daemon<T> {
             control_names,
             exit_dns: None,
             host_guard: HostGuardHandle::default(),
+            firewall_warning: watch::Sender::default(),
             proxy: None,
             stack: None,
             tunnel,

@@ -43,6 +43,7 @@ impl<T: Tunnel> Daemon<T> {
                 .chain(self.ipv6_off())
                 .chain(self.dns.warnings())
                 .chain(self.exit_dns_warning())
+                .chain(self.firewall_warning.borrow().clone())
                 .chain(self.host_guard.warning.borrow().clone())
                 .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion_warning()))
                 .collect(),

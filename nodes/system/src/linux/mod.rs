@@ -35,7 +35,7 @@ pub use interfaces::{
     has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off, packets_of,
 };
 pub use netlink::{interface_to, source_to};
-pub use nft::{FilterError, FilterTable};
+pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
 pub use routing::{DeviceRouting, MARK, purge_rules, release_rules};
 pub use search_list::search_domains;

@@ -108,6 +108,25 @@ impl PacketFilter for FilterTable {
     }
 }
 
+/// If ufw or firewalld is active and has no rule for the device, returns the command that opens it permanently.
+pub async fn find_closed_firewall(ifname: &str) -> Option<String> {
+    let list = async |what: &str| run(&["-s", "-t", "list", what], "").await.unwrap_or_default();
+    let device = format!("\"{ifname}\"");
+
+    let firewalld = list("table inet firewalld").await;
+    if !firewalld.is_empty() && !firewalld.contains(&device) {
+        return Some(format!(
+            "firewall-cmd --permanent --zone=trusted --add-interface={ifname} && firewall-cmd --reload"
+        ));
+    }
+
+    let input = list("chain ip filter INPUT").await;
+    let is_closed = input.contains("policy drop")
+        && input.contains("ufw-before-input")
+        && !list("chain ip filter ufw-user-input").await.contains(&device);
+    is_closed.then(|| format!("ufw allow in on {ifname}"))
+}
+
 /// A base or regular chain, as listed by `nft -j`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
