@@ -1,5 +1,6 @@
 //! `cvlanctl export`: formats a tenant's settings as YAML, with one line for each resource.
 
+use super::defaults::{DIRECTIVE, omit_defaults};
 use crate::Global;
 use crate::api::client::Client;
 use crate::commands::policy::yaml::{self, flow, scalar};
@@ -132,6 +133,12 @@ fn is_empty(value: &Value) -> bool {
 }
 
 fn section_text((name, value): &(&str, Value)) -> String {
+    if *name == "cvlans"
+        && let Some(short) = omit_defaults(value)
+    {
+        return section_text(&(name, short)) + &format!("  {DIRECTIVE}\n");
+    }
+
     let lines: Vec<String> = match value {
         _ if is_empty(value) => return format!("{name}: {}\n", flow(value)),
         _ if *name == "policy" => yaml::lines(value),

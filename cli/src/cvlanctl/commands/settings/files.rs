@@ -1,5 +1,6 @@
 //! Reads settings files into one document, and maps the controller's errors back to file and line.
 
+use super::defaults::{fill_defaults, has_directive};
 use crate::commands::policy::file::{PolicyFile, RawPolicy, parse_error, read_text};
 use crate::commands::settings::entry::{
     CvlanEntry, DomainEntry, EmptyField, Entry, Field, FieldLines, GatewayEntry, GroupEntry,
@@ -133,8 +134,12 @@ pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
     let (mut settings, mut map) = (v1::Settings::default(), SourceMap::default());
     for source in sources {
         let file = &source.name;
+        let has_defaults = has_directive(&source.text);
         for raw in parse_documents(source)? {
-            map.add_entries(file, Section::Cvlans, raw.cvlans, &mut settings.cvlans)?;
+            let mut cvlans = BTreeMap::new();
+            map.add_entries(file, Section::Cvlans, raw.cvlans, &mut cvlans)?;
+            cvlans.values_mut().filter(|_| has_defaults).for_each(fill_defaults);
+            settings.cvlans.append(&mut cvlans);
             map.add_entries(file, Section::Gateways, raw.gateways, &mut settings.gateways)?;
             map.add_entries(file, Section::Nodes, raw.nodes, &mut settings.nodes)?;
             map.add_entries(file, Section::Groups, raw.groups, &mut settings.groups)?;
