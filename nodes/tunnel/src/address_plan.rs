@@ -210,7 +210,9 @@ impl AddressPlan {
     fn add_routed_subnet(&mut self, subnet: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
         let is_overridden = |local: &IpNet| {
             let is_wider = local.prefix_len() < subnet.prefix_len();
-            local.contains(subnet) && (is_wider || host.prefers_routes && !is_host(local))
+            !host.containers.contains(&local.trunc())
+                && local.contains(subnet)
+                && (is_wider || host.prefers_routes && !is_host(local))
         };
         let mut remaining = host.clone();
         remaining.networks.retain(|local| !is_overridden(local));
@@ -226,7 +228,11 @@ impl AddressPlan {
                     .overridden
                     .extend(own.flat_map(|own| IpNet::new(own, network.prefix_len())));
             }
-            if subnet.addr().is_ipv4() {
+            // A shorter prefix could exhaust Docker's pools, and libvirt refuses to start its default network beside a route.
+            if subnet.addr().is_ipv4()
+                && subnet.prefix_len() >= 16
+                && subnet.addr() != IpAddr::from([192, 168, 122, 0])
+            {
                 self.routing.reserved.insert(*subnet);
             }
         }

@@ -218,6 +218,8 @@ pub struct HostNetwork {
     pub exit: bool,
     /// A routed subnet overrides a local network with the same prefix.
     pub prefers_routes: bool,
+    /// The networks of containers and virtual machines, which no route overrides.
+    pub containers: Vec<IpNet>,
 }
 
 /// A WireGuard peer.

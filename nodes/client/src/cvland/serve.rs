@@ -144,6 +144,11 @@ fn read_host_network(ifname: &str) -> HostNetwork {
     HostNetwork {
         networks: interfaces.networks(ifname),
         tunnels: interfaces.tunnels(ifname),
+        containers: interfaces
+            .container_networks()
+            .into_iter()
+            .map(|(_, network)| network)
+            .collect(),
         required: interfaces.routers(ifname),
         name_servers: name_servers(),
         ..HostNetwork::default()

@@ -26,14 +26,16 @@ const INTERNET: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
 
-/// Moves the rules of a full tunnel behind those of this tunnel, and keeps their order.
-pub(super) fn move_behind(netlink: &Netlink, ipv6: bool) -> io::Result<()> {
+/// Moves those rules behind the tunnel's, and keeps their order.
+pub(super) fn move_behind(netlink: &Netlink, plan: &RoutingPlan, ipv6: bool) -> io::Result<()> {
     let rules = netlink.dump_rules(ipv6)?;
     let is_derived = |rule: &&RuleMessage| is_foreign(rule) && DERIVED.contains(&priority(rule));
     let derived: Vec<&RuleMessage> = rules.iter().filter(is_derived).collect();
     let next = rules.iter().map(priority).find(|priority| *priority > OWN_LAST);
     let free = OWN_LAST + 1..next.unwrap_or_default();
-    if !derived.iter().copied().any(is_catch_all) || free.len() < derived.len() {
+    // An exit node and a full tunnel would each route the other's packets. `find_shadowed` reports that conflict.
+    let would_loop = !plan.internet.is_empty() && derived.iter().copied().any(is_catch_all);
+    if would_loop || free.len() < derived.len() {
         return Ok(());
     }
 

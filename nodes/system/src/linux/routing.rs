@@ -99,7 +99,8 @@ impl Routing for DeviceRouting {
         );
         let result = self.set_sysctls();
         self.log_once("other hosts with the same address may be unreachable", result);
-        let result = for_families(|ipv6| foreign_rules::move_behind(&self.netlink, ipv6));
+        let result =
+            for_families(|ipv6| foreign_rules::move_behind(&self.netlink, &self.plan, ipv6));
         self.log_once("the rules of another VPN take precedence", result);
         Ok(())
     }

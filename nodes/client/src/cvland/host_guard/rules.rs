@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The interfaces of Calico and Cilium. Their pods are on no bridge.
-const POD_INTERFACES: [&str; 3] = ["cali*", "lxc*", "cilium_*"];
+const POD_INTERFACES: [&str; 6] = ["cali*", "lxc*", "cilium_*", "eni*", "gke*", "azv*"];
 /// The interface type of WireGuard and TUN devices.
 const ARPHRD_NONE: u16 = 65_534;
 
@@ -96,6 +96,10 @@ impl GuardRules<'_> {
         // Two CVLANs of a machine may route the same prefix. Each would otherwise block the other.
         rules.extend(accept_on("oifname", [self.ifname, "cvlan*"]));
         rules.extend(accept_on("oifname", self.trusted));
+        // Replies from the machine's address on another VPN, such as those of SSH. A SYN is still dropped.
+        for own in self.interfaces.tunnels(self.ifname).iter().map(IpNet::addr) {
+            rules.push(format!("{} saddr {own} tcp flags & ack == ack accept", family(own)));
+        }
 
         // One set for each prefix length bounds the number of rules.
         let mut sets = BTreeMap::<_, Vec<String>>::new();
