@@ -108,8 +108,8 @@ domains:
     save(&shell, "names.yaml", "names: {}\ndomains: {}\n");
     run(&shell, "apply ./names.yaml --prune --yes").ok();
     for export in ["export", "export -o json"] {
-        let text = shell.run(export).ok().out;
-        assert!(!text.contains("names") && !text.contains("domains"), "{text}");
+        let text = shell.run(export).ok().out.replace('"', "");
+        assert!(text.contains("names: {}") && text.contains("domains: {}"), "{text}");
     }
     let pruned: u64 = shell.run("history --limit 1 -o name").ok().out.trim().parse().unwrap();
     let moment = pruned - 1;
