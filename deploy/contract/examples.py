@@ -150,6 +150,8 @@ def change_accounts(admin: Client, api: Client, tenant: str, scoped: Callable[[s
     log_in(code=codes[0]).call("accountTotpDisable", {"password": PASSWORD, "code": codes[1]})
     enable_totp(log_in())
     api.call(scoped("userTotpReset"))
+    if tenant:
+        api.call("userSessionsEnd")
     api.call(scoped("totpRequirementSet"), {"roles": []})
     api.call(scoped("providerUpdate"), {"lifetimeDays": 7})
     api.call(scoped("providerSync"), {"users": [{"externalName": "bob"}], "dryRun": True})
