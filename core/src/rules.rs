@@ -1,6 +1,6 @@
 //! [`Rules`] implements [`StateMachine`]. It dispatches each command and event to its noun.
 
-use crate::auth::events::Authorizer;
+use crate::auth::events::authorize_events;
 use crate::auth::forward_policy;
 use crate::id::{CommandId, Seq};
 use crate::machine::{Context, DedupId, Sender, StateMachine, SystemFact, Unreadable};
@@ -57,12 +57,7 @@ impl StateMachine for Rules {
             idempotency::check_limit(&state.used_keys, first.tenant, ctx.time_ms)?;
         }
         let events = fold::envelopes(state, ctx, meta, facts);
-        let is_change_set = events
-            .iter()
-            .any(|it| matches!(kind_of(it), ("change", "applied" | "reverted" | "rolled_back")));
-        let authorizer =
-            Authorizer { state, actor: &meta.actor, now_ms: ctx.present_ms(), is_change_set };
-        events.iter().try_for_each(|event| authorizer.authorize(event))?;
+        authorize_events(state, &meta.actor, ctx.present_ms(), &events)?;
         Ok(events)
     }
 

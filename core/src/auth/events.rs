@@ -13,21 +13,57 @@ use crate::nouns::kind_of;
 use crate::rejection::Rejection;
 use crate::state::ledger::EntryKind;
 use crate::state::provider::GroupSource;
-use crate::state::{State, TenantState};
+use crate::state::{State, Status, TenantState};
 use cvlan_proto::v1::{Event, event::Body, group_event, node_event};
 use cvlan_proto::v1::{GroupUpdated, UserRoleChanged, api_key_event, user_event};
+use std::collections::BTreeSet;
 
-pub(crate) struct Authorizer<'a> {
+struct Authorizer<'a> {
     /// The state before the command.
-    pub state: &'a State,
-    pub actor: &'a Actor,
-    pub now_ms: u64,
+    state: &'a State,
+    actor: &'a Actor,
+    now_ms: u64,
     /// The command applies a change set, which has listed the revocations that it undoes.
-    pub is_change_set: bool,
+    is_change_set: bool,
+    /// The ids of the nodes that the command disables.
+    disabled_nodes: BTreeSet<&'a str>,
+}
+
+/// The node that gets a WireGuard key.
+#[derive(Clone, Copy)]
+enum KeyHolder {
+    /// The same command disables it, so `node enable` has to name the revocation.
+    DisabledNode,
+    /// It has a credential with which it could enrol any new key.
+    Enrolled,
+    /// The key is its only credential.
+    Device,
+}
+
+/// `events` are the result of one command in this state.
+pub(crate) fn authorize_events(
+    state: &State,
+    actor: &Actor,
+    now_ms: u64,
+    events: &[Event],
+) -> Result<(), Rejection> {
+    let is_change_set = events
+        .iter()
+        .any(|it| matches!(kind_of(it), ("change", "applied" | "reverted" | "rolled_back")));
+    let disabled_nodes = events.iter().filter_map(disabled_node).collect();
+
+    let authorizer = Authorizer { state, actor, now_ms, is_change_set, disabled_nodes };
+    events.iter().try_for_each(|event| authorizer.authorize(event))
+}
+
+fn disabled_node(event: &Event) -> Option<&str> {
+    let Some(Body::Node(body)) = &event.body else { return None };
+    let Some(node_event::Kind::Updated(updated)) = &body.kind else { return None };
+    (updated.status() == Status::Disabled.as_str()).then_some(&updated.node_id)
 }
 
 impl Authorizer<'_> {
-    pub(crate) fn authorize(&self, event: &Event) -> Result<(), Rejection> {
+    fn authorize(&self, event: &Event) -> Result<(), Rejection> {
         let Some(body) = &event.body else { return Ok(()) };
         let tenant = self.state.tenants.get(&tenant_of(event));
         match body {
@@ -122,12 +158,29 @@ impl Authorizer<'_> {
         Err(Rejection::forbidden("creator_offboarded", detail))
     }
 
-    fn check_not_lost(&self, tenant: &TenantState, wg_key: &[u8]) -> Result<(), Rejection> {
-        let entry = tenant.ledger.of_wg_key(wg_key).filter(|_| !self.is_change_set);
-        let Some(lost) = entry.filter(|it| it.key.kind == EntryKind::Lost) else { return Ok(()) };
+    /// Every event that gives a node a WireGuard key passes here.
+    fn check_wg_key(
+        &self,
+        tenant: &TenantState,
+        wg_key: &[u8],
+        holder: KeyHolder,
+    ) -> Result<(), Rejection> {
+        let Some(entry) = tenant.ledger.of_wg_key(wg_key).filter(|_| !self.is_change_set) else {
+            return Ok(());
+        };
+        let cause = match (entry.key.kind, holder) {
+            (EntryKind::Lost, _) => "belongs to a node that was reported lost or stolen",
+            (_, KeyHolder::DisabledNode) => return Ok(()),
+            (EntryKind::KeyReplaced, _) => "was replaced",
+            (_, KeyHolder::Device) if tenant.ledger.is_revoked_wg_key(wg_key) => {
+                "belongs to a node that was disabled and then deleted"
+            }
+            _ => return Ok(()),
+        };
+
         let detail = format!(
-            "this WireGuard key belongs to a node that was reported lost or stolen; use a new key, or have an administrator run `cvlanctl revert {}`",
-            lost.seq
+            "this WireGuard key {cause}; use a new key, or have an administrator run `cvlanctl revert {}`",
+            entry.seq
         );
         Err(Rejection::conflict("wg_key_revoked", detail))
     }
@@ -140,10 +193,22 @@ impl Authorizer<'_> {
         use node_event::Kind;
         let find = |id: &str| tenant.nodes.get(&NodeId::of(id));
         match kind {
-            Kind::ConfigIssued(issued) => self.check_not_lost(tenant, issued.wg_public_key())?,
-            Kind::Replaced(replaced) => self.check_not_lost(tenant, &replaced.wg_public_key)?,
+            Kind::ConfigIssued(issued) => {
+                self.check_wg_key(tenant, issued.wg_public_key(), KeyHolder::Device)?;
+            }
+            Kind::Replaced(replaced) => {
+                self.check_wg_key(tenant, &replaced.wg_public_key, KeyHolder::Enrolled)?;
+            }
             Kind::Created(created) => {
-                self.check_not_lost(tenant, &created.wg_public_key)?;
+                let holder = if self.disabled_nodes.contains(created.node_id.as_str()) {
+                    KeyHolder::DisabledNode
+                } else if created.enrolment.is_some() {
+                    KeyHolder::Enrolled
+                } else {
+                    KeyHolder::Device
+                };
+                self.check_wg_key(tenant, &created.wg_public_key, holder)?;
+
                 let has_owner =
                     created.authorization.as_ref().is_some_and(|it| !it.owner_id.is_empty());
                 if has_owner && created.restored.is_none() {

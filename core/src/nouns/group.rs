@@ -13,6 +13,7 @@ use crate::meta::Meta;
 use crate::name::{description_check, name_check, text_check};
 use crate::noun::Noun;
 use crate::nouns::provider::account::provider_unknown;
+use crate::nouns::provider::standing::follow_deleted_group;
 use crate::policy::tenant::{check_group_unused, relabel, relabel_owned};
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
@@ -327,7 +328,7 @@ impl Noun for GroupCommand {
     type Event = v1::GroupEvent;
     type Row = v1::SavedGroup;
 
-    fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+    fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (Self::Create { tenant: id, .. }
         | Self::Update { tenant: id, .. }
         | Self::Delete { tenant: id, .. }) = self;
@@ -338,6 +339,7 @@ impl Noun for GroupCommand {
             check_revision(meta, group.revision).map(|()| group)
         };
         let lookup = MemberLookup { state, tenant };
+        let mut demotions = Vec::new();
         let kind = match self {
             Self::Create { id, request, .. } => Some(create(&lookup, *id, request)?),
             Self::Update { id, request, .. } => {
@@ -349,12 +351,13 @@ impl Noun for GroupCommand {
             Self::Delete { id, .. } => {
                 let group = group(id)?;
                 check_group_unused(tenant, group)?;
+                demotions = follow_deleted_group(state, ctx.level, tenant.record.id, group);
                 Some(Kind::Deleted(v1::GroupDeleted { group_id: group.id.text() }))
             }
         };
         let fact =
             |kind| Fact { tenant: *id, body: Body::Group(v1::GroupEvent { kind: Some(kind) }) };
-        Ok(kind.map(fact).into_iter().collect())
+        Ok(kind.map(fact).into_iter().chain(demotions).collect())
     }
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {

@@ -4,7 +4,7 @@
 
 use super::account::{role_provider, user_fact};
 use crate::event::{Fact, LEVEL_9};
-use crate::id::UserId;
+use crate::id::{TenantId, UserId};
 use crate::state::ledger::Source;
 use crate::state::provider::{GroupSource, Provider};
 use crate::state::{Group, Role, State, User};
@@ -187,4 +187,32 @@ pub(super) fn follow_settings(
         );
     }
     facts
+}
+
+/// Demotes the users whose role came from a provisioned group that is deleted by hand. The directory could no longer do so.
+pub(crate) fn follow_deleted_group(
+    state: &State,
+    level: u32,
+    tenant: TenantId,
+    deleted: &Group,
+) -> Vec<Fact> {
+    let Some(source) = deleted.source.as_ref().filter(|it| it.is_provisioned) else {
+        return Vec::new();
+    };
+    let Some(provider) = state.providers_of(tenant).find(|it| it.id == source.provider) else {
+        return Vec::new();
+    };
+
+    let mut remaining = Memberships::new(state, provider);
+    remaining.0.retain(|(group, _)| group.id != deleted.id);
+    let gave = |role: Role| provider.roles.iter().any(|it| it.0 == role && source.is_named(&it.1));
+    let writer = RoleWriter { state, level, source: Source::Login };
+
+    state
+        .provider_users(provider)
+        .filter(|user| deleted.users.contains(&user.id) && gave(user.role))
+        .filter_map(|user| {
+            writer.lower(user, provider.granted_role(|value| remaining.contains(user.id, value)))
+        })
+        .collect()
 }

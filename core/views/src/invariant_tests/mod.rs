@@ -14,6 +14,7 @@ use cvlan_core::Command;
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::id::Seq;
 use cvlan_core::settings::{Intent, Plan, RevertScope, diff, plan_revert};
+use cvlan_core::state::State;
 use cvlan_core::testing::tenant;
 use cvlan_proto::v1;
 use history::History;
@@ -28,6 +29,8 @@ struct Run {
     /// Each export, with the last event before it.
     exports: Vec<(v1::Settings, u64)>,
     saved_revert: Option<Plan>,
+    /// The target of the last step, if that was a revert.
+    reverted_to: Option<State>,
     /// Number of revocations that a file or a revert would have undone.
     kept: usize,
 }
@@ -40,10 +43,11 @@ impl Run {
         names::apply_listing(&mut history);
         history.moments.clear();
         let exports = vec![(history.world.exported(), history.world.seq)];
-        Self { history, nodes, users, exports, saved_revert: None, kept: 0 }
+        Self { history, nodes, users, exports, saved_revert: None, reverted_to: None, kept: 0 }
     }
 
     fn step(&mut self) {
+        self.reverted_to = None;
         let history = &mut self.history;
         match history.rng.below(30) {
             0 => history.world.restart(),
@@ -79,22 +83,22 @@ impl Run {
             self.apply(&saved, Origin::RevertTo(Seq(1)));
         }
         let history = &mut self.history;
-        let Some(then) = history.rng.pick(history.moments.iter()) else { return };
+        let Some(then) = history.rng.pick(history.moments.iter()).cloned() else { return };
         let now = &history.world.state;
         let scope = RevertScope::Tenant { prune: false };
         let plan = plan_revert(
             now,
             &history.world.context(),
             tenant(1),
-            diff(now, then, tenant(1)),
+            diff(now, &then, tenant(1)),
             scope,
             &Intent::default(),
         )
         .unwrap();
         if history.rng.one_in(2) {
             self.saved_revert = Some(plan);
-        } else {
-            self.apply(&plan, Origin::RevertTo(Seq(1)));
+        } else if self.apply(&plan, Origin::RevertTo(Seq(1))) {
+            self.reverted_to = Some(then);
         }
     }
 
@@ -111,6 +115,9 @@ impl Run {
 
     fn check(&self) -> Result<(), String> {
         self.nodes.check(&self.history)?;
+        self.reverted_to
+            .iter()
+            .try_for_each(|then| self.nodes.check_restored(&self.history, then))?;
         self.users.check(&self.history)?;
         names::check(&self.history)
     }

@@ -1,20 +1,24 @@
-//! Revocations of devices. The model follows WireGuard keys, because a thief has the key, whatever its node is called.
+//! Revocations of devices and machines. The model follows WireGuard keys, because a thief has the key, whatever its node is called.
 
-use super::history::{History, OWNER};
+use super::history::{History, OWNER, session};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::change::ChangeCommand;
 use cvlan_core::group::GroupCommand;
 use cvlan_core::id::{NodeId, WgKey};
+use cvlan_core::node::own::{OwnAction, OwnCommand};
 use cvlan_core::node::{Device, IssueConfig, NodeCommand};
-use cvlan_core::state::{Node, Status};
-use cvlan_core::testing::fleet::{GROUP, group_of};
-use cvlan_core::testing::own::set_user;
-use cvlan_core::testing::{device, node_create, tenant};
+use cvlan_core::state::{Node, Reached, State, Status};
+use cvlan_core::testing::fleet::{GROUP, group_of, machine_with_token, token_with};
+use cvlan_core::testing::own::{add_gateway, set_user};
+use cvlan_core::testing::{device, node, node_create, tenant, user};
 use cvlan_core::{Actor, Command};
 use cvlan_proto::v1;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The only machine of this model; `names.rs` has the others.
+const MACHINE: u128 = 5;
 
 #[derive(Default)]
 pub struct Model {
@@ -37,6 +41,12 @@ fn change(id: NodeId, request: Value) -> Command {
     })
 }
 
+fn issue(id: NodeId, wg_key: WgKey) -> Command {
+    let issue =
+        IssueConfig { tenant: tenant(1), id, config: Default::default(), wg_key: Some(wg_key) };
+    Command::Node(NodeCommand::IssueConfig(issue.into()))
+}
+
 fn with_timer(command: Command) -> Command {
     Command::Change(ChangeCommand::Pending { within_s: 10, command: command.into() })
 }
@@ -47,15 +57,22 @@ impl Model {
             history.world.ok(node_create(1, 1, n, &format!("d{n}")));
         }
         history.world.ok(group_of(&[1, 2, 3]));
+        add_gateway(&mut history.world);
+        history.world.ok(token_with(MACHINE, json!({})));
+        assert_eq!(history.world.register(machine_with_token(MACHINE)), Ok(1));
         Self::default()
     }
 
     pub fn step(&mut self, history: &mut History) {
-        let nodes = history.world.first_tenant().nodes.values().filter(|it| it.enrolment.is_none());
+        let is_modelled = |it: &Node| {
+            it.id == node(MACHINE) || it.enrolment.is_none() && it.reached != Reached::AsGateway
+        };
+        let nodes = history.world.first_tenant().nodes.values().filter(|it| is_modelled(it));
         let devices: Vec<Node> = nodes.map(|it| Node::clone(it)).collect();
-        match (history.rng.pick(devices.iter()), history.rng.below(8)) {
+        match (history.rng.pick(devices.iter()), history.rng.below(9)) {
             (_, 0) => self.switch_owner(history),
             (None, _) | (_, 1 | 2) => self.create_again(history),
+            (Some(device), 3) => self.reuse_key(history, device.id),
             (Some(device), _) => self.edit(history, device),
         }
     }
@@ -82,6 +99,52 @@ impl Model {
         }
     }
 
+    /// Offers a revoked key in a device's new file, or for a user's new device. Neither names the revocation.
+    fn reuse_key(&self, history: &mut History, id: NodeId) {
+        let revoked: Vec<WgKey> =
+            self.replaced.iter().chain(&self.lost).chain(self.disabled.keys()).copied().collect();
+        let Some(&wg_key) = history.rng.pick(revoked.iter()) else { return };
+
+        if history.rng.one_in(2) {
+            history.run(issue(id, wg_key));
+            return;
+        }
+        let request = v1::OwnDeviceRequest {
+            name: "phone".to_owned(),
+            wg_public_key: BASE64.encode(wg_key),
+            ..Default::default()
+        };
+        let action = OwnAction::AddDevice {
+            id: NodeId(history.rng.uuid()),
+            request,
+            no_dns: false,
+            key_expires_ms: history.world.now_ms + 86_400_000,
+        };
+        let add = OwnCommand { tenant: tenant(1), user: user(OWNER), action };
+        history.run_as(session(OWNER), Command::Node(NodeCommand::Own(add.into())));
+    }
+
+    /// Keeping a revocation must not cost a revert the rest of its work.
+    pub fn check_restored(&self, history: &History, then: &State) -> Result<(), String> {
+        let now = history.world.first_tenant();
+        let former = then.tenants[&tenant(1)].nodes.values();
+        for missing in former.filter(|it| !now.nodes.contains_key(&it.id)) {
+            let is_lost =
+                self.deleted.iter().any(|it| it.id == missing.id && self.lost.contains(&it.wg_key));
+            // A device that was created again has taken the name or the key.
+            let has_successor = now
+                .nodes
+                .values()
+                .map(|it| &**it)
+                .chain(&self.deleted)
+                .any(|it| it.name == missing.name && it.id != missing.id);
+            if !is_lost && !has_successor {
+                return Err(format!("the revert did not restore {}", missing.name));
+            }
+        }
+        Ok(())
+    }
+
     fn edit(&mut self, history: &mut History, device: &Node) {
         let Node { id, wg_key, .. } = *device;
         match history.rng.below(16) {
@@ -98,13 +161,7 @@ impl Model {
             3 | 4 => {
                 let mut new_key: WgKey = history.rng.bytes();
                 new_key[31] &= 0x3f;
-                let issue = IssueConfig {
-                    tenant: tenant(1),
-                    id,
-                    config: Default::default(),
-                    wg_key: Some(new_key),
-                };
-                if history.run(Command::Node(NodeCommand::IssueConfig(issue.into()))) {
+                if history.run(issue(id, new_key)) {
                     self.replaced.insert(wg_key);
                 }
             }

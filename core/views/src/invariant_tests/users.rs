@@ -1,6 +1,7 @@
 //! Users who arrive by login, SCIM or a file in any order, and whom a directory or an administrator offboards.
 
-use super::history::{History, SCIM_KEY, api_key};
+use super::history::{ADMIN, History, SCIM_KEY, api_key, session};
+use cvlan_core::group::GroupCommand;
 use cvlan_core::id::{GroupId, UserId};
 use cvlan_core::provider::provisioning::{Action, GroupEdit, Provision, UserEdit};
 use cvlan_core::state::{Role, User};
@@ -196,4 +197,18 @@ impl Model {
         }
         Ok(())
     }
+}
+
+#[test]
+fn deleting_a_provisioned_group_by_hand_ends_its_role() {
+    let mut history = History::new(0);
+    history.world.ok(login(1, "id0", "p0@example.com", Some(&["staff"])));
+    let added = [records(&history, 0)[0].id].into();
+    let edit = GroupEdit { name: Some(GROUPS[1].to_owned()), added, ..GroupEdit::default() };
+    assert!(provision(&mut history, Action::CreateGroup(group_id(1), edit)));
+    assert_eq!(records(&history, 0)[0].role, Role::Tenantadmin);
+
+    let delete = Command::Group(GroupCommand::Delete { tenant: tenant(1), id: group_id(1) });
+    assert!(history.run_as(session(ADMIN), delete));
+    assert_eq!(records(&history, 0)[0].role, Role::Basic);
 }

@@ -327,5 +327,5 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("vrouters_count", &[400], "A gateway needs one vrouter, or two different ones."),
     ("wg_key_in_use", &[409], "Another node has this WireGuard key."),
     ("wg_key_invalid", &[400], "The value is not a WireGuard public key."),
-    ("wg_key_revoked", &[409], "The key belongs to a node that was deleted as lost or stolen."),
+    ("wg_key_revoked", &[409], "The key was replaced, or its node was deleted as lost or while disabled."),
 ];
