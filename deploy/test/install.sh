@@ -31,7 +31,18 @@ from_go() { # [FLAG…] PACKAGE
   local go
   go=$(go_with_toolchains)
   # Without optimisation and debug information it compiles faster.
-  (cd "$TOOLS" && GOTOOLCHAIN=auto CGO_ENABLED=0 GOBIN=$TOOLS/bin "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
+  (cd "$TOOLS" && GOTOOLCHAIN=auto CGO_ENABLED=0 GOBIN=${DESTINATION:-$TOOLS/bin} "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
+}
+
+# The stock Tailscale client, as one program that is the CLI when it is called `tailscale`. It resolves names in `netstack`.
+install_tailscale() { # DIRECTORY VERSION
+  local omitted=(ace acme appconnectors aws bakedroots bird capture clientupdate cloud completion completion_scripts conn25 dbus
+    debugeventbus debugportmapper desktop_sessions doctor drive flashappliance identityfederation kube logtail netlog networkmanager
+    oauthkey outboundproxy portlist portmapper posture qrcodes relayserver remoteconfig resolved serve ssh synology syspolicy systray
+    taildrop tailnetlock tap tpm wakeonlan webbrowser webclient)
+  mkdir -p "$TOOLS/$1"
+  ln -sf tailscaled "$TOOLS/$1/tailscale"
+  DESTINATION=$TOOLS/$1 from_go -tags "ts_include_cli$(printf ',ts_omit_%s' "${omitted[@]}")" "tailscale.com/cmd/tailscaled@$2"
 }
 
 install_python() {
@@ -107,12 +118,15 @@ install_debian_host() {
 
 for program in "$@"; do
   if [ -x "$TOOLS/bin/$program" ] || [[ $program = debian* && -d $TOOLS/$program ]]; then continue; fi
+  if [ -x "$TOOLS/$program/tailscaled" ]; then continue; fi
   echo "Installing $program into $TOOLS" >&2
   case $program in
     cargo-nextest) from_conda "$program" cargo-nextest=0.9.132 || from_crates "$program" 0.9.132 ;;
     cargo-deny) from_conda "$program" cargo-deny=0.19 || from_crates "$program" 0.19.0 ;;
     helm) from_conda "$program" kubernetes-helm=4 || from_go helm.sh/helm/v4/cmd/helm@v4.0.4 ;;
     step-ca) from_go -tags noazurekms,nomysql,nopgx,nobadgerv1,nobbolt github.com/smallstep/certificates/cmd/step-ca@v0.30.0 ;;
+    tailscale) install_tailscale "$program" v1.102.5 ;;
+    tailscale-oldest) install_tailscale "$program" v1.80.3 ;;
     kubernetes-validate) install_python ;;
     schemathesis) install_schemathesis ;;
     ansible) install_ansible ;;

@@ -69,7 +69,6 @@ select_for_crate() { # PATH
     cli/src/* | nodes/vrouter/src/*) echo 'tests binary_id(=cvlan-api::reference)' ;;
     core/* | projections/* | raft/* | nodes/api/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;&
     nodes/client/src/*) printf 'tests package(=%s)\n' cvlan-api cvlan-cli cvlan-vrouter ;;
-    nodes/client/tests/namespaces/*) echo 'tests package(=cvlan-vrouter)' ;;
     raft/* | simulation/lab/*) printf 'stage %s\n' cuts torture ;;
     simulation/tests/soak.rs | simulation/tests/corpus/*) echo 'campaign simulation' ;;
   esac

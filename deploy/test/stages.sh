@@ -81,7 +81,7 @@ stage_tools() {
   make --no-print-directory ui/node_modules/.stamp
   deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca
   [ "$(id -u)" != 0 ] || deploy/test/install.sh debian
-  if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/test/install.sh debian-host; fi
+  if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/test/install.sh debian-host tailscale ${CVLAN_SOAK:+tailscale-oldest}; fi
   # The tests cannot reach the network, so the Go program that checks proofs gets its modules here.
   (cd nodes/api/tests/cluster/go && go build -o /dev/null .)
 

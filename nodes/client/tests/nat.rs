@@ -9,6 +9,7 @@
 //! programs. If any is missing, the tests report that and pass.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod apps;
 mod clones;
 mod connect_proxy;
 mod dns_capture;
@@ -17,7 +18,6 @@ mod exit_dns;
 mod ipv6_off;
 mod join;
 mod lifecycle;
-mod namespaces;
 mod pairs;
 mod real_hosts;
 mod routes;
@@ -28,6 +28,7 @@ mod web_page;
 use cvlan_client::ctrl::status::{PeerStatus, Status};
 use cvlan_link::local::{Client, Config, Reply, Request, StatusQuery};
 use cvlan_proto::v1;
+use cvlan_testkit::namespaces;
 use cvlan_testkit::{skip, until_blocking};
 use namespaces::{Netns, ip, tool, wait_for};
 use std::fs::File;

@@ -9,12 +9,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod host_guard;
-mod namespaces;
 mod reject_routes;
 mod web_page;
 
 use cvlan_link::local::{Client, Config, Reply, Request, Status, StatusQuery};
 use cvlan_proto::v1;
+use cvlan_testkit::namespaces;
 use cvlan_testkit::{skip, until_blocking};
 use namespaces::{Netns, Pings, ip, tool, wait_for};
 use std::cell::Cell;

@@ -21,10 +21,8 @@ pub struct DebianHost {
 impl DebianHost {
     /// The root file system from `deploy/test/install.sh debian-host`. Reports a skipped test if it is missing.
     pub fn find_image() -> Option<PathBuf> {
-        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-        let cache = cache.or_else(|| Some(std::env::home_dir()?.join(".cache")));
         let image =
-            cache.map(|cache| cache.join("cvlan/tools/debian-host")).filter(|it| it.exists());
+            crate::tools_dir().map(|tools| tools.join("debian-host")).filter(|it| it.exists());
         if image.is_none() {
             crate::skip("real hosts need root, and `deploy/test/install.sh debian-host`");
         }

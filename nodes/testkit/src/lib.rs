@@ -13,9 +13,11 @@ pub mod credentials;
 mod host;
 mod machine;
 mod member;
+pub mod namespaces;
 mod oidc;
 mod process;
 mod step_ca;
+mod tailscale;
 mod vrouter;
 mod wait;
 mod webhook;
@@ -26,16 +28,19 @@ pub use machine::{
     random, tls_connect, wg_key, wg_key_of,
 };
 pub use member::{LISTEN_FLAGS, Member, announced, command, start};
+pub use namespaces::Netns;
 pub use oidc::{
     Browser, BrowserResponse, OidcProvider, PKCE_CHALLENGE, PKCE_VERIFIER, sso_login, sso_start_url,
 };
 pub use process::{Process, free_ports, program};
 pub use step_ca::{StepCa, web_certificate};
+pub use tailscale::{Tailscale, TailscaleRelease};
 pub use vrouter::{VRouter, request_as, vrouter_join_body};
 pub use wait::{TEST_TIMEOUT, poll, until, until_blocking, until_true};
 pub use webhook::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest};
 
 use std::io::Write;
+use std::path::PathBuf;
 
 /// Reports that a test cannot run on this machine. `make test` lists these lines at its end.
 /// A timeout is a failure, never a reason to skip.
@@ -43,4 +48,11 @@ use std::io::Write;
 pub fn skip(why: &str) {
     // The test harness captures `eprintln!`, and shows it only after a failure.
     writeln!(std::io::stderr(), "\nSKIPPED: {why}").unwrap();
+}
+
+/// The directory into which `deploy/test/install.sh` installs.
+pub fn tools_dir() -> Option<PathBuf> {
+    let default = || Some(std::env::home_dir()?.join(".cache"));
+    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(default)?;
+    Some(cache.join("cvlan/tools"))
 }

@@ -24,6 +24,10 @@ use sha2::{Digest, Sha256};
 pub const PATH: &str = "/client/relay";
 /// The protocol name in a client's HTTP upgrade request.
 pub const PROTOCOL: &str = "cvlan-relay/1";
+/// The query of an agent that speaks disco. Other agents receive no disco messages from apps.
+pub const DISCO_QUERY: &str = "disco";
+/// The first bytes of a path discovery message between two agents. Apps receive none.
+pub const PATH_MESSAGE_MAGIC: &[u8; 4] = b"CVP1";
 /// The feature that an agent announces to receive the list of relays.
 pub const FEATURE: &str = "relay";
 /// Maximum size of a frame's body.

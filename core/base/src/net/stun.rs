@@ -5,16 +5,18 @@
 //!  request:  type ‖ length ‖ magic ‖ transaction ‖ PADDING
 //!  response: type ‖ length ‖ magic ‖ transaction ‖ XOR-MAPPED-ADDRESS
 //! ```
-//! A response is never larger than its request, so spoofed requests cannot be used for
-//! amplification.
+//! A response is at most 4 bytes larger than its request, and over IPv4 it is smaller. Spoofed
+//! requests are therefore useless for amplification.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The transaction id, which matches a response to its request.
 pub type TransactionId = [u8; 12];
 
-/// The size of every request, and the maximum size of a response.
+/// The size of an agent's request, and the maximum size of a response.
 pub const REQUEST_BYTES: usize = 44;
+/// Shorter requests get no response. Those of the Tailscale apps have this size.
+const REQUEST_BYTES_MIN: usize = 40;
 
 const BINDING_REQUEST: [u8; 2] = [0x00, 0x01];
 const BINDING_SUCCESS: [u8; 2] = [0x01, 0x01];
@@ -35,7 +37,7 @@ pub fn request(transaction: TransactionId) -> Vec<u8> {
 /// Parses a request; `None` if the packet is not one or is too short to get a response.
 pub fn parse_request(packet: &[u8]) -> Option<TransactionId> {
     let (transaction, _) = message(packet, BINDING_REQUEST)?;
-    (packet.len() >= REQUEST_BYTES).then_some(transaction)
+    (packet.len() >= REQUEST_BYTES_MIN).then_some(transaction)
 }
 
 /// Encodes the response to a request received from `from`.
@@ -139,8 +141,12 @@ mod tests {
 
     #[test]
     fn short_request_gets_no_response() {
-        let bare = [&BINDING_REQUEST[..], &[0, 0], &MAGIC_COOKIE, &[7; 12]].concat();
-        assert_eq!(parse_request(&bare), None);
+        for (attributes, expected) in [(0, None), (16, None), (20, Some([7; 12]))] {
+            let mut packet =
+                [&BINDING_REQUEST[..], &[0, attributes], &MAGIC_COOKIE, &[7; 12]].concat();
+            packet.resize(HEADER_BYTES + usize::from(attributes), 0);
+            assert_eq!(parse_request(&packet), expected);
+        }
         assert_eq!(parse_request(&[]), None);
         assert_eq!(parse_request(&[1; REQUEST_BYTES]), None);
     }

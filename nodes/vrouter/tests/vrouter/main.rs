@@ -8,8 +8,6 @@ mod dns;
 mod dns_split;
 mod dns_tcp;
 mod hub;
-#[path = "../../../client/tests/namespaces/mod.rs"]
-mod namespaces;
 mod phones;
 mod printing;
 mod probe;
@@ -22,3 +20,5 @@ mod site;
 mod switch;
 mod takeover;
 mod vpp;
+
+use cvlan_testkit::namespaces;

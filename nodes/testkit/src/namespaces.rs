@@ -1,9 +1,6 @@
 //! Network namespaces to test real daemons in.
 
-// Three test programs share this module, and each uses a part of it.
-#![allow(dead_code)]
-
-use cvlan_testkit::{TEST_TIMEOUT, until_blocking};
+use crate::wait::{TEST_TIMEOUT, until_blocking};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
