@@ -118,6 +118,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.Self",
         ".cvlan.v1.Sentence",
         ".cvlan.v1.SentencePart",
+        ".cvlan.v1.TakeoverItem",
+        ".cvlan.v1.TakeoverReport",
         ".cvlan.v1.UserSyncChange",
         ".cvlan.v1.UserSyncPlan",
         ".cvlan.v1.TotpEnableResponse",

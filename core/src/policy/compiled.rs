@@ -62,7 +62,7 @@ pub(crate) struct RuleSet {
 
 impl RuleSet {
     /// Rules apply until an event removes them, regardless of the clock.
-    fn new(rules: Vec<v1::AccessRule>) -> Self {
+    pub(super) fn new(rules: Vec<v1::AccessRule>) -> Self {
         Self { access: Access::read(&rules, 0), rules }
     }
 
@@ -239,11 +239,11 @@ impl Exact {
 }
 
 /// What the exact rules are compiled from.
-struct Source<'s> {
-    tenant: &'s TenantState,
-    policy: &'s Policy,
-    topology: &'s Topology,
-    rules: &'s RuleSet,
+pub(super) struct Source<'s> {
+    pub(super) tenant: &'s TenantState,
+    pub(super) policy: &'s Policy,
+    pub(super) topology: &'s Topology,
+    pub(super) rules: &'s RuleSet,
 }
 
 /// The endpoints behind one router, as indexes of [`AddressTable::externals`]. `None` is an unreachable address.
@@ -255,7 +255,7 @@ struct Behind {
 }
 
 impl Source<'_> {
-    fn class(&self, node: NodeId) -> Class {
+    pub(super) fn class(&self, node: NodeId) -> Class {
         let node = self.tenant.nodes.get(&node);
         node.map(|node| self.rules.class(self.tenant, node)).unwrap_or_default()
     }
@@ -267,7 +267,7 @@ impl Source<'_> {
     }
 
     /// The prefixes of selectors and routes, and the active router of each.
-    fn table(&self, cvlan: &CvlanState) -> (v1::AccessSubnets, Vec<Option<NodeId>>) {
+    pub(super) fn table(&self, cvlan: &CvlanState) -> (v1::AccessSubnets, Vec<Option<NodeId>>) {
         let separate = self.policy.routers == Routers::Separate;
         let mut prefixes = BTreeMap::<IpNet, (v1::AccessPrefix, Option<NodeId>)>::new();
         let terms = self.policy.rules.values().flat_map(|rule| rule.pairs.terms());
@@ -363,7 +363,7 @@ impl Source<'_> {
     }
 
     /// Whether hosts behind the route may initiate connections.
-    fn is_inbound(&self, net: IpNet, node: NodeId) -> bool {
+    pub(super) fn is_inbound(&self, net: IpNet, node: NodeId) -> bool {
         self.tenant.nodes.get(&node).is_some_and(|node| node.reached == Reached::AsGateway)
             || self.tenant.routes_via(node).any(|(route, _)| route.prefix == net && route.inbound)
     }

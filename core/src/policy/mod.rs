@@ -8,6 +8,7 @@
 //!                                                                             ├─ external   the class of an address behind a router
 //!                                                                             ├─ same_user  the rules for one owner's machines
 //!                                                                             └─ compiled   with routes; fallback for earlier agents
+//!                                                                                  ├─ allow_list   the rules by address, for apps
 //!                                                                                  └─ visibility   which peers a machine receives
 //! ```
 //! Rules are unordered: a deny overrides every allow, and the default is deny. A tenant without a
@@ -17,6 +18,7 @@
 //! CVLAN, whatever the rules allow.
 
 pub mod access;
+pub mod allow_list;
 pub mod budget;
 pub mod check;
 mod classes;

@@ -93,6 +93,12 @@ impl ChangeIndex {
         self.changed_after(seq).next().is_some() || self.deleted_after(seq).next().is_some()
     }
 
+    /// The newest event that changed or deleted a resource.
+    pub(crate) fn last_change(&self) -> Seq {
+        let changed = self.live.get_max().map(|(seq, _)| *seq);
+        changed.max(self.deleted.get_max().map(|(seq, _)| *seq)).unwrap_or_default()
+    }
+
     pub(crate) fn tombstones(&self) -> impl Iterator<Item = (Seq, NodeId)> + '_ {
         self.deleted.iter().copied()
     }

@@ -277,6 +277,19 @@ impl Access {
         result
     }
 
+    /// The ports that are open from one endpoint to another: all allows minus all denies.
+    pub fn open_ports(&self, from: &Sides, to: &Sides) -> Ports {
+        let mut allowed = Ports::default();
+        let mut denied = Ports::default();
+        for rule in from.from.common(&to.to).filter_map(|at| self.rules.get(at)) {
+            match rule.effect {
+                Effect::Allow => allowed.add(&rule.ports),
+                Effect::Deny => denied.add(&rule.ports),
+            }
+        }
+        allowed.without(&denied)
+    }
+
     /// Returns a rule that allows some traffic from one machine to another; `None` if there is
     /// none.
     pub fn allowing_rule(&self, from: &Sides, to: &Sides) -> Option<usize> {

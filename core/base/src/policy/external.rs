@@ -106,6 +106,15 @@ impl AddressTable {
         table
     }
 
+    /// The ranges that a router or an exit node can forward to, each with its first address and its prefixes.
+    pub fn forwarded_ranges(&self) -> impl Iterator<Item = (IpAddr, Vec<IpNet>, &External)> {
+        let ends = self.ranges.iter().skip(1).map(|(next, _)| Some(*next)).chain([None]);
+        self.ranges.iter().zip(ends).filter_map(|((first, index), end)| {
+            let external = self.externals.get((*index)?)?;
+            Some((*first, prefixes_before(*first, end), external))
+        })
+    }
+
     fn find(&self, address: IpAddr) -> Option<(usize, Path)> {
         let after = self.ranges.partition_point(|(first, _)| *first <= address);
         let index = self.ranges.get(after.checked_sub(1)?)?.1?;
@@ -140,6 +149,16 @@ fn address_after(net: &IpNet) -> Option<IpAddr> {
         IpAddr::V4(last) => u32::from(last).checked_add(1).map(|next| IpAddr::V4(next.into())),
         IpAddr::V6(last) => u128::from(last).checked_add(1).map(|next| IpAddr::V6(next.into())),
     }
+}
+
+/// Covers the addresses from `first` until just before `end`, or else until the last of its family.
+fn prefixes_before(first: IpAddr, end: Option<IpAddr>) -> Vec<IpNet> {
+    let widest_at = |start: IpAddr| {
+        let fits =
+            |net: &IpNet| net.network() == start && end.is_none_or(|end| !net.contains(&end));
+        std::iter::successors(Some(IpNet::from(start)), IpNet::supernet).take_while(fits).last()
+    };
+    std::iter::successors(widest_at(first), |net| widest_at(address_after(net)?)).collect()
 }
 
 /// Every `subnet:` prefix counts, but only the longest route.

@@ -1,6 +1,7 @@
 //! The evaluator of compiled access rules. Packet filters and controllers share it, so they agree.
 
 pub mod access;
+pub mod allow_list;
 pub mod bits;
 pub mod external;
 pub mod port;

@@ -74,6 +74,16 @@ impl Ports {
         *self == Self::default()
     }
 
+    /// The first and last port of each TCP range.
+    pub fn tcp(&self) -> &[Range] {
+        &self.tcp
+    }
+
+    /// The first and last port of each UDP range.
+    pub fn udp(&self) -> &[Range] {
+        &self.udp
+    }
+
     pub fn contains(&self, port: Port) -> bool {
         let within = |ranges: &[Range], port: u16| {
             ranges.iter().any(|(first, last)| (*first..=*last).contains(&port))

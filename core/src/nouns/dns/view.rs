@@ -89,6 +89,7 @@ impl NameEntry {
             created_at: Some(timestamp(self.created_ms)),
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
+            warning: None,
         }
     }
 

@@ -31,6 +31,8 @@ export interface DnsName {
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
+  /** Why some nodes cannot resolve the name. Absent if all can. */
+  warning?: string | undefined;
 }
 
 /** DnsNameCreateRequest is the body of POST tenants/{t}/names. */
