@@ -25,6 +25,19 @@ pub fn event_level_min(body: &Body) -> u32 {
 
 fn needs_level_9(body: &Body) -> bool {
     match body {
+        Body::Route(v1::RouteEvent { kind: Some(route_event::Kind::Created(e)) }) => {
+            e.local_prefix.is_some()
+        }
+        Body::Route(v1::RouteEvent { kind: Some(route_event::Kind::Updated(e)) }) => {
+            e.prefix.is_some()
+        }
+        Body::Presence(v1::PresenceEvent {
+            kind: Some(presence_event::Kind::FaultsChanged(e)),
+        }) => e
+            .nodes
+            .iter()
+            .flat_map(|node| &node.faults)
+            .any(|fault| fault.shadowed_prefix.is_some()),
         Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Deleted(e)) }) => e.lost.is_some(),
         Body::User(v1::UserEvent { kind: Some(user_event::Kind::RoleChanged(e)) }) => {
             e.cause.is_some()
@@ -157,6 +170,7 @@ fn node_level_min(event: &v1::NodeEvent) -> u32 {
                 (None, false) => FIRST_LEVEL,
             }
         }
+        Some(node_event::Kind::KeyExpiring(_)) => LEVEL_9,
         Some(node_event::Kind::TagsChanged(_)) => EDITS_LEVEL,
         Some(
             node_event::Kind::ConfigIssued(_)

@@ -13,6 +13,7 @@ use crate::route::is_online;
 use crate::state::fault::describe;
 use crate::state::{Node, Reached, State, TenantState};
 use crate::sync::ipv6_off::is_switched;
+use cvlan_base::sync::agent_feature::TRANSLATION;
 use cvlan_base::sync::agent_feature::{GATEWAYS, POLICY, SUBNETS};
 use cvlan_proto::v1;
 use ipnet::IpNet;
@@ -38,6 +39,12 @@ pub fn faults_of_agent(features: &[String]) -> Vec<v1::Fault> {
     let detail = "the agent cannot distinguish subnets; upgrade CVLAN there";
     let coarse = (lacks(SUBNETS) && !lacks(POLICY)).then(|| new_fault(SUBNETS_UNSUPPORTED, detail));
     old.into_iter().chain(unenforced).chain(coarse).collect()
+}
+
+/// The fault of an agent that is sent no translated routes.
+pub fn translation_fault_of_agent(features: &[String]) -> Option<v1::Fault> {
+    let detail = "its agent is too old to translate addresses; upgrade CVLAN there, or choose another router";
+    features.iter().all(|it| it != TRANSLATION).then(|| new_fault(TRANSLATION_UNSUPPORTED, detail))
 }
 
 impl State {
@@ -69,7 +76,7 @@ impl TenantState {
             Listed::Always => true,
             Listed::IfRouted => self
                 .routes_via(node)
-                .any(|(route, _)| !route.awaits_approval && fault.covers(&route.prefix)),
+                .any(|(route, _)| !route.awaits_approval && fault.covers(&route.subnet())),
             Listed::Never => false,
         };
         self.faults(node).iter().filter(concerns).map(Fault::to_response).collect()
@@ -205,6 +212,7 @@ fn changed(
     let (needs_routes, has_rules) = (tenant.needs_routes(node), tenant.rules().is_some());
     faults.retain(|fault| match fault.code.as_str() {
         AGENT_OLD => needs_routes,
+        TRANSLATION_UNSUPPORTED => tenant.has_translated_route(node),
         RULES_UNENFORCED => has_rules,
         SUBNETS_UNSUPPORTED => {
             tenant.nodes.get(&node).is_some_and(|it| tenant.needs_subnets(it.cvlan))

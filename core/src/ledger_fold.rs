@@ -164,6 +164,7 @@ impl Observer<'_> {
             Kind::Created(_)
             | Kind::EndpointsChanged(_)
             | Kind::KeyRenewed(_)
+            | Kind::KeyExpiring(_)
             | Kind::KeyExpired(_)
             | Kind::AddressChanged(_) => {}
         }
@@ -418,9 +419,12 @@ impl Observer<'_> {
                 self.lift(&EntryKind::RouteDeleted.key(&e.node_id, &e.prefix));
             }
             Kind::Updated(e) => {
-                if let Some(route) = routes.get(&RouteId::of(&e.route_id)).filter(|_| e.approved())
+                if let Some(route) = routes
+                    .get(&RouteId::of(&e.route_id))
+                    .filter(|_| e.approved() || e.prefix.is_some())
                 {
-                    self.lift(&key_of(route));
+                    let prefix = e.prefix().parse().unwrap_or(route.prefix);
+                    self.lift(&EntryKind::RouteDeleted.key(route.via, prefix));
                 }
             }
             Kind::Deleted(e) => {

@@ -64,7 +64,11 @@ impl Run {
         let owned = self.state.nodes().filter(|node| node.owner.is_some());
         for (tenant, id) in owned.map(|node| (node.tenant, node.id)).collect::<Vec<_>>() {
             let expire = NodeCommand::Expire { tenant, ids: vec![id] };
-            for command in [expire, NodeCommand::Approve { tenant, id }] {
+            for command in [
+                NodeCommand::AnnounceExpiries { tenant },
+                expire,
+                NodeCommand::Approve { tenant, id },
+            ] {
                 let (meta, command) = (Meta::default(), Command::Node(command));
                 self.execute(&crate::CommandEnvelope { meta, command }).unwrap();
             }
@@ -216,6 +220,7 @@ const ALL_EVENTS: &[&str] = &[
     "nodeDeleted",
     "nodeEndpointsChanged",
     "nodeKeyExpired",
+    "nodeKeyExpiring",
     "nodeKeyRenewed",
     "nodeOwnerChanged",
     "nodeReplaced",

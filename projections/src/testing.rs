@@ -533,7 +533,7 @@ pub(crate) fn assert_lists_match(views: &dyn Lists, state: &State, now_ms: u64) 
         let routes = all(7, &query, |q| views.routes(*id, q).unwrap());
         let plain = |route: v1::Route| {
             let (cvlan, via, state, inbound, fault) = Default::default();
-            v1::Route { cvlan, via, state, inbound, fault, ..route }
+            v1::Route { cvlan, via, state, inbound, fault, local_prefix: None, hint: None, ..route }
         };
         assert_eq!(
             sorted(routes),

@@ -235,6 +235,7 @@ impl Authorizer<'_> {
             | Kind::TagsChanged(_)
             | Kind::Approved(_)
             | Kind::KeyRenewed(_)
+            | Kind::KeyExpiring(_)
             | Kind::KeyExpired(_)
             | Kind::AddressChanged(_) => {}
         }

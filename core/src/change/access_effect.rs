@@ -136,7 +136,9 @@ impl AffectsAccess for NodeCommand {
             | Self::Expire { .. }
             | Self::RemoveEphemeral { .. }
             | Self::Leave { .. } => Exempt,
-            Self::Endpoints { .. } | Self::About { .. } => Unchanged,
+            Self::Endpoints { .. } | Self::About { .. } | Self::AnnounceExpiries { .. } => {
+                Unchanged
+            }
         }
     }
 }

@@ -447,7 +447,10 @@ fn check_no_route_overlap(tenant: &TenantState, net: IpNet) -> Result<(), Reject
     let detail = format!(
         "{net} overlaps {}, a subnet routed by machine {via}; choose another range or delete \
          that route",
-        route.prefix
+        route
+            .local_prefix
+            .filter(|it| crate::net::address::overlap(it, &net))
+            .unwrap_or(route.prefix)
     );
     Err(Rejection::conflict("cidr_overlap", detail))
 }

@@ -310,6 +310,7 @@ fn create(
         description: format!("site {name}"),
         offered: false,
         inbound: None,
+        local_prefix: None,
     };
     let route_created = v1::RouteEvent { kind: Some(route_event::Kind::Created(route_created)) };
     Ok([body(Kind::Created(created)), Body::Route(route_created)])

@@ -68,6 +68,8 @@ pub struct Authorization {
     pub key_expires_ms: Option<u64>,
     /// The leader has recorded the expiry. No member compares the time itself.
     pub is_expired: bool,
+    /// The leader has announced `key_expires_ms`.
+    pub is_expiry_announced: bool,
     pub awaits_approval: bool,
     pub is_owner_disabled: bool,
 }

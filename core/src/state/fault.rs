@@ -14,6 +14,8 @@ pub(crate) fn describe(fault: v1::Fault) -> v1::Fault {
     v1::Fault {
         severity: Some(severity_of(&fault.networks).as_str().to_owned()),
         title: title.or_else(|| Some(fault.code.replace('_', " "))),
+        // Released versions of `cvlanctl` would refuse the response.
+        shadowed_prefix: None,
         ..fault
     }
 }
@@ -28,6 +30,8 @@ pub struct Fault {
     /// The networks that are unreachable through the node; empty if all traffic is blocked.
     pub networks: Box<[IpNet]>,
     pub severity: Severity,
+    /// The prefix whose packets bypass the node's tunnel.
+    pub shadowed_prefix: Option<IpNet>,
 }
 
 impl Fault {
@@ -39,6 +43,7 @@ impl Fault {
             detail: fault.detail.as_str().into(),
             networks: fault.networks.iter().filter_map(|net| net.parse().ok()).collect(),
             severity: severity_of(&fault.networks),
+            shadowed_prefix: fault.shadowed_prefix().parse().ok(),
         }
     }
 
@@ -47,6 +52,7 @@ impl Fault {
             code: self.code.to_string(),
             detail: self.detail.to_string(),
             networks: self.networks.iter().map(IpNet::to_string).collect(),
+            shadowed_prefix: self.shadowed_prefix.map(|it| it.to_string()),
             ..v1::Fault::default()
         }
     }

@@ -675,6 +675,8 @@ pub struct Route {
     /// The CVLAN whose machines can reach the subnet.
     pub cvlan: CvlanId,
     pub prefix: IpNet,
+    /// The subnet's own addresses, if the router translates them to `prefix`. It has the same size, and never equals it.
+    pub local_prefix: Option<IpNet>,
     /// The subnet router.
     pub via: NodeId,
     /// Source NAT: packets get the subnet router's own address in the subnet.

@@ -16,6 +16,7 @@
 //! can compute a delta when they change. An agent that connects after such a change gets a full
 //! map.
 
+mod dns_only;
 mod error;
 pub(crate) mod ipv6_off;
 mod names;

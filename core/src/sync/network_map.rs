@@ -110,8 +110,10 @@ impl NodeView {
             addresses.push(format!("{address}/{}", net.prefix_len()));
         }
         let networks = |masquerade: bool| {
-            let networks = gateways
-                .then(|| self.tenant.networks_behind(node.id, |r| r.masquerade == masquerade));
+            let networks = gateways.then(|| {
+                self.tenant
+                    .networks_behind(node.id, |r| !r.is_translated() && r.masquerade == masquerade)
+            });
             networks.flatten()
         };
         v1::Self_ {
@@ -128,6 +130,8 @@ impl NodeView {
             prefixes: None,
             networks_standby: None,
             key_expires_at: None,
+            translations: None,
+            dns_only: None,
         }
     }
 
@@ -203,7 +207,7 @@ impl NodeView {
 
     /// The machine's subnets whose hosts may open connections into the CVLAN.
     pub fn networks_inbound(&self) -> Option<StringList> {
-        self.tenant.networks_behind(self.node.id, |route| route.inbound)
+        self.tenant.networks_behind(self.node.id, |route| route.inbound && !route.is_translated())
     }
 
     /// Returns true if any of its peers forwards packets.

@@ -3,17 +3,20 @@
 //! An agent with the feature [`PREFIXES`] gets all prefixes of its CVLAN, and rejects those without
 //! a visible subnet router. A checkpoint does not identify that list: older controllers never send
 //! it, and the change index misses the routes of disabled nodes. So the agent's hello has a
-//! checksum of its list, and the session compares it.
+//! checksum of its list, and the session compares it. The checksum also covers a router's translations and a gateway's
+//! DNS-only devices.
 //!
 //! An older agent would send the packets of a hidden prefix by a less specific route. It gets the
 //! *sink*: a peer that is the router of such prefixes, and that has no endpoint and no private key.
 
+use super::dns_only::dns_only_devices;
 use super::{Session, Transfer, View};
 use crate::id::{Checkpoint, CvlanId, NodeId, RouteId, Seq};
 use crate::net::internet::non_internet_ranges;
 use crate::policy::topology::Topology;
 use crate::policy::visibility::{PeerVisibility, VisibilityCache};
 use crate::sync::network_map::{Changes, GATEWAYS, NodeView, PREFIXES};
+use cvlan_base::sync::agent_feature::{DNS_ONLY, TRANSLATION};
 use cvlan_base::sync::prefixes_checksum;
 use cvlan_proto::{StringList, v1};
 use imbl::OrdMap;
@@ -35,6 +38,10 @@ pub(super) struct RouteSync {
     checksum: Option<u32>,
     /// The agent uses routes, but has no reject routes.
     needs_sink: bool,
+    /// The agent supports [`TRANSLATION`].
+    translates: bool,
+    /// The agent supports [`DNS_ONLY`].
+    serves_dns_only: bool,
     /// The prefixes of the agent's sink; `None` until this session has sent them.
     sink: Option<Vec<IpNet>>,
     /// Each poll is a new session. A delta for an unknown sink alone would make every poll return
@@ -46,6 +53,7 @@ pub(super) struct RouteSync {
 
 /// O(1) copies of what prefixes and the sink are computed from.
 struct Inputs {
+    routes_revision: Seq,
     prefixes: OrdMap<(CvlanId, IpNet, Seq), RouteId>,
     routers: OrdMap<(NodeId, RouteId), bool>,
     visibility: Option<Arc<PeerVisibility>>,
@@ -53,7 +61,8 @@ struct Inputs {
 
 impl Inputs {
     fn is_same(&self, other: &Self) -> bool {
-        self.prefixes.ptr_eq(&other.prefixes)
+        self.routes_revision == other.routes_revision
+            && self.prefixes.ptr_eq(&other.prefixes)
             && self.routers.ptr_eq(&other.routers)
             && self.visibility.as_ref().map(Arc::as_ptr)
                 == other.visibility.as_ref().map(Arc::as_ptr)
@@ -63,17 +72,6 @@ impl Inputs {
 fn to_list(prefixes: &[IpNet]) -> Option<StringList> {
     let texts: Vec<String> = prefixes.iter().map(IpNet::to_string).collect();
     (!texts.is_empty()).then(|| texts.into())
-}
-
-fn with_prefixes(current: &NodeView, own: v1::Self_) -> v1::Self_ {
-    if current.is_cut_off() {
-        return own;
-    }
-    let routes = current.tenant.routes_via(current.node.id);
-    let standby = routes.filter(|(route, is_active)| !is_active && route.is_network());
-    let standby: Vec<IpNet> = standby.map(|(route, _)| route.prefix).collect();
-    let prefixes = to_list(&current.tenant.networks_of(current.node.cvlan));
-    v1::Self_ { prefixes, networks_standby: to_list(&standby), ..own }
 }
 
 /// The prefixes without a visible router whose packets a visible less specific route or exit node
@@ -114,11 +112,29 @@ impl RouteSync {
         });
         Self {
             checksum: supports(PREFIXES).then(|| reported.unwrap_or_default()),
+            translates: supports(TRANSLATION),
+            serves_dns_only: supports(DNS_ONLY),
             needs_sink: supports(GATEWAYS) && !supports(PREFIXES),
             // Only streams send the agent's version.
             is_poll: hello.agent_version.is_empty(),
             ..Self::default()
         }
+    }
+
+    fn with_prefixes(&self, current: &NodeView, own: v1::Self_) -> v1::Self_ {
+        if current.is_cut_off() {
+            return own;
+        }
+        let routes = current.tenant.routes_via(current.node.id);
+        let standby = routes.filter(|(route, is_active)| {
+            !is_active && route.is_network() && !route.is_translated()
+        });
+        let standby: Vec<IpNet> = standby.map(|(route, _)| route.prefix).collect();
+        let prefixes = to_list(&current.tenant.networks_of(current.node.cvlan));
+        let translations =
+            self.translates.then(|| current.tenant.translations(&current.node)).flatten();
+        let dns_only = self.serves_dns_only.then(|| dns_only_devices(current)).flatten();
+        v1::Self_ { prefixes, translations, dns_only, networks_standby: to_list(&standby), ..own }
     }
 
     /// Returns true if the inputs differ from those of the last call.
@@ -128,8 +144,12 @@ impl RouteSync {
         visibility: Option<Arc<PeerVisibility>>,
     ) -> bool {
         let prefixes = current.tenant.route_prefixes.clone();
-        let inputs =
-            Inputs { prefixes, routers: current.tenant.route_machines.clone(), visibility };
+        let inputs = Inputs {
+            routes_revision: current.cvlan.routes_revision,
+            prefixes,
+            routers: current.tenant.route_machines.clone(),
+            visibility,
+        };
         let is_new = self.compared.as_ref().is_none_or(|before| !before.is_same(&inputs));
         self.compared = Some(inputs);
         is_new
@@ -164,9 +184,16 @@ impl Session {
         view: View<'_>,
         visibilities: &VisibilityCache,
     ) -> Option<Transfer> {
-        let is_outdated = self.routes.update_inputs(&current, None)
+        // A delta lists each changed inactive node as removed, and each activated device as an upsert.
+        let has_device_changes = current.is_gateway()
+            && pending.as_ref().is_some_and(|it| {
+                !it.removed.is_empty() || it.upserts.iter().any(|node| node.enrolment.is_none())
+            });
+        let is_outdated = (self.routes.update_inputs(&current, None) || has_device_changes)
             && self.routes.checksum
-                != Some(prefixes_checksum(&with_prefixes(&current, v1::Self_::default())));
+                != Some(prefixes_checksum(
+                    &self.routes.with_prefixes(&current, v1::Self_::default()),
+                ));
         if is_outdated && pending.as_ref().is_none_or(|transfer| transfer.own.head.is_none()) {
             current.share_visibility(view.epoch, visibilities, self.viewer());
             let changes = Changes {
@@ -181,7 +208,8 @@ impl Session {
             });
         }
         let mut transfer = pending?;
-        transfer.own.head = transfer.own.head.take().map(|own| with_prefixes(&transfer.node, own));
+        transfer.own.head =
+            transfer.own.head.take().map(|own| self.routes.with_prefixes(&transfer.node, own));
         self.routes.checksum =
             transfer.own.head.as_ref().map(prefixes_checksum).or(self.routes.checksum);
         Some(transfer)

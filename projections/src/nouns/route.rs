@@ -1,6 +1,6 @@
 //! Table `routes`. The API handler adds names and the active router, because presence and node
 //! names change without an event for the route. It also adds whether hosts in the subnet may open
-//! connections.
+//! connections, and the local prefix, which is only searchable here.
 
 use crate::error::Error;
 use crate::table::{Cell, ColumnType, Reader, Table, no_status, search};
@@ -52,7 +52,10 @@ pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<Route>> {
 
 pub(crate) fn cells(route: &Route) -> [Cell<'_>; 11] {
     let prefix = route.prefix.to_string();
-    let search = search([&prefix, &route.description]);
+    let search = match route.local_prefix {
+        Some(local) => search([&prefix, &route.description, &local.to_string()]),
+        None => search([&prefix, &route.description]),
+    };
     [
         route.id.0.into(),
         route.tenant.0.into(),
@@ -85,5 +88,7 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Route, Error>
         revision: r.number()?,
         fault: None,
         inbound: false,
+        local_prefix: None,
+        hint: None,
     })
 }

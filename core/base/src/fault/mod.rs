@@ -92,7 +92,9 @@ fn sanitize(raw: &v1::Fault, budget: &mut usize) -> Option<v1::Fault> {
         None => networks = all_networks().into(),
     }
     let networks = networks.iter().map(IpNet::to_string).collect();
-    Some(v1::Fault { code, detail, networks, ..v1::Fault::default() })
+    let shadowed_prefix =
+        raw.shadowed_prefix().parse().ok().map(|net: IpNet| net.trunc().to_string());
+    Some(v1::Fault { code, detail, networks, shadowed_prefix, ..v1::Fault::default() })
 }
 
 fn all_networks() -> [IpNet; 2] {

@@ -15,6 +15,7 @@ pub const PORT_TAKEN: &str = "port_taken";
 pub const ROUTE_SHADOWED: &str = "route_shadowed";
 pub const RULES_UNENFORCED: &str = "rules_unenforced";
 pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
+pub const TRANSLATION_UNSUPPORTED: &str = "translation_unsupported";
 pub const TUNNEL_DOWN: &str = "tunnel_down";
 pub const UPGRADE_FAILED: &str = "upgrade_failed";
 /// Accompanies [`UPGRADE_FAILED`], which released programs need.
@@ -185,6 +186,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Subnet rules unsupported",
         meaning: "The agent treats a subnet as its router, so it allows less than the rules do. The policy's warnings name it.",
         remedy: "Upgrade CVLAN on the machine.",
+    },
+    FaultKind {
+        code: TRANSLATION_UNSUPPORTED,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Cannot translate",
+        meaning: "The machine cannot translate addresses, so its translated routes are not used. Its other routes are unaffected.",
+        remedy: "Upgrade CVLAN on the machine and restart `cvland`, or choose another router.",
     },
     FaultKind {
         code: IPV6_OFF,

@@ -6,3 +6,4 @@ pub mod internet;
 pub mod relay;
 pub mod scope;
 pub mod stun;
+pub mod translation;

@@ -22,6 +22,10 @@ pub const PREFIXES: &str = "prefixes";
 pub const LOGIN: &str = "login";
 /// The agent receives custom DNS records and split DNS domains. As an exit node it answers DNS queries for its users.
 pub const NAMES: &str = "names";
+/// As a subnet router, the agent translates between a route's prefix and its local prefix.
+pub const TRANSLATION: &str = "translation";
+/// As a gateway, the agent resolves public names for devices that are expired or await approval.
+pub const DNS_ONLY: &str = "dns-only";
 
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";

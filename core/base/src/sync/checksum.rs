@@ -1,6 +1,7 @@
 //! Checksums by which a controller and an agent find that a list differs, without sending it.
 
 use crate::sync::agent_feature::PREFIXES;
+use cvlan_proto::Message;
 use cvlan_proto::v1::{self, CaPins};
 
 /// An order-independent checksum of the URLs.
@@ -22,10 +23,15 @@ pub fn prefixes_feature(own: Option<&v1::Self_>) -> Option<String> {
     Some(format!("{PREFIXES}={sum:08x}"))
 }
 
-/// Zero if both lists are empty.
+/// Covers the fields that a checkpoint does not identify. Zero if all of them are absent.
 pub fn prefixes_checksum(own: &v1::Self_) -> u32 {
     let lists = [("+", &own.prefixes), ("-", &own.networks_standby)];
-    lists.into_iter().fold(0, |sum, (separator, list)| {
+    let translations = own.translations.as_ref().map(Message::encode_to_vec);
+    let devices = own.dns_only.as_ref().map(Message::encode_to_vec);
+    let messages = translations.iter().chain(&devices);
+    let sum = messages.fold(0, |sum, bytes| crc32c::crc32c_append(sum, bytes));
+
+    lists.into_iter().fold(sum, |sum, (separator, list)| {
         let prefixes = list.clone().map(Vec::<String>::from).unwrap_or_default();
         let parts = prefixes.iter().flat_map(|prefix| [separator, prefix.as_str()]);
         parts.fold(sum, |sum, part| crc32c::crc32c_append(sum, part.as_bytes()))

@@ -5,7 +5,10 @@ mod checksum;
 
 use crate::fault::HEALTH;
 use crate::net::relay::FEATURE;
-use agent_feature::{EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS};
+use agent_feature::{
+    DNS_ONLY, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS,
+    TRANSLATION,
+};
 
 pub use agent_feature::{CA_ROTATION, LEARNS, UPGRADE};
 pub use checksum::{pins_checksum, prefixes_checksum, prefixes_feature, urls_checksum};
@@ -21,9 +24,21 @@ pub const FEATURES: &str = "cvlan-features";
 /// The header in which a polling agent reports its health, as the base64 of the message.
 pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The optional features that agents of this version support.
-pub const SUPPORTED_FEATURES: [&str; 12] = [
-    FEATURE, GATEWAYS, INBOUND, HEALTH, EXITS, POLICY, UPGRADE, LABELS, SUBNETS, PREFIXES, LOGIN,
+pub const SUPPORTED_FEATURES: [&str; 14] = [
+    FEATURE,
+    GATEWAYS,
+    INBOUND,
+    HEALTH,
+    EXITS,
+    POLICY,
+    UPGRADE,
+    LABELS,
+    SUBNETS,
+    PREFIXES,
+    LOGIN,
     NAMES,
+    TRANSLATION,
+    DNS_ONLY,
 ];
 /// Maximum number of nodes in one online-status query from an agent.
 pub const ONLINE_MAX: usize = 64;

@@ -21,8 +21,17 @@ pub const OWNED_NODES_MAX: usize = 1_000;
 const EXPIRY_WINDOW_MS: u64 = 3_600_000;
 /// A whole day, so that a postponed key also expires at night.
 pub const POSTPONEMENT_MS: u64 = 24 * 3_600_000;
+/// An expiry is announced this long before it is due. Machines show their warning for the same time.
+const EXPIRY_NOTICE_MS: u64 = 3 * 24 * 3_600_000;
 
 impl TenantState {
+    /// The nodes whose expiry is near and not yet announced, each with its time.
+    pub fn keys_to_announce(&self, now_ms: u64) -> impl Iterator<Item = (u64, &Arc<Node>)> {
+        self.keys_due(now_ms.saturating_add(EXPIRY_NOTICE_MS)).filter(|(_, node)| {
+            node.status == Status::Active && !node.details.authorization().is_expiry_announced
+        })
+    }
+
     /// The nodes of a user, oldest first. The user may have been deleted.
     pub fn nodes_owned_by(&self, user: UserId) -> impl Iterator<Item = &Arc<Node>> {
         let all = (user, NodeId(Uuid::nil()))..=(user, NodeId(Uuid::max()));
@@ -117,11 +126,32 @@ pub(super) fn expire(tenant: &TenantState, ctx: &Context, ids: &[NodeId]) -> Vec
     due.into_iter().map(|id| Kind::KeyExpired(v1::NodeKeyExpired { node_id: id.text() })).collect()
 }
 
+pub(super) fn announce_expiries(tenant: &TenantState, ctx: &Context) -> Vec<Kind> {
+    let announce = |(expires_ms, node): (u64, &Arc<Node>)| {
+        Kind::KeyExpiring(v1::NodeKeyExpiring {
+            node_id: node.id.text(),
+            key_expires_at: Some(timestamp(expires_ms)),
+            owner_id: node.owner.map(|it| it.text()).unwrap_or_default(),
+        })
+    };
+    tenant.keys_to_announce(ctx.present_ms()).take(EXPIRIES_MAX).map(announce).collect()
+}
+
+/// An announcement is no edit, so the node keeps its revision and its peers get no delta.
+fn record_announcement(state: &mut State, tenant: TenantId, id: NodeId) {
+    if let Some(node) = state.tenant_mut(tenant).and_then(|it| it.nodes.get_mut(&id)) {
+        let announced = Authorization { is_expiry_announced: true, ..node.details.authorization() };
+        Arc::make_mut(node).details.set_authorization(announced);
+    }
+}
+
 fn is_owner_disabled(state: &State, owner: Option<UserId>) -> bool {
     owner.is_some_and(|id| state.users.get(&id).is_none_or(|user| user.disabled))
 }
 
-pub(super) fn set_authorization(node: &mut Node, authorization: Authorization) {
+pub(super) fn set_authorization(node: &mut Node, mut authorization: Authorization) {
+    authorization.is_expiry_announced &=
+        authorization.key_expires_ms == node.details.authorization().key_expires_ms;
     node.details.set_authorization(authorization);
     node.status = authorization.status(node.status == Status::Disabled);
 }
@@ -154,6 +184,7 @@ pub(super) fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, kind: &Ki
             (it.key_expires_ms, it.is_expired) =
                 (e.key_expires_at.as_ref().map(timestamp_ms), false);
         }),
+        Kind::KeyExpiring(e) => record_announcement(state, tenant, NodeId::of(&e.node_id)),
         Kind::KeyExpired(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
             it.is_expired = true;
         }),

@@ -150,6 +150,7 @@ impl NodeDetails {
         let authorization = event.authorization.as_ref().map(|it| Authorization {
             key_expires_ms: it.key_expires_at.as_ref().map(timestamp_ms),
             is_expired: it.expired,
+            is_expiry_announced: false,
             awaits_approval: it.awaits_approval,
             is_owner_disabled: false,
         });
@@ -202,6 +203,7 @@ impl NodeDetails {
         let authorization = self.authorization();
         row.key_expires_ms = authorization.key_expires_ms.unwrap_or_default();
         row.expired = authorization.is_expired;
+        row.expiry_announced = authorization.is_expiry_announced;
         row.awaits_approval = authorization.awaits_approval;
         row.owner_disabled = authorization.is_owner_disabled;
         let Lifecycle { is_ephemeral, replaced_ms, first_ipv6 } = self.lifecycle();
@@ -218,6 +220,7 @@ impl NodeDetails {
         let authorization = Authorization {
             key_expires_ms: Some(row.key_expires_ms).filter(|ms| *ms != 0),
             is_expired: row.expired,
+            is_expiry_announced: row.expiry_announced,
             awaits_approval: row.awaits_approval,
             is_owner_disabled: row.owner_disabled,
         };

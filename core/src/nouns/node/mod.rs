@@ -150,6 +150,8 @@ pub enum NodeCommand {
         /// Identifies the machine, because another may have replaced it.
         csr_key_hash: [u8; 32],
     },
+    /// The leader announces the keys that expire soon. Requires feature level 9.
+    AnnounceExpiries { tenant: TenantId },
 }
 
 impl NodeCommand {
@@ -165,6 +167,7 @@ impl NodeCommand {
             | Self::BulkChange { tenant, .. }
             | Self::Approve { tenant, .. }
             | Self::Expire { tenant, .. }
+            | Self::AnnounceExpiries { tenant }
             | Self::RemoveEphemeral { tenant, .. }
             | Self::Leave { tenant, .. }
             | Self::Delete { tenant, .. } => *tenant,
@@ -320,6 +323,7 @@ impl Noun for NodeCommand {
                 check_revision(meta, node.revision)?;
                 authorization::approve(tenant_state, node).into_iter().collect()
             }
+            Self::AnnounceExpiries { .. } => authorization::announce_expiries(tenant_state, ctx),
             Self::Expire { ids, .. } => authorization::expire(tenant_state, ctx, ids),
             Self::RemoveEphemeral { nodes, .. } => ephemeral::remove_offline(tenant_state, nodes),
             Self::Leave { id, csr_key_hash, .. } => {
@@ -347,6 +351,7 @@ impl Noun for NodeCommand {
             Self::Create { devices, .. } => devices.len(),
             Self::Add { items, .. } => items.len(),
             Self::BulkChange { ids, .. } | Self::Expire { ids, .. } => ids.len(),
+            Self::AnnounceExpiries { .. } => authorization::EXPIRIES_MAX,
             Self::RemoveEphemeral { nodes, .. } => nodes.len(),
             _ => 1,
         }
@@ -378,6 +383,7 @@ impl Noun for NodeCommand {
             Self::IssueConfig(_) => (TrustedSender::User, "node.issue_config"),
             Self::Approve { .. } => (TrustedSender::User, "node.approve"),
             Self::Expire { .. } => (TrustedSender::None, "node.expire"),
+            Self::AnnounceExpiries { .. } => (TrustedSender::None, "node.announce_expiries"),
             Self::Own(_) => (TrustedSender::User, "node.own"),
             Self::RemoveEphemeral { .. } => (TrustedSender::None, "node.remove_ephemeral"),
             Self::Leave { .. } => (TrustedSender::MachineOrUser, "node.leave"),
@@ -554,6 +560,7 @@ pub(crate) fn subject_of(kind: &Kind) -> &String {
         Kind::OwnerChanged(e) => &e.node_id,
         Kind::Approved(e) => &e.node_id,
         Kind::KeyRenewed(e) => &e.node_id,
+        Kind::KeyExpiring(e) => &e.node_id,
         Kind::KeyExpired(e) => &e.node_id,
         Kind::Replaced(e) => &e.node_id,
         Kind::AddressChanged(e) => &e.node_id,

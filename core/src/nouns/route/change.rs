@@ -2,6 +2,7 @@
 
 use super::offer::duplicate_id;
 use super::prefix::{is_internet, prefix_check};
+use super::translation::Publication;
 use crate::id::{NodeId, RouteId};
 use crate::meta::Actor;
 use crate::name::description_check;
@@ -113,7 +114,8 @@ pub(crate) fn create(
     id: RouteId,
     request: &v1::RouteCreateRequest,
 ) -> Result<Kind, Rejection> {
-    let v1::RouteCreateRequest { prefix, via, masquerade, description, inbound } = request;
+    let v1::RouteCreateRequest { prefix, via, masquerade, description, inbound, local_prefix } =
+        request;
     let (prefix, tenant) = (prefix_parse(prefix)?, context.tenant);
     let node = node_find(tenant, via)?;
     let inbound = inbound.filter(|inbound| *inbound || is_gateway(node));
@@ -121,6 +123,8 @@ pub(crate) fn create(
     check_forwarding(Some(node), &prefix, ForwardingOptions { masquerade: *masquerade, inbound })?;
     context.router_check(node, prefix)?;
     prefix_check(context.state, tenant, prefix)?;
+    let subnet = local_prefix.as_deref().map_or(Ok(prefix), prefix_parse)?;
+    Publication { id, router: node, prefix, subnet }.check(tenant)?;
     check_limit("routes", "tenant", tenant.routes.len() + 1, ROUTES_MAX)?;
     if tenant.routes.contains_key(&id) {
         return Err(duplicate_id());
@@ -133,6 +137,7 @@ pub(crate) fn create(
         masquerade: masquerade.unwrap_or(!is_gateway(node)),
         description: description.clone(),
         offered: false,
+        local_prefix: (subnet != prefix).then(|| subnet.to_string()),
         inbound: inbound.filter(|_| !is_gateway(node)),
     }))
 }
@@ -143,14 +148,13 @@ pub(crate) fn update(
     route: &Route,
     request: &v1::RouteUpdateRequest,
 ) -> Result<Option<Kind>, Rejection> {
-    let v1::RouteUpdateRequest { via, masquerade, description, approved, inbound } = request;
+    let v1::RouteUpdateRequest { via, masquerade, description, approved, inbound, .. } = request;
     if *approved == Some(false) {
         let detail = "an approval cannot be revoked; delete the route instead";
         return Err(Rejection::invalid("approval_invalid", detail));
     }
     let approved = approved.filter(|_| route.awaits_approval);
     if approved.is_some() {
-        prefix_check(context.state, context.tenant, route.prefix)?;
         let router = context.tenant.nodes.get(&route.via).ok_or_else(node_unknown)?;
         check_permanent(router, &route.prefix)?;
     }
@@ -159,6 +163,7 @@ pub(crate) fn update(
     if let Some(node) = node {
         move_check(context, route, node)?;
     }
+    let prefix = check_publication(context, route, node, request)?;
     // A gateway does not masquerade.
     let masquerade = masquerade.or(node.filter(|node| is_gateway(node)).map(|_| false));
     let masquerade = masquerade.filter(|masquerade| *masquerade != route.masquerade);
@@ -171,6 +176,7 @@ pub(crate) fn update(
     let updated = v1::RouteUpdated {
         route_id: route.id.text(),
         node_id: node.map(|node| node.id.text()),
+        prefix: (prefix != route.prefix).then(|| prefix.to_string()),
         masquerade,
         description,
         approved,
@@ -178,6 +184,37 @@ pub(crate) fn update(
     };
     let unchanged = v1::RouteUpdated { route_id: updated.route_id.clone(), ..Default::default() };
     Ok((updated != unchanged).then_some(Kind::Updated(updated)))
+}
+
+/// Checks the prefix that the route has after an update, and returns it.
+fn check_publication(
+    context: &RouteContext<'_>,
+    route: &Route,
+    new_router: Option<&Arc<Node>>,
+    request: &v1::RouteUpdateRequest,
+) -> Result<IpNet, Rejection> {
+    let tenant = context.tenant;
+    let router = new_router.or_else(|| tenant.nodes.get(&route.via)).ok_or_else(node_unknown)?;
+    let prefix = request.prefix.as_deref().map_or(Ok(route.prefix), prefix_parse)?;
+    let is_renamed = prefix != route.prefix;
+    if route.awaits_approval && !request.approved() {
+        let detail =
+            "an advertised route gets another prefix only with its approval; approve it too";
+        return if is_renamed {
+            Err(Rejection::conflict("route_offered", detail))
+        } else {
+            Ok(prefix)
+        };
+    }
+
+    if is_renamed {
+        context.check_duplicate(prefix, router)?;
+    }
+    if is_renamed || route.awaits_approval {
+        prefix_check(context.state, tenant, prefix)?;
+    }
+    Publication { id: route.id, router, prefix, subnet: route.subnet() }.check(tenant)?;
+    Ok(prefix)
 }
 
 /// Checks that the route may move to this node.

@@ -26,6 +26,8 @@ impl Route {
             "offered"
         } else if !is_active(tenant, self.via) {
             "disabled"
+        } else if self.translation_fault(tenant).is_some() {
+            "offline"
         } else if tenant.route_machines.get(&(self.via, self.id)) != Some(&true) {
             "standby"
         } else if forwards(tenant, self.via) {
@@ -37,7 +39,10 @@ impl Route {
 
     /// The fault that blocks traffic to the subnet through this route's machine, if any.
     pub(crate) fn fault(&self, tenant: &TenantState) -> Option<v1::Fault> {
-        tenant.fault_for_prefix(self.via, &self.prefix).filter(|_| !self.awaits_approval)
+        let unsupported = self.translation_fault(tenant).map(Fault::to_response);
+        unsupported
+            .or_else(|| tenant.fault_for_prefix(self.via, &self.subnet()))
+            .filter(|_| !self.awaits_approval)
     }
 }
 
@@ -109,15 +114,20 @@ pub(crate) fn active_routes(
     prefix: IpNet,
 ) -> Vec<(NodeId, RouteId)> {
     let approved = || tenant.routes_to(cvlan, prefix).filter(|route| !route.awaits_approval);
-    let usable = || approved().filter(|route| is_active(tenant, route.via));
+    let usable = || {
+        approved().filter(|route| {
+            is_active(tenant, route.via) && route.translation_fault(tenant).is_none()
+        })
+    };
     let route_key = |route: &Arc<Route>| (route.via, route.id);
     if is_internet(&prefix) {
         return usable().map(route_key).collect();
     }
-    let works = |node| !tenant.faults(node).iter().any(|fault| fault.covers(&prefix));
+    let works =
+        |route: &Route| !tenant.faults(route.via).iter().any(|fault| fault.covers(&route.subnet()));
     // The oldest among the healthiest.
     let chosen = usable().min_by_key(|route| match is_online(tenant, route.via) {
-        true if works(route.via) => 0,
+        true if works(route) => 0,
         true if forwards(tenant, route.via) => 1,
         true => 2,
         false => 3,

@@ -14,8 +14,10 @@
 
 pub(crate) mod change;
 pub(crate) mod choice;
+mod hint;
 pub(crate) mod offer;
 pub(crate) mod prefix;
+mod translation;
 
 use super::route::change::{RouteContext, create, is_gateway, machine, update};
 use super::route::choice::{
@@ -30,7 +32,7 @@ use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{CvlanId, Key, NodeId, RouteId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
-use crate::net::address::{network_parse, overlap};
+use crate::net::address::network_parse;
 use crate::noun::Noun;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
@@ -106,6 +108,8 @@ impl Route {
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
             fault: self.fault(tenant),
+            local_prefix: self.local_prefix.map(|it| it.to_string()),
+            hint: self.hint(tenant),
             inbound: self.inbound
                 || tenant.nodes.get(&self.via).is_some_and(|node| is_gateway(node)),
         }
@@ -177,7 +181,7 @@ impl TenantState {
 
     /// Finds a subnet route of this tenant that overlaps this network.
     pub(crate) fn route_overlapping(&self, net: IpNet) -> Option<&Arc<Route>> {
-        self.routes.values().find(|route| route.is_network() && overlap(&route.prefix, &net))
+        self.routes.values().find(|route| route.overlaps(&net))
     }
 }
 
@@ -269,6 +273,7 @@ impl Noun for RouteCommand {
                     tenant,
                     cvlan: CvlanId::of(&e.cvlan_id),
                     prefix,
+                    local_prefix: e.local_prefix().parse().ok(),
                     via: NodeId::of(&e.node_id),
                     masquerade: e.masquerade,
                     inbound: e.inbound == Some(true),
@@ -351,6 +356,7 @@ impl Noun for RouteCommand {
                 revision: route.revision.0,
                 offered: route.offered,
                 waits: route.awaits_approval,
+                local_prefix: route.local_prefix.map(|it| it.to_string()),
                 inbound: route.inbound,
             }));
         }
@@ -362,6 +368,10 @@ impl Noun for RouteCommand {
             tenant,
             cvlan: CvlanId(id(&r.cvlan_id)?),
             prefix: r.prefix.parse().map_err(|_| corrupt(r.prefix.clone()))?,
+            local_prefix: r
+                .local_prefix
+                .map(|it| it.parse().map_err(|_| corrupt(it)))
+                .transpose()?,
             via: NodeId(id(&r.node_id)?),
             masquerade: r.masquerade,
             inbound: r.inbound,
@@ -394,8 +404,14 @@ impl Noun for RouteCommand {
                 let (via, description) = (rng.one_in(2).then_some(via), Some("lab".to_owned()));
                 let approved = rng.one_in(2).then_some(true);
                 let inbound = masquerade;
-                let request =
-                    v1::RouteUpdateRequest { via, masquerade, description, approved, inbound };
+                let request = v1::RouteUpdateRequest {
+                    via,
+                    masquerade,
+                    description,
+                    approved,
+                    inbound,
+                    prefix: None,
+                };
                 Self::Update { tenant, id, request }
             }
             None | Some((_, 4 | 5)) if rng.one_in(2) => {
@@ -463,6 +479,10 @@ fn insert(tenant: &mut TenantState, route: Route, now: Option<Seq>) {
 
 fn apply_updated(tenant: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdated) {
     let id = RouteId::of(&event.route_id);
+    if let Ok(prefix) = event.prefix().parse() {
+        republish(tenant, id, prefix, stamp.seq);
+    }
+
     let Some(route) = tenant.routes.get_mut(&id).map(Arc::make_mut) else { return };
     let (cvlan, prefix, before) = (route.cvlan, route.prefix, route.via);
     if let Some(node) = &event.node_id {
@@ -497,6 +517,16 @@ fn apply_updated(tenant: &mut TenantState, stamp: Stamp, event: &v1::RouteUpdate
     }
     select_router(tenant, cvlan, prefix, Some(stamp.seq));
     note_routes_changed(tenant, cvlan, stamp.seq);
+}
+
+/// The route ranks after the other routes of its new prefix.
+fn republish(tenant: &mut TenantState, id: RouteId, prefix: IpNet, now: Seq) {
+    let Some(route) = tenant.routes.get(&id) else { return };
+    let local_prefix = Some(route.subnet()).filter(|subnet| *subnet != prefix);
+    let route = Route { prefix, local_prefix, created: now, ..Route::clone(route) };
+
+    remove(tenant, id, now);
+    insert(tenant, route, Some(now));
 }
 
 fn remove(tenant: &mut TenantState, id: RouteId, now: Seq) {

@@ -30,8 +30,11 @@ pub(crate) fn offer(
     }
     let mut kinds = Vec::new();
     for (route, _) in tenant.routes_via(node.id) {
-        if wanted.remove(&route.prefix).is_none() && route.offered {
+        if wanted.remove(&route.subnet()).is_none() && route.offered {
             kinds.push(deleted(route));
+        } else {
+            // A machine has one route for each prefix, also for a translated one.
+            wanted.remove(&route.prefix);
         }
     }
     if !wanted.is_empty() {
@@ -63,6 +66,7 @@ pub(crate) fn offer(
             description: String::new(),
             offered: true,
             inbound: None,
+            local_prefix: None,
         })
     }));
     Ok(kinds)

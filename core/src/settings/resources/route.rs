@@ -27,6 +27,7 @@ pub(super) const RESOURCE: Resource = Resource {
     noun: "route",
     fields: &[
         Field::unique("prefix", ResourceKind::Route),
+        Field::value("localPrefix"),
         Field::value("via").referring_to(Reference::Node),
         Field::value("masquerade"),
         Field::value("inbound"),
@@ -67,6 +68,7 @@ fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
 fn route_fields(route: &Route) -> Fields {
     Fields::default()
         .with("prefix", route.prefix)
+        .with_list("localPrefix", route.local_prefix)
         .with("via", route.via)
         .with("masquerade", route.masquerade)
         .with("inbound", route.inbound)
@@ -83,6 +85,7 @@ fn write_route(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
         writer.delete(step)?;
     }
     let mut request = v1::RouteUpdateRequest {
+        prefix: Some(text("prefix")),
         via: step.new_text("via"),
         masquerade: Some(target.flag("masquerade")),
         description: Some(text("description")),
@@ -94,7 +97,15 @@ fn write_route(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
         if target.list("approved").is_empty() {
             let v1::RouteUpdateRequest { masquerade, inbound, .. } = request;
             let (prefix, via, description) = (text("prefix"), text("via"), text("description"));
-            let request = v1::RouteCreateRequest { prefix, via, masquerade, description, inbound };
+            let local_prefix = Some(subnet_of(target).to_owned());
+            let request = v1::RouteCreateRequest {
+                prefix,
+                via,
+                local_prefix,
+                masquerade,
+                description,
+                inbound,
+            };
             return writer.scratch.run(Command::Route(RouteCommand::Create {
                 tenant,
                 id,
@@ -106,6 +117,10 @@ fn write_route(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
     writer.scratch.run(Command::Route(RouteCommand::Update { tenant, id, request }))
 }
 
+fn subnet_of(route: &Fields) -> &str {
+    route.text(if route.list("localPrefix").is_empty() { "prefix" } else { "localPrefix" })
+}
+
 /// Creates the route as its machine advertised it. It has no effect until it is approved.
 fn restore_advertisement(
     writer: &mut Writer,
@@ -114,9 +129,12 @@ fn restore_advertisement(
 ) -> Result<(), Rejection> {
     let Scratch { state, meta, .. } = &writer.scratch;
     permit(state, &meta.actor, Permission::NetworkWrite, writer.tenant)?;
-    let (tenant, prefix) = (writer.scratch.tenant(writer.tenant)?, target.text("prefix"));
+    let (tenant, prefix) = (writer.scratch.tenant(writer.tenant)?, subnet_of(target));
     let router = machine(tenant, target.text("via"))?;
-    if tenant.routes_via(router.id).any(|(route, _)| route.prefix.to_string() == prefix) {
+    if tenant
+        .routes_via(router.id)
+        .any(|(route, _)| [route.prefix, route.subnet()].iter().any(|it| it.to_string() == prefix))
+    {
         let detail = format!("{} has another route to {prefix}; approve that one", router.name);
         return Err(Rejection::conflict("route_exists", detail));
     }
@@ -136,11 +154,10 @@ fn restore_advertisement(
 }
 
 fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    let offer = lookup
-        .tenant
-        .routes
-        .get(&RouteId::of(&change.id))
-        .filter(|_| new_value(change, "approved") == "true");
+    let offer = lookup.tenant.routes.get(&RouteId::of(&change.id)).filter(|_| {
+        new_value(change, "approved") == "true"
+            || new_value(change, "via").is_empty() && !new_value(change, "prefix").is_empty()
+    });
     let via = offer.map_or_else(|| new_value(change, "via").to_owned(), |it| it.via.text());
     lookup.entries([EntryKind::RouteDeleted.key(via, &change.name)])
 }

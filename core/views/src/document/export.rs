@@ -176,6 +176,7 @@ fn routes(tenant: &TenantState) -> Vec<v1::RouteSettings> {
         let is_gateway = router.is_some_and(|node| node.reached == Reached::AsGateway);
         v1::RouteSettings {
             prefix: route.prefix.to_string(),
+            local_prefix: route.local_prefix.map(|it| it.to_string()),
             via: node_name_by_id(tenant, route.via).unwrap_or_default(),
             masquerade: Some(route.masquerade),
             inbound: Some(route.inbound || is_gateway),

@@ -166,11 +166,13 @@ pub(super) fn plan_routes(planner: &mut Planner, settings: &v1::Settings) -> Res
         let prefix = prefix.map_err(|rejection| path.field("prefix").locate(rejection))?;
         description_check(route.description())
             .map_err(|rejection| path.field("description").locate(rejection))?;
-        if !seen.insert((prefix, via)) {
+        let subnet = route.local_prefix.as_deref().map_or(Ok(prefix), prefix_parse);
+        let subnet = subnet.map_err(|rejection| path.field("localPrefix").locate(rejection))?;
+        if !seen.insert((subnet, via)) {
             return Err(path.invalid(format!("the route via {via} is listed twice; remove one")));
         }
         match planner.resolve_node(path.field("via"), via)? {
-            Some(router) => plan_route(planner, path, prefix, &router, route)?,
+            Some(router) => plan_route(planner, path, subnet, &router, route)?,
             None => {
                 planner.note(path, "node_not_found", format!("its router {via} does not exist"))
             }
@@ -179,16 +181,19 @@ pub(super) fn plan_routes(planner: &mut Planner, settings: &v1::Settings) -> Res
     Ok(())
 }
 
+/// A route is identified by its router and its subnet, so a new `prefix` publishes the same route differently.
 fn plan_route(
     planner: &mut Planner,
     path: Path<'_>,
-    prefix: IpNet,
+    subnet: IpNet,
     router: &Node,
     wanted: &v1::RouteSettings,
 ) -> Result<(), Rejection> {
-    let v1::RouteSettings { via, masquerade, inbound, description, approved, .. } = wanted.clone();
+    let v1::RouteSettings { prefix, local_prefix, via, masquerade, inbound, description, approved } =
+        wanted.clone();
     let tenant = planner.tenant_id;
-    let current = planner.tenant().routes_via(router.id).find(|(route, _)| route.prefix == prefix);
+    let current =
+        planner.tenant().routes_via(router.id).find(|(route, _)| route.subnet() == subnet);
     let command = match current.map(|(route, _)| (route.id, route.awaits_approval)) {
         Some((id, awaits_approval)) => {
             if awaits_approval && approved.is_none() {
@@ -196,8 +201,15 @@ fn plan_route(
                 planner.note(path.field("approved"), "route_offered", detail);
             }
             let approved = approved.filter(|approved| *approved || !awaits_approval);
-            let request =
-                v1::RouteUpdateRequest { via: None, masquerade, description, approved, inbound };
+            let prefix = (!awaits_approval || approved.is_some()).then_some(prefix);
+            let request = v1::RouteUpdateRequest {
+                via: None,
+                prefix,
+                masquerade,
+                description,
+                approved,
+                inbound,
+            };
             RouteCommand::Update { tenant, id, request }
         }
         None if approved == Some(false) => {
@@ -206,9 +218,16 @@ fn plan_route(
             return Ok(());
         }
         None => {
-            let (prefix, via) = (prefix.to_string(), router.id.text());
+            let via = router.id.text();
             let description = description.unwrap_or_default();
-            let request = v1::RouteCreateRequest { prefix, via, masquerade, description, inbound };
+            let request = v1::RouteCreateRequest {
+                prefix,
+                local_prefix,
+                via,
+                masquerade,
+                description,
+                inbound,
+            };
             RouteCommand::Create { tenant, id: RouteId(planner.new_id()), request }
         }
     };

@@ -60,11 +60,17 @@ fn prune_sites(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rej
 fn prune_routes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
     let tenant = planner.tenant().clone();
     let listed = settings.routes.iter();
-    let listed: BTreeSet<_> =
-        listed.filter_map(|route| Some((prefix_parse(&route.prefix).ok()?, &*route.via))).collect();
+    let listed: BTreeSet<_> = listed
+        .filter_map(|route| {
+            Some((
+                prefix_parse(route.local_prefix.as_ref().unwrap_or(&route.prefix)).ok()?,
+                &*route.via,
+            ))
+        })
+        .collect();
     for route in listed_routes(&tenant) {
         let via = node_name_by_id(&tenant, route.via).unwrap_or_default();
-        if listed.contains(&(route.prefix, via.as_str())) {
+        if listed.contains(&(route.subnet(), via.as_str())) {
             continue;
         }
         let prefix = route.prefix.to_string();

@@ -99,6 +99,13 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
         Kind::KeyRenewed(e) => {
             sentence!(Change, subject(&e.node_id), " renewed until ", time(e.key_expires_at))
         }
+        Kind::KeyExpiring(e) => sentence!(
+            Change,
+            "the key of ",
+            subject(&e.node_id),
+            " expires at ",
+            time(e.key_expires_at)
+        ),
         Kind::KeyExpired(e) => sentence!(Remove, "the key of ", subject(&e.node_id), " expired"),
     }
 }
@@ -213,6 +220,7 @@ pub(super) fn route(kind: &route_event::Kind) -> Rendered {
             resource("node", &e.node_id),
             if e.offered { " advertised in " } else { " added to " },
             resource("cvlan", &e.cvlan_id),
+            e.local_prefix.as_deref().map(|it| parts![", translated to ", it]).unwrap_or_default(),
             if e.inbound == Some(true) { ", with inbound connections" } else { "" },
             if e.offered { ", awaiting approval" } else { "" },
         ),
@@ -224,6 +232,7 @@ pub(super) fn route(kind: &route_event::Kind) -> Rendered {
 fn route_changes(e: &RouteUpdated) -> Parts {
     clauses([
         e.approved.map(|_| parts!["approved"]),
+        e.prefix.as_deref().map(|it| parts!["published as ", it]),
         e.node_id.as_deref().map(|id| parts!["moved to ", resource("node", id)]),
         either(e.masquerade, "masquerades source addresses", "keeps source addresses"),
         either(e.inbound, "allows inbound connections", "blocks inbound connections"),

@@ -1,7 +1,7 @@
 //! The health that an agent reports on its sync stream. Faults go to the event log (see
 //! `service/presence.rs`); the rest stays in memory.
 
-use cvlan_core::fault::{AGENT_OLD, HEALTH, faults_of_agent, ipv6_off};
+use cvlan_core::fault::{AGENT_OLD, HEALTH, faults_of_agent, ipv6_off, translation_fault_of_agent};
 use cvlan_core::sync::network_map::NAMES;
 use cvlan_proto::v1::{Fault, Health};
 use std::time::{Duration, Instant};
@@ -29,6 +29,8 @@ pub struct AgentHealth {
     paths: Option<Box<Health>>,
     /// Faults for the features that its agent is too old to support.
     version_faults: Vec<Fault>,
+    /// Listed first, so that the limit on faults never drops it.
+    translation_fault: Option<Box<Fault>>,
     /// The agent supports [`NAMES`]; `None` until it has listed its features.
     answers_dns: Option<bool>,
     /// `None` until the agent has reported them.
@@ -42,6 +44,7 @@ impl AgentHealth {
     /// Records the agent's features. An agent that cannot report faults is treated as having none.
     pub fn set_features(&mut self, features: &[String]) {
         self.version_faults = faults_of_agent(features);
+        self.translation_fault = translation_fault_of_agent(features).map(Box::new);
         self.answers_dns = Some(features.iter().any(|feature| feature == NAMES));
         let reports = features.iter().any(|feature| feature == HEALTH);
         self.faults = self.faults.take().or_else(|| (!reports).then(Vec::new));
@@ -69,7 +72,8 @@ impl AgentHealth {
         let reported = self.faults.as_ref()?;
         let clone = self.duplicate.iter().filter(|it| it.rejected_at.elapsed() < DUPLICATE_HOLD);
         let clone = clone.map(|duplicate| &duplicate.fault);
-        Some(clone.chain(reported).chain(&self.version_faults).cloned().collect())
+        let first = self.translation_fault.as_deref().into_iter().chain(clone);
+        Some(first.chain(reported).chain(&self.version_faults).cloned().collect())
     }
 
     /// Records that a probe has found a clone.

@@ -17,7 +17,7 @@ use crate::service::duplicate_identity::other_member;
 use cvlan_core::fault::{FAULTY_NODES_MAX, IPV6_OFF, faults_due};
 use cvlan_core::id::{MemberId, NodeId, TenantId};
 use cvlan_core::presence::{PresenceCommand, TRANSITIONS_MAX, Transition, pending_transition};
-use cvlan_core::rules::{LEVEL_7, LEVEL_8};
+use cvlan_core::rules::{LEVEL_7, LEVEL_8, LEVEL_9};
 use cvlan_core::{Command, Meta, State};
 use cvlan_proto::v1;
 use cvlan_raft::{Head, Status};
@@ -141,6 +141,9 @@ fn faults_changed(
     let (mut faults, pause) = app.streams.faults(node)?;
     // At a lower level the event could not notify the node's peers.
     faults.retain(|fault| fault.code != IPV6_OFF || head.feature_level >= LEVEL_8);
+    if head.feature_level < LEVEL_9 {
+        faults.iter_mut().for_each(|fault| fault.shadowed_prefix = None);
+    }
     let changed = faults_due(&head.state, app.member, node, &faults)?;
     if pause.is_zero() {
         return Some(changed);

@@ -8,8 +8,9 @@ use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
+use cvlan_core::net::address::prefix_parse;
 use cvlan_core::route::{Route, RouteCommand, route_unknown};
-use cvlan_core::rules::GATEWAYS_LEVEL;
+use cvlan_core::rules::{GATEWAYS_LEVEL, LEVEL_9};
 use cvlan_core::state::TenantState;
 use cvlan_core::sync::network_map::NodeView;
 use cvlan_core::{Actor, Command, Meta, State};
@@ -39,6 +40,8 @@ pub async fn list(
                 (item.cvlan, item.via) = (now.cvlan, now.via);
                 (item.state, item.fault) = (now.state, now.fault);
                 item.inbound = now.inbound;
+                item.local_prefix = now.local_prefix;
+                item.hint = now.hint;
             }
         }
     }
@@ -83,7 +86,16 @@ pub async fn create(
     mut request: v1::RouteCreateRequest,
 ) -> Result<Output<v1::Route>, Problem> {
     app.require_level(GATEWAYS_LEVEL)?;
-    request.via = node::find_for_grant(app, tenant_state, &request.via)?.text();
+    let router = node::find_for_grant(app, tenant_state, &request.via)?;
+    request.via = router.text();
+    if request.local_prefix.is_some() {
+        // An earlier leader would ignore the field.
+        app.require_level(LEVEL_9)?;
+    }
+    let prefix = prefix_parse(&request.prefix)?;
+    let subnet = request.local_prefix.as_deref().map_or(Ok(prefix), prefix_parse)?;
+    tenant_state.check_no_bypass(router, subnet, prefix)?;
+
     let (tenant, id) = (tenant_state.record.id, RouteId(uuid_sorted(now_ms())));
     let is_new = !tenant_state.needs_routes(NodeId::of(&request.via));
     let via = Some(NodeId::of(&request.via)).filter(|_| is_new);
@@ -123,7 +135,16 @@ pub async fn update(
     mut request: v1::RouteUpdateRequest,
 ) -> Result<Output<v1::Route>, Problem> {
     app.require_level(GATEWAYS_LEVEL)?;
-    let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
+    let route = find(tenant_state, name)?;
+    if request.prefix.is_some() {
+        app.require_level(LEVEL_9)?;
+    }
+    let prefix = request.prefix.as_deref().map_or(Ok(route.prefix), prefix_parse)?;
+    if prefix != route.prefix || route.awaits_approval && request.approved() {
+        tenant_state.check_no_bypass(route.via, route.subnet(), prefix)?;
+    }
+
+    let (tenant, id) = (tenant_state.record.id, route.id);
     if let Some(via) = &mut request.via {
         *via = node::find_for_grant(app, tenant_state, via)?.text();
     }

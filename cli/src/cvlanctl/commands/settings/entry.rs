@@ -166,6 +166,8 @@ entry!(UserEntry => UserSettings {
 #[serde(deny_unknown_fields)]
 pub struct RouteEntry {
     prefix: String,
+    #[serde(default, rename = "localPrefix")]
+    local_prefix: Field<String>,
     via: String,
     #[serde(default)]
     masquerade: Field<bool>,
@@ -183,6 +185,7 @@ impl Entry for RouteEntry {
     fn into_message(self, lines: &mut FieldLines) -> Result<v1::RouteSettings, EmptyField> {
         Ok(v1::RouteSettings {
             prefix: self.prefix,
+            local_prefix: lines.record("localPrefix", self.local_prefix)?,
             via: self.via,
             masquerade: lines.record("masquerade", self.masquerade)?,
             inbound: lines.record("inbound", self.inbound)?,

@@ -2,7 +2,6 @@
 
 use crate::service::chain::end::End;
 use crate::service::chain::link::{LinkStatus, broken};
-use cvlan_core::fault::ROUTE_SHADOWED;
 use cvlan_core::node::Node;
 use cvlan_core::state::TenantState;
 use ipnet::IpNet;
@@ -18,9 +17,7 @@ pub(super) fn check(tenant: &TenantState, sender: &Node, destination: &End) -> O
         (None, None) => prefix.prefix_len() > 0 && prefix.contains(&IpAddr::from(receiver.ipv4)),
     };
 
-    // A warning has no field for networks, so agents write the prefix as a word of the detail.
-    let mut faults = tenant.faults(sender.id).iter().filter(|fault| *fault.code == *ROUTE_SHADOWED);
     let fault =
-        faults.find(|fault| fault.detail.split([' ', ',']).flat_map(str::parse).any(is_used))?;
+        tenant.faults(sender.id).iter().find(|it| it.shadowed_prefix.is_some_and(is_used))?;
     Some(broken(format!("{} routes these packets outside the tunnel", sender.name), &*fault.detail))
 }

@@ -1,4 +1,4 @@
-//! The leader's job that records the expiry of node keys.
+//! The leader's job that announces and records the expiry of node keys.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -7,6 +7,7 @@ use crate::service::oidc::is_reachable;
 use cvlan_core::id::ProviderId;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::node::authorization::{EXPIRIES_MAX, expiring_nodes, providers_to_probe};
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::{Command, Meta};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -31,6 +32,9 @@ pub async fn expire_keys(app: &App) -> Result<bool, Problem> {
     for tenant in state.tenants.values() {
         for ids in expiring_nodes(state, tenant, now_ms, &unreachable).chunks(EXPIRIES_MAX) {
             commands.push(NodeCommand::Expire { tenant: tenant.record.id, ids: ids.to_vec() });
+        }
+        if head.feature_level >= LEVEL_9 && tenant.keys_to_announce(now_ms).next().is_some() {
+            commands.push(NodeCommand::AnnounceExpiries { tenant: tenant.record.id });
         }
     }
     for command in commands {

@@ -1,0 +1,110 @@
+//! Likely mistakes with overlapping subnets: two sites under one prefix, and a rule that names another prefix of a subnet.
+//!
+//! The controller cannot see a LAN. It assumes that routers with a common public IPv4 address are at one site.
+
+use crate::id::NodeId;
+use crate::net::internet::is_on_internet;
+use crate::net::translation::PrefixMap;
+use crate::policy::rule::Effect;
+use crate::policy::selector::Selector;
+use crate::rejection::Rejection;
+use crate::state::{Route, TenantState};
+use ipnet::IpNet;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+impl Route {
+    pub(super) fn hint(&self, tenant: &TenantState) -> Option<String> {
+        let bypass =
+            self.is_network().then(|| tenant.find_bypass(self.via, self.subnet(), self.prefix));
+        bypass.flatten().or_else(|| self.other_site_hint(tenant))
+    }
+
+    fn other_site_hint(&self, tenant: &TenantState) -> Option<String> {
+        let prefix = self.prefix;
+        let first = tenant.routes_to(self.cvlan, prefix).find(|it| it.is_network())?;
+        let is_same_site =
+            tenant.is_same_site(first.via, self.via).unwrap_or(!self.awaits_approval);
+        if is_same_site {
+            return None;
+        }
+
+        let other = &tenant.nodes.get(&first.via)?.name;
+        let name = &tenant.nodes.get(&self.via)?.name;
+        let verb = if self.awaits_approval { "approve" } else { "update" };
+        Some(format!(
+            "{other} already routes {prefix}, so {name} is only its standby. If {name} is at another site, \
+             give its subnet another prefix: `cvlanctl route {verb} {prefix} --via {name} --as PREFIX`"
+        ))
+    }
+}
+
+impl TenantState {
+    /// Refuses to publish a subnet under a prefix that escapes a rule about another of its prefixes.
+    /// A change set needs no such check, because its plan shows the access that it opens.
+    pub fn check_no_bypass(
+        &self,
+        router: NodeId,
+        subnet: IpNet,
+        prefix: IpNet,
+    ) -> Result<(), Rejection> {
+        let bypass = self.find_bypass(router, subnet, prefix);
+        bypass
+            .map_or(Ok(()), |detail| Err(Rejection::conflict("translation_bypasses_rule", detail)))
+    }
+
+    fn find_bypass(&self, router: NodeId, subnet: IpNet, prefix: IpNet) -> Option<String> {
+        self.rules()?;
+        let cvlan = self.nodes.get(&router)?.cvlan;
+        let routes = || self.routes.values().filter(|it| it.cvlan == cvlan && it.is_network());
+        let here = routes()
+            .filter(|it| it.subnet() == subnet && self.is_same_site(it.via, router) == Some(true));
+
+        // A rule about routed addresses is about that route, which may lead to another site.
+        let unrouted = routes().all(|it| !it.prefix.contains(&subnet)).then_some(subnet);
+        let aliases = here.map(|it| it.prefix).chain(unrouted);
+        aliases
+            .filter_map(|alias| PrefixMap::new(alias, prefix))
+            .find_map(|map| self.bypassed_rule(map))
+    }
+
+    /// Describes a deny, or an exception of an allow, that names addresses of `map.from` but not their translations.
+    fn bypassed_rule(&self, map: PrefixMap) -> Option<String> {
+        let policy = self.rules()?;
+        let find_gap = |selectors: &[Selector]| {
+            let named =
+                || selectors.iter().flat_map(|it| &it.0).flat_map(|term| policy.prefixes(term));
+            named().find_map(|prefix| {
+                let mapped =
+                    if prefix.contains(&map.from) { map.to } else { map.map_prefix(prefix)? };
+                named().all(|it| !it.contains(&mapped)).then_some((*prefix, mapped))
+            })
+        };
+
+        policy.rules.values().find_map(|rule| {
+            let ends = [&rule.pairs.from, &rule.pairs.to];
+            let (named, mapped) = ends.into_iter().find_map(|end| {
+                find_gap(if rule.effect == Effect::Deny { &end.any_of } else { &end.except })
+            })?;
+            Some(format!(
+                "rule {} restricts {named}, but not the same hosts as {mapped}; add subnet:{mapped} to that rule",
+                rule.name
+            ))
+        })
+    }
+
+    /// Returns `None` if a node has no known public address.
+    fn is_same_site(&self, one: NodeId, other: NodeId) -> Option<bool> {
+        Some(
+            one == other
+                || !self.public_addresses(one)?.is_disjoint(&self.public_addresses(other)?),
+        )
+    }
+
+    fn public_addresses(&self, node: NodeId) -> Option<BTreeSet<IpAddr>> {
+        let endpoints =
+            self.nodes.get(&node)?.endpoints.iter().filter_map(|it| it.parse::<SocketAddr>().ok());
+        let public = endpoints.map(|it| it.ip()).filter(|it| it.is_ipv4() && is_on_internet(*it));
+        Some(BTreeSet::from_iter(public)).filter(|all| !all.is_empty())
+    }
+}
