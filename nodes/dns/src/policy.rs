@@ -111,7 +111,10 @@ impl Policy {
         let asked = origin.asked.filter(|at| is_machine && !self.is_virtual(at.ip()));
         let is_relayed = !is_machine || origin.is_relayed || self.is_peer(origin.client);
         let origin = Origin { asked, is_relayed, ..origin };
-        let is_guest = is_relayed && self.settings.role != Role::Gateway;
+        let is_guest = match self.settings.role {
+            Role::Gateway => self.map.read().dns_only_devices().contains_key(&origin.client),
+            Role::Machine | Role::Exit => is_relayed,
+        };
         let respond =
             |response: Option<Vec<u8>>| response.map_or(Decision::Ignore, Decision::Answer);
         let query = match Query::parse(message) {

@@ -96,6 +96,8 @@ pub struct NetworkMap {
     by_kind: Index<PeerKind>,
     subnet_routers: BTreeSet<Uuid>,
     exit_users: BTreeSet<Uuid>,
+    /// The keys of a gateway's DNS-only devices, by address.
+    dns_only: BTreeMap<IpAddr, [u8; 32]>,
     names: NameRows,
 }
 
@@ -104,6 +106,15 @@ type Index<K> = BTreeSet<(K, Uuid)>;
 
 fn lookup<K: Ord + Clone>(index: &Index<K>, key: K) -> impl Iterator<Item = &Uuid> {
     index.range((key.clone(), Uuid::nil())..=(key, Uuid::max())).map(|(_, id)| id)
+}
+
+fn dns_only_keys(own: &v1::Self_) -> BTreeMap<IpAddr, [u8; 32]> {
+    let devices = own.dns_only.iter().flat_map(|list| &list.devices);
+    let addresses =
+        devices.flat_map(|it| [(&it.ipv4, &it.wg_public_key), (&it.ipv6, &it.wg_public_key)]);
+    addresses
+        .filter_map(|(ip, key)| Some((ip.parse().ok()?, key.as_slice().try_into().ok()?)))
+        .collect()
 }
 
 fn set_membership<T: Ord>(set: &mut BTreeSet<T>, entry: T, is_member: bool) {
@@ -156,6 +167,11 @@ impl NetworkMap {
     /// The peers behind the gateway.
     pub fn devices(&self) -> impl Iterator<Item = &MapPeer> {
         lookup(&self.by_kind, PeerKind::Device).filter_map(|id| self.peer(id))
+    }
+
+    /// The addresses and keys of the devices that are expired or await approval. They are not peers.
+    pub fn dns_only_devices(&self) -> &BTreeMap<IpAddr, [u8; 32]> {
+        &self.dns_only
     }
 
     /// The peers with at least one subnet.
@@ -226,6 +242,7 @@ impl NetworkMap {
     ) -> MapDiff {
         let mut diff = MapDiff::default();
         if let Some(own) = own {
+            self.dns_only = dns_only_keys(own);
             let before = self.own.replace(Arc::new(own.clone()));
             diff.own = Some(Transition { before, after: self.own.clone() });
         }

@@ -1,8 +1,11 @@
 //! The prefixes of a CVLAN's routes, with longest-prefix matching. No I/O.
 
+use crate::packet::Translator;
+use cvlan_base::net::translation::PrefixMap;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// What a machine does with the packets of a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,9 +24,18 @@ pub struct PrefixTable {
     actions: BTreeMap<IpNet, PrefixAction>,
     /// The prefix lengths in use, each with `is_ipv6`.
     lengths: BTreeSet<(bool, u8)>,
+    pub(crate) translator: Option<Arc<Translator>>,
 }
 
 impl PrefixTable {
+    /// Adds the subnets that this machine translates, each mapped from its published prefix to its local one.
+    pub fn with_translations(self, to_local: Vec<PrefixMap>) -> Self {
+        Self {
+            translator: (!to_local.is_empty()).then(|| Arc::new(Translator::new(to_local))),
+            ..self
+        }
+    }
+
     /// The length and action of the longest prefix that contains the address.
     pub fn longest_match(&self, address: IpAddr) -> Option<(u8, PrefixAction)> {
         self.match_from(address, 0)

@@ -9,6 +9,7 @@
 mod switch;
 
 use crate::dns::Resolvers;
+use crate::dns_only::with_dns_only_devices;
 use crate::endpoint::Endpoint;
 use crate::status::BackupDnsStatus;
 use base64::Engine as _;
@@ -150,12 +151,20 @@ impl DataPlane for BackupDnsServer<'_> {
         self.update_filter(&map.apply_full_with_names(position.own.as_ref(), &peers, &names));
         self.switch.set_address(self.backup.address.get());
         let peers = map.read().devices().map(device_peer).collect();
-        self.hub.configure(&Config { addresses: Vec::new(), peers }).await.map_err(failure)
+        let config = with_dns_only_devices(Config { addresses: Vec::new(), peers }, &map.read());
+        self.hub.configure(&config).await.map_err(failure)
     }
 
     async fn patch(&mut self, change: Change) -> Result<(), FeedError> {
         let Change { own, upserts, removed, names, .. } = change;
         let map = self.switch.server.network_map();
+        if own
+            .as_ref()
+            .is_some_and(|own| map.read().own().is_none_or(|it| it.dns_only != own.dns_only))
+        {
+            return Err(FeedError::OutOfStep);
+        }
+
         let diff = map.apply_delta_with_names(own.as_ref(), &upserts, &removed, &names);
         self.update_filter(&diff);
         // A peer that is not behind the gateway may have been before.

@@ -27,6 +27,7 @@ mod backup_dns;
 mod common;
 pub mod data_plane;
 pub mod dns;
+mod dns_only;
 pub mod endpoint;
 pub mod exits;
 mod feed;

@@ -1,6 +1,7 @@
 //! The software data plane: one WireGuard hub in this process for each gateway.
 
 use crate::dns::Resolvers;
+use crate::dns_only::with_dns_only_devices;
 use crate::gateway_plane::GatewayPlane;
 use crate::switch::CvlanSwitch;
 use cvlan_link::network_map::SharedMap;
@@ -34,7 +35,8 @@ impl SoftwareGateway {
 impl GatewayPlane for SoftwareGateway {
     async fn configure(&mut self, desired: &Config) -> Result<(), TunnelError> {
         self.switch.configure(desired);
-        self.hub.configure(desired).await
+        let sessions = with_dns_only_devices(desired.clone(), &self.switch.network_map().read());
+        self.hub.configure(&sessions).await
     }
 
     async fn patch(&mut self, patch: &Patch) -> Result<(), TunnelError> {

@@ -155,6 +155,10 @@ impl Switch for CvlanSwitch {
     fn pass(&self, packet: &[u8]) -> Verdict {
         let Some(to) = destination(packet) else { return Verdict::Drop };
         let table = self.read();
+        if !table.may_send(packet, to) {
+            return self.reject(&table, packet, Unreachable::Prohibited);
+        }
+
         let filtered = |verdict: Verdict| match table.allows(self.network_map(), packet) {
             true => verdict,
             false => self.reject(&table, packet, Unreachable::Prohibited),
@@ -227,6 +231,15 @@ impl Table {
                 self.owners.remove(&address);
             }
         }
+    }
+
+    /// An address of the CVLAN without a peer is a DNS-only device, or one whose session is about to end.
+    /// It reaches only the gateway itself.
+    fn may_send(&self, packet: &[u8], to: IpAddr) -> bool {
+        let is_inactive = |from| {
+            !self.owners.contains_key(&from) && self.own.iter().any(|own| own.contains(&from))
+        };
+        !source(packet).is_some_and(is_inactive) || self.own.iter().any(|own| own.addr() == to)
     }
 
     /// Returns true if the filter allows forwarding the packet to a peer.

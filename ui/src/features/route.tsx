@@ -70,8 +70,21 @@ interface DialogProps extends SectionProps {
   onClose: () => void;
 }
 
+function PublishAsField(props: { value: string; onChange: (value: string) => void }) {
+  return (
+    <Field
+      label="Publish as"
+      className="mono"
+      placeholder="Not translated"
+      hint="If another site uses the same range: a free prefix of the same size, such as 10.201.1.0/24. The router translates 1:1, and rules use this prefix."
+      {...props}
+    />
+  );
+}
+
 export function RouteAddDialog({ tenant, onClose }: DialogProps) {
   const [prefix, setPrefix] = useState("");
+  const [published, setPublished] = useState("");
   const [description, setDescription] = useState("");
   const [masquerade, setMasquerade] = useState<"on" | "off">("on");
   const [inbound, setInbound] = useState<"on" | "off">("off");
@@ -93,7 +106,8 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
         const body = { prefix: prefix.trim(), via: machine?.id ?? "", masquerade: masquerade === "on" };
         // Earlier controllers reject unknown fields.
         const more = inbound === "on" ? { inbound: true } : {};
-        await routeCreate(tenant.id, { ...body, ...more, description: description.trim() }, keys);
+        const translation = published.trim() === "" ? {} : { prefix: published.trim(), localPrefix: body.prefix };
+        await routeCreate(tenant.id, { ...body, ...more, ...translation, description: description.trim() }, keys);
         await refresh();
         onClose();
       }}
@@ -138,12 +152,14 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
       {(masquerade === "off" || inbound === "on") && (
         <p className="text-muted">Hosts in the subnet need a return route through the subnet router.</p>
       )}
+      <PublishAsField value={published} onChange={setPublished} />
       <Field label="Description" dir="auto" value={description} onChange={setDescription} maxLength={1024} />
     </FormDialog>
   );
 }
 
 export function RouteApproveDialog({ route, onClose }: { route: Route; onClose: () => void }) {
+  const [published, setPublished] = useState("");
   const refresh = useRoutesRefresh(route.tenantId);
   return (
     <FormDialog
@@ -151,7 +167,7 @@ export function RouteApproveDialog({ route, onClose }: { route: Route; onClose: 
       action="Approve route"
       onClose={onClose}
       onSubmit={async () => {
-        const body = { approved: true };
+        const body = { approved: true, ...(published.trim() === "" ? {} : { prefix: published.trim() }) };
         await request("PATCH", `${routesPath(route.tenantId)}/${segment(route.id)}`, { body });
         await refresh();
         onClose();
@@ -161,6 +177,30 @@ export function RouteApproveDialog({ route, onClose }: { route: Route; onClose: 
         {route.via} advertises this route. After approval, machines in {route.cvlan} use it for as long as it is
         advertised.
       </p>
+      {route.hint && <p className="text-muted">{route.hint}</p>}
+      {!route.prefix.endsWith("/0") && <PublishAsField value={published} onChange={setPublished} />}
+    </FormDialog>
+  );
+}
+
+function RouteTranslateDialog({ route, onClose }: { route: Route; onClose: () => void }) {
+  const subnet = route.localPrefix ?? route.prefix;
+  const [published, setPublished] = useState(route.localPrefix ? route.prefix : "");
+  const refresh = useRoutesRefresh(route.tenantId);
+  return (
+    <FormDialog
+      title={`Translate ${subnet} via ${route.via}`}
+      action="Save"
+      onClose={onClose}
+      onSubmit={async () => {
+        const body = { prefix: published.trim() || subnet };
+        await request("PATCH", `${routesPath(route.tenantId)}/${segment(route.id)}`, { body });
+        await refresh();
+        onClose();
+      }}
+    >
+      <PublishAsField value={published} onChange={setPublished} />
+      <p className="text-muted">A change breaks open connections, and devices need a new WireGuard file.</p>
     </FormDialog>
   );
 }
@@ -231,7 +271,12 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
   const { prefix, cvlan, viaId, via, description, state, masquerade, inbound, fault } = route;
   const remove = () => dialogOpen((close) => <RouteDeleteDialog route={route} onClose={close} />);
   const approve = () => dialogOpen((close) => <RouteApproveDialog route={route} onClose={close} />);
-  const passage = [masquerade ? "" : "no masquerade", inbound ? "inbound allowed" : ""];
+  const translate = () => dialogOpen((close) => <RouteTranslateDialog route={route} onClose={close} />);
+  const passage = [
+    route.localPrefix ? `translated to ${route.localPrefix}` : "",
+    masquerade ? "" : "no masquerade",
+    inbound ? "inbound allowed" : "",
+  ];
   const words = fault ? faultWords(fault) : "";
   const notes = [STATES[state] ?? state, words === state ? "" : words, ...passage].filter(Boolean);
   return (
@@ -243,6 +288,7 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
         </a>
         {notes.length > 0 && <span className="text-muted">, {notes.join(", ")}</span>}
         {words !== "" && words !== "offline" && <span className="block text-xs text-muted">{fault?.detail}</span>}
+        {route.hint && <span className="block text-xs text-muted">{route.hint}</span>}
         {description && <bdi className="block text-left text-xs wrap-anywhere text-muted">{description}</bdi>}
       </span>
       {state !== "offered" && <WhoLink href={whoHref(tenant, prefixSelector(prefix), cvlan)} name={prefix} />}
@@ -250,6 +296,9 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
         <Button variant="quiet" className="text-xs" onClick={approve}>
           Approve
         </Button>
+      )}
+      {mayWrite && state !== "offered" && !prefix.endsWith("/0") && (
+        <IconButton icon="edit" label={`Translate ${prefix} via ${via}`} onClick={translate} />
       )}
       {mayWrite && <IconButton icon="trash" label={`Delete route ${prefix} via ${via}`} onClick={remove} />}
     </li>

@@ -23,6 +23,10 @@ machines in office:
 Add a second subnet router for failover while nas is offline:
   cvlanctl route add 192.168.1.0/24 --via nas-2
 
+If two offices use the same range, publish each under its own prefix of the same size. Its router \
+translates 1:1, so 192.168.1.77 in Berlin is 10.201.1.77 for machines, access rules and DNS records:
+  cvlanctl route add 192.168.1.0/24 --via berlin --as 10.201.1.0/24
+  cvlanctl route add 192.168.1.0/24 --via paris --as 10.202.1.0/24
 A gateway whose vrouter runs with VPP can route to VPP's own networks, if a superadmin adds the \
 route: --via gateway.
 
@@ -81,6 +85,9 @@ the subnet. To reject an advertised route, delete it.")]
         /// The machine that advertises it
         #[arg(long, value_name = "NODE", add = nodes())]
         via: String,
+        /// Publish the subnet under this prefix of the same size, if another site uses the same range
+        #[arg(long = "as", value_name = "PREFIX")]
+        published: Option<String>,
     },
     /// Delete a route; its subnet becomes unreachable unless another machine routes to it
     Delete {
@@ -106,6 +113,10 @@ pub struct RouteSelector {
 /// Forwarding options of a route.
 #[derive(Args)]
 pub struct RouteOptions {
+    /// Publish the subnet under this prefix of the same size, translated 1:1 by its router. The
+    /// subnet's own prefix ends the translation
+    #[arg(long = "as", value_name = "PREFIX", group = "change")]
+    published: Option<String>,
     /// Masquerade (SNAT) packets with the machine's address in the subnet. If false, the subnet
     /// needs a return route to the CVLAN [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
@@ -125,7 +136,8 @@ impl RouteOptions {
         let masquerade = self.masquerade.map(|masquerade| ("masquerade", masquerade.into()));
         let inbound = self.inbound.map(|inbound| ("inbound", inbound.into()));
         let description = self.description.map(|text| ("description", text.into()));
-        let given = masquerade.into_iter().chain(inbound).chain(description);
+        let prefix = self.published.map(|prefix| ("prefix", prefix.into()));
+        let given = masquerade.into_iter().chain(prefix).chain(inbound).chain(description);
         given.map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
@@ -138,7 +150,7 @@ pub const NOUN: Noun = Noun {
     columns: &[
         Column { name: "prefix", wide: false, value: |i, _| text(i, "prefix") },
         Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "via", wide: false, value: |i, _| text(i, "via") },
+        Column { name: "via", wide: false, value: |i, _| router_text(i) },
         Column {
             name: "state",
             wide: false,
@@ -154,6 +166,21 @@ pub const NOUN: Noun = Noun {
         Column { name: "inbound", wide: true, value: |i, _| text(i, "inbound") },
     ],
 };
+
+/// The router, with the subnet that it translates to.
+fn router_text(route: &Value) -> String {
+    match text(route, "localPrefix").as_str() {
+        "" => text(route, "via"),
+        local => format!("{} ({local})", text(route, "via")),
+    }
+}
+
+fn print_hint(route: &Value) {
+    let hint = text(route, "hint");
+    if !hint.is_empty() {
+        print_message(&format!("hint: {hint}"));
+    }
+}
 
 fn fault(route: &Value) -> &Value {
     route.get("fault").unwrap_or(&Value::Null)
@@ -172,7 +199,9 @@ impl RouteSelector {
         let path = format!("{tenant_path}/routes?q={}", encoded(&self.target));
         let mut routes = client.list(&path, LIST_MAX).await?;
         routes.retain(|route| {
-            let is_named = [text(route, "prefix"), text(route, "id")].contains(&self.target);
+            let is_named = ["prefix", "localPrefix", "id"]
+                .map(|field| text(route, field))
+                .contains(&self.target);
             is_named && text(route, "viaId") == text(&machine, "id")
         });
         routes.pop().ok_or_else(|| {
@@ -192,7 +221,8 @@ impl Verb {
             Self::Add { prefix, via, how } => {
                 let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
                 let mut body = how.fields();
-                body.insert("prefix".to_owned(), prefix.into());
+                let field = if body.contains_key("prefix") { "localPrefix" } else { "prefix" };
+                body.insert(field.to_owned(), prefix.into());
                 body.insert("via".to_owned(), grant_target(&machine, &via).into());
                 let path = format!("{tenant_path}/routes");
                 let route = client.post(&path, Some(Value::Object(body))).await?;
@@ -203,6 +233,7 @@ impl Verb {
                     ));
                 }
                 warn_after_route_change(&mut client, &tenant_path, &route).await;
+                print_hint(&route);
                 NOUN.row(global, &route, &none)
             }
             Self::List { filter, cvlan } => {
@@ -210,6 +241,7 @@ impl Verb {
                 let query = filter.query(&[("cvlan", cvlan.as_deref())]);
                 let routes =
                     client.list(&format!("{tenant_path}/routes{query}"), filter.limit).await?;
+                routes.iter().for_each(print_hint);
                 NOUN.list(global, routes, &none)
             }
             Self::Get(which) => {
@@ -222,13 +254,23 @@ impl Verb {
                     let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
                     body.insert("via".to_owned(), grant_target(&machine, &via).into());
                 }
-                NOUN.row(global, &client.patch(&path, json!(body)).await?, &none)
+                let route = client.patch(&path, json!(body)).await?;
+                if body.contains_key("prefix") {
+                    warn_after_route_change(&mut client, &tenant_path, &route).await;
+                }
+                print_hint(&route);
+                NOUN.row(global, &route, &none)
             }
-            Self::Approve { prefix, via } => {
+            Self::Approve { prefix, via, published } => {
                 let which = RouteSelector { target: prefix, via: Some(via) };
                 let path = path(&tenant_path, &which.find(&mut client, &tenant_path).await?)?;
-                let route = client.patch(&path, json!({"approved": true})).await?;
+                let body = match published {
+                    Some(prefix) => json!({"approved": true, "prefix": prefix}),
+                    None => json!({"approved": true}),
+                };
+                let route = client.patch(&path, body).await?;
                 warn_after_route_change(&mut client, &tenant_path, &route).await;
+                print_hint(&route);
                 NOUN.row(global, &route, &none)
             }
             Self::Delete { which, yes } => {

@@ -486,3 +486,51 @@ fn older_members_get_no_event_of_owners_or_approval() {
         assert_eq!(w.code(command), "feature_level");
     }
 }
+
+#[test]
+fn each_expiry_is_announced_once_also_by_another_leader() {
+    let announce = |w: &mut World| {
+        w.ok(Command::Node(NodeCommand::AnnounceExpiries { tenant: tenant(1) })).len()
+    };
+    let mut w = office("off");
+    join(&mut w, ANN, LAPTOP);
+
+    for _ in 0..2 {
+        renew(&mut w, ANN, LAPTOP, 30 * DAY_MS).unwrap();
+        w.now_ms += 26 * DAY_MS;
+        assert_eq!(announce(&mut w), 0);
+        w.now_ms += DAY_MS;
+        assert_eq!(announce(&mut w), 1);
+        reload(&mut w);
+        assert_eq!(announce(&mut w), 0);
+    }
+}
+
+#[test]
+fn a_gateway_lists_only_waiting_and_expired_devices_for_dns() {
+    let mut w = office("users");
+    add_gateway(&mut w);
+    let mut current = Agent::connect(90, &["gateways", "prefixes", "dns-only"]);
+    let mut released = Agent::connect(90, &["gateways", "prefixes"]);
+    current.sync(&w);
+    add_phone(&mut w, 20, "phone").unwrap();
+    w.now_ms += 2 * DAY_MS;
+
+    for (command, is_dns_only, is_peer) in [
+        (set_node(1, json!({"description": "web"})), true, false),
+        (approve(20), false, true),
+        (expire(20), true, false),
+        (set_user(ANN, false), false, false),
+        (set_user(ANN, true), true, false),
+        (set_node(20, json!({"status": "disabled"})), false, false),
+        (set_node(20, json!({"status": "active"})), true, false),
+        (crate::testing::fleet::delete(20), false, false),
+    ] {
+        w.ok(command.clone());
+        for (agent, is_listed) in [(&mut current, is_dns_only), (&mut released, false)] {
+            agent.sync(&w);
+            assert_eq!(agent.own.dns_only.is_some(), is_listed, "{command:?}");
+            assert_eq!(agent.peers.contains(&node(20).text()), is_peer, "{command:?}");
+        }
+    }
+}

@@ -15,6 +15,7 @@ use crate::testing::fleet::update;
 use crate::testing::policy::{names, request};
 use crate::testing::{World, given, machine, node, node_create, tenant};
 use cvlan_proto::v1::{SyncFrame, sync_frame::Frame};
+use serde_json::{from_value, json};
 use std::collections::BTreeMap;
 
 const GUEST: u128 = 3;
@@ -221,4 +222,89 @@ fn an_older_agent_gets_a_sink_for_hidden_prefixes_that_another_route_would_take(
     // No exit node forwards to a private address.
     check(&mut w, delete(3), "203.0.113.0/24");
     check(&mut w, delete(2), "");
+}
+
+const LAN: &str = "192.168.1.0/24";
+const PUBLISHED: &str = "10.201.1.0/24";
+
+fn add_translated(n: u128, local: &str, prefix: &str, via: u128) -> Command {
+    let request =
+        from_value(json!({"prefix": prefix, "localPrefix": local, "via": node(via).text()}))
+            .unwrap();
+    Command::Route(RouteCommand::Create { tenant: tenant(1), id: route_id(n), request })
+}
+
+#[test]
+fn a_translation_gives_no_address_a_second_name() {
+    let mut w = world();
+    w.ok(add_translated(1, LAN, PUBLISHED, NAS));
+    w.restart();
+
+    for (local, prefix, via, code) in [
+        (LAN, LAN, NAS, "translation_overlap"),
+        (LAN, "10.202.1.0/24", NAS, "translation_overlap"),
+        ("192.168.0.0/16", "192.168.0.0/16", NAS, "translation_overlap"),
+        (PUBLISHED, "10.202.1.0/24", NAS, "translation_overlap"),
+        (PUBLISHED, PUBLISHED, HUB, "translation_overlap"),
+        (LAN, "10.202.0.0/16", HUB, "translation_invalid"),
+        ("::/0", "0.0.0.0/0", HUB, "translation_invalid"),
+        ("127.0.0.0/24", "10.202.1.0/24", HUB, "cidr_not_unicast"),
+        ("fe80::/64", "fd20::/64", HUB, "cidr_not_unicast"),
+        ("10.0.0.0/24", "10.202.1.0/24", HUB, "cidr_overlap"),
+    ] {
+        assert_eq!(w.code(add_translated(2, local, prefix, via)), code, "{local} as {prefix}");
+    }
+    w.ok(add(2, "0.0.0.0/0", NAS));
+    w.ok(add(3, LAN, HUB));
+}
+
+#[test]
+fn a_translated_offer_lasts_while_its_subnet_is_advertised() {
+    let offer =
+        |offers| Command::Route(RouteCommand::Offer { tenant: tenant(1), node: node(NAS), offers });
+    let update = |request| {
+        Command::Route(RouteCommand::Update {
+            tenant: tenant(1),
+            id: route_id(1),
+            request: from_value(request).unwrap(),
+        })
+    };
+    let mut w = world();
+    w.ok(offer(vec![(route_id(1), LAN.into())]));
+    assert_eq!(w.code(add_translated(2, LAN, PUBLISHED, NAS)), "translation_overlap");
+    assert_eq!(w.code(update(json!({"prefix": PUBLISHED}))), "route_offered");
+    w.ok(update(json!({"prefix": PUBLISHED, "approved": true})));
+
+    w.now_ms += 60_000;
+    assert!(
+        w.ok(offer(vec![(route_id(2), LAN.into()), (route_id(3), PUBLISHED.into())])).is_empty()
+    );
+    w.ok(offer(Vec::new()));
+    assert!(w.first_tenant().routes.is_empty());
+}
+
+#[test]
+fn an_agent_that_cannot_translate_gets_no_subnet_and_loses_the_route() {
+    let mut w = world();
+    w.ok(crate::testing::fleet::presence(NAS, true));
+    w.ok(add_translated(1, LAN, PUBLISHED, NAS));
+    let mut released = Agent::new(NAS, &[GATEWAYS, PREFIXES], false);
+    released.sync(&w);
+    let own = released.own.unwrap();
+    assert_eq!((own.networks, own.translations), (None, None));
+
+    let faults = Vec::from_iter(crate::fault::translation_fault_of_agent(&[]));
+    let nodes =
+        from_value(json!({"nodes": [{"nodeId": node(NAS).text(), "faults": faults}]})).unwrap();
+    let member = w.state.presence(node(NAS)).unwrap().member;
+    w.ok(Command::Presence(crate::nouns::presence::PresenceCommand::Faults {
+        tenant: tenant(1),
+        member,
+        nodes,
+    }));
+    w.restart();
+    let mut guest = Agent::new(GUEST, &SUPPORTED_FEATURES, false);
+    guest.sync(&w);
+    assert_eq!(guest.prefixes(), PUBLISHED);
+    assert!(guest.peers.values().all(|peer| peer.routes.is_none()));
 }

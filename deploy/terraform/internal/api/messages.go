@@ -48,6 +48,7 @@ type Rule struct {
 // Route leads to a subnet or to the internet.
 type Route struct {
 	ID, Prefix, ViaID, Description, State string
+	LocalPrefix                           string
 	Masquerade, Inbound                   bool
 }
 

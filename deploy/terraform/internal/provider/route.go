@@ -15,6 +15,7 @@ import (
 type route struct {
 	ID          types.String `tfsdk:"id"`
 	Prefix      types.String `tfsdk:"prefix"`
+	LocalPrefix types.String `tfsdk:"local_prefix"`
 	NodeID      types.String `tfsdk:"node_id"`
 	Masquerade  types.Bool   `tfsdk:"masquerade"`
 	Inbound     types.Bool   `tfsdk:"inbound"`
@@ -29,6 +30,11 @@ func newRoute() resource.Resource {
 			"prefix": schema.StringAttribute{
 				Description: "The subnet. 0.0.0.0/0 or ::/0 makes the machine an exit node. A change replaces the route.",
 				Required:    true, Validators: []validator.String{prefixSpelling},
+				PlanModifiers: []planmodifier.String{prefixSpelling, replace},
+			},
+			"local_prefix": schema.StringAttribute{
+				Description: "The subnet's own addresses, which the router translates 1:1 to prefix. A change replaces the route.",
+				Optional:    true, Validators: []validator.String{prefixSpelling},
 				PlanModifiers: []planmodifier.String{prefixSpelling, replace},
 			},
 			"node_id": schema.StringAttribute{
@@ -66,12 +72,22 @@ func (r *route) store(actual api.Route, err error) error {
 	r.ID, r.NodeID = types.StringValue(actual.ID), types.StringValue(actual.ViaID)
 	r.Prefix, r.Description = prefixSpelling.keep(r.Prefix, actual.Prefix), types.StringValue(actual.Description)
 	r.Masquerade, r.Inbound = types.BoolValue(actual.Masquerade), types.BoolValue(actual.Inbound)
+	switch {
+	case actual.LocalPrefix != "":
+		r.LocalPrefix = prefixSpelling.keep(r.LocalPrefix, actual.LocalPrefix)
+	case !r.LocalPrefix.IsNull():
+		// A route without translation has its prefix as its local prefix.
+		r.LocalPrefix = prefixSpelling.keep(r.LocalPrefix, actual.Prefix)
+	}
 	return nil
 }
 
 func (r *route) create(op operation) error {
 	fields := r.fields()
 	fields["prefix"] = r.Prefix.ValueString()
+	if !r.LocalPrefix.IsNull() {
+		fields["localPrefix"] = r.LocalPrefix.ValueString()
+	}
 	return r.store(api.Post[api.Route](op, op.client, "/routes", fields))
 }
 

@@ -4,7 +4,7 @@ use super::Shared;
 use super::gateway_reachability::GatewayReach;
 use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, NETWORK_DOWN,
-    ROUTE_SHADOWED, TUNNEL_DOWN, new_fault, rules_unenforced,
+    ROUTE_SHADOWED, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, new_fault, rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
@@ -62,7 +62,8 @@ pub(crate) async fn watch(
             timeouts = 0;
             let own = || shared.store.borrow().position().ok()?.own;
             let found = status.warnings.iter().filter_map(fault_of).take(FAULTS_MAX);
-            let found = found.chain(rules_fault(&status, own));
+            let found =
+                found.chain(rules_fault(&status, own)).chain(translation_fault(&status, own));
             let mut found: Vec<v1::Fault> = found.collect();
             // An older data daemon reports the gateway's state only with the full peer list.
             found.extend(match polls < POLLS_PER_SUMMARY && status.gateway.is_empty() {
@@ -108,7 +109,11 @@ fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     let code = match warning.code.as_str() {
         CONNECTIONS_EXHAUSTED => CONNECTIONS_EXHAUSTED,
         HOST_UNPROTECTED | ROUTE_SHADOWED => {
-            return Some(new_fault(&warning.code, &warning.detail));
+            let shadowed_prefix = warning.shadowed_prefix.clone();
+            return Some(v1::Fault {
+                shadowed_prefix,
+                ..new_fault(&warning.code, &warning.detail)
+            });
         }
         _ if warning.networks.is_empty() => return None,
         "network_down" | "network_unreachable" => NETWORK_DOWN,
@@ -130,6 +135,16 @@ fn rules_fault(
     own()?
         .access
         .map(|_| rules_unenforced("cvland is running an older version; restart it on that machine"))
+}
+
+/// Returns a fault if the machine has a translated route that its data daemon cannot serve.
+fn translation_fault(
+    status: &local::Status,
+    own: impl FnOnce() -> Option<v1::Self_>,
+) -> Option<v1::Fault> {
+    let detail = "cvland runs with --userspace, or is an older version that needs a restart; fix that, or choose another router";
+    (!status.translates && own()?.translations.is_some())
+        .then(|| new_fault(TRANSLATION_UNSUPPORTED, detail))
 }
 
 /// Recent faults, for flap damping.

@@ -187,7 +187,13 @@ pub fn from_store(store: &Store) -> Result<Status, StoreError> {
         let now = peers.iter().find(|peer| peer.node_id == id).map(|peer| peer.name.clone());
         now.unwrap_or(exit.name)
     });
-    let blocked = rejected(&own, &peers.iter().flat_map(routed_subnets).collect());
+    let translated = own.translations.iter().flat_map(|it| &it.routes).filter(|it| it.active);
+    let published = Vec::from_iter(translated.map(|route| route.prefix.clone()));
+    let routed = peers
+        .iter()
+        .flat_map(routed_subnets)
+        .chain(published.iter().filter_map(|it| it.parse().ok()));
+    let blocked = rejected(&own, &routed.collect());
     let peers = peers.into_iter().map(|peer| PeerStatus {
         internet: default_routes(&peer).iter().map(ToString::to_string).collect(),
         path: if peer.behind_gateway() { GATEWAY } else { "" }.to_owned(),
@@ -221,6 +227,7 @@ pub fn from_store(store: &Store) -> Result<Status, StoreError> {
             .into_iter()
             .flatten()
             .flat_map(Vec::from)
+            .chain(published)
             .collect(),
         blocked_routes: blocked.iter().map(ToString::to_string).collect(),
         checkpoint: position.checkpoint.map(|at| at.to_string()).unwrap_or_default(),

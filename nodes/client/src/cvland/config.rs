@@ -1,5 +1,6 @@
 //! The configuration that the data daemon runs and saves, derived from the network map.
 
+use cvlan_base::net::translation::PrefixMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -59,6 +60,39 @@ pub(crate) struct Routes {
     /// Longer prefixes of other routers inside `forwarded`. This machine does not forward their packets.
     #[serde(default)]
     pub excluded: Vec<IpNet>,
+    /// Separate from `forwarded`, so that an earlier version does not forward these subnets untranslated.
+    #[serde(default)]
+    pub translation: Translation,
+}
+
+impl Routes {
+    /// All subnets for which this machine is the router, by the addresses that its kernel sees.
+    pub fn local_subnets(&self) -> impl Iterator<Item = &Forwarded> {
+        self.forwarded.iter().chain(self.translation.subnets.iter().map(|it| &it.local))
+    }
+}
+
+/// The subnets that this machine translates, and the translated subnets of other routers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Translation {
+    pub subnets: Vec<TranslatedSubnet>,
+    /// Published prefixes to which the hosts of an inbound subnet may connect.
+    pub remote: Vec<IpNet>,
+    /// Published prefixes whose hosts may connect to `subnets`.
+    pub remote_inbound: Vec<IpNet>,
+}
+
+impl Translation {
+    /// The maps from published prefixes to local ones.
+    pub fn maps(&self) -> impl Iterator<Item = PrefixMap> {
+        self.subnets.iter().map(|it| PrefixMap { from: it.published, to: it.local.network })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TranslatedSubnet {
+    pub published: IpNet,
+    pub local: Forwarded,
 }
 
 /// The selected exit node. Internet traffic goes through it or is blocked.

@@ -183,7 +183,8 @@ mod tests {
         let exit = Some(Exit { router: Uuid::from_bytes([7; 16]), internet, answers_dns: true });
         let [rejected, standby, excluded] = ["10.1.0.0/16", "10.2.0.0/16", "192.168.1.0/25"]
             .map(|text| vec![text.parse().unwrap()]);
-        let routes = Routes { behind, forwarded, exit, rejected, standby, excluded };
+        let routes =
+            Routes { behind, forwarded, exit, rejected, standby, excluded, ..Routes::default() };
         // A field of a network map.
         let access = vec![10, 1, b'a'];
         let control_names = vec!["ctl.example".to_owned()];

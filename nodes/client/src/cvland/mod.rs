@@ -24,6 +24,7 @@ mod save;
 mod saved_names;
 pub mod serve;
 mod status;
+mod translation;
 pub mod watchdog;
 
 use crate::userspace::Stack;

@@ -1,6 +1,7 @@
 //! Tracks which subnets are routed through which machine.
 
 use super::config::{Exit, Forwarded, RemoteSubnet, Routes};
+use super::translation::add_translations;
 use cvlan_link::network_map::NetworkMap;
 use cvlan_link::networks::{is_internet, parse, rejected};
 use cvlan_proto::v1;
@@ -31,14 +32,17 @@ pub(super) fn routes(map: &NetworkMap, chosen: Option<Uuid>) -> Routes {
         let internet = peer.map(|peer| peer.default_routes.clone()).unwrap_or_default();
         Exit { router, internet, answers_dns: peer.is_some_and(|peer| peer.answers_dns) }
     };
-    Routes {
+    let mut routes = Routes {
         behind: behind.collect(),
         exit: chosen.map(exit),
         rejected: rejected(own, &routed),
         standby: parse(own.networks_standby.as_ref()),
         excluded: excluded(own, &forwarded, routed),
         forwarded,
-    }
+        ..Routes::default()
+    };
+    add_translations(&mut routes, own);
+    routes
 }
 
 /// Keeps DNS with a selected machine that is deleted, hidden or not an exit node any more. Lookups then fail as its traffic does.

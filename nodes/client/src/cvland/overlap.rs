@@ -67,11 +67,13 @@ impl<T: Tunnel> Daemon<T> {
             {
                 let detail = format!(
                     "a local network hides the routed subnet {network}, and gets its packets \
-                     unencrypted; route a longer prefix, or set CVLAN_OVERLAP on the machine to \
+                     unencrypted; publish it under another prefix with `cvlanctl route update --as`, \
+                     route a longer prefix, or set CVLAN_OVERLAP on the machine to \
                      cvlan or local"
                 );
                 return Some(Warning {
                     code: ROUTE_SHADOWED.to_owned(),
+                    shadowed_prefix: Some(network.to_string()),
                     detail,
                     ..Warning::default()
                 });

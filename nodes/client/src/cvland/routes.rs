@@ -28,11 +28,12 @@ pub(super) fn by_router(routes: &Routes) -> ByRouter {
 
 /// A standby router sends through the active one, if that is visible to it.
 pub(super) fn prefix_table(routes: &Routes) -> PrefixTable {
-    let active = routes.forwarded.iter().map(|own| own.network).filter(|own| !is_internet(own));
+    let active = routes.local_subnets().map(|own| own.network).filter(|own| !is_internet(own));
     let local = active.chain(routes.standby.iter().copied()).map(|it| (it, PrefixAction::Local));
     let rejected = routes.rejected.iter().map(|prefix| (*prefix, PrefixAction::Reject));
     let routed = by_router(routes).into_values().flatten().map(|it| (it, PrefixAction::Route));
-    local.chain(rejected).chain(routed).collect()
+    let table: PrefixTable = local.chain(rejected).chain(routed).collect();
+    table.with_translations(routes.translation.maps().collect())
 }
 
 impl<T: Tunnel> Daemon<T> {
@@ -46,7 +47,7 @@ impl<T: Tunnel> Daemon<T> {
         }
         tracing::info!(
             behind = routes.behind.len(),
-            forwarded = routes.forwarded.len(),
+            forwarded = routes.local_subnets().count(),
             rejected = routes.rejected.len(),
             exit = ?routes.exit,
             "subnet routes changed"
@@ -74,7 +75,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Returns the local addresses of peers that are inside subnets forwarded without masquerading.
     fn peers_in_subnets(&self, config: &RunningConfig) -> BTreeSet<IpAddr> {
-        let unmasqueraded = self.routes.forwarded.iter().filter(|forwarded| !forwarded.masquerade);
+        let unmasqueraded = self.routes.local_subnets().filter(|forwarded| !forwarded.masquerade);
         let unmasqueraded = unmasqueraded.map(|forwarded| &forwarded.network);
         let unmasqueraded: Vec<&IpNet> =
             unmasqueraded.filter(|network| !is_internet(network)).collect();
@@ -92,7 +93,8 @@ impl<T: Tunnel> Daemon<T> {
     pub(super) fn update_forwarding(&self) {
         let desired = self.config.as_ref().map(|config| Forwarding {
             addresses: config.addresses.clone(),
-            networks: self.routes.forwarded.clone(),
+            networks: self.routes.local_subnets().copied().collect(),
+            translation: self.routes.translation.clone(),
             excluded: self.routes.excluded.clone(),
             tunnels: self.host_network.tunnels.iter().map(IpNet::trunc).collect(),
             members: self.peers_in_subnets(config),

@@ -51,6 +51,7 @@ impl<T: Tunnel> Daemon<T> {
             rules: filter.rules.iter().map(rule_count).collect(),
             connections: (!question.without_peers).then(|| connection_counts(&filter)),
             enforces_rules: true,
+            translates: self.stack.is_none(),
             dns: self.dns_status(),
             drop_counters: match question.without_peers {
                 true => Vec::new(),
@@ -129,5 +130,9 @@ fn warning(conflict: &Conflict) -> Warning {
         | Conflict::Needed { .. } => None,
     };
     let (code, detail) = (conflict.code().to_owned(), conflict.to_string());
-    Warning { code, detail, unreached, ..Warning::default() }
+    let shadowed_prefix = match conflict {
+        Conflict::Shadowed(route) => Some(route.prefix.to_string()),
+        _ => None,
+    };
+    Warning { code, detail, unreached, shadowed_prefix, ..Warning::default() }
 }

@@ -7,6 +7,8 @@
 //! ```
 //! The printer knows nothing of the CVLAN.
 
+mod translation;
+
 use crate::namespaces::{Netns, ip, wait_for};
 use crate::rules::{connect, echoes, is_echo_closed, serve_echo, wait_for_reset};
 use crate::{Controller, Machine, net, web_page, wire};

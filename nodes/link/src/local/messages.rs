@@ -234,6 +234,9 @@ pub struct Status {
     /// Access rules are enforced. Older daemons do not support them.
     #[prost(bool, tag = "10")]
     pub enforces_rules: bool,
+    /// False in userspace mode, and for an earlier version.
+    #[prost(bool, tag = "30")]
+    pub translates: bool,
     /// Id of the CVLAN's gateway peer; empty if there is none. Older daemons omit it with the
     /// peers.
     #[prost(string, tag = "11")]
@@ -420,4 +423,8 @@ pub struct Warning {
     #[prost(string, repeated, tag = "4")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<String>,
+    /// The prefix whose packets bypass the tunnel.
+    #[prost(string, optional, tag = "5")]
+    #[serde(default, rename = "shadowedPrefix", skip_serializing_if = "Option::is_none")]
+    pub shadowed_prefix: Option<String>,
 }

@@ -27,7 +27,7 @@ const IPV6_FRAGMENT_BITS: u16 = 0xfff9;
 const PORTLESS: [u8; 5] = [4, 41, 47, 50, 132];
 
 /// Length of the ICMP header.
-const ICMP_BYTES: usize = 8;
+pub(super) const ICMP_BYTES: usize = 8;
 
 /// The fields of a packet that the filter reads, apart from its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

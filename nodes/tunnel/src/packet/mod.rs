@@ -13,6 +13,7 @@ mod gro;
 mod gso;
 mod mss;
 mod reject;
+mod translate;
 
 pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
 pub use dns::DnsFlow;
@@ -20,6 +21,7 @@ pub(crate) use gro::{GroBatch, GroProtocols, PACKETS_MAX};
 pub(crate) use gso::{GsoPacket, write_vnet_header};
 pub(crate) use mss::clamp_mss;
 pub(crate) use reject::{deny_reply, reject_route_reply, too_big_reply};
+pub(crate) use translate::Translator;
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -87,10 +87,11 @@ impl Plane {
 
     /// Decrypts the received datagrams and delivers them.
     fn deliver_packets(&self, inbox: &mut Inbox, gro_batch: &mut GroBatch) {
-        let decrypted = self.open(inbox);
+        let mut decrypted = self.open(inbox);
         match &self.output {
             Output::Device(device) => {
-                let (filter, now_ms) = (self.peers().filter.clone(), self.now_ms());
+                let now_ms = self.now_ms();
+                let filter = self.translate_batch(&mut inbox.bytes, &mut decrypted, now_ms);
                 for Decrypted { packet, .. } in decrypted {
                     // A packet that joins a GRO batch shares the filter verdict of the batch's
                     // first packet.
@@ -123,6 +124,33 @@ impl Plane {
             }
             Output::Switch(pass) => self.forward(pass, &mut inbox.bytes, &decrypted),
         }
+    }
+
+    /// On a translating router, filters the packets by their published addresses and then translates them.
+    /// Returns the filter that the packets have yet to pass.
+    fn translate_batch(
+        &self,
+        buffer: &mut [u8],
+        decrypted: &mut Vec<Decrypted>,
+        now_ms: u64,
+    ) -> Option<Arc<Filter>> {
+        let table = self.peers();
+        let filter = table.filter.clone();
+        let Some(translator) = table.prefixes.translator.clone() else { return filter };
+        drop(table);
+
+        decrypted.retain(|it| {
+            let packet = buffer.in_bounds_mut(it.packet.clone());
+            if filter.as_ref().is_some_and(|filter| !self.allows_inbound(filter, packet, now_ms)) {
+                return false;
+            }
+            let is_translated = translator.translate_inbound(packet).is_some();
+            if !is_translated {
+                self.drops.add(DropReason::NoRoute, 1);
+            }
+            is_translated
+        });
+        None
     }
 
     fn allows_inbound(&self, filter: &Filter, packet: &[u8], now_ms: u64) -> bool {

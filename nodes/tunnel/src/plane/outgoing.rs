@@ -54,11 +54,18 @@ impl Plane {
     /// Encrypts a GSO packet's segments for the peer that owns their destination. They belong to
     /// one connection, so the filter evaluates them once.
     pub(super) fn seal(&self, frame: &mut [u8], batch: &mut Batch) {
+        let table = self.peers();
+        if let Some(translator) = &table.prefixes.translator
+            && translator.translate_outbound(frame).is_none()
+        {
+            return self.drops.add(DropReason::SourceNotAllowed, 1);
+        }
+
         let packet = frame.get(VNET_BYTES..).unwrap_or_default();
         let Some((_, to, _)) = addresses(packet) else {
             return self.drops.add(DropReason::InvalidPacket, 1);
         };
-        let table = self.peers();
+
         let Some(peer) = table.by_address(to).cloned() else {
             // The kernel sends router solicitations and multicast reports to every device.
             if to.is_multicast() {
@@ -105,7 +112,11 @@ impl Plane {
 
     pub(super) fn reply(&self, reply: Option<Vec<u8>>) {
         match (&self.output, reply) {
-            (Output::Device(device), Some(reply)) => {
+            (Output::Device(device), Some(mut reply)) => {
+                if let Some(translator) = &self.peers().prefixes.translator {
+                    // A DNS response has a local address already, and stays as it is.
+                    let _ = translator.translate_inbound(&mut reply);
+                }
                 // A device with a full queue drops it, like any other packet.
                 let parts = [IoSlice::new(&[0; VNET_BYTES]), IoSlice::new(&reply)];
                 let _ = device.send_vectored(&parts);

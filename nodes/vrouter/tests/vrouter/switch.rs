@@ -71,7 +71,7 @@ fn packets_are_forwarded_to_their_destination() {
         assert_eq!(switch.pass(&packet), verdict, "{packet:?}");
     };
     check(ping("10.9.0.2", "10.9.0.3"), Verdict::Forward);
-    check(ping("fd09::3", "fd09::2"), Verdict::Forward);
+    check(ping("fd77::3", "fd09::2"), Verdict::Forward);
     for to in ["255.255.255.255", "10.9.0.255", "224.0.0.251", "0.0.0.0"] {
         check(udp("10.9.0.2", to), Verdict::Drop);
     }
@@ -323,5 +323,30 @@ fn two_cvlans_with_the_same_range_are_isolated() {
         let packet = ping("10.9.0.2", to);
         let got = [&one, &other].map(|switch| switch.pass(&packet) == Verdict::Forward);
         assert_eq!(got, expected, "{to}");
+    }
+}
+
+#[test]
+fn a_dns_only_device_reaches_no_peer_and_no_private_name() {
+    let switch = switch();
+    let map = switch.network_map();
+    crate::dns::fill(map);
+    let device = v1::DnsOnlyDevice {
+        wg_public_key: vec![7; 32],
+        ipv4: "10.9.0.7".into(),
+        ipv6: "fd09::7".into(),
+    };
+    let mut own = map.read().own().unwrap().clone();
+    own.dns_only = Some(v1::DnsOnlyDevices { devices: vec![device] });
+    map.apply_delta(Some(&own), &[], &[]);
+
+    for (from, to) in [("10.9.0.7", "10.9.0.2"), ("fd09::7", "fd09::2"), ("10.9.0.2", "10.9.0.7")] {
+        assert_ne!(switch.pass(&udp(from, to)), Verdict::Forward, "{from} to {to}");
+    }
+    for (from, resolves) in [("10.9.0.3", true), ("10.9.0.7", false)] {
+        let query = crate::dns::query(1, "db.office.internal", domain::base::Rtype::A);
+        let reply =
+            reply_to(&switch, &crate::dns::packet(from.parse().unwrap(), "10.9.0.1", &query));
+        assert_eq!(reply.ends_with(&[10, 9, 0, 2]), resolves, "{from}");
     }
 }

@@ -4,6 +4,7 @@
 use crate::service::chain::link::{LinkStatus, broken, ok, unknown};
 use crate::service::policy::View;
 use cvlan_core::id::{CvlanId, NodeId};
+use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;
 use cvlan_core::policy::selector::{Selector, Term};
 use cvlan_core::policy::topology::Topology;
@@ -31,6 +32,11 @@ pub(crate) struct End<'s> {
 impl<'s> End<'s> {
     pub fn machine(node: &'s Node) -> Self {
         Self { node: Some(node), address: None, prefix: None, network: None }
+    }
+
+    pub fn is_translated(&self, tenant: &TenantState) -> bool {
+        let mut routes = self.node.iter().flat_map(|router| tenant.routes_via(router.id));
+        routes.any(|(route, _)| Some(route.prefix) == self.prefix && route.is_translated())
     }
 
     fn unreachable(network: LinkStatus) -> Self {
@@ -177,6 +183,20 @@ impl Addresses<'_> {
         Some(End { node: Some(exit), address: None, prefix: None, network: Some(network) })
     }
 
+    /// Names the published addresses of a host that the request names by its local address.
+    fn translation_remedy(&self, view: &View) -> Option<String> {
+        let routes =
+            view.tenant.routes.values().filter(|it| self.cvlan.is_none_or(|id| id == it.cvlan));
+        let published = routes.filter_map(|route| {
+            let map = PrefixMap::new(route.local_prefix?, route.prefix)?;
+            let address = map.map_address(*self.samples(view, &map.from).first()?)?;
+            Some(format!("{address} behind {}", view.tenant.nodes.get(&route.via)?.name))
+        });
+        let published = Vec::from_iter(published.take(SAMPLES_MAX));
+        (!published.is_empty())
+            .then(|| format!("use its translated address: {}", published.join(", ")))
+    }
+
     fn unrouted<'s>(&self, view: &'s View) -> End<'s> {
         let (tenant, name) = (&*view.tenant, self.name);
         let routes =
@@ -200,7 +220,9 @@ impl Addresses<'_> {
             ),
             None => broken(
                 format!("there is no route to {name}"),
-                "add one: `cvlanctl route add PREFIX --via MACHINE`",
+                self.translation_remedy(view).unwrap_or_else(|| {
+                    "add one: `cvlanctl route add PREFIX --via MACHINE`".to_owned()
+                }),
             ),
         })
     }
@@ -242,5 +264,9 @@ fn route_link(
             ),
         );
     }
-    ok(format!("{name} is behind {via}, through the route to {prefix}"))
+    let translation = route.local_prefix.map(|local| format!(", which it translates to {local}"));
+    ok(format!(
+        "{name} is behind {via}, through the route to {prefix}{}",
+        translation.unwrap_or_default()
+    ))
 }

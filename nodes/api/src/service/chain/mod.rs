@@ -78,10 +78,12 @@ pub fn get(
         check_connection(state, tenant, device, (peer, address)).map(config)
     };
     let is_transit = [&from, &to].iter().all(|policy_end| policy_end.endpoint().node().is_none());
-    let path = |(one, other)| match is_transit {
-        true => {
-            broken(NO_TRANSIT.to_owned(), "install the agent on one of the two hosts".to_owned())
-        }
+    let is_site_to_site = source.is_translated(tenant) && destination.is_translated(tenant);
+    let path = |(one, other)| match is_transit && !is_site_to_site {
+        true => broken(
+            NO_TRANSIT.to_owned(),
+            "install the agent on one of the two hosts, or translate both subnets".to_owned(),
+        ),
         false => {
             check_path(caller.read_time.is_present().then_some(app), state, tenant, one, other)
         }

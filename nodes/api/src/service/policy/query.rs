@@ -39,7 +39,7 @@ const EXTERNAL_MAX: usize = 1_000;
 /// Maximum number of address ranges that the warnings of one kind name.
 const RANGES_SHOWN_MAX: usize = 10;
 
-/// Applies to every connection between two external addresses.
+/// Applies to every connection between two external addresses, unless both are translated.
 pub(crate) const NO_TRANSIT: &str =
     "subnet routers and exit nodes forward only to and from machines, whatever the rules allow";
 
@@ -347,7 +347,14 @@ fn explain_addresses(
     {
         warnings.push(format!("{address} is behind {router}, so the rules for that machine apply"));
     }
-    if machines.is_empty() {
+    let is_translated = |end: &QueryEndpoint| {
+        let QueryEndpoint::External { selector, .. } = end else { return false };
+        let mut prefixes = selector.0.iter().flat_map(|term| view.policy.prefixes(term));
+        prefixes.any(|it| {
+            tenant.routes.values().any(|route| route.is_translated() && route.prefix.contains(it))
+        })
+    };
+    if machines.is_empty() && !(is_translated(from) && is_translated(to)) {
         warnings.push(NO_TRANSIT.to_owned());
     }
     let mut open = open.unwrap_or_default();

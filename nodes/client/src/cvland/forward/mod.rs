@@ -19,7 +19,7 @@ mod refusal;
 mod rules;
 mod silent_networks;
 
-use super::config::Forwarded;
+use super::config::{Forwarded, Translation};
 use counter_request::CounterReadings;
 use cvlan_link::local::Warning;
 use cvlan_link::networks::is_internet;
@@ -61,6 +61,8 @@ pub(super) struct Forwarding {
     pub addresses: Vec<IpNet>,
     /// The subnets to forward to.
     pub networks: Vec<Forwarded>,
+    /// Those of them that the tunnel translates.
+    pub translation: Translation,
     /// Longer prefixes to exclude, because they belong to other routers.
     pub excluded: Vec<IpNet>,
     /// Networks of the machine's other tunnels, which an exit node excludes from the internet.

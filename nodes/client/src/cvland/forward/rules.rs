@@ -3,6 +3,7 @@
 //! ```text
 //!  the CVLAN          ─► approved subnets, published ports of containers; on an exit node, the internet
 //!  hosts of a subnet  ─► the CVLAN: replies, and new connections if the route allows them
+//!  translated subnet  ─► other translated subnets, under the same condition
 //!  this machine       ─► the CVLAN, with its containers, which have its address there
 //! ```
 //! - A route forwards an address only if it is the longest match in the CVLAN, in both directions.
@@ -17,6 +18,7 @@ use super::firewall_drops::counters;
 use super::silent_networks::ATTEMPT_TTL_S;
 use crate::cvland::config::Forwarded;
 use cvlan_base::net::internet::non_internet_ranges;
+use cvlan_base::net::translation::PrefixMap;
 use cvlan_link::networks::is_internet;
 use ipnet::IpNet;
 use std::cmp::Reverse;
@@ -40,6 +42,8 @@ struct Lines {
     forward: String,
     /// Source NAT for those packets.
     postrouting: String,
+    /// Destination NAT for this machine's own connections to a prefix that it publishes.
+    output: String,
     /// Connections that hosts in a subnet may initiate.
     inbound: String,
     /// Packets entering the CVLAN, after NAT.
@@ -55,6 +59,26 @@ struct Lines {
 }
 
 impl Lines {
+    /// Without these rules, the tunnel rejects such connections.
+    fn add_own_translation(&mut self, ifname: &str, desired: &Forwarding, map: PrefixMap) {
+        let PrefixMap { from: published, to: local } = map;
+        let family = if local.addr().is_ipv6() { "ip6" } else { "ip" };
+        let daddr = format!("{family} daddr");
+        for longer in desired.excluded.iter().filter_map(|it| map.reversed().map_prefix(it)) {
+            let _ = writeln!(self.output, "    {daddr} {longer} accept");
+        }
+
+        let target = format!("{daddr} & {} | {}", local.hostmask(), local.network());
+        let _ = writeln!(
+            self.output,
+            "    oifname \"{ifname}\" {daddr} {published} dnat {family} to {target}"
+        );
+        let _ = writeln!(
+            self.postrouting,
+            "    ct status dnat ct original {daddr} {published} masquerade"
+        );
+    }
+
     fn add(
         &mut self,
         ifname: &str,
@@ -76,8 +100,20 @@ impl Lines {
             desired.addresses.iter().filter(|own| own.addr().is_ipv6() == ipv6).collect();
         let members = desired.members.iter().filter(|member| network.contains(*member));
         let members: Vec<String> = members.map(IpAddr::to_string).collect();
+        let map = desired.translation.maps().find(|map| map.to == *network);
+        let ranges_with = |translated: &[IpNet]| {
+            let sites = translated.iter().filter(|it| map.is_some() && it.addr().is_ipv6() == ipv6);
+            let sites = Vec::from_iter(sites.map(IpNet::to_string));
+            own.iter()
+                .map(|own| own.trunc().to_string())
+                .chain((!sites.is_empty()).then(|| set(&sites)))
+        };
+        if let Some(map) = map {
+            self.add_own_translation(ifname, desired, map);
+        }
+
         // Writing to a string does not fail.
-        for range in own.iter().map(|own| own.trunc()) {
+        for range in ranges_with(&desired.translation.remote_inbound) {
             let packets = format!("oifname != \"{ifname}\" {family} saddr {range} {into}");
             let address = if *masquerade { "masquerade" } else { "accept" };
             let _ = writeln!(self.forward, "    iifname \"{ifname}\" {packets} accept");
@@ -101,11 +137,11 @@ impl Lines {
                 let _ = writeln!(self.before, "    {from} {packets} counter name {before}");
                 let _ = writeln!(self.after, "    {packets} counter name {after}");
             }
-            if *inbound {
-                let packets = format!("{out_of} {family} daddr {range}");
-                let _ = writeln!(self.inbound, "    oifname \"{ifname}\" {packets} accept");
-                let _ = writeln!(self.entering, "    {packets} accept");
-            }
+        }
+        for range in ranges_with(&desired.translation.remote).filter(|_| *inbound) {
+            let packets = format!("{out_of} {family} daddr {range}");
+            let _ = writeln!(self.inbound, "    oifname \"{ifname}\" {packets} accept");
+            let _ = writeln!(self.entering, "    {packets} accept");
         }
         for name in [false, true].map(|is_reply| counters(number, is_reply)).concat() {
             let _ = writeln!(self.counters, "  counter {name} {{ }}");
@@ -176,6 +212,12 @@ pub(super) fn rules(
     for forwarded in ordered(desired).into_iter().enumerate() {
         lines.add(ifname, desired, forwarded);
     }
+    let output = match lines.output.as_str() {
+        "" => String::new(),
+        rules => {
+            format!("  chain output {{\n    type nat hook output priority -100;\n{rules}  }}\n")
+        }
+    };
     let Lines {
         forward,
         postrouting,
@@ -186,6 +228,7 @@ pub(super) fn rules(
         after,
         connecting,
         pinging,
+        ..
     } = lines;
     let names: Vec<String> = switched_on.iter().map(|name| format!("\"{name}\"")).collect();
     let elements = match names.is_empty() {
@@ -221,7 +264,7 @@ pub(super) fn rules(
   chain postrouting {{
     type nat hook postrouting priority 100; policy accept;
 {postrouting}  }}
-  chain entering {{
+{output}  chain entering {{
     type filter hook postrouting priority 200; policy accept;
     oifname != \"{ifname}\" accept
     ct direction reply accept
@@ -248,6 +291,7 @@ mod tests {
 
     fn desired(networks: Vec<Forwarded>) -> Forwarding {
         Forwarding {
+            translation: Default::default(),
             addresses: ["10.20.0.2/24", "fd20::2/64"].map(|text| text.parse().unwrap()).into(),
             networks,
             excluded: Vec::new(),

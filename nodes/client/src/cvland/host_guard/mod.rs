@@ -66,7 +66,7 @@ impl<T: Tunnel> Daemon<T> {
 
     pub(super) fn update_host_guard(&self) {
         let addresses = self.config.iter().flat_map(|config| &config.addresses);
-        let inbound = self.routes.forwarded.iter().filter(|subnet| subnet.inbound);
+        let inbound = self.routes.local_subnets().filter(|subnet| subnet.inbound);
         let desired = GuardedState {
             addresses: addresses.map(IpNet::addr).collect(),
             inbound: inbound.map(|subnet| subnet.network).collect(),

@@ -418,6 +418,7 @@ export interface NodeEvent {
   approved?: NodeApproved | undefined;
   keyRenewed?: NodeKeyRenewed | undefined;
   keyExpired?: NodeKeyExpired | undefined;
+  keyExpiring?: NodeKeyExpiring | undefined;
   replaced?: NodeReplaced | undefined;
   addressChanged?: NodeAddressChanged | undefined;
 }
@@ -589,6 +590,16 @@ export interface NodeKeyRenewed {
 /** NodeKeyExpired cuts a node off until its owner renews it. The leader writes it. */
 export interface NodeKeyExpired {
   nodeId: string;
+}
+
+/** NodeKeyExpiring announces an expiry. The leader writes it once for each expiry time. Added in feature level 9. */
+export interface NodeKeyExpiring {
+  nodeId: string;
+  keyExpiresAt?:
+    | string
+    | undefined;
+  /** The user who can renew the key. */
+  ownerId: string;
 }
 
 /**

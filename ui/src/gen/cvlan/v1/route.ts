@@ -53,7 +53,15 @@ export interface Route {
    * Why packets cannot reach the subnet through this machine. For a standby router: why it could
    * not take over. The code node_offline means that the machine is not connected.
    */
-  fault?: Fault | undefined;
+  fault?:
+    | Fault
+    | undefined;
+  /** The subnet's own addresses, if the router translates them 1:1 to `prefix`. Machines and access rules use `prefix`. */
+  localPrefix?:
+    | string
+    | undefined;
+  /** Advice on a likely mistake, such as routers of two sites with one prefix. */
+  hint?: string | undefined;
 }
 
 /** RouteCreateRequest is the body of POST tenants/{t}/routes. */
@@ -70,7 +78,11 @@ export interface RouteCreateRequest {
   masquerade?: boolean | undefined;
   description: string;
   /** Defaults to false, and to true for a gateway. Does not apply to an exit node. */
-  inbound?: boolean | undefined;
+  inbound?:
+    | boolean
+    | undefined;
+  /** The subnet's own addresses, which the router translates 1:1 to `prefix`. Both have the same size. */
+  localPrefix?: string | undefined;
 }
 
 /** RouteUpdateRequest is the body of PATCH tenants/{t}/routes/{route}. Absent fields are unchanged. */
@@ -86,7 +98,11 @@ export interface RouteUpdateRequest {
    * route.
    */
   approved?: boolean | undefined;
-  inbound?: boolean | undefined;
+  inbound?:
+    | boolean
+    | undefined;
+  /** Publishes the same subnet under this prefix of the same size. The subnet's own prefix ends the translation. */
+  prefix?: string | undefined;
 }
 
 /**
@@ -124,7 +140,11 @@ export interface RouteCreated {
    */
   offered: boolean;
   /** As in Route. Since feature level 7; absent if false. */
-  inbound?: boolean | undefined;
+  inbound?:
+    | boolean
+    | undefined;
+  /** As in Route. Since feature level 9. */
+  localPrefix?: string | undefined;
 }
 
 export interface RouteUpdated {
@@ -136,7 +156,11 @@ export interface RouteUpdated {
     | boolean
     | undefined;
   /** Since feature level 7. */
-  inbound?: boolean | undefined;
+  inbound?:
+    | boolean
+    | undefined;
+  /** As in RouteUpdateRequest. Since feature level 9. */
+  prefix?: string | undefined;
 }
 
 /** RouteDeleted: deleting a machine also deletes its routes, without this event. */

@@ -163,7 +163,11 @@ export interface RouteSettings {
     | string
     | undefined;
   /** Only for a route that its machine advertises. */
-  approved?: boolean | undefined;
+  approved?:
+    | boolean
+    | undefined;
+  /** As in Route. If it is absent, the route is not translated. */
+  localPrefix?: string | undefined;
 }
 
 export interface SiteSettings {

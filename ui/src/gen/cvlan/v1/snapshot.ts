@@ -190,6 +190,8 @@ export interface SavedNode {
   expired: boolean;
   awaitsApproval: boolean;
   ownerDisabled: boolean;
+  /** NodeKeyExpiring was written for key_expires_ms. */
+  expiryAnnounced: boolean;
   ephemeral: boolean;
   /** When another machine last replaced the node; 0 = never. */
   replacedMs: string;
@@ -401,6 +403,8 @@ export interface SavedRoute {
   waits: boolean;
   /** Hosts in the subnet may open connections to machines of the CVLAN. */
   inbound: boolean;
+  /** As in Route. */
+  localPrefix?: string | undefined;
 }
 
 /** SavedSite is a remote network behind the gateway of a CVLAN. */

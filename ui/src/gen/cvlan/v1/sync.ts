@@ -130,7 +130,52 @@ export interface Self {
    * When the machine loses its peers unless its owner renews it. Absent if its key does not expire,
    * and for agents without the feature "login".
    */
-  keyExpiresAt?: string | undefined;
+  keyExpiresAt?:
+    | string
+    | undefined;
+  /**
+   * The machine's translated routes. The other lists of its subnets omit them, so an earlier version forwards nothing
+   * for them. Absent if there are none, and for agents without the feature "translation".
+   */
+  translations?:
+    | Translations
+    | undefined;
+  /** Only for a gateway with the feature "dns-only". Absent if there are none. */
+  dnsOnly?: DnsOnlyDevices | undefined;
+}
+
+/** Translations configure a subnet router that publishes subnets under other prefixes. */
+export interface Translations {
+  routes: TranslatedRoute[];
+  /** The translated prefixes whose active router is another machine. */
+  remote: string[];
+  /** Those of `remote` whose hosts may open connections. */
+  remoteInbound: string[];
+}
+
+/** TranslatedRoute is an approved route with a local prefix. Its fields are those of Route. */
+export interface TranslatedRoute {
+  prefix: string;
+  localPrefix: string;
+  masquerade: boolean;
+  inbound: boolean;
+  /** False for a standby router. */
+  active: boolean;
+}
+
+/**
+ * DnsOnlyDevices are expired or await approval. They may resolve public names at the gateway. They are not peers, so an
+ * earlier version gives them no access.
+ */
+export interface DnsOnlyDevices {
+  devices: DnsOnlyDevice[];
+}
+
+export interface DnsOnlyDevice {
+  /** 32 bytes. */
+  wgPublicKey: Uint8Array;
+  ipv4: string;
+  ipv6: string;
 }
 
 /**
@@ -361,7 +406,11 @@ export interface Fault {
     | string
     | undefined;
   /** Only in responses: a few words for display. */
-  title?: string | undefined;
+  title?:
+    | string
+    | undefined;
+  /** With the code route_shadowed: the prefix whose packets bypass the tunnel. In events since feature level 9. */
+  shadowedPrefix?: string | undefined;
 }
 
 /** Redirect asks the agent to reconnect to another controller after a delay. */
@@ -399,7 +448,8 @@ export interface Hello {
   endpoints: string[];
   /**
    * The features that the agent supports beyond the first version: relay, gateways, inbound,
-   * health, exits, policy, upgrade, ca, labels, subnets, prefixes, login, names. Polls send them in the header
+   * health, exits, policy, upgrade, ca, labels, subnets, prefixes, login, names, translation, dns-only.
+   * Polls send them in the header
    * Cvlan-Features, separated by commas. An agent gets no data of a feature that it has not listed.
    * An agent that has stored Self.prefixes adds "prefixes=" and their checksum, and gets them again
    * if they differ.
