@@ -39,6 +39,13 @@ fn needs_level_9(body: &Body) -> bool {
             .flat_map(|node| &node.faults)
             .any(|fault| fault.shadowed_prefix.is_some()),
         Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Deleted(e)) }) => e.lost.is_some(),
+        Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Created(e)) }) => e.app.is_some(),
+        Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Created(e)) }) => {
+            e.apps.is_some()
+        }
+        Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) }) => {
+            e.apps.is_some()
+        }
         Body::User(v1::UserEvent { kind: Some(user_event::Kind::RoleChanged(e)) }) => {
             e.cause.is_some()
         }
@@ -63,6 +70,7 @@ fn later_level(body: &Body) -> u32 {
     match body {
         Body::System(e) => match &e.kind {
             Some(system_event::Kind::HistoryTrimmed(_)) => HISTORY_LEVEL,
+            Some(system_event::Kind::NoiseKeyImported(_)) => LEVEL_9,
             Some(
                 system_event::Kind::TimeSetBack(_)
                 | system_event::Kind::CaReplaced(_)
@@ -172,6 +180,7 @@ fn node_level_min(event: &v1::NodeEvent) -> u32 {
         }
         Some(node_event::Kind::KeyExpiring(_)) => LEVEL_9,
         Some(node_event::Kind::TagsChanged(_)) => EDITS_LEVEL,
+        Some(node_event::Kind::LoggedIn(_) | node_event::Kind::LoggedOut(_)) => LEVEL_9,
         Some(
             node_event::Kind::ConfigIssued(_)
             | node_event::Kind::OwnerChanged(_)

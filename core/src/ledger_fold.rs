@@ -5,7 +5,9 @@
 use crate::dns::{DnsName, NameKind};
 use crate::event::{tenant_of, timestamp_ms};
 use crate::id::{CommandId, CvlanId, GroupId, NameId, NodeId, RouteId, Seq, TokenId, UserId};
+use crate::nouns::node::app::{LOGGED_OUT, machine_entry};
 use crate::nouns::node::subject_of;
+use crate::nouns::node::token_of;
 use crate::policy::rule::Effect;
 use crate::policy::selector::Term;
 use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger, Source};
@@ -166,6 +168,8 @@ impl Observer<'_> {
             | Kind::KeyRenewed(_)
             | Kind::KeyExpiring(_)
             | Kind::KeyExpired(_)
+            | Kind::LoggedIn(_)
+            | Kind::LoggedOut(_)
             | Kind::AddressChanged(_) => {}
         }
     }
@@ -182,8 +186,8 @@ impl Observer<'_> {
             return;
         }
         let was_known = self.release_name(CvlanId::of(&created.cvlan_id), &created.name);
-        let enrolment = created.enrolment.as_ref().filter(|_| created.restored.is_none());
-        let token = enrolment.and_then(|it| self.tenant.tokens.get(&TokenId::of(&it.token_id)));
+        let token = token_of(created).filter(|_| created.restored.is_none());
+        let token = token.and_then(|id| self.tenant.tokens.get(&id));
         if was_known && token.is_some_and(|it| it.node_name().is_none()) {
             self.record(EntryKind::NameUnaccepted.key(&created.node_id, ""));
         }
@@ -224,6 +228,15 @@ impl Observer<'_> {
 
     fn observe_deleted_node(&mut self, node: &Node, is_lost: bool) {
         let disabled = EntryKind::Disabled.key(node.id, "");
+        if let Some(app) = node
+            .app()
+            .filter(|_| is_lost || node.status == Status::Disabled && !node.is_ephemeral())
+        {
+            self.insert(Entry {
+                is_pinned: true,
+                ..self.entry(machine_entry(&app.machine_key, node.id))
+            });
+        }
         if node.status != Status::Disabled || node.is_ephemeral() {
             self.lift(&disabled);
         } else if self.ledger.get(&disabled).is_none() {
@@ -249,6 +262,7 @@ impl Observer<'_> {
         self.insert(Entry {
             is_pinned,
             config,
+            values: Vec::from_iter(node.is_logged_out().then(|| LOGGED_OUT.to_owned())),
             ..self.entry(kind.key(node.id, BASE64.encode(node.wg_key)))
         });
     }
@@ -397,9 +411,11 @@ impl Observer<'_> {
         let Some(cvlan) = self.tenant.cvlans.get(&CvlanId::of(&updated.cvlan_id)) else { return };
         let approval = Approval::of(updated.approval()).map(|it| it > cvlan.record.approval);
         let self_service = updated.self_service.map(|is_on| !is_on);
-        for (kind, tightens) in
-            [(EntryKind::ApprovalRequired, approval), (EntryKind::SelfServiceEnded, self_service)]
-        {
+        for (kind, tightens) in [
+            (EntryKind::ApprovalRequired, approval),
+            (EntryKind::SelfServiceEnded, self_service),
+            (EntryKind::AppsEnded, updated.apps.map(|is_on| !is_on)),
+        ] {
             match tightens {
                 Some(true) => self.record(kind.key(&updated.cvlan_id, "")),
                 Some(false) => self.lift_all(&updated.cvlan_id, &[kind]),

@@ -9,7 +9,7 @@ use crate::table::Tables;
 use crate::{audit, nouns};
 use cvlan_core::id::{Checkpoint, Seq};
 use cvlan_core::machine::StateMachine;
-use cvlan_core::node::authorization::{switched_nodes, switched_user};
+use cvlan_core::node::authorization::switched_nodes;
 use cvlan_core::rules::{Key, tenant_of};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::Event;
@@ -33,9 +33,7 @@ pub(crate) fn fold(
         let touched = Rules::touched(event);
         audit::insert(tables, event, touched.first())?;
         keys.extend(touched);
-        if let Some(tenant) =
-            switched_user(event).and_then(|_| state.tenants.get(&tenant_of(event)))
-        {
+        if let Some(tenant) = state.tenants.get(&tenant_of(event)) {
             keys.extend(switched_nodes(tenant, event).map(|node| Key::Node(node.tenant, node.id)));
         }
     }

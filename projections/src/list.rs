@@ -461,9 +461,8 @@ pub(crate) mod tests {
             }
             for id in state.tokens.keys() {
                 let query = Query { token: Some(*id), ..Query::default() };
-                let admitted = |node: &&std::sync::Arc<cvlan_core::node::Node>| {
-                    node.enrolment.as_ref().is_some_and(|it| it.token == *id)
-                };
+                let admitted =
+                    |node: &&std::sync::Arc<cvlan_core::node::Node>| node.token() == Some(*id);
                 let expected = state.nodes.values().filter(admitted).map(|node| node.id.text());
                 let found = all(3, &query, |q| views.nodes(*tenant, q).unwrap());
                 let found: BTreeSet<_> = found.into_iter().map(|node| node.id).collect();

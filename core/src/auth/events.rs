@@ -10,6 +10,7 @@ use crate::id::{ApiKeyId, UserId};
 use crate::id::{CvlanId, GroupId, NodeId};
 use crate::meta::Actor;
 use crate::nouns::kind_of;
+use crate::nouns::node::app::check_machine_key;
 use crate::rejection::Rejection;
 use crate::state::ledger::EntryKind;
 use crate::state::provider::GroupSource;
@@ -199,7 +200,19 @@ impl Authorizer<'_> {
             Kind::Replaced(replaced) => {
                 self.check_wg_key(tenant, &replaced.wg_public_key, KeyHolder::Enrolled)?;
             }
+            Kind::LoggedIn(login) => {
+                if let Some(app) = find(&login.node_id).and_then(|it| it.app()) {
+                    check_machine_key(self.state, tenant, &app.machine_key, None)?;
+                }
+                self.check_wg_key(tenant, &login.wg_public_key, KeyHolder::Device)?;
+            }
             Kind::Created(created) => {
+                // A revert restores the app of a revoked installation as logged out.
+                if let Some(app) = created.app.as_ref().filter(|_| created.restored.is_none()) {
+                    let machine_key = app.machine_key.as_slice().try_into().unwrap_or_default();
+                    check_machine_key(self.state, tenant, &machine_key, None)?;
+                }
+
                 let holder = if self.disabled_nodes.contains(created.node_id.as_str()) {
                     KeyHolder::DisabledNode
                 } else if created.enrolment.is_some() {
@@ -237,6 +250,7 @@ impl Authorizer<'_> {
             | Kind::KeyRenewed(_)
             | Kind::KeyExpiring(_)
             | Kind::KeyExpired(_)
+            | Kind::LoggedOut(_)
             | Kind::AddressChanged(_) => {}
         }
         Ok(())

@@ -114,7 +114,8 @@ impl AffectsAccess for NodeCommand {
             Self::Create { tenant, .. }
             | Self::Add { tenant, .. }
             | Self::Tags { tenant, .. }
-            | Self::Approve { tenant, .. } => nodes_of(*tenant),
+            | Self::Approve { tenant, .. }
+            | Self::ImportApps { tenant, .. } => nodes_of(*tenant),
             Self::Update { tenant, status, .. } => update_effect(*tenant, status.as_deref(), false),
             Self::Change { tenant, request, .. } => {
                 update_effect(*tenant, request.status.as_deref(), edits_access(request))
@@ -129,13 +130,14 @@ impl AffectsAccess for NodeCommand {
                 update_effect(*tenant, request.status.as_deref(), edits_tags)
             }
             Self::Own(command) => command.access_effect(state),
-            // A machine that joins with a token is never refused.
-            Self::Register(_) => Exempt,
+            // A machine that joins with a token or a login is never refused.
+            Self::Register(_) | Self::AppLogin(_) => Exempt,
             // These revoke a key or a machine.
             Self::IssueConfig(_)
             | Self::Expire { .. }
             | Self::RemoveEphemeral { .. }
-            | Self::Leave { .. } => Exempt,
+            | Self::Leave { .. }
+            | Self::AppLogout { .. } => Exempt,
             Self::Endpoints { .. } | Self::About { .. } | Self::AnnounceExpiries { .. } => {
                 Unchanged
             }
@@ -289,8 +291,11 @@ impl AffectsAccess for TenantCommand {
 impl AffectsAccess for CvlanCommand {
     fn access_effect(&self, _: &State) -> AccessEffect {
         match self {
+            // Turning apps off is a revocation. The tests covered them meanwhile.
+            Self::Change { request, .. } if request.apps.is_some() => Exempt,
             // Rules refer to a CVLAN by id, and only an empty one can be deleted.
             Self::Create { .. }
+            | Self::CreateForApps { .. }
             | Self::Update { .. }
             | Self::Change { .. }
             | Self::Delete { .. } => Unchanged,
@@ -372,7 +377,8 @@ impl AffectsAccess for SystemCommand {
             | Self::CaReplace(_)
             | Self::CaLearn { .. }
             | Self::CaRetire { .. }
-            | Self::KeyReplace(_) => Unchanged,
+            | Self::KeyReplace(_)
+            | Self::NoiseKeyImport(_) => Unchanged,
         }
     }
 }

@@ -199,8 +199,7 @@ fn check_item(before: &TenantState, item: &ResourceChange) -> Result<(), Rejecti
     if item.action != Action::Create.as_str() {
         return Ok(());
     }
-    let is_machine =
-        || before.nodes.get(&NodeId::of(&item.id)).is_some_and(|it| it.enrolment.is_some());
+    let is_machine = || before.nodes.get(&NodeId::of(&item.id)).is_some_and(|it| it.has_client());
     let is_offered = || before.routes.get(&RouteId::of(&item.id)).is_some_and(|it| it.offered);
     let (resource, cause) = match ResourceKind::parse(&item.kind) {
         Some(ResourceKind::Node) if is_machine() => ("machine", "its agent would stop"),

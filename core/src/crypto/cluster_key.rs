@@ -6,6 +6,7 @@
 //! Invariant: the state has no secret that only a former key can open. Older events in the log
 //! still contain such secrets.
 
+use crate::crypto::noise_key::secret_id;
 use crate::id::TenantId;
 use crate::rejection::Rejection;
 use crate::state::State;
@@ -30,6 +31,7 @@ pub enum SecretOf {
     Site,
     Provider,
     Totp,
+    NoiseKey,
 }
 
 impl State {
@@ -48,7 +50,15 @@ impl State {
         let factors = self.users.values().filter_map(|user| {
             Some((SecretOf::Totp, user.tenant, user.id.0, &user.totp.as_ref()?.secret))
         });
-        of_tenants.chain(providers).chain(factors)
+        let noise_keys = self.system.noise_keys.iter().filter_map(|key| {
+            Some((
+                SecretOf::NoiseKey,
+                TenantId::default(),
+                secret_id(key),
+                key.private_key.as_ref()?,
+            ))
+        });
+        of_tenants.chain(providers).chain(factors).chain(noise_keys)
     }
 
     /// The last change of a secret that keeps its ID when it is replaced. A rotation that was
@@ -104,6 +114,11 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
     system.jwt_keys = event.jwt_key.iter().cloned().collect();
     if let Some(key) = &event.ca_key {
         system.ca.key = key.clone();
+    }
+    for key in &mut system.noise_keys {
+        let id = secret_id(key).to_string();
+        key.private_key =
+            event.secrets.iter().find(|it| it.id == id).and_then(|it| it.secret.clone());
     }
     for TenantSecret { tenant_id, id, secret } in &event.secrets {
         if let Some(user) = state.users.get_mut(&crate::id::UserId::of(id))

@@ -2,5 +2,6 @@
 
 pub mod ca;
 pub mod cluster_key;
+pub mod noise_key;
 pub mod public_key;
 pub mod seal;

@@ -9,6 +9,7 @@ use crate::meta::Meta;
 use crate::name::{name_check, plural};
 use crate::net::address::{Pool, ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
 use crate::noun::Noun;
+use crate::nouns::node::app_range;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::state::change_index::{ChangeIndex, ChangedResource};
@@ -56,6 +57,13 @@ pub enum CvlanCommand {
         #[serde(with = "crate::proto_serde")]
         request: v1::CvlanUpdateRequest,
     },
+    /// Creates a CVLAN that accepts apps. Requires feature level 9.
+    CreateForApps {
+        tenant: TenantId,
+        id: CvlanId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::CvlanCreateRequest,
+    },
 }
 
 impl CvlanState {
@@ -74,6 +82,7 @@ impl CvlanState {
             revision: c.revision.0,
             self_service: c.self_service.then_some(true),
             approval: c.approval.if_on(),
+            apps: c.apps.then_some(true),
         }
     }
 
@@ -93,46 +102,24 @@ impl Noun for CvlanCommand {
     fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (Self::Create { tenant, .. }
         | Self::Update { tenant, .. }
+        | Self::CreateForApps { tenant, .. }
         | Self::Change { tenant, .. }
         | Self::Delete { tenant, .. }) = self;
         permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
         let tenant_state = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         let kind = match self {
             Self::Create { id, name, ipv4, ipv6, global_id, .. } => {
-                name_check("CVLAN", name)?;
-                if tenant_state.cvlan_names.contains_key(name.as_str())
-                    || tenant_state.cvlans.contains_key(id)
-                {
-                    return Err(Rejection::conflict(
-                        "cvlan_exists",
-                        format!("CVLAN {name:?} already exists"),
-                    ));
-                }
-                check_limit("CVLANs", "tenant", tenant_state.cvlans.len() + 1, CVLANS_MAX)?;
-                let controller_ips = state.node_hosts();
-                let ipv4 = choose_ipv4_range(tenant_state, ipv4, &controller_ips)?;
-                let ipv6 = choose_ipv6_range(tenant_state, ipv6, *global_id)?;
-                let inside = |controller_ip: &&IpAddr| match (controller_ip, ipv6) {
-                    (IpAddr::V4(ip), _) => ipv4.contains(ip),
-                    (IpAddr::V6(ip), Some(net)) => net.contains(ip),
-                    (IpAddr::V6(_), None) => false,
-                };
-                let nets = [Some(ipv4.into()), ipv6.map(IpNet::from)];
-                nets.into_iter()
-                    .flatten()
-                    .try_for_each(|net| check_no_route_overlap(tenant_state, net))?;
-                if let Some(controller_ip) = controller_ips.iter().find(inside) {
-                    let detail = format!(
-                        "this range contains {controller_ip}, the address of a controller, which its machines could then not reach; choose another range"
-                    );
-                    return Err(Rejection::conflict("cidr_controller", detail));
-                }
-                Kind::Created(Box::new(v1::CvlanCreated {
-                    cvlan_id: id.to_string(),
+                let request = v1::CvlanCreateRequest {
                     name: name.clone(),
-                    ipv4_cidr: ipv4.to_string(),
-                    ipv6_cidr: ipv6.map(|n| n.to_string()).unwrap_or_default(),
-                }))
+                    ipv4_cidr: ipv4.clone(),
+                    ipv6_cidr: ipv6.clone(),
+                    ..Default::default()
+                };
+                decide_create(state, tenant_state, *id, &request, *global_id)?
+            }
+            Self::CreateForApps { id, request, .. } => {
+                let request = with_app_ranges(state, tenant_state, request)?;
+                decide_create(state, tenant_state, *id, &request, [0; 5])?
             }
             Self::Update { id, name, .. } => {
                 let request = v1::CvlanUpdateRequest { name: name.clone(), ..Default::default() };
@@ -175,6 +162,7 @@ impl Noun for CvlanCommand {
             Self::Update { .. } => (TrustedSender::User, "cvlan.update"),
             Self::Delete { .. } => (TrustedSender::User, "cvlan.delete"),
             Self::Change { .. } => (TrustedSender::User, "cvlan.change"),
+            Self::CreateForApps { .. } => (TrustedSender::User, "cvlan.create_for_apps"),
         }
     }
 
@@ -191,6 +179,7 @@ impl Noun for CvlanCommand {
                     ipv6: e.ipv6_cidr.parse().ok(),
                     self_service: false,
                     approval: Approval::Off,
+                    apps: e.apps(),
                     created_ms: stamp.time_ms,
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
@@ -206,6 +195,7 @@ impl Noun for CvlanCommand {
                 cvlan.record.self_service = e.self_service.unwrap_or(cvlan.record.self_service);
                 let approval = e.approval.as_deref().and_then(Approval::of);
                 cvlan.record.approval = approval.unwrap_or(cvlan.record.approval);
+                cvlan.record.apps = e.apps.unwrap_or(cvlan.record.apps);
                 cvlan.scope.change(Some(before), stamp.seq, ChangedResource::Network);
                 if let Some(name) = &e.name {
                     let name: Arc<str> = name.as_str().into();
@@ -213,10 +203,16 @@ impl Noun for CvlanCommand {
                     tenant_state.cvlan_names.remove(&old);
                     tenant_state.cvlan_names.insert(name, id);
                 }
+                match e.apps {
+                    Some(true) => _ = tenant_state.app_cvlans.insert(id),
+                    Some(false) => _ = tenant_state.app_cvlans.remove(&id),
+                    None => {}
+                }
             }
             Some(Kind::Deleted(e)) => {
                 if let Some(cvlan) = tenant_state.cvlans.remove(&CvlanId::of(&e.cvlan_id)) {
                     tenant_state.cvlan_names.remove(&cvlan.record.name);
+                    tenant_state.app_cvlans.remove(&cvlan.record.id);
                     tenant_state.ranges4.remove(&cvlan.record.ipv4.network());
                     if let Some(net) = cvlan.record.ipv6 {
                         tenant_state.ranges6.remove(&net.network());
@@ -254,10 +250,105 @@ impl Noun for CvlanCommand {
     fn random(rng: &mut Rng, _: &State, tenant: &TenantState) -> Option<Self> {
         let closed = tenant.cvlans.values().find(|cvlan| !cvlan.record.self_service)?;
         let approval = rng.pick([Approval::Users, Approval::All].iter())?.if_on();
-        let request = v1::CvlanUpdateRequest { name: None, self_service: Some(true), approval };
+        let request =
+            v1::CvlanUpdateRequest { self_service: Some(true), approval, ..Default::default() };
         let change = Self::Change { tenant: tenant.record.id, id: closed.record.id, request };
         rng.one_in(2).then_some(change)
     }
+}
+
+fn decide_create(
+    state: &State,
+    tenant: &TenantState,
+    id: CvlanId,
+    request: &v1::CvlanCreateRequest,
+    global_id: [u8; 5],
+) -> Result<Kind, Rejection> {
+    let v1::CvlanCreateRequest { name, ipv4_cidr: ipv4, ipv6_cidr: ipv6, .. } = request;
+    name_check("CVLAN", name)?;
+    if tenant.cvlan_names.contains_key(name.as_str()) || tenant.cvlans.contains_key(&id) {
+        return Err(Rejection::conflict("cvlan_exists", format!("CVLAN {name:?} already exists")));
+    }
+    check_limit("CVLANs", "tenant", tenant.cvlans.len() + 1, CVLANS_MAX)?;
+
+    let controller_ips = state.node_hosts();
+    let ipv4 = choose_ipv4_range(tenant, ipv4, &controller_ips)?;
+    let ipv6 = choose_ipv6_range(tenant, ipv6, global_id)?;
+    if request.apps() {
+        app_range::check_ranges(ipv4, ipv6, request.any_range())?;
+    }
+
+    let inside = |controller_ip: &&IpAddr| match (controller_ip, ipv6) {
+        (IpAddr::V4(ip), _) => ipv4.contains(ip),
+        (IpAddr::V6(ip), Some(net)) => net.contains(ip),
+        (IpAddr::V6(_), None) => false,
+    };
+    let nets = [Some(ipv4.into()), ipv6.map(IpNet::from)];
+    nets.into_iter().flatten().try_for_each(|net| check_no_route_overlap(tenant, net))?;
+    if let Some(controller_ip) = controller_ips.iter().find(inside) {
+        let detail = format!(
+            "this range contains {controller_ip}, the address of a controller, which its machines could then not reach; choose another range"
+        );
+        return Err(Rejection::conflict("cidr_controller", detail));
+    }
+
+    Ok(Kind::Created(Box::new(v1::CvlanCreated {
+        cvlan_id: id.to_string(),
+        name: name.clone(),
+        apps: request.apps,
+        ipv4_cidr: ipv4.to_string(),
+        ipv6_cidr: ipv6.map(|n| n.to_string()).unwrap_or_default(),
+    })))
+}
+
+/// Replaces the automatic ranges of a request with free ones that apps support.
+fn with_app_ranges(
+    state: &State,
+    tenant: &TenantState,
+    request: &v1::CvlanCreateRequest,
+) -> Result<v1::CvlanCreateRequest, Rejection> {
+    let controller_ips = state.node_hosts();
+    let is_free = |net: &IpNet| {
+        range_overlapping(tenant, *net).is_none()
+            && tenant.route_overlapping(*net).is_none()
+            && !controller_ips.iter().any(|ip| net.contains(ip))
+    };
+    let exhausted = || {
+        let detail =
+            "this tenant uses all ranges that Tailscale apps support; use one of its CVLANs";
+        Rejection::conflict("ranges_exhausted", detail)
+    };
+
+    let mut request = v1::CvlanCreateRequest { apps: Some(true), ..request.clone() };
+    if request.ipv4_cidr.is_empty() {
+        request.ipv4_cidr =
+            app_range::ipv4_candidates().find(is_free).ok_or_else(exhausted)?.to_string();
+    }
+    if request.ipv6_cidr == "auto" {
+        request.ipv6_cidr =
+            app_range::ipv6_candidates().find(is_free).ok_or_else(exhausted)?.to_string();
+    }
+    Ok(request)
+}
+
+/// Checks that an existing CVLAN can accept apps.
+fn check_apps(
+    tenant: &TenantState,
+    cvlan: &Cvlan,
+    allows_any_range: bool,
+) -> Result<(), Rejection> {
+    app_range::check_ranges(cvlan.ipv4, cvlan.ipv6, allows_any_range)?;
+    for node in tenant.nodes.values().filter(|it| it.cvlan == cvlan.id) {
+        let mut addresses = [IpAddr::V4(node.ipv4)].into_iter().chain(node.ipv6.map(IpAddr::V6));
+        if let Some(address) = addresses.find(|it| app_range::is_reserved(*it)) {
+            let detail = format!(
+                "Tailscale apps use {address} for themselves; give {} another address first",
+                node.name
+            );
+            return Err(Rejection::conflict("address_unavailable", detail));
+        }
+    }
+    Ok(())
 }
 
 fn decide_update(
@@ -286,10 +377,15 @@ fn decide_update(
         return Err(Rejection::invalid("approval_invalid", detail));
     }
     let self_service = request.self_service.filter(|it| *it != cvlan.self_service);
-    if name.is_none() && approval.is_none() && self_service.is_none() {
+    let apps = request.apps.filter(|it| *it != cvlan.apps);
+    if apps == Some(true) {
+        check_apps(tenant, cvlan, request.any_range())?;
+    }
+
+    if name.is_none() && approval.is_none() && self_service.is_none() && apps.is_none() {
         return Ok(Vec::new());
     }
-    let updated = v1::CvlanUpdated { cvlan_id: id.to_string(), name, self_service, approval };
+    let updated = v1::CvlanUpdated { cvlan_id: id.to_string(), name, self_service, approval, apps };
     let body = Body::Cvlan(v1::CvlanEvent { kind: Some(Kind::Updated(updated)) });
     Ok(vec![Fact { tenant: cvlan.tenant, body }])
 }
@@ -319,6 +415,7 @@ fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
             .collect(),
         floor: c.scope.floor().0,
         self_service: r.self_service,
+        apps: r.apps,
         approval: r.approval.if_on().unwrap_or_default(),
     }
 }
@@ -336,6 +433,7 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
         ipv4: r.ipv4_cidr.parse().map_err(|_| corrupt(r.ipv4_cidr.clone()))?,
         ipv6,
         self_service: r.self_service,
+        apps: r.apps,
         approval: Approval::of(&r.approval).unwrap_or_default(),
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,
@@ -469,6 +567,7 @@ fn overlap(net: &str, other: &str) -> Rejection {
 pub(crate) fn insert(tenant: &mut TenantState, cvlan: CvlanState) {
     let record = &cvlan.record;
     tenant.cvlan_names.insert(record.name.clone(), record.id);
+    tenant.app_cvlans.extend(record.apps.then_some(record.id));
     tenant.ranges4.insert(record.ipv4.network(), record.ipv4);
     if let Some(net) = record.ipv6 {
         tenant.ranges6.insert(net.network(), net);

@@ -245,7 +245,9 @@ impl Noun for PolicyCommand {
                     | node_event::Kind::AddressChanged(_),
                 ) => true,
                 // Its tags come from a user, unless it is enrolling with a token.
-                Some(node_event::Kind::Created(e)) => e.enrolment.is_none() || e.restored.is_some(),
+                Some(node_event::Kind::Created(e)) => {
+                    crate::nouns::node::token_of(e).is_none() || e.restored.is_some()
+                }
                 _ => false,
             },
             _ => false,

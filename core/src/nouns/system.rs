@@ -5,6 +5,7 @@ use crate::auth::access::{Permission, permit};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::ca::{self, CaLearner, CaReplacement};
 use crate::crypto::cluster_key::{self, KeyReplacement};
+use crate::crypto::noise_key;
 use crate::crypto::seal::clear;
 use crate::event::{Fact, HISTORY_LEVEL, LEVEL_7, Stamp, timestamp, timestamp_ms};
 use crate::id::{Epoch, Key, MemberId, Seq, TenantId, UserId};
@@ -55,6 +56,8 @@ pub enum SystemCommand {
     },
     /// Rotates the cluster key that seals the log's secrets.
     KeyReplace(Box<KeyReplacement>),
+    /// Accepts the Noise key of another control server. Requires feature level 9.
+    NoiseKeyImport(#[serde(with = "crate::proto_serde")] v1::NoiseKeyImported),
 }
 
 /// Everything that a new log starts with.
@@ -174,6 +177,13 @@ impl Noun for SystemCommand {
                 cluster_key::seal_check(state, new.event.key.as_ref())?;
                 ca::replace(state, &new.event)?
             }
+            Self::NoiseKeyImport(key) => {
+                if state.system.noise_keys.iter().any(|it| it.public_key == key.public_key) {
+                    return Ok(Vec::new());
+                }
+                cluster_key::seal_check(state, key.private_key.as_ref())?;
+                Kind::NoiseKeyImported(key.clone())
+            }
             Self::KeyReplace(new) => cluster_key::replace(state, &new.event)?,
             Self::CaLearn { learner } => match ca::learn(state, *learner) {
                 Some(learned) => learned,
@@ -197,6 +207,7 @@ impl Noun for SystemCommand {
             Self::CaLearn { .. } => (TrustedSender::Voter, "system.ca_learn"),
             Self::CaRetire { .. } => (TrustedSender::User, "system.ca_retire"),
             Self::KeyReplace(_) => (TrustedSender::User, "system.key_replace"),
+            Self::NoiseKeyImport(_) => (TrustedSender::User, "system.noise_key_import"),
         }
     }
 
@@ -233,6 +244,7 @@ impl Noun for SystemCommand {
             Some(Kind::TimeSetBack(e)) => log_time::clamp_times(state, set_back_to_ms(e)),
             Some(Kind::CaReplaced(e)) => ca::apply_replaced(state, e, stamp.time_ms),
             Some(Kind::CaLearned(e)) => ca::apply_learned(state, e),
+            Some(Kind::NoiseKeyImported(e)) => noise_key::apply_imported(system, e),
             Some(Kind::CaRetired(_)) => ca::apply_retired(state),
             Some(Kind::ClusterKeyReplaced(e)) => cluster_key::apply_replaced(state, e),
             Some(Kind::AdvertisementChanged(a)) => member::apply_advertised(state, a),
@@ -258,7 +270,8 @@ impl Noun for SystemCommand {
                 | Kind::CaReplaced(_)
                 | Kind::CaLearned(_)
                 | Kind::CaRetired(_)
-                | Kind::ClusterKeyReplaced(_),
+                | Kind::ClusterKeyReplaced(_)
+                | Kind::NoiseKeyImported(_),
             )
             | None => Vec::new(),
         }
@@ -271,6 +284,10 @@ impl Noun for SystemCommand {
                 if let Some(key) = &mut b.jwt_key {
                     clear(&mut key.secret);
                 }
+                true
+            }
+            Some(Kind::NoiseKeyImported(e)) => {
+                clear(&mut e.private_key);
                 true
             }
             Some(Kind::CaReplaced(e)) => {
@@ -315,6 +332,7 @@ impl Noun for SystemCommand {
             history_from: Seq(r.history_from),
             feature_level: r.feature_level,
             ca: ca::ca_of(r.ca)?,
+            noise_keys: r.noise_keys,
         });
         Ok(())
     }
@@ -335,6 +353,7 @@ pub(crate) fn system_row(state: &State) -> v1::SavedSystem {
         history_from: s.history_from.0,
         feature_level: s.feature_level,
         ca: ca::ca_row(&s.ca),
+        noise_keys: s.noise_keys.clone(),
     }
 }
 
@@ -370,7 +389,8 @@ pub(crate) fn fact_of(event: &v1::SystemEvent) -> Option<SystemFact> {
             | Kind::CaReplaced(_)
             | Kind::CaLearned(_)
             | Kind::CaRetired(_)
-            | Kind::ClusterKeyReplaced(_),
+            | Kind::ClusterKeyReplaced(_)
+            | Kind::NoiseKeyImported(_),
         )
         | None => None,
     }

@@ -11,6 +11,7 @@ use crate::nouns::Command;
 use crate::nouns::device::issue::IssueConfig;
 use crate::nouns::device::{self, Device, exit, fact, wg_key_parse};
 use crate::nouns::node::address::Pools;
+use crate::nouns::node::app::restored_identity;
 use crate::nouns::node::replacement::check_restorable;
 use crate::nouns::node::{NodeCommand, node_unknown};
 use crate::rejection::Rejection;
@@ -48,6 +49,7 @@ pub(super) fn create_node(
         }
         notes.push(note(step.item, field, "address_changed", &detail));
     }
+    let app = restored_identity(state, tenant, device.id, &record);
     let optional = |field| target.list(field).first().cloned();
     let v1::NodeAbout { hostname, os, agent_version } = record.about.unwrap_or_default();
     let authorization = record.authorization.map(|it| {
@@ -60,6 +62,7 @@ pub(super) fn create_node(
         os,
         agent_version,
         enrolment: record.enrolment,
+        app,
         description: optional("description"),
         through_gateway: target.flag("throughGateway").then_some(true),
         exit_id: optional("exit"),
@@ -75,6 +78,13 @@ pub(super) fn create_node(
         notes.push(note(step.item, "", "restart_agent", detail));
     }
 
+    if let Some(app) = &created.app {
+        let detail = match app.logged_out {
+            true => "its key is no longer valid; log in again in the Tailscale app",
+            false => "if its Tailscale app does not reconnect, restart it or log in again",
+        };
+        notes.push(note(step.item, "", "restart_agent", detail));
+    }
     let mut kinds = vec![Kind::Created(created)];
     if Status::of(target.text("status")) == Some(Status::Disabled) {
         let (node_id, status) = (device.id.text(), optional("status"));

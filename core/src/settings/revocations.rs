@@ -250,6 +250,7 @@ fn field_of(kind: EntryKind) -> &'static str {
         EntryKind::Demoted => "role",
         EntryKind::ApprovalRequired => "approval",
         EntryKind::SelfServiceEnded => "selfService",
+        EntryKind::AppsEnded => "apps",
         EntryKind::UserDisabled => "disabled",
         _ => "",
     }
@@ -280,6 +281,7 @@ fn describe(item: &ResourceChange, entry: &Entry, verdict: Verdict) -> ChangeNot
         EntryKind::ApprovalRequired => {
             ("new nodes still need approval", "fewer new nodes need approval")
         }
+        EntryKind::AppsEnded => ("its apps stay cut off", "its apps connect again"),
         EntryKind::SelfServiceEnded => {
             ("users still cannot add nodes", "users can add nodes again")
         }

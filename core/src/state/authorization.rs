@@ -8,8 +8,10 @@ pub enum Status {
     Disabled,
     /// Its owner is disabled or deleted.
     OwnerDisabled,
+    /// It is an app, and its CVLAN no longer accepts apps.
+    AppsOff,
     PendingApproval,
-    /// Its key has expired.
+    /// Its key has expired, or its app has logged out.
     Expired,
 }
 
@@ -19,6 +21,7 @@ impl Status {
             Self::Active => "active",
             Self::Disabled => "disabled",
             Self::OwnerDisabled => "owner_disabled",
+            Self::AppsOff => "apps_off",
             Self::PendingApproval => "pending_approval",
             Self::Expired => "expired",
         }
@@ -31,7 +34,7 @@ impl Status {
 
     /// Parses any status.
     pub fn parse(text: &str) -> Option<Self> {
-        let derived = [Self::OwnerDisabled, Self::PendingApproval, Self::Expired];
+        let derived = [Self::OwnerDisabled, Self::AppsOff, Self::PendingApproval, Self::Expired];
         Self::of(text).or_else(|| derived.into_iter().find(|s| s.as_str() == text))
     }
 
@@ -50,6 +53,10 @@ impl Status {
             Self::OwnerDisabled => (
                 "belongs to a disabled or deleted user",
                 format!("enable the user, or run `cvlanctl node update {name} --owner USER`"),
+            ),
+            Self::AppsOff => (
+                "is an app, and its CVLAN accepts no apps",
+                "run `cvlanctl cvlan update CVLAN --apps on`".to_owned(),
             ),
             Self::PendingApproval => {
                 ("awaits approval", format!("approve it with `cvlanctl node approve {name}`"))
@@ -72,6 +79,10 @@ pub struct Authorization {
     pub is_expiry_announced: bool,
     pub awaits_approval: bool,
     pub is_owner_disabled: bool,
+    /// This cause and the next apply only to apps.
+    pub are_apps_off: bool,
+    /// Neither a renewal nor another owner ends a logout, because the client has discarded its key.
+    pub is_logged_out: bool,
 }
 
 impl Authorization {
@@ -79,8 +90,9 @@ impl Authorization {
         let causes = [
             (is_disabled, Status::Disabled),
             (self.is_owner_disabled, Status::OwnerDisabled),
+            (self.are_apps_off, Status::AppsOff),
             (self.awaits_approval, Status::PendingApproval),
-            (self.is_expired, Status::Expired),
+            (self.is_expired || self.is_logged_out, Status::Expired),
         ];
         causes
             .into_iter()

@@ -74,6 +74,10 @@ named_enum! {
         NameUnaccepted = "name_unaccepted",
         /// A group that its provider's directory deleted.
         SourceLost = "source_lost",
+        /// A CVLAN.
+        AppsEnded = "apps_ended",
+        /// The machine key of an app that was deleted with a revocation, and its node.
+        AppMachine = "app_machine",
     }
 }
 
@@ -121,10 +125,13 @@ impl EntryKind {
             | Self::AllowDeleted
             | Self::DenyAdded
             | Self::ApprovalRequired
-            | Self::SelfServiceEnded => Class::Restriction,
-            Self::NameHeld | Self::NameAwaited | Self::NameUnaccepted | Self::SourceLost => {
-                Class::Remark
-            }
+            | Self::SelfServiceEnded
+            | Self::AppsEnded => Class::Restriction,
+            Self::NameHeld
+            | Self::NameAwaited
+            | Self::NameUnaccepted
+            | Self::SourceLost
+            | Self::AppMachine => Class::Remark,
         }
     }
 

@@ -22,6 +22,7 @@
 //! Only `apply` changes it. Maps are ordered, so all replicas iterate over them in the same order.
 
 pub(crate) mod api_key;
+pub mod app;
 pub(crate) mod authorization;
 pub mod change_index;
 pub(crate) mod fault;
@@ -51,6 +52,7 @@ use crate::nouns::gateway::key::GatewayKey;
 use crate::nouns::node::details::NodeDetails;
 use crate::policy::rule::Policy;
 use crate::state::api_key::ApiKeys;
+use crate::state::app::MachineKey;
 use crate::state::change_index::ChangeIndex;
 use crate::state::fault::Fault;
 use crate::state::ledger::Ledger;
@@ -103,6 +105,8 @@ pub struct State {
     pub wg_keys: SharedIndex<NodeId>,
     /// Node → tenant, because a certificate identifies only the node.
     pub node_tenants: SharedIndex<TenantId>,
+    /// The apps of each installation.
+    pub apps: OrdSet<(MachineKey, NodeId)>,
     /// Connected nodes, by the cluster member that they are connected to.
     pub online: OrdSet<(MemberId, NodeId)>,
     /// (vrouter, gateway number) → the CVLAN whose gateway it hosts under that number.
@@ -118,6 +122,8 @@ pub struct TenantState {
     pub cvlans: OrdMap<CvlanId, Arc<CvlanState>>,
     /// name → CVLAN.
     pub cvlan_names: OrdMap<Arc<str>, CvlanId>,
+    /// The CVLANs that accept apps.
+    pub app_cvlans: OrdSet<CvlanId>,
     /// Network address → range; sorted and free of overlaps.
     pub ranges4: OrdMap<Ipv4Addr, Ipv4Net>,
     /// Network address → range; sorted and free of overlaps.
@@ -175,6 +181,7 @@ impl TenantState {
             events: 0,
             cvlans: OrdMap::new(),
             cvlan_names: OrdMap::new(),
+            app_cvlans: OrdSet::new(),
             ranges4: OrdMap::new(),
             ranges6: OrdMap::new(),
             nodes: OrdMap::new(),
@@ -387,6 +394,8 @@ pub struct Cvlan {
     /// Users may add their own nodes.
     pub self_service: bool,
     pub approval: Approval,
+    /// Stock Tailscale clients may join.
+    pub apps: bool,
     /// Event time.
     pub created_ms: u64,
     /// Event time.
@@ -433,7 +442,7 @@ pub struct Enrolment {
     pub agent_version: Box<str>,
 }
 
-/// A machine, device or gateway in a CVLAN.
+/// A machine, app, device or gateway in a CVLAN.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     /// Assigned by the listener.
@@ -455,7 +464,7 @@ pub struct Node {
     /// The user who owns it.
     pub owner: Option<UserId>,
     pub status: Status,
-    /// `None` = a plain WireGuard device. Boxed to save memory, because most nodes of a large
+    /// Present if the node runs the agent. Boxed to save memory, because most nodes of a large
     /// network may be devices.
     pub enrolment: Option<Arc<Enrolment>>,
     pub reached: Reached,

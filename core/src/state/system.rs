@@ -2,6 +2,7 @@
 
 use crate::crypto::ca::CaState;
 use crate::id::Seq;
+use cvlan_proto::v1::NoiseKeyImported;
 use cvlan_proto::v1::{CheckpointRecord, JwtKey, Sealed};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -24,4 +25,6 @@ pub struct SystemState {
     pub history_from: Seq,
     /// The log's feature level from [`LEVEL_7`](crate::rules::HEALTH_LEVEL) on, and 0 below it.
     pub feature_level: u32,
+    /// The Noise keys of other control servers, oldest first.
+    pub noise_keys: Vec<NoiseKeyImported>,
 }

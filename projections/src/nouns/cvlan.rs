@@ -76,5 +76,6 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Cvlan, Error>
         // The listener adds them from the state.
         self_service: None,
         approval: None,
+        apps: None,
     })
 }

@@ -53,6 +53,7 @@ fn status(word: &str) -> Option<&'static str> {
         "disabled" => Some("status = 'disabled'"),
         "owner_disabled" => Some("status = 'owner_disabled'"),
         "pending_approval" => Some("status = 'pending_approval'"),
+        "apps_off" => Some("status = 'apps_off'"),
         "expired" => Some("status = 'expired'"),
         _ => None,
     }
@@ -85,7 +86,7 @@ pub(crate) fn cells(n: &Node) -> [Cell<'_>; 20] {
         hostname.into(),
         os.into(),
         agent_version.into(),
-        n.enrolment.as_ref().map(|e| e.token.0).into(),
+        n.token().map(|id| id.0).into(),
         n.created_ms.into(),
         n.updated_ms.into(),
         n.revision.0.into(),
@@ -132,5 +133,7 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         owner: None,
         key_expires_at: None,
         ephemeral: None,
+        app: None,
+        logged_out: None,
     })
 }

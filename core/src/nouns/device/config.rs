@@ -89,13 +89,6 @@ impl ConfigState {
     }
 }
 
-impl Node {
-    /// Returns true for a plain WireGuard device: neither a machine with the agent nor a gateway.
-    pub fn is_device(&self) -> bool {
-        self.enrolment.is_none() && self.reached != Reached::AsGateway
-    }
-}
-
 impl IssuedConfig {
     /// Returns true if the file routes this address of a subnet into the tunnel.
     pub fn routes(&self, address: IpAddr) -> bool {

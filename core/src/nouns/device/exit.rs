@@ -82,7 +82,11 @@ pub(crate) fn change(
         let detail = format!("{name} is the gateway itself; specify a plain WireGuard device");
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
-    if node.enrolment.is_some() {
+    if node.is_app() {
+        let detail = format!("{name} runs a Tailscale app; select its exit node in the app");
+        return Err(Rejection::conflict("node_runs_agent", detail));
+    }
+    if node.runs_agent() {
         let detail = format!(
             "{name} runs cvlan-ctrl and selects its own exit node; run `cvlancli exit EXIT` on \
              {name}"

@@ -75,9 +75,9 @@ fn check_is_device(node: &Node) -> Result<(), Rejection> {
         );
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
-    if node.enrolment.is_some() {
+    if let Some(client) = node.client_name() {
         let detail = format!(
-            "{name} runs cvlan-ctrl, which manages its key and peers; specify a plain WireGuard \
+            "{name} runs {client}, which manages its key and peers; specify a plain WireGuard \
              device"
         );
         return Err(Rejection::conflict("node_runs_agent", detail));

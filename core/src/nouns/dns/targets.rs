@@ -12,7 +12,7 @@ use cvlan_proto::v1::{self, Event, cvlan_event, event::Body};
 
 /// A machine is offline without a session, or if it passes no packets. Only a gateway can report a plain device offline.
 fn is_offline(tenant: &TenantState, node: &Node) -> bool {
-    if node.enrolment.is_some() || node.reached == Reached::AsGateway {
+    if !node.is_device() {
         return !is_online(tenant, node.id)
             || tenant.faults(node.id).iter().any(Fault::is_critical);
     }

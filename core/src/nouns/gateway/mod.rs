@@ -384,7 +384,10 @@ impl Noun for GatewayCommand {
         }
         let tenant = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
         match self {
-            Self::Set { request, .. } => failover::set(state, tenant, *cvlan, request, meta),
+            Self::Set { request, .. } => {
+                tenant.check_gateway_addresses(*cvlan)?;
+                failover::set(state, tenant, *cvlan, request, meta)
+            }
             Self::Seal { vrouter, request, .. } => {
                 failover::seal(state, tenant, (*cvlan, *vrouter), request)
             }

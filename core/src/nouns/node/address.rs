@@ -4,6 +4,7 @@ use crate::cvlan::cvlan_unknown;
 use crate::id::{CvlanId, TokenId};
 use crate::machine::Context;
 use crate::net::address::{Pool, dns_ipv4, gateway_ipv4, gateway_ipv6};
+use crate::nouns::node::app_range;
 use crate::rejection::Rejection;
 use crate::state::{Cvlan, CvlanState, Node, Reached, TenantState, Token};
 use cvlan_proto::v1::{self, node_event::Kind};
@@ -28,7 +29,36 @@ impl Node {
     }
 }
 
+impl Cvlan {
+    fn gateway_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        [IpAddr::V4(gateway_ipv4(self.ipv4))]
+            .into_iter()
+            .chain(self.ipv6.map(gateway_ipv6).map(IpAddr::V6))
+    }
+
+    pub(super) fn is_gateway_address(&self, address: IpAddr) -> bool {
+        self.gateway_addresses().any(|it| it == address)
+    }
+}
+
 impl TenantState {
+    /// An imported app may have the gateway's address.
+    pub(crate) fn check_gateway_addresses(&self, cvlan: CvlanId) -> Result<(), Rejection> {
+        for address in
+            self.cvlans.get(&cvlan).into_iter().flat_map(|it| it.record.gateway_addresses())
+        {
+            if let Some(app) = self.nodes.values().find(|it| it.is_app() && it.has_address(address))
+            {
+                let name = &app.name;
+                let detail = format!(
+                    "a gateway needs {address}, which {name} has; move it with `cvlanctl node update {name} --address ADDRESS`"
+                );
+                return Err(Rejection::conflict("address_unavailable", detail));
+            }
+        }
+        Ok(())
+    }
+
     /// The addresses of the unused tokens that have not expired.
     pub(crate) fn reservations(
         &self,
@@ -66,8 +96,7 @@ pub(crate) fn parse_address(text: &str) -> Result<IpAddr, Rejection> {
 fn check_assignable(cvlan: &Cvlan, address: IpAddr) -> Result<(), Rejection> {
     let ranges = [Some(IpNet::V4(cvlan.ipv4)), cvlan.ipv6.map(IpNet::V6)];
     let range = ranges.into_iter().flatten().find(|range| range.contains(&address));
-    let is_gateway = address == gateway_ipv4(cvlan.ipv4)
-        || cvlan.ipv6.is_some_and(|range| address == gateway_ipv6(range));
+    let is_gateway = cvlan.is_gateway_address(address);
     let cause = match range {
         None => "is outside",
         Some(range) if address == range.network() => "is the network address of",
@@ -75,6 +104,9 @@ fn check_assignable(cvlan: &Cvlan, address: IpAddr) -> Result<(), Rejection> {
         Some(_) if is_gateway => "is reserved for the gateway of",
         Some(IpNet::V4(range)) if address == dns_ipv4(range) => "is reserved for the DNS server of",
         Some(range) if to_number(range.broadcast()) - to_number(address) < 2 => "is reserved in",
+        Some(_) if cvlan.apps && app_range::is_reserved(address) => {
+            "is reserved for Tailscale apps in"
+        }
         Some(_) => return Ok(()),
     };
     let (name, ranges) = (&cvlan.name, cvlan.ranges().join(", "));
@@ -90,6 +122,8 @@ pub struct Pools<'t> {
     pool6: Cow<'t, Pool>,
     /// The addresses that a rollback needs, or that DNS points to. They are not in the pools, but a caller may still choose one.
     held: Vec<IpAddr>,
+    /// The addresses of an absent gateway that the caller may choose.
+    lent: Vec<IpAddr>,
 }
 
 impl<'t> Pools<'t> {
@@ -144,7 +178,12 @@ impl<'t> Pools<'t> {
         own: Option<IpAddr>,
     ) -> Self {
         let (pool4, pool6) = (Cow::Borrowed(&cvlan.pool4), Cow::Borrowed(&cvlan.pool6));
-        let mut pools = Self { tenant, cvlan, pool4, pool6, held: Vec::new() };
+        let mut pools = Self { tenant, cvlan, pool4, pool6, held: Vec::new(), lent: Vec::new() };
+        if cvlan.record.apps {
+            for address in app_range::reserved_in(cvlan.record.ipv4, cvlan.record.ipv6) {
+                pools.remove(ctx, address);
+            }
+        }
         for (_, address) in tenant.reservations(ctx).filter(|(_, address)| Some(*address) != own) {
             pools.remove(ctx, address);
         }
@@ -153,6 +192,17 @@ impl<'t> Pools<'t> {
             pools.pool_mut(address).allocate(to_number(address), ctx.time_ms);
         }
         pools
+    }
+
+    /// Other control servers give the first address of a range to a node, which an import must keep.
+    pub(super) fn with_free_gateway_addresses(mut self) -> Self {
+        let Self { tenant, cvlan, .. } = self;
+        if !tenant.gateways.contains_key(&cvlan.record.id) {
+            let is_free =
+                |address: &IpAddr| !tenant.nodes.values().any(|it| it.has_address(*address));
+            self.lent = cvlan.record.gateway_addresses().filter(is_free).collect();
+        }
+        self
     }
 
     fn backup_dns_address(&self) -> Option<IpAddr> {
@@ -180,6 +230,9 @@ impl<'t> Pools<'t> {
         ctx: &Context,
         address: IpAddr,
     ) -> Result<(), Rejection> {
+        if self.lent.extract_if(.., |lent| *lent == address).count() > 0 {
+            return Ok(());
+        }
         check_assignable(&self.cvlan.record, address)?;
         if self.remove(ctx, address) {
             return Ok(());

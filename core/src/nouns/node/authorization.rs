@@ -156,11 +156,14 @@ pub(super) fn set_authorization(node: &mut Node, mut authorization: Authorizatio
     node.status = authorization.status(node.status == Status::Disabled);
 }
 
-/// The owner of a restored node may have been disabled or deleted meanwhile.
-pub(super) fn adopt_owner_status(state: &State, node: &mut Node) {
-    if is_owner_disabled(state, node.owner) {
+/// The owner of a restored node may have been disabled or deleted meanwhile, and its CVLAN may no longer accept apps.
+pub(super) fn adopt_status(state: &State, node: &mut Node) {
+    let is_owner_disabled = is_owner_disabled(state, node.owner);
+    let are_apps_off = node.is_app()
+        && state.tenants.get(&node.tenant).is_none_or(|it| !it.app_cvlans.contains(&node.cvlan));
+    if is_owner_disabled || are_apps_off {
         let authorization = node.details.authorization();
-        set_authorization(node, Authorization { is_owner_disabled: true, ..authorization });
+        set_authorization(node, Authorization { is_owner_disabled, are_apps_off, ..authorization });
     }
 }
 
@@ -185,6 +188,9 @@ pub(super) fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, kind: &Ki
                 (e.key_expires_at.as_ref().map(timestamp_ms), false);
         }),
         Kind::KeyExpiring(e) => record_announcement(state, tenant, NodeId::of(&e.node_id)),
+        Kind::LoggedOut(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
+            it.is_logged_out = true;
+        }),
         Kind::KeyExpired(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
             it.is_expired = true;
         }),
@@ -203,12 +209,24 @@ pub fn switched_user(event: &v1::Event) -> Option<UserId> {
     }
 }
 
-/// The nodes that follow their owner in this event. The event itself does not name them.
+/// The CVLAN in which an event turns apps on or off.
+fn switched_cvlan(event: &v1::Event) -> Option<CvlanId> {
+    let Some(Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) })) =
+        &event.body
+    else {
+        return None;
+    };
+    e.apps.map(|_| CvlanId::of(&e.cvlan_id))
+}
+
+/// The nodes that follow their owner or their CVLAN in this event. The event itself does not name them.
 pub fn switched_nodes<'t>(
     tenant: &'t TenantState,
     event: &v1::Event,
 ) -> impl Iterator<Item = &'t Arc<Node>> + use<'t> {
-    switched_user(event).into_iter().flat_map(|user| tenant.nodes_owned_by(user))
+    let owned = switched_user(event).into_iter().flat_map(|user| tenant.nodes_owned_by(user));
+    let apps_in = |cvlan| tenant.nodes.values().filter(move |it| it.cvlan == cvlan && it.is_app());
+    owned.chain(switched_cvlan(event).into_iter().flat_map(apps_in))
 }
 
 pub(crate) fn switched_scopes(tenant: &TenantState, event: &v1::Event) -> BTreeSet<CvlanId> {
@@ -226,8 +244,20 @@ pub(super) fn follow_owner(state: &mut State, tenant: TenantId, event: &v1::Even
     }
 }
 
+pub(super) fn follow_cvlan(state: &mut State, tenant: TenantId, event: &v1::Event) {
+    let Some(cvlan) = switched_cvlan(event) else { return };
+    let Some(tenant_state) = state.tenants.get(&tenant) else { return };
+    let ids: Vec<NodeId> = switched_nodes(tenant_state, event).map(|node| node.id).collect();
+    let are_off = !tenant_state.app_cvlans.contains(&cvlan);
+
+    let stamp = Stamp { seq: Seq(event.seq), time_ms: event.time.as_ref().map_or(0, timestamp_ms) };
+    for id in ids {
+        update(state, stamp, (tenant, id), |_, it| it.are_apps_off = are_off);
+    }
+}
+
 /// Changes a node's owner and authorization, and all that depends on them: status, indexes, deltas and subnet routers.
-fn update(
+pub(super) fn update(
     state: &mut State,
     stamp: Stamp,
     (tenant, id): (TenantId, NodeId),

@@ -199,7 +199,7 @@ fn new_version(ctx: &Context, node: &Node, version: &str) -> Result<Option<Strin
     if node.details.upgrade().is_none() && [running, ""].contains(&version) {
         return Ok(None);
     }
-    if node.enrolment.is_none() {
+    if !node.runs_agent() {
         let detail =
             format!("{} does not run cvlan-ctrl, so it has no version to upgrade", node.name);
         return Err(Rejection::conflict("node_without_agent", detail));
@@ -237,9 +237,9 @@ fn new_through_gateway(
         let detail = format!("{name} is the gateway itself; specify a plain WireGuard device");
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
-    if node.enrolment.is_some() {
+    if let Some(client) = node.client_name() {
         let detail = format!(
-            "{name} runs cvlan-ctrl, which connects to every machine itself; only plain WireGuard devices go \
+            "{name} runs {client}, which connects to every machine itself; only plain WireGuard devices go \
              through the gateway"
         );
         return Err(Rejection::conflict("node_runs_agent", detail));
@@ -260,7 +260,13 @@ fn check_endpoints_editable(meta: &Meta, node: &Node) -> Result<(), Rejection> {
              with another --endpoint";
         return Err(Rejection::conflict("endpoints_reported", detail));
     }
-    if node.enrolment.is_none() || matches!(meta.actor, Actor::Node(..)) {
+    if node.is_app() {
+        return Err(Rejection::conflict(
+            "endpoints_reported",
+            "a Tailscale app finds its own endpoints",
+        ));
+    }
+    if !node.runs_agent() || matches!(meta.actor, Actor::Node(..)) {
         return Ok(());
     }
     let detail = "this machine runs cvlan-ctrl, which reports its own endpoints; to add one, start it with --endpoint";

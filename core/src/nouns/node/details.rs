@@ -8,6 +8,7 @@ use crate::machine::Context;
 use crate::name::description_check;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
+use crate::state::app::AppIdentity;
 use crate::state::authorization::Authorization;
 use cvlan_proto::v1;
 use std::net::Ipv6Addr;
@@ -25,6 +26,7 @@ struct Fields {
     config: Option<Arc<IssuedConfig>>,
     authorization: Authorization,
     lifecycle: Lifecycle,
+    app: Option<Arc<AppIdentity>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -100,6 +102,25 @@ impl NodeDetails {
         *self = Self::new(Fields { lifecycle, ..self.fields() });
     }
 
+    pub(super) fn app(&self) -> Option<&AppIdentity> {
+        self.0.as_ref()?.app.as_deref()
+    }
+
+    pub(super) fn edit_app(&mut self, edit: impl FnOnce(&mut AppIdentity)) {
+        if let Some(app) = self.0.as_mut().and_then(|fields| Arc::make_mut(fields).app.as_mut()) {
+            edit(Arc::make_mut(app));
+        }
+    }
+
+    pub(crate) fn app_to_proto(&self) -> Option<v1::AppIdentity> {
+        self.app().map(|app| v1::AppIdentity {
+            machine_key: app.machine_key.to_vec(),
+            number: app.number,
+            token_id: app.token.map(|it| it.text()).unwrap_or_default(),
+            logged_out: self.authorization().is_logged_out,
+        })
+    }
+
     pub(crate) fn set_config(&mut self, config: IssuedConfig) {
         *self = Self::new(Fields { config: Some(Arc::new(config)), ..self.fields() });
     }
@@ -152,9 +173,12 @@ impl NodeDetails {
             is_expired: it.expired,
             is_expiry_announced: false,
             awaits_approval: it.awaits_approval,
-            is_owner_disabled: false,
+            ..Authorization::default()
         });
-        let authorization = authorization.unwrap_or_default();
+        let is_logged_out = event.app.as_ref().is_some_and(|it| it.logged_out);
+        let authorization = Authorization { is_logged_out, ..authorization.unwrap_or_default() };
+        let about = [&*event.hostname, &event.os, &event.agent_version];
+        let app = event.app.as_ref().map(|it| Arc::new(AppIdentity::new(it, about)));
         let lifecycle = Lifecycle { is_ephemeral: event.ephemeral(), ..Lifecycle::default() };
         Self::new(Fields {
             description,
@@ -163,6 +187,7 @@ impl NodeDetails {
             config: None,
             authorization,
             lifecycle,
+            app,
         })
     }
 
@@ -206,6 +231,8 @@ impl NodeDetails {
         row.expiry_announced = authorization.is_expiry_announced;
         row.awaits_approval = authorization.awaits_approval;
         row.owner_disabled = authorization.is_owner_disabled;
+        row.apps_off = authorization.are_apps_off;
+        row.app = self.app_to_proto();
         let Lifecycle { is_ephemeral, replaced_ms, first_ipv6 } = self.lifecycle();
         (row.ephemeral, row.replaced_ms) = (is_ephemeral, replaced_ms);
         row.first_ipv6 = first_ipv6.map(|address| address.octets().to_vec()).unwrap_or_default();
@@ -223,13 +250,17 @@ impl NodeDetails {
             is_expiry_announced: row.expiry_announced,
             awaits_approval: row.awaits_approval,
             is_owner_disabled: row.owner_disabled,
+            are_apps_off: row.apps_off,
+            is_logged_out: row.app.as_ref().is_some_and(|it| it.logged_out),
         };
         let lifecycle = Lifecycle {
             is_ephemeral: row.ephemeral,
             replaced_ms: row.replaced_ms,
             first_ipv6: <[u8; 16]>::try_from(row.first_ipv6.as_slice()).ok().map(Ipv6Addr::from),
         };
-        Self::new(Fields { description, exit, upgrade, config, authorization, lifecycle })
+        let about = [&*row.hostname, &row.os, &row.agent_version];
+        let app = row.app.as_ref().map(|it| Arc::new(AppIdentity::new(it, about)));
+        Self::new(Fields { description, exit, upgrade, config, authorization, lifecycle, app })
     }
 
     /// Copies the details into an API response.
@@ -238,6 +269,8 @@ impl NodeDetails {
         proto.exit_id = self.exit().map(|exit| exit.text()).unwrap_or_default();
         proto.upgrade_to = self.upgrade().map_or("", |upgrade| &upgrade.version).to_owned();
         proto.key_expires_at = self.authorization().key_expires_ms.map(timestamp);
+        proto.app = self.app().map(|_| true);
+        proto.logged_out = self.authorization().is_logged_out.then_some(true);
         proto.ephemeral = self.lifecycle().is_ephemeral.then_some(true);
     }
 

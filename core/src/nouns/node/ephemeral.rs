@@ -29,7 +29,7 @@ impl Node {
     }
 
     /// A disabled node stays. Its agent cannot connect, and would otherwise register again as an active node.
-    fn can_lapse(&self) -> bool {
+    pub(super) fn can_lapse(&self) -> bool {
         self.is_ephemeral() && self.status != Status::Disabled
     }
 }

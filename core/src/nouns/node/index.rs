@@ -66,6 +66,7 @@ pub(super) fn node_of(stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) -> No
 pub(crate) fn insert(state: &mut State, node: Node, now_ms: u64) {
     state.wg_keys.insert(&node.wg_key, node.id);
     state.node_tenants.insert(&node.id, node.tenant);
+    state.apps.extend(node.app().map(|app| (app.machine_key, node.id)));
     let Some(tenant) = state.tenant_mut(node.tenant) else { return };
     if let Some(cvlan) = tenant.cvlan_mut(node.cvlan) {
         cvlan.pool4.allocate(u128::from(u32::from(node.ipv4)), now_ms);
@@ -150,7 +151,7 @@ pub(super) fn apply_address_changed(
         let pool = if address.is_ipv4() { &mut cvlan.pool4 } else { &mut cvlan.pool6 };
         pool.allocate(to_number(address), stamp.time_ms);
         if let Some(released) = node.address_in_family_of(address) {
-            pool.release(to_number(released), stamp.time_ms);
+            release_address(cvlan, released, stamp.time_ms);
         }
         match address {
             IpAddr::V4(address) => node.ipv4 = address,
@@ -164,6 +165,14 @@ pub(super) fn apply_address_changed(
     });
 }
 
+/// The gateway's addresses never enter a pool.
+fn release_address(cvlan: &mut CvlanState, address: IpAddr, now_ms: u64) {
+    if !cvlan.record.is_gateway_address(address) {
+        let pool = if address.is_ipv4() { &mut cvlan.pool4 } else { &mut cvlan.pool6 };
+        pool.release(to_number(address), now_ms);
+    }
+}
+
 pub(super) fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, id: NodeId) {
     presence::remove(state, tenant, id);
     let Some(tenant) = state.tenant_mut(tenant) else { return };
@@ -171,12 +180,8 @@ pub(super) fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, i
     unindex_authorization(tenant, &node);
     tenant.ephemeral_nodes.remove(&id);
     if let Some(cvlan) = tenant.cvlan_mut(node.cvlan) {
-        // The gateway's addresses are reserved: no other node gets them.
-        if node.reached != Reached::AsGateway {
-            cvlan.pool4.release(u128::from(u32::from(node.ipv4)), stamp.time_ms);
-            if let Some(address) = node.ipv6 {
-                cvlan.pool6.release(u128::from(address), stamp.time_ms);
-            }
+        for address in [IpAddr::V4(node.ipv4)].into_iter().chain(node.ipv6.map(IpAddr::V6)) {
+            release_address(cvlan, address, stamp.time_ms);
         }
         cvlan.names.remove();
         cvlan.scope.remove(node.peer_revision, stamp.seq, id);
@@ -184,6 +189,9 @@ pub(super) fn apply_deleted(state: &mut State, stamp: Stamp, tenant: TenantId, i
     rebuild_name_index(tenant, node.cvlan);
     state.wg_keys.remove();
     state.node_tenants.remove();
+    if let Some(app) = node.app() {
+        state.apps.remove(&(app.machine_key, id));
+    }
     if state.wg_keys.needs_rebuild() {
         state.wg_keys = SharedIndex::of(state.nodes().map(|node| (node.wg_key, node.id)));
     }

@@ -2,12 +2,18 @@
 //! address.
 
 pub mod address;
+mod admission;
+pub mod app;
+pub mod app_import;
+pub mod app_login;
+pub mod app_range;
 pub mod authorization;
 pub(crate) mod bulk_change;
 pub(crate) mod change;
 pub(crate) mod details;
 pub mod ephemeral;
 pub(crate) mod index;
+mod kind;
 pub mod own;
 mod owned_name;
 pub(crate) mod random;
@@ -30,6 +36,8 @@ use crate::net::address::{ipv4_text, ipv6_text};
 use crate::noun::Noun;
 use crate::nouns::device::issue;
 use crate::nouns::device::{self, fact};
+use crate::nouns::node::app_import::ImportedApp;
+use crate::nouns::node::app_login::{AppLogin, Credential};
 use crate::nouns::node::bulk_change::{facts_of_all, update_for_node};
 use crate::nouns::node::change::{decide_delete, decide_update, is_about_only};
 use crate::nouns::node::index::{apply_deleted, change, insert, list, node_of, reindex_wg_key};
@@ -39,6 +47,7 @@ use crate::nouns::node::row::{fill_row, node_from_row};
 use crate::nouns::token::record_use;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
+use crate::state::WgKey;
 use crate::state::saved_row::Rows;
 use crate::state::{State, TenantState};
 use base64::Engine as _;
@@ -57,6 +66,7 @@ pub(crate) use crate::nouns::node::change::deleted;
 pub use crate::nouns::node::change::node_unknown;
 pub use crate::nouns::node::details::NodeDetails;
 pub use crate::nouns::node::ephemeral::{OfflineNode, REMOVALS_MAX};
+pub use crate::nouns::node::kind::NodeKind;
 pub use crate::nouns::node::registration::Register;
 pub use crate::state::{Enrolment, Node, Reached, Status};
 
@@ -152,6 +162,17 @@ pub enum NodeCommand {
     },
     /// The leader announces the keys that expire soon. Requires feature level 9.
     AnnounceExpiries { tenant: TenantId },
+    /// Creates an app, or gives it a new key. This variant and the next two require feature level 9.
+    AppLogin(Box<AppLogin>),
+    /// An app gives up its key. An ephemeral one is removed.
+    AppLogout { tenant: TenantId, id: NodeId, node_key: WgKey },
+    /// Creates the apps of another control server atomically.
+    ImportApps {
+        tenant: TenantId,
+        cvlan: CvlanId,
+        /// At most [`DEVICES_MAX`].
+        apps: Vec<ImportedApp>,
+    },
 }
 
 impl NodeCommand {
@@ -170,10 +191,13 @@ impl NodeCommand {
             | Self::AnnounceExpiries { tenant }
             | Self::RemoveEphemeral { tenant, .. }
             | Self::Leave { tenant, .. }
+            | Self::AppLogout { tenant, .. }
+            | Self::ImportApps { tenant, .. }
             | Self::Delete { tenant, .. } => *tenant,
             Self::Register(r) => r.tenant,
             Self::IssueConfig(issue) => issue.tenant,
             Self::Own(own) => own.tenant,
+            Self::AppLogin(login) => login.tenant,
         }
     }
 
@@ -229,13 +253,16 @@ impl Node {
     /// Hostname, operating system and agent version as reported by the machine; empty for a plain
     /// device.
     pub fn about(&self) -> [&str; 3] {
+        if let Some(app) = self.app() {
+            return app.about.each_ref().map(|it| &**it);
+        }
         self.enrolment.as_ref().map_or([""; 3], |e| [&e.hostname, &e.os, &e.agent_version])
     }
 
     /// Returns true if the report contains nothing new. Always true for a plain device.
     pub fn matches_about(&self, about: &v1::NodeAbout) -> bool {
         let v1::NodeAbout { hostname, os, agent_version } = about;
-        self.enrolment.is_none() || self.about() == [&**hostname, os, agent_version]
+        !self.has_client() || self.about() == [&**hostname, os, agent_version]
     }
 
     /// Converts to the API form. The service layer adds presence, which is stored separately.
@@ -261,7 +288,7 @@ impl Node {
             revision: self.revision.0,
             online: false,
             last_seen_at: None,
-            token_id: self.enrolment.as_ref().map(|e| e.token.text()).unwrap_or_default(),
+            token_id: self.token().map(|id| id.text()).unwrap_or_default(),
             through_gateway: self.reached == Reached::ThroughGateway,
             gateway: self.reached == Reached::AsGateway,
             ..v1::Node::default()
@@ -329,6 +356,13 @@ impl Noun for NodeCommand {
             Self::Leave { id, csr_key_hash, .. } => {
                 ephemeral::leave(tenant_state, *id, csr_key_hash).into_iter().collect()
             }
+            Self::AppLogin(login) => Vec::from_iter(login.decide(state, ctx, tenant_state)?),
+            Self::AppLogout { id, node_key, .. } => {
+                Vec::from_iter(app_login::log_out(tenant_state, *id, node_key))
+            }
+            Self::ImportApps { cvlan, apps, .. } => {
+                app_import::import(state, ctx, &meta.actor, tenant_state, *cvlan, apps)?
+            }
             Self::Own(own) => return own.decide(state, tenant_state, ctx, meta),
             Self::Delete { id, .. } => decide_delete(
                 tenant_state,
@@ -350,6 +384,7 @@ impl Noun for NodeCommand {
         match self {
             Self::Create { devices, .. } => devices.len(),
             Self::Add { items, .. } => items.len(),
+            Self::ImportApps { apps, .. } => apps.len(),
             Self::BulkChange { ids, .. } | Self::Expire { ids, .. } => ids.len(),
             Self::AnnounceExpiries { .. } => authorization::EXPIRIES_MAX,
             Self::RemoveEphemeral { nodes, .. } => nodes.len(),
@@ -387,6 +422,12 @@ impl Noun for NodeCommand {
             Self::Own(_) => (TrustedSender::User, "node.own"),
             Self::RemoveEphemeral { .. } => (TrustedSender::None, "node.remove_ephemeral"),
             Self::Leave { .. } => (TrustedSender::MachineOrUser, "node.leave"),
+            Self::AppLogin(login) => match login.credential {
+                Credential::Token { .. } => (TrustedSender::Token, "node.app_login"),
+                Credential::User { .. } => (TrustedSender::User, "node.app_login"),
+            },
+            Self::AppLogout { .. } => (TrustedSender::MachineOrUser, "node.app_logout"),
+            Self::ImportApps { .. } => (TrustedSender::User, "node.import_apps"),
         }
     }
 
@@ -435,6 +476,7 @@ impl Noun for NodeCommand {
                 change(state, stamp, tenant, target, |node, _| issue::apply(node, stamp, e));
                 reindex_wg_key(state, target.0);
             }
+            Some(Kind::LoggedIn(e)) => app_login::apply_logged_in(state, stamp, tenant, e),
             Some(Kind::Replaced(e)) => replacement::apply(state, stamp, tenant, e),
             Some(Kind::AddressChanged(e)) => index::apply_address_changed(state, stamp, tenant, e),
             Some(Kind::Deleted(e)) => {
@@ -451,11 +493,13 @@ impl Noun for NodeCommand {
 
     fn follow(state: &mut State, tenant: TenantId, event: &v1::Event) {
         authorization::follow_owner(state, tenant, event);
+        authorization::follow_cvlan(state, tenant, event);
     }
 
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
         authorization::check_invariants(state, tenant)?;
         ephemeral::check_invariants(tenant)?;
+        app::check_invariants(state, tenant)?;
         address::check_invariants(tenant)
     }
 
@@ -469,9 +513,7 @@ impl Noun for NodeCommand {
                     Key::Cvlan(tenant, CvlanId::of(&e.cvlan_id)),
                     Key::Tenant(tenant),
                 ];
-                keys.extend(
-                    e.enrolment.as_ref().map(|x| Key::Token(tenant, TokenId::of(&x.token_id))),
-                );
+                keys.extend(token_of(e).map(|id| Key::Token(tenant, id)));
                 keys
             }
             Some(Kind::Deleted(e)) => vec![
@@ -483,6 +525,10 @@ impl Noun for NodeCommand {
                 let token = e.enrolment.iter().map(|it| TokenId::of(&it.token_id));
                 let node = Key::Node(tenant, NodeId::of(&e.node_id));
                 [node].into_iter().chain(token.map(|id| Key::Token(tenant, id))).collect()
+            }
+            Some(Kind::LoggedIn(e)) => {
+                let token = e.token_id.parse().ok().map(|id| Key::Token(tenant, id));
+                [Key::Node(tenant, NodeId::of(&e.node_id))].into_iter().chain(token).collect()
             }
             Some(kind) => vec![Key::Node(tenant, NodeId::of(subject_of(kind)))],
             None => Vec::new(),
@@ -564,7 +610,15 @@ pub(crate) fn subject_of(kind: &Kind) -> &String {
         Kind::KeyExpired(e) => &e.node_id,
         Kind::Replaced(e) => &e.node_id,
         Kind::AddressChanged(e) => &e.node_id,
+        Kind::LoggedIn(e) => &e.node_id,
+        Kind::LoggedOut(e) => &e.node_id,
     }
+}
+
+/// The token that admitted a new machine or app.
+pub fn token_of(created: &v1::NodeCreated) -> Option<TokenId> {
+    let of_machine = created.enrolment.as_ref().map(|it| TokenId::of(&it.token_id));
+    of_machine.or_else(|| created.app.as_ref()?.token_id.parse().ok())
 }
 
 fn about_changed(
@@ -591,6 +645,11 @@ fn apply_about(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::No
         .tenant_mut(tenant)
         .and_then(|tenant| tenant.nodes.get_mut(&NodeId::of(&event.node_id)));
     let Some(node) = node.map(Arc::make_mut) else { return };
+    if let Some(about) = event.about.as_ref().filter(|_| node.is_app()) {
+        let about = [&*about.hostname, &about.os, &about.agent_version].map(Box::from);
+        node.details.edit_app(|app| app.about = about);
+        node.updated_ms = stamp.time_ms;
+    }
     if let (Some(enrolment), Some(about)) = (&mut node.enrolment, &event.about) {
         let enrolment = Arc::make_mut(enrolment);
         enrolment.hostname = about.hostname.as_str().into();
@@ -610,8 +669,10 @@ fn authorize(state: &State, meta: &Meta, command: &NodeCommand) -> Result<(), Re
             Actor::Node(node, _),
             NodeCommand::Endpoints { id, .. }
             | NodeCommand::About { id, .. }
-            | NodeCommand::Leave { id, .. },
+            | NodeCommand::Leave { id, .. }
+            | NodeCommand::AppLogout { id, .. },
         ) if node == id => Ok(()),
+        (actor, NodeCommand::AppLogin(login)) => login.authorize(actor),
         (actor, NodeCommand::Own(own)) => own.authorize(state, actor),
         _ => permit(state, &meta.actor, Permission::NetworkWrite, command.tenant()),
     }
@@ -634,11 +695,16 @@ pub fn created_by(event: &v1::Event) -> Option<Node> {
 
 fn apply_created(state: &mut State, stamp: Stamp, tenant: TenantId, e: &v1::NodeCreated) {
     let mut node = node_of(stamp, tenant, e);
-    authorization::adopt_owner_status(state, &mut node);
+    authorization::adopt_status(state, &mut node);
     if let (Some(x), None) = (&e.enrolment, &e.restored)
         && let Some(tenant) = state.tenant_mut(tenant)
     {
         record_use(tenant, stamp, x, node.id);
+    }
+    if let (Some(app), None) = (&e.app, &e.restored)
+        && let Some(tenant) = state.tenant_mut(tenant)
+    {
+        app_login::record_token_use(tenant, stamp, &app.token_id, node.id);
     }
     insert(state, node, stamp.time_ms);
 }

@@ -14,6 +14,7 @@ use crate::nouns::node::change::{decide_delete, decide_update};
 use crate::nouns::node::index::node_of;
 use crate::nouns::token::TOKENS_MAX;
 use crate::rejection::{Rejection, check_limit, level_needed};
+use crate::state::app::MachineKey;
 use crate::state::{Approval, Cvlan, Node, State, Status, TenantState, Token, WgKey};
 use cvlan_proto::v1::{self, event::Body, node_event::Kind, token_event};
 use serde::{Deserialize, Serialize};
@@ -118,6 +119,20 @@ impl<'s> Owner<'s> {
                 "users cannot add nodes to this CVLAN; ask an administrator to run `cvlanctl cvlan update NAME --self-service on`",
             )),
         }
+    }
+
+    /// An empty name also means the only CVLAN that accepts apps.
+    pub(super) fn cvlan_for_app(self, name: &str) -> Result<&'s Cvlan, Rejection> {
+        let mut accepting = self.cvlans().filter(|it| it.apps);
+        match (name, accepting.next(), accepting.next()) {
+            ("", Some(cvlan), None) => Ok(cvlan),
+            _ => self.cvlan(name),
+        }
+    }
+
+    /// The user's apps of one installation.
+    pub fn apps_of_machine(self, key: MachineKey) -> impl Iterator<Item = &'s Arc<Node>> {
+        self.state.apps_of_machine(&key).filter(move |it| it.owner == Some(self.user))
     }
 
     /// Returns true if the user's role allows any tag, regardless of `tagOwners`.
@@ -318,6 +333,11 @@ impl OwnCommand {
                 owner.add_device(ctx, *id, request, *no_dns, *key_expires_ms)?
             }
             OwnAction::Update { id, request } => owner.update(ctx, meta, *id, request)?,
+            OwnAction::Renew { id, .. } if owner.node(*id)?.is_logged_out() => {
+                let detail =
+                    "this app has logged out and discarded its key; log in again in the app";
+                return Err(Rejection::conflict("app_logged_out", detail));
+            }
             OwnAction::Renew { id, key_expires_ms } => {
                 let renewed = renew(owner.node(*id)?, *key_expires_ms);
                 renewed.filter(|_| *key_expires_ms > ctx.present_ms()).into_iter().collect()

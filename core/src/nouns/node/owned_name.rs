@@ -1,7 +1,7 @@
 //! An owner chooses a node's name, and could take a server's. So a request that grants something to such a node must
 //! specify it by id.
 
-use crate::id::NodeId;
+use crate::id::{CvlanId, NodeId};
 use crate::rejection::Rejection;
 use crate::state::ledger::{Entry, EntryKind};
 use crate::state::{Node, State};
@@ -27,23 +27,30 @@ impl Node {
 impl TenantState {
     /// The entry of a machine that took a known server's name from its host name, until an administrator accepts that.
     pub fn unaccepted_name(&self, node: &Node) -> Option<&Arc<Entry>> {
-        node.enrolment.as_ref()?;
-        self.ledger.get(&EntryKind::NameUnaccepted.key(node.id, ""))
+        node.has_client().then(|| self.ledger.get(&EntryKind::NameUnaccepted.key(node.id, "")))?
     }
 
-    /// Returns true if a machine of this token must not take the name from its host name or its owner.
-    pub(super) fn withholds_name(&self, token: &Token, name: &str, now_ms: u64) -> bool {
-        if token.node_name().is_some() {
+    /// Returns true if a machine must not take the name from its host name or its owner. Without a token, it is a user's.
+    pub(super) fn withholds_name(
+        &self,
+        cvlan: CvlanId,
+        token: Option<&Token>,
+        name: &str,
+        now_ms: u64,
+    ) -> bool {
+        if token.and_then(Token::node_name).is_some() {
             return false;
         }
-        // A rebuilt server may enrol as the first one did. A shared token with other tags is for other machines.
-        let is_foreign = |hold: &Arc<Entry>| {
-            let has_other_tags = hold.key.kind == EntryKind::NameHeld
-                && token.tags.iter().any(|it| !hold.values.contains(it));
-            token.owner.is_some() || token.is_ephemeral() || token.max_uses > 1 && has_other_tags
+        let hold = self.ledger.hold_on(cvlan, name, now_ms);
+        let Some(token) = token.filter(|it| it.owner.is_none() && !it.is_ephemeral()) else {
+            return hold.is_some() || self.reserving_token(cvlan, name, now_ms).is_some();
         };
-        self.ledger.hold_on(token.cvlan, name, now_ms).is_some_and(is_foreign)
-            || (token.owner.is_some() || token.is_ephemeral())
-                && self.reserving_token(token.cvlan, name, now_ms).is_some()
+
+        // A rebuilt server may enrol as the first one did. A shared token with other tags is for other machines.
+        let has_other_tags = |hold: &Arc<Entry>| {
+            hold.key.kind == EntryKind::NameHeld
+                && token.tags.iter().any(|it| !hold.values.contains(it))
+        };
+        token.max_uses > 1 && hold.is_some_and(has_other_tags)
     }
 }

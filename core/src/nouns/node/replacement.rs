@@ -42,6 +42,12 @@ pub(crate) fn check_replaceable(node: &Node, as_ephemeral: bool) -> Result<&Enro
         let detail = format!("{name} is the gateway of its CVLAN; choose another name");
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
+    if node.is_app() {
+        return Err(not_replaceable(
+            node,
+            "it runs a Tailscale app; delete it, or choose another name",
+        ));
+    }
     let Some(enrolment) = &node.enrolment else {
         let detail = format!(
             "{name} is a plain WireGuard device, which a machine cannot replace; delete it, or choose another name"

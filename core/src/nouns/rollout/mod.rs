@@ -92,7 +92,8 @@ impl TenantState {
 
 fn observe(tenant: &TenantState, id: NodeId) -> Option<Observation> {
     let node = tenant.nodes.get(&id)?;
-    let [.., version] = node.about();
+    // A node without a version is skipped. Apps are upgraded by their own vendor.
+    let [.., version] = if node.runs_agent() { node.about() } else { [""; 3] };
     let faults: Vec<_> = tenant.faults(id).iter().map(|fault| fault.to_proto()).collect();
     Some(Observation::new(version, is_online(tenant, id), node.status == Status::Disabled, &faults))
 }

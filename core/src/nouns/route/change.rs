@@ -43,7 +43,7 @@ pub(crate) fn machine<'a>(tenant: &'a TenantState, via: &str) -> Result<&'a Arc<
             format!("{name} is the gateway of its CVLAN; specify a machine that runs cvlan-ctrl");
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
-    if node.enrolment.is_none() {
+    if !node.has_client() {
         let detail = format!(
             "{name} is a plain WireGuard device, which cannot be a subnet router; specify a \
              machine that runs cvlan-ctrl"

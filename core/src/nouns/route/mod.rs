@@ -393,8 +393,7 @@ impl Noun for RouteCommand {
         // Mostly machines of one CVLAN and few prefixes, so that several machines share a prefix.
         let any = rng.one_in(16);
         let machines = tenant_state.nodes.values().filter(|node| {
-            any || node.enrolment.is_some()
-                && existing.is_none_or(|route| route.cvlan == node.cvlan)
+            any || node.has_client() && existing.is_none_or(|route| route.cvlan == node.cvlan)
         });
         let via = rng.pick(machines.collect::<Vec<_>>().iter()).map(|node| node.id.text())?;
         let masquerade = rng.one_in(2).then(|| rng.one_in(2));
@@ -446,7 +445,7 @@ impl Noun for RouteCommand {
         for route in tenant.routes.values() {
             let at = |what: &str| format!("{what} of route {}: {route:?}", route.id);
             let node = tenant.nodes.get(&route.via).ok_or_else(|| at("machine"))?;
-            let is_router = is_gateway(node) || node.enrolment.is_some();
+            let is_router = is_gateway(node) || node.has_client();
             if node.cvlan != route.cvlan || !is_router {
                 return Err(at("machine"));
             }

@@ -25,6 +25,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::unique("ipv6", ResourceKind::Cvlan),
         Field::value("selfService"),
         Field::value("approval"),
+        Field::value("apps"),
     ],
     permission: Permission::NetworkWrite,
     is_read_only: false,
@@ -49,7 +50,8 @@ fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
         .with("ipv4", cvlan.ipv4)
         .with_list("ipv6", cvlan.ipv6)
         .with_list("selfService", cvlan.self_service.then_some(true))
-        .with_list("approval", cvlan.approval.if_on());
+        .with_list("approval", cvlan.approval.if_on())
+        .with_list("apps", cvlan.apps.then_some(true));
     Some(Record::new(&cvlan.name, fields))
 }
 
@@ -69,6 +71,9 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
         name: Some(text("name")),
         self_service: Some(target.flag("selfService")),
         approval: Some(approval.to_owned()),
+        apps: Some(target.flag("apps")),
+        // A plan has checked the range, and a revert returns to one that was accepted.
+        any_range: Some(true),
     };
     writer.scratch.run(Command::Cvlan(CvlanCommand::Change { tenant, id, request }))
 }
@@ -92,6 +97,7 @@ fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
                     Some(EntryKind::ApprovalRequired)
                 }
                 "selfService" if !it.after.is_empty() => Some(EntryKind::SelfServiceEnded),
+                "apps" if !it.after.is_empty() => Some(EntryKind::AppsEnded),
                 _ => None,
             },
         );

@@ -95,7 +95,7 @@ fn node_fields(node: &Node) -> Fields {
         .with("description", node.details.description())
         .with_list("tags", &*node.tags);
     // A machine reports its own key and endpoints, and a vrouter those of a gateway.
-    if node.enrolment.is_some() || node.reached == Reached::AsGateway {
+    if !node.is_device() {
         return fields;
     }
     fields
@@ -129,6 +129,7 @@ pub(in crate::settings) fn node_record(node: &Node) -> v1::NodeRecord {
             device_binding: enrolment.device_binding.to_vec(),
         }),
         about: Some(v1::NodeAbout { hostname, os, agent_version }),
+        app: node.details.app_to_proto(),
         config: node.details.config().map(|issued| issued.config.clone()),
         authorization: Some(authorization).filter(|it| *it != v1::NodeAuthorization::default()),
     }

@@ -340,7 +340,7 @@ impl<'s> Consequences<'s> {
     fn enrolment_tokens(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
         let mut seen = BTreeSet::new();
         for node in ids.iter().filter_map(|id| tenant.nodes.get(id)) {
-            let token = node.enrolment.as_ref().map(|enrolment| enrolment.token);
+            let token = node.token();
             let token = token.filter(|token| seen.insert(*token));
             if let Some(found) = token.and_then(|token| self.active_token(tenant, token)) {
                 self.add("enrols_again", Consequence { cause: node.name.to_string(), ..found });

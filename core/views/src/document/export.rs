@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::dns::NameEntry;
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::net::address::{ipv4_text, ipv6_text};
+use cvlan_core::node::app_range::IPV4_RANGE;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::rule::services_proto;
 use cvlan_core::policy::selector::Term;
@@ -30,6 +31,9 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
             ipv6,
             self_service: Some(cvlan.record.self_service),
             approval: Some(cvlan.record.approval.as_str().to_owned()),
+            apps: cvlan.record.apps.then_some(true),
+            any_range: (cvlan.record.apps && !IPV4_RANGE.contains(&cvlan.record.ipv4))
+                .then_some(true),
         };
         (cvlan.record.name.to_string(), settings)
     });
@@ -121,7 +125,7 @@ pub(super) fn node_settings(state: &State, tenant: &TenantState, node: &Node) ->
         ..Default::default()
     };
     // A file must not recreate a user's device, because it would lack its owner and its key expiry.
-    if node.enrolment.is_some() || node.owner.is_some() {
+    if node.has_client() || node.owner.is_some() {
         return common;
     }
     let is_through = node.reached == Reached::ThroughGateway;

@@ -33,12 +33,23 @@ pub(super) fn plan_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Res
             None => create_cvlan(planner, path, cvlan)?,
         }
 
+        if cvlan.apps.is_some() {
+            let id = planner.require_cvlan(path, name)?;
+            let request = v1::CvlanUpdateRequest {
+                apps: cvlan.apps,
+                any_range: cvlan.any_range,
+                ..Default::default()
+            };
+            let change = CvlanCommand::Change { tenant: planner.tenant_id, id, request };
+            planner.run(path.field("apps"), Command::Cvlan(change))?;
+        }
         if cvlan.self_service.is_some() || cvlan.approval.is_some() {
             let id = planner.require_cvlan(path, name)?;
             let request = v1::CvlanUpdateRequest {
                 name: None,
                 self_service: cvlan.self_service,
                 approval: cvlan.approval.clone(),
+                ..Default::default()
             };
             planner.run(
                 path.field("approval"),
@@ -86,7 +97,18 @@ fn create_cvlan(
     }
     let (tenant, global_id) = (planner.tenant_id, free_global_id(planner.tenant(), path.name));
     let (id, name) = (CvlanId(planner.new_id()), path.name.to_owned());
-    let create = CvlanCommand::Create { tenant, id, name, ipv4, ipv6, global_id };
+    let create = if wanted.apps() {
+        let request = v1::CvlanCreateRequest {
+            name,
+            ipv4_cidr: ipv4,
+            ipv6_cidr: ipv6,
+            apps: wanted.apps,
+            any_range: wanted.any_range,
+        };
+        CvlanCommand::CreateForApps { tenant, id, request }
+    } else {
+        CvlanCommand::Create { tenant, id, name, ipv4, ipv6, global_id }
+    };
     planner.run(path, Command::Cvlan(create))
 }
 

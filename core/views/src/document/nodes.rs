@@ -353,7 +353,7 @@ fn update_node(
     let mut through_gateway = changed(&wanted.through_gateway, &current.through_gateway);
     // A device keeps this setting when its gateway is deleted, so an export can have it.
     if through_gateway == Some(true)
-        && node.enrolment.is_none()
+        && !node.has_client()
         && !planner.tenant().gateways.contains_key(&node.cvlan)
     {
         through_gateway = None;

@@ -93,7 +93,7 @@ fn prune_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rej
             continue;
         }
         let path = Section::Nodes.entry(&name);
-        if node.enrolment.is_some() {
+        if node.has_client() {
             planner.note(path, KEPT, "an enrolled machine is never pruned");
         } else if node.owner.is_some() {
             planner.note(path, KEPT, "a user's device is never pruned");

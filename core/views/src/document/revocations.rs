@@ -182,6 +182,7 @@ fn covers(
             })
         }
         EntryKind::ApprovalRequired => cvlan().is_some_and(|it| it.approval.is_some()),
+        EntryKind::AppsEnded => cvlan().is_some_and(|it| it.apps.is_some()),
         EntryKind::SelfServiceEnded => cvlan().is_some_and(|it| it.self_service.is_some()),
         _ => false,
     }

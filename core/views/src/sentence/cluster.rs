@@ -53,6 +53,7 @@ pub(super) fn system(kind: &system_event::Kind) -> Rendered {
             Remove,
             format!("former certificate authority retired, although {} still needed it", e.lost)
         ),
+        Kind::NoiseKeyImported(_) => sentence!(Add, "Noise key of another control server imported"),
         Kind::ClusterKeyReplaced(_) => {
             sentence!(Change, "cluster key rotated; all users have to log in again")
         }

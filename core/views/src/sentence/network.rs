@@ -16,7 +16,9 @@ pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
     match kind {
         Kind::Created(e) => {
             let ranges = list(&[&e.ipv4_cidr, &e.ipv6_cidr], " and ");
-            sentence!(Add, "CVLAN ", named("cvlan", &e.cvlan_id, &e.name), " created with ", ranges)
+            let verb =
+                if e.apps() { " created for Tailscale apps with " } else { " created with " };
+            sentence!(Add, "CVLAN ", named("cvlan", &e.cvlan_id, &e.name), verb, ranges)
         }
         Kind::Updated(e) => {
             let approval = e.approval.as_deref().map(|approval| match approval {
@@ -26,11 +28,12 @@ pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
             });
             let self_service =
                 either(e.self_service, "allows self-service", "allows no self-service");
+            let apps = either(e.apps, "accepts Tailscale apps", "cuts off Tailscale apps");
             sentence!(
                 Change,
                 subject(&e.cvlan_id),
                 " ",
-                clauses([renamed(e.name.as_deref()), self_service, approval])
+                clauses([renamed(e.name.as_deref()), self_service, approval, apps])
             )
         }
         Kind::Deleted(e) => sentence!(Remove, subject(&e.cvlan_id), " deleted"),
@@ -48,11 +51,13 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
             match (&e.restored, &e.enrolment) {
                 (Some(_), _) => " restored in ",
                 (None, Some(_)) => " joined ",
+                (None, None) if e.app.is_some() => " joined ",
                 (None, None) => " added to ",
             },
             resource("cvlan", &e.cvlan_id),
             " as ",
             list(&[&e.ipv4, &e.ipv6], " and "),
+            if e.app.is_some() { " with a Tailscale app" } else { "" },
             if e.ephemeral() { " (ephemeral)" } else { "" },
             pending_approval(e),
         ),
@@ -95,6 +100,8 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
         Kind::OwnerChanged(e) => {
             sentence!(Change, subject(&e.node_id), " is owned by ", resource("user", &e.owner_id))
         }
+        Kind::LoggedIn(e) => sentence!(Change, subject(&e.node_id), " logged in with a new key"),
+        Kind::LoggedOut(e) => sentence!(Remove, subject(&e.node_id), " logged out"),
         Kind::Approved(e) => sentence!(Add, subject(&e.node_id), " approved"),
         Kind::KeyRenewed(e) => {
             sentence!(Change, subject(&e.node_id), " renewed until ", time(e.key_expires_at))

@@ -4,6 +4,7 @@
 use cvlan_core::id::TenantId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -134,6 +135,25 @@ impl Polls {
     /// Returns the number of waiting polls.
     pub fn waiting(&self) -> usize {
         POLLS_MAX - self.waiting.available_permits()
+    }
+}
+
+/// Maximum number of apps that wait for the confirmation of their login.
+pub const APP_LOGINS_MAX: usize = 1_000;
+/// The same for one source address.
+pub const APP_LOGINS_SHARE: usize = 100;
+
+#[derive(Default)]
+pub struct AppLogins {
+    all: PerKeyLimit<()>,
+    sources: PerKeyLimit<IpAddr>,
+}
+
+impl AppLogins {
+    pub fn try_acquire(&self, source: IpAddr) -> Option<(Slot<IpAddr>, Slot<()>)> {
+        self.sources
+            .try_acquire(source, APP_LOGINS_SHARE)
+            .zip(self.all.try_acquire((), APP_LOGINS_MAX))
     }
 }
 

@@ -379,6 +379,7 @@ async fn application(
             exports: Slots::new(EXPORTS_MAX, EXPORTS_SHARE),
             backups: Slots::new(BACKUPS_MAX, BACKUPS_MAX),
             polls: Default::default(),
+            app_logins: Default::default(),
             waiters: Semaphore::new(READ_WAITERS_MAX),
             verifying: Semaphore::new(1),
         },

@@ -43,6 +43,10 @@ pub mod purpose {
     pub const PROVIDER_SECRET: &str = "cvlan-provider-secret-v1";
     /// Secrets of users' authenticators.
     pub const TOTP_SECRET: &str = "cvlan-totp-secret-v1";
+    /// The Noise keys of the apps' control protocol.
+    pub const NOISE_KEY: &str = "cvlan-noise-key-v1";
+    /// The ticket in an app's login URL.
+    pub const APP_TICKET: &str = "cvlan-app-ticket-v1";
     /// Hashes of requests that came with an `Idempotency-Key`.
     pub const IDEMPOTENCY: &str = "cvlan-idempotency-v1";
     /// The account key at an ACME server, which is derived from the cluster key.

@@ -70,6 +70,7 @@ fn reseal_secrets(
             SecretOf::Site => purpose::SITE_SECRET,
             SecretOf::Provider => purpose::PROVIDER_SECRET,
             SecretOf::Totp => purpose::TOTP_SECRET,
+            SecretOf::NoiseKey => purpose::NOISE_KEY,
         };
         let secret = Some(reseal(purpose, sealed)?);
         Ok(TenantSecret {

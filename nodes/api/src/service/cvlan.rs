@@ -9,6 +9,7 @@ use crate::service::{App, Caller, Output};
 use cvlan_core::cvlan::{CvlanCommand, cvlan_unknown};
 use cvlan_core::id::{CvlanId, TenantId};
 use cvlan_core::rules::LEVEL_8;
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::state::{CvlanState, TenantState};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -28,6 +29,7 @@ pub async fn list(
         if let Some(cvlan) = tenant.and_then(|tenant| tenant.cvlans.get(&CvlanId::of(&item.id))) {
             item.self_service = cvlan.record.self_service.then_some(true);
             item.approval = cvlan.record.approval.if_on();
+            item.apps = cvlan.record.apps.then_some(true);
         }
     }
     Ok(page.map(|p| v1::CvlanList { items: p.items, next_cursor: p.next_cursor }))
@@ -67,7 +69,13 @@ pub async fn create(
     body: v1::CvlanCreateRequest,
 ) -> Result<Output<v1::Cvlan>, Problem> {
     let (tenant, id) = (tenant.record.id, CvlanId(uuid_sorted(now_ms())));
-    let v1::CvlanCreateRequest { name, ipv4_cidr, ipv6_cidr } = body;
+    if body.apps() {
+        app.require_level(LEVEL_9)?;
+        let command = CvlanCommand::CreateForApps { tenant, id, request: body };
+        return read_after_write(app, caller, tenant, id, command).await;
+    }
+
+    let v1::CvlanCreateRequest { name, ipv4_cidr, ipv6_cidr, .. } = body;
     let command = CvlanCommand::Create {
         tenant,
         id,
@@ -88,8 +96,8 @@ pub async fn update(
     body: v1::CvlanUpdateRequest,
 ) -> Result<Output<v1::Cvlan>, Problem> {
     let (tenant, id) = (tenant.record.id, find(tenant, name)?.record.id);
-    let command = if body.self_service.is_some() || body.approval.is_some() {
-        app.require_level(LEVEL_8)?;
+    let command = if body.self_service.is_some() || body.approval.is_some() || body.apps.is_some() {
+        app.require_level(if body.apps.is_some() { LEVEL_9 } else { LEVEL_8 })?;
         CvlanCommand::Change { tenant, id, request: body }
     } else {
         CvlanCommand::Update { tenant, id, name: body.name }

@@ -94,7 +94,7 @@ pub(super) async fn list(
     let tenants: BTreeSet<_> = lineage.grants.iter().map(|(grant, _)| grant.tenant).collect();
     let tenants = tenants.iter().filter_map(|tenant| head.state.tenants.get(tenant));
     for node in tenants.flat_map(|tenant| tenant.nodes.values()) {
-        if let Some(through_user) = node.enrolment.as_ref().and_then(|e| tokens.get(&e.token))
+        if let Some(through_user) = node.token().and_then(|id| tokens.get(&id))
             && let Some(item) = found.access(Key::Node(node.tenant, node.id))
         {
             found.add("outlives", v1::Consequence { through_user: *through_user, ..item });

@@ -8,6 +8,7 @@
 //! The listener has checked the route's permission; `decide` checks it again against the head.
 
 pub mod api_key;
+pub mod apps;
 pub mod archive;
 pub mod backup;
 pub mod certificates;

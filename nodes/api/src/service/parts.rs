@@ -1,6 +1,7 @@
 //! The components of a controller, grouped by purpose.
 
 use crate::base::disk::DiskSpace;
+use crate::base::quota::AppLogins;
 use crate::base::quota::{FairQueue, Polls, Slots};
 use crate::base::rate_limits::Limits;
 use crate::cluster::backup_file::LastBackup;
@@ -74,6 +75,8 @@ pub struct Quotas {
     pub backups: Slots,
     /// Polling machines.
     pub polls: Polls,
+    /// Apps that wait for a confirmation in the web UI.
+    pub app_logins: AppLogins,
     /// Pending linearizable reads.
     pub waiters: Semaphore,
     /// Verifications of the log.

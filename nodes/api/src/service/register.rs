@@ -91,7 +91,7 @@ pub async fn register(
     registered
 }
 
-fn record_rejection(
+pub(super) fn record_rejection(
     app: &App,
     machine: v1::Refusal,
     token: Option<ParsedToken>,

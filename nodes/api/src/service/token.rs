@@ -5,6 +5,7 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid;
 use crate::base::urls::is_local;
 use crate::security::cluster_keys::purpose;
+use crate::service::apps;
 use crate::service::list::ListRequest;
 use crate::service::read_time::ReadTime;
 use crate::service::render::{Rendered, Source};
@@ -157,12 +158,17 @@ pub async fn create(
         .ok_or_else(token_unknown)?;
     let urls = head.state.node_urls();
     let secret = signer.sign(app, tenant_state, token);
+    let admits_apps = token.admits_apps() && tenant_state.app_cvlans.contains(&token.cvlan);
+    let app_command = admits_apps.then(|| {
+        format!("tailscale up --login-server {} --auth-key {secret}", apps::login_server(app))
+    });
     let install_line = command_for_install(app, &secret, &urls).await;
     let created =
         render_created(Source::of(&head), ReadTime::Present, &caller.actor(), tenant, id)?;
     Ok(created.written(app, &response).map(|body| v1::TokenCreateResponse {
         install_line,
         secret,
+        app_command,
         warnings: warnings(&urls),
         shown_once: false,
         ..body

@@ -16,6 +16,7 @@ use clap::Subcommand;
 use cvlan_core::name::plural;
 use cvlan_core::net::address::network_parse;
 use cvlan_core::net::scope::AddressScope;
+use cvlan_proto::v1::CvlanCreateRequest;
 use cvlan_proto::v1::CvlanUpdateRequest;
 use serde_json::{Value, json};
 
@@ -34,19 +35,25 @@ pub enum Verb {
         /// IPv6 range, or auto for a new private /64 (RFC 4193) [default: no IPv6]
         #[arg(long, value_name = "CIDR|auto")]
         ipv6: Option<String>,
+        /// Let the stock Tailscale apps join (preview); the default range then comes from 100.64.0.0/10
+        #[arg(long)]
+        apps: bool,
+        /// Accept an IPv4 range outside 100.64.0.0/10, which Tailscale apps do not fully support
+        #[arg(long, requires = "apps")]
+        any_range: bool,
     },
     /// List the CVLANs of a tenant
     List(Filter),
     /// Show the details of a CVLAN
     Get(Target),
-    /// Let users add their own nodes to a CVLAN, or require approval of new nodes
+    /// Let users add their own nodes to a CVLAN, require approval of new nodes, or accept Tailscale apps
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     #[command(after_help = "\
 Examples:
   cvlanctl cvlan update office --self-service on --approval users
   cvlanctl cvlan update servers --approval all
 
-Neither setting affects existing nodes. Nodes that await approval still need it.")]
+Self-service and approval do not affect existing nodes. Nodes that await approval still need it.")]
     Update {
         #[command(flatten)]
         target: Target,
@@ -56,6 +63,12 @@ Neither setting affects existing nodes. Nodes that await approval still need it.
         /// New nodes that need `cvlanctl node approve`: those of users, or also all that enrol with a token
         #[arg(long, value_name = "WHICH", group = "change", value_parser = ["off", "users", "all"])]
         approval: Option<String>,
+        /// Whether the stock Tailscale apps may join (preview); off cuts off those that have joined
+        #[arg(long, value_name = "on|off", group = "change", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+        apps: Option<bool>,
+        /// Accept an IPv4 range outside 100.64.0.0/10, which Tailscale apps do not fully support
+        #[arg(long, requires = "apps")]
+        any_range: bool,
     },
     /// Rename a CVLAN
     Rename {
@@ -94,6 +107,11 @@ pub const NOUN: Noun = Noun {
             value: |i, _| if i.get("selfService").is_some() { "on" } else { "" }.to_owned(),
         },
         Column { name: "approval", wide: true, value: |i, _| text(i, "approval") },
+        Column {
+            name: "apps",
+            wide: true,
+            value: |i, _| if i.get("apps").is_some() { "on" } else { "" }.to_owned(),
+        },
     ],
 };
 
@@ -240,10 +258,16 @@ impl Verb {
         let (mut client, none) = (Client::open(global)?, Names::default());
         let tenant_path = client.tenant_path(global).await?;
         match self {
-            Self::Create { name, ipv4, ipv6 } => {
+            Self::Create { name, ipv4, ipv6, apps, any_range } => {
                 let (ipv4, ipv6) = (ipv4.unwrap_or_default(), ipv6.unwrap_or_default());
                 [&ipv4, &ipv6].into_iter().for_each(|cidr| warn_if_public(cidr));
-                let body = json!({"name": name, "ipv4Cidr": ipv4, "ipv6Cidr": ipv6});
+                let body = json!(CvlanCreateRequest {
+                    name,
+                    ipv4_cidr: ipv4,
+                    ipv6_cidr: ipv6,
+                    apps: apps.then_some(true),
+                    any_range: any_range.then_some(true)
+                });
                 NOUN.row(
                     global,
                     &client.post(&format!("{tenant_path}/cvlans"), Some(body)).await?,
@@ -265,12 +289,18 @@ impl Verb {
                 &find(&mut client, &NOUN, &tenant_path, &target).await?,
                 &none,
             ),
-            Self::Update { target, self_service, approval } => {
+            Self::Update { target, self_service, approval, apps, any_range } => {
                 let id = text(
                     &find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?,
                     "id",
                 );
-                let request = CvlanUpdateRequest { name: None, self_service, approval };
+                let request = CvlanUpdateRequest {
+                    name: None,
+                    self_service,
+                    approval,
+                    apps,
+                    any_range: any_range.then_some(true),
+                };
                 let path = format!("{tenant_path}/cvlans/{}", segment(&id)?);
                 NOUN.print_details(global, &client.patch(&path, json!(request)).await?, &none)
             }

@@ -56,7 +56,7 @@ enum Term {
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeFilter(Vec<(bool, Term)>);
 
-const STATES: [&str; 9] = [
+const STATES: [&str; 10] = [
     "online",
     "faulty",
     "offline",
@@ -66,6 +66,7 @@ const STATES: [&str; 9] = [
     "expired",
     "pending_approval",
     "owner_disabled",
+    "apps_off",
 ];
 const PATHS: [&str; 3] = ["direct", "relayed", "gateway"];
 /// The fields that take values: name, allowed values (empty for any), and an example.

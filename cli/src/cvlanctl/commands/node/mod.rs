@@ -107,7 +107,7 @@ Examples:
         #[arg(long, value_name = "CVLAN", add = cvlans())]
         cvlan: Option<String>,
         /// Show only nodes with this status
-        #[arg(long, value_name = "STATUS", value_parser = ["active", "disabled", "owner_disabled", "pending_approval", "expired"])]
+        #[arg(long, value_name = "STATUS", value_parser = ["active", "disabled", "owner_disabled", "apps_off", "pending_approval", "expired"])]
         status: Option<String>,
         /// Show only the nodes of this user
         #[arg(long, value_name = "USER")]

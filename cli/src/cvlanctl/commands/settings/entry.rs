@@ -112,6 +112,8 @@ entry!(CvlanEntry => CvlanSettings {
     "ipv6" ipv6: String,
     "selfService" self_service: bool,
     "approval" approval: String,
+    "apps" apps: bool,
+    "anyRange" any_range: bool,
 });
 
 entry!(NodeEntry => NodeSettings {

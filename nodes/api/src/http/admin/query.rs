@@ -111,7 +111,10 @@ pub(super) const LIST_NODES: &[Parameter] = &[
     SEARCH,
     SORT,
     CVLAN,
-    text("status", "`active`, `disabled`, `owner_disabled`, `pending_approval` or `expired`."),
+    text(
+        "status",
+        "`active`, `disabled`, `owner_disabled`, `apps_off`, `pending_approval` or `expired`.",
+    ),
     text("owner", "Selects the nodes of a user, by name or id."),
     text("token", "Selects the nodes that a registration token admitted, by the token's id."),
 ];

@@ -69,7 +69,9 @@ pub async fn certificate_holder(app: &App, der: &[u8], grace_ms: u64) -> Result<
     if peer.not_before_ms < view.node.certs_valid_from_ms {
         return Err(invalid("was revoked"));
     }
-    if view.node.enrolment.is_none() && app.security.machine_cas.needs_registered_key(der) {
+    if view.node.is_app()
+        || !view.node.runs_agent() && app.security.machine_cas.needs_registered_key(der)
+    {
         return Err(invalid(OTHER_KEY));
     }
     Ok(view)

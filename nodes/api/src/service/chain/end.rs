@@ -157,7 +157,7 @@ impl Addresses<'_> {
             (Some(exit.id) != chosen, !open_exits.contains(&exit.id), fault.is_some())
         })?;
         let (from, via) = (&sender.name, &exit.name);
-        if sender.enrolment.is_none() && chosen != Some(exit.id) {
+        if !sender.has_client() && chosen != Some(exit.id) {
             let text = format!("{from} has no exit node that forwards to {name}");
             return Some(End::unreachable(match sender.reached {
                 Reached::AsGateway => broken(text, "use the site's own internet connection"),

@@ -176,10 +176,10 @@ fn check_node(state: &State, tenant: &TenantState, node: &Node) -> LinkStatus {
             format!("enable it: `cvlanctl node enable {name}`"),
         );
     }
-    if let Some((cause, remedy)) = node.status.explain(name) {
+    if let Some((cause, remedy)) = node.explain_status() {
         return broken(format!("{name} {cause}"), remedy);
     }
-    if node.enrolment.is_none() && node.reached != Reached::AsGateway {
+    if node.is_device() {
         let device = state.device_presence(tenant, node);
         return match (device.is_known, device.online) {
             (true, true) => ok(format!("{name} is connected to the gateway")),

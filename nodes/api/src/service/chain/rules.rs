@@ -35,8 +35,7 @@ impl Connection<'_> {
         let verdict = self.verdict();
         let path = self.path();
         let ignores = |node: &&Node| ignores_rules(self.state, &self.view.tenant, node.id);
-        let has_filter =
-            |node: &&Node| node.enrolment.is_some() || node.reached == Reached::AsGateway;
+        let has_filter = |node: &&Node| !node.is_device();
         if !verdict.is_broken() || path.iter().any(|node| has_filter(node) && !ignores(node)) {
             return (verdict, None);
         }

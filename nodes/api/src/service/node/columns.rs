@@ -34,6 +34,8 @@ struct Columns {
     has_ipv6: bool,
     has_owners: bool,
     ephemeral: String,
+    app: String,
+    logged_out: String,
     ipv4: DeltaEncoder,
     revision: DeltaEncoder,
     cvlan_ids: DictionaryColumn,
@@ -88,6 +90,8 @@ impl Columns {
         response.through_gateway.push(flag(node.reached == Reached::ThroughGateway));
         response.gateway.push(flag(node.reached == Reached::AsGateway));
         self.ephemeral.push(flag(node.is_ephemeral()));
+        self.app.push(flag(node.is_app()));
+        self.logged_out.push(flag(node.is_logged_out()));
         let faults = tenant.visible_faults(node.id);
         let health =
             (online && self.time.is_present()).then(|| app.streams.health(node.id)).flatten();
@@ -116,7 +120,7 @@ impl Columns {
         }
 
         let [hostname, os, agent_version] = node.about();
-        let token_id = node.enrolment.as_ref().map(|e| e.token.text()).unwrap_or_default();
+        let token_id = node.token().map(|id| id.text()).unwrap_or_default();
         self.cvlan_ids.add(&node.cvlan.text());
         self.tags.add(&node.tags.join(" "));
         self.endpoints.add(&node.endpoints.join(" "));
@@ -171,6 +175,8 @@ impl Columns {
             states: self.states.finish(),
             attentions: self.attentions.finish(),
             ephemeral: Some(self.ephemeral).filter(|flags| flags.contains('1')),
+            app: Some(self.app).filter(|flags| flags.contains('1')),
+            logged_out: Some(self.logged_out).filter(|flags| flags.contains('1')),
             ..response
         }
     }

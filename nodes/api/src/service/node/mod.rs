@@ -61,6 +61,8 @@ pub async fn list(
         let reached = node.map(|node| node.reached);
         item.through_gateway = reached == Some(Reached::ThroughGateway);
         item.gateway = reached == Some(Reached::AsGateway);
+        item.app = node.is_some_and(|it| it.is_app()).then_some(true);
+        item.logged_out = node.is_some_and(|it| it.is_logged_out()).then_some(true);
         item.exit_id = node.and_then(|n| n.details.exit()).map(|id| id.text()).unwrap_or_default();
         let upgrade = node.and_then(|node| node.details.upgrade());
         item.upgrade_to = upgrade.map(|wanted| wanted.version.to_string()).unwrap_or_default();
@@ -79,7 +81,7 @@ fn add_live_state(app: &App, state: &State, time: ReadTime, node: &mut v1::Node)
         if time.is_present() { app.streams.session(id).is_some() } else { node.online };
     let last_seen_ms = is_connected.then(|| time.clock_ms()).or(last.map(|p| p.since_ms));
     node.last_seen_at = last_seen_ms.map(timestamp);
-    node.presence_known = !node.token_id.is_empty() || node.gateway;
+    node.presence_known = !node.token_id.is_empty() || node.gateway || node.app();
     node.health = time.is_present().then(|| app.streams.health(id)).flatten();
     let tenant = state.node_tenant(id).and_then(|tenant| state.tenants.get(&tenant));
     let device = tenant.filter(|_| !node.presence_known).and_then(|tenant| tenant.nodes.get(&id));

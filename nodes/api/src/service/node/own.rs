@@ -3,6 +3,8 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{uuid, uuid_sorted};
+use crate::base::rate_limits::address_key;
+use crate::service::apps::Ticket;
 use crate::service::read_time::ReadTime;
 use crate::service::token::TokenSigner;
 use crate::service::{App, Caller, Output, node};
@@ -10,10 +12,11 @@ use cvlan_core::auth::access::Permission;
 use cvlan_core::auth::login_expiry::login_expiry_ms;
 use cvlan_core::device::file::{FileOptions, FileSource};
 use cvlan_core::id::{NodeId, TokenId, UserId};
+use cvlan_core::node::app_login::{AppLogin, Credential};
 use cvlan_core::node::own::{OwnAction, OwnCommand, Owner, not_a_tenant_user, own_node_unknown};
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{Node, NodeCommand, wg_key_parse};
-use cvlan_core::rules::{LEVEL_8, timestamp};
+use cvlan_core::rules::{LEVEL_8, LEVEL_9, timestamp};
 use cvlan_core::state::{Approval, TenantState};
 use cvlan_core::token::token_unknown;
 use cvlan_core::{Command, Rules, State};
@@ -50,6 +53,7 @@ impl<'s> SelfService<'s> {
             id: cvlan.id.text(),
             name: cvlan.name.to_string(),
             needs_approval: cvlan.approval != Approval::Off,
+            accepts_apps: cvlan.apps.then_some(true),
             accepts_devices: self.tenant.gateways.contains_key(&cvlan.id),
         });
         let (tags, any_tag) = (self.owner.granted_tags(), self.owner.may_use_any_tag());
@@ -104,6 +108,8 @@ impl<'s> SelfService<'s> {
             last_seen_at: full.last_seen_at,
             key_expires_at: full.key_expires_at,
             created_at: full.created_at,
+            app: full.app,
+            logged_out: full.logged_out,
         }
     }
 
@@ -201,6 +207,54 @@ impl<'s> SelfService<'s> {
         let (token, key) = (TokenId(uuid()), TokenSigner::of(self.app, self.tenant)?.key);
         let command = self.command(OwnAction::Join { token, key, request, key_expires_ms })?;
         self.respond(&self.app.write(caller, command).await?, |after| after.token(token))
+    }
+
+    /// Describes the app that waits for a confirmation.
+    pub fn app_login(
+        &self,
+        caller: &Caller,
+        ticket: &str,
+    ) -> Result<Output<v1::OwnAppLogin>, Problem> {
+        let ticket = Ticket::of_url(self.app, ticket)?;
+        let nodes = || self.owner.apps_of_machine(ticket.machine_key);
+        let confirmed = nodes().find(|it| it.wg_key == ticket.node_key);
+        let login = v1::OwnAppLogin {
+            nodes: nodes().map(|it| self.to_proto(it)).collect(),
+            confirmed: confirmed.map(|it| self.to_proto(it)),
+            hostname: ticket.machine.hostname,
+            os: ticket.machine.os,
+            version: ticket.machine.agent_version,
+            source: ticket.source.to_string(),
+            other_source: address_key(ticket.source) != address_key(caller.source),
+        };
+        Ok(Output::read(self.head, login))
+    }
+
+    /// Connects the app of a ticket as a node of the user.
+    pub async fn confirm_app_login(
+        &self,
+        caller: &Caller,
+        ticket: &str,
+        request: v1::OwnAppLoginRequest,
+    ) -> Result<Output<v1::OwnNode>, Problem> {
+        self.app.require_level(LEVEL_9)?;
+        let Ticket { machine_key, node_key, machine, .. } = Ticket::of_url(self.app, ticket)?;
+        self.app.quotas.rate.self_service.check_user(self.user, &self.app.metrics)?;
+
+        let key_expires_ms = key_expiry_ms(caller, request.utc_offset);
+        let login = AppLogin {
+            id: NodeId(uuid_sorted(now_ms())),
+            tenant: self.tenant.record.id,
+            machine_key,
+            node_key,
+            machine,
+            credential: Credential::User { id: self.user, request, key_expires_ms },
+        };
+        let response =
+            self.app.write(caller, Command::Node(NodeCommand::AppLogin(Box::new(login)))).await?;
+
+        let id = self.app.log.head().state.app_by_keys(&machine_key, &node_key).map(|it| it.id);
+        self.respond_with_node(&response, id.ok_or_else(own_node_unknown)?)
     }
 
     pub async fn add_device(

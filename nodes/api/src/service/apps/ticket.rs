@@ -1,0 +1,119 @@
+//! The login that an app has started. Its URL carries it sealed, so no controller stores it and any voter can confirm it.
+
+use crate::base::clock::now_ms;
+use crate::base::problem::Problem;
+use crate::base::random::bytes;
+use crate::security::cluster_keys::purpose;
+use crate::service::App;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cvlan_core::crypto::seal::ClusterKey;
+use cvlan_core::id::WgKey;
+use cvlan_core::name::name_check;
+use cvlan_core::node::MachineInfo;
+use cvlan_core::state::app::MachineKey;
+use cvlan_proto::v1;
+use prost::Message as _;
+use std::net::IpAddr;
+
+pub(super) const TICKET_LIFETIME_MS: u64 = 10 * 60_000;
+const NONCE_BYTES: usize = 24;
+const PARAMETER: &str = "ticket=";
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Ticket {
+    pub machine_key: MachineKey,
+    pub node_key: WgKey,
+    pub machine: MachineInfo,
+    pub source: IpAddr,
+    pub expires_ms: u64,
+}
+
+/// The URL that users give to an app. It is that of the web UI, whose certificate their systems trust.
+pub fn login_server(app: &App) -> &str {
+    app.site.api_urls.first().map_or("", |url| url.trim_end_matches('/'))
+}
+
+impl Ticket {
+    /// Opens a login URL, or the ticket in it.
+    pub fn of_url(app: &App, url: &str) -> Result<Self, Problem> {
+        let text = url.rsplit(PARAMETER).next().unwrap_or_default();
+        let detail =
+            "this login link is incomplete or older than 10 minutes; log in again in the app";
+        Self::open(&app.security.cluster_keys.require()?.cluster, text, now_ms())
+            .ok_or_else(|| Problem::not_found("app_login_not_found", detail))
+    }
+
+    /// `path_hint` is /TENANT or /TENANT/CVLAN. It is not looked up, so the URL reveals no name.
+    pub(super) fn url(&self, app: &App, path_hint: &str) -> Result<String, Problem> {
+        let names =
+            path_hint.trim_matches('/').split('/').take_while(|it| name_check("name", it).is_ok());
+        let hints: Vec<_> = ["tenant", "cvlan"]
+            .iter()
+            .zip(names)
+            .map(|(key, name)| format!("{key}={name}&"))
+            .collect();
+        let text = self.seal(&app.security.cluster_keys.require()?.cluster)?;
+        Ok(format!("{}/#/app?{}{PARAMETER}{text}", login_server(app), hints.concat()))
+    }
+
+    fn seal(&self, key: &ClusterKey) -> Result<String, Problem> {
+        let MachineInfo { hostname, os, agent_version, .. } = self.machine.clone();
+        let ticket = v1::AppTicket {
+            machine_key: self.machine_key.to_vec(),
+            node_key: self.node_key.to_vec(),
+            about: Some(v1::NodeAbout { hostname, os, agent_version }),
+            source: self.source.to_string(),
+            expires_ms: self.expires_ms,
+        };
+        let sealed = key
+            .seal(purpose::APP_TICKET, bytes(), &ticket.encode_to_vec())
+            .map_err(Problem::internal)?;
+        Ok(URL_SAFE_NO_PAD.encode([sealed.nonce, sealed.ciphertext].concat()))
+    }
+
+    fn open(key: &ClusterKey, text: &str, now_ms: u64) -> Option<Self> {
+        let decoded = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (nonce, ciphertext) = decoded.split_at_checked(NONCE_BYTES)?;
+        let sealed = v1::Sealed {
+            key_id: key.id.clone(),
+            nonce: nonce.to_vec(),
+            ciphertext: ciphertext.to_vec(),
+        };
+        let ticket =
+            v1::AppTicket::decode(key.open(purpose::APP_TICKET, &sealed).ok()?.as_slice()).ok()?;
+
+        let v1::NodeAbout { hostname, os, agent_version } = ticket.about?;
+        Some(Self {
+            machine_key: ticket.machine_key.try_into().ok()?,
+            node_key: ticket.node_key.try_into().ok()?,
+            machine: MachineInfo { hostname, os, agent_version, endpoints: Vec::new() },
+            source: ticket.source.parse().ok()?,
+            expires_ms: Some(ticket.expires_ms).filter(|ms| now_ms < *ms)?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_opens_only_whole_in_time_and_under_its_key() {
+        let key = ClusterKey::new("k1", [1; 32]);
+        let machine = MachineInfo { hostname: "laptop".into(), ..MachineInfo::default() };
+        let ticket = Ticket {
+            machine_key: [2; 32],
+            node_key: [3; 32],
+            machine,
+            source: [192, 0, 2, 1].into(),
+            expires_ms: 1_000,
+        };
+        let text = ticket.seal(&key).unwrap();
+
+        assert_eq!(Ticket::open(&key, &text, 999), Some(ticket));
+        assert_eq!(Ticket::open(&key, &text, 1_000), None);
+        assert_eq!(Ticket::open(&ClusterKey::new("k1", [2; 32]), &text, 0), None);
+        assert!((0..text.len()).all(|end| Ticket::open(&key, &text[..end], 0).is_none()));
+    }
+}
