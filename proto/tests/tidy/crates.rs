@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates that each crate may import, besides proto and version.
-const MAY_IMPORT: [(&str, &[&str]); 23] = [
+const MAY_IMPORT: [(&str, &[&str]); 24] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
@@ -16,10 +16,18 @@ const MAY_IMPORT: [(&str, &[&str]); 23] = [
     ("cvlan-projections", &["cvlan-core"]),
     (
         "cvlan-api",
-        &["cvlan-core", "cvlan-views", "cvlan-raft", "cvlan-projections", "cvlan-notify"],
+        &[
+            "cvlan-core",
+            "cvlan-views",
+            "cvlan-raft",
+            "cvlan-projections",
+            "cvlan-notify",
+            "cvlan-relay",
+        ],
     ),
     ("cvlan-notify", &[]),
     ("cvlan-link", &["cvlan-base", "cvlan-notify", "cvlan-system"]),
+    ("cvlan-relay", &["cvlan-base"]),
     ("cvlan-system", &["cvlan-base"]),
     ("cvlan-tunnel", &["cvlan-base", "cvlan-system"]),
     ("cvlan-dataplane", &["cvlan-base", "cvlan-link", "cvlan-system", "cvlan-tunnel"]),
@@ -77,6 +85,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 7] = [
             "cvlan-dns",
             "cvlan-client",
             "cvlan-cli",
+            "cvlan-relay",
             "cvlan-testkit",
             "cvlan-vrouter",
             "cvlan-vpp-plan",

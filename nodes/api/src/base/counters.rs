@@ -5,6 +5,7 @@ use cvlan_raft::status::Histogram;
 use cvlan_raft::{CommandResponse, WriteError};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Classes of HTTP status codes.
@@ -120,12 +121,7 @@ pub struct Metrics {
     pub connections_over_limit: AtomicU64,
     /// Requests rejected by a rate limit.
     pub rate_limited: AtomicU64,
-    /// Machines that are connected to this member's relay.
-    pub relay_clients: AtomicU64,
-    /// Bytes of packets relayed.
-    pub relay_bytes: AtomicU64,
-    /// Packets dropped because their receiver was too slow.
-    pub relay_dropped: AtomicU64,
+    pub relay: Arc<cvlan_relay::Counters>,
     /// Unconfirmed changes that this member rolled back as the leader.
     pub changes_expired: AtomicU64,
     /// Rejected registrations, by error code.

@@ -128,7 +128,7 @@ impl Snapshot {
             ("cvlan_disk_stalled", one(raft.disk_stalled)),
             ("cvlan_backup_failing", one(self.backup_fails)),
             ("cvlan_history_export_failing", one(self.history_export_fails)),
-            ("cvlan_relay_clients", self.metrics.relay_clients.load(Relaxed)),
+            ("cvlan_relay_clients", self.metrics.relay.clients.load(Relaxed)),
             ("cvlan_uptime_seconds", self.uptime_s),
         ]
     }
@@ -199,8 +199,8 @@ fn totals(out: &mut String, metrics: &Metrics, raft: &Status) {
         ("cvlan_connections_refused_total", one(metrics.connections_over_limit.load(Relaxed))),
         ("cvlan_rate_limited_total", one(metrics.rate_limited.load(Relaxed))),
         ("cvlan_changes_rolled_back_total", one(metrics.changes_expired.load(Relaxed))),
-        ("cvlan_relay_bytes_total", one(metrics.relay_bytes.load(Relaxed))),
-        ("cvlan_relay_dropped_total", one(metrics.relay_dropped.load(Relaxed))),
+        ("cvlan_relay_bytes_total", one(metrics.relay.bytes.load(Relaxed))),
+        ("cvlan_relay_dropped_total", one(metrics.relay.dropped.load(Relaxed))),
     ] {
         counters(out, name, values);
     }

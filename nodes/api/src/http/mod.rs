@@ -25,6 +25,7 @@ pub mod metrics;
 pub mod negotiation;
 pub mod peer;
 pub mod proxied;
+pub mod relay;
 pub mod server;
 pub mod streamed;
 

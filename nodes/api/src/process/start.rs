@@ -30,12 +30,11 @@ use crate::http::admin::events::{AUDITS_SHARE, FOLLOWERS_MAX, FOLLOWERS_SHARE};
 use crate::http::admin::export::{BACKUPS_MAX, EXPORTS_MAX, EXPORTS_SHARE};
 use crate::http::admin::routes::ROUTES;
 use crate::http::admin::{RESPONSES_MAX, RESPONSES_SHARE};
-use crate::http::agent::relay::{self, Relay};
 use crate::http::agent::stream::WRITE_TIMEOUT;
-use crate::http::agent::stun;
 use crate::http::peer::PeerServer;
 use crate::http::peer::certificates::server_certificate;
 use crate::http::peer::voter_server::Routers;
+use crate::http::relay;
 use crate::http::server::{Listener, serve};
 use crate::process::jobs::{self, Certificates};
 use crate::security::acme::{WebCertificate, no_certificate};
@@ -54,6 +53,7 @@ use cvlan_core::member::MemberCommand;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, Meta, version};
 use cvlan_raft::{Disk, LogStore, Role};
+use cvlan_relay::{Relay, stun};
 use futures_util::future::join_all;
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCert;
@@ -432,7 +432,7 @@ fn serve_all(
     let agent_tls = tls(app, certificate.clone(), true)?;
     let admin_router = http::admin::router(app.clone(), options.hsts_max_age)
         .map_err(|e| StartError::Setup(e.to_string()))?;
-    let relay = options.relay.then(|| Relay::new(app.metrics.clone(), app.streams.clone()));
+    let relay = options.relay.then(|| Relay::new(app.clone(), app.metrics.relay.clone()));
     let agent_router = http::agent::router(app.clone(), relay.clone());
     let listen = |port: Port, tls, connections_max, write_timeout, address_share| {
         let (trusted_proxies, metrics) = (options.trusted_proxies.clone(), app.metrics.clone());
@@ -465,15 +465,16 @@ fn serve_all(
         app: app.clone(),
         page: app.security.web_cert.clone(),
     }));
+    let derp = relay::derp::router(app.clone(), relay.clone());
     let draining = || app.lifecycle.draining.subscribe();
     let mut serving = vec![
-        tokio::spawn(serve(admin, admin_router, draining())),
-        tokio::spawn(serve(agent, agent_router, draining())),
+        tokio::spawn(serve(admin, admin_router.merge(derp.clone()), draining())),
+        tokio::spawn(serve(agent, agent_router.merge(derp), draining())),
         tokio::spawn(serve(metrics, http::metrics::router(app.clone()), draining())),
     ];
     if let Some(relay) = relay {
         serving.push(tokio::spawn(relay::run_maintenance(app.clone(), relay)));
-        serving.push(tokio::spawn(stun::serve(app.clone(), agent_at)));
+        serving.push(tokio::spawn(stun::serve(agent_at, draining())));
     }
     Ok(serving)
 }

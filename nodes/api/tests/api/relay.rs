@@ -4,7 +4,7 @@ use crate::common::{Controller, Machine, Sync, options, random, tls_connect};
 use bytes::{Bytes, BytesMut};
 use cvlan_core::id::NodeId;
 use cvlan_core::net::relay::{Frame, IDLE_TIMEOUT_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof};
-use cvlan_core::net::stun;
+use cvlan_core::net::{disco, stun};
 use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use serde_json::json;
 use std::sync::atomic::Ordering::Relaxed;
@@ -98,6 +98,11 @@ async fn packets_are_relayed_only_within_one_network() {
     at_a.send(Frame::Send { to: key(&b), packet: packet.clone() }).await;
     assert_eq!(at_b.next().await, Some(Frame::Recv { from: key(&a), packet: packet.clone() }));
 
+    // An agent that has not asked for disco messages gets none.
+    at_a.send(Frame::Send { to: key(&b), packet: disco::MAGIC.into() }).await;
+    at_a.send(Frame::Send { to: key(&b), packet: Bytes::new() }).await;
+    assert_eq!(at_b.next().await, Some(Frame::Recv { from: key(&a), packet: Bytes::new() }));
+
     // A newer connection replaces the previous one.
     let mut newer = RelayClient::connect_as(&controller, &node_b, &b).await;
     assert_eq!(at_b.next().await, None);
@@ -106,18 +111,21 @@ async fn packets_are_relayed_only_within_one_network() {
 
     let metrics = controller.running.app().metrics.clone();
     // The relay closes the replaced connection before it stops counting it.
-    until_true("two clients are counted", || metrics.relay_clients.load(Relaxed) == 2).await;
-    let bytes = || metrics.relay_bytes.load(Relaxed);
-    until_true("both packets are counted", || bytes() == 2 * PACKET_MAX as u64).await;
+    until_true("two clients are counted", || metrics.relay.clients.load(Relaxed) == 2).await;
+    let bytes = || metrics.relay.bytes.load(Relaxed);
+    until_true("the packets are counted", || {
+        bytes() == (2 * PACKET_MAX + disco::MAGIC.len()) as u64
+    })
+    .await;
 
     // A client that does not read loses packets and does not block the others.
     for _ in 0..4_000 {
         at_a.send(Frame::Send { to: key(&b), packet: packet.clone() }).await;
-        if metrics.relay_dropped.load(Relaxed) > 0 {
+        if metrics.relay.dropped.load(Relaxed) > 0 {
             break;
         }
     }
-    until_true("a packet is dropped", || metrics.relay_dropped.load(Relaxed) > 0).await;
+    until_true("a packet is dropped", || metrics.relay.dropped.load(Relaxed) > 0).await;
 
     // A deleted or disabled node is disconnected immediately and cannot reconnect.
     admin.delete("/tenants/acme/nodes/a").await.expect(204);
@@ -140,7 +148,24 @@ async fn packets_are_relayed_only_within_one_network() {
     assert_eq!(at_c.next().await, None);
     assert!(!RelayClient::connect(&controller).await.unwrap().prove(&node_c, &c.wg).await);
     admin.patch("/tenants/acme/nodes/b", json!({"status": "disabled"})).await.expect(200);
-    until_true("both are out", || metrics.relay_clients.load(Relaxed) == 0).await;
+    until_true("both are out", || metrics.relay.clients.load(Relaxed) == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn derp_is_served_only_while_a_cvlan_accepts_apps() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let upgrade = async || {
+        Sync::upgrade_to(tls_connect(&controller, None).await?, "/derp", "DERP").await.map(drop)
+    };
+    assert!(upgrade().await.unwrap_err().starts_with("HTTP/1.1 404"));
+
+    admin.post("/tenants/acme/cvlans", json!({"name": "phones", "apps": true})).await.expect(201);
+    upgrade().await.unwrap();
+
+    admin.patch("/tenants/acme/cvlans/phones", json!({"apps": false})).await.expect(200);
+    assert!(upgrade().await.unwrap_err().starts_with("HTTP/1.1 404"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,11 +19,9 @@
 
 mod about;
 pub mod poll;
-pub mod relay;
-pub mod relay_links;
+mod relay;
 mod removal;
 pub mod stream;
-pub mod stun;
 mod vrouter;
 
 use crate::base::clock::now_ms;
@@ -49,8 +47,8 @@ use cvlan_core::released_text::UNKNOWN_PATH;
 use cvlan_core::sync::ONLINE_MAX;
 use cvlan_core::sync::network_map::GATEWAYS;
 use cvlan_proto::v1;
+use cvlan_relay::Relay;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use relay::Relay;
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Instant;

@@ -109,7 +109,7 @@ pub async fn upgrade(
 }
 
 /// Fails with 426 if the request does not ask for an upgrade to `protocol`.
-pub(super) fn require_upgrade(headers: &HeaderMap, protocol: &'static str) -> Result<(), Problem> {
+pub fn require_upgrade(headers: &HeaderMap, protocol: &'static str) -> Result<(), Problem> {
     let requested = headers.get(header::UPGRADE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     if requested.eq_ignore_ascii_case(protocol) {
         return Ok(());
@@ -121,7 +121,7 @@ pub(super) fn require_upgrade(headers: &HeaderMap, protocol: &'static str) -> Re
 }
 
 /// Returns the 101 response that switches the connection to `protocol`.
-pub(super) fn switching_protocols(protocol: &'static str) -> Response {
+pub fn switching_protocols(protocol: &'static str) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();

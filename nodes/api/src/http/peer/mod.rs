@@ -23,13 +23,13 @@ use crate::base::rate_limits::address_key;
 use crate::cluster::runtime::PeerContext;
 use crate::cluster::transport::{Accepted, reject_removed, welcome};
 use crate::cluster::{join, rebuild};
-use crate::http::agent::relay_links;
 use crate::http::proxied::TrustedProxies;
 use crate::security::ca::MemberPeer;
 use cvlan_core::id::{CommandId, MemberId};
 use cvlan_core::member::MemberCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, State};
 use cvlan_raft::Head;
+use cvlan_relay::mesh;
 use parking_lot::Mutex;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -217,7 +217,7 @@ async fn dispatch(
             };
             let listen = async {
                 match relay {
-                    Some(relay) => relay_links::run_incoming(&relay, peer.member, stream).await,
+                    Some(relay) => mesh::run_incoming(&relay, peer.member, stream).await,
                     None => tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop),
                 }
             };

@@ -23,7 +23,6 @@ use crate::base::urls::host_of;
 use crate::cluster::join::{REQUEST_TIMEOUT, read_message, write_message};
 use crate::cluster::runtime::PeerContext;
 use crate::cluster::voter_client::{RESPONSE_BYTES_MAX, RESPONSE_TIMEOUT};
-use crate::http::agent::relay::Relay;
 use crate::http::body::BODY_LARGE_MAX;
 use crate::http::peer::{Membership, membership_of};
 use crate::http::server::Client;
@@ -45,6 +44,7 @@ use cvlan_proto::v1::{
 };
 use cvlan_raft::Head;
 use cvlan_raft::liveness;
+use cvlan_relay::Relay;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;

@@ -1,9 +1,7 @@
 //! A stateless STUN server that reports to machines their public address. It uses the same port
 //! number as the agent listener, over UDP.
 
-use crate::http::drained;
-use crate::service::App;
-use cvlan_core::net::stun::{encode_response, parse_request};
+use cvlan_base::net::stun::{encode_response, parse_request};
 use nix::cmsg_space;
 use nix::libc::{in_pktinfo, in6_pktinfo};
 use nix::sys::socket::sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo};
@@ -13,16 +11,16 @@ use nix::sys::socket::{
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
+use tokio::sync::watch;
 
 /// Maximum request size.
 const REQUEST_MAX: usize = 512;
 
 /// Serves until this member stops. If the port is in use, machines behind NAT fall back to the
 /// relay.
-pub async fn serve(app: Arc<App>, at: SocketAddr) {
+pub async fn serve(at: SocketAddr, mut draining: watch::Receiver<bool>) {
     let server = match Server::bind(at).await {
         Ok(server) => server,
         Err(error) => {
@@ -34,12 +32,12 @@ pub async fn serve(app: Arc<App>, at: SocketAddr) {
             return;
         }
     };
-    let mut draining = app.lifecycle.draining.subscribe();
+
     loop {
         tokio::select! {
             // An error only reports that an earlier response was not delivered.
             _ = server.serve_one() => {}
-            () = drained(&mut draining) => return,
+            _ = draining.wait_for(|is_draining| *is_draining) => return,
         }
     }
 }
@@ -120,7 +118,7 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_core::net::stun::{parse_response, request};
+    use cvlan_base::net::stun::{parse_response, request};
     use cvlan_testkit::TEST_TIMEOUT;
 
     #[tokio::test]

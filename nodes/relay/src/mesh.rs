@@ -1,0 +1,148 @@
+//! Relays packets between machines connected to different controllers. A firewall, or having only
+//! IPv4, may keep a machine from the controller that its peers use.
+//!
+//! ```text
+//!  a ─► relay of this member ─► Forward ─► relay of another member ─► b
+//!              ▲ PeerPresent, PeerGone        │
+//!              └──────────────────────────────┘
+//! ```
+//! Each relay has one connection to every other. On it, it announces its own clients and forwards
+//! packets for the other's. Knowledge of a member's clients is discarded when its connection
+//! closes.
+
+use crate::links::{ANNOUNCEMENTS_MAX, Links, Source};
+use crate::mailbox::Queue;
+use crate::router::Relay;
+use bytes::BytesMut;
+use cvlan_base::net::relay::MeshFrame;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// A member whose write blocks for this long is disconnected.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_BYTES: usize = 64 << 10;
+
+/// Removes a member's queue when the connection to it closes.
+struct Outgoing<'a> {
+    links: &'a Links,
+    member: u64,
+    queue: Arc<Queue>,
+}
+
+impl Drop for Outgoing<'_> {
+    fn drop(&mut self) {
+        let mut queues = self.links.queues.write();
+        queues.remove(&self.member);
+    }
+}
+
+/// Announces this relay's clients to another member's relay, and forwards packets to it.
+pub async fn run_outgoing(
+    relay: &Relay,
+    member: u64,
+    io: impl AsyncRead + AsyncWrite,
+) -> io::Result<()> {
+    let queue = Arc::<Queue>::default();
+    let queues = || relay.links.queues.write();
+    queues().insert(member, queue.clone());
+    let outgoing = Outgoing { links: &relay.links, member, queue };
+    // From here on, announcements go into the queue, so no client is missed.
+    let mut out = BytesMut::new();
+    for (cvlan, key) in relay.client_addresses() {
+        MeshFrame::PeerPresent { cvlan, key, new: false }.encode(&mut out);
+    }
+    for address in
+        relay.missed_addresses().iter().filter(|address| relay.links.has(address, member))
+    {
+        relay.announce(address.0, address.1);
+    }
+    let (mut reader, mut writer) = tokio::io::split(io);
+    let write = async {
+        loop {
+            while !out.is_empty() {
+                timeout(WRITE_TIMEOUT, writer.write_buf(&mut out)).await??;
+            }
+            timeout(WRITE_TIMEOUT, writer.flush()).await??;
+            outgoing.queue.filled.notified().await;
+            out = outgoing.queue.take_bytes();
+            if out.len() > ANNOUNCEMENTS_MAX {
+                return Err(io::Error::other(
+                    "the member reads too slowly, and announcements were lost",
+                ));
+            }
+        }
+    };
+    tokio::select! {
+        result = write => result,
+        // The other side sends nothing on this connection.
+        result = reader.read_u8() => result.map(drop),
+    }
+}
+
+/// Removes a member's clients when its connection closes.
+struct Incoming<'a> {
+    links: &'a Links,
+    from: Source,
+}
+
+impl Drop for Incoming<'_> {
+    fn drop(&mut self) {
+        let mut remote_clients = self.links.remote_clients.write();
+        remote_clients.retain(|_, from| *from != self.from);
+    }
+}
+
+/// Processes the frames from another member's relay.
+pub async fn run_incoming(
+    relay: &Relay,
+    member: u64,
+    mut io: impl AsyncRead + Unpin,
+) -> io::Result<()> {
+    let from = Source { member, connection: relay.links.connections.fetch_add(1, Relaxed) };
+    let _incoming = Incoming { links: &relay.links, from };
+    let mut buffer = BytesMut::new();
+    loop {
+        while let Some(frame) = MeshFrame::decode(&mut buffer).map_err(io::Error::other)? {
+            handle_frame(relay, from, frame);
+        }
+        buffer.reserve(READ_BYTES);
+        if io.read_buf(&mut buffer).await? == 0 {
+            return Ok(());
+        }
+    }
+}
+
+fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
+    let remote_clients = || relay.links.remote_clients.write();
+    match frame {
+        MeshFrame::PeerPresent { cvlan, key, new: true } => {
+            remote_clients().insert((cvlan, key), from);
+            // Any connection of the same machine to this relay is older, and may be dead.
+            if let Some(mailbox) = relay.find(cvlan, key) {
+                mailbox.disconnect.notify_one();
+            }
+            relay.announce(cvlan, key);
+        }
+        MeshFrame::PeerPresent { cvlan, key, new: false } => {
+            remote_clients().entry((cvlan, key)).or_insert(from);
+            relay.announce(cvlan, key);
+        }
+        MeshFrame::PeerGone { cvlan, key } => {
+            let mut remote_clients = remote_clients();
+            // It may be connected to a third member by now.
+            if remote_clients.get(&(cvlan, key)) == Some(&from) {
+                remote_clients.remove(&(cvlan, key));
+            }
+        }
+        MeshFrame::Forward { cvlan, from, to, packet } => {
+            if let Some(is_queued) = relay.deliver((cvlan, to), from, &packet) {
+                relay.count_packet(is_queued, &packet);
+            }
+        }
+        MeshFrame::ConnectionLost(node) => relay.controller.record_connection_loss(node),
+    }
+}

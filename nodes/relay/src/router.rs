@@ -1,0 +1,240 @@
+//! The connected clients, and the forwarding of packets between them.
+
+use crate::framing::{Framing, RelayMessage};
+use crate::links::{Links, RelayAddress};
+use crate::mailbox::{Mailbox, Queue};
+use bytes::Bytes;
+use cvlan_base::id::{CvlanId, NodeId};
+use cvlan_base::net::relay::{Key, MeshFrame};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tokio::sync::Notify;
+
+/// Maximum number of absent receivers whose arrival one client is notified of.
+const MISSED_MAX: usize = 256;
+
+type Missed = HashMap<RelayAddress, Vec<Key>>;
+
+/// The node behind a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub node: NodeId,
+    pub cvlan: CvlanId,
+    pub key: Key,
+}
+
+/// What the relay needs from the controller that runs it.
+pub trait Controller: Send + Sync {
+    /// Returns the node that has this WireGuard key, if it may use the relay now.
+    fn authorize(&self, key: &Key) -> Option<Identity>;
+
+    /// The node has connected to this relay.
+    fn record_connection(&self, node: NodeId);
+
+    /// The node's connection to a relay of the cluster broke, and the node may not have noticed.
+    fn record_connection_loss(&self, node: NodeId);
+}
+
+#[derive(Debug, Default)]
+pub struct Counters {
+    /// Clients that are connected to this relay.
+    pub clients: AtomicU64,
+    /// Bytes of packets relayed.
+    pub bytes: AtomicU64,
+    /// Packets dropped because their receiver was too slow.
+    pub dropped: AtomicU64,
+}
+
+/// The relay and its connected clients.
+pub struct Relay {
+    clients: RwLock<HashMap<RelayAddress, Arc<Mailbox>>>,
+    /// Links to the relays of the other cluster members.
+    pub(crate) links: Links,
+    /// The senders of packets to each absent client. A client is in at most [`MISSED_MAX`] of these
+    /// lists.
+    missed: Mutex<Missed>,
+    counters: Arc<Counters>,
+    pub(crate) controller: Arc<dyn Controller>,
+}
+
+/// Registers a client while it is connected.
+pub(crate) struct ClientGuard {
+    relay: Arc<Relay>,
+    cvlan: CvlanId,
+    key: Key,
+    pub mailbox: Arc<Mailbox>,
+    /// The absent receivers that it has sent to, oldest first.
+    missed: Mutex<Vec<Key>>,
+}
+
+impl ClientGuard {
+    /// Cancels this client's notification about the arrival of `to`.
+    fn remove_miss(&self, missed: &mut Missed, to: Key) {
+        if let Some(senders) = missed.get_mut(&(self.cvlan, to)) {
+            senders.retain(|sender| *sender != self.key);
+            if senders.is_empty() {
+                missed.remove(&(self.cvlan, to));
+            }
+        }
+    }
+}
+
+impl Drop for ClientGuard {
+    fn drop(&mut self) {
+        self.relay.counters.clients.fetch_sub(1, Relaxed);
+        let own = std::mem::take(self.missed.get_mut());
+        let mut missed = self.relay.missed();
+        own.into_iter().for_each(|to| self.remove_miss(&mut missed, to));
+        drop(missed);
+        let mut clients = self.relay.clients.write();
+        let address = (self.cvlan, self.key);
+        // A newer connection of the same machine may have replaced this one.
+        if clients.get(&address).is_some_and(|mailbox| Arc::ptr_eq(mailbox, &self.mailbox)) {
+            clients.remove(&address);
+            // Under the lock, so that the other members receive arrivals and departures in order.
+            self.relay.links.broadcast(&MeshFrame::PeerGone { cvlan: self.cvlan, key: self.key });
+        }
+    }
+}
+
+impl Relay {
+    pub fn new(controller: Arc<dyn Controller>, counters: Arc<Counters>) -> Arc<Self> {
+        Arc::new(Self {
+            clients: RwLock::default(),
+            links: Links::default(),
+            missed: Mutex::default(),
+            counters,
+            controller,
+        })
+    }
+
+    /// Registers a client, disconnecting any older connection of the same machine.
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        identity: Identity,
+        framing: Box<dyn Framing>,
+    ) -> ClientGuard {
+        let Identity { node, cvlan, key } = identity;
+        let mailbox =
+            Arc::new(Mailbox { node, framing, queue: Queue::default(), disconnect: Notify::new() });
+        // Queue this before others can find the client, because it must be the first frame.
+        mailbox.push(RelayMessage::Welcome);
+
+        let mut clients = self.clients.write();
+        let before = clients.insert((cvlan, key), mailbox.clone());
+        self.links.broadcast(&MeshFrame::PeerPresent { cvlan, key, new: true });
+        drop(clients);
+        if let Some(before) = before {
+            before.disconnect.notify_one();
+        }
+
+        // The log may have changed since the handshake, and the last eviction did not see this client.
+        self.evict_if_unauthorized((cvlan, key), &mailbox);
+
+        self.counters.clients.fetch_add(1, Relaxed);
+        self.controller.record_connection(node);
+        self.announce(cvlan, key);
+        ClientGuard { relay: self.clone(), cvlan, key, mailbox, missed: Mutex::default() }
+    }
+
+    /// Returns the addresses of all clients.
+    pub(crate) fn client_addresses(&self) -> Vec<RelayAddress> {
+        let clients = self.clients.read();
+        clients.keys().copied().collect()
+    }
+
+    /// Returns the absent receivers that clients have sent packets to.
+    pub(crate) fn missed_addresses(&self) -> Vec<RelayAddress> {
+        self.missed().keys().copied().collect()
+    }
+
+    fn missed(&self) -> MutexGuard<'_, Missed> {
+        self.missed.lock()
+    }
+
+    /// Notifies the clients that sent packets to this one that it has connected.
+    pub(crate) fn announce(&self, cvlan: CvlanId, key: Key) {
+        let senders = self.missed().remove(&(cvlan, key)).unwrap_or_default();
+        for mailbox in senders.into_iter().filter_map(|sender| self.find(cvlan, sender)) {
+            mailbox.push(RelayMessage::PeerPresent(key));
+        }
+    }
+
+    /// Records that a client sent a packet to an absent machine.
+    fn record_miss(&self, guard: &ClientGuard, to: Key) {
+        let mut own = guard.missed.lock();
+        let mut missed = self.missed();
+        if !own.contains(&to) {
+            if own.len() >= MISSED_MAX {
+                guard.remove_miss(&mut missed, own.remove(0));
+            }
+            own.push(to);
+        }
+        let senders = missed.entry((guard.cvlan, to)).or_default();
+        if !senders.contains(&guard.key) {
+            senders.push(guard.key);
+        }
+    }
+
+    pub(crate) fn find(&self, cvlan: CvlanId, key: Key) -> Option<Arc<Mailbox>> {
+        let clients = self.clients.read();
+        clients.get(&(cvlan, key)).cloned()
+    }
+
+    /// Queues a packet for a client of this relay. Returns whether it fitted, or `None` if the
+    /// receiver is not connected here.
+    pub(crate) fn deliver(
+        &self,
+        (cvlan, to): RelayAddress,
+        from: Key,
+        packet: &Bytes,
+    ) -> Option<bool> {
+        let mailbox = self.find(cvlan, to)?;
+        Some(mailbox.push(RelayMessage::Packet { from, packet }))
+    }
+
+    /// Updates the metrics for a relayed or dropped packet.
+    pub(crate) fn count_packet(&self, is_queued: bool, packet: &Bytes) {
+        match is_queued {
+            true => self.counters.bytes.fetch_add(packet.len() as u64, Relaxed),
+            false => self.counters.dropped.fetch_add(1, Relaxed),
+        };
+    }
+
+    /// Disconnects the clients that are no longer authorised. Call it after the log has changed.
+    pub fn evict_unauthorized(&self) {
+        for (address, mailbox) in self.clients.read().iter() {
+            self.evict_if_unauthorized(*address, mailbox);
+        }
+    }
+
+    fn evict_if_unauthorized(&self, (cvlan, key): RelayAddress, mailbox: &Mailbox) {
+        let node = mailbox.node;
+        if self.controller.authorize(&key) != Some(Identity { node, cvlan, key }) {
+            tracing::info!(%node, "the node is no longer allowed to use the relay");
+            mailbox.disconnect.notify_one();
+        }
+    }
+}
+
+pub(crate) fn forward(guard: &ClientGuard, to: Key, packet: &Bytes) {
+    let relay = &guard.relay;
+    let address = (guard.cvlan, to);
+    let try_deliver = || {
+        let local = relay.deliver(address, guard.key, packet);
+        local.or_else(|| relay.links.forward(address, guard.key, packet))
+    };
+    let is_queued = try_deliver().or_else(|| {
+        relay.record_miss(guard, to);
+        // The receiver may have connected before the miss was recorded.
+        try_deliver()
+    });
+    match is_queued {
+        Some(is_queued) => relay.count_packet(is_queued, packet),
+        None => {
+            guard.mailbox.push(RelayMessage::PeerGone(to));
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Relays with DERP clients, over in-memory connections and on a paused clock.
+
+use crate::derp::{Derp, frame};
+use crate::mesh::{run_incoming, run_outgoing};
+use crate::{ClientMessage, Controller, Framing, Identity, Liveness, Relay, RelayMessage, serve};
+use bytes::{Bytes, BytesMut};
+use crypto_box::aead::Aead;
+use crypto_box::{SalsaBox, SecretKey};
+use cvlan_base::id::{CvlanId, NodeId};
+use cvlan_base::net::relay::{Key, PACKET_MAX};
+use cvlan_testkit::{TEST_TIMEOUT, until_true};
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+use uuid::Uuid;
+
+const BUFFER_BYTES: usize = 128 << 10;
+/// The only node of a second CVLAN.
+const STRANGER: u8 = 4;
+
+fn key(node: u8) -> Key {
+    SecretKey::from([node; 32]).public_key().to_bytes()
+}
+
+fn identity(node: u8) -> Identity {
+    let cvlan = CvlanId(Uuid::from_u128((node == STRANGER).into()));
+    Identity { node: NodeId(Uuid::from_u128(node.into())), cvlan, key: key(node) }
+}
+
+/// The nodes that may use the relay.
+struct Nodes(Mutex<Vec<Identity>>);
+
+impl Controller for Nodes {
+    fn authorize(&self, key: &Key) -> Option<Identity> {
+        self.0.lock().iter().find(|node| node.key == *key).copied()
+    }
+
+    fn record_connection(&self, _: NodeId) {}
+
+    fn record_connection_loss(&self, _: NodeId) {}
+}
+
+/// Two relays, each connected to the other.
+struct Cluster {
+    nodes: Arc<Nodes>,
+    relays: [Arc<Relay>; 2],
+    mesh: JoinSet<io::Result<()>>,
+    draining: watch::Sender<bool>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let nodes = Arc::new(Nodes(Mutex::new((1..=STRANGER).map(identity).collect())));
+        let relays = [(); 2].map(|()| Relay::new(nodes.clone(), Arc::default()));
+
+        let mut mesh = JoinSet::new();
+        for from in [0, 1] {
+            let (near, far) = duplex(BUFFER_BYTES);
+            let speaker = relays[from].clone();
+            let listener = relays[1 - from].clone();
+            mesh.spawn(async move { run_outgoing(&speaker, 1 - from as u64, near).await });
+            mesh.spawn(async move { run_incoming(&listener, from as u64, far).await });
+        }
+        Self { nodes, relays, mesh, draining: watch::Sender::new(false) }
+    }
+
+    /// Connects a node, and waits until the other relay knows of it.
+    async fn connect(&self, member: usize, node: u8) -> Client {
+        let (io, mut server_io) = duplex(BUFFER_BYTES);
+        let relay = self.relays[member].clone();
+        let draining = self.draining.subscribe();
+        let server = tokio::spawn(async move {
+            let mut buffer = BytesMut::new();
+            let derp = Derp::accept(&mut server_io, &mut buffer).await?;
+            let identity = relay.controller.authorize(&derp.node_key).unwrap();
+            serve(&relay, identity, Box::new(derp), server_io, buffer, draining).await
+        });
+        let mut client = Client { io, buffer: BytesMut::new(), server };
+
+        let server_key = *client.receive(frame::SERVER_KEY).await.last_chunk().unwrap();
+        client.send(frame::CLIENT_INFO, &[&client_info(key(node), node, server_key)]).await;
+        client.receive(frame::SERVER_INFO).await;
+
+        let address = (identity(node).cvlan, key(node));
+        let links = &self.relays[1 - member].links;
+        until_true("the mesh has the client", || links.has(&address, member as u64)).await;
+        client
+    }
+}
+
+fn client_info(claimed: Key, sealed_by: u8, server_key: Key) -> Vec<u8> {
+    let shared = SalsaBox::new(&server_key.into(), &[sealed_by; 32].into());
+    let sealed = shared.encrypt(&[7; 24].into(), &b"{}"[..]).unwrap();
+    [&claimed[..], &[7; 24], &sealed].concat()
+}
+
+struct Client {
+    io: DuplexStream,
+    buffer: BytesMut,
+    server: JoinHandle<io::Result<()>>,
+}
+
+impl Client {
+    async fn send(&mut self, frame_type: u8, parts: &[&[u8]]) {
+        let mut out = BytesMut::new();
+        frame::encode(&mut out, frame_type, parts);
+        self.io.write_all(&out).await.unwrap();
+    }
+
+    async fn send_packet(&mut self, to: u8, packet: &[u8]) {
+        self.send(frame::SEND_PACKET, &[&key(to), packet]).await;
+    }
+
+    /// Returns the body of the next frame, which must have this type.
+    async fn receive(&mut self, expected: u8) -> Bytes {
+        loop {
+            if let Some((frame_type, body)) = frame::decode(&mut self.buffer).unwrap() {
+                assert_eq!(frame_type, expected, "{body:?}");
+                return body;
+            }
+            let read = timeout(TEST_TIMEOUT, self.io.read_buf(&mut self.buffer)).await.unwrap();
+            assert_ne!(read.unwrap(), 0, "the relay closed the connection");
+        }
+    }
+
+    async fn expect_packet(&mut self, from: u8, packet: &[u8]) {
+        assert_eq!(self.receive(frame::RECV_PACKET).await, [&key(from), packet].concat());
+    }
+
+    async fn expect_unreachable(&mut self, node: u8) {
+        self.send_packet(node, b"lost").await;
+        assert_eq!(self.receive(frame::PEER_GONE).await[..32], key(node));
+    }
+
+    async fn wait_for_close(self) -> io::Result<()> {
+        timeout(TEST_TIMEOUT, self.server).await.expect("the connection stays").unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn packets_are_relayed_across_controllers() {
+    let mut cluster = Cluster::new();
+    let mut a = cluster.connect(0, 1).await;
+    a.expect_unreachable(2).await;
+
+    let mut b = cluster.connect(1, 2).await;
+    a.send_packet(2, b"request").await;
+    b.expect_packet(1, b"request").await;
+    b.send_packet(1, b"reply").await;
+    a.expect_packet(2, b"reply").await;
+
+    // b moves to the other member, and its old connection is closed.
+    let mut newer = cluster.connect(0, 2).await;
+    b.wait_for_close().await.unwrap();
+    a.send_packet(2, b"request").await;
+    newer.expect_packet(1, b"request").await;
+
+    // Without a connection between the members, a member knows only its own clients.
+    let mut c = cluster.connect(1, 3).await;
+    c.send_packet(1, b"request").await;
+    a.expect_packet(3, b"request").await;
+    cluster.mesh.shutdown().await;
+    c.expect_unreachable(1).await;
+
+    cluster.draining.send_replace(true);
+    c.wait_for_close().await.unwrap();
+}
+
+/// Encodes only the keys of arriving peers, which DERP omits.
+struct Arrivals;
+
+impl Framing for Arrivals {
+    fn decode(&self, _: &mut BytesMut) -> io::Result<Option<ClientMessage>> {
+        Ok(None)
+    }
+
+    fn encode(&self, message: RelayMessage, out: &mut BytesMut) {
+        if let RelayMessage::PeerPresent(key) = message {
+            out.extend_from_slice(&key);
+        }
+    }
+
+    fn liveness(&self) -> Liveness {
+        Liveness::ClientSends { timeout: TEST_TIMEOUT }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sender_learns_when_its_receiver_connects_to_another_controller() {
+    let cluster = Cluster::new();
+    let sender = cluster.relays[0].register(identity(1), Box::new(Arrivals));
+    for receiver in [STRANGER, 2] {
+        crate::router::forward(&sender, key(receiver), &Bytes::from_static(b"lost"));
+        cluster.connect(1, receiver).await;
+    }
+    assert_eq!(sender.mailbox.queue.take_bytes()[..], key(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_packet_passes_between_cvlans() {
+    for member in [0, 1] {
+        let cluster = Cluster::new();
+        let mut a = cluster.connect(0, 1).await;
+        let mut stranger = cluster.connect(member, STRANGER).await;
+
+        a.expect_unreachable(STRANGER).await;
+        stranger.expect_unreachable(1).await;
+        a.receive(frame::KEEP_ALIVE).await;
+        stranger.receive(frame::KEEP_ALIVE).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revoked_node_is_disconnected_even_during_its_handshake() {
+    let cluster = Cluster::new();
+    let mut a = cluster.connect(0, 1).await;
+    let b = cluster.connect(0, 2).await;
+
+    cluster.nodes.0.lock().truncate(1);
+    cluster.relays[0].evict_unauthorized();
+    b.wait_for_close().await.unwrap();
+    a.expect_unreachable(2).await;
+
+    let late = cluster.relays[0].register(identity(3), Box::new(Arrivals));
+    timeout(TEST_TIMEOUT, late.mailbox.disconnect.notified()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_app_stays_connected() {
+    let cluster = Cluster::new();
+    let mut a = cluster.connect(0, 1).await;
+    for _ in 0..20 {
+        a.receive(frame::KEEP_ALIVE).await;
+    }
+    a.send(frame::PING, &[b"12345678"]).await;
+    assert_eq!(a.receive(frame::PONG).await, "12345678");
+}
+
+#[tokio::test(start_paused = true)]
+async fn useless_packets_and_unknown_frames_are_dropped() {
+    let cluster = Cluster::new();
+    let mut a = cluster.connect(0, 1).await;
+    let mut b = cluster.connect(0, 2).await;
+
+    a.send(0x7f, &[b"from a later version"]).await;
+    for packet in [&b""[..], b"CVP1 from an agent", &[1; PACKET_MAX + 1], &[2; PACKET_MAX]] {
+        a.send_packet(2, packet).await;
+    }
+    b.expect_packet(1, &[2; PACKET_MAX]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_invalid_frame_closes_the_connection() {
+    for (frame_type, length, expected) in [
+        (frame::SEND_PACKET, 65_537, "the limit is 65536"),
+        (frame::SEND_PACKET, 31, "too short"),
+        (frame::PING, 7, "too short"),
+        (frame::FORWARD_PACKET, 80, "only for a mesh"),
+        (frame::WATCH_CONNS, 0, "only for a mesh"),
+        (frame::CLOSE_PEER, 32, "only for a mesh"),
+    ] {
+        let cluster = Cluster::new();
+        let mut a = cluster.connect(0, 1).await;
+        a.send(frame_type, &[&vec![0; length]]).await;
+
+        let error = a.wait_for_close().await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn client_info_proves_its_key_to_one_connection() {
+    let low_order = [0; 32];
+    for (client_info, expected) in [
+        (client_info(key(1), 1, key(9)), Some(key(1))),
+        (client_info(key(2), 1, key(9)), None),
+        (client_info(key(1), 1, key(8)), None),
+        (client_info(low_order, 1, low_order), None),
+    ] {
+        let verified = Derp::verify(&[9; 32].into(), &client_info, [0; 24]);
+        assert_eq!(verified.map(|derp| derp.node_key), expected);
+    }
+}
