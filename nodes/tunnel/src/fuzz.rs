@@ -2,6 +2,7 @@
 //! panic.
 
 use crate::datagram::DatagramSource;
+use crate::disco::{DiscoKeys, DiscoMessage, disco_sender};
 use crate::message::{Message, OwnKey};
 use crate::noise::{Channel, Demand, Event, Handshakes, Incoming, Now, Session, Tai64nClock};
 use crate::packet::{
@@ -107,6 +108,8 @@ pub fn path_message(bytes: &[u8]) {
     let own = KEYS.get_or_init(|| OwnKey::new(KEY));
     let _ = own.peer_keys(&PEER).open(bytes);
     let _ = Message::decode(bytes);
+    let _ = disco_sender(bytes).and_then(|sender| DiscoKeys::new(own, sender)?.open(bytes, &PEER));
+    let _ = DiscoMessage::decode(bytes);
     let _ = cvlan_base::net::stun::parse_response(bytes);
     let _ = cvlan_base::net::stun::parse_request(bytes);
 }

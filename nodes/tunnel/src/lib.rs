@@ -52,6 +52,7 @@ mod bounds;
 mod clock;
 mod datagram;
 mod direct_path;
+mod disco;
 mod drops;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]

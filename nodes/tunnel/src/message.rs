@@ -16,10 +16,10 @@
 use crate::{MTU, PublicKey};
 use chacha20poly1305::aead::{Aead, KeyInit};
 use chacha20poly1305::{ChaCha20Poly1305, Nonce};
+use cvlan_base::net::relay::PATH_MESSAGE_MAGIC as MAGIC;
 use sha2::{Digest, Sha256};
 use std::net::{IpAddr, SocketAddr};
 
-const MAGIC: &[u8; 4] = b"CVP1";
 const SENDER_BYTES: usize = 8;
 const NONCE_BYTES: usize = 12;
 const HEADER_BYTES: usize = MAGIC.len() + SENDER_BYTES + NONCE_BYTES;
@@ -139,8 +139,12 @@ impl OwnKey {
         &self.public
     }
 
+    pub fn shared_secret(&self, peer: &PublicKey) -> x25519_dalek::SharedSecret {
+        self.secret.diffie_hellman(&x25519_dalek::PublicKey::from(*peer))
+    }
+
     pub fn peer_keys(&self, peer: &PublicKey) -> PeerKeys {
-        let shared = self.secret.diffie_hellman(&x25519_dalek::PublicKey::from(*peer));
+        let shared = self.shared_secret(peer);
         let derive = |sender: &PublicKey, receiver: &PublicKey| {
             let (mut key, info) = ([0; 32], [&b"cvlan-path-v1"[..], sender, receiver].concat());
             // 32 bytes are always a valid HKDF-SHA256 output length.

@@ -5,6 +5,7 @@
 
 use crate::PublicKey;
 use crate::datagram::{DatagramKind, OutgoingMessage, SendVia};
+use crate::disco::{DiscoKey, disco_sender};
 use crate::message::{OwnKey, Sender, sender, sender_of};
 use crate::peer_path::{PeerPath, StepContext};
 use crate::public_address::PublicAddress;
@@ -53,6 +54,8 @@ pub(crate) struct PeerPaths {
     relay: Result<(), Option<Instant>>,
     peers: BTreeMap<PublicKey, PeerPath>,
     senders: BTreeMap<Sender, PublicKey>,
+    /// The WireGuard key of each app whose disco key is known.
+    apps: BTreeMap<DiscoKey, PublicKey>,
     sources: BTreeMap<SocketAddr, PeerAddress>,
     schedule: Schedule,
     next_id: u64,
@@ -68,6 +71,7 @@ impl PeerPaths {
             relay: Err(None),
             peers: BTreeMap::new(),
             senders: BTreeMap::new(),
+            apps: BTreeMap::new(),
             sources: BTreeMap::new(),
             schedule: Schedule::default(),
             next_id: 0,
@@ -88,6 +92,7 @@ impl PeerPaths {
         self.senders.remove(&sender_of(key));
         self.schedule.active.remove(key);
         self.peers.remove(key);
+        self.apps.retain(|_, app| app != key);
         self.sources.retain(|_, source| source.key != *key);
     }
 
@@ -95,6 +100,7 @@ impl PeerPaths {
     pub fn clear(&mut self) {
         self.peers.clear();
         self.senders.clear();
+        self.apps.clear();
         self.sources.clear();
         self.schedule.active.clear();
     }
@@ -240,6 +246,10 @@ impl PeerPaths {
         from: SocketAddr,
         now: Instant,
     ) -> Option<Vec<OutgoingMessage>> {
+        if let Some(sender) = disco_sender(packet) {
+            return Some(self.receive_disco(packet, &sender, from, now).unwrap_or_default());
+        }
+
         let mut out = Vec::new();
         let Some(sender) = sender(packet) else {
             if !self.public_address.receive_response(packet, now) {
@@ -261,6 +271,51 @@ impl PeerPaths {
             self.schedule.add(&key, path);
         }
         Some(out)
+    }
+
+    /// Handles a disco message received over UDP and returns the replies; `None` if it is not authentic.
+    fn receive_disco(
+        &mut self,
+        packet: &[u8],
+        sender: &DiscoKey,
+        from: SocketAddr,
+        now: Instant,
+    ) -> Option<Vec<OutgoingMessage>> {
+        let key = *self.apps.get(sender)?;
+        let message = self.peers.get(&key)?.open_disco(packet)?;
+        self.source_add(&key, from, now);
+
+        let mut out = Vec::new();
+        let mut context = StepContext {
+            public_address: &mut self.public_address,
+            next_id: &mut self.next_id,
+            out: &mut out,
+            has_lost_path: &mut self.has_lost_path,
+            now,
+        };
+        let path = self.peers.get_mut(&key)?;
+        path.receive_disco(message, from, &mut context);
+        self.schedule.add(&key, path);
+        Some(out)
+    }
+
+    /// Handles a disco message received through the relay, and returns the reply to send there.
+    pub fn receive_relayed_disco(
+        &mut self,
+        packet: &[u8],
+        key: &PublicKey,
+        now: Instant,
+    ) -> Option<Vec<u8>> {
+        let path = self.peers.get_mut(key)?;
+        let known = path.disco_key();
+        let reply = path.receive_relayed_disco(&self.own, packet, now);
+        self.schedule.add(key, path);
+
+        if let Some(learned) = path.disco_key().filter(|current| known != Some(*current)) {
+            self.apps.retain(|_, app| app != key);
+            self.apps.insert(learned, *key);
+        }
+        reply
     }
 
     /// Attributes this source address to the peer. Returns the number of packets received from it.

@@ -9,6 +9,7 @@
 
 use crate::clock::clock;
 use crate::datagram::{DatagramKind, Destination, OutgoingMessage, SendVia};
+use crate::disco::disco_sender;
 use crate::peer_paths::PeerPaths;
 use crate::plain_peer::{EndpointSearches, PeerMove, PeerSample};
 use crate::plane::Plane;
@@ -150,6 +151,15 @@ impl PeerTransport {
     /// then consumed.
     pub fn receive_relayed(&self, packet: &[u8], key: &PublicKey) -> bool {
         let (mut paths, now) = (self.paths(), clock());
+        if disco_sender(packet).is_some() {
+            let reply = paths.receive_relayed_disco(packet, key, now);
+            self.wake_plane(paths);
+            if let Some(reply) = reply {
+                self.send_to_relay(*key, &reply);
+            }
+            return true;
+        }
+
         let is_message = paths.receive_relayed_message(packet, key, now);
         if !is_message {
             paths.record_relayed_packet(key, DatagramKind::of(packet), now);

@@ -98,7 +98,7 @@ const CRATES: [Layers; 12] = [
     Layers {
         sources: "nodes/tunnel/src",
         layers: &[
-            &["address_plan", "clock", "datagram", "direct_path", "message", "packet"],
+            &["address_plan", "clock", "datagram", "direct_path", "disco", "message", "packet"],
             &["source_address", "filter", "noise", "plain_peer", "public_address"],
             &["lost_peers", "peer_path"],
             &["peer_paths"],

@@ -12,7 +12,7 @@
 use bytes::{Bytes, BytesMut};
 use cvlan_base::id::NodeId;
 use cvlan_base::net::relay::{
-    Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof,
+    DISCO_QUERY, Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof,
 };
 use cvlan_link::controller::{ConnectionAddrs, ControllerClient, ControllerUrl, Stream};
 use cvlan_link::tls;
@@ -192,7 +192,8 @@ impl Dialler {
     }
 
     async fn connect(&self, index: usize, url: &ControllerUrl) -> Result<Connection, String> {
-        let upgraded = self.client.upgrade_at(url, PATH, PROTOCOL).await;
+        let path = format!("{PATH}?{DISCO_QUERY}");
+        let upgraded = self.client.upgrade_at(url, &path, PROTOCOL).await;
         let (stream, ends) = upgraded.map_err(|error| error.to_string())?;
         let mut connection = Connection { index, stream, ends, buffer: BytesMut::new() };
         let welcomed = timeout(HANDSHAKE_TIMEOUT, self.prove(&mut connection)).await;

@@ -1,5 +1,7 @@
 //! Stock Tailscale clients in a CVLAN, with a real controller and real agents.
 
+mod paths;
+
 use crate::Controller;
 use cvlan_testkit::{Netns, Tailscale, TailscaleRelease};
 use std::path::Path;

@@ -14,6 +14,7 @@ mod gso;
 mod mss;
 mod reject;
 mod translate;
+mod tsmp;
 
 pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
 pub use dns::DnsFlow;
@@ -22,6 +23,7 @@ pub(crate) use gso::{GsoPacket, write_vnet_header};
 pub(crate) use mss::clamp_mss;
 pub(crate) use reject::{deny_reply, reject_route_reply, too_big_reply};
 pub(crate) use translate::Translator;
+pub(crate) use tsmp::is_tsmp;
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

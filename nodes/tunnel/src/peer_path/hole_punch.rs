@@ -37,6 +37,8 @@ pub(super) struct Round {
 pub(super) enum PendingMessage {
     Invite,
     Response(HolePunch),
+    /// An invitation to an app after this side has found a path, which the app must find too.
+    Reminder,
 }
 
 impl Round {
@@ -101,7 +103,10 @@ impl PeerPath {
         self.next_round = None;
         if self.is_used(now) {
             self.schedule_next_round(now);
-            self.public_endpoints.clear();
+            // An agent replies with its current endpoints; an app does not.
+            if !self.is_app() {
+                self.public_endpoints.clear();
+            }
             self.round = Some(Round { started: now, step: 0 });
             self.pending = Some((PendingMessage::Invite, now));
         }
@@ -151,7 +156,7 @@ impl PeerPath {
         let (public_endpoints, to) =
             (context.public_address.endpoints(), MessageTarget::Relay(self.key));
         match message {
-            PendingMessage::Invite => {
+            PendingMessage::Invite | PendingMessage::Reminder => {
                 let id = next_id(context);
                 self.invited = Some((id, now));
                 self.send_message(

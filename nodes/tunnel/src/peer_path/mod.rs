@@ -13,13 +13,16 @@
 //! long enough for NAT mappings to expire. Packets then take both paths. WireGuard drops
 //! duplicates, so a path change loses no packet.
 //!
-//! While data is relayed, machines try to open a direct path: see `hole_punch.rs`.
+//! While data is relayed, machines try to open a direct path: see `hole_punch.rs`. Apps do that
+//! with other messages: see `app.rs`.
 
+mod app;
 mod hole_punch;
 
 use crate::PublicKey;
 use crate::datagram::{DatagramKind, MessageTarget, OutgoingMessage, SendVia};
 use crate::direct_path::{DirectPath, PONG_TIMEOUT_MIN, PROBE_DELAY, PathAction, within};
+use crate::disco::DiscoKeys;
 use crate::message::{Message, OwnKey, PeerKeys};
 use crate::path_mtu::PathMtu;
 use crate::public_address::PublicAddress;
@@ -90,6 +93,10 @@ pub(crate) struct PeerPath {
     /// A relay is connected.
     has_relay: bool,
     keys: Option<PeerKeys>,
+    /// Replaces `keys` once the peer has turned out to be an app.
+    disco: Option<Box<DiscoKeys>>,
+    /// When a new disco key of the peer was last tried.
+    disco_derived: Option<Instant>,
     /// The addresses of the peer's interfaces, and its public endpoints.
     endpoints: Vec<SocketAddr>,
     public_endpoints: Vec<SocketAddr>,
@@ -129,6 +136,8 @@ impl PeerPath {
             invites_first: own.public() < key,
             has_relay,
             keys: None,
+            disco: None,
+            disco_derived: None,
             endpoints: Vec::new(),
             public_endpoints: Vec::new(),
             probed: None,
@@ -172,9 +181,10 @@ impl PeerPath {
         self.direct.as_ref().map(|direct| direct.endpoint)
     }
 
-    /// Returns true if the direct path is an MTU black hole.
+    /// Returns true if the direct path is an MTU black hole. An app counts as one, because its
+    /// MTU is 1280 on every path.
     pub fn is_black_hole(&self) -> bool {
-        self.mtu.is_black_hole
+        self.mtu.is_black_hole || self.is_app()
     }
 
     /// Since when the relay has accepted packets for the peer.
@@ -353,25 +363,9 @@ impl PeerPath {
         let now = context.now;
         match message {
             Message::Ping(id) | Message::MtuProbe(id) => {
-                self.supports_discovery = true;
                 let pong = Message::Pong { id, packets, supports_mtu_probe: true };
                 self.send_message(pong, MessageTarget::Address(from), context);
-                if let Some(direct) = self.direct.as_mut().filter(|direct| direct.endpoint == from)
-                {
-                    direct.record_ping(now);
-                }
-                // A ping from a new address may be the first sign that the peer has left the
-                // previous one.
-                let other = self.direct.as_mut().filter(|direct| direct.endpoint != from);
-                if let Some(direct) =
-                    other.filter(|direct| !within(now, direct.last_received, PROBE_DELAY))
-                {
-                    direct.mark_suspect(now);
-                }
-                let is_good = |direct: &DirectPath| direct.endpoint == from && !direct.suspect;
-                if !self.direct.as_ref().is_some_and(is_good) {
-                    self.ping(from, context);
-                }
+                self.record_ping(from, context);
             }
             Message::Pong { id, packets, supports_mtu_probe: supports_mtu_probes } => {
                 let ping_index =
@@ -391,6 +385,26 @@ impl PeerPath {
             }
             // These arrive through the relay.
             Message::Invite(_) | Message::InviteReply(_) => {}
+        }
+    }
+
+    /// Records an answered ping, and probes its source unless that is the working path.
+    fn record_ping(&mut self, from: SocketAddr, context: &mut StepContext) {
+        let now = context.now;
+        self.supports_discovery = true;
+        if let Some(direct) = self.direct.as_mut().filter(|direct| direct.endpoint == from) {
+            direct.record_ping(now);
+        }
+        // A ping from a new address may be the first sign that the peer has left the
+        // previous one.
+        let other = self.direct.as_mut().filter(|direct| direct.endpoint != from);
+        if let Some(direct) = other.filter(|direct| !within(now, direct.last_received, PROBE_DELAY))
+        {
+            direct.mark_suspect(now);
+        }
+        let is_good = |direct: &DirectPath| direct.endpoint == from && !direct.suspect;
+        if !self.direct.as_ref().is_some_and(is_good) {
+            self.ping(from, context);
         }
     }
 
@@ -436,6 +450,11 @@ impl PeerPath {
         tracing::debug!(%at, ?round_trip, "direct path established");
         self.direct = Some(DirectPath::new(at, round_trip, now));
         self.mtu = PathMtu::default();
+        if self.is_app() {
+            // Its own pings may have come before the NATs were open, and it would wait 5 s to repeat them.
+            self.end_rounds();
+            self.pending.get_or_insert((PendingMessage::Reminder, now));
+        }
     }
 
     /// Runs the actions that are due, and returns the next deadline.
@@ -475,9 +494,15 @@ impl PeerPath {
     /// Probes the direct path if it has been silent.
     fn check_direct(&mut self, context: &mut StepContext) {
         let now = context.now;
+        let is_idle_app = self.is_app() && !self.is_used(now);
         let Some(direct) = &mut self.direct else { return };
         let at = match direct.step(now) {
             PathAction::Nothing => return,
+            // Keepalive pings would drain a phone's battery. The next packet reopens the path.
+            _ if is_idle_app => {
+                self.direct = None;
+                return;
+            }
             PathAction::Ping => {
                 self.mtu.mark_suspect(now);
                 direct.endpoint
@@ -535,7 +560,10 @@ impl PeerPath {
     }
 
     fn send_message(&self, message: Message, to: MessageTarget, context: &mut StepContext) {
-        let sealed = self.keys.as_ref().and_then(|keys| keys.seal(&message));
+        let sealed = match &self.disco {
+            Some(keys) => app::seal_for_app(keys, message),
+            None => self.keys.as_ref().and_then(|keys| keys.seal(&message)),
+        };
         context.out.extend(sealed.map(|sealed| (to, sealed)));
     }
 }
@@ -545,5 +573,7 @@ fn next_id(context: &mut StepContext) -> u64 {
     *context.next_id
 }
 
+#[cfg(test)]
+mod app_tests;
 #[cfg(test)]
 mod tests;

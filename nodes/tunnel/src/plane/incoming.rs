@@ -8,7 +8,8 @@ use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
 use crate::packet::{
-    Content, GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
+    Content, GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss, content, is_tsmp,
+    later_fragments,
 };
 use std::io::IoSlice;
 use std::net::IpAddr;
@@ -217,6 +218,9 @@ impl Plane {
         let packet = packet.ok_or(DropReason::InvalidPacket)?;
         if [source, to].contains(&EXIT_RESOLVER.ip()) && self.receive_exit_dns(&series.peer, packet)
         {
+            return Ok(0);
+        }
+        if is_tsmp(packet) {
             return Ok(0);
         }
         if series.source.is_none_or(|(cached, _)| cached != source) {
