@@ -15,7 +15,7 @@ use cvlan_proto::v1;
 
 impl TenantState {
     /// Returns true if the node's machine has reported that IPv6 is disabled.
-    pub(crate) fn is_ipv6_off(&self, node: NodeId) -> bool {
+    pub fn is_ipv6_off(&self, node: NodeId) -> bool {
         self.faults(node).iter().any(|fault| *fault.code == *IPV6_OFF)
     }
 }

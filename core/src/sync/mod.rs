@@ -12,10 +12,9 @@
 //! [`COALESCE_MS`], and longer if many streams are woken repeatedly. A controller's streams share
 //! the encoded peers of full maps: [`Session::poll_shared`].
 //!
-//! If a tenant has custom access rules, a session keeps the rules by which it selected peers, so it
-//! can compute a delta when they change. An agent that connects after such a change gets a full
-//! map.
+//! A [`MapTracker`] decides what has changed for the agent. The session frames it as `cvlan-sync/1`.
 
+mod capabilities;
 mod dns_only;
 mod error;
 pub(crate) mod ipv6_off;
@@ -24,24 +23,23 @@ pub mod network_map;
 mod own_parts;
 mod routes;
 mod shared_peers;
+mod tracker;
 mod transfer;
 
+pub use capabilities::Capabilities;
 pub use cvlan_base::sync::*;
 pub use error::SyncError;
 pub use shared_peers::SharedPeers;
+pub use tracker::{MapTracker, MapUpdate};
 
-use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, UserId};
+use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
 use crate::net::relay::{FEATURE, relays_of};
 use crate::node::Node;
 use crate::policy::access::labels;
-use crate::policy::rule::Policy;
-use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
+use crate::policy::visibility::VisibilityCache;
 use crate::state::State;
-use crate::state::change_index::{FIRST_ROW, Row};
-use crate::sync::network_map::{
-    AgentFeatures, Changes, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, NodeView, POLICY,
-    SUBNETS, node_view,
-};
+use crate::state::change_index::Row;
+use crate::sync::network_map::{NodeView, node_view};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use names::NameParts;
@@ -147,13 +145,7 @@ pub struct Session {
     opened_ms: u64,
     /// The checkpoint sent to the agent; `None` before hello.
     sent: Option<Checkpoint>,
-    /// The agent has no map, or none that a delta can start from.
-    needs_map: bool,
-    /// The agent holds data received by an older version of itself; see [`LEARNS`].
-    has_legacy_peers: bool,
-    /// The stream is new. A controller of an earlier version may have sent the agent's rules, and
-    /// ignored standby subnet routers.
-    is_resumed: bool,
+    tracker: MapTracker,
     transfer: Option<Transfer>,
     /// When to check the state next.
     due_ms: Option<u64>,
@@ -168,37 +160,8 @@ pub struct Session {
     /// How many times the first relay is repeated in the list. An agent reconnects whenever the
     /// list changes.
     relay_repeats: usize,
-    /// The agent supports [`GATEWAYS`].
-    gateways: bool,
-    /// The agent supports [`INBOUND`].
-    inbound: bool,
-    /// The agent supports [`EXITS`].
-    exits: bool,
-    /// The agent supports [`POLICY`].
-    policy: bool,
-    /// The agent supports [`SUBNETS`].
-    subnets: bool,
-    /// The agent supports [`UPGRADE`].
-    upgrade: bool,
-    /// The agent supports [`CA_ROTATION`].
-    ca: bool,
-    /// The agent supports [`LABELS`].
-    labels: bool,
-    /// The agent supports [`LOGIN`].
-    login: bool,
-    /// The agent supports [`NAMES`].
-    names: bool,
     /// The node was cut off when the state was last checked.
     was_cut_off: bool,
-    /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
-    /// `rules`.
-    visibility: Option<Arc<PeerVisibility>>,
-    /// The access rules by which the agent's peers were selected. `None` until this session has
-    /// sent a map or delta, and while the tenant has the default rules.
-    rules: Option<Arc<Policy>>,
-    /// The owners of the rules that this session last sent. `None` before that, because an earlier controller may have
-    /// sent the agent's rules without their owners.
-    owners: Option<Vec<UserId>>,
     routes: RouteSync,
 }
 
@@ -209,9 +172,7 @@ impl Session {
             node,
             opened_ms: now_ms,
             sent: None,
-            needs_map: false,
-            has_legacy_peers: false,
-            is_resumed: false,
+            tracker: MapTracker::new(Capabilities::default()),
             transfer: None,
             due_ms: None,
             was_due_ms: now_ms,
@@ -221,20 +182,7 @@ impl Session {
             endpoints_after_ms: now_ms,
             relays: None,
             relay_repeats: 0,
-            gateways: false,
-            inbound: false,
-            exits: false,
-            policy: false,
-            subnets: false,
-            upgrade: false,
-            ca: false,
-            labels: false,
-            login: false,
-            names: false,
             was_cut_off: false,
-            visibility: None,
-            rules: None,
-            owners: None,
             routes: RouteSync::default(),
         }
     }
@@ -265,28 +213,15 @@ impl Session {
                 if self.sent.is_some() {
                     return Err(SyncError::DuplicateHello);
                 }
-                self.needs_map = hello.checkpoint.is_empty();
-                let from =
-                    if self.needs_map { Checkpoint::default() } else { parse(&hello.checkpoint)? };
+                let from = if hello.checkpoint.is_empty() {
+                    Checkpoint::default()
+                } else {
+                    parse(&hello.checkpoint)?
+                };
                 self.sent = Some(from);
                 self.due_ms = Some(now_ms);
-                let supports =
-                    |feature| hello.features.iter().any(|feature_name| feature_name == feature);
-                self.relays = supports(FEATURE).then_some(0);
-                self.gateways = supports(GATEWAYS);
-                self.inbound = supports(INBOUND);
-                self.exits = supports(EXITS);
-                self.policy = supports(POLICY);
-                self.subnets = supports(SUBNETS);
-                self.upgrade = supports(UPGRADE);
-                self.ca = supports(CA_ROTATION);
-                self.labels = supports(LABELS);
-                self.login = supports(LOGIN);
-                self.names = supports(NAMES);
-                self.has_legacy_peers = supports(LEARNS);
-                // A poll sends no version. If it counted as resumed, every poll would return
-                // immediately.
-                self.is_resumed = !hello.agent_version.is_empty();
+                self.relays = hello.features.iter().any(|name| name == FEATURE).then_some(0);
+                self.tracker = MapTracker::of_hello(&hello);
                 self.routes = RouteSync::new(&hello);
                 self.queue_endpoints(hello.endpoints);
                 Ok(AgentAction::Nothing)
@@ -455,83 +390,13 @@ impl Session {
             // The relay has been refusing the agent, which would otherwise wait for its next retry.
             self.force_relay_reconnect(self.relay_repeats ^ 1);
         }
-        if current.is_cut_off() {
-            return self.begin_cut_off(current, sent, to);
-        }
-        let rules = current.rules().cloned();
-        // All other data is sent to every agent version.
-        self.needs_map |= std::mem::take(&mut self.has_legacy_peers)
-            && (current.has_routers() || rules.is_some() || current.uses_names());
-        self.needs_map |= self.has_missed_names(&current, sent.seq);
-        let revision = rules.as_ref().map(|rules| rules.revision);
-        let viewer = self.viewer();
-        let is_rerouted = current.is_rerouted(sent.seq)
-            || std::mem::take(&mut self.is_resumed) && current.has_standby_denies();
-        let peers_follow_routes = is_rerouted
-            && rules.as_ref().is_some_and(|rules| !self.policy || rules.matches_addresses());
-        let before = std::mem::replace(&mut self.rules, rules);
-        // The rules by which the agent's peers were selected are unknown.
-        self.needs_map |= before.is_none() && revision.is_some_and(|changed| changed > sent.seq);
-        let before = before.filter(|before| Some(before.revision) != revision);
-        let has_other_peers = peers_follow_routes || before.is_some();
-        // The earlier routes are unknown too.
-        self.needs_map |= is_rerouted && has_other_peers && self.visibility.is_none();
-        if self.needs_map || !current.can_delta(view.epoch, sent) {
-            self.needs_map = false;
-            current.share_visibility(view.epoch, visibilities, viewer);
-            self.visibility = current.cached_visibility();
-            self.owners = Some(current.compared_owners().unwrap_or_default());
-            let own = Some(current.self_entry(self.gateways));
-            let mut transfer =
-                self.new_transfer(current, to, Changes { self_entry: own, ..Changes::default() });
-            transfer.names = self.name_parts(&transfer.node, None);
-            (transfer.full, transfer.rest) = (true, Some(FIRST_ROW));
-            return Some(transfer);
-        }
-        if !is_rerouted && !self.has_changed(&current, sent.seq) {
-            return None;
-        }
-        current.share_visibility(view.epoch, visibilities, viewer);
-        let mut changes = current.changes(sent.seq, self.gateways);
-        let previous = std::mem::replace(&mut self.visibility, current.cached_visibility());
-        let earlier = || {
-            Some(visibilities.get(view.epoch, (&current.tenant, &current.cvlan), &*before?, viewer))
-        };
-        if has_other_peers && let Some(before) = previous.clone().or_else(earlier) {
-            current.add_visibility_changes(&before, sent.seq, &mut changes);
-        }
-        let has_same_access =
-            |previous: &Arc<PeerVisibility>| current.has_same_access(previous, self.subnets);
-        if is_rerouted && self.policy && !previous.as_ref().is_some_and(has_same_access) {
-            changes.self_entry = Some(current.self_entry(self.gateways));
-        }
-        let has_owned_peer = changes.upserts.iter().any(|peer| peer.owner.is_some());
-        if current.is_gateway() || has_owned_peer && self.owners.is_none() {
-            let owners = current.compared_owners();
-            if owners.is_some() && owners != self.owners {
-                changes.self_entry = Some(current.self_entry(self.gateways));
-            }
-            self.owners = Some(owners.unwrap_or_default());
-        }
-        let previous = previous.filter(|_| self.labels);
-        let relabelled =
-            previous.map(|previous| current.take_relabelled(&previous, sent.seq, &mut changes));
-        let mut transfer = self.new_transfer(current, to, changes);
-        transfer.names = self.name_parts(&transfer.node, Some(sent.seq));
-        transfer.relabelled = relabelled.unwrap_or_default().into();
-        Some(transfer)
-    }
 
-    fn viewer(&self) -> Viewer {
-        if self.policy { Viewer::Filtering } else { Viewer::Unfiltered }
-    }
-
-    fn features(&self) -> AgentFeatures {
-        (self.gateways, self.exits, self.policy, self.names)
+        let update = self.tracker.advance(&current, sent, view.epoch, visibilities)?;
+        Some(self.transfer_of(update, current, sent.seq, to))
     }
 
     fn next_part(&mut self) -> Option<SyncFrame> {
-        let features = self.features();
+        let features = self.tracker.capabilities.peer_fields();
         let transfer = self.transfer.as_mut()?;
         let checkpoint = transfer.to.to_string();
         let (own, mut bytes) = transfer.own.next_part();
@@ -585,7 +450,7 @@ impl Session {
 
     /// Encodes the next part of a full map from the shared peers.
     fn next_map_part(&mut self, peers: &SharedPeers) -> Option<Vec<u8>> {
-        let features = self.features();
+        let features = self.tracker.capabilities.peer_fields();
         let transfer = self.transfer.as_mut()?;
         let (own, mut own_bytes) = transfer.own.next_part();
         let names = transfer.names.next_part(&transfer.node, &mut own_bytes);
@@ -630,7 +495,7 @@ impl Session {
 
     /// The desired version that an administrator set for the machine.
     fn desired_upgrade(&self, state: &State) -> Option<v1::Upgrade> {
-        let (_, node) = state.node_find(self.node).filter(|_| self.upgrade)?;
+        let (_, node) = state.node_find(self.node).filter(|_| self.tracker.capabilities.upgrade)?;
         let wanted = node.details.upgrade()?;
         Some(v1::Upgrade { version: wanted.version.to_string(), request: wanted.request.0 })
     }
@@ -640,10 +505,11 @@ impl Session {
     fn heartbeat(&mut self, sent: Checkpoint, view: View<'_>) -> SyncFrame {
         let caught_up = self.due_ms.is_none() && sent.epoch == view.epoch && sent.seq <= view.seq;
         let is_unchanged = caught_up
-            && node_view(view.state, self.node).is_ok_and(|p| !self.has_changed(&p, sent.seq));
+            && node_view(view.state, self.node)
+                .is_ok_and(|p| !self.tracker.has_changed(&p, sent.seq));
         let to = if is_unchanged { Checkpoint { epoch: view.epoch, seq: view.seq } } else { sent };
         self.sent = Some(to);
-        let pins = view.state.system.ca.pins().filter(|_| self.ca);
+        let pins = view.state.system.ca.pins().filter(|_| self.tracker.capabilities.ca);
         let heartbeat = v1::Heartbeat {
             checkpoint: to.to_string(),
             controllers: urls_checksum(&view.state.node_urls()) ^ pins_checksum(pins.as_ref()),
@@ -910,7 +776,7 @@ mod tests {
         w.ok(Command::Route(RouteCommand::Create { tenant, id, request }));
         for (features, forwards, inbound) in [
             (vec![], false, false),
-            (vec![GATEWAYS], true, false),
+            (vec![network_map::GATEWAYS], true, false),
             (SUPPORTED_FEATURES.into(), true, true),
         ] {
             let mut s = Session::new(node(1), 0);

@@ -41,7 +41,7 @@ impl NameParts {
 
 impl NodeView {
     /// The entries of the CVLAN that changed or were deleted after `from`.
-    fn names_after(&self, from: Seq) -> impl Iterator<Item = NameId> + '_ {
+    pub(super) fn names_after(&self, from: Seq) -> impl Iterator<Item = NameId> + '_ {
         let rows = self.tenant.names.changed_after(from);
         rows.filter(|(_, cvlan, _)| *cvlan == self.node.cvlan).map(|(_, _, id)| id)
     }
@@ -56,21 +56,9 @@ impl NodeView {
 }
 
 impl Session {
-    /// Returns true if the agent's map may have changed after `from`.
-    pub(super) fn has_changed(&self, view: &NodeView, from: Seq) -> bool {
-        let has_names =
-            || view.names_after(from).next().is_some() || self.has_missed_names(view, from);
-        view.has_changed(from) || self.names && !view.is_cut_off() && has_names()
-    }
-
-    /// Returns true if tombstones after `from` may have been evicted.
-    pub(super) fn has_missed_names(&self, view: &NodeView, from: Seq) -> bool {
-        self.names && from < view.tenant.names.floor()
-    }
-
     /// The rows of a delta after `from`, or of a full map.
     pub(super) fn name_parts(&self, view: &NodeView, from: Option<Seq>) -> NameParts {
-        if !self.names {
+        if !self.tracker.capabilities.names {
             return NameParts::default();
         }
         let changed: BTreeSet<NameId> = view.names_after(from.unwrap_or_default()).collect();

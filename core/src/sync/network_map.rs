@@ -5,6 +5,7 @@
 //! which some traffic is allowed. An agent that supports the [`POLICY`] feature also receives the
 //! rules, and filters packets by them.
 
+use super::capabilities::PeerFields;
 use crate::event::tenant_of;
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId, UserId};
 use crate::node::authorization::switched_scopes;
@@ -28,10 +29,6 @@ use std::sync::{Arc, OnceLock};
 pub use cvlan_base::sync::agent_feature::{
     EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS,
 };
-
-/// Whether an agent supports the features [`GATEWAYS`], [`EXITS`], [`POLICY`] and [`NAMES`], which add
-/// fields to its peers.
-pub(crate) type AgentFeatures = (bool, bool, bool, bool);
 
 /// Maximum number of nodes that [`NodeView::peers_from`] returns.
 const PEER_BATCH_MAX: usize = 256;
@@ -171,6 +168,11 @@ impl NodeView {
         }
     }
 
+    /// Reuses the visibility of an earlier state with the same map, unless the view already has one.
+    pub(super) fn reuse_visibility(&self, visibility: &Arc<PeerVisibility>) {
+        self.visibility.get_or_init(|| visibility.clone());
+    }
+
     /// The access rules that the machine enforces; `None` if all packets are allowed. `subnets`:
     /// its agent supports the feature [`SUBNETS`].
     pub(crate) fn access(&self, subnets: bool) -> Option<v1::AccessRules> {
@@ -263,7 +265,7 @@ impl NodeView {
     pub(crate) fn peer_for_features(
         &self,
         node: &Node,
-        (gateways, exits, policy, names): AgentFeatures,
+        PeerFields { gateways, exits, policy, names }: PeerFields,
     ) -> v1::Peer {
         let mut peer = self.peer(node, gateways, exits);
         peer.answers_dns = (names && self.tenant.answers_dns(node.id)).then_some(true);
@@ -274,7 +276,7 @@ impl NodeView {
     }
 
     /// Returns the node if it is visible to the machine.
-    pub(crate) fn peer_node(&self, id: NodeId) -> Option<&Arc<Node>> {
+    pub fn peer_node(&self, id: NodeId) -> Option<&Arc<Node>> {
         let node = self.tenant.nodes.get(&id)?;
         let is_active_in_cvlan = node.cvlan == self.node.cvlan && node.status == Status::Active;
         (id != self.node.id && is_active_in_cvlan && !self.is_cut_off() && self.sees(node))

@@ -195,9 +195,9 @@ impl Session {
                     &self.routes.with_prefixes(&current, v1::Self_::default()),
                 ));
         if is_outdated && pending.as_ref().is_none_or(|transfer| transfer.own.head.is_none()) {
-            current.share_visibility(view.epoch, visibilities, self.viewer());
+            current.share_visibility(view.epoch, visibilities, self.tracker.viewer());
             let changes = Changes {
-                self_entry: Some(current.self_entry(self.gateways)),
+                self_entry: Some(current.self_entry(self.tracker.capabilities.gateways)),
                 ..Changes::default()
             };
             let to = Checkpoint { epoch: view.epoch, seq: view.seq };
@@ -228,7 +228,7 @@ impl Session {
         if is_unknown && is_idle || current.is_gateway() {
             return pending;
         }
-        current.share_visibility(view.epoch, visibilities, self.viewer());
+        current.share_visibility(view.epoch, visibilities, self.tracker.viewer());
         let is_full = pending.as_ref().is_some_and(|transfer| transfer.full);
         if !self.routes.update_inputs(&current, current.cached_visibility())
             && !is_full

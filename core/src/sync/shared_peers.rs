@@ -14,7 +14,8 @@
 use crate::node::Status;
 use crate::policy::visibility::VisibilityCache;
 use crate::state::change_index::{ChangedResource, Row};
-use crate::sync::network_map::{AgentFeatures, NodeView};
+use crate::sync::capabilities::PeerFields;
+use crate::sync::network_map::NodeView;
 use cvlan_proto::{Message, v1};
 use parking_lot::Mutex;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -58,7 +59,7 @@ pub(super) struct Blocks(Mutex<BlockCache>);
 #[derive(Debug, Default)]
 struct BlockCache {
     /// Keyed by features too, because agents with more features get more peer fields.
-    blocks: BTreeMap<(AgentFeatures, Row), Arc<Block>>,
+    blocks: BTreeMap<(PeerFields, Row), Arc<Block>>,
     bytes: usize,
 }
 
@@ -77,7 +78,7 @@ impl Blocks {
         &self,
         view: &NodeView,
         from: Row,
-        features: AgentFeatures,
+        features: PeerFields,
     ) -> (Arc<Block>, Option<Row>) {
         let mut rows = view.cvlan.scope.rows_from(from).peekable();
         let Some(first) = rows.peek().copied() else { return Default::default() };
@@ -103,11 +104,7 @@ impl Blocks {
 }
 
 impl Block {
-    fn encode(
-        view: &NodeView,
-        rows: &mut impl Iterator<Item = Row>,
-        features: AgentFeatures,
-    ) -> Self {
+    fn encode(view: &NodeView, rows: &mut impl Iterator<Item = Row>, features: PeerFields) -> Self {
         let mut block = Self::default();
         for row in rows {
             let start = block.bytes.len();
@@ -188,7 +185,7 @@ mod tests {
     fn blocks(w: &World, blocks: &Blocks) -> Vec<Arc<Block>> {
         let (view, mut next) = (node_view(&w.state, node(200)).unwrap(), Some(FIRST_ROW));
         let more = || {
-            let (block, rest) = blocks.get(&view, next?, AgentFeatures::default());
+            let (block, rest) = blocks.get(&view, next?, PeerFields::default());
             next = rest;
             Some(block)
         };

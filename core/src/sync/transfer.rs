@@ -2,9 +2,11 @@
 
 use super::names::NameParts;
 use super::own_parts::OwnParts;
+use super::tracker::MapUpdate;
 use super::{Session, Transfer};
 use crate::event::timestamp;
-use crate::id::Checkpoint;
+use crate::id::{Checkpoint, Seq};
+use crate::state::change_index::FIRST_ROW;
 use crate::sync::network_map::{Changes, NodeView};
 use cvlan_proto::v1;
 use std::collections::VecDeque;
@@ -36,27 +38,48 @@ impl Session {
 
     /// Adds the feature-dependent fields to the machine's own description.
     fn own(&self, current: &NodeView, own: v1::Self_) -> v1::Self_ {
-        let networks_inbound = self.inbound.then(|| current.networks_inbound()).flatten();
-        let access = self.policy.then(|| current.access(self.subnets)).flatten();
+        let networks_inbound =
+            self.tracker.capabilities.inbound.then(|| current.networks_inbound()).flatten();
+        let access = self
+            .tracker
+            .capabilities
+            .policy
+            .then(|| current.access(self.tracker.capabilities.subnets))
+            .flatten();
         let key_expires_ms = current.node.details.authorization().key_expires_ms;
-        let key_expires_at = key_expires_ms.filter(|_| self.login).map(timestamp);
+        let key_expires_at =
+            key_expires_ms.filter(|_| self.tracker.capabilities.login).map(timestamp);
         v1::Self_ { networks_inbound, access, key_expires_at, ..own }
     }
 
-    /// A node that is cut off gets a full map without peers, and only when its own entry changes.
-    pub(super) fn begin_cut_off(
-        &mut self,
-        current: NodeView,
-        sent: Checkpoint,
+    /// Prepares the frames of an update after the event `from`.
+    pub(super) fn transfer_of(
+        &self,
+        update: MapUpdate,
+        node: NodeView,
+        from: Seq,
         to: Checkpoint,
-    ) -> Option<Transfer> {
-        (self.rules, self.visibility, self.owners) = (None, None, None);
-        let is_current = current.can_delta(to.epoch, sent) && !current.has_changed(sent.seq);
-        if !std::mem::take(&mut self.needs_map) && is_current {
-            return None;
+    ) -> Transfer {
+        match update {
+            MapUpdate::CutOff => self.map_without_peers(node, to),
+            MapUpdate::Full => {
+                let names = self.name_parts(&node, None);
+                Transfer { names, rest: Some(FIRST_ROW), ..self.map_without_peers(node, to) }
+            }
+            MapUpdate::Delta { changes, relabelled } => {
+                let names = self.name_parts(&node, Some(from));
+                Transfer {
+                    names,
+                    relabelled: relabelled.into(),
+                    ..self.new_transfer(node, to, changes)
+                }
+            }
         }
-        let changes =
-            Changes { self_entry: Some(current.self_entry(self.gateways)), ..Changes::default() };
-        Some(Transfer { full: true, ..self.new_transfer(current, to, changes) })
+    }
+
+    fn map_without_peers(&self, node: NodeView, to: Checkpoint) -> Transfer {
+        let self_entry = Some(node.self_entry(self.tracker.capabilities.gateways));
+        let changes = Changes { self_entry, ..Changes::default() };
+        Transfer { full: true, ..self.new_transfer(node, to, changes) }
     }
 }

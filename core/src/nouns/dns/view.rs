@@ -112,7 +112,7 @@ impl NameEntry {
     }
 
     /// The row of a network map.
-    pub(crate) fn to_row(&self, cvlan: &Cvlan) -> v1::Name {
+    pub fn to_row(&self, cvlan: &Cvlan) -> v1::Name {
         v1::Name {
             id: self.id.text(),
             name: self.name.absolute(cvlan),

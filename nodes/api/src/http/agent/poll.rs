@@ -14,16 +14,16 @@ use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
 use crate::base::problem::Problem;
 use crate::cluster::agent_streams::StreamGuard;
-use crate::http::agent::stream::{authenticate_node, bye_if_replaced, commit_endpoints, redirect};
-use crate::http::agent::vrouter::{is_primary_stream, vrouter_of};
+use crate::http::agent::stream::{authenticate_node, bye_replaced, commit_endpoints, redirect};
+use crate::http::agent::vrouter::vrouter_of;
 use crate::http::agent::{SUPERSEDED, about, json_body};
 use crate::http::body::{BODY_MAX, CHUNK_BYTES, parse_json, read_body, require_json};
 use crate::http::drained;
 use crate::http::server::Client;
 use crate::http::streamed::finite;
 use crate::service::App;
-use crate::service::certificates::node::enrolled_key;
-use crate::service::duplicate_identity::{self, Admission, Newcomer};
+use crate::service::agent_connection::{AgentConnection, Signal};
+use crate::service::duplicate_identity::{self, Admission};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -73,20 +73,16 @@ pub async fn poll(
     };
     let _permit = app.quotas.polls.waiting.try_acquire().map_err(busy)?;
     let node = view.node.id;
-    let represents_node = is_primary_stream(&app.log.head().state, vrouter_of(&client), node);
-    if represents_node && duplicate_identity::is_contested(&app, node) {
-        let (vrouter, has_map) = (vrouter_of(&client), !poll_request.checkpoint.is_empty());
-        let source = client.address;
-        admit(&app, &Newcomer { node, vrouter, source, age: PROXY_DELAY, has_map }).await?;
+    let mut connection =
+        AgentConnection::open(&app, &view.node, vrouter_of(&client), client.address);
+    if connection.is_contested() {
+        admit(&connection, !poll_request.checkpoint.is_empty()).await?;
+        connection.update_role();
     }
-    let stream =
-        app.streams.open_as((view.node.tenant, view.cvlan.record.id), node, represents_node);
-    let key = enrolled_key(&view.node);
     // That snapshot was only for the checks; the session reads the latest state.
     drop(view);
     let mut poll = Poll {
         session: Session::new(node, 0),
-        key,
         started: Instant::now(),
         wait: Duration::from_secs(poll_request.wait.into()),
         checkpoint: poll_request.checkpoint.clone(),
@@ -94,10 +90,11 @@ pub async fn poll(
         relays: None,
     };
     // Endpoints that are not accepted now are sent again with the next poll.
-    let accepts_endpoints = represents_node && app.streams.endpoints_wait_ms(node, now_ms()) == 0;
+    let accepts_endpoints =
+        connection.is_primary() && app.streams.endpoints_wait_ms(node, now_ms()) == 0;
     let endpoints = if accepts_endpoints { poll_request.endpoints } else { Vec::new() };
-    app.streams.set_features(&stream, &features);
-    app.streams.set_health(&stream, health);
+    app.streams.set_features(&connection.stream, &features);
+    app.streams.set_health(&connection.stream, health);
     let hello = v1::Hello {
         checkpoint: poll_request.checkpoint,
         agent_version: String::new(),
@@ -109,18 +106,18 @@ pub async fn poll(
     poll.session.handle(0, hello).map_err(|error| invalid(error.to_string()))?;
     let endpoints = poll.session.endpoints_due(0, &app.log.head().state);
     if let Some(endpoints) = endpoints {
-        commit_endpoints(&app, (node, key), client.address, endpoints);
+        commit_endpoints(&app, &connection, endpoints);
     }
-    let mut response = poll.run(&app, &stream).await?;
+    let mut response = poll.run(&app, &mut connection).await?;
     let offloads_off = app.site.offloads_off.clone();
     response.relays = poll.relays.map(|relays| v1::Relays { offloads_off, ..relays });
     let response = serde_json::to_vec(&response).map_err(Problem::internal)?;
-    Ok(json_body(send(stream, response.into(), app.lifecycle.draining.subscribe())))
+    Ok(json_body(send(connection.stream, response.into(), app.lifecycle.draining.subscribe())))
 }
 
 /// Rejects the poll of a clone whose original has a stream.
-async fn admit(app: &App, newcomer: &Newcomer) -> Result<(), Problem> {
-    match Box::pin(duplicate_identity::decide(app, newcomer)).await {
+async fn admit(connection: &AgentConnection, has_map: bool) -> Result<(), Problem> {
+    match connection.admit(PROXY_DELAY, has_map).await {
         Admission::Admit => Ok(()),
         Admission::Retry => {
             let detail = "this node has another connection, which may be a clone's; try again";
@@ -128,7 +125,7 @@ async fn admit(app: &App, newcomer: &Newcomer) -> Result<(), Problem> {
         }
         Admission::Refuse => {
             // Agents of every version take their tunnel down for this code.
-            let detail = duplicate_identity::refusal_detail(newcomer.vrouter.is_some());
+            let detail = duplicate_identity::refusal_detail(connection.vrouter.is_some());
             Err(Problem::new(StatusCode::FORBIDDEN, Refusal::Disabled.code(), detail))
         }
     }
@@ -143,8 +140,6 @@ pub(super) fn features(headers: &HeaderMap) -> Vec<String> {
 
 struct Poll {
     session: Session,
-    /// The key that authenticated the poll; `None` for a gateway.
-    key: Option<[u8; 32]>,
     started: Instant,
     wait: Duration,
     /// The agent's checkpoint.
@@ -159,12 +154,14 @@ impl Poll {
         self.started.elapsed().as_millis() as u64
     }
 
-    async fn run(&mut self, app: &App, stream: &StreamGuard) -> Result<PollResponse, Problem> {
-        let (mut draining, mut cut_offs) =
-            (app.lifecycle.draining.subscribe(), app.lifecycle.redirects.subscribe());
+    async fn run(
+        &mut self,
+        app: &App,
+        connection: &mut AgentConnection,
+    ) -> Result<PollResponse, Problem> {
         let mut building = None;
         loop {
-            if stream.is_superseded() {
+            if connection.stream.is_superseded() {
                 return Err(Problem::new(StatusCode::CONFLICT, "superseded", SUPERSEDED));
             }
             let head = app.log.head();
@@ -175,7 +172,7 @@ impl Poll {
                 continue;
             }
             let is_expired = self.started.elapsed() >= self.wait;
-            let bye = bye_if_replaced(&head.state, stream.node(), self.key);
+            let bye = connection.is_replaced(&head.state).then(bye_replaced);
             let output = match bye.or_else(|| self.session.poll(self.now(), view)) {
                 None if is_expired => Some(Output::Send(self.session.keepalive(view))),
                 output => output,
@@ -193,10 +190,13 @@ impl Poll {
             let deadline = (self.started + Duration::from_millis(self.session.deadline()))
                 .min(self.started + self.wait);
             tokio::select! {
-                () = stream.wake.notified() => self.session.wake(self.now(), stream.streams()),
                 () = tokio::time::sleep_until(deadline) => {}
-                () = drained(&mut draining) => return Ok(self.redirect_response(app)),
-                Ok(()) = cut_offs.changed() => return Ok(self.redirect_response(app)),
+                signal = connection.next_signal() => match signal {
+                    Signal::Changed => self.session.wake(self.now(), connection.stream.streams()),
+                    // A poll acknowledges nothing.
+                    Signal::Probed => {}
+                    Signal::Redirect => return Ok(self.redirect_response(app)),
+                },
             }
         }
     }

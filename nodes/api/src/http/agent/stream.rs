@@ -12,22 +12,21 @@
 use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
 use crate::base::problem::Problem;
-use crate::cluster::agent_streams::StreamGuard;
-use crate::http::agent::vrouter::{gateway_node, is_primary_stream, vrouter_of};
+use crate::http::agent::vrouter::{gateway_node, vrouter_of};
 use crate::http::agent::{SUPERSEDED, about, check_log_reverted};
-use crate::http::drained;
 use crate::http::server::Client;
 use crate::security::ca::{peer_read, vrouter_read};
 use crate::service::App;
+use crate::service::agent_connection::{AgentConnection, Signal};
 use crate::service::certificates::node::{certificate_holder, enrolled_key};
-use crate::service::duplicate_identity::{self, Admission, Newcomer};
+use crate::service::duplicate_identity::{self, Admission};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::{Buf, BytesMut};
 use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES};
-use cvlan_core::id::{NodeId, VRouterId};
+use cvlan_core::id::NodeId;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::sync::network_map::{NodeView, Refusal};
 use cvlan_core::sync::{
@@ -40,7 +39,6 @@ use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -70,32 +68,22 @@ pub async fn upgrade(
     let view = authenticate_node(&app, &client, request.uri(), request.headers()).await?;
     require_upgrade(request.headers(), PROTOCOL)?;
     let upgrading = hyper::upgrade::on(&mut request);
-    let (source, upgraded_at) = (client.address, Instant::now());
+    let upgraded_at = Instant::now();
     tokio::spawn(async move {
         let Ok(upgraded) = upgrading.await else { return };
-        let (node, key) = (view.node.id, enrolled_key(&view.node));
-        let scope = (view.node.tenant, view.cvlan.record.id);
-        let vrouter = vrouter_of(&client);
-        let is_primary = is_primary_stream(&app.log.head().state, vrouter, node);
-        // A contested stream supersedes no other stream before it is admitted.
-        let is_contested = is_primary && duplicate_identity::is_contested(&app, node);
-        let is_primary = is_primary && !is_contested;
-        let open = app.streams.open_as(scope, node, is_primary);
+        let node = view.node.id;
+        let connection =
+            AgentConnection::open(&app, &view.node, vrouter_of(&client), client.address);
         // This snapshot was only for the checks; the session reads the latest state.
         drop(view);
         let mut stream = Stream {
             app,
-            open,
-            vrouter,
-            is_primary,
-            node,
-            key,
-            source,
+            connection,
             io: TokioIo::new(upgraded),
             read: BytesMut::new(),
             frames: FrameWriter::default(),
         };
-        let result = match is_contested {
+        let result = match stream.connection.is_contested() {
             true => stream.run_contested(upgraded_at).await,
             false => stream.run(None).await,
         };
@@ -165,17 +153,44 @@ pub(super) async fn authenticate_node(
 
 struct Stream<T> {
     app: Arc<App>,
-    open: StreamGuard,
-    vrouter: Option<VRouterId>,
-    /// True for the node's own stream, false for that of a standby vrouter.
-    is_primary: bool,
-    node: NodeId,
-    /// The key that authenticated the stream; `None` for a gateway.
-    key: Option<[u8; 32]>,
-    source: IpAddr,
+    connection: AgentConnection,
     io: T,
     read: BytesMut,
     frames: FrameWriter,
+}
+
+/// A running session, and the work that it has pending.
+struct SyncProgress {
+    session: Session,
+    started: Instant,
+    /// The agent was found to be ahead of the log, which is checked once.
+    was_ahead: bool,
+    /// A standby vrouter's endpoints wait here until it becomes active.
+    endpoints: Option<Vec<String>>,
+    /// The last relay loss of which the agent was notified.
+    relay_loss: Option<usize>,
+    is_probed: bool,
+}
+
+impl SyncProgress {
+    fn new(node: NodeId) -> Self {
+        Self {
+            session: Session::new(node, 0),
+            started: Instant::now(),
+            was_ahead: false,
+            endpoints: None,
+            relay_loss: None,
+            is_probed: false,
+        }
+    }
+
+    fn now(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    fn wake(&mut self, connection: &AgentConnection) {
+        self.session.wake(self.now(), connection.stream.streams());
+    }
 }
 
 /// Writes length-prefixed frames.
@@ -220,15 +235,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         let Some(Frame::Hello(hello)) = &first.frame else {
             return Err(malformed("the first frame must be hello".to_owned()));
         };
-        let newcomer = Newcomer {
-            node: self.node,
-            vrouter: self.vrouter,
-            source: self.source,
-            age: upgraded_at.elapsed(),
-            has_map: !hello.checkpoint.is_empty(),
-        };
-        // Boxed, or every stream's task would reserve space for a TLS connection to another member.
-        match Box::pin(duplicate_identity::decide(&self.app, &newcomer)).await {
+
+        match self.connection.admit(upgraded_at.elapsed(), !hello.checkpoint.is_empty()).await {
             Admission::Admit => self.run(Some(first)).await,
             Admission::Retry => Ok(()),
             Admission::Refuse => {
@@ -238,7 +246,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                     hello.features.iter().any(|feature| feature == DUPLICATES);
                 let code =
                     if supports_duplicates { DUPLICATE_IDENTITY } else { Refusal::Disabled.code() };
-                let detail = duplicate_identity::refusal_detail(self.vrouter.is_some());
+                let detail = duplicate_identity::refusal_detail(self.connection.vrouter.is_some());
                 let bye = v1::Bye { code: code.to_owned(), detail };
                 self.send(SyncFrame { frame: Some(Frame::Bye(bye)) }).await
             }
@@ -258,112 +266,131 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
     /// `first` is a frame that has already been read.
     async fn run(&mut self, mut first: Option<SyncFrame>) -> io::Result<()> {
-        let started = Instant::now();
-        let now = || started.elapsed().as_millis() as u64;
-        let mut session = Session::new(self.node, now());
-        session.delay_endpoints(self.app.streams.endpoints_wait_ms(self.node, now_ms()));
-        let mut draining = self.app.lifecycle.draining.subscribe();
-        let mut cut_offs = self.app.lifecycle.redirects.subscribe();
+        let mut sync = SyncProgress::new(self.connection.node());
+        sync.session
+            .delay_endpoints(self.app.streams.endpoints_wait_ms(self.connection.node(), now_ms()));
         self.read.reserve(READ_BUFFER);
-        let (mut ahead, mut endpoints, mut relay_loss) = (false, None, None);
-        let mut is_probed = false;
+
         loop {
-            if self.update_role() {
-                // The previously registered stream may have received a wake-up.
-                session.wake(now(), self.open.streams());
+            if self.connection.update_role() {
+                sync.wake(&self.connection);
             }
-            if self.open.is_displaced() {
+            if self.connection.stream.is_displaced() {
                 return Ok(());
             }
-            while let Some(frame) =
-                first.take().map_or_else(|| self.take_frame(), |f| Ok(Some(f)))?
-            {
-                about::handle_frame(&self.app, &self.open, self.source, &frame);
-                let upward = session.handle(now(), frame).map_err(|e| malformed(e.to_string()))?;
-                if let AgentAction::Acked(checkpoint) = upward {
-                    self.open.liveness.record_ack(checkpoint, self.vrouter);
-                }
+
+            self.handle_frames(&mut sync, first.take())?;
+            self.run_due_checks(&mut sync);
+            if let Some(bye) = self.write_due_frames(&mut sync).await? {
+                return self.send(bye).await;
             }
-            // A member that was merely lagging has caught up by then.
-            if !ahead
-                && now() > HEARTBEAT_MS
-                && let Some(have) = session.ahead(self.app.log.head().checkpoint())
-            {
-                ahead = true;
-                check_log_reverted(&self.app, self.node, have);
-            }
-            endpoints = session.endpoints_due(now(), &self.app.log.head().state).or(endpoints);
-            // A standby vrouter's endpoints take effect once it becomes active.
-            if let Some(endpoints) = endpoints.take_if(|_| self.is_primary) {
-                commit_endpoints(&self.app, (self.node, self.key), self.source, endpoints);
-            }
-            if session.uses_relays()
-                && let Some(loss) = self.app.streams.relay_loss(self.node)
-                && relay_loss.replace(loss) != Some(loss)
-            {
-                session.force_relay_reconnect(loss);
-            }
-            // Nothing limits how many streams receive a full map at once; each holds one part of
-            // it. A limit would need a per-tenant share, or slow readers would delay all others.
-            loop {
-                if self.open.is_superseded() {
-                    if self.update_role() {
-                        // Another vrouter is active now, and this one continues as a standby.
-                        session.wake(now(), self.open.streams());
-                        continue;
-                    }
-                    let bye = v1::Bye { code: "superseded".into(), detail: SUPERSEDED.into() };
-                    return self.send(SyncFrame { frame: Some(Frame::Bye(bye)) }).await;
-                }
-                let output = {
-                    // Do not hold the state while writing to a slow agent.
-                    let head = self.app.log.head();
-                    let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
-                    match bye_if_replaced(&head.state, self.node, self.key) {
-                        Some(bye) => Some(SharedOutput::Other(bye)),
-                        None => session.poll_shared(now(), view, &self.app.streams.peers),
-                    }
-                };
-                match output {
-                    Some(SharedOutput::Map(part)) => {
-                        self.app.metrics.sent(Sent::Map);
-                        write(&mut self.io, &part).await?;
-                    }
-                    Some(SharedOutput::Other(Output::Send(frame))) => self.send(frame).await?,
-                    Some(SharedOutput::Other(Output::Close(frame))) => {
-                        return self.send(frame).await;
-                    }
-                    None => break,
-                }
-            }
-            if session.is_idle() && std::mem::take(&mut is_probed) {
+
+            if sync.session.is_idle() && std::mem::take(&mut sync.is_probed) {
                 let heartbeat = {
                     let head = self.app.log.head();
-                    session.keepalive(View { epoch: head.epoch, seq: head.seq, state: &head.state })
+                    sync.session.keepalive(View {
+                        epoch: head.epoch,
+                        seq: head.seq,
+                        state: &head.state,
+                    })
                 };
                 self.send(heartbeat).await?;
             }
-            let deadline = started + Duration::from_millis(session.deadline());
+
+            let deadline = sync.started + Duration::from_millis(sync.session.deadline());
             tokio::select! {
                 read = self.io.read_buf(&mut self.read) => if read? == 0 { return Ok(()) },
-                () = self.open.wake.notified() => session.wake(now(), self.open.streams()),
-                () = self.open.liveness.probed.notified() => is_probed = true,
                 () = tokio::time::sleep_until(deadline) => {}
-                () = drained(&mut draining) => return self.send(redirect(&self.app)).await,
-                Ok(()) = cut_offs.changed() => return self.send(redirect(&self.app)).await,
+                signal = self.connection.next_signal() => match signal {
+                    Signal::Changed => sync.wake(&self.connection),
+                    Signal::Probed => sync.is_probed = true,
+                    Signal::Redirect => return self.send(redirect(&self.app)).await,
+                },
             }
         }
     }
 
-    /// Updates whether this stream is the node's own, because a gateway's active vrouter may change
-    /// at any time. Returns true if it changed.
-    fn update_role(&mut self) -> bool {
-        let is_primary = is_primary_stream(&self.app.log.head().state, self.vrouter, self.node);
-        let changed = is_primary != std::mem::replace(&mut self.is_primary, is_primary);
-        if changed {
-            self.open = self.app.streams.reopen(&self.open, is_primary);
+    /// Handles `first`, and then the complete frames in the read buffer.
+    fn handle_frames(
+        &mut self,
+        sync: &mut SyncProgress,
+        mut first: Option<SyncFrame>,
+    ) -> io::Result<()> {
+        while let Some(frame) = first.take().map_or_else(|| self.take_frame(), |f| Ok(Some(f)))? {
+            about::handle_frame(&self.app, &self.connection.stream, self.connection.source, &frame);
+            let action =
+                sync.session.handle(sync.now(), frame).map_err(|e| malformed(e.to_string()))?;
+            if let AgentAction::Acked(checkpoint) = action {
+                self.connection.stream.liveness.record_ack(checkpoint, self.connection.vrouter);
+            }
         }
-        changed
+        Ok(())
+    }
+
+    /// Checks for a reverted log, new endpoints and a lost relay.
+    fn run_due_checks(&self, sync: &mut SyncProgress) {
+        let node = self.connection.node();
+        let head = self.app.log.head();
+
+        // A member that was merely lagging has caught up by then.
+        if !sync.was_ahead
+            && sync.now() > HEARTBEAT_MS
+            && let Some(have) = sync.session.ahead(head.checkpoint())
+        {
+            sync.was_ahead = true;
+            check_log_reverted(&self.app, node, have);
+        }
+
+        sync.endpoints =
+            sync.session.endpoints_due(sync.now(), &head.state).or(sync.endpoints.take());
+        if let Some(endpoints) = sync.endpoints.take_if(|_| self.connection.is_primary()) {
+            commit_endpoints(&self.app, &self.connection, endpoints);
+        }
+
+        if sync.session.uses_relays()
+            && let Some(loss) = self.app.streams.relay_loss(node)
+            && sync.relay_loss.replace(loss) != Some(loss)
+        {
+            sync.session.force_relay_reconnect(loss);
+        }
+    }
+
+    /// Writes until the session has nothing to send. Returns the frame that closes the stream, if there is one.
+    ///
+    /// Nothing limits how many streams receive a full map at once; each holds one part of it. A limit would need a
+    /// per-tenant share, or slow readers would delay all others.
+    async fn write_due_frames(&mut self, sync: &mut SyncProgress) -> io::Result<Option<SyncFrame>> {
+        loop {
+            if self.connection.stream.is_superseded() {
+                if self.connection.update_role() {
+                    // Another vrouter is active now, and this one continues as a standby.
+                    sync.wake(&self.connection);
+                    continue;
+                }
+                let bye = v1::Bye { code: "superseded".into(), detail: SUPERSEDED.into() };
+                return Ok(Some(SyncFrame { frame: Some(Frame::Bye(bye)) }));
+            }
+
+            let output = {
+                // Do not hold the state while writing to a slow agent.
+                let head = self.app.log.head();
+                let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
+                match self.connection.is_replaced(&head.state) {
+                    true => Some(SharedOutput::Other(bye_replaced())),
+                    false => sync.session.poll_shared(sync.now(), view, &self.app.streams.peers),
+                }
+            };
+
+            match output {
+                Some(SharedOutput::Map(part)) => {
+                    self.app.metrics.sent(Sent::Map);
+                    write(&mut self.io, &part).await?;
+                }
+                Some(SharedOutput::Other(Output::Send(frame))) => self.send(frame).await?,
+                Some(SharedOutput::Other(Output::Close(frame))) => return Ok(Some(frame)),
+                None => return Ok(None),
+            }
+        }
     }
 
     /// Takes a complete frame from the read buffer, if there is one.
@@ -418,10 +445,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 /// machine that moves to another member may report sooner.
 pub(super) fn commit_endpoints(
     app: &Arc<App>,
-    (node, key): (NodeId, Option<[u8; 32]>),
-    source: IpAddr,
+    connection: &AgentConnection,
     endpoints: Vec<String>,
 ) {
+    let AgentConnection { key, source, .. } = *connection;
+    let node = connection.node();
     let app = app.clone();
     // Do this before spawning, because tasks may start in any order.
     let report_id = app.streams.record_endpoint_report(node);
@@ -461,15 +489,13 @@ pub(super) fn commit_endpoints(
     });
 }
 
-/// Ends a session if its node is enrolled with another key than the one that authenticated it.
-pub(super) fn bye_if_replaced(
-    state: &cvlan_core::State,
-    node: NodeId,
-    key: Option<[u8; 32]>,
-) -> Option<Output> {
-    state.node_find(node).filter(|(_, node)| enrolled_key(node) != key)?;
-    let (code, detail) = (Refusal::Replaced.code().into(), Refusal::Replaced.detail().into());
-    Some(Output::Close(SyncFrame { frame: Some(Frame::Bye(v1::Bye { code, detail })) }))
+/// Ends the session of a machine that another one has replaced.
+pub(super) fn bye_replaced() -> Output {
+    let bye = v1::Bye {
+        code: Refusal::Replaced.code().into(),
+        detail: Refusal::Replaced.detail().into(),
+    };
+    Output::Close(SyncFrame { frame: Some(Frame::Bye(bye)) })
 }
 
 fn malformed(what: String) -> io::Error {

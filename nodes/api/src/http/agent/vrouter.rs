@@ -30,7 +30,7 @@ use crate::service::{App, site, vrouter};
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use axum::{Extension, Router};
-use cvlan_core::gateway::{gateway_of, may_act_for};
+use cvlan_core::gateway::gateway_of;
 use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::sync::network_map::{NodeView, Refusal, node_view};
 use cvlan_core::vrouter::{VRouter, VRouterCommand};
@@ -109,11 +109,6 @@ async fn read_request<T: DeserializeOwned>(
 /// Returns the vrouter that presented this certificate, if it is a vrouter's.
 pub(super) fn vrouter_of(client: &Client) -> Option<VRouterId> {
     client.certificate.as_ref().and_then(|der| vrouter_read(der)).map(|peer| peer.vrouter)
-}
-
-/// Returns true if a stream is the node's own, and not that of a standby vrouter.
-pub(super) fn is_primary_stream(state: &Machine, vrouter: Option<VRouterId>, node: NodeId) -> bool {
-    vrouter.is_none_or(|vrouter| may_act_for(state, vrouter, node))
 }
 
 /// Returns the node of the gateway that a vrouter names in the header.

@@ -1,0 +1,63 @@
+//! What a client understands of a network map, whichever protocol it speaks.
+
+use cvlan_base::sync::agent_feature::{
+    CA_ROTATION, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, SUBNETS, UPGRADE,
+};
+
+/// The optional parts of a map that a client supports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Capabilities {
+    /// See [`GATEWAYS`].
+    pub gateways: bool,
+    /// See [`INBOUND`].
+    pub inbound: bool,
+    /// See [`EXITS`].
+    pub exits: bool,
+    /// See [`POLICY`].
+    pub policy: bool,
+    /// See [`SUBNETS`].
+    pub subnets: bool,
+    /// See [`UPGRADE`].
+    pub upgrade: bool,
+    /// See [`CA_ROTATION`].
+    pub ca: bool,
+    /// See [`LABELS`].
+    pub labels: bool,
+    /// See [`LOGIN`].
+    pub login: bool,
+    /// See [`NAMES`].
+    pub names: bool,
+}
+
+/// The capabilities that add fields to peers. Clients that agree in them share encoded peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PeerFields {
+    pub(crate) gateways: bool,
+    pub(crate) exits: bool,
+    pub(crate) policy: bool,
+    pub(crate) names: bool,
+}
+
+impl Capabilities {
+    /// Reads the features in an agent's hello.
+    pub fn of_features(features: &[String]) -> Self {
+        let supports = |feature| features.iter().any(|name| name == feature);
+        Self {
+            gateways: supports(GATEWAYS),
+            inbound: supports(INBOUND),
+            exits: supports(EXITS),
+            policy: supports(POLICY),
+            subnets: supports(SUBNETS),
+            upgrade: supports(UPGRADE),
+            ca: supports(CA_ROTATION),
+            labels: supports(LABELS),
+            login: supports(LOGIN),
+            names: supports(NAMES),
+        }
+    }
+
+    pub(crate) fn peer_fields(self) -> PeerFields {
+        let Self { gateways, exits, policy, names, .. } = self;
+        PeerFields { gateways, exits, policy, names }
+    }
+}

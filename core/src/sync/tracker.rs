@@ -1,0 +1,201 @@
+//! Decides what a client needs to get from its checkpoint to the current state, without any framing.
+//!
+//! If a tenant has custom access rules, the tracker keeps the rules by which it selected peers, so it can compute a
+//! delta when they change. A client that connects after such a change gets a full map.
+
+use super::capabilities::Capabilities;
+use super::network_map::{Changes, NodeView};
+use super::shared_peers::SharedPeers;
+use crate::id::{Checkpoint, Epoch, Seq, UserId};
+use crate::node::Node;
+use crate::policy::rule::Policy;
+use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
+use cvlan_base::sync::LEARNS;
+use cvlan_proto::v1;
+use std::mem::{replace, take};
+use std::sync::Arc;
+
+/// What to send to a client.
+#[expect(clippy::large_enum_variant, reason = "returned once a change, never stored")]
+#[derive(Debug, PartialEq)]
+pub enum MapUpdate {
+    /// A full map with only the node's own entry; see [`NodeView::is_cut_off`].
+    CutOff,
+    /// A full map with all visible peers.
+    Full,
+    Delta {
+        changes: Changes,
+        /// Peers whose only change is their labels. Empty without [`Capabilities::labels`].
+        relabelled: Vec<Arc<Node>>,
+    },
+}
+
+/// The map of one connection. The caller delivers each update before it asks for the next.
+pub struct MapTracker {
+    pub(super) capabilities: Capabilities,
+    /// The agent has no map, or none that a delta can start from.
+    needs_map: bool,
+    /// The agent holds data received by an older version of itself; see [`LEARNS`].
+    has_legacy_peers: bool,
+    /// The stream is new. A controller of an earlier version may have sent the agent's rules, and
+    /// ignored standby subnet routers.
+    is_resumed: bool,
+    /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
+    /// `rules`.
+    visibility: Option<Arc<PeerVisibility>>,
+    /// The access rules by which the agent's peers were selected. `None` until this tracker has
+    /// sent a map or delta, and while the tenant has the default rules.
+    rules: Option<Arc<Policy>>,
+    /// The owners of the rules that this tracker last sent. `None` before that, because an earlier controller may have
+    /// sent the agent's rules without their owners.
+    owners: Option<Vec<UserId>>,
+}
+
+impl MapTracker {
+    /// Starts with a client that has no map.
+    pub fn new(capabilities: Capabilities) -> Self {
+        Self {
+            capabilities,
+            needs_map: true,
+            has_legacy_peers: false,
+            is_resumed: false,
+            visibility: None,
+            rules: None,
+            owners: None,
+        }
+    }
+
+    pub(super) fn of_hello(hello: &v1::Hello) -> Self {
+        Self {
+            needs_map: hello.checkpoint.is_empty(),
+            has_legacy_peers: hello.features.iter().any(|name| name == LEARNS),
+            // A poll sends no version. If it counted as resumed, every poll would return immediately.
+            is_resumed: !hello.agent_version.is_empty(),
+            ..Self::new(Capabilities::of_features(&hello.features))
+        }
+    }
+
+    /// Returns the update from `sent` to `current`, which must not be older. Afterwards `current` has the shared peer
+    /// visibility, so reading its peers is cheap.
+    pub fn next_update(
+        &mut self,
+        current: &NodeView,
+        sent: Checkpoint,
+        epoch: Epoch,
+        shared: &SharedPeers,
+    ) -> Option<MapUpdate> {
+        let update = self.advance(current, sent, epoch, &shared.visibilities);
+        if let Some(visibility) = &self.visibility {
+            current.reuse_visibility(visibility);
+        }
+        update
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        current: &NodeView,
+        sent: Checkpoint,
+        epoch: Epoch,
+        visibilities: &VisibilityCache,
+    ) -> Option<MapUpdate> {
+        if current.is_cut_off() {
+            return self.cut_off(current, sent, epoch);
+        }
+
+        let rules = current.rules().cloned();
+        // All other data is sent to every agent version.
+        self.needs_map |= take(&mut self.has_legacy_peers)
+            && (current.has_routers() || rules.is_some() || current.uses_names());
+        self.needs_map |= self.has_missed_names(current, sent.seq);
+
+        let revision = rules.as_ref().map(|rules| rules.revision);
+        let is_rerouted = current.is_rerouted(sent.seq)
+            || take(&mut self.is_resumed) && current.has_standby_denies();
+        let peers_follow_routes = is_rerouted
+            && rules
+                .as_ref()
+                .is_some_and(|rules| !self.capabilities.policy || rules.matches_addresses());
+        let before = replace(&mut self.rules, rules);
+        // The rules by which the agent's peers were selected are unknown.
+        self.needs_map |= before.is_none() && revision.is_some_and(|changed| changed > sent.seq);
+        let before = before.filter(|before| Some(before.revision) != revision);
+        let has_other_peers = peers_follow_routes || before.is_some();
+        // The earlier routes are unknown too.
+        self.needs_map |= is_rerouted && has_other_peers && self.visibility.is_none();
+
+        let is_full = take(&mut self.needs_map) || !current.can_delta(epoch, sent);
+        if !is_full && !is_rerouted && !self.has_changed(current, sent.seq) {
+            return None;
+        }
+
+        let viewer = self.viewer();
+        current.share_visibility(epoch, visibilities, viewer);
+        let previous = replace(&mut self.visibility, current.cached_visibility());
+        if is_full {
+            self.owners = Some(current.compared_owners().unwrap_or_default());
+            return Some(MapUpdate::Full);
+        }
+
+        let mut changes = current.changes(sent.seq, self.capabilities.gateways);
+        let earlier =
+            || Some(visibilities.get(epoch, (&current.tenant, &current.cvlan), &*before?, viewer));
+        if has_other_peers && let Some(before) = previous.clone().or_else(earlier) {
+            current.add_visibility_changes(&before, sent.seq, &mut changes);
+        }
+
+        let has_other_owners = self.update_owners(current, &changes);
+        if has_other_owners || is_rerouted && self.has_other_access(current, previous.as_deref()) {
+            changes.self_entry = Some(current.self_entry(self.capabilities.gateways));
+        }
+
+        let previous = previous.filter(|_| self.capabilities.labels);
+        let relabelled =
+            previous.map(|previous| current.take_relabelled(&previous, sent.seq, &mut changes));
+        Some(MapUpdate::Delta { changes, relabelled: relabelled.unwrap_or_default() })
+    }
+
+    /// A node that is cut off gets a map only when its own entry changes.
+    fn cut_off(&mut self, current: &NodeView, sent: Checkpoint, epoch: Epoch) -> Option<MapUpdate> {
+        self.rules = None;
+        self.visibility = None;
+        self.owners = None;
+
+        let is_current = current.can_delta(epoch, sent) && !current.has_changed(sent.seq);
+        (take(&mut self.needs_map) || !is_current).then_some(MapUpdate::CutOff)
+    }
+
+    fn has_other_access(&self, current: &NodeView, previous: Option<&PeerVisibility>) -> bool {
+        let Capabilities { policy, subnets, .. } = self.capabilities;
+        policy && !previous.is_some_and(|previous| current.has_same_access(previous, subnets))
+    }
+
+    /// Returns true if the client's rules were compiled for other owners.
+    fn update_owners(&mut self, current: &NodeView, changes: &Changes) -> bool {
+        let has_owned_peer = changes.upserts.iter().any(|peer| peer.owner.is_some());
+        let may_differ = current.is_gateway() || has_owned_peer && self.owners.is_none();
+        if !may_differ {
+            return false;
+        }
+
+        let owners = current.compared_owners();
+        let differs = owners.is_some() && owners != self.owners;
+        self.owners = Some(owners.unwrap_or_default());
+        differs
+    }
+
+    pub(super) fn viewer(&self) -> Viewer {
+        if self.capabilities.policy { Viewer::Filtering } else { Viewer::Unfiltered }
+    }
+
+    /// Returns true if the agent's map may have changed after `from`.
+    pub(super) fn has_changed(&self, view: &NodeView, from: Seq) -> bool {
+        let has_names =
+            || view.names_after(from).next().is_some() || self.has_missed_names(view, from);
+        view.has_changed(from) || self.capabilities.names && !view.is_cut_off() && has_names()
+    }
+
+    /// Returns true if tombstones after `from` may have been evicted.
+    fn has_missed_names(&self, view: &NodeView, from: Seq) -> bool {
+        self.capabilities.names && from < view.tenant.names.floor()
+    }
+}
