@@ -161,7 +161,7 @@ impl RequestHandler<'_> {
                 Ok(self.webhook_position(peer, &request).await?)
             }
             Some(Kind::WebCertificate(requested)) => Ok(self.web_certificate(peer, &requested)?),
-            None => Err(Problem::invalid(
+            Some(Kind::AppStatuses(_)) | None => Err(Problem::invalid(
                 "question_unknown",
                 "this cluster member does not support the request",
             )

@@ -225,7 +225,11 @@ export interface VoterQuestion {
     | IdentityProbe
     | undefined;
   /** Between members, from feature level 8: stores or reads a webhook's position. This and the response body are JSON. */
-  webhookPosition?: Uint8Array | undefined;
+  webhookPosition?:
+    | Uint8Array
+    | undefined;
+  /** Between members, from feature level 9: waits for the soft state of apps. This and the response body are JSON. */
+  appStatuses?: Uint8Array | undefined;
 }
 
 /**
