@@ -28,6 +28,7 @@ for tool in "$@"; do
     aarch64-linux-gnu-gcc) packages+=(gcc-aarch64-linux-gnu libc6-dev-arm64-cross) ;;
     x86_64-linux-gnu-gcc) packages+=(gcc-x86-64-linux-gnu libc6-dev-amd64-cross) ;;
     /usr/lib/cni/*) packages+=(containernetworking-plugins) ;;
+    qemu-system-x86_64) packages+=(qemu-system-x86) ;;
     qemu-*-static) packages+=(qemu-user-static) ;;
     *) packages+=("$tool") ;;
   esac

@@ -27,6 +27,8 @@ objdump=objdump
 libc=$(for program in "$programs"/*; do "$objdump" -T "$program"; done | grep -o 'GLIBC_2\.[0-9]*' | sort -Vu | tail -1 | cut -d_ -f2)
 
 install=$out/install
+# The daemons of a machine start these units, so no script enables them.
+helper_units=(cvlan-user.service cvlan-helper.socket cvlan-helper@.service)
 # Copies one package's files from the archive into its tree. Completions follow later, because their directory depends on the format.
 build_tree() { # NAME UNITS PROGRAMS
   local tree=$work/$1 page program unit
@@ -39,7 +41,7 @@ build_tree() { # NAME UNITS PROGRAMS
     done
   done
   [ "$1" != cvlan-gateway ] || install -m 644 "$work/archive/lib/systemd/system/vrouterd-wg."* "$tree/usr/lib/systemd/system"
-  for unit in $2; do
+  for unit in $2 $([ "$1" != cvlan ] || echo "${helper_units[@]}"); do
     sed 's|/usr/local/bin|/usr/bin|' "$work/archive/lib/systemd/system/$unit" >"$tree/usr/lib/systemd/system/$unit"
   done
   install -m 644 "$work/archive/share/doc/cvlan/"{README.md,CHANGELOG.md} "$tree/usr/share/doc/$1"
@@ -151,6 +153,7 @@ build_machine() {
   local machine=cvlan-machine-$version-linux-$rpm_arch program
   mkdir "$work/$machine"
   (cd "$work/archive" && cp -a --parents bin/{cvland,cvlan-ctrl,cvlancli} lib/systemd/system/{cvland,cvlan-ctrl}.service \
+    "${helper_units[@]/#/lib/systemd/system/}" \
     share/man/man1/{cvland,cvlan-ctrl}*.1.gz share/*/*/*cvlancli* share/doc/cvlan/LICENSE "$work/$machine")
   if [ -n "$static" ]; then
     if LC_ALL=C readelf -l "$static" | grep INTERP; then echo "$static is not static" >&2; exit 1; fi

@@ -62,6 +62,9 @@ case "$1:$2" in configure: | 1:) first=yes ;; configure:* | [2-9]:*) first= ;; *
 # Files from the release archive in /usr/local take precedence, so systemd and the shell would run the old programs.
 set --
 for unit in $units; do set -- "$@" "lib/systemd/system/$unit"; done
+case $units in *cvlan-ctrl*)
+  for unit in cvlan-user.service cvlan-helper.socket cvlan-helper@.service; do set -- "$@" "lib/systemd/system/$unit"; done
+esac
 for program in $programs; do set -- "$@" "bin/$program"; done
 for file in "$@"; do
   file=/usr/local/$file
@@ -89,6 +92,8 @@ cat >>"$out/postinst" <<'END'
 [ -z "$first" ] || systemctl enable $units >/dev/null 2>&1 || true
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload
+# A rollback removes this unit's file, and systemd then closes the socket but leaves the unit active.
+case $units in *cvlan-ctrl*) systemctl try-restart cvlan-helper.socket || true ;; esac
 [ ! -e /usr/lib/systemd/system/cvlan-upgrade.path ] || case $units in *cvlan-ctrl*) ! is_allowed cvlan-upgrade.path start || systemctl start cvlan-upgrade.path || true ;; esac
 set --
 for unit in $units; do
@@ -124,6 +129,8 @@ esac
 echo "stop_units $units" >>"$out/prerm"
 case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'
+stop_units cvlan-helper.socket
+find /run/wireguard -lname '/run/cvlan/*' -delete 2>/dev/null || true
 # Removes the peers from /etc/hosts, because they become unreachable.
 cvlan-ctrl remove-names || true
 # Removes the routing rules of a cvland that was killed. In a chroot, the rules would be those of the host's cvland.
@@ -161,5 +168,13 @@ case "$1" in purge | 0) ;; *) exit 0 ;; esac
 for unit in $units; do rm -f /etc/systemd/system/*.wants/"$unit"; done
 [ "$1" = purge ] || exit 0
 END
+case $units in *cvlan-ctrl*)
+  cat >>"$out/postrm" <<'END'
+for unit in $units cvlan-helper.socket; do
+  rm -f "/etc/systemd/system/$unit.d/10-root.conf" "/etc/systemd/system/$unit.d/10-rollback.conf"
+  rmdir "/etc/systemd/system/$unit.d" 2>/dev/null || true
+done
+END
+esac
 echo "$purge" >>"$out/postrm"
 chmod 755 "$out"/*

@@ -4,6 +4,7 @@
 # Every suite begins with `setup`, the install command and a ping. SUITE selects what follows:
 #   install    nothing
 #   lifecycle  (default) one rollback, one update, DNS, a gateway, a restore and the controller's user.
+#   user       an upgrade from an agent that runs as root, and its rollbacks. `lifecycle` includes it.
 #   fleet      updates under faults, updates from and to the released updater, a rollout and a cluster.
 # RELEASED_MACHINE=FILE names a real released machine package, instead of today's programs with the released updater.
 # shellcheck disable=SC2016 # the containers' shells expand the quoted commands
@@ -11,7 +12,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 packages=$(realpath "$1") repository=$PWD
 suite=${2:-lifecycle}
-[[ $suite =~ ^(install|lifecycle|fleet)$ ]] || { echo "There is no suite $suite. Choose from: install lifecycle fleet" >&2; exit 2; }
+[[ $suite =~ ^(install|lifecycle|user|fleet)$ ]] || { echo "There is no suite $suite. Choose from: install lifecycle user fleet" >&2; exit 2; }
 . deploy/test/lib.sh
 debian=$TOOLS/debian
 work=$(mktemp -d)
@@ -70,6 +71,11 @@ break_programs() { replace_program cvlan-ctrl 'exit 1' && replace_program cvlanc
 downgrade_updater() {
   install -m 755 "$repository/deploy/package/released/update.sh" usr/lib/cvlan/update
   sed -i '/^saved=/,/^fi$/d' DEBIAN/preinst
+}
+# The units of version 0.2.
+run_as_root() {
+  rm usr/lib/systemd/system/cvlan-{user.service,helper.socket,helper@.service}
+  sed -i '/^User=/d; /cvlan-helper/d; /service block/d; s/^ProtectSystem=.*/ProtectSystem=yes/' usr/lib/systemd/system/cvlan{d,-ctrl}.service
 }
 raise_version() {
   OLD=$old NEW=$new perl -0777 -pi -e 's/\Q$ENV{OLD}/$ENV{NEW}/g' usr/bin/cvland
@@ -144,7 +150,7 @@ assert_rolled_back() { # MACHINE CASE
 forbid_services='printf "#!/bin/sh\nexit 101\n" >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d'
 case_good() {
   must good 'for unit in cvland cvlan-ctrl; do
-    findmnt -N "$(systemctl show -p MainPID --value $unit)" -no VFS-OPTIONS -M /var/lib/cvlan-update | grep ^ro || exit 1
+    findmnt -N "$(systemctl show -p MainPID --value $unit)" -no VFS-OPTIONS -T /var/lib/cvlan-update | grep ^ro || exit 1
   done'
   ! on good 'cvlancli update /shared/cvlan-controller_1.0_*.deb' >"$work/good.out" 2>&1 || failed good "a foreign package was accepted"
   printed good "(invalid_package)"
@@ -196,7 +202,7 @@ case_dns() {
   must names 'journalctl -u cvland | grep "Watchdog timeout"'
 
   # After a rollback, this unit runs a program that does not feed the watchdog.
-  must names 'mkdir /etc/systemd/system/cvland.service.d && cd /etc/systemd/system/cvland.service.d &&
+  must names 'mkdir -p /etc/systemd/system/cvland.service.d && cd /etc/systemd/system/cvland.service.d &&
     printf "[Service]\nType=exec\nExecStart=\nExecStart=sleep infinity\n" >old.conf && systemctl daemon-reload &&
     [ "$(systemctl show -p WatchdogUSec --value cvland)" = 7s ] && systemctl restart cvland &&
     [ "$(systemctl show -p WatchdogUSec --value cvland)" = 0 ] && rm old.conf && systemctl daemon-reload && systemctl restart cvland'
@@ -365,6 +371,43 @@ case_service_user() {
   container_remove solo
   echo "the controller's data belongs to its own user, also after a rollback"
 }
+agent_runs_as() { # USER NODE
+  until_on elder "[ \"\$(ps -o user= -C cvland,cvlan-ctrl | xargs)\" = '$1 $1' ] && $is_connected && ping -c 1 -W 1 anchor.office.internal"
+  must elder "cvlan-ctrl status -o json | grep -F '$2' && [ -z \"\$(find /var/lib/cvlan /var/lib/cvland ! -user $1)\" ]"
+}
+case_agent_user() {
+  local node
+  if [ -n "${RELEASED_MACHINE-}" ]; then
+    base=$RELEASED_MACHINE version=0.9 build_package as-root true
+  else
+    version=0.9 build_package as-root run_as_root
+  fi
+  container_add elder 10.99.0.97/24
+  must elder "dpkg -i /shared/as-root.deb && echo $(on ctl 'cvlanctl token create -o name 2>/dev/null') >/etc/cvlan/token &&
+    systemctl restart cvland cvlan-ctrl"
+  until_on elder "$is_connected"
+  node=$(on elder 'cvlan-ctrl status -o json' | grep '^  "node_id"')
+  agent_runs_as root "$node"
+
+  # The old updater rolls back, after the new units have given the state to the user.
+  start_update elder no-ctrl
+  must elder 'id cvlan'
+  agent_runs_as root "$node"
+  must elder 'cvlancli update'
+  agent_runs_as cvlan "$node"
+  must elder 'dpkg -i /shared/as-root.deb'
+  agent_runs_as root "$node"
+  must elder 'dpkg -i /shared/cvlan_1.0_*.deb && echo 127.0.0.1 localhost >/etc/hosts.new && mv /etc/hosts.new /etc/hosts'
+  agent_runs_as cvlan "$node"
+  until_on elder 'grep anchor /etc/hosts'
+
+  # Root downloads only with the CAs in its own list.
+  must elder 'cvlancli update && : >/var/lib/cvlan-update/authorities && ! cvlancli update'
+  printed elder "lacks the CA"
+  must elder 'dpkg -P cvlan && ! { find /etc /run/wireguard /var/lib -name "cvlan*" ! -path /etc/cvlan; cat /etc/hosts; nft list tables; ip rule; } | grep "cvlan\|51820"'
+  container_remove elder
+  echo "the agent keeps its node from root to its own user, and back"
+}
 # The drill of docs/backup.md. A new container replaces ctl, and has its name and address afterwards.
 case_restore() {
   local password=a-password-for-the-drill login
@@ -392,6 +435,7 @@ case_restore() {
   echo "a restored controller runs after setup"
 }
 
+[ "$suite" != user ] || { case_agent_user; exit; }
 if [ "$suite" = lifecycle ]; then
   # The broken version also fails a short health check.
   must good 'systemctl set-environment CVLAN_TEST_HEALTH_SECONDS=10'
@@ -404,6 +448,7 @@ if [ "$suite" = lifecycle ]; then
   assert_rolled_back good "cvlan-ctrl does not start"
   until_on good 'cvlan-ctrl status --check'
   case_good
+  case_agent_user
   case_dns
   case_phone
   case_gateway

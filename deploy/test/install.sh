@@ -101,7 +101,7 @@ install_debian() {
 install_debian_host() {
   local root=$TOOLS/debian-host.part
   local packages=(systemd systemd-sysv dbus procps iproute2 iputils-ping nftables iptables busybox-static docker.io docker-cli
-    network-manager firewalld ufw)
+    network-manager firewalld ufw systemd-resolved polkitd wireguard-tools docker-compose haproxy binutils ca-certificates)
   deploy/tools.sh mmdebstrap
   rm -rf --one-file-system "$root"
   mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io --dpkgopt=path-exclude=/usr/share/{doc,man,locale}/'*' \
@@ -112,9 +112,32 @@ install_debian_host() {
   echo host >"$root/etc/hostname"
   echo '127.0.0.1 localhost host' >"$root/etc/hosts"
   # NetworkManager ignores veth devices by default.
-  printf '[main]\nrc-manager=file\n[device]\nmatch-device=interface-name:wan\nmanaged=1\n' >"$root/etc/NetworkManager/conf.d/tests.conf"
+  printf '[main]\ndns=default\nrc-manager=file\nsystemd-resolved=false\n[device]\nmatch-device=interface-name:wan\nmanaged=1\n' >"$root/etc/NetworkManager/conf.d/tests.conf"
   mv "$root" "$TOOLS/debian-host"
 }
+
+# Debian's kernel, and the files of a guest that runs its WireGuard. It needs debian-host.
+install_debian_kernel() {
+  local root=$TOOLS/debian-kernel.part host=$TOOLS/debian-host modules module number=10
+  deploy/tools.sh kmod
+  rm -rf "$root" && mkdir -p "$root/initramfs/modules" && cd "$root"
+  download_debs linux-image-cloud-amd64
+  download_debs "$(dpkg-deb -f linux-image-cloud-amd64_*.deb Depends | grep -o 'linux-image-[^ ,]*')"
+  dpkg-deb -x linux-image-[0-9]*.deb package
+  [ -e package/lib ] || ln -s usr/lib package/lib
+  modules=$(ls package/lib/modules)
+  depmod -b package "$modules"
+  modprobe -d package -S "$modules" --show-depends -a virtio_pci virtio_net wireguard | awk '$1 == "insmod" && !known[$2]++ { print $2 }' |
+    while read -r module; do cp "$module" "initramfs/modules/$((number++))-${module##*/}"; done
+  cp "$host/usr/bin/busybox" initramfs
+  chroot "$host" tar -C / -ch usr/bin/wg lib64/ld-linux-x86-64.so.2 lib/x86_64-linux-gnu/libc.so.6 | tar -C initramfs -x
+  mv package/boot/vmlinuz-* vmlinuz
+  rm -r package ./*.deb
+  mv "$root" "$TOOLS/debian-kernel"
+}
+
+# An image from an older checkout lacks this program.
+[[ " $* " != *" debian-host "* || -e $TOOLS/debian-host/usr/sbin/haproxy ]] || rm -rf --one-file-system "$TOOLS/debian-host"
 
 for program in "$@"; do
   if [ -x "$TOOLS/bin/$program" ] || [[ $program = debian* && -d $TOOLS/$program ]]; then continue; fi
@@ -134,6 +157,7 @@ for program in "$@"; do
     tofu) from_conda "$program" opentofu=1.11 || command -v tofu >/dev/null || { echo "Install OpenTofu, or micromamba" >&2; exit 77; } ;;
     debian) install_debian ;;
     debian-host) install_debian_host ;;
+    debian-kernel) (install_debian_kernel) ;;
     systemd-resolved) (install_resolved) ;;
     promtool) command -v promtool >/dev/null || (install_promtool) ;;
     *) echo "$0: unknown tool $program" >&2; exit 2 ;;

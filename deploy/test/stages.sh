@@ -82,6 +82,10 @@ stage_tools() {
   deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca
   [ "$(id -u)" != 0 ] || deploy/test/install.sh debian
   if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/test/install.sh debian-host tailscale ${CVLAN_SOAK:+tailscale-oldest}; fi
+  if [ "$(id -u) $(uname -m)" = "0 x86_64" ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then
+    deploy/tools.sh qemu-system-x86_64
+    deploy/test/install.sh debian-kernel
+  fi
   # The tests cannot reach the network, so the Go program that checks proofs gets its modules here.
   (cd nodes/api/tests/cluster/go && go build -o /dev/null .)
 

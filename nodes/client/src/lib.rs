@@ -27,6 +27,7 @@
 pub mod ctrl;
 pub mod cvland;
 pub mod names_mode;
+mod state_file;
 pub mod tool;
 pub mod update;
 pub mod userspace;

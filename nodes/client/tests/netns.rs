@@ -584,7 +584,7 @@ fn subnet_is_reached_only_through_its_router() {
     assert!(b.netns.command("nft").arg(quiet).status().unwrap().success());
     assert!(web_page::downloads(&a.netns, "192.168.7.9"));
 
-    // A machine's local network takes precedence over a subnet with the same addresses.
+    // The router is on a local link, so a local network with the subnet's prefix is that subnet.
     let home = Lan::new(&a.netns);
     home.join("192.168.7.5/24");
     wait_for("the own network", || device(&a.netns, "192.168.7.9") == "lan");

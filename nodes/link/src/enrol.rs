@@ -173,6 +173,11 @@ pub fn check_token(token: &str) -> Result<(), EnrolError> {
     token_parse(token).map(drop).map_err(EnrolError::Token)
 }
 
+/// The CA that a token pins; `None` if the token is invalid.
+pub fn token_pin(token: &str) -> Option<[u8; 32]> {
+    token_parse(token).ok()?.claims.ca_spki_sha256[..].try_into().ok()
+}
+
 /// Returns the token's id, unless this machine has already used that token.
 pub fn new_token(store: &Store, token: &str) -> Result<Option<Uuid>, StoreError> {
     let known = store.enrolment()?.map(|enrolment| enrolment.token_id);

@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 
 pub use crate::platform::{
     NameServerWatch, first_name_server, has_carrier, has_default_route, host_addresses,
-    interface_exists, is_ipv6_off, name_servers, packets_of, search_domains,
+    interface_exists, interface_index, is_ipv6_off, name_servers, packets_of, search_domains,
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.
@@ -129,6 +129,19 @@ impl Interfaces {
     pub fn container_networks(&self) -> BTreeSet<(String, IpNet)> {
         let inside = self.reachable("").filter(|found| found.kind == InterfaceKind::Host);
         inside.map(|found| (found.interface.clone(), found.net.trunc())).collect()
+    }
+
+    /// The networks whose gateway this machine seems to be: it forwards packets, and its next hops are on other interfaces.
+    pub fn downstream_networks(&self) -> Vec<IpNet> {
+        let is_downstream = |found: &&InterfaceAddress| {
+            found.kind == InterfaceKind::Network
+                && self.routers.iter().all(|(interface, _)| *interface != found.interface)
+                && self
+                    .reachable(&found.interface)
+                    .any(|other| other.kind == InterfaceKind::Network)
+                && platform::is_forwarding(found.net.addr().is_ipv6())
+        };
+        self.reachable("").filter(is_downstream).map(|found| found.net.trunc()).collect()
     }
 
     /// The interfaces that lead to no physical network: tunnels, and the bridges of containers.

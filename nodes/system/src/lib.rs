@@ -18,7 +18,7 @@
 //!
 //! Routes, rules and names are decided elsewhere, without I/O: `cvlan-tunnel`, `cvlan-client`.
 //!
-//! `heartbeat` needs no platform, and `resolved` (systemd-resolved) exists only on Linux.
+//! `heartbeat` needs no platform. `resolved` (systemd-resolved) and `helper` (requests to root) exist only on Linux.
 //!
 //! Deliberately absent: the service manager. `cvlan-notify` signals readiness, which the controller
 //! needs without the rest of this crate.
@@ -42,4 +42,4 @@ pub mod tun_device;
 mod platform;
 
 #[cfg(target_os = "linux")]
-pub use platform::resolved;
+pub use platform::{helper, resolved};

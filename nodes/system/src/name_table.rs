@@ -3,7 +3,9 @@
 use std::io;
 use std::net::IpAddr;
 
-pub use crate::platform::{FileWatch, NameBlock, entries, record_section, system_hosts_file};
+pub use crate::platform::{
+    FileWatch, NameBlock, entries, is_block_line, record_section, system_hosts_file,
+};
 
 /// One device's names in a hosts file that is shared with other programs. Every operating system
 /// has such a file, in the format of hosts(5).

@@ -2,16 +2,17 @@
 //! applies it.
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
 pub use crate::platform::{
-    DeviceRouting, MARK, interface_to, purge_rules, release_rules, source_to,
+    DeviceRouting, MARK, block_routes, interface_to, purge_rules, release_rules, source_to,
 };
 
 /// Where packets for a range go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteTarget {
     /// Into the tunnel.
     Tunnel,
@@ -33,8 +34,7 @@ pub struct RoutingPlan {
     /// Internet routes, consulted after all other routes of the machine; empty if no exit node is
     /// used.
     pub internet: BTreeMap<IpNet, RouteTarget>,
-    /// The subnets of the CVLAN while the device is gone, as during a restart. An exit node makes
-    /// this unnecessary.
+    /// The part of [`Self::blocked_routes`] that covers the CVLAN's subnets.
     pub fallback: BTreeMap<IpNet, RouteTarget>,
     /// Addresses of the device whose packets enter the tunnel even without a route.
     pub sources: BTreeSet<IpAddr>,
@@ -50,6 +50,19 @@ pub struct RoutingPlan {
 }
 
 impl RoutingPlan {
+    /// The routes in force while the device is gone. They reject every packet that would have entered it.
+    pub fn blocked_routes(&self) -> BTreeMap<IpNet, RouteTarget> {
+        let mut blocked = self.internet.clone();
+        blocked.retain(|_, target| *target != RouteTarget::Tunnel);
+        if self.internet.is_empty() {
+            blocked.extend(self.routes.iter().map(|(prefix, target)| match target {
+                RouteTarget::Tunnel => (*prefix, RouteTarget::Unreachable),
+                other => (*prefix, *other),
+            }));
+        }
+        blocked
+    }
+
     /// Looks up `address`, for a machine whose non-tunnel networks are `networks`.
     pub fn target(&self, address: IpAddr, networks: &[IpNet]) -> RouteTarget {
         let longest = |routes: &BTreeMap<IpNet, RouteTarget>| {
@@ -70,8 +83,8 @@ impl RoutingPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShadowedRoute {
     pub prefix: IpNet,
-    /// The priority of that rule.
-    pub priority: u32,
+    /// The priority of that rule; `None` for a route in the main table.
+    pub priority: Option<u32>,
 }
 
 /// The system rejected an address for the device. All other errors are only logged.

@@ -30,20 +30,20 @@ impl DebianHost {
     }
 
     /// Boots in an existing network namespace. `dir` is the host's disk: boot it again in a new namespace for a reboot.
-    /// The host has the workspace's programs in `/usr/local/bin`, and their units.
+    /// The host has the workspace's programs in `/usr/local/bin`, their units, and `/deploy`.
     pub fn boot(image: &Path, dir: &Path, netns: &str) -> Self {
         // runc needs bpf and the keyring calls. Docker's storage cannot be on an overlay.
         let script = format!(
             r#"mkdir -p changes work root docker
             mount -t overlay overlay -o "lowerdir=$1,upperdir=$PWD/changes,workdir=$PWD/work" root
             [ -e changes/etc/machine-id ] || tr -d - </proc/sys/kernel/random/uuid >root/etc/machine-id
-            cp "$3"/cvlan*.service root/etc/systemd/system
+            cp "$3"/systemd/cvlan* root/etc/systemd/system
             for root in {CGROUP_ROOTS}; do mkdir -p $root/{netns}; echo $$ >$root/{netns}/cgroup.procs; done
             export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network SYSTEMD_NSPAWN_LOCK=0
             exec systemd-nspawn --quiet --boot --directory root --machine {netns} --register=no --keep-unit \
               --console pipe --resolv-conf off --timezone off --link-journal no --capability CAP_NET_ADMIN \
               --network-namespace-path /run/netns/{netns} --system-call-filter '@keyring bpf' \
-              --bind /dev/net/tun --bind "$PWD/docker:/var/lib/docker" --bind-ro "$2:/usr/local/bin""#
+              --bind-ro "$3:/deploy" --bind /dev/net/tun --bind "$PWD/docker:/var/lib/docker" --bind-ro "$2:/usr/local/bin""#
         );
         fs::create_dir_all(dir).unwrap();
         let console = File::create(dir.join("console")).unwrap();
@@ -51,7 +51,7 @@ impl DebianHost {
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-ec", &script, "sh"]).arg(image);
         command.arg(program("cvland").unwrap().parent().unwrap());
-        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/systemd"));
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy"));
         command.current_dir(dir).stdout(console.try_clone().unwrap()).stderr(console);
 
         let nspawn = Process::start(&mut command).unwrap();

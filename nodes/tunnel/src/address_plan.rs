@@ -89,7 +89,12 @@ impl fmt::Display for Conflict {
                  local host with the same address as a CVLAN machine is unreachable; give the \
                  CVLAN another range"
             ),
-            Conflict::Shadowed(ShadowedRoute { prefix, priority }) => write!(
+            Conflict::Shadowed(ShadowedRoute { prefix, priority: None }) => write!(
+                f,
+                "a route of another program diverts the packets for {prefix} from the exit node; find it \
+                 with `ip route` or `ip -6 route`, and stop that VPN or run `cvlancli exit off`"
+            ),
+            Conflict::Shadowed(ShadowedRoute { prefix, priority: Some(priority) }) => write!(
                 f,
                 "routing rule {priority} of another program diverts the packets for {prefix} from \
                  the tunnel; find it with `ip rule` or `ip -6 rule`, and give it a priority above 5183"
@@ -210,9 +215,9 @@ impl AddressPlan {
     fn add_routed_subnet(&mut self, subnet: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
         let is_overridden = |local: &IpNet| {
             let is_wider = local.prefix_len() < subnet.prefix_len();
-            !host.containers.contains(&local.trunc())
+            !host.pinned.contains(&local.trunc())
                 && local.contains(subnet)
-                && (is_wider || host.prefers_routes && !is_host(local))
+                && (is_wider || host.preferred_subnets.contains(subnet) && !is_host(local))
         };
         let mut remaining = host.clone();
         remaining.networks.retain(|local| !is_overridden(local));
@@ -684,7 +689,7 @@ mod tests {
             let host = HostNetwork {
                 networks: list("192.168.1.7/24"),
                 required: list("192.168.1.1"),
-                prefers_routes,
+                preferred_subnets: list(if prefers_routes { "192.168.1.0/24" } else { "" }),
                 ..HostNetwork::default()
             };
             let subnets = list("192.168.0.0/16 192.168.1.0/24").into_iter().collect();
@@ -694,6 +699,42 @@ mod tests {
             assert_eq!(target(&plan.routing.routes, "192.168.1.1"), RouteTarget::Outside);
             assert_eq!(plan.routing.overridden.len(), usize::from(prefers_routes));
         }
+    }
+
+    #[test]
+    fn no_route_overrides_a_pinned_network() {
+        for (own, subnet, address) in [
+            ("172.17.0.1/16", "172.17.0.0/16", "172.17.0.9"),
+            ("172.17.0.1/16", "172.17.0.9/32", "172.17.0.9"),
+            ("fd17::1/64", "fd17::9/128", "fd17::9"),
+        ] {
+            let networks: Vec<IpNet> = list(own);
+            let host = HostNetwork {
+                pinned: vec![networks[0].trunc()],
+                networks,
+                preferred_subnets: list(subnet),
+                ..HostNetwork::default()
+            };
+            assert_eq!(
+                target(&plan_for(subnet, &host).routes, address),
+                RouteTarget::Outside,
+                "{subnet}"
+            );
+        }
+    }
+
+    #[test]
+    fn reservations_leave_pools_to_docker_and_libvirt() {
+        let plan = plan_for(
+            "172.16.0.0/12 172.18.0.0/16 192.168.122.0/24 fd07::/64",
+            &HostNetwork::default(),
+        );
+        assert_eq!(Vec::from_iter(plan.reserved), list("172.18.0.0/16"));
+    }
+
+    fn plan_for(subnets: &str, host: &HostNetwork) -> RoutingPlan {
+        let subnets = list(subnets).into_iter().collect();
+        AddressPlan::new(&[], &BTreeSet::new(), &subnets, &PrefixTable::default(), host).routing
     }
 
     #[test]

@@ -217,10 +217,12 @@ pub struct HostNetwork {
     /// The machine uses an exit node: packets outside its own networks enter the tunnel or are
     /// dropped.
     pub exit: bool,
-    /// A routed subnet overrides a local network with the same prefix.
-    pub prefers_routes: bool,
-    /// The networks of containers and virtual machines, which no route overrides.
-    pub containers: Vec<IpNet>,
+    /// The routed subnets that override a local network with the same prefix.
+    pub preferred_subnets: Vec<IpNet>,
+    /// The local networks that no route overrides, such as those of containers.
+    pub pinned: Vec<IpNet>,
+    /// The local networks whose gateway this machine is.
+    pub downstream: Vec<IpNet>,
 }
 
 /// A WireGuard peer.
@@ -377,6 +379,16 @@ pub trait Tunnel: Send {
     /// The routes for the CVLAN's ranges and subnets, with their exceptions.
     fn routes(&self) -> Arc<BTreeMap<IpNet, RouteTarget>> {
         Arc::default()
+    }
+
+    /// Time since a discovered direct path to the peer last delivered a packet.
+    fn direct_path_silence(&self, _key: &PublicKey) -> Option<Duration> {
+        None
+    }
+
+    /// The routes that apply while the device is gone; empty while the tunnel is down.
+    fn blocked_routes(&self) -> BTreeMap<IpNet, RouteTarget> {
+        BTreeMap::new()
     }
 
     /// Sets the active offloads, within those that the device's settings allow.

@@ -178,6 +178,10 @@ impl PeerPaths {
         self.peers.get(key)?.direct_address()
     }
 
+    pub fn direct_received_at(&self, key: &PublicKey) -> Option<Instant> {
+        self.peers.get(key)?.direct_received_at()
+    }
+
     /// Returns true once after a direct path was lost, which may mean that UDP is now blocked.
     pub fn take_lost_path(&mut self) -> bool {
         std::mem::take(&mut self.has_lost_path)

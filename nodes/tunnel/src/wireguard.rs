@@ -93,6 +93,7 @@ struct Running {
     addresses: Vec<IpNet>,
     conflicts: Vec<Conflict>,
     routes: Arc<BTreeMap<IpNet, RouteTarget>>,
+    blocked_routes: BTreeMap<IpNet, RouteTarget>,
     /// Some peers have host routes, so a new peer requires a new plan.
     has_per_peer_routes: bool,
     host_network: HostNetwork,
@@ -183,6 +184,7 @@ impl WireGuard {
                 addresses,
                 conflicts,
                 routes: Arc::default(),
+                blocked_routes: BTreeMap::new(),
                 has_per_peer_routes: false,
                 host_network,
                 prefixes: self.prefixes.clone(),
@@ -289,6 +291,15 @@ impl Tunnel for WireGuard {
 
     fn routes(&self) -> Arc<BTreeMap<IpNet, RouteTarget>> {
         self.running.as_ref().map(|running| running.routes.clone()).unwrap_or_default()
+    }
+
+    fn direct_path_silence(&self, key: &PublicKey) -> Option<Duration> {
+        let received = self.transport.paths().direct_received_at(key)?;
+        Some(clock().saturating_duration_since(received))
+    }
+
+    fn blocked_routes(&self) -> BTreeMap<IpNet, RouteTarget> {
+        self.running.as_ref().map(|running| running.blocked_routes.clone()).unwrap_or_default()
     }
 
     fn offloads_set(&mut self, offloads: Offloads) {
@@ -475,6 +486,7 @@ impl Running {
         (self.needs_repair, self.has_per_peer_routes) = (false, plan.has_per_peer_routes());
         let known = std::mem::replace(&mut self.conflicts, plan.conflicts);
         self.routes = Arc::new(plan.routing.routes.clone());
+        self.blocked_routes = plan.routing.blocked_routes();
         match &mut self.routing {
             HostRouting::Kernel(routing) => {
                 routing.set(plan.routing)?;

@@ -6,6 +6,7 @@ use clap_complete::CompleteEnv;
 use cvlan_base::rejection::with_causes;
 use cvlan_base::version;
 use cvlan_client::ctrl::{self, status::DaemonLocation};
+use cvlan_client::tool::service::{self, ServiceStep};
 use cvlan_client::tool::{
     Format, debug, exit, join, nc, netcheck, peers, ping, settings, status, update,
 };
@@ -175,6 +176,9 @@ To join a CVLAN again, run `cvlancli join`, or start cvlan-ctrl with a new token
         #[arg(long)]
         yes: bool,
     },
+    /// Steps of the systemd units
+    #[command(subcommand, hide = true)]
+    Service(ServiceStep),
     /// Print diagnostics for a bug report; the output contains no keys
     Debug,
     /// Write the diagnostics to an archive that you can share
@@ -237,6 +241,7 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Update { asked: true, .. } => update::run_requested(&daemon).await?,
         Command::Update { package, .. } => return update::run(&daemon, package.as_deref()).await,
         Command::Leave { yes } => return leave(&daemon, yes).await,
+        Command::Service(step) => service::run(step).await?,
         Command::Debug => debug::show(&daemon).await?,
         Command::SupportBundle { to } => debug::write_bundle(&daemon, to.as_deref()).await?,
     }

@@ -5,7 +5,8 @@ use clap::Parser;
 use clap::builder::FalseyValueParser;
 use cvlan_base::version;
 use cvlan_client::cvland::{
-    Daemon, OverlapMode, RunMark, SearchMode, remove_dns_guard, remove_host_guard, serve, watchdog,
+    Daemon, OverlapMode, RunMark, SearchMode, release_other_block, remove_dns_guard,
+    remove_host_guard, remove_name_guard, serve, watchdog,
 };
 use cvlan_client::names_mode::NamesMode;
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
@@ -20,9 +21,12 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
+/// Shorter than the unit's `TimeoutStartSec`, so systemd does not kill a slow start. Private traffic is blocked meanwhile.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const USAGE: u8 = 2;
 /// Placeholder for the interface name in userspace mode.
 const NO_DEVICE: &str = "userspace";
@@ -57,6 +61,7 @@ Unprivileged, in a directory that you own:
   export http_proxy=http://127.0.0.1:1080 https_proxy=http://127.0.0.1:1080
 
 Files in the state directory: wg.key (private key, 0600), config.json (last configuration), \
+block.json (routes and names to block while it does not run), \
 addresses.json (last known controller addresses), connections.bin (connection tracking table, \
 saved across restarts).
 Log: stderr; CVLAN_LOG=debug shows more.
@@ -189,11 +194,17 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let run_mark = RunMark::read(&args.state_dir);
     let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
     if args.clean_up {
+        release_other_block(&args.state_dir, None).await;
+        remove_name_guard(args.listen_port).await;
         remove_dns_guard(args.listen_port).await;
         remove_host_guard(args.listen_port).await;
         purge_rules(&args.ifname, args.listen_port).context("cannot remove the routing rules")?;
         return Ok(ExitCode::SUCCESS);
     }
+    tokio::spawn(async {
+        tokio::time::sleep(READY_TIMEOUT).await;
+        daemon::ready();
+    });
     address_book::open(&args.state_dir);
     let mut port = None;
     let published = || args.publish.iter().flat_map(|list| list.0.clone()).collect();
@@ -227,7 +238,9 @@ async fn run(args: &Args) -> Result<ExitCode> {
         None => Box::pin(cvland.forwarder().run()),
     };
     let listener = local::listen(&args.socket).context("--socket")?;
+    release_other_block(&args.state_dir, Some((ifname, args.listen_port))).await;
     if !args.userspace {
+        cvland.open_block_file(&args.state_dir);
         let trusted = args.trusted_interfaces.iter().flat_map(|list| &list.0);
         let guard = cvland.start_host_guard(trusted.map(|name| name.0.clone()).collect()).await;
         tasks.spawn(guard.run());
@@ -247,8 +260,10 @@ async fn run(args: &Args) -> Result<ExitCode> {
         daemon::ready();
     });
     if !args.userspace && args.names == NamesMode::Auto {
-        cvland.start_resolved(args.search);
+        cvland.start_resolved(args.search, args.docker_short_names);
         watchdog::start().context("cannot start the watchdog")?;
+    } else if !args.userspace {
+        remove_name_guard(args.listen_port).await;
     }
     let forwarder = tokio::spawn(forwarder);
     let mut is_network_lost = false;

@@ -2,6 +2,7 @@
 
 use super::Shared;
 use super::gateway_reachability::GatewayReach;
+use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, NETWORK_DOWN,
     ROUTE_SHADOWED, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, new_fault, rules_unenforced,
@@ -47,9 +48,13 @@ pub(crate) async fn watch(
 ) -> StoreError {
     let (mut polls, mut timeouts, mut faults) = (0, 0, FaultDamper::default());
     let mut gateway = GatewayReach::default();
+    let mut authorities = AuthorityRefresh::default();
     loop {
         sleep(POLL_INTERVAL).await;
         polls += 1;
+        if let Err(error) = authorities.poll(&shared.store.borrow()) {
+            return error;
+        }
         let cvland_fault = shared.cvland_fault.borrow().clone();
         let mut report = health.borrow().clone();
         if let Some((fault, since)) = cvland_fault {

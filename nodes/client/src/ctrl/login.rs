@@ -1,6 +1,7 @@
 //! The status of a machine that belongs to a user: key expiry, approval, and the link that renews the key.
 
 use super::status::Status;
+use crate::state_file;
 use cvlan_link::local::Warning;
 use cvlan_proto::Timestamp;
 use std::fs::{self, DirBuilder};
@@ -20,12 +21,12 @@ const EXPIRY_WARNING_S: i64 = 3 * 86_400;
 const WEB_URL_FILE: &str = "web_url";
 
 pub(crate) fn stored_web_url(state_dir: &Path) -> Option<String> {
-    fs::read_to_string(state_dir.join(WEB_URL_FILE)).ok().filter(|url| !url.is_empty())
+    state_file::read(&state_dir.join(WEB_URL_FILE)).ok().filter(|url| !url.is_empty())
 }
 
 pub(crate) fn store_web_url(state_dir: &Path, url: &str) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(state_dir)?;
-    fs::write(state_dir.join(WEB_URL_FILE), url)
+    state_file::write(&state_dir.join(WEB_URL_FILE), url)
 }
 
 /// The machine may next enrol with another cluster.

@@ -27,6 +27,7 @@ mod removal;
 mod run;
 pub mod status;
 pub(crate) mod token_file;
+mod updater_authorities;
 pub(crate) mod upgrade;
 
 use cvlan_base::id::Checkpoint;

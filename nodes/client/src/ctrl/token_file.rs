@@ -4,6 +4,7 @@
 
 use anyhow::{Context, Result};
 use cvlan_base::name::clean_pasted_secret;
+use cvlan_system::helper::{self, HelperRequest};
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -14,12 +15,22 @@ pub(crate) const SERVICE_FILE: &str = "/etc/cvlan/token";
 /// Maximum number of bytes read from a token file.
 const FILE_MAX: u64 = 64 << 10;
 
+/// The service's token file stays readable only by root.
+fn is_delegated(path: &Path) -> bool {
+    helper::is_configured() && path == Path::new(SERVICE_FILE)
+}
+
 fn is_stdin(path: &Path) -> bool {
     matches!(path.to_str(), Some("-" | "/dev/stdin"))
 }
 
 /// Returns the token without the line breaks and spaces that pasting adds.
-pub(super) fn read(path: &Path) -> Result<String> {
+pub(crate) fn read(path: &Path) -> Result<String> {
+    // The daemon may be unable to search the directory.
+    if is_delegated(path) && path.try_exists().unwrap_or(true) {
+        return Ok(HelperRequest::ReadToken.send_blocking()?);
+    }
+
     let mut bytes = Vec::new();
     // Under ssh, standard input is a socket, which cannot be opened by path.
     let file: io::Result<Box<dyn Read>> = match is_stdin(path) {
@@ -33,7 +44,15 @@ pub(super) fn read(path: &Path) -> Result<String> {
 
 /// Removes the file if it still contains the used `token`. Other machines may share a file that is not the
 /// service's, so such a file is removed only on request.
-pub(super) fn discard(path: &Path, token: &str, is_requested: bool) {
+pub(crate) fn discard(path: &Path, token: &str, is_requested: bool) {
+    if is_delegated(path) {
+        let request = HelperRequest::DiscardToken { token: token.to_owned() };
+        if let Err(error) = request.send_blocking() {
+            tracing::warn!("cannot remove the used token from {SERVICE_FILE}: {error}");
+        }
+        return;
+    }
+
     // A second read of a pipe would block. An administrator may have stored a new token since the start.
     if is_stdin(path) || !path.is_file() || !read(path).is_ok_and(|stored| stored == token) {
         return;
@@ -51,7 +70,7 @@ pub(super) fn discard(path: &Path, token: &str, is_requested: bool) {
     }
 }
 
-/// The service may write the file, but not its directory. The unit deletes the empty file.
+/// For a file that is a mount point, or in a read-only directory.
 fn truncate(path: &Path) -> io::Result<()> {
     if path.is_symlink() {
         return Err(io::Error::other("it is a symbolic link in a read-only directory"));

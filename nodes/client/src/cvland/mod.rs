@@ -10,10 +10,12 @@ mod config;
 mod devices;
 mod dns;
 mod exit_dns;
+mod fail_closed;
 mod files;
 mod forward;
 mod host_firewall;
 mod host_guard;
+mod name_guard;
 mod networks;
 mod overlap;
 mod proof;
@@ -46,8 +48,10 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 pub use dns::SearchMode;
 pub use exit_dns::remove_dns_guard;
+pub use fail_closed::{block_private_traffic, release_other_block};
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use host_guard::{HostGuard, remove_host_guard};
+pub use name_guard::remove_name_guard;
 pub use overlap::OverlapMode;
 pub use relay::Connector;
 pub use run_mark::RunMark;
@@ -103,7 +107,9 @@ pub struct Daemon<T> {
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
     overlap_mode: OverlapMode,
-    remote_subnets: overlap::RemoteSubnets,
+    location: overlap::Location,
+    /// `None` in userspace mode.
+    block_file: Option<fail_closed::BlockFile>,
     controllers: Vec<IpAddr>,
     /// The DNS names of the controllers and of the control daemon's proxy.
     control_names: Vec<String>,
@@ -189,7 +195,8 @@ impl<T: Tunnel> Daemon<T> {
             counters: None,
             host_network: HostNetwork::default(),
             overlap_mode: OverlapMode::default(),
-            remote_subnets: overlap::RemoteSubnets::default(),
+            location: overlap::Location::default(),
+            block_file: None,
             controllers,
             control_names,
             exit_dns: None,
@@ -250,6 +257,7 @@ impl<T: Tunnel> Daemon<T> {
             Request::Query(_) => Reply::unknown(),
         };
         self.update_host_guard();
+        self.save_block_plan();
         reply
     }
 
@@ -355,7 +363,6 @@ impl<T: Tunnel> Daemon<T> {
     /// Updates the host's network. Call it before the first tick, because it determines which
     /// endpoint of a peer is tried first.
     pub fn set_host_network(&mut self, host_network: HostNetwork) {
-        self.remote_subnets.retain_local(&host_network.networks);
         self.host_network = host_network;
         match cvlan_system::interfaces::host_addresses() {
             Ok(addresses) => self.access.set_host_addresses(addresses),
@@ -370,7 +377,7 @@ impl<T: Tunnel> Daemon<T> {
         host_network.required.extend(&self.controllers);
         self.remove_own_name_server(&mut host_network);
         host_network.exit = self.routes.exit.is_some();
-        host_network.prefers_routes = self.overlap_mode == OverlapMode::Cvlan;
+        self.apply_overlap_mode(&mut host_network);
         self.tunnel.host_network_set(host_network);
     }
 
@@ -391,6 +398,7 @@ impl<T: Tunnel> Daemon<T> {
     pub async fn clean_up_stale_rules(&mut self) {
         if self.config.is_none() {
             self.tunnel.down().await;
+            self.release_names().await;
         }
     }
 
@@ -399,6 +407,7 @@ impl<T: Tunnel> Daemon<T> {
         self.update_forwarding();
         self.update_exit_dns();
         self.save_endpoints_if_due(now);
+        self.update_location(now).await;
         let backoff = self
             .retry_at
             .filter(|_| !self.up)
@@ -424,6 +433,7 @@ impl<T: Tunnel> Daemon<T> {
         let until_rule_expiry = self.update_filter();
         let until_tick = self.tunnel.tick(now).await;
         self.update_host_guard();
+        self.save_block_plan();
         until_tick.min(until_rule_expiry)
     }
 
@@ -440,6 +450,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Takes the tunnel down, keeping the saved state for the next start.
     pub async fn stop(&mut self) {
         self.release_exit_dns();
+        self.release_names().await;
         self.prepare_stop().await;
         self.tunnel.down().await;
         match self.config {
@@ -450,6 +461,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Stops for a restart, without letting internet traffic bypass the exit node in the meantime.
     pub async fn hand_over(&mut self) {
+        self.block_names_for_restart().await;
         self.prepare_stop().await;
         self.tunnel.hand_over().await;
         self.connections.save();

@@ -1,13 +1,15 @@
-//! Reports a local network that hides a routed subnet. A machine that is on the subnet itself has no fault.
+//! Decides between a local network and a routed subnet with the same prefix.
+//!
+//! The prefix cannot show whether the machine is at the office or at a home with the same range. An authenticated path
+//! to the subnet router over a local network shows it. Without that proof the packets use the tunnel.
 
 use super::Daemon;
 use cvlan_base::fault::ROUTE_SHADOWED;
 use cvlan_link::local::Warning;
-use cvlan_tunnel::{Conflict, PeerStats, Reach, Tunnel};
+use cvlan_tunnel::{Conflict, HostNetwork, PeerStats, Reach, Tunnel};
 use ipnet::IpNet;
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 /// Time for path discovery to find a router on the local network.
 const DISCOVERY_TIME: Duration = Duration::from_secs(15);
@@ -15,34 +17,54 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(15);
 /// Whether a local network or a routed subnet with the same prefix gets the packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum OverlapMode {
-    /// The local network, with a fault if the subnet router is elsewhere
+    /// The routed subnet, unless its router is on a local network
     #[default]
     Auto,
-    /// The local network
+    /// The local network, even if the routed subnet has a longer prefix
     Local,
     /// The routed subnet
     Cvlan,
 }
 
-/// The hidden subnets whose router was last seen elsewhere. The router soon goes idle, because it gets no packets.
+/// The evidence of where this machine is.
 #[derive(Default)]
-pub(super) struct RemoteSubnets(Mutex<BTreeSet<IpNet>>);
+pub(super) struct Location {
+    /// When each local address appeared.
+    joined: BTreeMap<IpNet, Instant>,
+    /// The local addresses that are proven to be in the routed subnet. They are saved, because the router may be down
+    /// at the next boot.
+    pub on_site: BTreeSet<IpNet>,
+}
 
-impl RemoteSubnets {
-    /// Records a finding, if there is one, and returns the latest.
-    fn update(&self, subnet: IpNet, is_elsewhere: Option<bool>) -> bool {
-        let mut subnets = self.0.lock();
-        match is_elsewhere {
-            Some(true) => _ = subnets.insert(subnet),
-            Some(false) => _ = subnets.remove(&subnet),
-            None => {}
+impl Location {
+    /// A proof ends with its address. A saved one waits for the address, which appears later in the boot.
+    fn set_addresses(&mut self, addresses: &[IpNet], now: Instant) {
+        self.on_site.retain(|own| addresses.contains(own) || !self.joined.contains_key(own));
+        self.joined.retain(|own, _| addresses.contains(own));
+        for own in addresses {
+            self.joined.entry(*own).or_insert(now);
         }
-        subnets.contains(&subnet)
     }
 
-    /// Forgets a subnet once the machine has left the network that hid it.
-    pub fn retain_local(&self, networks: &[IpNet]) {
-        self.0.lock().retain(|subnet| networks.iter().any(|local| local.trunc() == *subnet));
+    fn is_on_site(&self, subnet: &IpNet, addresses: &[IpNet]) -> bool {
+        addresses.iter().any(|own| own.trunc() == *subnet && self.on_site.contains(own))
+    }
+
+    /// `silence` is the time since the router's path last delivered a packet.
+    fn record_path(&mut self, subnet: &IpNet, router: &PeerStats, silence: Duration, now: Instant) {
+        let addresses = Vec::from_iter(self.joined.keys().copied());
+        let inside = || self.joined.iter().filter(|(own, _)| own.trunc() == *subnet);
+        // An older packet may have come over the previous network.
+
+        let is_current = inside().any(|(_, since)| silence < now.saturating_duration_since(*since));
+        let is_on_site = match is_elsewhere(router, &addresses) {
+            Some(true) => false,
+            Some(false) if is_current => true,
+            _ => self.is_on_site(subnet, &addresses),
+        };
+
+        self.on_site.retain(|own| own.trunc() != *subnet);
+        self.on_site.extend(inside().map(|(own, _)| *own).filter(|_| is_on_site));
     }
 }
 
@@ -52,34 +74,88 @@ impl<T: Tunnel> Daemon<T> {
         self.overlap_mode = mode;
     }
 
-    pub(super) async fn hidden_subnet_warning(&self, conflicts: &[Conflict]) -> Option<Warning> {
+    pub(super) fn apply_overlap_mode(&self, host: &mut HostNetwork) {
+        host.preferred_subnets = self.preferred_subnets();
+        match self.overlap_mode {
+            // A route would also take the replies that this machine forwards to those hosts.
+            OverlapMode::Auto => host.pinned.extend(&host.downstream),
+            OverlapMode::Local => host.pinned.extend(host.networks.iter().map(IpNet::trunc)),
+            OverlapMode::Cvlan => {}
+        }
+    }
+
+    /// Evaluates the paths to the routers, and changes the routes if the machine's location has changed.
+    pub(super) async fn update_location(&mut self, now: Instant) {
+        let before = self.preferred_subnets();
+        self.location.set_addresses(&self.host_network.networks, now);
+        for subnet in self.equal_subnets() {
+            if let Some(router) = self.router_stats(&subnet).await {
+                let silence =
+                    self.tunnel.direct_path_silence(&router.public_key).or(router.last_handshake);
+                self.location.record_path(&subnet, &router, silence.unwrap_or(Duration::MAX), now);
+            }
+        }
+        if self.preferred_subnets() != before {
+            self.update_host_network();
+        }
+    }
+
+    /// Reports a subnet that a local network hides, or else a local network that a subnet hides.
+    pub(super) fn overlap_warning(&self, conflicts: &[Conflict]) -> Option<Warning> {
         if self.overlap_mode != OverlapMode::Auto {
             return None;
         }
-        for conflict in conflicts {
-            if let Conflict::Network { network, own } = conflict
-                && network == own
-                && !self.routes.standby.contains(network)
-                && let Some(router) = self.router_stats(network).await
-                && self
-                    .remote_subnets
-                    .update(*network, is_elsewhere(&router, &self.host_network.networks))
+        let hidden = conflicts.iter().find_map(|conflict| match conflict {
+            Conflict::Network { network, own }
+                if own.contains(network) && self.is_remote(network) =>
             {
-                let detail = format!(
-                    "a local network hides the routed subnet {network}, and gets its packets \
-                     unencrypted; publish it under another prefix with `cvlanctl route update --as`, \
-                     route a longer prefix, or set CVLAN_OVERLAP on the machine to \
-                     cvlan or local"
-                );
-                return Some(Warning {
-                    code: ROUTE_SHADOWED.to_owned(),
-                    shadowed_prefix: Some(network.to_string()),
-                    detail,
-                    ..Warning::default()
-                });
+                Some(network)
             }
+            _ => None,
+        });
+        if let Some(subnet) = hidden {
+            let detail = format!(
+                "a local network hides the routed subnet {subnet}, and gets its packets unencrypted; \
+                 publish it under another prefix with `cvlanctl route update --as`, or set \
+                 CVLAN_OVERLAP on the machine to cvlan or local"
+            );
+            let shadowed_prefix = Some(subnet.to_string());
+            return Some(Warning {
+                code: ROUTE_SHADOWED.to_owned(),
+                shadowed_prefix,
+                detail,
+                ..Warning::default()
+            });
         }
-        None
+
+        let subnet = self.preferred_subnets().pop()?;
+        let detail = format!(
+            "a local network has the prefix of the routed subnet {subnet}, whose router was not found \
+             there: packets for it use the tunnel. To reach the local hosts instead, set CVLAN_OVERLAP=local"
+        );
+        Some(Warning { code: "network_overridden".to_owned(), detail, ..Warning::default() })
+    }
+
+    /// The routed subnets that have the prefix of a local network.
+    fn equal_subnets(&self) -> Vec<IpNet> {
+        let networks = &self.host_network.networks;
+        let subnets = self.routes.behind.iter().map(|route| route.network);
+        subnets.filter(|subnet| networks.iter().any(|own| own.trunc() == *subnet)).collect()
+    }
+
+    fn is_remote(&self, subnet: &IpNet) -> bool {
+        !self.routes.standby.contains(subnet)
+            && !self.location.is_on_site(subnet, &self.host_network.networks)
+    }
+
+    fn preferred_subnets(&self) -> Vec<IpNet> {
+        let mut subnets = self.equal_subnets();
+        subnets.retain(|subnet| match self.overlap_mode {
+            OverlapMode::Auto => self.is_remote(subnet),
+            OverlapMode::Local => false,
+            OverlapMode::Cvlan => true,
+        });
+        subnets
     }
 
     async fn router_stats(&self, subnet: &IpNet) -> Option<PeerStats> {
@@ -108,31 +184,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_settled_path_off_the_link_shows_that_the_router_is_elsewhere() {
-        let subnets = RemoteSubnets::default();
-        for (reach, endpoint, seconds, expected) in [
-            (Reach::Absent, "", 60, false),
-            (Reach::Relayed, "", 1, false),
-            (Reach::Relayed, "", 60, true),
-            (Reach::Absent, "", 60, true),
-            (Reach::Direct, "192.168.1.2:1", 1, false),
-            (Reach::Direct, "203.0.113.2:1", 60, true),
+    fn only_a_current_path_on_the_link_keeps_packets_local() {
+        let subnet = "192.168.1.0/24".parse().unwrap();
+        let mut location = Location::default();
+        let mut now = Instant::now();
+        for (what, host, reach, endpoint, seconds, expected) in [
+            ("no evidence", 7, Reach::Absent, "", 20, false),
+            ("at the office", 7, Reach::Direct, "192.168.1.2:1", 1, true),
+            ("the router is down", 7, Reach::Absent, "", 20, true),
+            ("a path is being searched", 7, Reach::Relayed, "", 1, true),
+            ("at home, with the old path", 8, Reach::Direct, "192.168.1.2:1", 90, false),
+            ("at the office again", 7, Reach::Direct, "192.168.1.2:1", 1, true),
+            ("at home, with the same address", 7, Reach::Direct, "203.0.113.2:1", 20, false),
         ] {
+            let addresses = [format!("192.168.1.{host}/24").parse().unwrap()];
+            let age = Duration::from_secs(seconds);
             let router = PeerStats {
                 public_key: [0; 32],
                 endpoint: endpoint.parse().ok(),
-                last_handshake: Some(Duration::ZERO),
+                last_handshake: Some(age),
                 rx_bytes: 0,
                 tx_bytes: 0,
                 reach,
-                reach_for: Duration::from_secs(seconds),
+                reach_for: age,
             };
-            let local: [IpNet; 1] = ["192.168.1.7/24".parse().unwrap()];
-            assert_eq!(
-                subnets.update(local[0], is_elsewhere(&router, &local)),
-                expected,
-                "{router:?}"
-            );
+            location.set_addresses(&addresses, now);
+            now += Duration::from_secs(30);
+            location.record_path(&subnet, &router, age, now);
+            assert_eq!(location.is_on_site(&subnet, &addresses), expected, "{what}");
         }
     }
 }

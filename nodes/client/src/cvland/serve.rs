@@ -144,11 +144,8 @@ fn read_host_network(ifname: &str) -> HostNetwork {
     HostNetwork {
         networks: interfaces.networks(ifname),
         tunnels: interfaces.tunnels(ifname),
-        containers: interfaces
-            .container_networks()
-            .into_iter()
-            .map(|(_, network)| network)
-            .collect(),
+        pinned: interfaces.container_networks().into_iter().map(|(_, network)| network).collect(),
+        downstream: interfaces.downstream_networks(),
         required: interfaces.routers(ifname),
         name_servers: name_servers(),
         ..HostNetwork::default()

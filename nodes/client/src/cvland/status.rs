@@ -27,7 +27,7 @@ impl<T: Tunnel> Daemon<T> {
             true => tunnel::FilterReport::default(),
             false => self.tunnel.filter_report(),
         };
-        let hidden_subnet = self.hidden_subnet_warning(&conflicts).await;
+
         Status {
             public_key: self.public_key().to_vec(),
             listen_port: self.listen_port.into(),
@@ -39,12 +39,12 @@ impl<T: Tunnel> Daemon<T> {
                 .iter()
                 .map(warning)
                 .chain(faults)
-                .chain(hidden_subnet)
+                .chain(self.overlap_warning(&conflicts))
                 .chain(self.ipv6_off())
                 .chain(self.dns.warnings())
                 .chain(self.exit_dns_warning())
                 .chain(self.firewall_warning.borrow().clone())
-                .chain(self.host_guard.warning.borrow().clone())
+                .chain(self.host_guard.warnings.borrow().clone())
                 .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion_warning()))
                 .collect(),
             dropped: filter.dropped.iter().map(dropped).collect(),

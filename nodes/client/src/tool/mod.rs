@@ -8,6 +8,7 @@ pub mod netcheck;
 pub mod peers;
 pub mod ping;
 mod release_key;
+pub mod service;
 pub mod settings;
 pub mod status;
 pub mod update;

@@ -7,8 +7,10 @@
 
 use crate::ctrl::status::DaemonLocation;
 use crate::ctrl::upgrade::REQUEST;
+use crate::state_file;
 use crate::tool::print;
 use crate::tool::release_key::ReleaseKey;
+use crate::update::authorities::{AuthorityFile, Pin};
 use crate::update::{
     self, ASKED, DIRECTORY, Download, FAILED, Failure, FailureCode, LAUNCHER, Outcome,
     PackageFormat, RECORD,
@@ -18,6 +20,8 @@ use cvlan_link::https::{HttpsClient, HttpsOptions, read_body};
 use cvlan_link::proxy::{self, Proxy};
 use cvlan_link::store::Store;
 use cvlan_link::tls;
+use reqwest::Url;
+use serde::Deserialize;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -25,6 +29,7 @@ use std::time::Duration;
 
 const PACKAGE_BYTES_MAX: usize = 256 << 20;
 const VERSION_BYTES_MAX: usize = 100;
+const DISCOVERY_BYTES_MAX: usize = 64 << 10;
 const SIGNATURE_BYTES_MAX: usize = 100;
 /// Time until the controller's response headers arrive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +94,7 @@ pub fn run_updater(package: Option<&Path>) -> ExitCode {
 /// `--asked`: installs the version that a controller has requested, once per request, and records a failure.
 pub async fn run_requested(daemon: &DaemonLocation) -> Result<()> {
     let (request, directory) = (daemon.state_dir.join(REQUEST), Path::new(DIRECTORY));
-    let request = fs::read_to_string(&request).with_context(|| request.display().to_string())?;
+    let request = state_file::read(&request).with_context(|| request.display().to_string())?;
     let (asked, failed) = (directory.join(ASKED), directory.join(FAILED));
     // A rollback restores the request's file, which also triggers the path unit.
     if fs::read_to_string(&asked).is_ok_and(|last| last == request) {
@@ -148,13 +153,11 @@ async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<Down
     ensure!(store.identity()?.is_some(), "this machine is not enrolled");
     let name =
         format!("cvlan.{}.{}", std::env::consts::ARCH, PackageFormat::installed().extension());
-    let options = HttpsOptions {
-        connect_timeout: RESPONSE_TIMEOUT,
-        idle_connections_max: 0,
-        user_agent: "cvlancli",
-    };
-    let trust = tls::client_config_of(store.authorities()?, None)?;
-    let https = HttpsClient::new(&trust, options, daemon_proxy())?;
+    let mut pins = store.authorities()?;
+    if AuthorityFile::applies_to(&daemon.state_dir) {
+        pins = AuthorityFile::of_service().confirm(pins)?;
+    }
+    let https = https_client(pins)?;
     let key = ReleaseKey::installed()?;
     let mut problem = "this machine knows no controller".to_owned();
     for url in store.urls()? {
@@ -167,6 +170,64 @@ async fn download(daemon: &DaemonLocation, version: Option<&str>) -> Result<Down
         }
     }
     bail!("{problem}; to install a local package: cvlancli update FILE")
+}
+
+fn https_client(pins: Vec<Pin>) -> Result<HttpsClient> {
+    let options = HttpsOptions {
+        connect_timeout: RESPONSE_TIMEOUT,
+        idle_connections_max: 0,
+        user_agent: "cvlancli",
+    };
+    let trust = tls::client_config_of(pins, None)?;
+    Ok(HttpsClient::new(&trust, options, daemon_proxy())?)
+}
+
+/// The daemon supplies `base`, which may only select the host.
+fn controller_url(base: &str, path: &str) -> Result<Url> {
+    let url = Url::parse(base)?.join(path)?;
+    ensure!(url.scheme() == "https", "{base} is not an HTTPS address");
+    Ok(url)
+}
+
+/// Replaces the updater's CAs with those of the first controller that it trusts.
+pub(super) async fn refresh_authorities(urls: &[String], tenant: &str) -> Result<()> {
+    let file = AuthorityFile::of_service();
+    let https = https_client(file.read())?;
+    let mut problem = anyhow!("this machine knows no controller");
+    for url in urls {
+        match fetch_authorities(&https, url, tenant).await {
+            Ok(pins) => return file.replace(&pins),
+            Err(error) => problem = error.context(url.clone()),
+        }
+    }
+    Err(problem)
+}
+
+/// A part of `DiscoverResponse`. A newer controller may send more fields.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DiscoveredAuthorities {
+    ca_fingerprint: String,
+    ca: Option<TrustedPins>,
+}
+
+#[derive(Deserialize)]
+struct TrustedPins {
+    trusted: Vec<String>,
+}
+
+async fn fetch_authorities(https: &HttpsClient, url: &str, tenant: &str) -> Result<Vec<Pin>> {
+    let mut url = controller_url(url, "/client/discover")?;
+    url.query_pairs_mut().append_pair("tenant", tenant);
+    let response = https.send(https.request(reqwest::Method::GET, url), RESPONSE_TIMEOUT).await?;
+    ensure!(response.status().is_success(), "the discovery failed ({})", response.status());
+
+    let found: DiscoveredAuthorities =
+        serde_json::from_slice(&read_body(response, DISCOVERY_BYTES_MAX).await?)?;
+    let pins = found.ca.map_or(vec![found.ca_fingerprint], |ca| ca.trusted);
+    let pins = Vec::from_iter(pins.iter().filter_map(|pin| tls::parse_pin(pin)));
+    ensure!(!pins.is_empty(), "the discovery response names no CA");
+    Ok(pins)
 }
 
 /// The proxy through which `cvlan-ctrl` reaches its controller. That service has settings which this process lacks.
@@ -207,7 +268,8 @@ async fn fetch_file(
     name: &str,
     bytes_max: usize,
 ) -> Result<Vec<u8>> {
-    let request = https.request(reqwest::Method::GET, format!("{url}/install/{name}"));
+    let request =
+        https.request(reqwest::Method::GET, controller_url(url, &format!("/install/{name}"))?);
     let response =
         https.send(request, RESPONSE_TIMEOUT).await.map_err(|error| anyhow!("{url}: {error}"))?;
     ensure!(response.status().is_success(), "{url} has no file {name} ({})", response.status());

@@ -8,6 +8,7 @@
 //! The files in [`DIRECTORY`] are shared with the shell updater of version 0.2 (`deploy/package/released/update.sh`).
 //! Either updater can finish an update that the other has started.
 
+pub(crate) mod authorities;
 mod failure;
 mod health;
 mod host;

@@ -397,3 +397,32 @@ fn an_ipv6_server_is_captured_behind_a_strict_reverse_path_filter() {
     let office = site.start_resolving();
     assert_eq!(dig(&site.web, "+tcp db"), office.db_address);
 }
+
+#[test]
+fn a_containers_queries_meet_the_firewall_as_its_own_packets() {
+    let Some(site) = Site::new() else { return };
+    let office = site.start_resolving();
+    let container = container(&site.web, SERVER);
+    wait_for("the rules for the bridge", || {
+        site.web
+            .command("nft")
+            .arg("list table ip cvlan-egress-51820")
+            .output()
+            .unwrap()
+            .status
+            .success()
+    });
+    let before = site.server.queried_names().len();
+
+    for transport in ["+notcp", "+tcp"] {
+        assert_eq!(dig(&container, &format!("{transport} db")), office.db_address);
+    }
+    filter(
+        &site.web,
+        "table ip wall { chain out { type filter hook forward priority 0; iifname docker0 oifname wan reject; }; }\n",
+    );
+    for transport in ["+notcp", "+tcp"] {
+        assert_eq!(dig(&container, &format!("{transport} +tries=1 +time=1 bank.example")), "");
+    }
+    assert_eq!(site.server.queried_names().len(), before);
+}

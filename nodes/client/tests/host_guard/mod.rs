@@ -62,6 +62,9 @@ fn cvlan_addresses_are_closed_to_the_lan_also_after_a_firewall_reload() {
         }
         lan.there.wait_until_reachable("192.168.7.1");
     }
+    wait_for("the fault", || {
+        daemon_a.status().warnings.iter().any(|it| it.detail.contains("flush ruleset"))
+    });
 
     daemon_a.request(Request::Down(()));
     tick();
@@ -132,4 +135,159 @@ fn a_longer_prefix_overrides_the_lan_whose_hosts_still_get_replies() {
     daemon_a.request(Request::Down(()));
     check("lan");
     assert!(!output(&a.netns, "ip rule; ip -6 rule").contains("5178:"));
+}
+
+#[test]
+fn a_lan_with_the_subnets_prefix_gets_no_packet_unless_the_router_is_there() {
+    let Some((a, b, daemon_a, _daemon_b)) = connected() else { return };
+    let lan = Lan::new(&a.netns);
+    lan.join("192.168.7.1/24");
+    lan.join("fd07::1/64");
+    lan.others(&["192.168.7.9/24", "fd07::9/64"]);
+    let absent = b.peer(vec![9; 32], &[]);
+    daemon_a.apply_config(a.config("x.0", Vec::new()));
+    daemon_a.apply_config(routed(&a, &absent, (&["192.168.7.0/24", "fd07::/64"], &[]), false));
+
+    for (own, other) in [("192.168.7.1", "192.168.7.9"), ("fd07::1", "fd07::9")] {
+        lan.there.wait_until_reachable(own);
+        assert_eq!(device(&a.netns, other), "cvlan0");
+    }
+    wait_for("the remedy", || {
+        daemon_a.status().warnings.iter().any(|it| it.code == "network_overridden")
+    });
+
+    // As the LAN's gateway, the machine keeps forwarding to it.
+    output(&a.netns, "sysctl -w net.ipv4.ip_forward=1; ip route replace default via 192.0.2.2");
+    wait_for("the LAN", || device(&a.netns, "192.168.7.9") == "lan");
+    assert!(daemon_a.status().warnings.iter().any(|it| it.code == "route_shadowed"));
+}
+
+/// Adds another VPN's device, and a default route on the physical network.
+fn add_vpn(netns: &Netns) {
+    output(
+        netns,
+        "ip tuntap add vpn mode tun; ip link set vpn up
+        ip addr add 10.8.0.2/24 dev vpn; ip addr add fd08::2/64 dev vpn nodad
+        ip route replace default via 192.0.2.2; ip -6 route replace default via fe80::2 dev veth",
+    );
+}
+
+#[test]
+fn an_exit_node_runs_inside_a_full_tunnel_whichever_starts_first() {
+    let Some((a, b, daemon_a, daemon_b)) = connected() else { return };
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    daemon_a.apply_config(routed(&a, &peer, (&["0.0.0.0/0", "::/0"], &[]), true));
+    let run = |line: &str| output(&a.netns, line);
+    add_vpn(&a.netns);
+
+    for (ip, public, half) in
+        [("ip -4", "203.0.113.9", "128.0.0.0/1"), ("ip -6", "2001:db8::9", "::/1")]
+    {
+        let leaves_by = |mark: &str, name: &str| {
+            wait_for(name, || {
+                run(&format!("{ip} route get {public} mark {mark}"))
+                    .contains(&format!("dev {name} "))
+            });
+        };
+        run(&format!("{ip} route add default dev vpn table 777"));
+        for priority in ["priority 32765", ""] {
+            run(&format!("{ip} rule add {priority} not fwmark 777 table 777"));
+            leaves_by("0", "cvlan0");
+            leaves_by("0x1076", "vpn");
+            leaves_by("777", "veth");
+            run(&format!("{ip} rule delete table 777"));
+            leaves_by("777", "cvlan0");
+        }
+
+        let is_reported =
+            || daemon_a.status().warnings.iter().any(|it| it.code == "route_shadowed");
+        run(&format!("{ip} route add {half} dev vpn"));
+        wait_for("OpenVPN's route is reported", is_reported);
+        run(&format!("{ip} route delete {half}"));
+        wait_for("the warning ends", || !is_reported());
+    }
+}
+
+#[test]
+fn source_routing_rules_move_behind_the_tunnel_in_their_order() {
+    let Some((a, _b, _daemon_a, _daemon_b)) = connected() else { return };
+    for (ip, source) in [("ip -4", "10.8.0.2"), ("ip -6", "fd08::2")] {
+        for (table, priority) in [(701, 32765), (702, 32764)] {
+            output(&a.netns, &format!("{ip} rule add from {source} table {table}"));
+            let moved = format!("{priority}:\tfrom {source} lookup {table}");
+            wait_for(&moved, || {
+                output(&a.netns, &format!("{ip} rule show table {table}")).trim() == moved
+            });
+        }
+    }
+}
+
+/// The reply is the reset of a closed port. It leaves by the VPN, although its request has arrived on the LAN.
+#[test]
+fn tcp_replies_leave_by_a_management_vpn() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    let run = |line: &str| output(&a.netns, line);
+    add_vpn(&a.netns);
+    daemon_a.apply_config(routed(&a, &peer, (&["192.168.7.0/24"], &[]), false));
+    run("sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.veth.rp_filter=0
+        ip route add 192.168.7.0/24 dev vpn table 777; ip rule add priority 100 table 777
+        nft 'table ip sent { chain out { type filter hook postrouting priority 9; oifname vpn tcp dport > 0 counter; }; }'");
+    for rule in ["saddr 10.8.0.2", "daddr 192.168.7.0/24"] {
+        wait_for(rule, || run("nft list ruleset").contains(rule));
+    }
+    output(
+        &b.netns,
+        "ip addr add 192.168.7.9 dev lo; ip route add 10.8.0.2 via 192.0.2.1 src 192.168.7.9",
+    );
+    let sends_after_connect = |from: &Netns, to: &str| {
+        output(from, &format!("timeout 0.5 bash -c 'echo >/dev/tcp/{to}/22' || true"));
+        !run("nft list table ip sent").contains("packets 0 ")
+    };
+
+    assert!(!sends_after_connect(&a.netns, "192.168.7.9"));
+    wait_for("the reply", || sends_after_connect(&b.netns, "10.8.0.2"));
+}
+
+#[test]
+fn pods_without_a_bridge_reach_the_cvlan_address() {
+    let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = Lan::new(&a.netns);
+    lan.join("192.168.7.1/24");
+    lan.others(&["192.168.7.9/24"]);
+    output(&lan.there, "ip route add default via 192.168.7.1");
+    wait_for("the guard", || !lan.there.pings("10.77.0.1"));
+
+    for (old, new) in [("lan", "eni1"), ("eni1", "gke1"), ("gke1", "azv1")] {
+        output(&a.netns, &format!("ip link set {old} down; ip link set {old} name {new} up"));
+        lan.there.wait_until_reachable("10.77.0.1");
+    }
+}
+
+/// The daemon is dead, so nothing restores the packet filter.
+#[test]
+fn routing_alone_keeps_lans_apart_and_cvlan_addresses_off_the_uplink() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    let run = |line: &str| output(&a.netns, line);
+    let lan = Lan::new(&a.netns);
+    lan.join("192.168.7.1/24");
+    add_vpn(&a.netns);
+    daemon_a.apply_config(routed(&a, &peer, (&[], &["192.168.7.0/24"]), false));
+    wait_for("forwarding", || run("sysctl -n net.ipv4.conf.lan.forwarding").trim() == "1");
+    daemon_a.kill();
+    run("nft flush ruleset");
+    let lookups = ["192.0.2.2 from 192.168.7.9 iif lan", "10.77.0.2", "fd77::2"];
+
+    for lookup in lookups {
+        run(&format!("! ip route get {lookup}"));
+    }
+    run(&format!(
+        "{} --clean-up --state-dir {}/state",
+        env!("CARGO_BIN_EXE_cvland"),
+        a.dir.path().display()
+    ));
+    for lookup in lookups {
+        run(&format!("ip route get {lookup}"));
+    }
 }

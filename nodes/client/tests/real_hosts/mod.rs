@@ -4,6 +4,9 @@
 //!   host 192.0.2.50 ── net 192.0.2.1: controller, default route, name server ── gw 192.0.2.60
 //! ```
 
+mod kernel_wireguard;
+mod unprivileged;
+
 use crate::dns_kit::{NameServer, set_name_servers};
 use crate::namespaces::{Netns, ip};
 use crate::{Controller, Machine, filter, net, web_page, wire};
@@ -114,6 +117,7 @@ fn a_server_with_docker_and_ufw_serves_only_its_peers() {
     let address = controller.address("host");
     web_page::serve(&netns);
     follow_firewall_advice(&site, &host, &address);
+    unprivileged::check_sandbox(&host);
 
     host.start_docker();
     host.run(
@@ -179,12 +183,18 @@ fn the_lan_sees_no_private_packet_or_name_in_soak() {
     host.run(&format!(
         "systemd-run -p RuntimeMaxSec=180 sh -c 'while sleep 0.05; do {traffic}; done'"
     ));
+    // The rules of wg-quick. A device that nothing reads stands for its tunnel.
+    let second_vpn =
+        "ip tuntap add vpn mode tun; ip link set vpn up; ip route add default dev vpn table 777
+        ip rule add not fwmark 777 table 777
+        ip rule add table main suppress_prefixlength 0";
     for event in [
         ": the boot",
         "systemctl restart nftables; until nft list table inet cvlan-dns-51820; do sleep 0.1; done",
         "systemctl restart cvlan-ctrl",
         "systemctl restart cvland",
         "systemctl start docker; docker network create app",
+        second_vpn,
     ] {
         host.run(event);
         host.wait_for(&traffic);
@@ -193,9 +203,26 @@ fn the_lan_sees_no_private_packet_or_name_in_soak() {
         assert!(!names.iter().any(|name| name.ends_with(".internal")), "{event}: {names:?}");
     }
 
-    // A broken agent leaves the network usable, which also shows that the counter works.
-    host.run("echo CVLAN_CVLAND_STATE_DIR=/proc/none >/etc/cvlan/machine.env");
-    let (_netns, _host) = site.reboot(host);
+    // A broken agent blocks private traffic, but neither the LAN nor the controller.
+    host.run("echo CVLAN_MTU=wrong >/etc/cvlan/machine.env");
+    let (_netns, host) = site.reboot(host);
     site.net.wait_until_reachable(HOST);
+    host.run(&format!("! {PING_PEER}"));
+    host.wait_for(r#"cvlan-ctrl status -o json | grep '"connected": true'"#);
+    assert!(!has_leaked());
+    let names = site.server.queried_names().split_off(earlier_queries);
+    assert!(!names.iter().any(|name| name.ends_with(".internal")), "{names:?}");
+
+    // This also shows that the counter works.
+    host.run(&format!("systemctl stop cvland; cvland --clean-up; ping -c1 {INTERNET_HOST}"));
     assert!(has_leaked());
+}
+
+#[test]
+fn the_compose_file_starts_three_voters_under_docker_in_soak() {
+    let Some(site) = Site::new() else { return };
+    let (_netns, host) = site.boot();
+    enable_static_network(&host);
+    host.run("systemctl start docker; /deploy/container/build.sh /usr/local/bin");
+    host.run(&format!("/deploy/container/test-compose.sh {HOST}"));
 }

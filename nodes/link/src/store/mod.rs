@@ -28,9 +28,11 @@ use cvlan_base::released_text::HAS_LEFT;
 use cvlan_proto::Message;
 use cvlan_proto::v1;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, Transaction, params};
+use rustix::fs::OFlags;
 use rustix::fs::{FlockOperation, flock, statfs};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
@@ -206,7 +208,7 @@ impl Store {
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let lock = lock_dir(dir)?;
         drop(open_private(&dir.join(FILE))?);
-        let mut sql = Connection::open(dir.join(FILE))?;
+        let mut sql = connect(dir)?;
         sql.busy_timeout(BUSY_TIMEOUT)?;
         let kind = statfs(dir).map_or(0, |found| found.f_type);
         sql.pragma_update(None, "journal_mode", journal_mode(kind as u64))?;
@@ -248,7 +250,7 @@ impl Store {
         }
         // Reading a WAL requires its shared-memory file, which a read-only connection cannot
         // create.
-        let sql = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        let sql = connect(dir)?;
         sql.busy_timeout(BUSY_TIMEOUT)?;
         sql.pragma_update(None, "query_only", true)?;
         match sql.pragma_query_value(None, "user_version", |row| row.get(0))? {
@@ -520,8 +522,26 @@ pub fn lock_dir(dir: &Path) -> Result<File, StoreError> {
     Ok(lock)
 }
 
+/// Returns true if root works in the directory of a daemon's user. It must follow no link that this user has put there.
+fn is_foreign(dir: &Path) -> bool {
+    rustix::process::geteuid().is_root() && dir.metadata().is_ok_and(|found| found.uid() != 0)
+}
+
+/// Opens an existing database.
+fn connect(dir: &Path) -> rusqlite::Result<Connection> {
+    let mut flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    flags.set(OpenFlags::SQLITE_OPEN_NOFOLLOW, is_foreign(dir));
+    // That flag also refuses links in the path of the directory.
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    Connection::open_with_flags(dir.join(FILE), flags)
+}
+
 fn open_private(path: &Path) -> Result<File, StoreError> {
-    let opened = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path);
+    let mut options = OpenOptions::new();
+    if path.parent().is_some_and(is_foreign) {
+        options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
+    }
+    let opened = options.create(true).truncate(false).write(true).mode(0o600).open(path);
     // Keep the tunnel working on a machine whose disk has become read-only.
     let opened = opened.or_else(|error| match error.kind() {
         ErrorKind::ReadOnlyFilesystem => File::open(path),

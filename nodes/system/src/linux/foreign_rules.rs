@@ -3,19 +3,23 @@
 //! The kernel puts a rule without a priority directly before the first existing one. A VPN such as wg-quick would thus
 //! take the CVLAN's packets if it starts later. Its rules move to the place that they get if it starts first.
 
-use super::netlink::Netlink;
+use super::netlink::{MAIN, Netlink};
 use crate::routing::{RouteTarget, RoutingPlan, ShadowedRoute};
 use ipnet::IpNet;
 use netlink_packet_core::NLM_F_CREATE;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;
 
 /// The priorities that the kernel derives from those of a tunnel.
 const DERIVED: Range<u32> = 5160..5180;
+/// The priority of the exceptions to an exit node.
+const EXIT_EXCEPTIONS: u32 = 5182;
 /// The priority of a tunnel's last rule.
 const OWN_LAST: u32 = 5183;
 /// Maximum number of routes of one family that are checked.
@@ -33,8 +37,10 @@ pub(super) fn move_behind(netlink: &Netlink, plan: &RoutingPlan, ipv6: bool) -> 
     let derived: Vec<&RuleMessage> = rules.iter().filter(is_derived).collect();
     let next = rules.iter().map(priority).find(|priority| *priority > OWN_LAST);
     let free = OWN_LAST + 1..next.unwrap_or_default();
-    // An exit node and a full tunnel would each route the other's packets. `find_shadowed` reports that conflict.
-    let would_loop = !plan.internet.is_empty() && derived.iter().copied().any(is_catch_all);
+    // An exit node would take the packets of a full tunnel that does not mark them. `find_shadowed` reports that conflict.
+    let would_loop = !plan.internet.is_empty()
+        && derived.iter().copied().any(is_catch_all)
+        && transport_marks(&rules).is_empty();
     if would_loop || free.len() < derived.len() {
         return Ok(());
     }
@@ -54,6 +60,73 @@ pub(super) fn move_behind(netlink: &Netlink, plan: &RoutingPlan, ipv6: bool) -> 
     Ok(())
 }
 
+/// Keeps the encrypted packets of a full tunnel away from an exit node. Each would otherwise carry the other's.
+/// The tunnel to the exit node then runs inside the other VPN, as it does for any peer.
+pub(super) fn exempt_transports(netlink: &Netlink, ipv6: bool) -> io::Result<()> {
+    let rules = netlink.dump_rules(ipv6)?;
+    let own = || rules.iter().filter(|rule| !is_foreign(rule) && priority(rule) == EXIT_EXCEPTIONS);
+    // The inverted rule exists while any tunnel of the machine uses an exit node.
+    let mut missing =
+        if own().any(is_inverted) { transport_marks(&rules) } else { BTreeSet::new() };
+    for rule in own().filter(|rule| !is_inverted(rule)) {
+        if mark_of(rule).is_some_and(|mark| !missing.remove(&mark)) {
+            netlink.change(Message::DelRule(rule.clone()), 0)?;
+        }
+    }
+
+    for Mark { value, mask } in missing {
+        let mut rule = RuleMessage::default();
+        rule.header.family = if ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet };
+        rule.header.action = RuleAction::ToTable;
+        rule.attributes = vec![
+            RuleAttribute::Table(MAIN),
+            RuleAttribute::Priority(EXIT_EXCEPTIONS),
+            RuleAttribute::Protocol(RouteProtocol::Kernel),
+            RuleAttribute::FwMark(value),
+            RuleAttribute::FwMask(mask),
+        ];
+        netlink.change(Message::NewRule(rule), NLM_F_CREATE)?;
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Mark {
+    value: u32,
+    mask: u32,
+}
+
+/// The marks with which full tunnels skip their own tables: `not fwmark` as in wg-quick, or `lookup main` as in Tailscale.
+fn transport_marks(rules: &[RuleMessage]) -> BTreeSet<Mark> {
+    let foreign =
+        || rules.iter().filter(|rule| is_foreign(rule) && priority(rule) >= DERIVED.start);
+    let last =
+        foreign().filter(|rule| is_catch_all(rule) && !selects(rule, MAIN)).map(priority).max();
+    let exceptions = foreign()
+        .filter(|rule| Some(priority(rule)) <= last && is_inverted(rule) != selects(rule, MAIN));
+    exceptions.filter_map(mark_of).collect()
+}
+
+fn mark_of(rule: &RuleMessage) -> Option<Mark> {
+    let mut mark = Mark { value: 0, mask: u32::MAX };
+    for attribute in &rule.attributes {
+        match attribute {
+            RuleAttribute::FwMark(value) => mark.value = *value,
+            RuleAttribute::FwMask(mask) => mark.mask = *mask,
+            _ => {}
+        }
+    }
+    (mark.value != 0).then_some(mark)
+}
+
+fn selects(rule: &RuleMessage, table: u32) -> bool {
+    rule.attributes.contains(&RuleAttribute::Table(table))
+}
+
+fn is_inverted(rule: &RuleMessage) -> bool {
+    rule.header.flags.contains(RuleFlags::Invert)
+}
+
 /// Asks the kernel where a program's packets go. Returns the first route that another program's rule overrides.
 pub(super) fn find_shadowed(
     netlink: &Netlink,
@@ -63,7 +136,7 @@ pub(super) fn find_shadowed(
 ) -> Option<ShadowedRoute> {
     let mut rules = netlink.dump_rules(ipv6).ok()?;
     rules.retain(|rule| is_foreign(rule) && priority(rule) < DERIVED.end);
-    if rules.is_empty() {
+    if rules.is_empty() && plan.internet.is_empty() {
         return None;
     }
 
@@ -75,10 +148,11 @@ pub(super) fn find_shadowed(
     let local = Vec::from_iter(plan.local.iter().copied());
     samples.take(CHECKED_ROUTES_MAX).find_map(|(prefix, address)| {
         let table = netlink.table_bypassing(device, address)?;
-        let rule =
-            rules.iter().find(|rule| rule.attributes.contains(&RuleAttribute::Table(table)))?;
+        let priority = rules.iter().find(|rule| selects(rule, table)).map(priority);
+        // OpenVPN covers the internet with two routes of the main table, which count as local networks.
+        let has_cause = priority.is_some() || table == MAIN && prefix.prefix_len() == 0;
         let is_private = plan.target(address, &local) != RouteTarget::Outside;
-        is_private.then(|| ShadowedRoute { prefix, priority: priority(rule) })
+        (has_cause && is_private).then_some(ShadowedRoute { prefix, priority })
     })
 }
 
@@ -108,6 +182,5 @@ fn is_catch_all(rule: &RuleMessage) -> bool {
                 | RuleAttribute::SuppressPrefixLen(_)
         )
     });
-    let is_inverted = rule.header.flags.contains(RuleFlags::Invert);
-    rule.header.action == RuleAction::ToTable && (has_no_selector || is_inverted)
+    rule.header.action == RuleAction::ToTable && (has_no_selector || is_inverted(rule))
 }

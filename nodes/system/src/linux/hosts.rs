@@ -11,6 +11,7 @@
 //! preserved, and a crash at worst leaves this block stale. The file is rewritten in place, because
 //! it may be a bind mount that cannot be replaced. Other content need not be UTF-8.
 
+use super::helper::{self, HelperRequest};
 use crate::name_table::{NameEntry, NameTable};
 use cvlan_base::name::DOMAIN;
 use rustix::fs::{FlockOperation, flock};
@@ -63,6 +64,16 @@ pub fn record_section(lines: Vec<String>) -> Vec<String> {
     heading.into_iter().chain(lines.into_iter().map(|line| line + RECORD_SUFFIX)).collect()
 }
 
+/// Returns true for a line that a block may contain: an address with its names, or the heading of the records.
+pub fn is_block_line(line: &str) -> bool {
+    let entry = line.strip_suffix(RECORD_SUFFIX).unwrap_or(line);
+    let is_entry = entry.split_once(' ').is_some_and(|(address, names)| {
+        address.parse::<IpAddr>().is_ok()
+            && names.chars().all(|c| c.is_ascii_alphanumeric() || "-_. ".contains(c))
+    });
+    is_entry || line == RECORDS_HEADING
+}
+
 /// The device whose block begins with this line.
 fn device_of(line: &str) -> Option<&str> {
     let [before, after] = BEGIN;
@@ -81,9 +92,13 @@ impl NameTable for NameBlock {
         lines: impl Fn(&[u8]) -> Vec<String>,
         is_old: impl Fn(&str, &[u8]) -> bool,
     ) -> io::Result<()> {
-        let Some(mut file) = self.open(true)? else { return Ok(()) };
+        let is_delegated = helper::is_configured() && self.path == Path::new("/etc/hosts");
+        let Some(mut file) = self.open(!is_delegated)? else {
+            return Err(io::ErrorKind::NotFound.into());
+        };
         // Another control daemon may have a block in the same file.
         flock(&file, FlockOperation::LockExclusive)?;
+        let mut old_devices = Vec::new();
         let old = read(&mut file)?;
         let mut others = self.without(&old);
         let text = String::from_utf8_lossy(&others).into_owned();
@@ -91,9 +106,20 @@ impl NameTable for NameBlock {
             let block = Self::new(PathBuf::new(), device);
             if is_old(device, block.block_text(&others)) {
                 others = block.without(&others);
+                old_devices.push(device.to_owned());
             }
         }
-        overwrite(&file, &old, &self.with(&others, &lines(&others)))
+
+        let lines = lines(&others);
+        let new = self.with(&others, &lines);
+        if !is_delegated || new == old {
+            return overwrite(&file, &old, &new);
+        }
+        // The helper takes the lock itself.
+        drop(file);
+        HelperRequest::SetHosts { device: self.device.clone(), lines, old_devices }
+            .send_blocking()
+            .map(drop)
     }
 
     fn remove(&self) -> io::Result<()> {

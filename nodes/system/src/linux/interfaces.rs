@@ -73,8 +73,12 @@ pub fn host_addresses() -> io::Result<BTreeSet<IpAddr>> {
 
 /// Returns true if a device with this name exists in this process's network namespace.
 pub fn interface_exists(name: &str) -> bool {
+    interface_index(name).is_some()
+}
+
+pub fn interface_index(name: &str) -> Option<u32> {
     let socket = socket(AddressFamily::INET, SocketType::DGRAM, None);
-    socket.and_then(|socket| name_to_index(&socket, name)).is_ok()
+    socket.and_then(|socket| name_to_index(&socket, name)).ok()
 }
 
 /// Returns true if IPv6 is disabled on this interface or in the whole kernel.

@@ -10,6 +10,8 @@ mod dns_rules;
 mod file_watch;
 mod foreign_rules;
 mod forwarding;
+mod forwarding_rules;
+pub mod helper;
 mod hosts;
 mod interfaces;
 mod netlink;
@@ -30,14 +32,16 @@ pub use dns_device::QueryDevice;
 pub use dns_rules::{CaptureRouting, RESPONSE_MARK, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
-pub use hosts::{NameBlock, entries, record_section, system_hosts_file};
+pub use forwarding_rules::confine_forwarding;
+pub use hosts::{NameBlock, entries, is_block_line, record_section, system_hosts_file};
 pub use interfaces::{
-    has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off, packets_of,
+    has_carrier, host_addresses, interface_exists, interface_index, interfaces_read, is_ipv6_off,
+    packets_of,
 };
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
-pub use routing::{DeviceRouting, MARK, purge_rules, release_rules};
+pub use routing::{DeviceRouting, MARK, block_routes, purge_rules, release_rules};
 pub use search_list::search_domains;
 pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;

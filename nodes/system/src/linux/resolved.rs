@@ -1,6 +1,7 @@
 //! Per-link DNS settings of systemd-resolved, through `resolvectl`. resolved discards them when the
 //! link disappears, so a killed process leaves nothing behind.
 
+use super::helper::{self, HelperRequest};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -87,6 +88,15 @@ pub async fn read_settings(ifname: &str) -> Result<Settings, ResolvedError> {
 
 /// Replaces the link's settings.
 pub async fn configure_link(ifname: &str, link: &LinkDns) -> Result<(), ResolvedError> {
+    if helper::is_configured() {
+        let LinkDns { server, domains } = link.clone();
+        return delegate(
+            "dns",
+            HelperRequest::ConfigureLink { ifname: ifname.to_owned(), server, domains },
+        )
+        .await;
+    }
+
     // A link inherits these from the global configuration. The server is local, and its zones are
     // unsigned.
     for setting in ["dnssec", "dnsovertls", "llmnr", "mdns"] {
@@ -105,12 +115,27 @@ pub async fn configure_link(ifname: &str, link: &LinkDns) -> Result<(), Resolved
 
 /// Removes the link's settings.
 pub async fn revert_link(ifname: &str) -> Result<(), ResolvedError> {
+    if helper::is_configured() {
+        return delegate("revert", HelperRequest::RevertLink { ifname: ifname.to_owned() }).await;
+    }
     resolvectl("revert", &[ifname]).await.map(drop)
 }
 
 /// Empties the caches of all links. resolved has no such call for a single link.
 pub async fn flush_caches() -> Result<(), ResolvedError> {
+    if helper::is_configured() {
+        return delegate("flush-caches", HelperRequest::FlushCaches).await;
+    }
     resolvectl("flush-caches", &[]).await.map(drop)
+}
+
+/// resolved accepts changes only from root, unless the host has polkit and a rule for the user.
+async fn delegate(command: &'static str, request: HelperRequest) -> Result<(), ResolvedError> {
+    request
+        .send()
+        .await
+        .map(drop)
+        .map_err(|error| ResolvedError { command, reason: error.to_string() })
 }
 
 async fn resolvectl(command: &'static str, arguments: &[&str]) -> Result<String, ResolvedError> {

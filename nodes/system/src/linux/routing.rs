@@ -11,7 +11,7 @@
 //!  rule 5181  replies to the tunnel     ─► main ┐
 //!             packets out of the device ─► main ├ only with an exit node, which serves others over its own network
 //!  rule 5182  all packets               ─► main ┘ without its default route
-//!  rule 5183  all packets               ─► TABLE_INTERNET: the exit node, or else the plan's fallback
+//!  rule 5183  all packets               ─► TABLE_INTERNET: the exit node, or else the plan's blocked routes
 //!  rule 32766 all packets               ─► main: the range, if no other network overlaps it
 //! ```
 //! A table consulted before the main one keeps peer traffic from leaking into an overlapping
@@ -23,6 +23,7 @@
 
 use super::dns_rules::{CaptureRouting, response_rule};
 use super::foreign_rules;
+use super::forwarding_rules;
 use super::netlink::{KernelRoute, LOCAL, MAIN, Netlink, RouteKind, Rule, RuleSelector};
 use super::reply_rules;
 use super::source_rules;
@@ -85,7 +86,7 @@ impl Routing for DeviceRouting {
         let result = self.endpoint_rule_set();
         self.log_once("peers inside a routed subnet may fail the reverse-path check", result);
         // This fails without IPv6. The capture's self-test reports any other failure that matters.
-        let _ = self.netlink.rule_add(&response_rule(self.port), true);
+        let _ = for_families(|ipv6| self.netlink.rule_add(&response_rule(self.port), ipv6));
         let result = self.internet_set();
         self.log_once("internet traffic may bypass the exit node", result);
         let result = self.ranges_set(&before);
@@ -99,8 +100,10 @@ impl Routing for DeviceRouting {
         );
         let result = self.set_sysctls();
         self.log_once("other hosts with the same address may be unreachable", result);
-        let result =
-            for_families(|ipv6| foreign_rules::move_behind(&self.netlink, &self.plan, ipv6));
+        let result = for_families(|ipv6| {
+            foreign_rules::exempt_transports(&self.netlink, ipv6)?;
+            foreign_rules::move_behind(&self.netlink, &self.plan, ipv6)
+        });
         self.log_once("the rules of another VPN take precedence", result);
         Ok(())
     }
@@ -211,7 +214,7 @@ impl DeviceRouting {
     fn internet_set(&self) -> io::Result<()> {
         let (table, has_exit) =
             (TABLE_INTERNET + u32::from(self.port), !self.plan.internet.is_empty());
-        let desired = if has_exit { &self.plan.internet } else { &self.plan.fallback };
+        let desired = if has_exit { &self.plan.internet } else { &self.plan.blocked_routes() };
         // At boot the local networks are still unknown. They must work even if this process dies before they appear.
         let awaits_network = self.plan.local.is_empty() && !desired.is_empty();
         for_families(|ipv6| {
@@ -399,6 +402,25 @@ fn internet_rule(port: u16) -> Rule {
     Rule { table, priority, selector, suppress_length: None }
 }
 
+/// Installs [`RoutingPlan::blocked_routes`] without a device, unless an earlier process has left its own.
+/// The local networks stay reachable, whichever they turn out to be.
+pub fn block_routes(
+    ifname: &str,
+    port: u16,
+    routes: &BTreeMap<IpNet, RouteTarget>,
+) -> io::Result<()> {
+    let netlink = Netlink::open()?;
+    let table = TABLE_INTERNET + u32::from(port);
+    for_families(|ipv6| {
+        if !netlink.routes(table, ipv6)?.is_empty() {
+            return Ok(());
+        }
+        table_set(&netlink, 0, table, routes, ipv6)?;
+        let mut rules = exit_rules(ifname, port).into_iter().chain([internet_rule(port)]);
+        rules.try_for_each(|rule| netlink.rule_add(&rule, ipv6))
+    })
+}
+
 /// Restores normal routing once the device is gone. This also removes the rules of a killed
 /// process.
 pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
@@ -408,6 +430,7 @@ pub fn release_rules(ifname: &str, port: u16) -> io::Result<()> {
     for_families(|ipv6| {
         netlink.rule_remove(&internet_rule(port), ipv6)?;
         exit_rules_remove(&netlink, ifname, port, ipv6)?;
+        foreign_rules::exempt_transports(&netlink, ipv6)?;
         source_rules::set(&netlink, source, &BTreeSet::new(), ipv6)?;
         flush_table(&netlink, internet, ipv6)?;
         flush_table(&netlink, source, ipv6)?;
@@ -421,6 +444,7 @@ pub fn purge_rules(ifname: &str, port: u16) -> io::Result<()> {
     release_rules(ifname, port)?;
     // Dropping it removes the device's own rules.
     let routing = DeviceRouting::open(ifname, 0, port)?;
+    forwarding_rules::release(&routing.netlink)?;
     for_families(|ipv6| flush_table(&routing.netlink, TABLE + u32::from(port), ipv6))
 }
 

@@ -176,6 +176,11 @@ impl PeerPath {
         }
     }
 
+    /// When the direct path last delivered a packet.
+    pub fn direct_received_at(&self) -> Option<Instant> {
+        self.direct.as_ref().map(|direct| direct.last_received)
+    }
+
     /// The address of the direct path.
     pub fn direct_address(&self) -> Option<SocketAddr> {
         self.direct.as_ref().map(|direct| direct.endpoint)

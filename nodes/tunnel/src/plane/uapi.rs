@@ -30,9 +30,12 @@ impl UapiListener {
     /// `name` is the interface name that `wg show` lists. Returns `None` if another process owns
     /// the socket, or if this one may not create it.
     pub fn listen(name: &str) -> Option<Self> {
-        let path = Path::new(SOCKET_DIR).join(format!("{name}.sock"));
+        // Only root may write `SOCKET_DIR`. The unit of `cvland` names another directory, and links the socket.
+        let directory =
+            std::env::var_os("CVLAN_WG_SOCKET_DIR").unwrap_or_else(|| SOCKET_DIR.into());
+        let path = Path::new(&directory).join(format!("{name}.sock"));
         let bind = || -> io::Result<UnixListener> {
-            fs::DirBuilder::new().recursive(true).mode(0o755).create(SOCKET_DIR)?;
+            fs::DirBuilder::new().recursive(true).mode(0o755).create(&directory)?;
             if UnixStream::connect(&path).is_ok() {
                 return Err(io::ErrorKind::AddrInUse.into());
             }

@@ -17,6 +17,7 @@ mod state;
 
 pub(super) use capture::CaptureReport;
 pub(super) use docker::is_user_defined_bridge;
+pub(super) use plan::CONTAINER_NETWORKS_MAX;
 pub use resolved::SearchMode;
 pub(super) use state::DnsState;
 

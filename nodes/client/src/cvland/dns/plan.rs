@@ -15,14 +15,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Maximum number of container networks that get rules.
-const CONTAINER_NETWORKS_MAX: usize = 128;
+pub(crate) const CONTAINER_NETWORKS_MAX: usize = 128;
 /// Documentation addresses (RFC 5737, RFC 3849), which stand for any server in a probe.
 const ANY_SERVER: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 53)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0x53, 0, 0, 0, 0, 0x53)),
 ];
 /// systemd-resolved's stub listeners. resolved is configured instead of captured.
-const RESOLVED_STUBS: [IpAddr; 2] =
+pub(super) const RESOLVED_STUBS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54))];
 
 /// What the capture depends on outside the CVLAN.

@@ -7,6 +7,7 @@
 //! - UDP queries for the control plane's names always pass, also without `cvland`.
 
 use crate::cvland::forward::remove_table;
+use crate::cvland::name_guard::qname_match;
 use cvlan_link::local::Warning;
 use cvlan_system::dns_capture::UNCAPTURED_MARK;
 use cvlan_system::interfaces::Interfaces;
@@ -18,11 +19,6 @@ use tokio::time::sleep;
 
 const LEASE_S: u64 = 15;
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
-/// Offset of QNAME from the start of the UDP header (RFC 1035, 4.1).
-const QNAME_OFFSET: usize = 8 + 12;
-/// Limits of nftables' raw payload expression: its width, and its offset on older kernels.
-const MATCH_BYTES_MAX: usize = 16;
-const MATCH_OFFSET_MAX: usize = 255;
 
 /// The control plane's names while the guard is on, and `None` while it is off.
 pub(super) type Guarded = Option<Vec<String>>;
@@ -126,24 +122,6 @@ table inet {table} {{
 }}
 "
     )
-}
-
-/// Matches a UDP query for exactly this name, in any case. Returns `None` if the name is too long for nftables.
-fn qname_match(name: &str) -> Option<String> {
-    let mut wire = Vec::new();
-    for label in name.split('.').chain([""]) {
-        wire.push((u8::try_from(label.len()).ok()?, u8::MAX));
-        let mask = |byte: u8| if byte.is_ascii_alphabetic() { !0x20 } else { u8::MAX };
-        wire.extend(label.bytes().map(|byte| (byte & mask(byte), mask(byte))));
-    }
-    let parts = wire.chunks(MATCH_BYTES_MAX).enumerate().map(|(index, chunk)| {
-        let (offset, bits) = ((QNAME_OFFSET + index * MATCH_BYTES_MAX) * 8, chunk.len() * 8);
-        let append = |number: u128, byte: &u8| number << 8 | u128::from(*byte);
-        let value = chunk.iter().map(|(value, _)| value).fold(0, append);
-        let mask = chunk.iter().map(|(_, mask)| mask).fold(0, append);
-        format!("@th,{offset},{bits} & {mask:#x} == {value:#x}")
-    });
-    (QNAME_OFFSET + wire.len() <= MATCH_OFFSET_MAX).then(|| parts.collect::<Vec<_>>().join(" "))
 }
 
 #[cfg(test)]

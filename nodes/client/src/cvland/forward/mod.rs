@@ -28,8 +28,8 @@ use cvlan_system::interfaces::{
 };
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
-    Families, FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, forwarding_set,
-    is_forwarding, is_forwarding_from,
+    Families, FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, confine_forwarding,
+    forwarding_set, is_forwarding, is_forwarding_from,
 };
 use firewall_drops::FirewallDrops;
 use ipnet::IpNet;
@@ -328,6 +328,13 @@ impl Forwarder {
             return vec![unreachable_warning("forwarding_failed", detail, all)];
         }
         for name in switched_on {
+            if name != self.ifname
+                && let Err(error) = confine_forwarding(&name, true)
+            {
+                tracing::warn!(
+                    "{name} may forward other packets during a firewall reload: {error}"
+                );
+            }
             match forwarding_set(&name, true) {
                 Ok(()) => _ = self.switched_on.insert(name),
                 // The interface does not exist yet, or has been removed.
@@ -447,6 +454,9 @@ impl Forwarder {
                 && error.kind() != io::ErrorKind::NotFound
             {
                 tracing::warn!("cannot disable forwarding on {name}: {error}");
+            }
+            if let Err(error) = confine_forwarding(name, false) {
+                tracing::warn!("cannot remove the routing rule for {name}: {error}");
             }
             false
         });

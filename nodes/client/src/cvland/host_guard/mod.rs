@@ -3,6 +3,7 @@
 //!
 //! The rules never match the machine's own addresses on a physical network, so they cannot lock an administrator out.
 
+mod egress;
 mod rules;
 
 use super::Daemon;
@@ -12,20 +13,24 @@ use cvlan_base::fault::HOST_UNPROTECTED;
 use cvlan_link::local::Warning;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
-use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter, TableWatch};
+use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch};
 use cvlan_tunnel::Tunnel;
+use egress::EgressTables;
 use ipnet::IpNet;
 use rules::{GuardRules, GuardedState};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 /// Among the trusted interfaces, this name turns the guard off.
 const ALL_INTERFACES: &str = "*";
+const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The daemon's side of the guard.
 #[derive(Default)]
 pub(super) struct HostGuardHandle {
     state: watch::Sender<GuardedState>,
-    pub warning: watch::Sender<Option<Warning>>,
+    pub warnings: watch::Sender<Vec<Warning>>,
 }
 
 /// The task that maintains the rules.
@@ -37,10 +42,13 @@ pub struct HostGuard {
     network: Watch,
     state: watch::Receiver<GuardedState>,
     capture: watch::Receiver<CaptureReport>,
-    warning: watch::Sender<Option<Warning>>,
+    warnings: watch::Sender<Vec<Warning>>,
     /// The script in force, and the kernel's listing of it.
     script: String,
     listing: String,
+    egress: EgressTables,
+    /// Until when the last firewall reload is reported.
+    reload_reported_until: Option<Instant>,
 }
 
 impl<T: Tunnel> Daemon<T> {
@@ -56,7 +64,9 @@ impl<T: Tunnel> Daemon<T> {
             network: Watch::with_routes(),
             state: self.host_guard.state.subscribe(),
             capture: self.dns.report.subscribe(),
-            warning: self.host_guard.warning.clone(),
+            warnings: self.host_guard.warnings.clone(),
+            egress: EgressTables::new(self.listen_port),
+            reload_reported_until: None,
             script: String::new(),
             listing: String::new(),
         };
@@ -72,6 +82,7 @@ impl<T: Tunnel> Daemon<T> {
             inbound: inbound.map(|subnet| subnet.network).collect(),
             routes: self.tunnel.routes(),
             dns_address: self.dns_address(),
+            has_exit: self.routes.exit.is_some(),
         };
         if *self.host_guard.state.borrow() != desired {
             self.host_guard.state.send_replace(desired);
@@ -83,35 +94,78 @@ impl HostGuard {
     /// Runs until the daemon is dropped, and then removes the rules.
     pub async fn run(mut self) {
         loop {
+            let expiry = self.reload_reported_until;
             tokio::select! {
                 changed = self.state.changed() => if changed.is_err() { break },
                 Ok(()) = self.capture.changed() => {}
-                _ = self.table_watch.rules_lost() => {}
+                loss = self.table_watch.rules_lost() => self.record_loss(loss),
+                () = sleep_until(expiry.unwrap_or_else(Instant::now)), if expiry.is_some() => {
+                    self.reload_reported_until = None;
+                }
                 () = self.network.changed() => {}
             }
             self.reconcile().await;
         }
+        self.egress.remove().await;
         remove_table(&self.table).await;
     }
 
+    fn record_loss(&mut self, loss: RuleLoss) {
+        self.egress.applied = None;
+        if loss == RuleLoss::Certain && !self.script.is_empty() {
+            self.reload_reported_until = Some(Instant::now() + RELOAD_FAULT_LIFETIME);
+        }
+    }
+
     async fn reconcile(&mut self) {
-        let warning = self.apply().await.err().map(|error| Warning {
-            code: HOST_UNPROTECTED.to_owned(),
-            detail: format!(
+        let mut warnings = Vec::new();
+        let mut warn = |code: &str, detail| {
+            warnings.push(Warning { code: code.to_owned(), detail, ..Warning::default() })
+        };
+        if let Err(error) = self.apply().await {
+            let detail = format!(
                 "hosts of the local network can reach this machine's CVLAN addresses: {error}. To \
                  accept that, set CVLAN_TRUSTED_INTERFACES={ALL_INTERFACES}"
-            ),
-            ..Warning::default()
-        });
-        let previous = self.warning.send_replace(warning.clone());
-        if let Some(new) = warning.filter(|new| previous.as_ref() != Some(new)) {
+            );
+            warn(HOST_UNPROTECTED, detail);
+        } else if self.reload_reported_until.is_some() {
+            let detail = "a firewall reload removed cvland's rules for a moment, in which the local \
+                network could reach this machine's CVLAN addresses; replace `flush ruleset` with a \
+                flush of the firewall's own tables";
+            warn(HOST_UNPROTECTED, detail.to_owned());
+        }
+        if let Err(error) = self.apply_egress().await {
+            let detail = format!(
+                "firewall rules for the uplink do not match the DNS queries of containers, which \
+                 needs Linux 5.16 and nft 1.0.1; filter port 53 towards {} instead ({error})",
+                self.ifname
+            );
+            warn("dns_egress_unfiltered", detail);
+        }
+
+        let previous = self.warnings.send_replace(warnings.clone());
+        for new in warnings.iter().filter(|new| !previous.contains(new)) {
             tracing::warn!("{}", new.detail);
         }
+    }
+
+    /// With an exit node, queries leave through the tunnel, as the firewall already sees.
+    async fn apply_egress(&mut self) -> Result<(), FilterError> {
+        let is_needed = !self.script.is_empty()
+            && self.capture.borrow().is_active
+            && !self.state.borrow().has_exit;
+        if !is_needed {
+            self.egress.remove().await;
+            return Ok(());
+        }
+        self.egress.install(&self.ifname, &Interfaces::read().unwrap_or_default()).await
     }
 
     async fn apply(&mut self) -> Result<(), FilterError> {
         let state = self.state.borrow_and_update().clone();
         if state.addresses.is_empty() || self.trusted.iter().any(|name| name == ALL_INTERFACES) {
+            self.script.clear();
+            self.reload_reported_until = None;
             remove_table(&self.table).await;
             return Ok(());
         }
@@ -140,6 +194,7 @@ impl HostGuard {
 
 /// Removes the table that a killed daemon with this UDP port has left.
 pub async fn remove_host_guard(port: u16) {
+    EgressTables::new(port).remove().await;
     remove_table(&table(port)).await;
 }
 

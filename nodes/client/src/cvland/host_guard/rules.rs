@@ -25,6 +25,7 @@ pub(super) struct GuardedState {
     pub inbound: Vec<IpNet>,
     pub routes: Arc<BTreeMap<IpNet, RouteTarget>>,
     pub dns_address: Option<IpAddr>,
+    pub has_exit: bool,
 }
 
 pub(super) struct GuardRules<'a> {

@@ -9,6 +9,7 @@ use crate::ctrl::login::{EXPIRED, PENDING_APPROVAL, store_web_url, stored_web_ur
 use crate::ctrl::status::{DELETED, DaemonLocation, SERVICE_STATE_DIR, Status};
 use crate::ctrl::token_file::SERVICE_FILE;
 use crate::tool::{Format, status};
+use crate::update::authorities::AuthorityFile;
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -102,7 +103,13 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
         "only root may enrol this machine; run the command with sudo"
     );
     let is_service = uses_service_state && Path::new("/run/systemd/system").exists();
-    let url = join.url.clone().or_else(|| stored_web_url(&daemon.state_dir));
+    // The web UI supplies a token, whose CA the updater trusts. So the daemon's copy of the URL only shows that it is current.
+    let root_directory = Path::new(crate::update::DIRECTORY);
+    let is_confirmed = |url: &String| {
+        !AuthorityFile::applies_to(&daemon.state_dir)
+            || stored_web_url(root_directory).as_ref() == Some(url)
+    };
+    let url = join.url.clone().or_else(|| stored_web_url(&daemon.state_dir).filter(is_confirmed));
     let url =
         url.context("specify the address of the web UI: cvlancli join https://vpn.example")?;
     if is_service {
@@ -127,8 +134,12 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
         is_renewal || !is_enrolled,
         "this machine is already enrolled, but not as yours at {url}; to move it, run `cvlancli leave` first"
     );
-    let store_url =
-        || store_web_url(&daemon.state_dir, &url).context("cannot write to the state directory");
+    let store_url = || {
+        if is_service && root_directory.exists() {
+            store_web_url(root_directory, &url).context(crate::update::DIRECTORY)?;
+        }
+        store_web_url(&daemon.state_dir, &url).context("cannot write to the state directory")
+    };
     let after = match grant {
         Grant::Renewal(expires_at) => {
             // The code is not signed, so only this machine's own controller confirms a renewal.

@@ -4,19 +4,23 @@
 mod domains;
 
 use super::capture::CaptureReport;
+use super::plan::RESOLVED_STUBS;
 use super::state::DnsState;
 use crate::cvland::Daemon;
+use crate::cvland::name_guard::remove_name_guard;
 use crate::cvland::saved_names::has_names;
 use cvlan_dns::DOH_CANARY;
 use cvlan_link::local::Warning;
 use cvlan_link::network_map::{MapName, NetworkMap};
 use cvlan_proto::v1;
+use cvlan_system::interfaces::first_name_server;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::resolved::{self, LinkDns, ResolvedError};
 use cvlan_tunnel::Tunnel;
 use domains::{link_domains, reverse_zones};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -28,12 +32,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Combines changes, which limits the rate of cache flushes.
 const DEBOUNCE: Duration = Duration::from_millis(250);
 
+const DOCKER_SOCKET: &str = "/run/docker.sock";
 const WARNING_CODE: &str = "dns_resolved_failed";
 
 /// Whether systemd-resolved gets the CVLAN's zone as a search domain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum SearchMode {
-    /// Only if the machine has no other search domain
+    /// Only if the machine has no other search domain, and no Docker
     #[default]
     Auto,
     /// Always; a node's short name may then hide a host in another search domain
@@ -67,6 +72,9 @@ enum SyncError {
 
 struct Link {
     search_mode: SearchMode,
+    docker_short_names: bool,
+    /// The UDP port of the tunnel, until its name guard is removed.
+    guarded_port: Option<u16>,
     /// The inputs of the last successful update.
     applied: Option<Inputs>,
 }
@@ -132,7 +140,10 @@ impl Link {
             }
             return Err(SyncError::NeedsFallback);
         }
-        let has_search = self.search_mode.adds_domain(settings.has_other_search_domain());
+        // Containers inherit the search domain. The node `db` would then answer for a stopped container `db`.
+        let has_service_names = !self.docker_short_names && Path::new(DOCKER_SOCKET).exists();
+        let has_search =
+            self.search_mode.adds_domain(has_service_names || settings.has_other_search_domain());
         let domains = link_domains(inputs.search.as_deref().filter(|_| has_search), &inputs.routed);
         let link = LinkDns { server: inputs.server, domains };
         let is_stale = !settings.matches(&link);
@@ -151,8 +162,13 @@ impl Link {
 impl<T: Tunnel> Daemon<T> {
     /// Starts the task that configures systemd-resolved. It needs no shutdown, because the settings
     /// disappear with the device.
-    pub fn start_resolved(&self, search_mode: SearchMode) {
-        let link = Link { search_mode, applied: None };
+    pub fn start_resolved(&self, search_mode: SearchMode, docker_short_names: bool) {
+        let link = Link {
+            search_mode,
+            docker_short_names,
+            guarded_port: Some(self.listen_port),
+            applied: None,
+        };
         let warnings = self.dns.resolved_warnings.clone();
         let (state, capture) = (self.dns.state.subscribe(), self.dns.report.subscribe());
         tokio::spawn(follow(link, state, capture, self.map.subscribe(), warnings));
@@ -179,7 +195,8 @@ async fn follow(
         };
         sleep(DEBOUNCE).await;
         // A firewall that fails the capture's self-test would also drop resolved's queries.
-        let is_reachable = capture.borrow_and_update().has_ipv4;
+        let is_tested = *capture.borrow_and_update() != CaptureReport::default();
+        let is_reachable = capture.borrow().has_ipv4;
         let current = state.borrow_and_update().clone().filter(|_| is_reachable);
         if is_check {
             check_at = Instant::now() + CHECK_INTERVAL;
@@ -193,6 +210,14 @@ async fn follow(
             link.applied = None;
             Ok(())
         };
+        // At boot resolved may start later. Its queries bypass the capture until it is configured.
+        let awaits_resolved =
+            || !is_running && first_name_server().is_some_and(|it| RESOLVED_STUBS.contains(&it));
+        if let Some(port) =
+            link.guarded_port.take_if(|_| is_tested && result.is_ok() && !awaits_resolved())
+        {
+            remove_name_guard(port).await;
+        }
         if result.is_err() {
             check_at = Instant::now() + retry_delay;
             retry_delay = CHECK_INTERVAL.min(retry_delay * 2);

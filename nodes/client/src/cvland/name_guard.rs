@@ -1,0 +1,116 @@
+//! Drops the queries for private names that would leave the machine, until `cvland` receives them.
+//!
+//! nftables cannot search a packet, so each domain has one rule for each offset. The table exists only during a boot,
+//! a restart or a failure.
+
+use super::forward::remove_table;
+use cvlan_system::dns_capture::UNCAPTURED_MARK;
+use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+const DOMAINS_MAX: usize = 32;
+/// Maximum length of the labels before a domain in a UDP query. TCP's longer header counts against it.
+const PREFIX_BYTES_MAX: usize = 128;
+/// Offset of QNAME from the start of the UDP header (RFC 1035, 4.1).
+const QNAME_OFFSET: usize = 8 + 12;
+/// Limits of nftables' raw payload expression: its width, and its offset on older kernels.
+const MATCH_BYTES_MAX: usize = 16;
+const MATCH_OFFSET_MAX: usize = 255;
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct NameGuard {
+    /// The CVLAN's zones, and then its split DNS domains.
+    pub domains: Vec<String>,
+    /// The names of the controllers and of the proxy.
+    pub exempt: Vec<String>,
+    /// With an exit node, every name is private.
+    pub blocks_all: bool,
+}
+
+impl NameGuard {
+    /// The rules apply until they are removed, or until the end of the `lease`.
+    pub async fn install(
+        &self,
+        ifname: &str,
+        port: u16,
+        lease: Option<Duration>,
+    ) -> Result<(), FilterError> {
+        if self.domains.is_empty() {
+            return Ok(());
+        }
+        let table = table(port);
+        table.apply(&self.script(table.name(), ifname, lease)).await
+    }
+
+    fn script(&self, table: &str, ifname: &str, lease: Option<Duration>) -> String {
+        let timeout =
+            lease.map(|lease| format!("timeout {}s", lease.as_secs())).unwrap_or_default();
+        let rules = self.name_rules().join("\n    ");
+        let queries = "meta l4proto { tcp, udp } th dport 53 meta nfproto @lease";
+        format!(
+            "add table inet {table}
+delete table inet {table}
+table inet {table} {{
+  set lease {{ type nf_proto; flags timeout; elements = {{ ipv4 {timeout}, ipv6 {timeout} }}; }}
+  chain queries {{
+    meta mark & {UNCAPTURED_MARK:#x} == {UNCAPTURED_MARK:#x} accept
+    oifname {{ \"lo\", \"{ifname}\" }} accept
+    {rules}
+  }}
+  chain output {{ type filter hook output priority 1; {queries} jump queries; }}
+  chain forward {{ type filter hook forward priority 1; iifname != \"{ifname}\" {queries} jump queries; }}
+}}
+"
+        )
+    }
+
+    /// A local sender gets an error for a dropped datagram at once.
+    fn name_rules(&self) -> Vec<String> {
+        let exempt = self.exempt.iter().filter_map(|name| qname_match(name));
+        let mut rules =
+            Vec::from_iter(exempt.map(|name| format!("meta l4proto udp {name} accept")));
+        if self.blocks_all {
+            rules.push("drop".to_owned());
+            return rules;
+        }
+        for domain in self.domains.iter().take(DOMAINS_MAX) {
+            let matches = (0..=PREFIX_BYTES_MAX)
+                .filter_map(|prefix| name_match(domain, QNAME_OFFSET + prefix));
+            rules.extend(matches.map(|name| name + " drop"));
+        }
+        rules
+    }
+}
+
+/// Removes the table of the tunnel with this UDP port.
+pub async fn remove_name_guard(port: u16) {
+    remove_table(&table(port)).await;
+}
+
+fn table(port: u16) -> FilterTable {
+    FilterTable::new(format!("cvlan-names-{port}"))
+}
+
+/// Matches a UDP query for exactly this name, in any case. Returns `None` if the name is too long for nftables.
+pub(super) fn qname_match(name: &str) -> Option<String> {
+    name_match(name, QNAME_OFFSET)
+}
+
+/// Matches a name that begins `start` bytes into the UDP or TCP header.
+fn name_match(name: &str, start: usize) -> Option<String> {
+    let mut wire = Vec::new();
+    for label in name.split('.').chain([""]) {
+        wire.push((u8::try_from(label.len()).ok()?, u8::MAX));
+        let mask = |byte: u8| if byte.is_ascii_alphabetic() { !0x20 } else { u8::MAX };
+        wire.extend(label.bytes().map(|byte| (byte & mask(byte), mask(byte))));
+    }
+    let parts = wire.chunks(MATCH_BYTES_MAX).enumerate().map(|(index, chunk)| {
+        let (offset, bits) = ((start + index * MATCH_BYTES_MAX) * 8, chunk.len() * 8);
+        let append = |number: u128, byte: &u8| number << 8 | u128::from(*byte);
+        let value = chunk.iter().map(|(value, _)| value).fold(0, append);
+        let mask = chunk.iter().map(|(_, mask)| mask).fold(0, append);
+        format!("@th,{offset},{bits} & {mask:#x} == {value:#x}")
+    });
+    (start + wire.len() <= MATCH_OFFSET_MAX).then(|| parts.collect::<Vec<_>>().join(" "))
+}

@@ -1,0 +1,86 @@
+//! The CAs from whose controllers the updater accepts a package.
+//!
+//! The daemons' user can write `state.db`, so root keeps its own list. A CA enters it from a token that root has stored,
+//! from a state that root owns, or from a controller that the list already trusts.
+
+use super::DIRECTORY;
+use anyhow::{Context, Result, ensure};
+use cvlan_link::tls::{format_pin, parse_pin};
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+const AUTHORITIES_MAX: usize = 16;
+
+/// SHA-256 of a CA's SubjectPublicKeyInfo.
+pub type Pin = [u8; 32];
+
+/// One pin on each line, newest first. Every user may read it.
+pub struct AuthorityFile(PathBuf);
+
+impl AuthorityFile {
+    pub fn of_service() -> Self {
+        Self(Path::new(DIRECTORY).join("authorities"))
+    }
+
+    /// Returns true if this process runs as another user than the owner of the state, and so cannot trust it.
+    pub fn applies_to(state_dir: &Path) -> bool {
+        state_dir.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw())
+    }
+
+    pub fn read(&self) -> Vec<Pin> {
+        fs::read_to_string(&self.0).unwrap_or_default().lines().filter_map(parse_pin).collect()
+    }
+
+    /// Returns those of the daemon's CAs that root trusts too.
+    pub fn confirm(&self, mut pins: Vec<Pin>) -> Result<Vec<Pin>> {
+        let trusted = self.read();
+        pins.retain(|pin| trusted.contains(pin));
+        ensure!(
+            !pins.is_empty(),
+            "{} lacks the CA of this machine's controllers; run a new install command here, which keeps the node",
+            self.0.display()
+        );
+        Ok(pins)
+    }
+
+    pub fn add(&self, pin: Pin) -> Result<()> {
+        let mut pins = self.read();
+        pins.retain(|known| *known != pin);
+        pins.insert(0, pin);
+        self.replace(&pins)
+    }
+
+    pub fn replace(&self, pins: &[Pin]) -> Result<()> {
+        if self.read() == pins {
+            return Ok(());
+        }
+        let text: String =
+            pins.iter().take(AUTHORITIES_MAX).map(|pin| format_pin(pin) + "\n").collect();
+        let temporary = self.0.with_extension(std::process::id().to_string());
+        fs::write(&temporary, text)
+            .and_then(|()| File::open(&temporary)?.sync_all())
+            .and_then(|()| fs::rename(&temporary, &self.0))
+            .inspect_err(|_| drop(fs::remove_file(&temporary)))
+            .with_context(|| self.0.display().to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_counts_only_if_both_root_and_the_daemon_trust_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = AuthorityFile(dir.path().join("authorities"));
+        assert!(file.confirm(vec![[1; 32]]).is_err());
+
+        file.add([1; 32]).unwrap();
+        file.add([2; 32]).unwrap();
+        assert_eq!(file.confirm(vec![[3; 32], [2; 32]]).unwrap(), [[2; 32]]);
+
+        file.replace(&[[3; 32]]).unwrap();
+        assert!(file.confirm(vec![[2; 32]]).is_err());
+    }
+}
