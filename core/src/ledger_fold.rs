@@ -4,7 +4,7 @@
 
 use crate::dns::{DnsName, NameKind};
 use crate::event::{tenant_of, timestamp_ms};
-use crate::id::{CommandId, CvlanId, GroupId, NameId, NodeId, RouteId, Seq, TokenId, UserId};
+use crate::id::{CommandId, CvlanId, GroupId, NameId, NodeId, RouteId, Seq, UserId};
 use crate::nouns::node::app::{LOGGED_OUT, machine_entry};
 use crate::nouns::node::subject_of;
 use crate::nouns::node::token_of;

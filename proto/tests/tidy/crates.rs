@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates that each crate may import, besides proto and version.
-const MAY_IMPORT: [(&str, &[&str]); 24] = [
+const MAY_IMPORT: [(&str, &[&str]); 25] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
@@ -17,6 +17,7 @@ const MAY_IMPORT: [(&str, &[&str]); 24] = [
     (
         "cvlan-api",
         &[
+            "cvlan-apps",
             "cvlan-core",
             "cvlan-views",
             "cvlan-raft",
@@ -25,6 +26,7 @@ const MAY_IMPORT: [(&str, &[&str]); 24] = [
             "cvlan-relay",
         ],
     ),
+    ("cvlan-apps", &["cvlan-core"]),
     ("cvlan-notify", &[]),
     ("cvlan-link", &["cvlan-base", "cvlan-notify", "cvlan-system"]),
     ("cvlan-relay", &["cvlan-base"]),

@@ -1,19 +1,14 @@
 //! Registers a machine as a node with a registration token, once per machine.
 
-use crate::event::{Fact, timestamp_ms};
-use crate::id::{KeyId, NodeId, TenantId, TokenId, UserId};
+use crate::event::Fact;
+use crate::id::{KeyId, NodeId, TenantId, TokenId};
 use crate::machine::Context;
-use crate::name::{NAME_MAX, name_from_hostname, plural};
-use crate::nouns::device::{
-    MachineInfo, NODES_MAX, TENANT_NODES_MAX, fact, key_in_use, node_created,
-};
-use crate::nouns::node::address::Pools;
+use crate::nouns::device::{MachineInfo, fact, key_in_use};
 use crate::nouns::node::admission::{self, Applicant, Grant};
-use crate::nouns::node::own::Owner;
 use crate::nouns::node::replacement;
 use crate::nouns::token;
-use crate::rejection::{Rejection, check_limit};
-use crate::state::{Approval, Cvlan, CvlanState, State, TenantState, Token, WgKey};
+use crate::rejection::Rejection;
+use crate::state::{State, TenantState, WgKey};
 use cvlan_proto::v1::{self, node_event::Kind};
 use serde::{Deserialize, Serialize};
 

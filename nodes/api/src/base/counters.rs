@@ -49,6 +49,14 @@ pub enum NonApiRoute {
     Removal,
     /// Requests of vrouters.
     Vrouter,
+    /// GET /key
+    AppKey,
+    /// POST /ts2021
+    AppUpgrade,
+    /// POST /machine/register
+    AppRegister,
+    /// POST /machine/map
+    AppMap,
     /// The web UI and its assets.
     Ui,
     /// An unknown path.
@@ -56,7 +64,7 @@ pub enum NonApiRoute {
 }
 
 /// The method and path of each kind.
-pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 13] = [
+pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 17] = [
     (NonApiRoute::Discover, "GET", "/client/discover"),
     (NonApiRoute::Register, "POST", "/client/register"),
     (NonApiRoute::Renew, "POST", "/client/renew"),
@@ -68,6 +76,10 @@ pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 13] = [
     (NonApiRoute::Leave, "POST", "/client/leave"),
     (NonApiRoute::Removal, "GET", "/client/removal"),
     (NonApiRoute::Vrouter, "", "/vrouter"),
+    (NonApiRoute::AppKey, "GET", "/key"),
+    (NonApiRoute::AppUpgrade, "POST", "/ts2021"),
+    (NonApiRoute::AppRegister, "POST", "/machine/register"),
+    (NonApiRoute::AppMap, "POST", "/machine/map"),
     (NonApiRoute::Ui, "GET", "/"),
     (NonApiRoute::None, "", "none"),
 ];

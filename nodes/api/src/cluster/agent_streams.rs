@@ -317,6 +317,11 @@ impl Streams {
         self.inner().endpoint_reports.get(&node) == Some(&report)
     }
 
+    /// A random number that differs after a restart.
+    pub fn process_id(&self) -> u64 {
+        self.base
+    }
+
     /// Returns the number of nodes with an open stream.
     pub fn online_count(&self) -> usize {
         self.online.load(Relaxed)

@@ -163,6 +163,11 @@ impl VoterClient {
     /// respond, or too many requests are pending.
     pub async fn request_member(&self, member: MemberId, kind: Kind) -> Option<VoterAnswer> {
         let _permit = self.probe_permits.try_acquire().ok()?;
+        self.poll_member(member, kind).await
+    }
+
+    /// Like [`Self::request_member`], for a long poll. It takes no permit: the caller has one poll for each member.
+    pub async fn poll_member(&self, member: MemberId, kind: Kind) -> Option<VoterAnswer> {
         let address = self.log.head().members.addresses.get(&member.0)?.clone();
         let request = VoterQuestion { kind: Some(kind) };
         let reply =

@@ -33,6 +33,7 @@ struct SinkMetrics {
 /// A snapshot of all metrics.
 pub struct Snapshot {
     metrics: Arc<Metrics>,
+    app_streams: usize,
     head: Arc<Head<State>>,
     raft: Status,
     view: Checkpoint,
@@ -69,6 +70,7 @@ impl Snapshot {
         };
         Self {
             metrics: app.metrics.clone(),
+            app_streams: app.app_maps.stream_count(),
             head: app.log.head(),
             raft: app.log.status(),
             view: app.views.checkpoint(),
@@ -129,6 +131,7 @@ impl Snapshot {
             ("cvlan_backup_failing", one(self.backup_fails)),
             ("cvlan_history_export_failing", one(self.history_export_fails)),
             ("cvlan_relay_clients", self.metrics.relay.clients.load(Relaxed)),
+            ("cvlan_app_streams", self.app_streams as u64),
             ("cvlan_uptime_seconds", self.uptime_s),
         ]
     }

@@ -19,6 +19,8 @@ macro_rules! metrics {
 }
 
 metrics! {
+    gauge "cvlan_app_streams" []
+        "Tailscale apps that receive their network map from this controller.";
     gauge "cvlan_applied_seq" []
         "Sequence number of the last applied event.";
     gauge "cvlan_backup_age_seconds" []

@@ -12,6 +12,7 @@
 
 pub mod admin;
 pub mod agent;
+pub mod apps;
 pub mod body;
 pub mod challenge;
 pub mod exposition;

@@ -158,6 +158,8 @@ struct Shared {
     router: TowerToHyperService<Router>,
 }
 
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+
 /// The router for one connection, which attaches the client to each request.
 struct Routed {
     router: TowerToHyperService<Router>,
@@ -168,7 +170,7 @@ struct Routed {
 impl Service<Request<Incoming>> for Routed {
     type Response = Response;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+    type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let (mut request, unread): (_, Unread) = with_unread(request);
@@ -250,7 +252,9 @@ async fn connection(
     };
     let http2 = session.alpn_protocol() == Some(b"h2");
     match http2 {
-        true => serve_http2(routed(certificate), stream, draining, HEADER_TIMEOUT).await,
+        true => {
+            serve_http2(routed(certificate), stream, draining, HEADER_TIMEOUT, STREAMS_MAX).await
+        }
         false => serve_http1(routed(certificate), stream, draining).await,
     }
 }
@@ -319,17 +323,23 @@ where
 
 /// Closes a connection that has been idle for the timeout. hyper alone would wait forever for the
 /// first bytes, and for requests as long as pings are answered.
-async fn serve_http2(
-    routed: Routed,
+pub(super) async fn serve_http2(
+    routed: impl Service<
+        Request<Incoming>,
+        Response = Response,
+        Error = Infallible,
+        Future = ResponseFuture,
+    >,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut draining: watch::Receiver<bool>,
     idle_timeout: Duration,
+    streams_max: u32,
 ) {
     let requests = RequestExecutor::default();
     let connection = http2::Builder::new(requests.clone())
         .timer(TokioTimer::new())
         .keep_alive_interval(HEADER_TIMEOUT)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(streams_max)
         .max_header_list_size(BUFFER_MAX as u32)
         .serve_connection(TokioIo::new(io), routed);
     let mut connection = std::pin::pin!(connection);
@@ -425,7 +435,13 @@ mod tests {
             ("waits for its response", true, Some("/slow")),
         ] {
             let (near, far) = tokio::io::duplex(1 << 16);
-            let serving = tokio::spawn(serve_http2(routed(), far, draining.clone(), IDLE_TIMEOUT));
+            let serving = tokio::spawn(serve_http2(
+                routed(),
+                far,
+                draining.clone(),
+                IDLE_TIMEOUT,
+                STREAMS_MAX,
+            ));
             let mut silent = None;
             let mut asking = None;
             if greets {

@@ -51,6 +51,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(crate::service::totp::run_recorder(app.clone())),
         tokio::spawn(ca::run_retirement(app.clone())),
         tokio::spawn(step_ca::run_refresh(app.clone())),
+        tokio::spawn(crate::service::app_maps::run(app.clone())),
         tokio::spawn(presence::report(app.clone())),
         tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
         tokio::spawn(ephemeral::run_removal(app.clone(), options.ephemeral_timeout)),

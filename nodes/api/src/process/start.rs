@@ -347,6 +347,7 @@ async fn application(
         member: MemberId(log.status().member),
         views,
         streams,
+        app_maps: Default::default(),
         applied,
         metrics: Arc::new(Metrics::new(ROUTES.len())),
         request_ids: RequestIds::default(),
@@ -468,8 +469,16 @@ fn serve_all(
     let derp = relay::derp::router(app.clone(), relay.clone());
     let draining = || app.lifecycle.draining.subscribe();
     let mut serving = vec![
-        tokio::spawn(serve(admin, admin_router.merge(derp.clone()), draining())),
-        tokio::spawn(serve(agent, agent_router.merge(derp), draining())),
+        tokio::spawn(serve(
+            admin,
+            http::apps::serve_beside(app, admin_router.merge(derp.clone())),
+            draining(),
+        )),
+        tokio::spawn(serve(
+            agent,
+            http::apps::serve_beside(app, agent_router.merge(derp)),
+            draining(),
+        )),
         tokio::spawn(serve(metrics, http::metrics::router(app.clone()), draining())),
     ];
     if let Some(relay) = relay {

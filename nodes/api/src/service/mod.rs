@@ -9,6 +9,7 @@
 
 pub mod agent_connection;
 pub mod api_key;
+pub mod app_maps;
 pub mod apps;
 pub mod archive;
 pub mod backup;
@@ -99,6 +100,8 @@ pub struct App {
     pub views: Arc<ViewFeed>,
     /// The sync streams of connected machines.
     pub streams: Arc<Streams>,
+    /// The soft state of apps.
+    pub app_maps: app_maps::soft_state::AppMaps,
     /// The last applied event. Tasks that follow the log wait on it.
     pub applied: watch::Sender<u64>,
     pub metrics: Arc<Metrics>,

@@ -7,6 +7,7 @@ mod account;
 mod acme;
 mod acme_schedule;
 mod api_key;
+mod app_protocol;
 mod archive;
 mod at;
 mod bad_input;

@@ -12,6 +12,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("api_key_invalid", &[401], "The API key was deleted, or belongs to another cluster. Create another."),
     ("api_key_malformed", &[401], "The value is not a complete API key. Copy all of it."),
     ("api_key_not_found", &[404], "The API key does not exist."),
+    ("app_too_old", &[400], "The Tailscale app is older than 1.80. Update it."),
     ("approval_invalid", &[400], "A route's approval cannot be revoked, or a CVLAN's approval is not off, users or all."),
     ("at_unsupported", &[400], "The request is a write or a stream, or its route has no past. Omit `at`."),
     ("attribute_invalid", &[400], "A SCIM attribute has a value of the wrong type."),

@@ -2,6 +2,10 @@
 
 mod paths;
 
+mod failover;
+mod first_ping;
+mod routers;
+
 use crate::Controller;
 use cvlan_testkit::{Netns, Tailscale, TailscaleRelease};
 use std::path::Path;

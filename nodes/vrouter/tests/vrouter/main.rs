@@ -1,6 +1,7 @@
 //! Tests of gateways: the switch, real WireGuard devices around a hub, and the whole program.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod apps;
 mod backup_dns;
 mod controller;
 mod devices;

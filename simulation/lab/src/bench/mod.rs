@@ -9,6 +9,7 @@
 //! builds in random order: in a fixed order the first one wins, even against itself.
 
 mod agents;
+mod apps;
 mod cluster;
 mod dns;
 mod dns_flood;
@@ -196,6 +197,8 @@ pub const FIGURES: &[Figure] = &[
     in_process("first_map", "ns/peer", None, None, maps::first_map),
     beside("machines_2000", "registrations/s", None, None, machines::machines::<2_000>),
     beside("machines_10000", "registrations/s", None, None, machines::machines::<10_000>),
+    beside("apps_2000", "KiB/app", None, None, apps::idle::<2_000>),
+    beside("apps_cluster", "ms", None, None, apps::cluster),
     beside("offboarding", "ms", None, None, offboarding::offboarding),
     in_process("snapshot_p99", "us", None, None, ready::snapshot_p99),
     in_process("backup_p99", "us", None, None, ready::backup_p99),

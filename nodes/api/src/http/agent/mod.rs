@@ -282,7 +282,7 @@ async fn read_or_forward(
     forward.send(app, true).await.map(KeyedRequest::Forwarded)
 }
 
-fn json<T: Serialize>(value: &T) -> Result<Response, Problem> {
+pub(super) fn json<T: Serialize>(value: &T) -> Result<Response, Problem> {
     serde_json::to_vec(value).map(|text| json_body(text.into())).map_err(Problem::internal)
 }
 

@@ -9,6 +9,7 @@
 //!  TreeHeadRequest        this member votes? ─► the root of its own log at that size, signed
 //!  VRouterAlive           from a voter? ─► this member leads? ─► its VRouterMemory
 //!  IdentityProbe          from any member ─► is the node's stream here alive?
+//!  AppStatuses            from any member ─► waits for a change of the soft state of apps
 //!  WebhookPosition        read by any member; written by a voter of the current term
 //!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
 //! ```
@@ -31,6 +32,7 @@ use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
 use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
 use crate::service::App;
+use crate::service::app_maps::sharing;
 use crate::service::duplicate_identity::{Holder, probe_here};
 use crate::service::sinks::webhook;
 use axum::Router;
@@ -161,7 +163,8 @@ impl RequestHandler<'_> {
                 Ok(self.webhook_position(peer, &request).await?)
             }
             Some(Kind::WebCertificate(requested)) => Ok(self.web_certificate(peer, &requested)?),
-            Some(Kind::AppStatuses(_)) | None => Err(Problem::invalid(
+            Some(Kind::AppStatuses(cursor)) => Ok(self.app_statuses(&cursor).await?),
+            None => Err(Problem::invalid(
                 "question_unknown",
                 "this cluster member does not support the request",
             )
@@ -261,6 +264,13 @@ impl RequestHandler<'_> {
         let from_voter = check_voter(&app.log.head(), peer).is_ok();
         let body = webhook::respond(&app, from_voter, request).await?;
         Ok(VoterAnswer { body, ..VoterAnswer::default() })
+    }
+
+    /// The body is empty while this controller is starting.
+    async fn app_statuses(&self, cursor: &[u8]) -> Result<VoterAnswer, Problem> {
+        let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+        let Some(app) = app else { return Ok(VoterAnswer::default()) };
+        Ok(VoterAnswer { body: sharing::respond(&app, cursor).await?, ..VoterAnswer::default() })
     }
 
     /// Handles a vrouter heartbeat that a voter has authenticated.

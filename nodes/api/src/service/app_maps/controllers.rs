@@ -1,0 +1,121 @@
+//! Describes the controllers to an app: as its relays, and as the addresses that it dials after a failure.
+
+use crate::base::urls::{host_of, is_local};
+use crate::service::App;
+use cvlan_apps::DERP_REGION;
+use cvlan_apps::response::{ControlDialPlan, ControlIpCandidate, DerpMap, DerpNode, DerpRegion};
+use cvlan_core::State;
+use cvlan_core::id::{CvlanId, MemberId};
+use cvlan_relay::derp::{RegionNode, region};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use url::Url;
+
+/// Interval for checking the voters' URLs.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An app asks DNS once all candidates have failed or timed out.
+const DIAL_TIMEOUT_S: u32 = 5;
+/// Maximum number of addresses in a dial plan.
+const CANDIDATES_MAX: usize = 16;
+
+/// `login_server` is the `HOST[:PORT]` by which the app knows the cluster.
+pub fn derp_map(state: &State, cvlan: CvlanId, login_server: &str) -> DerpMap {
+    let nodes = region(cvlan, login_server, state.node_urls(), state.api_urls());
+    let region = DerpRegion {
+        region_id: DERP_REGION,
+        region_code: "cvlan",
+        region_name: "CVLAN controllers",
+        nodes: nodes.into_iter().map(derp_node).collect(),
+    };
+    DerpMap { regions: [(DERP_REGION, region)].into(), omit_default_regions: true }
+}
+
+fn derp_node(node: RegionNode) -> DerpNode {
+    let address = |is_family: fn(&IpAddr) -> bool| {
+        node.ip.map(|ip| if is_family(&ip) { ip.to_string() } else { "none".to_owned() })
+    };
+
+    DerpNode {
+        region_id: DERP_REGION,
+        ipv4: address(IpAddr::is_ipv4),
+        ipv6: address(IpAddr::is_ipv6),
+        derp_port: node.derp_port,
+        stun_port: node.stun_port.map_or(-1, i32::from),
+        stun_only: node.derp_port.is_none(),
+        name: node.name,
+        host_name: node.host,
+    }
+}
+
+/// The URLs of the voters' listeners; none for a single voter, which DNS finds as well.
+fn voter_urls(app: &App) -> Vec<String> {
+    let head = app.log.head();
+    let voters: BTreeSet<_> = head.members.voters.iter().flatten().collect();
+    if voters.len() < 2 {
+        return Vec::new();
+    }
+
+    let members = voters.into_iter().filter_map(|id| head.state.members.get(&MemberId(*id)));
+    let urls = members.flat_map(|member| member.api_urls.iter().chain(member.node_urls.iter()));
+    urls.filter(|url| !is_local(url)).cloned().collect()
+}
+
+fn port_of(url: &str) -> Option<u16> {
+    Url::parse(url).ok()?.port_or_known_default()
+}
+
+/// A plan has no ports, so it lists the voters that advertise the login server's port. One address, chosen by the
+/// node's `number`, starts a second before the others. That spreads the apps over the controllers.
+pub fn dial_plan(app: &App, login_server: &str, number: u64) -> ControlDialPlan {
+    let port = port_of(&format!("https://{login_server}"));
+    let urls = voter_urls(app);
+    let hosts = urls.iter().filter(|url| port_of(url) == port).filter_map(|url| host_of(url));
+
+    let resolved = app.app_maps.controllers.borrow();
+    let addresses: BTreeSet<IpAddr> =
+        hosts.filter_map(|host| resolved.get(&host)).flatten().copied().collect();
+    let first = (number as usize).checked_rem(addresses.len().min(CANDIDATES_MAX));
+
+    let candidate = |(index, ip)| ControlIpCandidate {
+        ip,
+        dial_start_delay_sec: u32::from(Some(index) != first),
+        dial_timeout_sec: DIAL_TIMEOUT_S,
+    };
+    ControlDialPlan {
+        candidates: addresses.into_iter().take(CANDIDATES_MAX).enumerate().map(candidate).collect(),
+    }
+}
+
+/// Keeps the addresses of the voters current. Runs until dropped.
+pub(super) async fn resolve_names(app: &App) {
+    loop {
+        let urls = voter_urls(app);
+        let hosts: BTreeSet<String> = urls.iter().filter_map(|url| host_of(url)).collect();
+
+        let mut resolved = BTreeMap::new();
+        for host in hosts {
+            let last_known = app.app_maps.controllers.borrow().get(&host).cloned();
+            let addresses = resolve(&host).await.or(last_known);
+            resolved.insert(host, addresses.unwrap_or_default());
+        }
+        app.app_maps
+            .controllers
+            .send_if_modified(|known| std::mem::replace(known, resolved) != *known);
+
+        let resolved_at = Instant::now();
+        while resolved_at.elapsed() < RESOLVE_INTERVAL && voter_urls(app) == urls {
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// A host often resolves its own name to loopback, which is of no use to an app.
+async fn resolve(host: &str) -> Option<Vec<IpAddr>> {
+    let found = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, 0))).await.ok()?.ok()?;
+    let addresses: BTreeSet<_> = found.map(|it| it.ip()).filter(|ip| !ip.is_loopback()).collect();
+    Some(addresses.into_iter().collect())
+}

@@ -1,0 +1,48 @@
+//! What the map streams of apps need besides the log.
+//!
+//! ```text
+//!  an app's report ─┬─► host_report: name, version and offered routes ─► the log
+//!                   └─► soft_state: endpoints and disco key ◄─► sharing, with the other members
+//!  presence in the log ──────┴─► the CVLAN's feed ─► its map streams ◄─ controllers: relays and dial plan
+//! ```
+
+pub mod controllers;
+pub mod host_report;
+pub mod sharing;
+pub mod soft_state;
+
+use crate::service::App;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Changes of presence, and delayed reports, reach the streams at this interval.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval for forgetting deleted nodes.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maintains the soft state once a CVLAN has apps. Runs until dropped.
+pub async fn run(app: Arc<App>) {
+    let mut before = app.log.head();
+    let mut applied = app.applied.subscribe();
+    while !app.log.head().state.has_apps() && applied.changed().await.is_ok() {
+        before = app.log.head();
+        sleep(PUBLISH_INTERVAL).await;
+    }
+
+    let publish = async {
+        let mut pruned = Instant::now();
+        loop {
+            let head = app.log.head();
+            app.app_maps.publish_due(&before.state, &head.state);
+            before = head;
+
+            if pruned.elapsed() >= PRUNE_INTERVAL {
+                app.app_maps.prune(&app.log.head().state);
+                pruned = Instant::now();
+            }
+            sleep(PUBLISH_INTERVAL).await;
+        }
+    };
+    tokio::join!(publish, sharing::follow_members(&app), controllers::resolve_names(&app));
+}

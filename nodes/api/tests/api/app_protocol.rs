@@ -1,0 +1,257 @@
+//! The control protocol of apps, with our own client: maps, revocations, tenants and limits.
+
+use crate::common::{Controller, PASSWORD, Session, http_client, options, random, send};
+use cvlan_api::http::apps::client::{AppClient, MapReader};
+use cvlan_api::process::config::Options;
+use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+const NODES: &str = "/tenants/acme/nodes";
+
+/// Creates a tenant whose CVLAN accepts apps, and returns a token.
+async fn create_network(admin: &Session<'_>, tenant: &str) -> String {
+    admin.post("/tenants", json!({"slug": tenant})).await.expect(201);
+    let cvlan = json!({"name": "office", "apps": true, "ipv4Cidr": "100.64.0.0/24"});
+    admin.post(&format!("/tenants/{tenant}/cvlans"), cvlan).await.expect(201);
+
+    let token = json!({"cvlan": "office", "expiresInSeconds": "3600", "maxUses": 9});
+    let token = admin.post(&format!("/tenants/{tenant}/tokens"), token).await.expect(201);
+    token.json()["secret"].as_str().unwrap().to_owned()
+}
+
+async fn connect(controller: &Controller) -> anyhow::Result<AppClient> {
+    AppClient::connect(&http_client(controller.running.ca_pem()), &controller.url(""), random())
+        .await
+}
+
+async fn next_with(map: &mut MapReader, text: &str) -> Value {
+    let message = tokio::time::timeout(TEST_TIMEOUT, map.next_with(text)).await;
+    message.unwrap_or_else(|_| panic!("no message has {text}")).unwrap()
+}
+
+struct JoinedApp {
+    client: AppClient,
+    map: MapReader,
+    first: Value,
+}
+
+impl JoinedApp {
+    async fn new(controller: &Controller, token: &str, name: &str) -> Self {
+        let client = connect(controller).await.unwrap();
+        client.register(token, name).await.unwrap();
+        let mut map = client.open_map().await.unwrap();
+        let first = next_with(&mut map, "").await;
+        Self { client, map, first }
+    }
+
+    /// Waits until this app and its only peer have lost each other. Returns this app's own entry.
+    async fn assert_cut_off(&mut self, peer: &mut Self) -> Value {
+        let theirs = next_with(&mut peer.map, "PeersRemoved").await;
+        assert_eq!(theirs["PeersRemoved"], json!([self.first["Node"]["ID"]]));
+
+        let own = next_with(&mut self.map, "PeersRemoved").await;
+        assert_eq!(own["PeersRemoved"], json!([peer.first["Node"]["ID"]]));
+        assert_eq!(own["PacketFilter"], json!([]));
+        own["Node"].clone()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_paths_exist_only_with_apps() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let key = || controller.send_to_agent_listener(Method::GET, "/acme/office/key?v=142", "");
+    let upgrade = || controller.send_to_agent_listener(Method::POST, "/ts2021", "");
+
+    key().await.problem(404, "route_not_found");
+    upgrade().await.problem(404, "route_not_found");
+    assert!(connect(&controller).await.is_err());
+
+    create_network(&admin, "acme").await;
+    assert!(key().await.expect(200).text.contains("mkey:"));
+    upgrade().await.problem(426, "upgrade_required");
+    send(controller.request(Method::GET, "/key?v=112")).await.problem(400, "app_too_old");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_revocation_removes_the_peers_at_both_ends() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let mut server = JoinedApp::new(&controller, &token, "server").await;
+    let mut laptop = JoinedApp::new(&controller, &token, "laptop").await;
+
+    let user = json!({"name": "ann", "role": "basic", "password": PASSWORD});
+    let user = admin.post("/tenants/acme/users", user).await.expect(201).json();
+    let node = format!("{NODES}/laptop");
+    admin.patch(&node, json!({"owner": user["id"]})).await.expect(200);
+    next_with(&mut server.map, "laptop").await;
+
+    for (path, revoke, restore) in [
+        (node.as_str(), json!({"status": "disabled"}), json!({"status": "active"})),
+        ("/tenants/acme/users/ann", json!({"disabled": true}), json!({"disabled": false})),
+    ] {
+        admin.patch(path, revoke).await.expect(200);
+        assert_eq!(laptop.assert_cut_off(&mut server).await["MachineAuthorized"], false);
+
+        admin.patch(path, restore).await.expect(200);
+        assert_eq!(next_with(&mut laptop.map, "server").await["Health"], json!([]));
+        assert_eq!(
+            next_with(&mut server.map, "laptop").await["UserProfiles"][0]["LoginName"],
+            "ann"
+        );
+    }
+
+    laptop
+        .client
+        .post("/machine/register", json!({"Expiry": "1970-01-01T00:02:03Z"}))
+        .await
+        .unwrap();
+    assert_eq!(laptop.assert_cut_off(&mut server).await["KeyExpiry"], "1970-01-01T00:00:01Z");
+
+    let mut phone = JoinedApp::new(&controller, &token, "phone").await;
+    next_with(&mut server.map, "phone").await;
+    admin.delete(&format!("{NODES}/phone")).await.expect(204);
+    assert_eq!(phone.assert_cut_off(&mut server).await["KeyExpiry"], "1970-01-01T00:00:01Z");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenants_with_one_range_learn_nothing_of_each_other() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let ours = create_network(&admin, "acme").await;
+    let theirs = create_network(&admin, "secret").await;
+    let foreign = JoinedApp::new(&controller, &theirs, "secret-1").await;
+    let mut own = JoinedApp::new(&controller, &ours, "laptop").await;
+    assert_eq!(own.first["Node"]["Addresses"][0], foreign.first["Node"]["Addresses"][0]);
+
+    let _second = JoinedApp::new(&controller, &theirs, "secret-2").await;
+    let record = json!({"cvlan": "office", "name": "secret-wiki", "to": ["secret-1"]});
+    admin.post("/tenants/secret/names", record).await.expect(201);
+    let _last = JoinedApp::new(&controller, &ours, "last").await;
+
+    let mut received = own.first.to_string();
+    while !received.contains("last.office") {
+        received += &next_with(&mut own.map, "").await.to_string();
+    }
+    assert!(!received.contains("secret"), "{received}");
+
+    // A node key is public, and gives nothing without its machine key.
+    own.client.node_key = foreign.client.node_key;
+    let refusal = own.client.report_endpoints(&[]).await.unwrap_err().to_string();
+    assert!(refusal.starts_with("401: this app is not registered"), "{refusal}");
+    let map = next_with(&mut own.client.open_map().await.unwrap(), "").await;
+    assert_eq!(map["Node"]["Name"], "signed-out.");
+    assert!(!map.to_string().contains("secret"), "{map}");
+    assert!(own.client.register(&ours, "laptop").await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_follow_records_renames_and_rules() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let _server = JoinedApp::new(&controller, &token, "server").await;
+    let JoinedApp { first, mut map, client: _client } =
+        JoinedApp::new(&controller, &token, "laptop").await;
+
+    let [peer] = first["Peers"].as_array().unwrap().as_slice() else { panic!("{first}") };
+    let profiles: Vec<_> =
+        first["UserProfiles"].as_array().unwrap().iter().map(|it| &it["ID"]).collect();
+    assert_eq!(profiles, [&peer["User"], &first["Node"]["User"]]);
+    assert_ne!(
+        peer["User"], first["Node"]["User"],
+        "nodes without an owner do not trust each other"
+    );
+    assert_eq!(first["Debug"]["DisableLogTail"], true);
+
+    let record = json!({"cvlan": "office", "name": "wiki.corp.example", "to": ["server"]});
+    admin.post("/tenants/acme/names", record).await.expect(201);
+    let dns = next_with(&mut map, "wiki").await["DNSConfig"].take();
+    assert_eq!(
+        peer["Addresses"][0],
+        format!("{}/32", dns["ExtraRecords"][0]["Value"].as_str().unwrap())
+    );
+
+    admin.patch("/tenants/acme/cvlans/office", json!({"name": "hq"})).await.expect(200);
+    assert_eq!(
+        next_with(&mut map, "server.hq.internal.").await["Node"]["Name"],
+        "laptop.hq.internal."
+    );
+
+    admin.put("/tenants/acme/policy", json!({"rules": []})).await.expect(200);
+    let closed = next_with(&mut map, "PeersRemoved").await;
+    assert_eq!(closed["PacketFilter"], json!([]));
+    assert_eq!(closed["DNSConfig"]["ExtraRecords"], Value::Null);
+    assert_eq!(closed["DNSConfig"]["Routes"]["wiki.corp.example"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roaming_writes_no_event_and_the_newest_report_and_stream_win() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let mut server = JoinedApp::new(&controller, &token, "server").await;
+    let mut laptop = JoinedApp::new(&controller, &token, "laptop").await;
+    let id = admin.get(&format!("{NODES}/laptop")).await.json()["id"].as_str().unwrap().to_owned();
+    until_true("the laptop is online", || controller.online(&id)).await;
+    let changes = controller.changes().await;
+
+    for host in 1..=9 {
+        let endpoints: Vec<_> = (1..=40).map(|port| format!("192.0.2.{host}:{port}")).collect();
+        laptop.client.report_endpoints(&endpoints).await.unwrap();
+    }
+    let moved = next_with(&mut server.map, "192.0.2.9:1").await;
+    assert_eq!(moved["PeersChanged"][0]["Endpoints"].as_array().unwrap().len(), 32);
+
+    laptop.client.register("", "laptop").await.unwrap();
+    let newer = laptop.client.open_map().await.unwrap();
+    let end =
+        tokio::time::timeout(TEST_TIMEOUT, laptop.map.next_with("no such text")).await.unwrap();
+    assert_eq!(end.unwrap_err().to_string(), "the stream ended");
+
+    drop(newer);
+    assert_eq!(next_with(&mut server.map, "LastSeen").await["PeersChanged"][0]["Online"], false);
+    assert_eq!(controller.changes().await, changes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_requests_are_refused_with_their_cause() {
+    let controller = Controller::with(|dir| Options { rate_limits: true, ..options(dir) }).await;
+    create_network(&controller.admin().await, "acme").await;
+    let client = connect(&controller).await.unwrap();
+
+    for (path, body, cause) in [
+        ("/machine/set-dns", json!({}), "404: this server supports only"),
+        (
+            "/machine/map",
+            json!({"Later": "x".repeat(256 << 10)}),
+            "413: the request body exceeds the limit of 256 KiB",
+        ),
+        (
+            "/machine/register",
+            json!({"NodeKey": "nodekey:00"}),
+            "400: invalid request body: expected \"nodekey:\"",
+        ),
+    ] {
+        let refusal = client.post(path, body).await.unwrap_err().to_string();
+        assert!(refusal.starts_with(cause), "{refusal}");
+    }
+
+    let mut streams = Vec::new();
+    for _ in 0..8 {
+        streams.push(client.open_map().await.unwrap());
+    }
+    let mut ninth = Box::pin(client.open_map());
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(300), &mut ninth).await.is_err());
+    streams.pop();
+    ninth.await.unwrap();
+
+    until("handshakes are rate-limited", async || {
+        let burst = (0..20).map(|_| send(controller.request(Method::POST, "/ts2021")));
+        let responses = futures_util::future::join_all(burst).await;
+        responses.into_iter().find(|it| it.status == 429).ok_or_else(|| "no 429".to_owned())
+    })
+    .await;
+}

@@ -1,0 +1,224 @@
+//! Describes nodes and their owners to an app.
+//!
+//! | node | the app sees |
+//! |---|---|
+//! | an app or a machine | a peer with a disco key and a relay |
+//! | a gateway, or a device with its own endpoints | a plain WireGuard peer |
+//! | a device behind the gateway | an address of the gateway, and a DNS record |
+
+use crate::DERP_REGION;
+use crate::key::{DiscoKey, MachineKey, NodeKey};
+use crate::response::{self, EncodedPeer, PeerHostinfo, UserProfile, time_text};
+use crate::status::AppStatus;
+use cvlan_core::id::{NodeId, Seq, UserId};
+use cvlan_core::name::{DOMAIN, RESERVED_LABELS};
+use cvlan_core::net::disco::agent_key;
+use cvlan_core::node::app::number_of;
+use cvlan_core::state::{Cvlan, Node, Presence, State, Status, TenantState};
+use cvlan_core::sync::network_map::NodeView;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// An expiry that is past on any clock.
+pub(crate) const EXPIRED_MS: u64 = 1_000;
+/// The user of all peers without an owner, as in Headscale.
+const NO_OWNER: u64 = 2_147_455_555;
+/// Marks a peer that the apps may suggest as an exit node.
+const SUGGEST_EXIT_NODE: &str = "suggest-exit-node";
+/// Makes the app answer AAAA queries for its peers.
+const PEER_AAAA: &str = "magicdns-aaaa";
+
+pub(crate) fn zone(cvlan: &Cvlan) -> String {
+    format!("{}.{DOMAIN}", cvlan.name)
+}
+
+/// The zone is a search domain, so a node must not answer for a name such as `wpad`. No node's name has an underscore.
+pub(crate) fn dns_name(cvlan: &Cvlan, node: &Node) -> String {
+    let suffix = if RESERVED_LABELS.contains(&&*node.name) { "_node" } else { "" };
+    format!("{}{suffix}.{}.", node.name, zone(cvlan))
+}
+
+pub(crate) fn addresses(tenant: &TenantState, node: &Node) -> impl Iterator<Item = IpAddr> + use<> {
+    let ipv6 = node.ipv6.filter(|_| !tenant.is_ipv6_off(node.id));
+    std::iter::once(node.ipv4.into()).chain(ipv6.map(IpAddr::V6))
+}
+
+pub(crate) fn owner_profile(state: &State, owner: Option<UserId>) -> UserProfile {
+    let user = owner.and_then(|owner| state.users.get(&owner));
+    UserProfile {
+        id: owner_number(owner),
+        // The apps recognise this login name.
+        login_name: user.map_or("tagged-devices", |user| &user.name).to_owned(),
+        display_name: user.map_or("Tagged Devices", |user| &user.name).to_owned(),
+    }
+}
+
+fn owner_number(owner: Option<UserId>) -> u64 {
+    owner.map_or(NO_OWNER, |owner| number_of(owner.0))
+}
+
+/// The account that an app shows. The app opens its PeerAPI to peers of the same user, whatever the packet filter
+/// allows. So an app without an owner gets a user that no peer has.
+pub fn own_profile(state: &State, tenant: &TenantState, node: &Node) -> UserProfile {
+    match tenant.cvlans.get(&node.cvlan).filter(|_| node.owner.is_none()) {
+        None => owner_profile(state, node.owner),
+        Some(cvlan) => {
+            let name = format!("{}.{}", cvlan.record.name, tenant.record.slug);
+            UserProfile {
+                id: number_of(node.cvlan.0),
+                login_name: name.clone(),
+                display_name: name,
+            }
+        }
+    }
+}
+
+/// The prefixes whose active router is this node. An app lists an exit node only if it has both default routes. The
+/// missing family is thus dropped there, and does not bypass the tunnel.
+fn routes(tenant: &TenantState, node: &Node) -> Vec<IpNet> {
+    let active = tenant.routes_via(node.id).filter(|(_, is_active)| *is_active);
+    let mut prefixes: Vec<IpNet> = active.map(|(route, _)| route.prefix).collect();
+    if prefixes.iter().any(|prefix| prefix.prefix_len() == 0) {
+        prefixes.extend([IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())]);
+    }
+
+    prefixes.sort_unstable();
+    prefixes.dedup();
+    prefixes
+}
+
+/// The fields that an app's own entry and its peers have in common.
+fn common_entry(
+    tenant: &TenantState,
+    cvlan: &Cvlan,
+    node: &Node,
+    status: Option<&AppStatus>,
+) -> response::Node {
+    let addresses: Vec<IpNet> = addresses(tenant, node).map(IpNet::from).collect();
+    let routes = routes(tenant, node);
+    let [_, os, _] = node.about();
+
+    response::Node {
+        id: node.number(),
+        // An app saves its exit node by this id, so it has the same form as in Headscale.
+        stable_id: node.number().to_string(),
+        name: dns_name(cvlan, node),
+        user: owner_number(node.owner),
+        key: NodeKey(node.wg_key),
+        machine: node.app().map(|app| MachineKey(app.machine_key)),
+        disco_key: status.and_then(|status| status.disco_key.if_set()),
+        allowed_ips: addresses.iter().chain(&routes).copied().collect(),
+        addresses,
+        primary_routes: routes.iter().filter(|prefix| prefix.prefix_len() > 0).copied().collect(),
+        home_derp: node.has_client().then_some(DERP_REGION),
+        hostinfo: PeerHostinfo {
+            hostname: node.name.to_string(),
+            os: if node.runs_agent() { "linux" } else { os }.to_owned(),
+            services: status.map(|status| status.services.clone()).unwrap_or_default(),
+            routable_ips: routes,
+        },
+        created: Some(time_text(node.created_ms)),
+        cap: status.map(|status| status.capability),
+        machine_authorized: true,
+        online: true,
+        ..response::Node::default()
+    }
+}
+
+/// The app's own entry, except for its user.
+pub(crate) fn own_entry(
+    tenant: &TenantState,
+    cvlan: &Cvlan,
+    node: &Node,
+    status: Option<&AppStatus>,
+) -> response::Node {
+    let is_expired = node.status == Status::Expired;
+    let expires_ms =
+        is_expired.then_some(EXPIRED_MS).or(node.details.authorization().key_expires_ms);
+
+    response::Node {
+        key_expiry: expires_ms.map(time_text),
+        machine_authorized: is_expired || node.status == Status::Active,
+        cap_map: [(PEER_AAAA, ())].into(),
+        tags: node.tags.iter().map(|tag| format!("tag:{tag}")).collect(),
+        ..common_entry(tenant, cvlan, node, status)
+    }
+}
+
+/// A peer has no expiry: the controller removes it in time.
+pub(crate) fn peer_entry(
+    view: &NodeView,
+    node: &Node,
+    status: Option<&AppStatus>,
+) -> response::Node {
+    let mut peer = common_entry(&view.tenant, &view.cvlan.record, node, status);
+    peer.endpoints = match status {
+        Some(status) => status.endpoints.clone(),
+        None => node.endpoints.iter().filter_map(|text| text.parse().ok()).collect(),
+    };
+
+    if peer.allowed_ips.iter().any(|prefix| prefix.prefix_len() == 0) {
+        peer.cap_map.insert(SUGGEST_EXIT_NODE, ());
+    }
+
+    peer.is_wire_guard_only = !node.has_client();
+    if node.has_client() {
+        // The client ignores a peer without a disco key, so this also stands in for an app that has not reported one.
+        peer.disco_key.get_or_insert_with(|| DiscoKey(agent_key(&node.wg_key)));
+    }
+
+    let presence = view.tenant.presence.get(&node.id);
+    peer.online = presence.map_or(node.is_device(), |presence| presence.online);
+    peer.last_seen = presence.filter(|it| !it.online).map(|it| time_text(it.since_ms));
+    peer
+}
+
+pub(crate) fn encode_peer(peer: &response::Node) -> EncodedPeer {
+    // It has no map with keys other than text, so this cannot fail.
+    serde_json::to_vec(peer).unwrap_or_default().into()
+}
+
+/// The inputs of an encoded peer.
+#[derive(PartialEq)]
+struct Revisions {
+    cvlan: Seq,
+    node: Seq,
+    presence: Option<Presence>,
+    status: Option<Arc<AppStatus>>,
+}
+
+/// The peers of one CVLAN, each encoded once for all its streams.
+#[derive(Default)]
+pub struct PeerCache(Mutex<HashMap<NodeId, (Revisions, EncodedPeer)>>);
+
+impl PeerCache {
+    pub(crate) fn get(
+        &self,
+        view: &NodeView,
+        node: &Node,
+        status: Option<&Arc<AppStatus>>,
+    ) -> EncodedPeer {
+        let revisions = Revisions {
+            cvlan: view.cvlan.record.revision,
+            node: node.revision.max(node.peer_revision),
+            presence: view.tenant.presence.get(&node.id).copied(),
+            status: status.cloned(),
+        };
+        if let Some((cached, peer)) = self.0.lock().get(&node.id)
+            && *cached == revisions
+        {
+            return peer.clone();
+        }
+
+        let peer = encode_peer(&peer_entry(view, node, status.map(Arc::as_ref)));
+        self.0.lock().insert(node.id, (revisions, peer.clone()));
+        peer
+    }
+
+    pub fn retain(&self, exists: impl Fn(NodeId) -> bool) {
+        self.0.lock().retain(|node, _| exists(*node));
+    }
+}

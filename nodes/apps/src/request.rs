@@ -1,0 +1,137 @@
+//! The requests of an app. Unknown fields are ignored, and any field may be absent.
+
+use crate::key::{DiscoKey, NodeKey};
+use cvlan_core::name::sanitize_text;
+use cvlan_proto::v1::NodeAbout;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+/// Maximum size of a request body.
+pub const BODY_MAX: usize = 256 << 10;
+/// Maximum number of characters that are kept of a reported text.
+const TEXT_MAX: usize = 63;
+
+/// The body of `POST /machine/register`. It has no `Debug`, because it contains a token.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct RegisterRequest {
+    pub node_key: NodeKey,
+    pub old_node_key: NodeKey,
+    auth: Option<Auth>,
+    expiry: String,
+    /// The sign-in URL whose outcome the app waits for.
+    pub followup: String,
+    pub hostinfo: Option<Hostinfo>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Auth {
+    auth_key: String,
+}
+
+impl RegisterRequest {
+    pub fn token(&self) -> Option<&str> {
+        self.auth.as_ref().map(|auth| auth.auth_key.trim()).filter(|token| !token.is_empty())
+    }
+
+    /// A logout asks for an expiry in the past. The year 1 stands for no expiry.
+    pub fn is_logout(&self, now_ms: u64) -> bool {
+        let expiry = self.expiry.parse::<jiff::Timestamp>().ok();
+        expiry.and_then(|at| u64::try_from(at.as_millisecond()).ok()).is_some_and(|ms| ms < now_ms)
+    }
+}
+
+/// The body of `POST /machine/map`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MapRequest {
+    /// The capability version.
+    pub version: u16,
+    /// `zstd`, or empty.
+    pub compress: String,
+    pub node_key: NodeKey,
+    pub disco_key: DiscoKey,
+    pub stream: bool,
+    /// Without `stream`, the request only reports the app's status.
+    pub omit_peers: bool,
+    /// Text, because Rust cannot parse an address with a named zone.
+    pub endpoints: Option<Vec<String>>,
+    pub hostinfo: Option<Hostinfo>,
+}
+
+/// What an app reports about its host.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Hostinfo {
+    hostname: String,
+    device_model: String,
+    #[serde(rename = "OS")]
+    os: String,
+    #[serde(rename = "IPNVersion")]
+    ipn_version: String,
+    /// The subnets and default routes that the app offers.
+    #[serde(rename = "RoutableIPs")]
+    pub routable_ips: Option<Vec<IpNet>>,
+    /// The selected exit node, from capability 122.
+    #[serde(rename = "ExitNodeID")]
+    pub exit_node_id: String,
+    pub services: Option<Vec<Service>>,
+}
+
+/// A port on which an app listens.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Service {
+    pub proto: String,
+    pub port: u16,
+}
+
+impl Hostinfo {
+    /// The details that the log records. Phones may report the host name `localhost`.
+    pub fn about(&self) -> NodeAbout {
+        let bounded = |text: &str| sanitize_text(text).chars().take(TEXT_MAX).collect();
+        let names = [self.hostname.trim(), self.device_model.trim(), self.os.trim()];
+        let name = names
+            .into_iter()
+            .find(|name| !name.is_empty() && !name.eq_ignore_ascii_case("localhost"));
+
+        NodeAbout {
+            hostname: bounded(name.unwrap_or("app")),
+            os: bounded(&self.os),
+            // Commit hashes follow the hyphen.
+            agent_version: bounded(self.ipn_version.split('-').next().unwrap_or_default()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn only_a_past_expiry_is_a_logout() {
+        for (expiry, is_logout) in [
+            ("0001-01-01T00:00:00Z", false),
+            ("1970-01-01T00:02:03Z", true),
+            ("1969-12-31T16:02:03-08:00", true),
+            ("2999-01-01T00:00:00Z", false),
+        ] {
+            let request: RegisterRequest = from_value(json!({"Expiry": expiry})).unwrap();
+            assert_eq!(request.is_logout(1 << 40), is_logout, "{expiry}");
+        }
+    }
+
+    #[test]
+    fn localhost_is_named_after_its_model() {
+        for (info, name) in [
+            (json!({"Hostname": "laptop", "DeviceModel": "X1"}), "laptop"),
+            (json!({"Hostname": "localhost", "DeviceModel": "Pixel 9"}), "Pixel 9"),
+            (json!({"Hostname": "localhost", "OS": "iOS"}), "iOS"),
+            (json!({"Services": null, "Later": 1}), "app"),
+        ] {
+            assert_eq!(from_value::<Hostinfo>(info).unwrap().about().hostname, name);
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! One app's map stream: a full map, and then only what has changed.
+//!
+//! A session stores no list of its peers. It keeps an O(1) copy of the state that it last sent, and a hash of each
+//! other section. A changed peer is always sent whole; the client reduces it to a patch.
+
+use crate::dns::dns_config;
+use crate::filter::packet_filter;
+use crate::key::NodeKey;
+use crate::peer::{
+    EXPIRED_MS, PeerCache, addresses, encode_peer, own_entry, own_profile, owner_profile,
+    peer_entry,
+};
+use crate::response::{
+    self, DebugSettings, DnsConfig, EncodedPeer, MapResponse, UserProfile, time_text,
+};
+use crate::status::StatusTable;
+use cvlan_core::id::{Checkpoint, NodeId};
+use cvlan_core::policy::allow_list::{AllowList, AllowListCache};
+use cvlan_core::state::{Node, Reached, Status, TenantState};
+use cvlan_core::sync::network_map::{NodeView, node_view};
+use cvlan_core::sync::{Capabilities, MapTracker, MapUpdate, SharedPeers, View};
+use ipnet::IpNet;
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::mem::replace;
+use std::sync::Arc;
+
+/// The reason for an app whose keys belong to no node.
+pub const SIGNED_OUT: &str = "this app is not registered, or its node was deleted; log in again";
+const FILTER_TRUNCATED: &str =
+    "the access rules for this app are too large, so some allowed connections to it are dropped";
+
+/// The inputs of a map.
+pub struct Sources<'a> {
+    pub log: View<'a>,
+    /// The soft state of the CVLAN, read before `log`.
+    pub statuses: &'a StatusTable,
+    pub peers: &'a PeerCache,
+    pub visibilities: &'a SharedPeers,
+    pub allow_lists: &'a AllowListCache,
+    pub now_ms: u64,
+}
+
+/// Remembers the last value of a section by its hash.
+#[derive(Default)]
+pub struct SentSection(Option<u64>);
+
+impl SentSection {
+    /// Returns the value unless it was the last one.
+    pub fn if_changed<T: Hash>(&mut self, value: T) -> Option<T> {
+        let mut hasher = DefaultHasher::new();
+        value.hash(&mut hasher);
+        let hash = hasher.finish();
+        (self.0.replace(hash) != Some(hash)).then_some(value)
+    }
+}
+
+/// What an app has received. Call [`MapSession::poll`] after each change, and deliver every response in order.
+pub struct MapSession {
+    tracker: MapTracker,
+    checkpoint: Checkpoint,
+    status_version: u64,
+    /// The source of the app's peers; `None` while its node is not active.
+    view: Option<NodeView>,
+    /// The visible devices behind the gateway.
+    devices: Vec<Arc<Node>>,
+    exit_node: Option<u64>,
+    own: Option<response::Node>,
+    allow_list: Option<AllowList>,
+    dns: SentSection,
+    domain: SentSection,
+    health: SentSection,
+}
+
+fn new_tracker() -> MapTracker {
+    MapTracker::new(Capabilities {
+        gateways: true,
+        policy: true,
+        subnets: true,
+        names: true,
+        ..Capabilities::default()
+    })
+}
+
+fn visible_nodes(view: &NodeView) -> impl Iterator<Item = &Arc<Node>> {
+    view.cvlan.scope.nodes().filter_map(|id| view.peer_node(id))
+}
+
+/// Returns true if an app gets this visible node as a peer.
+fn is_listed(node: &&Arc<Node>) -> bool {
+    node.reached != Reached::ThroughGateway
+}
+
+impl Default for MapSession {
+    fn default() -> Self {
+        Self {
+            tracker: new_tracker(),
+            checkpoint: Checkpoint::default(),
+            status_version: 0,
+            view: None,
+            devices: Vec::new(),
+            exit_node: None,
+            own: None,
+            allow_list: None,
+            dns: SentSection::default(),
+            domain: SentSection::default(),
+            health: SentSection::default(),
+        }
+    }
+}
+
+impl MapSession {
+    /// Returns what has changed for `node`, which the caller has authenticated in this state. The response may be empty.
+    pub fn poll(
+        &mut self,
+        sources: &Sources<'_>,
+        tenant: &TenantState,
+        node: &Node,
+    ) -> MapResponse {
+        let mut response = self.new_response(sources.now_ms);
+
+        match node_view(sources.log.state, node.id).ok().filter(|view| !view.is_cut_off()) {
+            Some(view) => self.add_network(sources, view, &mut response),
+            None => self.remove_network(&mut response),
+        }
+        self.add_own_entry(sources, tenant, node, &mut response);
+        response.health = self.health.if_changed(self.warnings(node));
+
+        self.checkpoint = Checkpoint { epoch: sources.log.epoch, seq: sources.log.seq };
+        self.status_version = sources.statuses.version();
+        response
+    }
+
+    /// The last response, for keys that belong to no node. After an HTTP error the app would keep its peers.
+    pub fn sign_out(mut self, key: NodeKey, now_ms: u64) -> MapResponse {
+        let mut response = self.new_response(now_ms);
+        self.remove_network(&mut response);
+
+        let own = self.own.unwrap_or_else(|| {
+            let name = "signed-out".to_owned();
+            response.user_profiles.push(UserProfile {
+                id: 1,
+                login_name: name.clone(),
+                display_name: name.clone(),
+            });
+            response::Node {
+                id: 1,
+                user: 1,
+                key,
+                name: format!("{name}."),
+                stable_id: name,
+                ..response::Node::default()
+            }
+        });
+        response.node = Some(response::Node { key_expiry: Some(time_text(EXPIRED_MS)), ..own });
+        response.health = Some(vec![SIGNED_OUT.to_owned()]);
+        response
+    }
+
+    /// When a rule expires, and the session must be polled even without a change.
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.allow_list.as_ref()?.expires_ms
+    }
+
+    fn new_response(&self, now_ms: u64) -> MapResponse {
+        let is_first = self.own.is_none();
+        MapResponse {
+            control_time: is_first.then(|| time_text(now_ms)),
+            collect_services: is_first.then_some(false),
+            debug: is_first.then_some(DebugSettings { disable_log_tail: true }),
+            ..MapResponse::default()
+        }
+    }
+
+    fn add_own_entry(
+        &mut self,
+        sources: &Sources<'_>,
+        tenant: &TenantState,
+        node: &Node,
+        response: &mut MapResponse,
+    ) {
+        let Some(cvlan) = tenant.cvlans.get(&node.cvlan).map(|cvlan| &cvlan.record) else { return };
+        response.domain = self.domain.if_changed(format!("{}.{}", cvlan.name, tenant.record.slug));
+
+        let profile = own_profile(sources.log.state, tenant, node);
+        let status = sources.statuses.get(node.id).map(Arc::as_ref);
+        let own =
+            Some(response::Node { user: profile.id, ..own_entry(tenant, cvlan, node, status) });
+        if own == self.own {
+            return;
+        }
+
+        response.node.clone_from(&own);
+        self.own = own;
+        if !response.user_profiles.contains(&profile) {
+            response.user_profiles.push(profile);
+        }
+    }
+
+    fn warnings(&self, node: &Node) -> Vec<String> {
+        // The app explains an expiry itself.
+        let cause = node.status.explain(&node.name).filter(|_| node.status != Status::Expired);
+        let cause =
+            cause.map(|(cause, _)| format!("{} {cause}; ask your administrator", node.name));
+        let is_truncated = self.allow_list.as_ref().is_some_and(|list| list.is_truncated);
+        cause.into_iter().chain(is_truncated.then(|| FILTER_TRUNCATED.to_owned())).collect()
+    }
+
+    fn add_network(&mut self, sources: &Sources<'_>, view: NodeView, response: &mut MapResponse) {
+        let epoch = sources.log.epoch;
+        let update = self.tracker.next_update(&view, self.checkpoint, epoch, sources.visibilities);
+        let has_same_zone = self
+            .view
+            .as_ref()
+            .is_some_and(|before| before.cvlan.record.name == view.cvlan.record.name);
+
+        match &update {
+            None => self.add_changed_peers(sources, &view, BTreeSet::new(), response),
+            Some(MapUpdate::Delta { changes, .. }) if has_same_zone => {
+                let upserts = changes.upserts.iter().map(|node| node.id);
+                let changed = upserts.chain(changes.removed.iter().copied()).collect();
+                self.add_changed_peers(sources, &view, changed, response);
+            }
+            Some(_) => self.add_all_peers(sources, &view, response),
+        }
+
+        let exit_node = sources.statuses.get(view.node.id).and_then(|status| status.exit_node);
+        if replace(&mut self.exit_node, exit_node) != exit_node || update.is_some() {
+            response.dns_config = self.dns.if_changed(dns_config(&view, &self.devices, exit_node));
+        }
+
+        self.set_filter(
+            sources.allow_lists.get(epoch, &view.tenant, &view.node, sources.now_ms),
+            response,
+        );
+        self.view = Some(view);
+    }
+
+    fn remove_network(&mut self, response: &mut MapResponse) {
+        response.peers_removed = self.sent_peers();
+        response.dns_config = self.dns.if_changed(DnsConfig::default());
+        self.set_filter(AllowList::default(), response);
+
+        self.view = None;
+        self.tracker = new_tracker();
+    }
+
+    fn set_filter(&mut self, list: AllowList, response: &mut MapResponse) {
+        if self.allow_list.as_ref().is_none_or(|sent| sent.rules != list.rules) {
+            response.packet_filter = Some(packet_filter(&list));
+        }
+        self.allow_list = Some(list);
+    }
+
+    fn sent_peers(&self) -> Vec<u64> {
+        self.view
+            .iter()
+            .flat_map(visible_nodes)
+            .filter(is_listed)
+            .map(|node| node.number())
+            .collect()
+    }
+
+    fn add_all_peers(
+        &mut self,
+        sources: &Sources<'_>,
+        view: &NodeView,
+        response: &mut MapResponse,
+    ) {
+        let (peers, devices): (Vec<_>, Vec<_>) = visible_nodes(view).partition(is_listed);
+        self.devices = devices.into_iter().cloned().collect();
+
+        if peers.is_empty() {
+            // The client reads an empty list as no change.
+            response.peers_removed = self.sent_peers();
+        }
+        response.user_profiles = profiles(sources, &peers);
+        response.peers = self.encode_peers(sources, view, peers);
+    }
+
+    /// Adds the peers in `changed`, and those with new soft state. A node that the app has never seen is not mentioned.
+    fn add_changed_peers(
+        &mut self,
+        sources: &Sources<'_>,
+        view: &NodeView,
+        mut changed: BTreeSet<NodeId>,
+        response: &mut MapResponse,
+    ) {
+        let Some(before) = &self.view else { return };
+
+        let mut versions =
+            changed.iter().flat_map(|id| [before.peer_node(*id), view.peer_node(*id)]).flatten();
+        if versions.any(|node| !is_listed(&node)) {
+            self.devices = visible_nodes(view).filter(|node| !is_listed(node)).cloned().collect();
+            changed.extend(
+                view.tenant.gateways.get(&view.node.cvlan).and_then(|gateway| gateway.node),
+            );
+        }
+        changed.extend(sources.statuses.changed_after(self.status_version).map(|(_, node)| node));
+
+        let mut peers = Vec::new();
+        for id in changed {
+            match view.peer_node(id).filter(is_listed) {
+                Some(peer) => peers.push(peer),
+                None => response
+                    .peers_removed
+                    .extend(before.peer_node(id).filter(is_listed).map(|peer| peer.number())),
+            }
+        }
+
+        // Older clients rebuild their whole map for a response with profiles.
+        let has_new_owner = |peer: &&Arc<Node>| {
+            before.peer_node(peer.id).is_none_or(|known| known.owner != peer.owner)
+        };
+        let introduced: Vec<_> = peers.iter().copied().filter(has_new_owner).collect();
+        response.user_profiles = profiles(sources, &introduced);
+        response.peers_changed = self.encode_peers(sources, view, peers);
+    }
+
+    fn encode_peers(
+        &self,
+        sources: &Sources<'_>,
+        view: &NodeView,
+        mut peers: Vec<&Arc<Node>>,
+    ) -> Vec<EncodedPeer> {
+        // The protocol requires this order, and a repeated id crashes the Android app.
+        peers.sort_by_cached_key(|peer| peer.number());
+        peers.dedup_by_key(|peer| peer.number());
+
+        let encode = |peer: &Arc<Node>| match peer.reached {
+            Reached::AsGateway => self.encode_gateway(view, peer),
+            Reached::Directly | Reached::ThroughGateway => {
+                sources.peers.get(view, peer, sources.statuses.get(peer.id))
+            }
+        };
+        peers.into_iter().map(encode).collect()
+    }
+
+    /// An app does not filter what it sends, so the gateway has only the addresses of visible devices.
+    fn encode_gateway(&self, view: &NodeView, gateway: &Node) -> EncodedPeer {
+        let mut peer = peer_entry(view, gateway, None);
+        let devices = self.devices.iter().flat_map(|device| addresses(&view.tenant, device));
+        peer.allowed_ips.extend(devices.map(IpNet::from));
+        encode_peer(&peer)
+    }
+}
+
+fn profiles(sources: &Sources<'_>, peers: &[&Arc<Node>]) -> Vec<UserProfile> {
+    let mut owners = BTreeSet::new();
+    let distinct = peers.iter().filter(|peer| owners.insert(peer.owner));
+    distinct.map(|peer| owner_profile(sources.log.state, peer.owner)).collect()
+}
