@@ -8,7 +8,6 @@ use crate::state::{Group, Node, TenantState};
 use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 pub use cvlan_base::policy::access::*;
 
@@ -28,10 +27,17 @@ pub(crate) fn owner_label(owner: UserId) -> Label {
 
 /// The labels of a machine: those of its tags, its owner, and the groups of both.
 pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
+    let groups = tenant.groups.values().filter(|group| group.contains(node));
+    labels_with_groups(node, groups.map(|group| group_label(group)))
+}
+
+pub(super) fn group_label(group: &Group) -> Label {
+    label(&Term::Group(group.id).to_string())
+}
+
+/// Like [`labels`], for a caller that knows the machine's groups.
+pub(super) fn labels_with_groups(node: &Node, groups: impl Iterator<Item = Label>) -> Vec<u8> {
     let tags = node.tags.iter().map(|tag| label(&format!("tag:{tag}")));
-    let is_in = |group: &&Arc<Group>| group.contains(node);
-    let groups = tenant.groups.values().filter(is_in);
-    let groups = groups.map(|group| label(&Term::Group(group.id).to_string()));
     let owner = node.owner.map(|id| [label(&Term::User(id).to_string()), owner_label(id)]);
     let personal = node.is_personal().then(|| label(&Term::Personal.to_string()));
     pack_labels(tags.chain(groups).chain(owner.into_iter().flatten()).chain(personal))

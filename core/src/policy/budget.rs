@@ -20,8 +20,6 @@ pub const OVERLAPS_MAX: u64 = 2_000_000;
 pub const MATCHES_MAX: u64 = 500_000_000;
 /// Maximum product of class pairs with an external end and the number of rules and tests.
 pub const PAIR_CHECKS_MAX: u64 = 100_000_000_000;
-/// Maximum product of class pairs and rules in each direction of a comparison of two states.
-const COMPARISON_CHECKS_MAX: u64 = 10_000_000_000;
 /// A pair has a fixed cost too, so fewer rules and tests count as this many.
 const ENTRIES_COUNTED_MIN: u64 = 1_000;
 /// A preview analyzes two policies at once, which can double both factors of a product.
@@ -69,18 +67,6 @@ pub(super) fn check_comparison_budget(
     entries: &[Entry<'_>],
 ) -> Result<(), Rejection> {
     check_entries(tenant, entries, PREVIEW_FACTOR)
-}
-
-/// Bounds the pairs of classes that a comparison of two states evaluates, with or without `subnet:`.
-pub(super) fn check_comparison_pairs(pairs: u64, rules: usize) -> Result<(), Rejection> {
-    let max = COMPARISON_CHECKS_MAX / ENTRIES_COUNTED_MIN.max(rules as u64);
-    if pairs <= max {
-        return Ok(());
-    }
-    let detail = format!(
-        "the change affects {pairs} pairs of distinct endpoints, and the analysis budget is {max}"
-    );
-    Err(Rejection::conflict("policy_too_complex", detail))
 }
 
 fn only_deletes(before: &Policy, after: &Policy) -> bool {
@@ -140,7 +126,7 @@ fn check_entries(
     }
     let scope =
         Scope { machines: None, space: &space, segments: &segments, failover: Failover::Included };
-    let classes = Classes::of(tenant, entries, scope).all;
+    let classes = Classes::for_matrix(tenant, entries, scope).all;
     let count = |counts: fn(&Class) -> bool| classes.iter().filter(|it| counts(it)).count() as u64;
     check_pairs(
         count(|class| !class.is_external()),

@@ -13,11 +13,13 @@ use crate::policy::conditions::{
     Condition, ConditionId, Entry, Matched, Position, SelectorSlot, Selectors, TermIndex,
     conditions, number_of, with_relations,
 };
+use crate::policy::interrupt::yield_point;
 use crate::policy::rule::Effect;
 use crate::policy::segments::{Segment, Space};
 use crate::policy::selector::Term;
 use crate::policy::subnet::Routers;
 use crate::state::{Node, TenantState};
+use foldhash::HashMap;
 use std::collections::BTreeMap;
 
 pub(crate) use cvlan_base::policy::bits::Bits;
@@ -93,22 +95,25 @@ impl Class {
 
     /// Returns true if it can be a source (`is_source`) or a destination (otherwise).
     pub(crate) fn has_role(&self, is_source: bool) -> bool {
-        !self.role(is_source).is_empty()
+        !self.is_external() || !self.role(is_source).is_empty()
     }
 
     fn role(&self, is_source: bool) -> &[Bits] {
         if is_source { &self.from } else { &self.to }
     }
 
-    /// Returns true if one of these entries can match it as a source (`is_source`) or a destination.
-    pub(crate) fn matches_any(&self, entries: &Bits, is_source: bool) -> bool {
-        self.role(is_source).iter().any(|bits| bits.intersects(entries, entries))
+    /// Returns true if the entry can match it as a source (`is_source`) or a destination.
+    pub(crate) fn is_matched(&self, entry: usize, is_source: bool) -> bool {
+        self.role(is_source).iter().any(|bits| bits.contains(entry))
     }
 
-    /// Returns true if the same entries match both classes in every pair.
-    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
-        (self.key.0, self.key.1) == (other.key.0, other.key.1)
-            && (&self.from, &self.to) == (&other.from, &other.to)
+    /// `None` unless an entry compares owners.
+    pub(super) fn owner(&self) -> Option<UserId> {
+        self.key.1
+    }
+
+    pub(super) fn met_conditions(&self) -> &[ConditionId] {
+        &self.key.2
     }
 
     /// External addresses belong to the routes of one CVLAN.
@@ -147,13 +152,32 @@ pub(crate) struct Classes<'p> {
     /// The selectors that match no endpoint, in the order of their entries.
     pub(crate) unmatched: Vec<Position<'p>>,
     /// Indexed by condition number.
-    conditions: Vec<Condition<'p>>,
+    pub(super) conditions: Vec<Condition<'p>>,
     relations: Relations,
 }
 
 impl<'p> Classes<'p> {
     /// The space of `scope` must be cut at the `subnet:` prefixes of the entries.
     pub(crate) fn of(tenant: &TenantState, entries: &[Entry<'p>], scope: Scope<'_>) -> Self {
+        Self::build(tenant, entries, scope, true)
+    }
+
+    /// Like [`Self::of`], but leaves matching the entries with machines to a [`Matrix`](super::matrix::Matrix), which is
+    /// faster for many classes. `unmatched` and the methods about entries then cover only external addresses.
+    pub(super) fn for_matrix(
+        tenant: &TenantState,
+        entries: &[Entry<'p>],
+        scope: Scope<'_>,
+    ) -> Self {
+        Self::build(tenant, entries, scope, false)
+    }
+
+    fn build(
+        tenant: &TenantState,
+        entries: &[Entry<'p>],
+        scope: Scope<'_>,
+        matches_machines: bool,
+    ) -> Self {
         let with_prefixes = conditions(entries);
         let conditions: Vec<Condition<'p>> = with_prefixes.keys().copied().collect();
         let is_named = |term: &Term| number_of(&conditions, term) != ConditionId::MAX;
@@ -163,7 +187,7 @@ impl<'p> Classes<'p> {
         };
         let index = TermIndex::of(tenant, &with_prefixes, scope.machines.is_some());
         let mut selectors = Selectors::of(entries, &conditions);
-        let mut members_by_key: BTreeMap<ClassKey, Vec<Member>> = BTreeMap::new();
+        let mut members_by_key: HashMap<ClassKey, Vec<Member>> = HashMap::default();
         let mut add = |node: &Node| {
             let owner = node.owner.filter(|_| relations.owner);
             let members =
@@ -174,10 +198,15 @@ impl<'p> Classes<'p> {
             Some(machines) => machines.iter().for_each(|node| add(node)),
             None => tenant.nodes.values().for_each(|node| add(node)),
         }
+        let mut members_by_key = Vec::from_iter(members_by_key);
+        members_by_key.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+
+        let cases = if matches_machines { relations.cases() } else { Vec::new() };
         let mut all = Vec::with_capacity(members_by_key.len());
         for (key, members) in members_by_key {
             let mut class = Class { members, key, from: Vec::new(), to: Vec::new() };
-            for case in relations.cases() {
+            for &case in &cases {
+                yield_point();
                 let met_conditions = with_relations(&conditions, class.key.2.clone(), case);
                 let [from, to] = selectors.matched(&met_conditions).sides();
                 class.from.push(from);
@@ -198,17 +227,21 @@ impl<'p> Classes<'p> {
         Self { all, unmatched, conditions, relations }
     }
 
+    pub(super) fn compares_owners(&self) -> bool {
+        self.relations.owner
+    }
+
     /// Splits each class by a label of its members, and drops those without one. Also returns the label of
     /// each new class.
     pub(crate) fn split<L: Ord>(
         &self,
-        label: impl Fn(&Class, &Member) -> Option<L>,
+        label: impl Fn(usize, &Class, &Member) -> Option<L>,
     ) -> (Self, Vec<L>) {
         let (mut all, mut labels) = (Vec::new(), Vec::new());
-        for class in &self.all {
+        for (at, class) in self.all.iter().enumerate() {
             let mut parts: BTreeMap<L, Vec<Member>> = BTreeMap::new();
             for member in &class.members {
-                if let Some(label) = label(class, member) {
+                if let Some(label) = label(at, class, member) {
                     parts.entry(label).or_default().push(*member);
                 }
             }
@@ -234,9 +267,7 @@ impl<'p> Classes<'p> {
 
     /// The classes that match one end of an entry.
     pub(crate) fn matching(&self, at: usize, is_source: bool) -> impl Iterator<Item = &Class> {
-        self.all
-            .iter()
-            .filter(move |class| class.role(is_source).iter().any(|bits| bits.contains(at)))
+        self.all.iter().filter(move |class| class.is_matched(at, is_source))
     }
 
     /// The entries that match connections from one class to another.
@@ -251,6 +282,7 @@ impl<'p> Classes<'p> {
         let all = || self.all.iter().enumerate();
         let destinations: Vec<_> = all().filter(|(_, class)| is_wanted(&class.to)).collect();
         for (from_at, from) in all().filter(|(_, class)| is_wanted(&class.from)) {
+            yield_point();
             let node = sole_node(&from.members);
             for (to_at, to) in &destinations {
                 let Some((first, second)) = self.sides(from, to) else { continue };
@@ -260,16 +292,6 @@ impl<'p> Classes<'p> {
                 }
             }
         }
-    }
-
-    /// The rules and tests with an end that matches no endpoint.
-    pub(crate) fn idle(&self, len: usize) -> Vec<usize> {
-        let (mut from, mut to) = (Bits::with_capacity(len), Bits::with_capacity(len));
-        for class in &self.all {
-            class.from.iter().for_each(|bits| from.add(bits));
-            class.to.iter().for_each(|bits| to.add(bits));
-        }
-        (0..len).filter(|at| !(from.contains(*at) && to.contains(*at))).collect()
     }
 
     /// The terms used in rules that all machines of these classes match, plus their CVLAN if they
@@ -347,6 +369,7 @@ impl<'e, 'p> Externals<'e, 'p> {
     }
 
     fn add(&mut self, tenant: &TenantState, scope: Scope<'_>, segment: &Segment) {
+        yield_point();
         let named =
             scope.space.enclosing(segment.block).filter_map(|net| self.index.subnets.get(net));
         let mut met_conditions: Vec<ConditionId> = named.flatten().copied().collect();

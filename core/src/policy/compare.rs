@@ -7,27 +7,41 @@
 //! Only pairs that can connect count: enabled nodes of one CVLAN, and the addresses that it routes.
 
 use crate::id::{CvlanId, NodeId};
-use crate::policy::budget::{check_comparison_budget, check_comparison_pairs};
-use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, sole_node};
+use crate::policy::budget::check_comparison_budget;
+use crate::policy::class_set::ClassSet;
+use crate::policy::classes::{Class, Classes, Failover, Member, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::explain::open_ports;
-use crate::policy::memo::Memo;
-use crate::policy::preview::{Compared, Difference, DifferenceCollector, Preview, Summary};
+use crate::policy::differences::{Compared, Difference, Summary, open_in};
+use crate::policy::matrix::Matrix;
+use crate::policy::preview::Preview;
 use crate::policy::rule::Policy;
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::selector::Term;
+use crate::policy::surplus::Surplus;
 use crate::rejection::Rejection;
 use crate::state::{Status, TenantState};
-use cvlan_base::policy::port::Ports;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 /// A tenant at one time, in milliseconds since 1970. The time decides which rules have expired.
 pub type TenantAt<'t> = (&'t TenantState, u64);
 
 /// Who gains and who loses access. Fails with `policy_too_complex` beyond the analysis budget.
-pub fn compare_states(
+pub fn compare_states(before: TenantAt<'_>, after: TenantAt<'_>) -> Result<Preview, Rejection> {
+    compare_with(
+        before,
+        after,
+        |tenant, entries, scope| Classes::for_matrix(tenant, entries, scope),
+        only_in,
+    )
+}
+
+/// Tests pass the functions of their oracle.
+pub(super) fn compare_with(
     (before, before_ms): TenantAt<'_>,
     (after, after_ms): TenantAt<'_>,
+    classify: impl for<'p> Fn(&TenantState, &[Entry<'p>], Scope<'_>) -> Classes<'p>,
+    only_in: impl Fn(&Comparison<'_>, &Side<'_>, &Side<'_>) -> (Vec<Difference>, u64),
 ) -> Result<Preview, Rejection> {
     let policies = (before.policy(), after.policy());
     let rules = merge_rules((&*policies.0, before_ms), (&*policies.1, after_ms));
@@ -47,20 +61,20 @@ pub fn compare_states(
         let segments = space.segments(tenant, routes);
         let failover = Failover::Ignored;
         let scope = Scope { machines: None, space: &space, segments: &segments, failover };
-        Classes::of(tenant, &entries, scope)
+        classify(tenant, &entries, scope)
     };
-    let earlier = Side::new(before, classes(before, &routes.0), select(&rules, |it| it.before));
-    let later = Side::new(after, classes(after, &routes.1), select(&rules, |it| it.after));
+    let earlier = Side::new(before, classes(before, &routes.0), false);
+    let later = Side::new(after, classes(after, &routes.1), true);
     let comparison = Comparison {
         rules: &rules,
-        changed: select(&rules, |rule| rule.before != rule.after),
+        entries: &entries,
         space: &space,
         counts_external: policies.0.uses_addresses()
             || policies.1.uses_addresses()
             || !earlier.external_endpoints().eq(later.external_endpoints()),
     };
-    let (losses, pairs_losing) = comparison.only_in(&earlier, &later)?;
-    let (gains, pairs_gaining) = comparison.only_in(&later, &earlier)?;
+    let (losses, pairs_losing) = only_in(&comparison, &earlier, &later);
+    let (gains, pairs_gaining) = only_in(&comparison, &later, &earlier);
     Ok(Preview { gains, losses, pairs_gaining, pairs_losing })
 }
 
@@ -92,13 +106,6 @@ fn merge_rules<'p>(
     all
 }
 
-fn select(rules: &[Compared<'_>], is_selected: impl Fn(&Compared<'_>) -> bool) -> Bits {
-    let mut bits = Bits::with_capacity(rules.len());
-    let selected = rules.iter().enumerate().filter(|(_, rule)| is_selected(rule));
-    selected.for_each(|(at, _)| bits.insert(at));
-    bits
-}
-
 /// Identifies an endpoint in both states. Addresses keep their identity if their router changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum EndpointKey {
@@ -120,17 +127,16 @@ impl EndpointKey {
 }
 
 /// One of the two states.
-struct Side<'s> {
-    tenant: &'s TenantState,
-    classes: Classes<'s>,
-    /// The rules that are in force.
-    rules: Bits,
+pub(super) struct Side<'s> {
+    pub(super) tenant: &'s TenantState,
+    pub(super) classes: Classes<'s>,
+    pub(super) is_after: bool,
     /// The classes of each endpoint. Only the internet has several, if its exit nodes match different rules.
     endpoints: BTreeMap<EndpointKey, Vec<usize>>,
 }
 
 impl<'s> Side<'s> {
-    fn new(tenant: &'s TenantState, classes: Classes<'s>, rules: Bits) -> Self {
+    fn new(tenant: &'s TenantState, classes: Classes<'s>, is_after: bool) -> Self {
         let mut endpoints: BTreeMap<EndpointKey, Vec<usize>> = BTreeMap::new();
         for (at, class) in classes.all.iter().enumerate() {
             for key in class.members.iter().filter_map(|it| EndpointKey::new(tenant, class, it)) {
@@ -140,7 +146,15 @@ impl<'s> Side<'s> {
                 }
             }
         }
-        Self { tenant, classes, rules, endpoints }
+        Self { tenant, classes, is_after, endpoints }
+    }
+
+    /// Splits the classes by their classes in the other state, which it also returns. A new endpoint has none.
+    pub(super) fn split<'o>(&self, other: &'o Side<'_>) -> (Classes<'s>, Vec<&'o [usize]>) {
+        self.classes.split(|_, class, member| {
+            let key = EndpointKey::new(self.tenant, class, member)?;
+            Some(other.endpoints.get(&key).map_or(&[][..], Vec::as_slice))
+        })
     }
 
     fn external_endpoints(&self) -> impl Iterator<Item = &EndpointKey> {
@@ -148,116 +162,63 @@ impl<'s> Side<'s> {
     }
 }
 
-/// Endpoints that have the same class in one state, and the same classes in the other.
-struct Part<'s> {
-    index: usize,
-    class: &'s Class,
-    /// Empty if the other state lacks these endpoints.
-    counterparts: Vec<&'s Class>,
-    /// True if the same rules match them in both states.
-    is_stable: bool,
-}
-
-/// The destinations of one CVLAN, in ascending order.
-#[derive(Default)]
-struct Destinations<'d> {
-    all: Vec<&'d Part<'d>>,
-    unstable: Vec<&'d Part<'d>>,
-    /// Those that are unstable, or that a changed rule matches.
-    affected: Vec<&'d Part<'d>>,
-}
-
-struct Comparison<'c> {
-    rules: &'c [Compared<'c>],
-    /// The rules that are in force in only one state.
-    changed: Bits,
-    space: &'c Space,
+pub(super) struct Comparison<'c> {
+    pub(super) rules: &'c [Compared<'c>],
+    entries: &'c [Entry<'c>],
+    pub(super) space: &'c Space,
     /// As in a preview, and also if a route was added or removed.
-    counts_external: bool,
+    pub(super) counts_external: bool,
 }
 
-impl Comparison<'_> {
-    /// The access that `side` has and `other` lacks, and the number of such pairs.
-    fn only_in(
-        &self,
-        side: &Side<'_>,
-        other: &Side<'_>,
-    ) -> Result<(Vec<Difference>, u64), Rejection> {
-        let (classes, counterparts) = side.classes.split(|class, member| {
-            let key = EndpointKey::new(side.tenant, class, member)?;
-            Some(other.endpoints.get(&key).map_or(&[][..], Vec::as_slice))
-        });
-        let parts = classes.all.iter().zip(counterparts).enumerate();
-        let parts = parts.map(|(index, (class, indexes))| {
-            let counterparts: Vec<&Class> =
-                indexes.iter().filter_map(|at| other.classes.all.get(*at)).collect();
-            let is_stable = counterparts.iter().any(|it| it.is_equivalent(class));
-            Part { index, class, counterparts, is_stable }
-        });
-        let parts: Vec<Part<'_>> = parts.collect();
-        let destinations = self.destinations(&parts);
-        let sources = parts.iter().filter(|part| part.class.has_role(true)).filter_map(|from| {
-            let lists = destinations.get(&from.class.cvlan())?;
-            let candidates = match from.is_stable {
-                false => &lists.all,
-                true if from.class.matches_any(&self.changed, true) => &lists.affected,
-                true => &lists.unstable,
-            };
-            Some((from, candidates))
-        });
-        let sources: Vec<_> = sources.collect();
-        let pairs = sources.iter().map(|(_, candidates)| candidates.len() as u64).sum();
-        check_comparison_pairs(pairs, self.rules.len())?;
+/// The access that `side` has and `other` lacks, and the number of such pairs.
+fn only_in(
+    comparison: &Comparison<'_>,
+    side: &Side<'_>,
+    other: &Side<'_>,
+) -> (Vec<Difference>, u64) {
+    let Comparison { rules, entries, space, counts_external } = *comparison;
+    let (parts, counterparts) = side.split(other);
+    let counterparts_of = |part: usize| counterparts.get(part).copied().unwrap_or_default();
+    let here = Matrix::of(&parts, entries);
+    let there = Matrix::in_order(
+        &other.classes,
+        entries,
+        counterparts.iter().map(|it| it.first().copied()),
+    );
 
-        let summary = Summary::new(side.tenant, self.space, &classes, self.counts_external);
-        let (mut found, mut cache) = (DifferenceCollector::default(), Memo::new());
-        for (from, candidates) in sources {
-            for to in candidates.iter().filter(|to| can_connect(from.class, to.class)) {
-                let matching = classes.matching_entries(from.class, to.class).and(&side.rules);
-                let mut ports = self.open_ports(&mut cache, matching).clone();
-                for source in &from.counterparts {
-                    for destination in &to.counterparts {
-                        let matching = other.classes.matching_entries(source, destination);
-                        ports =
-                            ports.without(self.open_ports(&mut cache, matching.and(&other.rules)));
-                    }
-                }
-                if !ports.is_empty() {
-                    let kind = (ports, (from.class.is_external(), to.class.is_external()));
-                    found.add(&summary, (from.index, to.index), kind);
-                }
+    let unsplit = OnceCell::new();
+    let ports = |from, to| {
+        let unsplit = unsplit.get_or_init(|| Matrix::of(&other.classes, entries));
+        let mut ports = open_in(rules, &here.matching_entries(from, to), side.is_after);
+        for from in counterparts_of(from) {
+            for to in counterparts_of(to) {
+                ports = ports.without(&open_in(
+                    rules,
+                    &unsplit.matching_entries(*from, *to),
+                    other.is_after,
+                ));
             }
         }
-        Ok(summary.differences(found))
-    }
+        ports
+    };
+    // Rules do not connect CVLANs, and routers forward no transit traffic.
+    let restrict = |source, destinations: ClassSet| {
+        let Some(source) = here.profile(source) else { return destinations };
+        let local = destinations.and(&here.in_cvlan(source.cvlan));
+        if source.is_external { local.without(&here.externals) } else { local }
+    };
 
-    fn destinations<'d>(&self, parts: &'d [Part<'d>]) -> BTreeMap<CvlanId, Destinations<'d>> {
-        let mut by_cvlan: BTreeMap<CvlanId, Destinations<'d>> = BTreeMap::new();
-        for part in parts.iter().filter(|part| part.class.has_role(false)) {
-            let lists = by_cvlan.entry(part.class.cvlan()).or_default();
-            lists.all.push(part);
-            if !part.is_stable {
-                lists.unstable.push(part);
-            }
-            if !part.is_stable || part.class.matches_any(&self.changed, false) {
-                lists.affected.push(part);
-            }
-        }
-        by_cvlan
-    }
-
-    fn open_ports<'m>(&self, cache: &'m mut Memo<Ports>, matching: Bits) -> &'m Ports {
-        cache.get(matching, |matching| {
-            let rules = matching.iter().filter_map(|at| self.rules.get(at));
-            open_ports(rules.map(|compared| (compared.rule.effect, &compared.ports)))
-        })
-    }
-}
-
-/// A node does not connect to itself or to its own subnets, and routers forward no transit traffic.
-fn can_connect(from: &Class, to: &Class) -> bool {
-    let node = sole_node(&from.members);
-    !(from.is_external() && to.is_external()) && (node.is_none() || node != sole_node(&to.members))
+    let count = parts.all.len();
+    let surplus = Surplus {
+        summary: &Summary::new(side.tenant, space, &parts, counts_external),
+        states: [&here, &there],
+        rules,
+        is_gain: side.is_after,
+        restrict: &restrict,
+        ports: &ports,
+        ambiguous: ClassSet::of(count, (0..count).filter(|part| counterparts_of(*part).len() > 1)),
+    };
+    surplus.find()
 }
 
 #[cfg(test)]
@@ -270,6 +231,7 @@ mod tests {
     use crate::route::RouteCommand;
     use crate::testing::policy::{DBA, policy, tenant_state, world};
     use crate::testing::{node, tenant};
+    use cvlan_base::policy::port::Ports;
     use cvlan_proto::v1;
     use std::sync::Arc;
 

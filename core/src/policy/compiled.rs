@@ -56,7 +56,7 @@ impl TenantState {
 /// Rules as agents receive them, and as they evaluate them. Both have the same order.
 #[derive(Debug)]
 pub(crate) struct RuleSet {
-    rules: Vec<v1::AccessRule>,
+    pub(super) rules: Vec<v1::AccessRule>,
     pub(crate) access: Access,
 }
 

@@ -26,7 +26,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 const NODES: u64 = 6;
-const ROUTES: &str =
+pub(super) const ROUTES: &str =
     "192.168.0.0/16 192.168.1.0/24 192.168.1.0/25 203.0.113.0/24 fd99::/64 0.0.0.0/0 ::/0";
 const SUBNETS: &str = "192.168.1.0/24 192.168.1.77/32 192.168.0.0/22 8.8.8.0/24 fd99::/48";
 /// An address of every segment that [`ROUTES`] and [`SUBNETS`] can form.
@@ -36,7 +36,7 @@ const SOURCES: &str = "any any same-cvlan cvlan:net tag:t0 tag:t0 tag:t1 node:n1
                        10.0.0.0/30 subnet:lan subnet:192.168.1.77 subnet:192.168.0.0/22+cvlan:net \
                        same-user same-user is:personal";
 
-fn pick<'t>(rng: &mut Rng, words: &'t str) -> &'t str {
+pub(super) fn pick<'t>(rng: &mut Rng, words: &'t str) -> &'t str {
     let words: Vec<&str> = words.split_whitespace().collect();
     words[rng.below(words.len() as u64) as usize]
 }
@@ -62,7 +62,7 @@ pub(super) fn base() -> World {
     w
 }
 
-fn copy(w: &World) -> World {
+pub(super) fn copy(w: &World) -> World {
     World { state: w.state.clone(), ..*w }
 }
 
@@ -88,7 +88,7 @@ fn retag(w: &mut World, n: u64, rng: &mut Rng) {
     (node.tags, node.owner) = (tags.into(), (!rng.one_in(4)).then(|| user(rng.below(2).into())));
 }
 
-fn random_world(base: &World, rng: &mut Rng) -> World {
+pub(super) fn random_world(base: &World, rng: &mut Rng) -> World {
     let mut w = copy(base);
     (1..=NODES).for_each(|n| retag(&mut w, n, rng));
     if rng.one_in(4) {
@@ -110,7 +110,7 @@ fn selectors(rng: &mut Rng, is_source: bool) -> Vec<String> {
     (0..=rng.below(2)).map(|_| one(rng)).collect()
 }
 
-fn random_request(rng: &mut Rng) -> v1::PolicySetRequest {
+pub(super) fn random_request(rng: &mut Rng) -> v1::PolicySetRequest {
     let ports = |rng: &mut Rng| vec![pick(rng, "all tcp tcp/22 tcp/20-30 udp/53").to_owned()];
     let mut wanted = request(&[]);
     for n in 0..=rng.below(6) {

@@ -3,7 +3,8 @@
 //! ```text
 //!  text with names ─ names, draft ─► PolicyChanged, with ids ─ rule ─► Policy, in the state
 //!                                                                        ├─ explain   two machines, all rules
-//!                                                                        ├─ classes   all machines and segments: reach, check, preview, compare
+//!                                                                        ├─ classes   all machines and segments: reach
+//!                                                                        │    └─ matrix, sweep, row   all pairs at once: check, preview, compare
 //!                                                                        └─ access    the rules that machines enforce
 //!                                                                             ├─ external   the class of an address behind a router
 //!                                                                             ├─ same_user  the rules for one owner's machines
@@ -21,22 +22,29 @@ pub mod access;
 pub mod allow_list;
 pub mod budget;
 pub mod check;
+mod class_set;
 mod classes;
 pub mod compare;
 pub(crate) mod compiled;
 mod conditions;
+mod differences;
 pub mod draft;
 pub mod enforcement;
 pub mod explain;
 mod fallback;
+pub mod interrupt;
 mod invalid;
+mod matrix;
 mod memo;
 pub mod names;
 mod owned_names;
+mod port_line;
 pub mod preview;
 pub mod reach;
+mod regression;
 pub mod replace;
 pub(crate) mod rollback;
+mod row;
 pub mod rule;
 pub mod same_user;
 pub mod segments;
@@ -45,9 +53,12 @@ pub mod separate;
 mod shorthand;
 pub mod size;
 pub mod subnet;
+mod surplus;
+mod sweep;
 pub mod tag_owner_map;
 pub mod tag_owners;
 pub(crate) mod tenant;
+mod test_run;
 pub mod topology;
 pub mod unmatched;
 pub(crate) mod visibility;
@@ -56,6 +67,8 @@ pub(crate) mod visibility;
 mod external_tests;
 #[cfg(test)]
 mod guard_tests;
+#[cfg(test)]
+mod oracle;
 #[cfg(test)]
 mod owner_tests;
 #[cfg(test)]

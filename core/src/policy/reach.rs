@@ -6,6 +6,7 @@ use crate::policy::classes::{
 };
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::explain::{Match, Subject, Verdict, match_rule, open_ports};
+use crate::policy::interrupt::yield_point;
 use crate::policy::memo::Memo;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::segments::{Addresses, Space, routed, topologies};
@@ -185,13 +186,23 @@ pub fn reach<'s>(
     let segments = space.segments(tenant, &topologies);
     let scope =
         Scope { machines: None, space: &space, segments: &segments, failover: Failover::Ignored };
-    let classes = Classes::of(tenant, &query.entries, scope);
     let is_source = direction == Direction::From;
+
+    // Only the rules that match the subject distinguish the other end.
+    let own_node = subject.node();
+    let alone =
+        Classes::of(tenant, &query.entries, Scope { machines: Some(own_node.as_slice()), ..scope });
+    let own: Vec<&Class> = alone.matching(query.rules.len(), is_source).collect();
+    let rules = query.rules.iter().enumerate();
+    let rules = rules.filter(|(at, _)| own.iter().any(|class| class.is_matched(*at, is_source)));
+    let query = Query::new(policy, rules.map(|(_, (rule, _))| *rule), &pairs);
+    let classes = Classes::of(tenant, &query.entries, scope);
     let own: Vec<&Class> = classes.matching(query.rules.len(), is_source).collect();
 
     let mut cache: Memo<Ports> = Memo::new();
     let mut reached: Vec<(CvlanId, Member, OpenPorts)> = Vec::new();
     for class in classes.all.iter().filter(|class| class.has_role(!is_source)) {
+        yield_point();
         let mut results: BTreeSet<(Option<NodeId>, Ports)> = BTreeSet::new();
         for own in own.iter().filter(|own| own.can_pair(class)) {
             let matching = if is_source {

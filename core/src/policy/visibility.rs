@@ -7,16 +7,20 @@
 //! ```
 //! A router also represents the addresses behind it, in both directions.
 
+mod classifier;
 mod difference;
 
-use crate::id::{CvlanId, Epoch, NodeId, Seq, UserId};
+use crate::id::{CvlanId, Epoch, GroupId, NodeId, Seq, UserId};
 use crate::policy::access::{Access, Class, Sides};
 use crate::policy::classes::Bits;
 use crate::policy::compiled::{Compiled, RuleSet};
 use crate::policy::rule::Policy;
-use crate::state::{CvlanState, TenantState};
+use crate::state::{CvlanState, Group, Node, TenantState};
+use classifier::Classifier;
 use difference::PartitionCache;
+use imbl::OrdMap;
 use parking_lot::Mutex;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -37,6 +41,7 @@ pub(crate) enum Viewer {
 /// The machines of one class, or one router with the addresses behind it.
 #[derive(Debug)]
 struct Member {
+    class: Arc<Class>,
     own: Sides,
     carried: Arc<[Sides]>,
     /// Indexes of the carried addresses that differ as sources, and of those that differ as destinations.
@@ -45,13 +50,13 @@ struct Member {
 }
 
 impl Member {
-    fn new(own: Sides, carried: Arc<[Sides]>) -> Self {
+    fn new(class: Arc<Class>, own: Sides, carried: Arc<[Sides]>) -> Self {
         let distinct = |side: fn(&Sides) -> &Bits| -> Vec<usize> {
             let indexes: BTreeMap<&Bits, usize> = carried.iter().map(side).zip(0..).collect();
             indexes.into_values().collect()
         };
         let (sources, destinations) = (distinct(|sides| &sides.from), distinct(|sides| &sides.to));
-        Self { own, carried, sources, destinations }
+        Self { class, own, carried, sources, destinations }
     }
 
     fn endpoints(&self) -> impl Iterator<Item = &Sides> {
@@ -89,47 +94,88 @@ pub struct PeerVisibility {
     viewer: Viewer,
     /// Each machine, by id, with its index in `members`.
     nodes: Vec<(NodeId, usize)>,
-    members: Vec<Member>,
+    members: Vec<Arc<Member>>,
     /// If the rules compare owners: each machine's owner, and the index that applies towards that owner's other machines.
     owned: BTreeMap<NodeId, (UserId, usize)>,
     partition: PartitionCache,
+    /// The tenant's nodes and groups that it was computed from.
+    classified: (OrdMap<NodeId, Arc<Node>>, OrdMap<GroupId, Arc<Group>>),
 }
 
 impl PeerVisibility {
     /// Computes the visibility of the CVLAN's current machines under these rules.
     pub(crate) fn of(
+        scope: (&TenantState, &CvlanState),
+        compiled: Arc<Compiled>,
+        viewer: Viewer,
+    ) -> Self {
+        Self::updated(None, scope, compiled, viewer)
+    }
+
+    /// Like [`Self::of`]. If `earlier` has the same rules and groups, it classifies only the machines that differ.
+    pub(super) fn updated(
+        earlier: Option<&Self>,
         (tenant, cvlan): (&TenantState, &CvlanState),
         compiled: Arc<Compiled>,
         viewer: Viewer,
     ) -> Self {
-        let rules = compiled.exact();
-        let mut indexes = BTreeMap::<(Class, Option<NodeId>), usize>::new();
-        let (mut members, mut owned) = (Vec::new(), BTreeMap::new());
-        let cvlan_nodes = cvlan.scope.nodes().filter_map(|id| tenant.nodes.get(&id));
-        let mut nodes: Vec<(NodeId, usize)> = cvlan_nodes
-            .map(|node| {
-                let carried = compiled.carried(node.id);
-                let mut index_of = |class: Class| {
-                    let key = (class, carried.map(|_| node.id));
-                    *indexes.entry(key).or_insert_with_key(|(class, _)| {
-                        let own = rules.access.sides(class);
-                        members.push(Member::new(own, carried.cloned().unwrap_or_default()));
+        let earlier = earlier.filter(|it| {
+            Arc::ptr_eq(&it.compiled, &compiled) && it.classified.1.ptr_eq(&tenant.groups)
+        });
+        let classifier = LazyCell::new(|| Classifier::new(tenant, compiled.exact()));
+        let mut indexes = BTreeMap::<(Arc<Class>, Option<NodeId>), usize>::new();
+        let mut members = Vec::new();
+        let mut owned = BTreeMap::new();
+        let mut nodes = Vec::new();
+
+        for node in cvlan.scope.nodes().filter_map(|id| tenant.nodes.get(&id)) {
+            let carried = compiled.carried(node.id);
+            let mut index_of = |class: Arc<Class>, known: Option<&Arc<Member>>| {
+                *indexes.entry((class, carried.map(|_| node.id))).or_insert_with_key(
+                    |(class, _)| {
+                        members.push(known.cloned().unwrap_or_else(|| {
+                            let own = classifier.sides(class);
+                            Arc::new(Member::new(
+                                class.clone(),
+                                own,
+                                carried.cloned().unwrap_or_default(),
+                            ))
+                        }));
                         members.len() - 1
-                    })
-                };
-                let class = rules.class(tenant, node);
-                if let Some(owner) = node.owner.filter(|_| compiled.compares_owners()) {
-                    let index = index_of(RuleSet::class_with_common_owner(&class));
-                    owned.insert(node.id, (owner, index));
-                }
-                (node.id, index_of(class))
-            })
-            .collect();
+                    },
+                )
+            };
+
+            let earlier = earlier
+                .filter(|it| it.classified.0.get(&node.id).is_some_and(|it| Arc::ptr_eq(it, node)));
+            let known = earlier.and_then(|it| it.member(node.id));
+            let class =
+                known.map_or_else(|| Arc::new(classifier.class(node)), |it| it.class.clone());
+            if let Some(owner) = node.owner.filter(|_| compiled.compares_owners()) {
+                let known = earlier.and_then(|it| it.members.get(it.owned.get(&node.id)?.1));
+                let class = known.map_or_else(
+                    || Arc::new(RuleSet::class_with_common_owner(&class)),
+                    |it| it.class.clone(),
+                );
+                owned.insert(node.id, (owner, index_of(class, known)));
+            }
+            nodes.push((node.id, index_of(class, known)));
+        }
         nodes.sort_unstable();
-        Self { compiled, viewer, nodes, members, owned, partition: PartitionCache::default() }
+
+        let classified = (tenant.nodes.clone(), tenant.groups.clone());
+        Self {
+            compiled: compiled.clone(),
+            viewer,
+            nodes,
+            members,
+            owned,
+            partition: PartitionCache::default(),
+            classified,
+        }
     }
 
-    fn member(&self, node: NodeId) -> Option<&Member> {
+    fn member(&self, node: NodeId) -> Option<&Arc<Member>> {
         let at = self.nodes.binary_search_by_key(&node, |(id, _)| *id).ok()?;
         self.members.get(self.nodes.get(at)?.1)
     }
@@ -178,11 +224,14 @@ impl VisibilityCache {
         if let Some((_, visibility)) = cache.iter().find(|(cached_key, _)| *cached_key == key) {
             return visibility.clone();
         }
-        let compiled = match cache.iter().find(|(cached_key, _)| cached_key.0 == rules_key) {
-            Some((_, visibility)) => visibility.compiled.clone(),
+        let earlier =
+            cache.iter().rfind(|(cached_key, _)| cached_key.0 == rules_key).map(|(_, it)| &**it);
+        let compiled = match earlier {
+            Some(visibility) => visibility.compiled.clone(),
             None => Arc::new(Compiled::of(tenant, cvlan, policy)),
         };
-        let visibility = Arc::new(PeerVisibility::of((tenant, cvlan), compiled, viewer));
+        let visibility =
+            Arc::new(PeerVisibility::updated(earlier, (tenant, cvlan), compiled, viewer));
         if cache.len() >= CACHE_ENTRIES_MAX {
             cache.remove(0);
         }

@@ -1,20 +1,97 @@
 //! Finds the peers that a machine gains or loses between two visibilities.
 //!
 //! Every stream of a CVLAN asks after a change of the rules, so visiting each machine would take
-//! quadratic time. The machines are partitioned once. A stream then visits only the parts and, if
-//! the rules compare owners, the machines of its own owner.
+//! quadratic time. The machines are partitioned once. A stream then visits only the parts that the change
+//! can affect for it and, if the rules compare owners, the machines of its own owner.
 
+use super::Member;
 use super::PeerVisibility;
 use crate::id::{NodeId, UserId};
+use crate::policy::classes::Bits;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+/// Machines by their later and their earlier index in `members`.
+type Parts = BTreeMap<(usize, usize), Vec<NodeId>>;
+
+/// How a change bears on a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Exposure {
+    /// The same unchanged rules match it. The flags show at which ends an added or removed rule does.
+    Stable { is_source: bool, is_destination: bool },
+    /// It is a router, or was classified differently.
+    Unstable,
+}
+
+impl Exposure {
+    fn may_change_with(self, other: Self) -> bool {
+        match (self, other) {
+            (
+                Self::Stable { is_source, is_destination },
+                Self::Stable { is_source: other_is_source, is_destination: other_is_destination },
+            ) => is_source && other_is_destination || is_destination && other_is_source,
+            _ => true,
+        }
+    }
+}
+
+/// Relates the compiled rules of two visibilities.
+#[derive(Debug, Default)]
+struct RuleChanges {
+    /// For each later rule, the index of the equal earlier one.
+    earlier_indexes: Vec<Option<usize>>,
+    /// The later rules and the earlier rules that are unchanged.
+    kept: [Bits; 2],
+}
+
+impl RuleChanges {
+    fn between(both: [&PeerVisibility; 2]) -> Self {
+        let [later, earlier] = both.map(|it| &it.compiled.exact().rules);
+        let mut kept = [later, earlier].map(|rules| Bits::with_capacity(rules.len()));
+        let mut earlier_indexes = Vec::with_capacity(later.len());
+        // Both lists are sorted by number.
+        let mut candidates = earlier.iter().enumerate().peekable();
+        for (at, rule) in later.iter().enumerate() {
+            while candidates.next_if(|(_, it)| it.number < rule.number).is_some() {}
+            let equal = candidates.next_if(|(_, it)| *it == rule).map(|(index, _)| index);
+            if let Some(index) = equal {
+                kept[0].insert(at);
+                kept[1].insert(index);
+            }
+            earlier_indexes.push(equal);
+        }
+        Self { earlier_indexes, kept }
+    }
+
+    fn exposure(&self, members: [Option<&Arc<Member>>; 2]) -> Exposure {
+        let [Some(now), Some(before)] = members.map(|it| it.filter(|it| it.carried.is_empty()))
+        else {
+            return Exposure::Unstable;
+        };
+        let has_changed_rule = |now: &Bits, before: &Bits| {
+            let kept = now.iter().filter_map(|at| *self.earlier_indexes.get(at)?);
+            let is_stable = kept.eq(before.common(&self.kept[1]));
+            is_stable
+                .then(|| now.and(&self.kept[0]) != *now || before.and(&self.kept[1]) != *before)
+        };
+        match (
+            has_changed_rule(&now.own.from, &before.own.from),
+            has_changed_rule(&now.own.to, &before.own.to),
+        ) {
+            (Some(is_source), Some(is_destination)) => {
+                Exposure::Stable { is_source, is_destination }
+            }
+            _ => Exposure::Unstable,
+        }
+    }
+}
+
 /// The machines that exist in both visibilities.
 #[derive(Debug, Default)]
 struct Partition {
-    /// By their later and their earlier index in `members`.
-    parts: BTreeMap<(usize, usize), Vec<NodeId>>,
+    rules: RuleChanges,
+    parts: BTreeMap<Exposure, Parts>,
     /// By their owner in either.
     by_owner: BTreeMap<UserId, Vec<NodeId>>,
 }
@@ -42,10 +119,17 @@ impl PeerVisibility {
             .map(|id| (*id, self.sees(node, *id)))
             .filter(|(id, is_visible)| *is_visible != previous.sees(node, *id))
             .collect();
-        let (seen_now, seen_before) = (self.members_seen_by(node), previous.members_seen_by(node));
-        for ((now, before), nodes) in &partition.parts {
-            let is_visible = seen_now.get(*now) == Some(&true);
-            if is_visible != (seen_before.get(*before) == Some(&true)) {
+        let own = [self.member(node), previous.member(node)];
+        let exposure = if self.viewer == previous.viewer {
+            partition.rules.exposure(own)
+        } else {
+            Exposure::Unstable
+        };
+        let affected =
+            partition.parts.iter().filter(|(other, _)| exposure.may_change_with(**other));
+        for ((now, before), nodes) in affected.flat_map(|(_, parts)| parts) {
+            let is_visible = self.sees_member(own[0], *now);
+            if is_visible != previous.sees_member(own[1], *before) {
                 let others = nodes.iter().filter(|id| !same_owner.contains(id));
                 differs.extend(others.map(|id| (*id, is_visible)));
             }
@@ -55,25 +139,31 @@ impl PeerVisibility {
         differs
     }
 
-    fn members_seen_by(&self, node: NodeId) -> Vec<bool> {
-        let own = self.member(node);
-        self.members.iter().map(|other| own.is_some_and(|own| own.sees(other, self))).collect()
+    fn sees_member(&self, own: Option<&Arc<Member>>, index: usize) -> bool {
+        own.zip(self.members.get(index)).is_some_and(|(own, other)| own.sees(other, self))
     }
 
     fn partition(&self, later: &Arc<Self>) -> Arc<Partition> {
         // The lock is held while computing, so that concurrent callers share the result.
         let mut cache = self.partition.0.lock();
         if cache.0.as_ptr() != Arc::as_ptr(later) {
-            let mut partition = Partition::default();
+            let mut partition =
+                Partition { rules: RuleChanges::between([later, self]), ..Partition::default() };
+            let mut parts = Parts::new();
             let mut earlier = self.nodes.iter().peekable();
             for (id, index) in &later.nodes {
                 while earlier.next_if(|(other, _)| other < id).is_some() {}
                 if let Some((_, before)) = earlier.next_if(|(other, _)| other == id) {
-                    partition.parts.entry((*index, *before)).or_default().push(*id);
+                    parts.entry((*index, *before)).or_default().push(*id);
                     for owner in owners([later, self], *id) {
                         partition.by_owner.entry(owner).or_default().push(*id);
                     }
                 }
+            }
+            for ((now, before), nodes) in parts {
+                let exposure =
+                    partition.rules.exposure([later.members.get(now), self.members.get(before)]);
+                partition.parts.entry(exposure).or_default().insert((now, before), nodes);
             }
             *cache = (Arc::downgrade(later), Arc::new(partition));
         }

@@ -1,0 +1,223 @@
+//! Counts and lists the access that one state has and another lacks: the gains or the losses of a change.
+//!
+//! Such access lies in an allow that the other state lacks, or in a deny that only the other state has. These are the probes.
+
+use crate::id::NodeId;
+use crate::policy::class_set::ClassSet;
+use crate::policy::classes::Class;
+use crate::policy::differences::{
+    Compared, Destinations, Difference, DifferenceCollector, Summary,
+};
+use crate::policy::matrix::{Matrix, Partners, SAME_CVLAN};
+use crate::policy::row::Layer;
+use crate::policy::rule::Effect;
+use crate::policy::sweep::{Shape, Sweep, relevant};
+use cvlan_base::policy::port::Ports;
+use foldhash::HashMap;
+use std::rc::Rc;
+
+/// Maximum work for listing differences, in operations on words. Later sources only count in the totals.
+const LISTING_STEPS_MAX: usize = 150_000_000;
+/// The work of filing one group of destinations, besides that for each of them.
+const CELL_STEPS: usize = 100;
+/// The work of evaluating one pair, for each range edge of its result.
+const EDGE_STEPS: usize = 500;
+/// A probe is broad if it matches more than one source in this many.
+const BROAD_SHARE: u64 = 8;
+
+/// One direction of a comparison.
+pub(super) struct Surplus<'s> {
+    pub(super) summary: &'s Summary<'s>,
+    /// The state with the access, and the other state.
+    pub(super) states: [&'s Matrix; 2],
+    pub(super) rules: &'s [Compared<'s>],
+    /// True if the state with the access is the later one.
+    pub(super) is_gain: bool,
+    /// Narrows the destinations of a source to those that the comparison covers.
+    pub(super) restrict: &'s dyn Fn(usize, ClassSet) -> ClassSet,
+    /// The ports that are open for a pair in only the first state.
+    pub(super) ports: &'s dyn Fn(usize, usize) -> Ports,
+    /// Destinations for which the other state may allow more than its matrix shows. They are evaluated pair by pair.
+    pub(super) ambiguous: ClassSet,
+}
+
+impl<'s> Surplus<'s> {
+    /// The largest differences, and the number of all pairs.
+    pub(super) fn find(&self) -> (Vec<Difference>, u64) {
+        let (probes, rules) = self.shapes();
+        if probes.is_empty() {
+            return (Vec::new(), 0);
+        }
+        let classes = &self.summary.classes.all;
+        let sweep = |probes: Vec<Shape<'s>>| {
+            Sweep::new(&self.states, [relevant(&rules, &probes), probes].concat())
+        };
+        let mut listing = Listing::new(sweep(probes.clone()).with_cells());
+        // Many sources share a row of the broad probes, unless narrow ones are mixed in.
+        let (broad, narrow) = probes.into_iter().partition(|probe| {
+            let sources = &probe.area.from.sometimes;
+            sources.count_common(sources) * BROAD_SHARE > classes.len() as u64
+        });
+        let [mut broad, mut narrow] = [broad, narrow].map(sweep);
+
+        let partners = Partners::new(classes);
+        let counter = PairCounter::new(classes);
+        let [Matrix { externals, .. }, _] = self.states;
+        let mut total = 0;
+        for source in listing.sweep.sources().iter() {
+            let candidates = (self.restrict)(source, partners.of(source));
+            let mut hits = broad.hits(source, &candidates);
+            hits.add(&narrow.hits(source, &candidates.without(&hits)));
+            for to in
+                hits.and(&self.ambiguous).iter().filter(|to| (self.ports)(source, *to).is_empty())
+            {
+                hits.remove(to);
+            }
+
+            if self.summary.counts_external {
+                total += counter.count(source, &hits);
+            } else if !externals.contains(source) {
+                total += counter.count(source, &hits.without(externals));
+            }
+            if !listing.is_full() {
+                listing.add(self, source, &hits);
+            }
+        }
+        (self.summary.largest(listing.collector), total)
+    }
+
+    /// The probes, and the rules of both states.
+    fn shapes(&self) -> (Vec<Shape<'s>>, Vec<Shape<'s>>) {
+        let [own, other] = self.states;
+        let (_, moved) = own.moved(other);
+        // A class in another CVLAN pairs with other external addresses, which no area shows.
+        let has_same_pairs = moved & SAME_CVLAN == 0;
+        let mut own_rules = Vec::new();
+        let mut other_rules = Vec::new();
+        let mut probes = Vec::new();
+        for (at, (compared, (here, there))) in
+            self.rules.iter().zip(own.areas.iter().zip(&other.areas)).enumerate()
+        {
+            let shape = |area| Shape::rule(at, compared.rule.effect, &compared.ports, area);
+            let own = compared.is_in_force(self.is_gain).then(|| shape(here));
+            let other = compared.is_in_force(!self.is_gain).then(|| shape(there).in_other_state());
+            let (probed, except) = match compared.rule.effect {
+                Effect::Allow => (&own, &other),
+                Effect::Deny => (&other, &own),
+            };
+
+            let is_same = has_same_pairs && here.relations() & moved == 0 && here == there;
+            if except.is_none() || !is_same {
+                let except = except.as_ref().map(|it| it.area);
+                probes.extend(probed.clone().map(|it| Shape {
+                    layer: Layer::NewlyOpen,
+                    except,
+                    ..it
+                }));
+            }
+            own_rules.extend(own);
+            other_rules.extend(other);
+        }
+
+        probes.retain(|probe| !(has_same_pairs && probe.is_proven(Effect::Allow, &other_rules)));
+        (probes, [own_rules, other_rules].concat())
+    }
+}
+
+/// Groups the destinations of each source by their ports.
+struct Listing<'s> {
+    sweep: Sweep<'s>,
+    collector: DifferenceCollector,
+    ports_by_edges: HashMap<Rc<[u32]>, Rc<Ports>>,
+    /// The work besides that of the sweep.
+    steps: usize,
+}
+
+impl<'s> Listing<'s> {
+    fn new(sweep: Sweep<'s>) -> Self {
+        Self { sweep, collector: Default::default(), ports_by_edges: HashMap::default(), steps: 0 }
+    }
+
+    fn is_full(&self) -> bool {
+        self.collector.is_full() || self.steps + self.sweep.steps > LISTING_STEPS_MAX
+    }
+
+    fn add(&mut self, surplus: &Surplus<'_>, source: usize, hits: &ClassSet) {
+        let [Matrix { externals, .. }, _] = surplus.states;
+        let mut found = Destinations::new();
+        let mut file = |ports: Rc<Ports>, destinations: &[usize]| {
+            // Machines come first.
+            let (machines, addresses) =
+                destinations.split_at(destinations.partition_point(|to| !externals.contains(*to)));
+            for (is_external, list) in [(false, machines), (true, addresses)] {
+                if !list.is_empty() {
+                    let kind = (ports.clone(), (externals.contains(source), is_external));
+                    found.entry(kind).or_default().extend(list);
+                }
+            }
+        };
+
+        self.sweep.each_row(source, &hits.without(&surplus.ambiguous), |row, valid| {
+            for cell in &row.cells {
+                self.steps += CELL_STEPS + cell.destinations.len();
+                let all = cell.destinations.iter().map(|to| *to as usize);
+                let destinations: Vec<usize> = all.filter(|to| valid.contains(*to)).collect();
+                let Some(first) = destinations.first() else { continue };
+                let ports = self.ports_by_edges.entry(cell.edges.clone()).or_insert_with(|| {
+                    self.steps += EDGE_STEPS * cell.edges.len();
+                    Rc::new((surplus.ports)(source, *first))
+                });
+                file(ports.clone(), &destinations);
+            }
+        });
+        for to in hits.and(&surplus.ambiguous).iter() {
+            file(Rc::new((surplus.ports)(source, to)), &[to]);
+        }
+
+        found.values_mut().for_each(|destinations| destinations.sort());
+        self.collector.add(source, found);
+    }
+}
+
+/// Counts the pairs of endpoints between a class and a set of classes.
+struct PairCounter<'c> {
+    classes: &'c [Class],
+    /// For each binary digit, the classes whose size has it.
+    size_digits: Vec<ClassSet>,
+    /// The destination classes that have a node, each with the number of its members at that node.
+    by_node: HashMap<NodeId, Vec<(usize, u64)>>,
+}
+
+impl<'c> PairCounter<'c> {
+    fn new(classes: &'c [Class]) -> Self {
+        let sizes = || classes.iter().map(|class| class.members.len());
+        let size_digits = (0..=sizes().max().unwrap_or(1).ilog2()).map(|digit| {
+            let with_digit = sizes().enumerate().filter(|(_, size)| (size >> digit) & 1 == 1);
+            ClassSet::of(classes.len(), with_digit.map(|(at, _)| at))
+        });
+
+        let mut by_node: HashMap<NodeId, Vec<(usize, u64)>> = HashMap::default();
+        for (at, class) in classes.iter().enumerate().filter(|(_, class)| class.has_role(false)) {
+            members_by_node(class)
+                .for_each(|(node, count)| by_node.entry(node).or_default().push((at, count)));
+        }
+        Self { classes, size_digits: size_digits.collect(), by_node }
+    }
+
+    fn count(&self, source: usize, destinations: &ClassSet) -> u64 {
+        let digits = self.size_digits.iter().enumerate();
+        let size: u64 = digits.map(|(digit, set)| set.count_common(destinations) << digit).sum();
+        let pairs = |(node, count): (NodeId, u64)| {
+            let at_node = self.by_node.get(&node).into_iter().flatten();
+            let own: u64 =
+                at_node.filter(|(at, _)| destinations.contains(*at)).map(|it| it.1).sum();
+            count * (size - own)
+        };
+        self.classes.get(source).into_iter().flat_map(members_by_node).map(pairs).sum()
+    }
+}
+
+fn members_by_node(class: &Class) -> impl Iterator<Item = (NodeId, u64)> {
+    let runs = class.members.chunk_by(|one, other| one.node == other.node);
+    runs.filter_map(|run| Some((run.first()?.node, run.len() as u64)))
+}

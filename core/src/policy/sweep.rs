@@ -1,0 +1,327 @@
+//! Finds the pairs of classes for which a port is open, closed or changed, without visiting pairs.
+//!
+//! ```text
+//!  rules and probes ─► the rules that intersect a probe ─► those that match one source ─► its row of destinations
+//!                                                                    └─ sources that match the same ones share a row
+//! ```
+
+use crate::policy::class_set::{ClassSet, WORD_BITS};
+use crate::policy::interrupt::yield_point;
+use crate::policy::matrix::{Area, Case, Column, Matrix, Profile, SAME_CVLAN, SAME_OWNER};
+use crate::policy::port_line::PortLine;
+use crate::policy::row::{Cell, Layer, Row, Stripe};
+use crate::policy::rule::Effect;
+use cvlan_base::policy::port::Ports;
+use foldhash::HashMap;
+use std::rc::Rc;
+
+/// Maximum size of one sweep's cached rows. The cache is cleared when it is full.
+const CACHE_BYTES_MAX: usize = 32 << 20;
+/// Maximum product of probes and rules for which a search for irrelevant rules pays off.
+const INTERSECTIONS_MAX: usize = 4_000_000;
+
+/// A rule or a probe: sources × destinations × ports.
+#[derive(Clone)]
+pub(super) struct Shape<'m> {
+    /// The caller's index of the rule or test.
+    pub(super) id: usize,
+    pub(super) layer: Layer,
+    pub(super) ports: PortLine,
+    pub(super) area: &'m Area,
+    /// True if `area` belongs to the other state.
+    pub(super) is_other: bool,
+    /// Pairs that it omits: an area of the opposite state.
+    pub(super) except: Option<&'m Area>,
+}
+
+impl<'m> Shape<'m> {
+    pub(super) fn new(id: usize, layer: Layer, ports: &Ports, area: &'m Area) -> Self {
+        Self { id, layer, ports: PortLine::of(ports), area, is_other: false, except: None }
+    }
+
+    pub(super) fn rule(id: usize, effect: Effect, ports: &Ports, area: &'m Area) -> Self {
+        Self::new(id, if effect == Effect::Allow { Layer::Allow } else { Layer::Deny }, ports, area)
+    }
+
+    /// Makes it a rule of the other state.
+    pub(super) fn in_other_state(self) -> Self {
+        let layer = if self.layer == Layer::Allow { Layer::OtherAllow } else { Layer::OtherDeny };
+        Self { layer, is_other: true, ..self }
+    }
+
+    /// Returns false only if the two share no pair and port.
+    pub(super) fn may_intersect(&self, other: &Self) -> bool {
+        self.ports.overlaps(&other.ports)
+            && self.area.from.sometimes.intersects(&other.area.from.sometimes)
+            && self.area.to.sometimes.intersects(&other.area.to.sometimes)
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        self.ports.covers(&other.ports)
+            && other.area.from.sometimes.is_subset(&self.area.from.always)
+            && other.area.to.sometimes.is_subset(&self.area.to.always)
+    }
+
+    /// Returns true if single rules of one state prove that all of the shape is allowed, or that all of it is denied.
+    pub(super) fn is_proven(&self, effect: Effect, rules: &[Self]) -> bool {
+        yield_point();
+        let is_allow = |rule: &&Self| matches!(rule.layer, Layer::Allow | Layer::OtherAllow);
+        let mut allows = rules.iter().filter(is_allow);
+        let mut denies = rules.iter().filter(|rule| !is_allow(rule));
+        match effect {
+            Effect::Allow => {
+                allows.any(|it| it.covers(self)) && !denies.any(|it| it.may_intersect(self))
+            }
+            Effect::Deny => {
+                denies.any(|it| it.covers(self)) || !allows.any(|it| it.may_intersect(self))
+            }
+        }
+    }
+
+    /// The cases in which `area` and `except` are read.
+    fn cases(&self, [own, other]: Cases) -> Cases {
+        if self.is_other { [other, own] } else { [own, other] }
+    }
+}
+
+/// The rules that can affect a probe.
+pub(super) fn relevant<'m>(rules: &[Shape<'m>], probes: &[Shape<'m>]) -> Vec<Shape<'m>> {
+    if rules.len() * probes.len() > INTERSECTIONS_MAX {
+        return rules.to_vec();
+    }
+    let is_relevant = |rule: &&Shape<'m>| {
+        yield_point();
+        probes.iter().any(|probe| probe.may_intersect(rule))
+    };
+    rules.iter().filter(is_relevant).cloned().collect()
+}
+
+/// A pair's case in the evaluated state and in the other one; `None` if it is no pair there.
+type Cases = [Option<Case>; 2];
+
+/// All classes, split by the cases of their pairs with one source.
+type Zones = Vec<(Cases, ClassSet)>;
+
+/// Everything that a row depends on.
+#[derive(PartialEq, Eq, Hash)]
+struct Signature {
+    cases: Cases,
+    /// The shapes that match the source, each with whether its exception does too.
+    shapes: Vec<(u32, bool)>,
+}
+
+pub(super) struct Sweep<'m> {
+    /// The evaluated state, and optionally the other one. Both number their classes alike.
+    states: Vec<&'m Matrix>,
+    shapes: Vec<Shape<'m>>,
+    /// The relations that a shape depends on.
+    relations: Case,
+    all: ClassSet,
+    has_cells: bool,
+    is_reversed: bool,
+    /// The zones of the last source's profiles. Classes are sorted by CVLAN and owner.
+    zones: Option<(Vec<Option<Profile>>, Rc<Zones>)>,
+    /// The word of the last source, and the shapes with a source in that word.
+    nearby: Option<(usize, Vec<usize>)>,
+    rows: HashMap<Signature, Rc<Row>>,
+    cached_bytes: usize,
+    /// The work of all rows so far.
+    pub(super) steps: usize,
+}
+
+impl<'m> Sweep<'m> {
+    pub(super) fn new(states: &[&'m Matrix], shapes: Vec<Shape<'m>>) -> Self {
+        let areas = shapes.iter().flat_map(|shape| shape.except.into_iter().chain([shape.area]));
+        let class_count = states.first().map_or(0, |matrix| matrix.class_count());
+        Self {
+            states: states.to_vec(),
+            relations: areas.fold(0, |relations, area| relations | area.relations()),
+            shapes,
+            all: ClassSet::of(class_count, 0..class_count),
+            has_cells: false,
+            is_reversed: false,
+            zones: None,
+            nearby: None,
+            rows: HashMap::default(),
+            cached_bytes: 0,
+            steps: 0,
+        }
+    }
+
+    /// Its rows also group their destinations by ports.
+    pub(super) fn with_cells(self) -> Self {
+        Self { has_cells: true, ..self }
+    }
+
+    /// Swaps the ends of all shapes, so that a row has the sources of one destination.
+    pub(super) fn reversed(self) -> Self {
+        Self { is_reversed: true, ..self }
+    }
+
+    /// The sources that a probe can match.
+    pub(super) fn sources(&self) -> ClassSet {
+        let mut sources = ClassSet::empty(self.class_count());
+        for probe in self.shapes.iter().filter(|shape| shape.layer.is_probe()) {
+            sources.add(&self.ends(probe.area).0.sometimes);
+        }
+        sources
+    }
+
+    /// Removes the probes whose id is no longer wanted.
+    pub(super) fn retain_probes(&mut self, is_wanted: impl Fn(usize) -> bool) {
+        self.shapes.retain(|shape| !shape.layer.is_probe() || is_wanted(shape.id));
+        self.nearby = None;
+        self.clear_rows();
+    }
+
+    /// The destinations among `candidates` that a probe hits.
+    pub(super) fn hits(&mut self, source: usize, candidates: &ClassSet) -> ClassSet {
+        let mut hits = ClassSet::empty(self.class_count());
+        self.each_row(source, candidates, |row, valid| hits.add(&row.hits.and(valid)));
+        hits
+    }
+
+    /// Visits the rows of a source, each with those of the `candidates` that it is valid for.
+    pub(super) fn each_row(
+        &mut self,
+        source: usize,
+        candidates: &ClassSet,
+        mut visit: impl FnMut(&Row, &ClassSet),
+    ) {
+        yield_point();
+        for (cases, zone) in self.zones(source).iter() {
+            if zone.intersects(candidates)
+                && let Some(signature) = self.signature(source, *cases)
+            {
+                visit(&self.row(signature), &zone.and(candidates));
+            }
+        }
+    }
+
+    fn class_count(&self) -> usize {
+        self.states.first().map_or(0, |matrix| matrix.class_count())
+    }
+
+    fn ends(&self, area: &'m Area) -> (&'m Column, &'m Column) {
+        if self.is_reversed { (&area.to, &area.from) } else { (&area.from, &area.to) }
+    }
+
+    fn zones(&mut self, source: usize) -> Rc<Zones> {
+        let profile = |matrix: &&Matrix| {
+            let profile = matrix.profile(source)?;
+            Some(Profile {
+                owner: profile.owner.filter(|_| self.relations & SAME_OWNER != 0),
+                ..profile
+            })
+        };
+        let profiles: Vec<_> = self.states.iter().map(profile).collect();
+        if let Some((_, zones)) = self.zones.as_ref().filter(|(last, _)| *last == profiles) {
+            return zones.clone();
+        }
+
+        let split = |state: usize| match self.states.get(state).zip(profiles.get(state)) {
+            Some((matrix, Some(profile))) => self.split_by_case(matrix, *profile),
+            _ => vec![(None, self.all.clone())],
+        };
+        let others = split(1);
+        let mut zones = Zones::new();
+        for (case, own) in split(0).iter().filter(|(case, _)| case.is_some()) {
+            for (other_case, other) in others.iter().filter(|(_, other)| own.intersects(other)) {
+                zones.push(([*case, *other_case], own.and(other)));
+            }
+        }
+        self.zones.insert((profiles, Rc::new(zones))).1.clone()
+    }
+
+    fn split_by_case(&self, matrix: &Matrix, source: Profile) -> Vec<(Option<Case>, ClassSet)> {
+        let local = matrix.in_cvlan(source.cvlan);
+        let remote = self.all.without(&local);
+        let unpaired =
+            if source.is_external { remote.clone() } else { remote.and(&matrix.externals) };
+        let owned = source.owner.map(|owner| matrix.owned_by(owner));
+
+        let paired = [(SAME_CVLAN & self.relations, local), (0, remote.without(&unpaired))];
+        let mut parts = vec![(None, unpaired)];
+        for (case, mut classes) in paired {
+            if let Some(owned) = &owned {
+                parts.push((Some(case | SAME_OWNER), classes.and(owned)));
+                classes = classes.without(owned);
+            }
+            parts.push((Some(case), classes));
+        }
+        parts.retain(|(_, classes)| !classes.is_empty());
+        parts
+    }
+
+    /// `None` if no probe matches the source.
+    fn signature(&mut self, source: usize, cases: Cases) -> Option<Signature> {
+        let word = source / WORD_BITS;
+        if self.nearby.as_ref().is_none_or(|(last, _)| *last != word) {
+            let shapes = self.shapes.iter().enumerate();
+            let nearby =
+                shapes.filter(|(_, it)| self.ends(it.area).0.sometimes.word_of(source) != 0);
+            self.nearby = Some((word, nearby.map(|(at, _)| at).collect()));
+        }
+
+        let matches = |area: &'m Area, case: Option<Case>| {
+            case.is_some_and(|case| self.ends(area).0.in_case(case).contains(source))
+        };
+        let mut shapes = Vec::new();
+        let mut has_probe = false;
+        for at in &self.nearby.as_ref()?.1 {
+            let shape = self.shapes.get(*at)?;
+            let [case, except_case] = shape.cases(cases);
+            if matches(shape.area, case) {
+                has_probe |= shape.layer.is_probe();
+                shapes.push((
+                    *at as u32,
+                    shape.except.is_some_and(|area| matches(area, except_case)),
+                ));
+            }
+        }
+        has_probe.then_some(Signature { cases, shapes })
+    }
+
+    fn stripes(&self, signature: &Signature) -> Vec<Stripe> {
+        let mut stripes = Vec::with_capacity(signature.shapes.len());
+        for (at, is_excepted) in &signature.shapes {
+            let Some(shape) = self.shapes.get(*at as usize) else { continue };
+            let [Some(case), except_case] = shape.cases(signature.cases) else { continue };
+            let mut destinations = self.ends(shape.area).1.in_case(case).clone();
+            if *is_excepted && let Some((area, case)) = shape.except.zip(except_case) {
+                destinations = Rc::new(destinations.without(self.ends(area).1.in_case(case)));
+            }
+            stripes.extend(shape.ports.0.iter().map(|ports| Stripe {
+                layer: shape.layer,
+                ports: ports.clone(),
+                destinations: destinations.clone(),
+            }));
+        }
+        stripes
+    }
+
+    fn row(&mut self, signature: Signature) -> Rc<Row> {
+        if let Some(row) = self.rows.get(&signature) {
+            return row.clone();
+        }
+        let row =
+            Rc::new(Row::evaluate(&self.stripes(&signature), self.class_count(), self.has_cells));
+        self.steps += row.steps;
+
+        if self.cached_bytes > CACHE_BYTES_MAX {
+            self.clear_rows();
+        }
+        let cell_bytes = |it: &Cell| {
+            size_of::<Cell>() + size_of_val(&*it.edges) + size_of_val(&*it.destinations)
+        };
+        self.cached_bytes += row.cells.iter().map(cell_bytes).sum::<usize>();
+        self.cached_bytes += self.class_count() / 8 + size_of_val(&*signature.shapes);
+        self.rows.insert(signature, row.clone());
+        row
+    }
+
+    fn clear_rows(&mut self) {
+        self.rows.clear();
+        self.cached_bytes = 0;
+    }
+}

@@ -1,0 +1,76 @@
+//! Classifies all machines of a CVLAN without scanning every group and every rule for each of them.
+
+use crate::id::{NodeId, UserId};
+use crate::policy::access::{Class, Label, Sides, group_label, labels_with_groups, unpack_labels};
+use crate::policy::classes::Bits;
+use crate::policy::compiled::RuleSet;
+use crate::state::{Node, TenantState};
+use foldhash::HashMap;
+use std::net::IpAddr;
+
+/// The rules that have one selector, in `from`, `to`, `except` and `toExcept`.
+type Uses = [Vec<usize>; 4];
+
+pub(super) struct Classifier<'r> {
+    rules: &'r RuleSet,
+    groups_of_nodes: HashMap<NodeId, Vec<Label>>,
+    groups_of_users: HashMap<UserId, Vec<Label>>,
+    /// The distinct selectors, by their first label. `any` has none.
+    selectors: HashMap<Option<Label>, HashMap<&'r [u8], Uses>>,
+}
+
+impl<'r> Classifier<'r> {
+    pub(super) fn new(tenant: &TenantState, rules: &'r RuleSet) -> Self {
+        let mut groups_of_nodes: HashMap<NodeId, Vec<Label>> = HashMap::default();
+        let mut groups_of_users: HashMap<UserId, Vec<Label>> = HashMap::default();
+        for group in tenant.groups.values() {
+            let label = group_label(group);
+            group.nodes.iter().for_each(|id| groups_of_nodes.entry(*id).or_default().push(label));
+            group.users.iter().for_each(|id| groups_of_users.entry(*id).or_default().push(label));
+        }
+
+        let mut selectors: HashMap<_, HashMap<&[u8], Uses>> = HashMap::default();
+        for (at, rule) in rules.rules.iter().enumerate() {
+            let Some((from, to)) = rule.from.as_ref().zip(rule.to.as_ref()) else { continue };
+            let lists = [&from.any_of, &to.any_of, &from.except, &to.except];
+            for (list, listed) in lists.into_iter().enumerate() {
+                for selector in listed {
+                    let similar = selectors.entry(unpack_labels(selector).next()).or_default();
+                    if let Some(uses) =
+                        similar.entry(selector.as_slice()).or_default().get_mut(list)
+                    {
+                        uses.push(at);
+                    }
+                }
+            }
+        }
+        Self { rules, groups_of_nodes, groups_of_users, selectors }
+    }
+
+    /// Equals [`RuleSet::class`].
+    pub(super) fn class(&self, node: &Node) -> Class {
+        let of_owner = node.owner.and_then(|owner| self.groups_of_users.get(&owner));
+        let groups = self.groups_of_nodes.get(&node.id).into_iter().chain(of_owner).flatten();
+        let addresses = [IpAddr::V4(node.ipv4)].into_iter().chain(node.ipv6.map(IpAddr::V6));
+        let labels = labels_with_groups(node, groups.copied());
+        self.rules.access.class(node.id, &Vec::from_iter(addresses), &labels)
+    }
+
+    /// Equals `Access::sides`.
+    pub(super) fn sides(&self, class: &Class) -> Sides {
+        let mut matched = [(); 4].map(|()| Bits::with_capacity(self.rules.rules.len()));
+        let keys = class.labels().map(Some).chain([None]);
+        for (selector, uses) in keys.filter_map(|key| self.selectors.get(&key)).flatten() {
+            if unpack_labels(selector).all(|required| class.labels().any(|it| it == required)) {
+                for (bits, rules) in matched.iter_mut().zip(uses) {
+                    rules.iter().for_each(|at| bits.insert(*at));
+                }
+            }
+        }
+
+        let [mut from, mut to, not_from, not_to] = matched;
+        from.remove(&not_from);
+        to.remove(&not_to);
+        Sides { from, to }
+    }
+}
