@@ -1,6 +1,7 @@
 //! Utilities for all other modules: problem responses, the clock, random numbers, PEM, limits and
 //! counters. It imports nothing from the rest of the controller.
 
+pub mod analysis_pool;
 pub mod blocking;
 pub mod causes;
 pub mod clock;

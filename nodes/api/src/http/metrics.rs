@@ -25,7 +25,7 @@ pub fn router(app: Arc<App>) -> Router {
 
 async fn metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
-    crate::service::policy::findings::refresh(&app.policy_findings, &app.log).await;
+    crate::service::policy::findings::refresh(&app.policy_findings, &app.analyses, &app.log).await;
     let text = tokio::task::spawn_blocking(move || render(&Snapshot::capture(&app))).await;
     text.map(|text| ([(header::CONTENT_TYPE, kind)], text))
         .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)

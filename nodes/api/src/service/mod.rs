@@ -66,6 +66,7 @@ pub mod vrouter;
 pub mod warnings;
 
 use crate::Log;
+use crate::base::analysis_pool::AnalysisPool;
 use crate::base::clock::now_ms;
 use crate::base::counters::Metrics;
 use crate::base::problem::Problem;
@@ -111,6 +112,8 @@ pub struct App {
     pub refusals: Refusals,
     /// The results of each tenant's policy tests.
     pub policy_findings: Arc<FindingsCache>,
+    /// Runs the policy analyses of all tenants.
+    pub analyses: Arc<AnalysisPool>,
     /// Authenticates users and machines.
     pub security: Security,
     pub peers: Peers,

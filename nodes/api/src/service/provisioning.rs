@@ -1,5 +1,6 @@
 //! Executes the changes of a provider's directory, which arrive by SCIM or as a complete list.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
@@ -16,7 +17,9 @@ use cvlan_core::user::{USERS_MAX, UserCommand};
 use cvlan_core::{Actor, Command, Meta, State};
 use cvlan_proto::v1::{self, Event};
 use cvlan_raft::Head;
+use cvlan_raft::Limits;
 use http::StatusCode;
+use prost::Message as _;
 
 fn command(provider: &Provider, action: Action) -> Command {
     let provision = Provision { tenant: provider.tenant, provider: provider.id, action };
@@ -111,9 +114,46 @@ pub async fn delete_tokens(app: &App, actor: &Actor, own: TenantId) -> Result<()
 
 /// The usual remedy, to split the request, would disable the users of the other part.
 fn explain_size(problem: Problem) -> Problem {
-    let detail = "this sync makes too many changes for one step; sync with half of the new users \
-                  first, and then with all. Never omit existing users, because they would be disabled";
+    let detail = "this sync changes too many existing users for one step; shorten the reason, or add \
+        their groups over several syncs. Never omit existing users, because they would be disabled";
     if problem.code == "too_large" { Problem { detail: detail.into(), ..problem } } else { problem }
+}
+
+/// Writes a sync whose events exceed one log entry. After an interruption, repeating the request completes it.
+async fn write_in_steps(
+    app: &App,
+    caller: &Caller,
+    provider: &Provider,
+    request: &v1::UserSyncRequest,
+    new_ids: &[UserId],
+) -> Result<Output<Vec<Event>>, Problem> {
+    let head = app.newest_head().await?;
+    // The default limit would grow with each step.
+    let max_disabled = Some(sync::max_disabled(&head.state, provider, request));
+    let request = v1::UserSyncRequest { max_disabled, ..request.clone() };
+    let whole = Action::Sync { request: request.clone(), new_ids: new_ids.to_vec() };
+    // Only the last step has the key, so that a retry is not answered before the sync is complete.
+    let keyless = Caller { idempotency: None, ..caller.clone() };
+
+    let rehearse = {
+        let caller = keyless.clone();
+        let command = command(provider, whole.clone());
+        move || App::dry_run_events(&head, &caller, command)
+    };
+    let (after, planned) = app.analyses.run(provider.tenant, Lane::Write, rehearse).await??;
+    let bytes: usize = planned.iter().map(|event| event.encoded_len()).sum();
+    // A step also gives the users of the previous step their roles, and users differ in size.
+    let count = bytes.div_ceil(Limits::default().command_bytes / 4);
+
+    let mut events = Vec::new();
+    for step in 1..count {
+        let (request, new_ids) =
+            sync::partial(&after.state, provider, (&request, new_ids), (step, count));
+        events
+            .extend(write(app, &keyless, provider, Action::Sync { request, new_ids }).await?.body);
+    }
+    let last = write(app, caller, provider, whole).await?;
+    Ok(last.map(|last| events.into_iter().chain(last).collect()))
 }
 
 /// A dry run ignores the limit on disabled users, so that its plan can name them.
@@ -142,8 +182,14 @@ pub async fn sync(
             };
         (after.state, Output::read(head, events))
     } else {
-        let action = Action::Sync { request: request.clone(), new_ids };
-        let events = write(app, caller, provider, action).await.map_err(explain_size)?;
+        let action = Action::Sync { request: request.clone(), new_ids: Vec::clone(&new_ids) };
+        let written = match write(app, caller, provider, action).await {
+            Err(problem) if problem.code == "too_large" => {
+                Box::pin(write_in_steps(app, caller, provider, &request, &new_ids)).await
+            }
+            written => written,
+        };
+        let events = written.map_err(explain_size)?;
         (app.log.head().state.clone(), events)
     };
     Ok(events.map(|events| {

@@ -19,8 +19,13 @@ pub async fn status(
     app: &App,
     head: &Arc<Head<State>>,
 ) -> Result<Output<v1::ClusterStatus>, Problem> {
-    let failing_tests =
-        super::policy::findings::cluster_warnings(&app.policy_findings, &app.log, head).await;
+    let failing_tests = super::policy::findings::cluster_warnings(
+        &app.policy_findings,
+        &app.analyses,
+        &app.log,
+        head,
+    )
+    .await;
     let (state, raft) = (&head.state, app.log.status());
     let tenants = state.tenants.values();
     let (cvlans, tokens) =

@@ -252,3 +252,29 @@ async fn a_repeated_request_deletes_the_tokens_that_the_first_one_left() {
         assert!(app.log.head().state.tenants[&tenant].tokens.is_empty(), "{path}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sync_beyond_one_log_entry_disables_first_and_creates_everyone_at_scale() {
+    let controller = Controller::new().await;
+    let key = set_up(&controller, provider("corp")).await;
+    let path = format!("{CORP}/sync");
+    key.post(&path, json!({"users": [{"externalName": "leaver"}, {"externalName": "ada"}]}))
+        .await
+        .expect(200);
+    let count = if std::env::var_os("CVLAN_SOAK").is_some() { 9_998 } else { 5_500 };
+    let new = (0..count).map(|n| json!({"externalName": format!("u{n}@{:x<200}", ""), "externalId": format!("{n:0250}")}));
+    let users: Value = new.chain([json!({"externalName": "ada"})]).collect();
+
+    key.post(&path, json!({"users": users})).await.problem(409, "too_many_disabled");
+    key.get("/tenants/acme/users/u0").await.expect(404);
+
+    let request = key.request(Method::POST, &path).header("idempotency-key", "once");
+    let plan =
+        send(request.json(&json!({"users": users, "maxDisabled": 1}))).await.expect(200).json();
+    let changes = plan["changes"].as_array().unwrap();
+    assert_eq!(changes.len(), count + 1);
+    let disabled = changes.iter().position(|it| it["action"] == "disable").unwrap();
+    assert_eq!(changes[disabled]["user"], "leaver");
+    assert!(disabled < count / 2, "the first step disables");
+    key.get(&format!("/tenants/acme/users/u{}", count - 1)).await.expect(200);
+}

@@ -178,6 +178,30 @@ pub(super) fn decide(
     Ok(facts)
 }
 
+/// The request and ids for one of `count` steps of a large sync. `after` is the state after the whole sync.
+///
+/// Every step lists all existing users, so the first one makes every revocation. Each lists more of the new users.
+pub fn partial(
+    after: &State,
+    provider: &Provider,
+    (request, new_ids): (&v1::UserSyncRequest, &[UserId]),
+    (step, count): (usize, usize),
+) -> (v1::UserSyncRequest, Vec<UserId>) {
+    let is_new = |id: &UserId| after.users.contains_key(id);
+    let mut quota = 0..(new_ids.iter().filter(|id| is_new(id)).count() * step).div_ceil(count);
+    // A step must cover the same groups as the whole list.
+    let mapped = provider.roles.iter().map(|(_, value)| value).chain(&provider.allowed_groups);
+    let covering: BTreeSet<usize> = mapped
+        .filter_map(|value| request.users.iter().position(|it| lists_group(it, value)))
+        .collect();
+
+    let entries = request.users.iter().zip(new_ids).enumerate();
+    let listed = entries
+        .filter(|(at, (_, id))| !is_new(id) || quota.next().is_some() || covering.contains(at));
+    let (users, ids) = listed.map(|(_, (entry, id))| (entry.clone(), *id)).unzip();
+    (v1::UserSyncRequest { users, ..*request }, ids)
+}
+
 fn lists_group(entry: &v1::DirectoryUser, value: &str) -> bool {
     entry.groups.iter().any(|it| it.eq_ignore_ascii_case(value))
 }

@@ -8,6 +8,7 @@
 //! listener only reconstructs the response. A lagging controller may reject the request for another
 //! reason, so a rejection is final only against the latest state.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::http::admin::call::Call;
@@ -188,8 +189,9 @@ fn replay_own(
     }
 }
 
-/// The policy as the request left it. Its tests run on a blocking thread.
+/// The policy as the request left it. Its tests run in the analysis pool.
 async fn render_policy(
+    app: &App,
     actor: &Actor,
     past: &PastOutcome,
     tenant: TenantId,
@@ -199,8 +201,9 @@ async fn render_policy(
     let tenant = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
     let actor = actor.clone();
 
+    let id = tenant.record.id;
     let render = move || service::policy::policy_response(&head.state, &tenant, &policy, &actor);
-    let body = tokio::task::spawn_blocking(render).await.map_err(Problem::internal)?;
+    let body = app.analyses.run_admitted(id, Lane::Write, render).await?;
     Ok(Rendered { revision: body.revision, body })
 }
 
@@ -254,9 +257,9 @@ async fn replay_resource(
         }
         Key::Policy(t) if route.replay == Replay::PolicySeparation => {
             let wrap = |policy| v1::PolicySeparation { policy: Some(policy), ..Default::default() };
-            reply.with(render_policy(actor, past, t).await?.map(wrap))
+            reply.with(render_policy(app, actor, past, t).await?.map(wrap))
         }
-        Key::Policy(t) => reply.with(render_policy(actor, past, t).await?),
+        Key::Policy(t) => reply.with(render_policy(app, actor, past, t).await?),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Checks a change set against the policy, reports its effect on access, and writes it.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::change::access::{check_max_gained, check_max_lost, compare};
@@ -135,9 +136,9 @@ pub async fn commit(
         origin,
         dry_run,
     };
-    let rehearsed =
-        spawn_blocking(move || rehearsal.run(v1::ChangeSet { items, basis: Some(basis) })).await;
-    let (command, after, mut body) = rehearsed.map_err(Problem::internal)??;
+    let rehearse = move || rehearsal.run(v1::ChangeSet { items, basis: Some(basis) });
+    let (command, after, mut body) =
+        app.analyses.run(tenant, Lane::of_change(dry_run), rehearse).await??;
     body.notes = notes;
     if body.changes.is_empty() && (dry_run || !acknowledges) {
         return Ok(Output::read(&head, body));
@@ -149,7 +150,7 @@ pub async fn commit(
         check_max_gained(access, max_gained)?;
     }
     if dry_run {
-        checked_write::check_dry_run(head.clone(), after, tenant).await?;
+        checked_write::check_dry_run(app, head.clone(), after, tenant).await?;
         return Ok(Output::read(&head, body));
     }
     app.require_level(LEVEL_8)?;
@@ -234,14 +235,15 @@ fn check_size(set: &v1::ChangeSet, events: &[v1::Event]) -> Result<(), Problem> 
 
 /// Who gains and who loses access between two states of a tenant.
 pub async fn compare_access(
+    app: &App,
     caller: &Caller,
     before: Arc<Head<State>>,
     after: Arc<Head<State>>,
     tenant: TenantId,
 ) -> Result<v1::PolicyPreview, Problem> {
     let shows_users = caller.has_permission(Permission::UsersRead, tenant);
-    let compared = spawn_blocking(move || {
+    let compared = app.analyses.run(tenant, Lane::Query, move || {
         compare((&before.state, before.time_ms), (&after.state, after.time_ms), tenant, shows_users)
     });
-    compared.await.map_err(Problem::internal)?
+    compared.await?
 }

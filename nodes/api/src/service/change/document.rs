@@ -1,6 +1,7 @@
 //! Exports a tenant's settings as a document, and plans or applies such a document.
 
 use super::revocations::{may_undo_revocation, with_earlier_revocations};
+use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
@@ -80,7 +81,8 @@ pub async fn apply(
         is_permanent: !dry_run && caller.timer.within_s.is_none(),
     });
 
-    let mut planned = job.clone().run(base.state.clone()).await;
+    let lane = Lane::of_change(dry_run);
+    let mut planned = job.clone().run(app, lane, base.state.clone()).await;
     let depends_on_ledger = match &planned {
         Ok(plan) => {
             plan.items.iter().any(may_undo_revocation)
@@ -93,7 +95,7 @@ pub async fn apply(
         && let Some(state) =
             with_earlier_revocations(app, caller.session.tenant(), &base, tenant, Seq(0)).await?
     {
-        planned = job.run(state).await;
+        planned = job.run(app, lane, state).await;
     }
 
     commit(
@@ -123,8 +125,8 @@ struct PlanJob {
 }
 
 impl PlanJob {
-    async fn run(self: Arc<Self>, state: State) -> Result<Plan, Problem> {
-        let planned = spawn_blocking(move || {
+    async fn run(self: Arc<Self>, app: &App, lane: Lane, state: State) -> Result<Plan, Problem> {
+        let planned = app.analyses.run(self.tenant, lane, move || {
             let plan = self.plan(&state, &self.context)?;
             if self.is_permanent {
                 // The rollback's own events precede this context.
@@ -141,7 +143,7 @@ impl PlanJob {
             }
             Ok(plan)
         });
-        planned.await.map_err(Problem::internal)?
+        planned.await?
     }
 
     fn plan(&self, state: &State, context: &Context) -> Result<Plan, Rejection> {

@@ -1,5 +1,6 @@
 //! Rebuilds the response of an apply or a revert that is repeated with its `Idempotency-Key`.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
 use crate::service::change::access::compare;
 use crate::service::change::revert::{origin_of, read_event};
@@ -14,7 +15,6 @@ use cvlan_core::settings::{SettingNames, diff_events};
 use cvlan_core::{Actor, Rules};
 use cvlan_proto::v1::{self, change_event::Kind, event::Body};
 use http::StatusCode;
-use tokio::task::spawn_blocking;
 
 /// The plan that the command at `first` applied. It has no notes, because the log does not record them.
 pub async fn applied_plan(
@@ -46,7 +46,7 @@ pub async fn applied_plan(
     let before = head_at(app, tenant, Seq(first.0.saturating_sub(1))).await.map_err(unavailable)?;
     let shows_users = permit(&app.log.head().state, actor, Permission::UsersRead, tenant).is_ok();
     let time_ms = output.time_ms;
-    let plan = spawn_blocking(move || {
+    let plan = app.analyses.run_admitted(tenant, Lane::Write, move || {
         let mut after = before.state.clone();
         events.iter().for_each(|event| Rules::apply(&mut after, event));
         let names = SettingNames { states: &[&after, &before.state], tenant, shows_users };
@@ -57,6 +57,6 @@ pub async fn applied_plan(
             Some(compare((&before.state, time_ms), (&after, time_ms), tenant, shows_users)?);
         Ok::<_, Problem>(plan)
     });
-    let plan = plan.await.map_err(Problem::internal)??;
+    let plan = plan.await??;
     Ok(output.map(|_| plan))
 }

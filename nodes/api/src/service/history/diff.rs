@@ -115,7 +115,7 @@ pub async fn get(
     let exists = [&before, &after].iter().any(|head| head.state.tenants.contains_key(&tenant));
     let access = match has_access {
         true if !exists => Some(v1::PolicyPreview::default()),
-        true => Some(compare_access(caller, before, after, tenant).await?),
+        true => Some(compare_access(app, caller, before, after, tenant).await?),
         false => None,
     };
     Ok(Output::read(head, v1::Diff { from, to, items, omitted, access }))

@@ -262,7 +262,7 @@ async fn bulk_dry_run(
             .map_err(|problem| renumber(problem, index * DEVICES_MAX, count))?;
         tokio::task::yield_now().await;
     }
-    checked_write::check_dry_run(before.clone(), after.state, tenant.record.id).await?;
+    checked_write::check_dry_run(app, before.clone(), after.state, tenant.record.id).await?;
     Ok(Output::read(&before, v1::NodeBulkResponse::default()))
 }
 

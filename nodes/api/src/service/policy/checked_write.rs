@@ -1,6 +1,7 @@
 //! Runs the policy's tests for [`App::write`], as each command's [`AccessEffect`] requires. An edit
 //! must not add a failure, neither at once nor after the rollback of a pending change.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::{App, Caller};
@@ -15,7 +16,6 @@ use cvlan_core::policy::{EDITED, PolicyCommand};
 use cvlan_core::{Command, Rejection, Rules, State};
 use cvlan_raft::{CommandResponse, Head};
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
 /// Maximum number of test runs for one request while rules, groups and tags are edited
 /// concurrently.
@@ -87,17 +87,17 @@ fn has_tests(state: &State, tenant: TenantId) -> bool {
 
 /// For a dry run: rejects an edit that results in `after` if [`App::write`] would reject it.
 pub async fn check_dry_run(
+    app: &App,
     before: Arc<Head<State>>,
     after: State,
     tenant: TenantId,
 ) -> Result<(), Problem> {
-    Ok(spawn_blocking(move || check(&before, &after, tenant))
-        .await
-        .map_err(Problem::internal)??)
+    Ok(app.analyses.run(tenant, Lane::Query, move || check(&before, &after, tenant)).await??)
 }
 
 /// Rejects an edit of the rules that would fail a test after the rollback of another resource.
 pub(super) async fn check_against_rollbacks(
+    app: &App,
     head: Arc<Head<State>>,
     caller: &Caller,
     tenant: TenantId,
@@ -107,9 +107,14 @@ pub(super) async fn check_against_rollbacks(
     if changes.all(|change| change.items().is_empty()) {
         return Ok(());
     }
-    check_command(head, caller, Command::Policy(command.clone()), move |before, after| {
-        check_rollbacks(before, after, tenant)
-    })
+    check_command(
+        app,
+        tenant,
+        head,
+        caller,
+        Command::Policy(command.clone()),
+        move |before, after| check_rollbacks(before, after, tenant),
+    )
     .await
     .map(drop)
 }
@@ -141,23 +146,27 @@ async fn check_confirmation(
             });
         checked.map_err(after_rollback)
     };
-    check_command(head, caller, command, check).await.map(drop)
+    check_command(app, tenant, head, caller, command, check).await.map(drop)
 }
 
-/// Checks a command's result on a blocking thread. Returns false if the command itself is rejected,
+/// Checks a command's result in the analysis pool. Returns false if the command itself is rejected,
 /// which the log then reports.
 async fn check_command(
+    app: &App,
+    tenant: TenantId,
     head: Arc<Head<State>>,
     caller: &Caller,
     command: Command,
     check: impl FnOnce(&Head<State>, &State) -> Result<(), Rejection> + Send + 'static,
 ) -> Result<bool, Problem> {
     let caller = caller.clone();
-    let checked = spawn_blocking(move || match App::dry_run_head(&head, &caller, command) {
-        Ok(after) => check(&head, &after.state).map(|()| true),
-        Err(_) => Ok(false),
+    let checked = app.analyses.run(tenant, Lane::Write, move || {
+        match App::dry_run_head(&head, &caller, command) {
+            Ok(after) => check(&head, &after.state).map(|()| true),
+            Err(_) => Ok(false),
+        }
     });
-    Ok(checked.await.map_err(Problem::internal)??)
+    Ok(checked.await??)
 }
 
 async fn test_and_submit(
@@ -178,7 +187,9 @@ async fn test_and_submit(
             result => result,
         })
     };
-    if check_command(head, caller, command.clone(), check_all).await? {
+    // A command for several tenants waits in the cluster's lane.
+    let lane_owner = if let [tenant] = *tenants { tenant } else { TenantId::default() };
+    if check_command(app, lane_owner, head, caller, command.clone(), check_all).await? {
         for tenant in tenants.into_iter().take(NESTED_TENANTS_MAX) {
             command = Command::Policy(PolicyCommand::Tested {
                 tenant,

@@ -3,6 +3,7 @@
 //! The web UI, `cvlanctl status` and Prometheus poll for the first two, so they are cached until their inputs change.
 
 use crate::Log;
+use crate::base::analysis_pool::{AnalysisPool, Lane};
 use crate::base::clock::now_ms;
 use cvlan_core::State;
 use cvlan_core::id::TenantId;
@@ -14,11 +15,11 @@ use cvlan_core::policy::separate::routers_named;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
+use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// Maximum number of failing tests that a policy's warnings describe.
 const FAILING_SHOWN_MAX: usize = 10;
@@ -26,6 +27,8 @@ const FAILING_SHOWN_MAX: usize = 10;
 const UNMATCHED_SHOWN_MAX: usize = 1_000;
 /// Maximum number of tenants that the cluster's warnings name.
 const TENANTS_SHOWN_MAX: usize = 10;
+/// Maximum number of tenants whose findings are refreshed at once.
+const REFRESHES_MAX: usize = 4;
 /// How long the metrics and the cluster's status wait for current findings. After that they use the
 /// cached ones.
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
@@ -146,6 +149,8 @@ fn has_tests(tenant: &TenantState) -> bool {
 
 impl FindingsCache {
     /// A tenant's findings. A cache miss runs the tests, and so blocks.
+    ///
+    /// Call it only in the tenant's query lane. A second caller would hold a core while it waits for a paused run.
     pub(crate) fn get(&self, tenant: &Arc<TenantState>, now_ms: u64) -> Arc<Findings> {
         if tenant.policy.is_none() || !has_tests(tenant) && tenant.routes.is_empty() {
             return Arc::default();
@@ -156,6 +161,30 @@ impl FindingsCache {
             |one, other| has_same_inputs(one, other),
             || Findings::compute(tenant, now_ms),
         )
+    }
+
+    fn is_current(&self, tenant: &TenantState) -> bool {
+        let Some(entry) = self.entries.lock().get(&tenant.record.id).cloned() else { return false };
+        entry.last.lock().as_ref().is_some_and(|(cached, _)| has_same_inputs(cached, tenant))
+    }
+
+    async fn refresh_outdated(self: &Arc<Self>, pool: &AnalysisPool, head: &Head<State>) {
+        let tenants = &head.state.tenants;
+        let now_ms = present_ms(head.time_ms, now_ms());
+        self.entries.lock().retain(|id, _| tenants.contains_key(id));
+        let outdated: Vec<_> =
+            tenants.values().filter(|it| has_tests(it) && !self.is_current(it)).cloned().collect();
+
+        let refresh = |tenant: Arc<TenantState>| {
+            let cache = self.clone();
+            async move {
+                // A tenant with a full lane keeps its last findings.
+                let _ = pool
+                    .run(tenant.record.id, Lane::Query, move || cache.get(&tenant, now_ms))
+                    .await;
+            }
+        };
+        futures_util::stream::iter(outdated).for_each_concurrent(REFRESHES_MAX, refresh).await;
     }
 
     /// The slug of each tenant whose tests have run, and the number that failed in the last run. It does not block.
@@ -170,17 +199,14 @@ impl FindingsCache {
 }
 
 /// Runs the tests of every tenant whose findings are outdated. After a short wait they continue in the background.
-pub async fn refresh(cache: &Arc<FindingsCache>, log: &Log) {
+pub async fn refresh(cache: &Arc<FindingsCache>, pool: &Arc<AnalysisPool>, log: &Log) {
     let cache = cache.clone();
+    let pool = pool.clone();
     let run = async move {
         let refreshing = cache.refreshing.clone().lock_owned().await;
         let head = log.head();
-        let run = spawn_blocking(move || {
-            let (tenants, now_ms) = (&head.state.tenants, present_ms(head.time_ms, now_ms()));
-            cache.entries.lock().retain(|id, _| tenants.contains_key(id));
-            for tenant in tenants.values().filter(|tenant| has_tests(tenant)) {
-                cache.get(tenant, now_ms);
-            }
+        let run = tokio::spawn(async move {
+            cache.refresh_outdated(&pool, &head).await;
             drop(refreshing);
         });
         run.await
@@ -193,10 +219,11 @@ pub async fn refresh(cache: &Arc<FindingsCache>, log: &Log) {
 /// One warning for each tenant with failing tests, for callers that may read the cluster's status.
 pub async fn cluster_warnings(
     cache: &Arc<FindingsCache>,
+    pool: &Arc<AnalysisPool>,
     log: &Log,
     head: &Head<State>,
 ) -> Vec<String> {
-    refresh(cache, log).await;
+    refresh(cache, pool, log).await;
     let mut counts = cache.failing_tests(head);
     counts.retain(|(_, count)| *count > 0);
     let warning = |(tenant, count): &(Arc<str>, usize)| {

@@ -1,10 +1,11 @@
-//! Reading and changing a tenant's access rules. Work that covers all machines runs on a blocking thread.
+//! Reading and changing a tenant's access rules. Work that covers all machines runs in the analysis pool.
 
 pub mod checked_write;
 pub mod findings;
 pub(crate) mod query;
 pub mod separate;
 
+use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::change::pending::NOT_CONFIRMED;
@@ -29,7 +30,6 @@ use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 pub use super::policy::query::{explain, preview, report, who};
 
@@ -76,19 +76,22 @@ impl View {
         Replacement { tenant, request, before: &self.policy, after, now_ms }
     }
 
-    /// Computes an expensive response on a blocking thread.
+    /// Computes an expensive response in the analysis pool.
     pub(super) async fn compute<T: Send + 'static>(
         self,
+        app: &App,
+        lane: Lane,
         find: impl FnOnce(&Self) -> Result<T, Rejection> + Send + 'static,
     ) -> Result<Output<T>, Problem> {
         let head = self.head.clone();
-        let found = spawn_blocking(move || find(&self)).await.map_err(Problem::internal)??;
+        let found = app.analyses.run(self.tenant.record.id, lane, move || find(&self)).await??;
         Ok(Output::read(&head, found))
     }
 }
 
-/// Runs a query about two endpoints on a blocking thread, because a subnet may have many address ranges.
+/// Runs a query about two endpoints in the analysis pool, because a subnet may have many address ranges.
 pub async fn query_off_thread<T, Q>(
+    app: &App,
     caller: &Caller,
     head: &Arc<Head<State>>,
     tenant: TenantId,
@@ -102,8 +105,9 @@ where
 {
     let tenant = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
     let (caller, head, params) = (caller.clone(), head.clone(), params.clone());
-    let result = spawn_blocking(move || query(&caller, &head, &tenant, &params));
-    result.await.map_err(Problem::internal)?
+    app.analyses
+        .run(tenant.record.id, Lane::Query, move || query(&caller, &head, &tenant, &params))
+        .await?
 }
 
 fn shows_users(state: &State, tenant: TenantId, actor: &Actor) -> bool {
@@ -121,16 +125,19 @@ pub fn policy_response(
     changed_policy(&Names { state, tenant, policy, shows_users }, now_ms())
 }
 
-/// [`policy_response`] for the policy that `state` has, on a blocking thread.
+/// [`policy_response`] for the policy that `state` has, in the analysis pool.
 pub(super) async fn policy_response_off_thread(
+    app: &App,
+    lane: Lane,
     state: State,
     tenant: TenantId,
     caller: &Caller,
 ) -> Result<v1::Policy, Problem> {
     let tenant = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
     let actor = caller.actor();
-    let body = spawn_blocking(move || policy_response(&state, &tenant, &tenant.policy(), &actor));
-    body.await.map_err(Problem::internal)
+    let id = tenant.record.id;
+    let respond = move || policy_response(&state, &tenant, &tenant.policy(), &actor);
+    app.analyses.run_admitted(id, lane, respond).await
 }
 
 /// Returns a tenant's access rules.
@@ -142,7 +149,7 @@ pub async fn get(
 ) -> Result<Output<v1::Policy>, Problem> {
     let (view, cache) = (View::new(caller, head.clone(), tenant)?, app.policy_findings.clone());
     let (revision, is_present) = (view.policy.revision.0, caller.read_time.is_present());
-    let found = view.compute(move |view| {
+    let found = view.compute(app, Lane::Query, move |view| {
         let mut body = view.names().policy_proto();
         // The metrics and the cluster's status read the cache, so the past must not enter it.
         match is_present {
@@ -235,7 +242,7 @@ async fn try_change(
 ) -> Result<Output<v1::Policy>, Problem> {
     let view = View::new(caller, app.newest_head().await?, tenant)?;
     let head = view.head.clone();
-    let drafted = view.compute(move |view| {
+    let drafted = view.compute(app, Lane::Write, move |view| {
         let mut change = request.draft(view)?.change(&view.policy);
         let mut warnings = Vec::new();
         if let PolicyRequest::Whole(request) = &*request {
@@ -256,7 +263,7 @@ async fn try_change(
     // A no-op gets the same response as any other change, but writes no event.
     let (change, warnings) = drafted.await?.body;
     let command = PolicyCommand::Change { tenant, tested: head.seq, change };
-    check_against_rollbacks(head, caller, tenant, &command).await?;
+    check_against_rollbacks(app, head, caller, tenant, &command).await?;
     let mut output = write_command(app, caller, tenant, command).await?;
     output.body.warnings.extend(warnings);
     Ok(output)
@@ -270,7 +277,9 @@ async fn write_command(
     command: PolicyCommand,
 ) -> Result<Output<v1::Policy>, Problem> {
     let response = app.write(caller, Command::Policy(command)).await?;
-    let body = policy_response_off_thread(app.log.head().state.clone(), tenant, caller).await?;
+    let body =
+        policy_response_off_thread(app, Lane::Write, app.log.head().state.clone(), tenant, caller)
+            .await?;
     let revision = body.revision;
     Ok(app.written(&response, body).revision(revision))
 }

@@ -1,10 +1,11 @@
 //! Queries about access rules: `explain`, `who`, `check` and `preview`. They change nothing.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
 use crate::service::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::findings::report_warnings;
-use crate::service::{Caller, Output, node};
+use crate::service::{App, Caller, Output, node};
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
 use cvlan_core::node::Node;
@@ -435,6 +436,7 @@ fn external_proto(tenant: &TenantState, external: &External) -> v1::PolicyNode {
 
 /// Lists a page of the endpoints that can reach `to`, or that `from` can reach.
 pub async fn who(
+    app: &App,
     caller: &Caller,
     head: &Arc<Head<State>>,
     tenant: &TenantState,
@@ -454,7 +456,7 @@ pub async fn who(
     let page = (params.limit()?, parse_cursor(params)?);
     let requested = requested_ports(&view.policy, params)?;
     let as_approved = params.flag("asApproved")?;
-    let found = view.compute(move |view| {
+    let found = view.compute(app, Lane::Query, move |view| {
         Ok(reach_page(view, (&subject, as_approved), direction, &requested, page))
     });
     let found = found.await?;
@@ -530,12 +532,13 @@ pub(crate) fn test_results(
 
 /// Runs the policy tests against the current state.
 pub async fn report(
+    app: &App,
     caller: &Caller,
     head: &Arc<Head<State>>,
     tenant: TenantId,
 ) -> Result<Output<v1::PolicyCheck>, Problem> {
     let view = View::new(caller, head.clone(), tenant)?;
-    let checked = view.compute(|view| {
+    let checked = view.compute(app, Lane::Query, |view| {
         let (tests, mut warnings) = test_results(&view.names(), view.now_ms);
         warnings.extend(view.names().unenforced());
         Ok(v1::PolicyCheck { tests, warnings, enforced: true })
@@ -545,6 +548,7 @@ pub async fn report(
 
 /// Previews which connections another policy would open and close. Changes nothing.
 pub async fn preview(
+    app: &App,
     caller: &Caller,
     head: &Arc<Head<State>>,
     tenant: TenantId,
@@ -552,7 +556,7 @@ pub async fn preview(
 ) -> Result<Output<v1::PolicyPreview>, Problem> {
     let view = View::new(caller, head.clone(), tenant)?;
     let level = head.feature_level;
-    let found = view.compute(move |view| {
+    let found = view.compute(app, Lane::Query, move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
         view.names().check_owned_names(&request.rules)?;
         let change = draft.change(&view.policy).unwrap_or_default();

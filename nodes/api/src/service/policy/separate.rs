@@ -1,6 +1,7 @@
 //! `POST tenants/{t}/policy/separate-routers`: switches to `routers: separate` while preserving
 //! existing access.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
 use crate::service::policy::checked_write::{RUNS_MAX, check_against_rollbacks};
 use crate::service::policy::query::preview_proto;
@@ -47,20 +48,22 @@ async fn attempt(
 ) -> Result<Output<v1::PolicySeparation>, Problem> {
     let (head, seconds) = (app.newest_head().await?, request.confirm_within_seconds);
     let view = View::new(caller, head.clone(), tenant)?;
-    let (change, body) = view.compute(move |view| plan(view, seconds)).await?.body;
+    let lane = Lane::of_change(request.dry_run);
+    let (change, body) = view.compute(app, lane, move |view| plan(view, seconds)).await?.body;
     let command = PolicyCommand::Change { tenant, tested: head.seq, change };
-    check_against_rollbacks(head.clone(), caller, tenant, &command).await?;
+    check_against_rollbacks(app, head.clone(), caller, tenant, &command).await?;
     let command = Command::Policy(command);
     if request.dry_run {
         let state = app.dry_run(&head, caller, command)?;
-        let policy = policy_response_off_thread(state, tenant, caller).await?;
+        let policy = policy_response_off_thread(app, lane, state, tenant, caller).await?;
         return Ok(Output::read(&head, v1::PolicySeparation { policy: Some(policy), ..body }));
     }
     if !request.force {
         check_lossless(body.preview.as_ref().map_or(&[][..], |preview| &preview.losses))?;
     }
     let response = app.write(caller, command).await?;
-    let policy = policy_response_off_thread(app.log.head().state.clone(), tenant, caller).await?;
+    let policy =
+        policy_response_off_thread(app, lane, app.log.head().state.clone(), tenant, caller).await?;
     let revision = policy.revision;
     let body = v1::PolicySeparation { policy: Some(policy), ..body };
     Ok(app.written(&response, body).revision(revision))

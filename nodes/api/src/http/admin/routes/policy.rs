@@ -33,23 +33,23 @@ pub(super) const AREA: Area = area! {
     /// Reports the access that a draft policy would add and remove.
     policyPreview: POST "/tenants/{t}/policy/preview" Requires(P::NetworkRead, Tenant), &[], "PolicySetRequest" => OK "PolicyPreview" ""
         [body_limit: BodyLimit::Large]
-        c reply::ok(service::policy::preview(c.caller()?, &c.head, c.tenant()?.record.id, c.json()?).await?);
+        c reply::ok(service::policy::preview(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.json()?).await?);
     /// Reports which rules decide a connection.
     policyExplain: GET(Past) "/tenants/{t}/policy/explain" Requires(P::NetworkRead, Tenant), query::CONNECTION, "" => OK "PolicyExplanation" ""
-        c reply::ok(service::policy::query_off_thread(c.caller()?, &c.head, c.tenant()?.record.id, &c.query, service::policy::explain).await?);
+        c reply::ok(service::policy::query_off_thread(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, &c.query, service::policy::explain).await?);
     /// Checks each condition that a connection depends on.
     chainGet: GET(Past) "/tenants/{t}/chain" Requires(P::NetworkRead, Tenant), query::CONNECTION, "" => OK "Chain" ""
         c {
             let app = c.app.clone();
-            let chain = service::policy::query_off_thread(c.caller()?, &c.head, c.tenant()?.record.id, &c.query, move |caller, head, tenant, params| service::chain::get(&app, caller, head, tenant, params));
+            let chain = service::policy::query_off_thread(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, &c.query, move |caller, head, tenant, params| service::chain::get(&app, caller, head, tenant, params));
             reply::ok(chain.await?)
         };
     /// Lists the destinations of a source, or the sources of a destination.
     policyWho: GET(Past) "/tenants/{t}/policy/who" Requires(P::NetworkRead, Tenant), query::REACH, "" => OK "PolicyReachList" ""
-        c reply::ok(service::policy::who(c.caller()?, &c.head, c.tenant()?, &c.query).await?);
+        c reply::ok(service::policy::who(&c.app, c.caller()?, &c.head, c.tenant()?, &c.query).await?);
     /// Reports failing tests and other problems of the policy.
     policyCheck: GET(Past) "/tenants/{t}/policy/check" Requires(P::NetworkRead, Tenant), &[], "" => OK "PolicyCheck" ""
-        c reply::ok(service::policy::report(c.caller()?, &c.head, c.tenant()?.record.id).await?);
+        c reply::ok(service::policy::report(&c.app, c.caller()?, &c.head, c.tenant()?.record.id).await?);
     /// Lists the names of the deleted resources that rules refer to.
     policyDeletedNameList: GET(Past) "/tenants/{t}/policy/deleted" Requires(P::NetworkRead, Tenant), &[], "" => OK "DeletedNameList" ""
         c reply::ok(service::deleted_names::list(&c.app, c.caller()?, &c.head, c.tenant()?).await?);

@@ -1,0 +1,193 @@
+//! Shares the CPU between the tenants' policy analyses, and stops an analysis when its caller has gone.
+//!
+//! ```text
+//!  a tenant's lane: one at a time ─► started: bounds memory ─► running: one per core ─► result
+//!                                                                 ▲          │ after a time slice
+//!                                                                 └──────────┘
+//! ```
+//! Every queue is first in, first out. A tenant therefore gets the same share however many requests it sends.
+
+use crate::base::problem::Problem;
+use cvlan_core::id::TenantId;
+use cvlan_core::policy::interrupt::supervise;
+use http::StatusCode;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Maximum number of requests in one lane of a tenant.
+const QUEUED_MAX: usize = 1_024;
+/// Maximum number of started analyses, of queries and of writes each.
+const STARTED_MAX: usize = 8;
+/// How long an analysis runs before a waiting one gets its core.
+const TIME_SLICE: Duration = Duration::from_millis(10);
+
+/// Each tenant has both lanes, so that no query delays an emergency deny.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Reads, previews and dry runs.
+    Query,
+    Write,
+}
+
+impl Lane {
+    pub fn of_change(is_dry_run: bool) -> Self {
+        if is_dry_run { Self::Query } else { Self::Write }
+    }
+}
+
+pub struct AnalysisPool {
+    /// Each request in a lane holds one reference to its semaphore.
+    lanes: Mutex<BTreeMap<(TenantId, Lane), Weak<Semaphore>>>,
+    started_queries: Arc<Semaphore>,
+    started_writes: Arc<Semaphore>,
+    cores: Arc<Semaphore>,
+}
+
+impl Default for AnalysisPool {
+    /// Uses half of the cores. With at least two, a step that cannot pause does not block every tenant.
+    fn default() -> Self {
+        Self::new(std::thread::available_parallelism().map_or(2, |cores| (cores.get() / 2).max(2)))
+    }
+}
+
+impl AnalysisPool {
+    fn new(cores: usize) -> Self {
+        Self {
+            lanes: Mutex::default(),
+            started_queries: Arc::new(Semaphore::new(STARTED_MAX)),
+            started_writes: Arc::new(Semaphore::new(STARTED_MAX)),
+            cores: Arc::new(Semaphore::new(cores)),
+        }
+    }
+
+    /// Runs an analysis on a blocking thread. Dropping the future stops it.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        tenant: TenantId,
+        lane: Lane,
+        analysis: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Problem> {
+        if self.lanes.lock().get(&(tenant, lane)).map_or(0, Weak::strong_count) >= QUEUED_MAX {
+            let detail =
+                "too many of this tenant's requests are waiting for a policy analysis; try again";
+            return Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1));
+        }
+        self.run_admitted(tenant, lane, analysis).await
+    }
+
+    /// Like [`Self::run`], for the response to a write. It is never refused, because `busy` means that nothing was done.
+    pub async fn run_admitted<T: Send + 'static>(
+        &self,
+        tenant: TenantId,
+        lane: Lane,
+        analysis: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Problem> {
+        let started =
+            if lane == Lane::Query { &self.started_queries } else { &self.started_writes };
+        let turn = self.queue(tenant, lane).acquire_owned().await.map_err(Problem::internal)?;
+        let started = started.clone().acquire_owned().await.map_err(Problem::internal)?;
+
+        let caller = Arc::new(());
+        let mut share = CpuShare {
+            caller: Arc::downgrade(&caller),
+            cores: self.cores.clone(),
+            runtime: Handle::current(),
+            slice: None,
+        };
+        let job = tokio::task::spawn_blocking(move || {
+            let _permits = (turn, started);
+            share.wait_for_core().continue_value()?;
+            supervise(move || share.wait_for_core(), analysis).ok()
+        });
+        let result = job.await.map_err(Problem::internal)?;
+        drop(caller);
+        result.ok_or_else(|| Problem::internal("a policy analysis was stopped"))
+    }
+
+    fn queue(&self, tenant: TenantId, lane: Lane) -> Arc<Semaphore> {
+        let mut lanes = self.lanes.lock();
+        if let Some(queue) = lanes.get(&(tenant, lane)).and_then(Weak::upgrade) {
+            return queue;
+        }
+        let queue = Arc::new(Semaphore::new(1));
+        lanes.retain(|_, queue| queue.strong_count() > 0);
+        lanes.insert((tenant, lane), Arc::downgrade(&queue));
+        queue
+    }
+}
+
+/// One analysis's use of the cores.
+struct CpuShare {
+    caller: Weak<()>,
+    cores: Arc<Semaphore>,
+    runtime: Handle,
+    /// Its core, and since when it has had it.
+    slice: Option<(OwnedSemaphorePermit, Instant)>,
+}
+
+impl CpuShare {
+    /// Queues for a core again if the time slice is over. Breaks if the caller has gone.
+    fn wait_for_core(&mut self) -> ControlFlow<()> {
+        if self.slice.as_ref().is_none_or(|(_, since)| since.elapsed() >= TIME_SLICE) {
+            self.slice = None;
+            let core = self.runtime.block_on(self.cores.clone().acquire_owned());
+            self.slice = core.ok().map(|core| (core, Instant::now()));
+        }
+        if self.caller.strong_count() == 0 {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cvlan_core::policy::interrupt::yield_point;
+    use cvlan_testkit::TEST_TIMEOUT;
+    use futures_util::FutureExt as _;
+    use tokio::sync::mpsc::unbounded_channel;
+    use uuid::Uuid;
+
+    #[tokio::test]
+    async fn a_flood_of_long_queries_blocks_only_its_own_lane_and_ends_with_its_callers() {
+        let pool = AnalysisPool::new(1);
+        let [flooding, other] = [1, 2].map(|n| TenantId(Uuid::from_u128(n)));
+        let (sender, mut progress) = unbounded_channel();
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        let long = move || {
+            sender.send("started").unwrap();
+            while Instant::now() < deadline {
+                yield_point();
+            }
+            sender.send("finished").unwrap();
+        };
+        let mut flood: Vec<_> = std::iter::repeat_n(long, QUEUED_MAX)
+            .map(|long| Box::pin(pool.run(flooding, Lane::Query, long)))
+            .collect();
+        assert!(flood.iter_mut().all(|request| request.now_or_never().is_none()));
+        assert_eq!(progress.recv().await, Some("started"));
+
+        assert_eq!(pool.run(flooding, Lane::Query, || 1).await.unwrap_err().code, "busy");
+        assert_eq!(pool.run(flooding, Lane::Write, || 2).await, Ok(2));
+        assert_eq!(pool.run(other, Lane::Query, || 3).await, Ok(3));
+
+        drop(flood);
+        assert_eq!(progress.recv().await, None, "none finishes, and no other one starts");
+        assert_eq!(pool.run(flooding, Lane::Query, || 4).await, Ok(4));
+    }
+
+    #[tokio::test]
+    async fn a_panic_is_an_error_and_frees_its_lane() {
+        let pool = AnalysisPool::new(1);
+        let failed = pool.run::<()>(TenantId::default(), Lane::Write, || panic!("a bug")).await;
+        assert_eq!(failed.unwrap_err().code, "internal");
+        assert_eq!(pool.run(TenantId::default(), Lane::Write, || 1).await, Ok(1));
+    }
+}
