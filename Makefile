@@ -15,7 +15,7 @@ BUILD_DEMO = $(CARGO) build --workspace --bin cvlan-api --bin cvlanctl --bin cvl
 DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 # Each program costs minutes of link-time optimisation, so these are only the ones that benchmarks start.
-BENCH_BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-lab --bin cvlan-api --bin cvlan-machine --bin vrouterd --bin cvlan-lab
+BENCH_BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli -p cvlan-lab --bin cvlanctl --bin cvlan-api --bin cvlan-machine --bin vrouterd --bin cvlan-lab
 
 .DEFAULT_GOAL := help
 .PHONY: help build release dist demo demo-ready cluster test changed soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same lint check check-tidy check-rest fix bench sim gen docs sqlx released ui audit clean

@@ -144,7 +144,7 @@ pub(super) fn record<const COUNT: usize>(bench: &Bench) -> anyhow::Result<Sample
 }
 
 /// Machines connected to their sync streams, and the cost of connecting them.
-struct ConnectedFleet {
+pub(super) struct ConnectedFleet {
     fleet: Arc<Fleet>,
     bearer: String,
     registered: Duration,
@@ -156,7 +156,7 @@ struct ConnectedFleet {
 
 impl ConnectedFleet {
     /// `rules`: the tenant's access rules, in the API's format.
-    async fn connect(
+    pub(super) async fn connect(
         controller: &Controller,
         count: usize,
         rules: Option<&str>,

@@ -14,6 +14,7 @@ mod cluster;
 mod dns;
 mod dns_flood;
 mod etcd;
+mod growth;
 mod https;
 mod hub;
 mod load;
@@ -212,6 +213,7 @@ pub const FIGURES: &[Figure] = &[
     in_process("disk_per_event", "bytes/byte", None, None, replay::disk_per_event),
     in_process("disk_per_event_single", "bytes/byte", None, None, replay::disk_per_event_single),
     beside("policy_explain", "us", None, None, policy::explain),
+    beside("growth", "times", None, None, growth::growth),
     beside("page_p99", "us", None, None, page::p99),
     beside("policy_streams", "ms", None, None, machines::rules::<10_000>),
     in_process("filter_packet", "ns", Some("tailscale_tcp"), None, policy::filter),

@@ -40,6 +40,7 @@ pub(super) struct Controller {
     pub(super) process: Process,
     ports: [u16; 4],
     password: Option<String>,
+    ca_pin: Option<String>,
     dir: PathBuf,
 }
 
@@ -74,7 +75,8 @@ impl Controller {
         command.env("RUST_LOG", "error").envs(flags.iter().copied());
         let (process, lines) = start(&mut command)?;
         let password = announced(&lines, "superadmin     admin");
-        Ok(Self { process, ports, password, dir: dir.to_owned() })
+        let ca_pin = announced(&lines, "sha256:");
+        Ok(Self { process, ports, password, ca_pin, dir: dir.to_owned() })
     }
 
     /// Kills the controller and restarts it on the same ports.
@@ -143,9 +145,21 @@ impl Controller {
         Ok(())
     }
 
+    /// The password of `admin`.
+    pub(super) fn password(&self) -> anyhow::Result<&str> {
+        self.password.as_deref().context("no password was printed")
+    }
+
+    /// The URL and the pin for `cvlanctl login`.
+    pub(super) fn login_arguments(&self) -> anyhow::Result<String> {
+        let [rest, ..] = self.ports;
+        let pin = self.ca_pin.as_ref().context("no CA pin was printed")?;
+        Ok(format!("https://127.0.0.1:{rest} --ca-pin sha256:{pin}"))
+    }
+
     /// Logs in and returns the `Authorization` header value.
     pub(super) async fn login(&self, target: &Target) -> anyhow::Result<String> {
-        let password = self.password.clone().context("no password was printed")?;
+        let password = self.password()?.to_owned();
         let login = v1::LoginRequest { name: "admin".into(), password, ..Default::default() };
         let response = post(target, "/auth/login", "none", &serde_json::to_string(&login)?).await?;
         let session: v1::LoginResponse = serde_json::from_slice(&response)?;

@@ -1,0 +1,262 @@
+//! `growth`: what everyday commands cost a controller in a varied tenant, and in one of ten times the size.
+//!
+//! A tenant of N nodes has N users, N/10 rules and connected agents, N/50 tests, and N/100 groups, routes and DNS records.
+//! Nearly every node is a class of its own. A command's cost includes sending its effect to the agents.
+
+use super::machines::ConnectedFleet;
+use super::process::Controller;
+use super::{Bench, Sample, on_tokio};
+use anyhow::{Context, bail, ensure};
+use cvlan_core::rng::Rng;
+use cvlan_testkit::{program, wg_key};
+use serde_json::{Map, Value, json};
+use std::fs::File;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// Nodes of the larger tenant, unless `CVLAN_GROWTH_NODES` is set.
+const NODES: usize = 10_000;
+const FACTOR: usize = 10;
+const NODES_PER_APPLY: usize = 2_000;
+/// The resolution of a process's CPU time.
+const TICK: Duration = Duration::from_millis(10);
+/// The controller is idle if it uses at most one tick in this time.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The exit status of `cvlanctl plan` if there are changes.
+const HAS_CHANGES: i32 = 3;
+/// Hides the nodes from the agents while the tenant is filled.
+const FIRST_RULES: &str =
+    r#"{"rules":[{"name":"db","allow":["tcp/5432"],"from":["any"],"to":["tag:db"]}]}"#;
+
+/// The controller's CPU time for each command.
+type Costs = Vec<(&'static str, Duration)>;
+
+/// The largest ratio between a command's costs at the two sizes. Each key has both, in milliseconds.
+pub(super) fn growth(bench: &Bench) -> anyhow::Result<Sample> {
+    let nodes = std::env::var("CVLAN_GROWTH_NODES").map_or(Ok(NODES), |text| text.parse());
+    let nodes = nodes.ok().filter(|nodes| (1_000..=NODES).contains(nodes));
+    let nodes = nodes.context("CVLAN_GROWTH_NODES must be a number from 1000 to 10000")?;
+    let small = measure_tenant(bench, nodes / FACTOR)?;
+    let large = measure_tenant(bench, nodes)?;
+
+    let mut sample = Sample::new(0.0, vec![("nodes", format!("{}/{nodes}", nodes / FACTOR))]);
+    for ((name, small), (_, large)) in small.into_iter().zip(large) {
+        sample.keys.push((name, format!("{}/{}", small.as_millis(), large.as_millis())));
+        let ratio = large.div_duration_f64(small.max(TICK));
+        if ratio > sample.value {
+            sample.value = ratio;
+            sample.label = Some(name.to_owned());
+        }
+    }
+    Ok(sample)
+}
+
+fn measure_tenant(bench: &Bench, nodes: usize) -> anyhow::Result<Costs> {
+    let dir = bench.dir()?;
+    let controller = Controller::start(dir.path(), "127.0.0.1")?;
+    let tenant = VariedTenant { nodes };
+    on_tokio(async {
+        // The agents run on the runtime's workers, so this thread may block.
+        ConnectedFleet::connect(&controller, tenant.agents(), Some(FIRST_RULES)).await?;
+        let mut admin = Admin { controller: &controller, dir: dir.path(), costs: Vec::new() };
+        admin.fill(&tenant)?;
+        admin.run_everyday_commands(&tenant)?;
+        Ok(admin.costs)
+    })
+}
+
+struct VariedTenant {
+    nodes: usize,
+}
+
+impl VariedTenant {
+    fn agents(&self) -> usize {
+        self.nodes / 10
+    }
+
+    fn teams(&self) -> usize {
+        self.nodes / 20
+    }
+
+    fn groups(&self) -> usize {
+        self.nodes / 100
+    }
+
+    fn users_csv(&self) -> String {
+        let row = |n: usize| {
+            format!("u{n}@example.com,{},false,g{}\n", Rng(n as u64).uuid(), n % self.groups())
+        };
+        let header = "email,externalId,suspended,groups\n".to_owned();
+        [header].into_iter().chain((0..self.nodes).map(row)).collect()
+    }
+
+    /// A node's name and settings. The agents come first, and half of the nodes have an owner.
+    fn node(&self, n: usize) -> (String, Value) {
+        let mut rng = Rng(n as u64);
+        let kinds = [("team", self.teams() as u64), ("role", 20), ("env", 3)];
+        let tags = kinds.map(|(kind, count)| format!("{kind}{}", rng.below(count)));
+        let mut node = Map::from_iter([("tags".to_owned(), json!(tags))]);
+        if n % 2 == 1 {
+            node.insert("owner".to_owned(), format!("u{}", n / 4).into());
+        }
+        if n >= self.agents() {
+            node.insert("key".to_owned(), wg_key().into());
+        }
+        (format!("net/machine-{n}"), node.into())
+    }
+
+    fn rule(&self, n: usize) -> Value {
+        let team = format!("tag:team{}", n % self.teams());
+        let group = format!("group:g{}", n / 10 % self.groups());
+        let servers = format!("tag:role{}+tag:env{}", n % 19, n % 3);
+        let subnet = format!("subnet:{}", route_prefix(n / 10 % self.groups()));
+        let port = format!("tcp/{}", 1000 + n);
+        let (effect, port, from, to): (&str, &str, &str, &str) = match (n, n % 10) {
+            (0, _) => ("allow", "all", "any", "same-user"),
+            (1, _) => ("deny", "udp", "any", "tag:env0"),
+            (_, 0) => ("deny", "tcp/22", &team, &servers),
+            (_, 1) => ("allow", "tcp/22", &group, &servers),
+            (_, 2) => ("allow", &port, &group, &subnet),
+            (_, 3) => ("allow", "tcp/443", "any", &team),
+            (_, 4 | 5) => ("allow", "tcp/443", &team, &servers),
+            _ => ("allow", &port, &team, &servers),
+        };
+        json!({"name": format!("r{n}"), effect: port, "from": from, "to": to})
+    }
+
+    fn test(&self, n: usize) -> Value {
+        let from = format!("tag:env{}", n % 3);
+        match n % 4 {
+            0 => {
+                json!({"from": from, "to": "same-user", "port": format!("tcp/{}", 100 + n), "expect": "allow"})
+            }
+            1 => {
+                let to = format!("tag:team{}", (n / 4 * 10 + 3) % self.teams());
+                json!({"from": from, "to": to, "port": "tcp/443", "expect": "allow"})
+            }
+            _ => {
+                let to = format!("tag:role{}+tag:env0", n % 20);
+                json!({"from": from, "to": to, "port": format!("udp/{n}"), "expect": "deny"})
+            }
+        }
+    }
+
+    fn policy(&self) -> Value {
+        let rules: Value = (0..self.nodes / 10).map(|n| self.rule(n)).collect();
+        let tests: Value = (0..self.nodes / 50).map(|n| self.test(n)).collect();
+        json!({"routers": "separate", "rules": rules, "tests": tests})
+    }
+}
+
+fn route_prefix(n: usize) -> String {
+    format!("172.16.{n}.0/24")
+}
+
+/// An administrator with `cvlanctl`.
+struct Admin<'a> {
+    controller: &'a Controller,
+    dir: &'a Path,
+    costs: Costs,
+}
+
+impl Admin<'_> {
+    fn fill(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
+        self.write("password", self.controller.password()?)?;
+        self.run(&format!("login {} --password-stdin", self.controller.login_arguments()?))?;
+        self.run("provider create corp --issuer https://127.0.0.1:1 --client-id cvlan --allow-private-addresses")?;
+        for n in 0..tenant.groups() {
+            self.run(&format!("group create g{n}"))?;
+            self.run(&format!("group update g{n} --from corp:g{n}"))?;
+            self.run(&format!("route add {} --via machine-{n}", route_prefix(n)))?;
+            self.run(&format!("name add service{n} --to machine-{n}"))?;
+        }
+        self.write("users.csv", &tenant.users_csv())?;
+        self.measure("first_user_sync", "user sync users.csv --provider corp --yes")?;
+
+        for first in (0..tenant.nodes).step_by(NODES_PER_APPLY) {
+            let nodes: Map<_, _> =
+                (first..tenant.nodes).take(NODES_PER_APPLY).map(|n| tenant.node(n)).collect();
+            self.write("nodes.yaml", &json!({"nodes": nodes}).to_string())?;
+            self.run("apply nodes.yaml --yes --accept-machines")?;
+        }
+        Ok(())
+    }
+
+    fn run_everyday_commands(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
+        self.write("policy.json", &tenant.policy().to_string())?;
+        self.measure("policy_preview", "policy preview -f policy.json")?;
+        self.measure("policy_apply", "policy apply -f policy.json")?;
+        self.measure("export", "export --out settings/")?;
+        let policy: Value = serde_json::from_slice(&self.run("policy show -o json")?)?;
+        let moment =
+            policy.get("revision").and_then(Value::as_str).context("the policy has no revision")?;
+
+        let tags = "--tag team1 --tag role1 --tag env1";
+        for (name, arguments) in [
+            ("new_rule", "policy allow tag:team1 tag:role1 tcp/22"),
+            ("new_deny", "policy deny any tag:role2 tcp/22"),
+            ("new_node", &format!("node create new --wg-public-key {} {tags}", wg_key())),
+            ("new_tag", "node update new --add-tag team2"),
+            ("new_owner", "node update new --owner u1"),
+            ("group_add", "group add g0 --node new"),
+            ("new_route", "route add 172.17.0.0/24 --via machine-0"),
+            ("new_record", "name add wiki --to new"),
+            ("node_delete", "node delete machine-98 --yes"),
+            ("node_list", "node list"),
+            ("status", "status"),
+            ("policy_check", "policy check"),
+            ("policy_who", "policy who machine-3"),
+            ("policy_explain", "policy explain machine-1 machine-3"),
+            ("user_sync", "user sync users.csv --provider corp --yes"),
+            ("user_disable", "user disable u2"),
+            ("history", "history"),
+            ("plan", "plan settings/"),
+            ("diff", &format!("diff --from {moment}")),
+            ("revert", &format!("revert --to {moment} --yes")),
+            ("login", "login --password-stdin"),
+        ] {
+            self.measure(name, arguments)?;
+        }
+        Ok(())
+    }
+
+    fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
+        Ok(std::fs::write(self.dir.join(name), text)?)
+    }
+
+    /// Returns the command's output.
+    fn run(&self, arguments: &str) -> anyhow::Result<Vec<u8>> {
+        let mut command = Command::new(program("cvlanctl")?);
+        command.args(arguments.split(' ')).current_dir(self.dir);
+        command.env_clear().env("CVLAN_CONTEXT_DIR", "contexts");
+        let output = command.stdin(File::open(self.dir.join("password"))?).output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            matches!(output.status.code(), Some(0 | HAS_CHANGES)),
+            "cvlanctl {arguments}: {errors}"
+        );
+        Ok(output.stdout)
+    }
+
+    fn measure(&mut self, name: &'static str, arguments: &str) -> anyhow::Result<()> {
+        let before = self.cpu_when_idle()?;
+        self.run(arguments)?;
+        self.costs.push((name, self.cpu_when_idle()? - before));
+        Ok(())
+    }
+
+    fn cpu_when_idle(&self) -> anyhow::Result<Duration> {
+        let deadline = Instant::now() + IDLE_TIMEOUT;
+        while Instant::now() < deadline {
+            let before = self.controller.process.cpu()?;
+            std::thread::sleep(IDLE_INTERVAL);
+            let after = self.controller.process.cpu()?;
+            if after - before <= TICK {
+                return Ok(after);
+            }
+        }
+        bail!("the controller is still busy after {IDLE_TIMEOUT:?}")
+    }
+}
