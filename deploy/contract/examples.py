@@ -36,6 +36,7 @@ def call_all(admin: Client, resources: Resources) -> None:
     change_policy(resources.tenant)
     read_all(resources)
     change_settings(resources.tenant)
+    take_over(admin)
     use_credentials(resources)
     change_accounts(admin, resources.tenant, "example", str)
     change_accounts(admin, resources.cluster, "", lambda name: "global" + name[0].upper() + name[1:])
@@ -115,6 +116,13 @@ def change_settings(api: Client) -> None:
     applied = api.send("settingsApply", {"settings": settings})
     assert applied.ok, applied.text
     api.call("changeRevert", {"event": event_number(applied)})
+
+
+def take_over(admin: Client) -> None:
+    node = {"number": "1", "name": "laptop", "machineKey": wg_key("taken machine"), "nodeKey": wg_key("taken node")}
+    network = {"cvlan": "tailnet", "ipv4Cidr": "100.64.0.0/10", "nodes": [node], "policy": {}}
+    api = admin.with_path(tenant=admin.call("tenantCreate", {"slug": "taken"})["id"])
+    api.call("networkTakeOver", {"network": network})
 
 
 def use_credentials(resources: Resources) -> None:

@@ -31,7 +31,7 @@ from_go() { # [FLAG…] PACKAGE
   local go
   go=$(go_with_toolchains)
   # Without optimisation and debug information it compiles faster.
-  (cd "$TOOLS" && GOTOOLCHAIN=auto CGO_ENABLED=0 GOBIN=${DESTINATION:-$TOOLS/bin} "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
+  (cd "${MODULE:-$TOOLS}" && GOTOOLCHAIN=auto CGO_ENABLED=0 GOBIN=${DESTINATION:-$TOOLS/bin} "$go" install -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' "$@")
 }
 
 # The stock Tailscale client, as one program that is the CLI when it is called `tailscale`. It resolves names in `netstack`.
@@ -43,6 +43,14 @@ install_tailscale() { # DIRECTORY VERSION
   mkdir -p "$TOOLS/$1"
   ln -sf tailscaled "$TOOLS/$1/tailscale"
   DESTINATION=$TOOLS/$1 from_go -tags "ts_include_cli$(printf ',ts_omit_%s' "${omitted[@]}")" "tailscale.com/cmd/tailscaled@$2"
+}
+
+# It is built in its module's directory, where Go needs only pinned versions, and checks them against its go.sum.
+install_headscale() {
+  local go module=github.com/juanfont/headscale@v0.29.3
+  go=$(go_with_toolchains)
+  (cd "$TOOLS" && GOTOOLCHAIN=auto "$go" mod download "$module")
+  MODULE=$("$go" env GOMODCACHE)/$module from_go ./cmd/headscale
 }
 
 install_python() {
@@ -150,6 +158,7 @@ for program in "$@"; do
     step-ca) from_go -tags noazurekms,nomysql,nopgx,nobadgerv1,nobbolt github.com/smallstep/certificates/cmd/step-ca@v0.30.0 ;;
     tailscale) install_tailscale "$program" v1.102.5 ;;
     tailscale-oldest) install_tailscale "$program" v1.80.3 ;;
+    headscale) install_headscale ;;
     kubernetes-validate) install_python ;;
     schemathesis) install_schemathesis ;;
     ansible) install_ansible ;;

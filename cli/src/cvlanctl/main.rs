@@ -125,6 +125,8 @@ enum Command {
     Plan(commands::settings::plan::Plan),
     /// Change a tenant to match YAML files or a saved plan, atomically
     Apply(commands::settings::plan::Apply),
+    /// Take over a Headscale server, whose clients keep their logins and addresses
+    Takeover(commands::takeover::Takeover),
     /// Diagnose why one node cannot reach another: checks each step between them and suggests a fix
     Why(commands::why::Why),
     /// Manage routes to subnets and exit nodes
@@ -307,6 +309,7 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Export(args) => args.run(global).await,
         Command::Plan(args) => args.run(global).await,
         Command::Apply(args) => args.run(global).await,
+        Command::Takeover(args) => args.run(global).await,
         Command::Why(args) => args.run(global).await,
         Command::Route(verb) => verb.run(global).await,
         Command::Name(verb) => verb.run(global).await,

@@ -31,5 +31,6 @@ mod session;
 mod settings;
 mod sso;
 mod support_bundle;
+mod takeover;
 mod timeline;
 mod user;

@@ -248,7 +248,7 @@ impl AffectsAccess for PolicyCommand {
 impl AffectsAccess for ChangeCommand {
     fn access_effect(&self, state: &State) -> AccessEffect {
         match self {
-            Self::Apply { tenant, .. } => ChangeSet(*tenant),
+            Self::Apply { tenant, .. } | Self::Takeover { tenant, .. } => ChangeSet(*tenant),
             Self::Pending { command, .. } => command.access_effect(state),
             Self::Confirm { tenant, .. } => Confirmation(*tenant),
             // Each edit since the timer started was tested against its rollback.

@@ -4,6 +4,7 @@ use super::pending::{
     Resolution, check_confirm_within, check_may_join, expire_change, fact, pending_fact,
     resolve_change, start_timer,
 };
+use super::takeover;
 use crate::auth::access::{Permission, permit};
 use crate::event::{Fact, LEVEL_7, LEVEL_8, check_revision, timestamp_ms};
 use crate::machine::Context;
@@ -67,6 +68,11 @@ fn decide_change(
             resolve_change(state, ctx, meta, (*tenant, *id), Resolution::Rollback)
         }
         ChangeCommand::Expire { tenant } => Ok(expire_change(state, ctx, *tenant)),
+        ChangeCommand::Takeover { tenant, network, password_hash } => {
+            let mut scratch = Scratch::new(state, ctx, meta);
+            takeover::execute(&mut scratch, *tenant, network, password_hash)?;
+            Ok(scratch.into_facts())
+        }
     }
 }
 

@@ -11,6 +11,7 @@ mod dependency;
 mod pending;
 pub(crate) mod provisional;
 mod random;
+pub mod takeover;
 #[cfg(test)]
 mod tests;
 

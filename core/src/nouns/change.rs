@@ -33,6 +33,14 @@ pub enum ChangeCommand {
     Rollback { tenant: TenantId, id: u64 },
     /// Issued by the leader: rolls back one change, if any is due.
     Expire { tenant: TenantId },
+    /// Imports another control server's network. Requires feature level 9.
+    Takeover {
+        tenant: TenantId,
+        #[serde(with = "crate::proto_serde")]
+        network: Box<v1::TakeoverNetwork>,
+        /// The PHC string of all new users.
+        password_hash: String,
+    },
 }
 
 /// Where a change set comes from. The command's first event records it.
@@ -74,6 +82,7 @@ impl Noun for ChangeCommand {
     fn weight(&self) -> usize {
         match self {
             Self::Apply { set, .. } => set.items.len().max(1),
+            Self::Takeover { network, .. } => network.nodes.len() + network.users.len() + 2,
             Self::Pending { command, .. } => command.weight() + 1,
             Self::Confirm { .. } | Self::Rollback { .. } | Self::Expire { .. } => 2,
         }
@@ -91,6 +100,7 @@ impl Noun for ChangeCommand {
             Self::Confirm { .. } => (TrustedSender::User, "change.confirm"),
             Self::Rollback { .. } => (TrustedSender::User, "change.rollback"),
             Self::Expire { .. } => (TrustedSender::None, "change.expire"),
+            Self::Takeover { .. } => (TrustedSender::User, "change.takeover"),
         }
     }
 

@@ -5,6 +5,7 @@
 
 use crate::fault::RULES_UNENFORCED;
 use crate::id::NodeId;
+use crate::policy::app_limits;
 use crate::policy::rule::Policy;
 use crate::state::{Gateway, State, TenantState, VRouter};
 use std::collections::BTreeSet;
@@ -61,6 +62,7 @@ pub fn warnings(
         all.push(format!("access rules are not enforced on the gateways of {more} more CVLANs"));
     }
     all.extend(tenant.rules_ignored(|id| counts(id) && !named.contains(&id)));
+    all.extend(app_limits::warnings(tenant, policy, counts));
     all
 }
 

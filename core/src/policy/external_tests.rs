@@ -30,7 +30,7 @@ pub(super) const ROUTES: &str =
     "192.168.0.0/16 192.168.1.0/24 192.168.1.0/25 203.0.113.0/24 fd99::/64 0.0.0.0/0 ::/0";
 const SUBNETS: &str = "192.168.1.0/24 192.168.1.77/32 192.168.0.0/22 8.8.8.0/24 fd99::/48";
 /// An address of every segment that [`ROUTES`] and [`SUBNETS`] can form.
-const SAMPLES: &str = "192.168.9.1 192.168.0.1 192.168.1.1 192.168.1.77 192.168.1.200 203.0.113.1 \
+pub(super) const SAMPLES: &str = "192.168.9.1 192.168.0.1 192.168.1.1 192.168.1.77 192.168.1.200 203.0.113.1 \
                        8.8.8.8 1.1.1.1 10.9.9.9 fd99::1 fd99:0:0:1::1 2606:4700::1";
 const SOURCES: &str = "any any same-cvlan cvlan:net tag:t0 tag:t0 tag:t1 node:n1 node:n2 tag:t0+tag:t1 \
                        10.0.0.0/30 subnet:lan subnet:192.168.1.77 subnet:192.168.0.0/22+cvlan:net \

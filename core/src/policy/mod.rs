@@ -20,6 +20,7 @@
 
 pub mod access;
 pub mod allow_list;
+mod app_limits;
 pub mod budget;
 pub mod check;
 mod class_set;
@@ -63,6 +64,8 @@ pub mod topology;
 pub mod unmatched;
 pub(crate) mod visibility;
 
+#[cfg(test)]
+mod allow_list_tests;
 #[cfg(test)]
 mod external_tests;
 #[cfg(test)]

@@ -71,6 +71,11 @@ impl<'a> Tailscale<'a> {
 
     /// Kills the daemon, and starts it from its saved state.
     pub fn restart(&mut self) {
+        self.restart_with(&[]);
+    }
+
+    /// Like [`Self::restart`], with additional environment variables.
+    pub fn restart_with(&mut self, variables: &[(&str, &str)]) {
         self.kill();
 
         let log = File::options().create(true).append(true).open(self.file("log")).unwrap();
@@ -78,6 +83,7 @@ impl<'a> Tailscale<'a> {
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("SSL_CERT_FILE", self.file("ca.pem")).env("TS_LOGS_DIR", self.dir.path());
         command.env("TS_DISABLE_PORTMAPPER", "1").env("TS_DEBUG_FIREWALL_MODE", "nftables");
+        command.envs(variables.iter().copied());
         command.args(["-c", WITH_PRIVATE_DIRECTORIES]).arg(self.file("etc"));
         command.arg(self.release.0.join("tailscaled"));
         command.args(["--no-logs-no-support", "--port=41641"]);

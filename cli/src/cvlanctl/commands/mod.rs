@@ -28,6 +28,7 @@ pub mod settings;
 pub mod site;
 pub mod status;
 pub mod support_bundle;
+pub mod takeover;
 pub mod tenant;
 pub mod token;
 pub mod totp;

@@ -75,6 +75,12 @@ impl NameEntry {
             self.live.nodes.iter().filter_map(|id| tenant.nodes.get(id)).collect();
         nodes.sort_by_key(|node| &node.name);
         let has_targets = !nodes.is_empty() || !self.data.addresses().is_empty();
+        let with_apps = cvlan.filter(|cvlan| cvlan.apps).map(|cvlan| self.name.absolute(cvlan));
+        let warning = with_apps.filter(|name| name.starts_with("*.")).map(|name| {
+            format!(
+                "apps cannot resolve the wildcard {name}; add a record for each name that they need"
+            )
+        });
         v1::DnsName {
             id: self.id.text(),
             tenant_id: self.tenant.text(),
@@ -89,7 +95,7 @@ impl NameEntry {
             created_at: Some(timestamp(self.created_ms)),
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
-            warning: None,
+            warning,
         }
     }
 

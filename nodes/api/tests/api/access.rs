@@ -342,6 +342,8 @@ async fn every_write_emits_its_declared_event() {
     let here =
         here.filter(|route| !matches!(route.access, Access::Requires(Permission::OwnNodes, _)));
     let here = here.filter(|route| route.audit != "node.approved");
+    // A takeover needs a tenant without nodes: the tests of `cvlanctl` run it.
+    let here = here.filter(|route| !route.path.ends_with("/takeover"));
     // Rollouts need packages and connected agents: `rollout.rs` checks their events.
     for route in here.filter(|route| !route.audit.starts_with("rollout.")) {
         let what = format!("{} {}", route.method, route.path);

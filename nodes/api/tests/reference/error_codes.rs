@@ -266,7 +266,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("sync_invalid", &[400], "The list of a user sync is empty, or has a user twice."),
     ("tag_not_owned", &[403], "The policy's `tagOwners` does not grant this tag to the user."),
     ("tenant_exists", &[409], "A tenant with this name exists."),
-    ("tenant_not_empty", &[409], "The tenant still has CVLANs or users."),
+    ("tenant_not_empty", &[409], "The tenant still has CVLANs or users, or a takeover found other nodes or rules in it."),
     ("tenant_not_found", &[404], "The tenant does not exist, or the caller has no access to it."),
     ("text_invalid", &[400], "A text field is too long, or has forbidden characters."),
     ("tile_not_found", &[404], "The Merkle tree has no such tile."),

@@ -1,5 +1,6 @@
 //! Stock Tailscale clients in a CVLAN, with a real controller and real agents.
 
+mod headscale;
 mod paths;
 
 mod failover;

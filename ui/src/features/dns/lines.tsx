@@ -87,6 +87,7 @@ export function RecordLine({ user, tenant, record, machines }: RecordProps) {
       </DeleteDialog>
     ));
   const warnings = record.state === "no_targets" ? ["No targets. This name does not resolve."] : [];
+  if (record.warning) warnings.push(detailShown(record.warning));
   return (
     <Line
       entry={record}

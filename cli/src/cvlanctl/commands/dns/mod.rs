@@ -131,7 +131,7 @@ impl<'a> Collection<'a> {
 
     fn print_written(&self, item: &Value) -> Result<(), Failure> {
         let warnings = item.get("warnings").and_then(Value::as_array).into_iter().flatten();
-        for warning in warnings.filter_map(Value::as_str) {
+        for warning in warnings.chain(item.get("warning")).filter_map(Value::as_str) {
             print_message(&format!("warning: {warning}"));
         }
         self.noun.row(self.global, item, &Names::default())

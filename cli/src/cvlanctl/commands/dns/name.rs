@@ -76,6 +76,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+        Column { name: "warning", wide: true, value: |i, _| text(i, "warning") },
     ],
 };
 

@@ -144,45 +144,49 @@ impl Import {
         Ok(())
     }
 
-    /// Builds the policy for the controller. `new` lists the groups that do not exist yet and so
-    /// have no nodes.
+    /// See [`policy_file`].
     pub fn policy(&self, converted: &Converted, new: &[&str]) -> PolicyFile {
-        let is_new = |selector: &str| {
-            let mut groups = selector.split('+').filter_map(|term| term.strip_prefix("group:"));
-            groups.any(|group| new.contains(&group))
-        };
-        let substitute = |selectors: &[String]| -> Vec<String> {
-            let substitute = |selector: &String| match is_new(selector) {
-                true => NO_MACHINE.to_owned(),
-                false => selector.clone(),
-            };
-            selectors.iter().map(substitute).collect()
-        };
-        let rules = converted.rules.iter().filter(|rule| rule.limited_by.is_none()).map(|rule| {
-            let (from, to) = (substitute(&rule.from), substitute(&rule.to));
-            (rule.line, json!(Rule { from, to, ..rule.clone() }))
-        });
-        let tests = converted.tests.iter().map(|test| {
-            let (from, to) = (substitute(&test.from), substitute(&test.to));
-            (test.line, json!(Test { from, to, ..test.clone() }))
-        });
-        let subnets = converted.subnets.iter();
-        let subnets = subnets.map(|(name, it)| json!({"name": name, "prefixes": it.prefixes}));
-        let mut file = PolicyFile::converted(&self.file, rules.collect(), tests.collect());
-        if let Some(body) = file.body.as_object_mut() {
-            body.insert("routers".to_owned(), Routers::Separate.as_str().into());
-            body.insert("subnets".to_owned(), json!({"items": subnets.collect::<Vec<_>>()}));
-            if let Some(tags) = &converted.tag_owners {
-                let item = |(name, owners): (&String, &Vec<String>)| v1::PolicyTagOwner {
-                    name: name.clone(),
-                    owners: owners.iter().filter(|owner| !is_new(owner)).cloned().collect(),
-                };
-                let section = v1::PolicyTagOwners { items: tags.iter().map(item).collect() };
-                body.insert("tagOwners".to_owned(), json!(section));
-            }
-        }
-        file
+        policy_file(&self.file, converted, new)
     }
+}
+
+/// Builds the policy for the controller. `new` lists the groups that do not exist yet and so have no nodes.
+pub fn policy_file(name: &str, converted: &Converted, new: &[&str]) -> PolicyFile {
+    let is_new = |selector: &str| {
+        let mut groups = selector.split('+').filter_map(|term| term.strip_prefix("group:"));
+        groups.any(|group| new.contains(&group))
+    };
+    let substitute = |selectors: &[String]| -> Vec<String> {
+        let substitute = |selector: &String| match is_new(selector) {
+            true => NO_MACHINE.to_owned(),
+            false => selector.clone(),
+        };
+        selectors.iter().map(substitute).collect()
+    };
+    let rules = converted.rules.iter().filter(|rule| rule.limited_by.is_none()).map(|rule| {
+        let (from, to) = (substitute(&rule.from), substitute(&rule.to));
+        (rule.line, json!(Rule { from, to, ..rule.clone() }))
+    });
+    let tests = converted.tests.iter().map(|test| {
+        let (from, to) = (substitute(&test.from), substitute(&test.to));
+        (test.line, json!(Test { from, to, ..test.clone() }))
+    });
+    let subnets = converted.subnets.iter();
+    let subnets = subnets.map(|(name, it)| json!({"name": name, "prefixes": it.prefixes}));
+    let mut file = PolicyFile::converted(name, rules.collect(), tests.collect());
+    if let Some(body) = file.body.as_object_mut() {
+        body.insert("routers".to_owned(), Routers::Separate.as_str().into());
+        body.insert("subnets".to_owned(), json!({"items": subnets.collect::<Vec<_>>()}));
+        if let Some(tags) = &converted.tag_owners {
+            let item = |(name, owners): (&String, &Vec<String>)| v1::PolicyTagOwner {
+                name: name.clone(),
+                owners: owners.iter().filter(|owner| !is_new(owner)).cloned().collect(),
+            };
+            let section = v1::PolicyTagOwners { items: tags.iter().map(item).collect() };
+            body.insert("tagOwners".to_owned(), json!(section));
+        }
+    }
+    file
 }
 
 fn members_command<'u>(

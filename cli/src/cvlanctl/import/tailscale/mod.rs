@@ -17,7 +17,9 @@ pub mod users;
 
 use crate::import::hujson::SpannedValue;
 use crate::import::tailscale::sections::{DEFAULT_POSTURE, entries, reason};
-use crate::import::tailscale::selectors::{NAMED_SECTIONS, SELF, Selectors, Side, Subnet};
+use crate::import::tailscale::selectors::{
+    KnownNetwork, NAMED_SECTIONS, SELF, Selectors, Side, Subnet,
+};
 use crate::import::tailscale::users::{PERSONAL, TenantUser};
 use cvlan_core::policy::draft::LIST_MAX;
 use cvlan_core::policy::port::Ports;
@@ -94,6 +96,14 @@ pub fn convert(text: &str, users: Option<&[TenantUser]>) -> Result<Converted, St
         output: Converted::default(),
     }
     .all()
+}
+
+/// Converts the policy of a network that is taken over with its users, tags and addresses.
+pub fn convert_known(text: &str, known: &KnownNetwork) -> Result<Converted, String> {
+    let root = SpannedValue::read(text)?;
+    let mut selectors = Selectors::new(&root, Some(&[]))?;
+    selectors.known = Some(known);
+    Converter { root: &root, selectors, output: Converted::default() }.all()
 }
 
 /// A destination and its converted ports.

@@ -1,7 +1,7 @@
 //! Converts the selectors of a Tailscale policy, and collects the groups and subnets that they need.
 //!
 //! Addresses in Tailscale's own ranges become groups. Machines get different addresses in CVLAN, so
-//! a prefix could match the wrong ones.
+//! a prefix could match the wrong ones. Only the nodes of a [`KnownNetwork`] keep theirs.
 
 use crate::import::hujson::SpannedValue;
 use crate::import::tailscale::addresses::{Addresses, GLOBAL, INTERNET, Resolver};
@@ -40,6 +40,14 @@ pub struct Subnet {
     pub prefixes: Vec<String>,
     /// Its line in the imported file.
     pub line: u64,
+}
+
+/// A network that is imported together with its policy.
+pub struct KnownNetwork {
+    /// The user for each login name, which is case-sensitive and has no trailing @.
+    pub logins: BTreeMap<String, String>,
+    /// The name for each `tag:NAME`.
+    pub tags: BTreeMap<String, String>,
 }
 
 /// Assigns unique names. If two selectors shared a name, a rule for one would also match the other.
@@ -84,6 +92,7 @@ pub struct Selectors<'p> {
     pub members: BTreeMap<String, BTreeSet<String>>,
     /// `None` if users become groups of nodes.
     pub users: Option<Users<'p>>,
+    pub known: Option<&'p KnownNetwork>,
     pub subnets: BTreeMap<String, Subnet>,
     /// Lines of the report, each with its line in the file.
     pub notes: BTreeSet<(u64, String)>,
@@ -102,6 +111,7 @@ impl<'p> Selectors<'p> {
             groups,
             members,
             users,
+            known: None,
             subnets,
             notes,
         };
@@ -119,7 +129,13 @@ impl<'p> Selectors<'p> {
             self.note(part, format!("{word} has no equivalent: {why}"));
             return Vec::new();
         }
-        let is_tag = |tag| name_check("tag", tag).is_ok();
+        if let Some(tag) = self.tag(word) {
+            return vec![format!("tag:{tag}")];
+        }
+        if let Some(known) = self.known.filter(|_| word == "autogroup:tagged") {
+            self.note(part, format!("{word} does not match tags that are created later"));
+            return known.tags.values().map(|tag| format!("tag:{tag}")).collect();
+        }
         match word {
             // As a source, `*` is every node and every approved subnet. No other source reaches a CVLAN.
             "*" | "autogroup:danger-all" => vec!["any".to_owned()],
@@ -132,7 +148,6 @@ impl<'p> Selectors<'p> {
                 Vec::new()
             }
             INTERNET => self.internet(part, side).into_iter().collect(),
-            tag if tag.strip_prefix("tag:").is_some_and(is_tag) => vec![tag.to_owned()],
             _ => match self.resolver.resolve(word) {
                 None if self.users.is_some() && names_users(word) => {
                     let personal = |owner: String| match owner.as_str() {
@@ -151,6 +166,15 @@ impl<'p> Selectors<'p> {
         }
     }
 
+    /// The name of `tag:NAME`; `None` for other words and invalid names.
+    fn tag(&self, word: &str) -> Option<String> {
+        let name = word.strip_prefix("tag:")?;
+        match self.known {
+            Some(known) => known.tags.get(word).cloned(),
+            None => name_check("tag", name).is_ok().then(|| name.to_owned()),
+        }
+    }
+
     /// Converts the section `tagOwners`; `None` if users are not converted.
     pub fn tag_owners(&mut self) -> Result<Option<BTreeMap<String, Vec<String>>>, String> {
         if self.users.is_none() {
@@ -158,8 +182,7 @@ impl<'p> Selectors<'p> {
         }
         let mut all = BTreeMap::new();
         for (word, list) in section(self.root, "tagOwners")? {
-            let Some(tag) = word.strip_prefix("tag:").filter(|tag| name_check("tag", tag).is_ok())
-            else {
+            let Some(tag) = self.tag(word) else {
                 self.note(list, format!("{word} in tagOwners is skipped: it is not a valid tag"));
                 continue;
             };
@@ -173,7 +196,7 @@ impl<'p> Selectors<'p> {
                 }
             }
             if !owners.is_empty() {
-                all.insert(tag.to_owned(), owners);
+                all.insert(tag, owners);
             }
         }
         Ok(Some(all))
@@ -202,6 +225,13 @@ impl<'p> Selectors<'p> {
     }
 
     fn user(&mut self, part: &SpannedValue, login: &str) -> Option<String> {
+        if let Some(known) = self.known {
+            let name = known.logins.get(login.strip_suffix('@').unwrap_or(login));
+            if name.is_none() {
+                self.note(part, format!("{login} matches no user, or several"));
+            }
+            return name.cloned();
+        }
         let (name, note) = self.users.as_mut()?.find(login);
         self.notes.extend(note.map(|note| (part.position.line, note)));
         name.map(str::to_owned)
@@ -252,13 +282,15 @@ impl<'p> Selectors<'p> {
             Some(definition) => self.named_subnets(word, definition, external),
             None => external.iter().map(|prefix| format!("subnet:{prefix}")).collect(),
         };
-        if side == Side::Source && !external.is_empty() {
+        if side == Side::Source && !external.is_empty() && self.known.is_none() {
             self.note(
                 part,
                 format!("{word} can initiate connections only if its route has --inbound"),
             );
         }
-        if !nodes.is_empty() {
+        if self.known.is_some() {
+            selectors.extend(nodes.iter().map(IpNet::to_string));
+        } else if !nodes.is_empty() {
             let group = self.group(word);
             // A single address is a node. A prefix may also be a subnet in the shared address space.
             if nodes.iter().any(|prefix| prefix.prefix_len() < prefix.max_prefix_len()) {

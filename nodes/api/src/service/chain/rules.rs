@@ -35,9 +35,22 @@ impl Connection<'_> {
         let verdict = self.verdict();
         let path = self.path();
         let ignores = |node: &&Node| ignores_rules(self.state, &self.view.tenant, node.id);
-        let has_filter = |node: &&Node| !node.is_device();
+        // An app filters only the connections that it receives.
+        let [source, destination] = self.nodes;
+        let has_filter = |node: &&Node| match node.is_app() {
+            true => node.id == destination.id,
+            false => !node.is_device(),
+        };
         if !verdict.is_broken() || path.iter().any(|node| has_filter(node) && !ignores(node)) {
             return (verdict, None);
+        }
+        if !path.iter().any(ignores) && source.is_app() {
+            let warning = format!(
+                "app {} does not filter outbound traffic, and {} is a plain WireGuard device without a gateway; packets \
+                 pass if the rules allow any port between them",
+                source.name, destination.name
+            );
+            return (verdict, Some(warning));
         }
         if !path.iter().any(ignores) {
             let [from, to] = self.nodes.map(|node| &node.name);

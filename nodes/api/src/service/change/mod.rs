@@ -8,3 +8,4 @@ pub mod repeat;
 pub mod revert;
 mod revert_target;
 mod revocations;
+pub mod takeover;

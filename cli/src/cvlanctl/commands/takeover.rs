@@ -1,0 +1,223 @@
+//! `cvlanctl takeover`: reads a Headscale server's files, and shows the controller's report on them.
+
+use crate::Global;
+use crate::api::client::Client;
+use crate::commands::policy::file::read_text;
+use crate::commands::policy::import::policy_file;
+use crate::failure::Failure;
+use crate::import::headscale::config::{Config, PolicySource};
+use crate::import::headscale::database::Database;
+use crate::import::headscale::node::parse_key;
+use crate::import::headscale::{Conversion, convert};
+use crate::output::print::{Format, document, print_message, sanitize, table};
+use crate::output::prompt::confirm;
+use clap::Args;
+use cvlan_core::change::takeover::{ADDED, SKIPPED, report_item};
+use cvlan_core::name::plural;
+use cvlan_proto::v1;
+use std::path::{Path, PathBuf};
+
+/// What Headscale enforces without a policy.
+const ALLOW_ALL: &str = r#"{"acls": [{"action": "accept", "src": ["*"], "dst": ["*:*"]}]}"#;
+
+#[derive(Args)]
+#[command(after_help = "\
+Imports the users, nodes, approved routes, policy and Noise key of Headscale 0.28 or later into a \
+tenant that has no nodes. When Headscale's URL leads to the controller, its clients reconnect \
+without a new login. A repeated takeover only adds new nodes.
+
+Examples:
+  cvlanctl -t acme takeover /etc/headscale/config.yaml --dry-run
+  cvlanctl -t acme takeover config.yaml --database db.sqlite --noise-key noise_private.key")]
+pub struct Takeover {
+    /// Headscale's config.yaml, which names the other files
+    config: PathBuf,
+    /// Name of the CVLAN to create
+    #[arg(long, value_name = "NAME", default_value = "tailnet")]
+    name: String,
+    /// SQLite database [default: from the configuration]
+    #[arg(long, value_name = "FILE")]
+    database: Option<PathBuf>,
+    /// Policy in HuJSON [default: from the configuration]
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
+    /// Allow all traffic if Headscale has no policy
+    #[arg(long)]
+    allow_all: bool,
+    /// Private Noise key, which only a superadmin may add [default: from the configuration]
+    #[arg(long, value_name = "FILE")]
+    noise_key: Option<PathBuf>,
+    /// Add no Noise key; each client then reconnects only after its restart
+    #[arg(long, conflicts_with = "noise_key")]
+    without_noise_key: bool,
+    /// Print the report, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+fn in_file(path: &Path) -> impl Fn(String) -> Failure + '_ {
+    move |error| Failure::usage(sanitize(&format!("{}: {error}", path.display())))
+}
+
+fn invalid_json(error: serde_json::Error) -> Failure {
+    Failure::new("json", error.to_string())
+}
+
+/// In a container, Headscale has other paths than its host.
+fn with_flag(flag: &str) -> impl Fn(Failure) -> Failure + '_ {
+    move |failure| failure.hint(format!("{flag} FILE reads another file"))
+}
+
+/// The request, and the part of the report that concerns the files.
+struct Prepared {
+    request: v1::TakeoverRequest,
+    report: Vec<v1::TakeoverItem>,
+}
+
+impl Prepared {
+    async fn send(
+        &self,
+        client: &mut Client,
+        path: &str,
+        dry_run: bool,
+    ) -> Result<v1::TakeoverReport, Failure> {
+        let request = v1::TakeoverRequest { dry_run, ..self.request.clone() };
+        let response =
+            client.post(path, Some(serde_json::to_value(request).map_err(invalid_json)?)).await?;
+        let mut report: v1::TakeoverReport =
+            serde_json::from_value(response).map_err(invalid_json)?;
+        report.items.extend(self.report.iter().cloned());
+        report.items.sort_by_key(|item| item.action == SKIPPED);
+        Ok(report)
+    }
+}
+
+impl Takeover {
+    pub async fn run(self, global: &Global) -> Result<(), Failure> {
+        let text = read_text(&self.config.to_string_lossy())?;
+        let config = Config::parse(&text, &self.config).map_err(in_file(&self.config))?;
+        let prepared = self.prepare(&config)?;
+        let mut client = Client::open(global)?;
+        let path = format!("{}/takeover", client.tenant_path(global).await?);
+
+        let mut report = prepared.send(&mut client, &path, self.dry_run || !self.yes).await?;
+        print_report(global, &report)?;
+        if self.dry_run {
+            print_message(&format!("would import {}; nothing was changed", summary(&report)));
+            return Ok(());
+        }
+        if !self.yes {
+            confirm(&format!("Import {}", summary(&report)), false)?;
+            report = prepared.send(&mut client, &path, false).await?;
+        }
+
+        let url = config
+            .text("server_url")
+            .ok()
+            .filter(|url| !url.is_empty())
+            .unwrap_or("Headscale's URL");
+        print_message(&format!("imported {}", summary(&report)));
+        print_message(&sanitize(&format!("clients reconnect when the controller serves {url}")));
+        Ok(())
+    }
+
+    fn prepare(&self, config: &Config) -> Result<Prepared, Failure> {
+        let in_config = in_file(&self.config);
+        let Conversion { mut network, policy, mut report } = self.read_network(config)?;
+        network.cvlan.clone_from(&self.name);
+        network.ipv4_cidr = config.text("prefixes.v4").map_err(&in_config)?.to_owned();
+        network.ipv6_cidr = config.text("prefixes.v6").map_err(&in_config)?.to_owned();
+        network.policy =
+            serde_json::from_value(policy_file("", &policy, &[]).body).map_err(invalid_json)?;
+        // Headscale keeps the addresses of a range that was switched off.
+        if network.ipv6_cidr.is_empty() {
+            network.nodes.iter_mut().for_each(|node| node.ipv6.clear());
+        }
+        report.extend(
+            config
+                .not_imported()
+                .map(|(name, remedy)| report_item(SKIPPED, "setting", name, remedy)),
+        );
+        if config.text("server_url").is_ok_and(|url| url.starts_with("http://")) {
+            print_message(
+                "warning: server_url begins with http://, but controllers serve only HTTPS; the clients need a new URL and a new login",
+            );
+        }
+
+        let mut request = v1::TakeoverRequest { network: Some(network), ..Default::default() };
+        if self.without_noise_key {
+            report.push(report_item(
+                SKIPPED,
+                "noise_key",
+                "",
+                "each client reconnects only after its restart",
+            ));
+        } else {
+            let path = self
+                .noise_key
+                .clone()
+                .map_or_else(|| config.noise_key(), Ok)
+                .map_err(&in_config)?;
+            let text = read_text(&path.to_string_lossy()).map_err(with_flag("--noise-key"))?;
+            request.noise_key = parse_key("privkey", &text).map_err(in_file(&path))?;
+        }
+        Ok(Prepared { request, report })
+    }
+
+    fn read_network(&self, config: &Config) -> Result<Conversion, Failure> {
+        let in_config = in_file(&self.config);
+        let path =
+            self.database.clone().map_or_else(|| config.database(), Ok).map_err(&in_config)?;
+        let database =
+            Database::read(&path).map_err(in_file(&path)).map_err(with_flag("--database"))?;
+        if database.is_newer {
+            print_message(
+                "warning: the database is from a later Headscale than 0.29.3; check the report and `cvlanctl policy show`",
+            );
+        }
+
+        let source = self
+            .policy
+            .clone()
+            .map_or_else(|| config.policy(), |file| Ok(PolicySource::File(file)));
+        let (text, origin) = match source.map_err(&in_config)? {
+            PolicySource::File(file) => {
+                (read_text(&file.to_string_lossy()).map_err(with_flag("--policy"))?, file)
+            }
+            PolicySource::Database => (database.policy.clone().unwrap_or_default(), path),
+            PolicySource::None => (String::new(), self.config.clone()),
+        };
+        // An environment variable may have given Headscale a policy that its configuration does not name.
+        let text = match text.trim().is_empty() {
+            false => &text,
+            true if self.allow_all => ALLOW_ALL,
+            true => {
+                let hint = "specify it with --policy FILE, or use --allow-all if Headscale allows all traffic";
+                return Err(in_file(&origin)("found no policy".to_owned()).hint(hint));
+            }
+        };
+        convert(&database, text).map_err(in_file(&origin))
+    }
+}
+
+fn summary(report: &v1::TakeoverReport) -> String {
+    let count = |action: &str| {
+        report.items.iter().filter(|it| it.kind == "node" && it.action == action).count()
+    };
+    format!("{} ({} skipped)", plural(count(ADDED), "node"), count(SKIPPED))
+}
+
+fn print_report(global: &Global, report: &v1::TakeoverReport) -> Result<(), Failure> {
+    if matches!(global.output, Format::Json | Format::Yaml) {
+        return document(global.output, &serde_json::to_value(report).map_err(invalid_json)?);
+    }
+    let headers = ["ACTION", "KIND", "NAME", "DETAIL"].map(str::to_owned);
+    let rows = report
+        .items
+        .iter()
+        .map(|it| [&it.action, &it.kind, &it.name, &it.detail].map(|text| sanitize(text)).into());
+    table(Some(headers.into()), rows)
+}

@@ -1,0 +1,181 @@
+//! The users and groups of a takeover. Only an identity at a provider matches an existing user; a name never does.
+
+use super::{ADDED, KEPT, SKIPPED, Takeover, derive_id, invalid};
+use crate::id::{GroupId, ProviderId, UserId};
+use crate::name::NAME_MAX;
+use crate::nouns::Command;
+use crate::nouns::group::GroupCommand;
+use crate::nouns::user::UserCommand;
+use crate::rejection::Rejection;
+use crate::state::Role;
+use crate::state::ledger::EntryKind;
+use cvlan_proto::v1;
+use std::collections::BTreeSet;
+
+/// Number of users that one command adds to a group.
+const MEMBERS_PER_COMMAND: usize = 1000;
+
+impl Takeover<'_> {
+    pub(super) fn add_users(&mut self, password_hash: &str) -> Result<(), Rejection> {
+        let network = self.network;
+        let mut new_owners: BTreeSet<&str> =
+            network.nodes.iter().map(|node| &*node.owner).collect();
+        for node in network.nodes.iter().filter(|node| node.ephemeral || self.was_imported(node)) {
+            new_owners.remove(&*node.owner);
+        }
+
+        let mut seen = BTreeSet::new();
+        for user in &network.users {
+            let derived = UserId(derive_id(self.tenant, "user", user.source_id.as_bytes()));
+            let state = &self.scratch.state;
+            let linked = self
+                .identity(user)
+                .and_then(|(provider, subject)| state.user_by_identity(provider, subject));
+            let existing = state.users.get(&derived).or(linked).cloned();
+            match &existing {
+                Some(existing) => self.note(KEPT, "user", &existing.name, ""),
+                None if self.is_repeat && !new_owners.contains(&*user.name) => {
+                    self.note(
+                        SKIPPED,
+                        "user",
+                        &user.name,
+                        "the user was deleted here, or has no new node",
+                    );
+                    continue;
+                }
+                None => self.create_user(derived, user, password_hash)?,
+            }
+
+            let id = existing.map_or(derived, |existing| existing.id);
+            if self.users.insert(&user.name, id).is_some() || !seen.insert(id) {
+                return Err(invalid(format!("user {:?} is listed twice", user.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The tenant's provider with the user's issuer, and the user's subject there.
+    fn identity<'u>(&self, user: &'u v1::TakeoverUser) -> Option<(ProviderId, &'u str)> {
+        let providers = self.scratch.state.providers_of(self.tenant);
+        let matching = providers.filter(|it| it.subject_claim == "sub").filter_map(|provider| {
+            let rest = user.identity.strip_prefix(provider.issuer.trim_end_matches('/'))?;
+            Some((provider.id, rest.strip_prefix('/').filter(|subject| !subject.is_empty())?))
+        });
+        matching.min_by_key(|(_, subject)| subject.len())
+    }
+
+    fn create_user(
+        &mut self,
+        id: UserId,
+        user: &v1::TakeoverUser,
+        password_hash: &str,
+    ) -> Result<(), Rejection> {
+        let tenant = self.tenant;
+        let name = self.free_user_name(&user.name);
+        self.scratch.run(Command::User(UserCommand::Create {
+            tenant,
+            id,
+            name: name.clone(),
+            role: Role::Basic.as_str().to_owned(),
+            password_hash: password_hash.to_owned(),
+        }))?;
+
+        let login = match self.identity(user) {
+            Some((provider, subject)) => self.link_user(id, provider, subject)?,
+            None if user.identity.is_empty() => "needs a password for the next login".to_owned(),
+            None => format!(
+                "no provider matches {}; run `cvlanctl user link` before the next login",
+                user.identity
+            ),
+        };
+        let renamed = if name == user.name { "" } else { "renamed, because the name is in use; " };
+        self.note(ADDED, "user", &name, &format!("{renamed}{login}"));
+        Ok(())
+    }
+
+    /// Returns a line for the report.
+    fn link_user(
+        &mut self,
+        id: UserId,
+        provider: ProviderId,
+        subject: &str,
+    ) -> Result<String, Rejection> {
+        let tenant = self.tenant;
+        if self.tenant_state()?.ledger.get(&EntryKind::UserDeleted.key(provider, subject)).is_some()
+        {
+            self.scratch.run(Command::User(UserCommand::Disable {
+                tenant,
+                id,
+                tokens: Vec::new(),
+            }))?;
+            return Ok("disabled, because this identity was disabled and deleted here".to_owned());
+        }
+
+        let request = v1::UserLinkRequest {
+            provider: provider.text(),
+            subject: subject.to_owned(),
+            external_name: String::new(),
+        };
+        Ok(match self.scratch.run(Command::User(UserCommand::Link { tenant, id, request })) {
+            Ok(()) => "logs in at the same identity provider".to_owned(),
+            Err(rejection) => format!("not linked to the identity provider: {}", rejection.detail),
+        })
+    }
+
+    fn free_user_name(&self, wanted: &str) -> String {
+        let numbered = (2..u32::MAX).map(|number| {
+            let suffix = format!("-{number}");
+            wanted.chars().take(NAME_MAX - suffix.len()).chain(suffix.chars()).collect()
+        });
+        let mut names = std::iter::once(wanted.to_owned()).chain(numbered);
+        names
+            .find(|name| self.scratch.state.user_find(self.tenant, name).is_none())
+            .unwrap_or_default()
+    }
+
+    pub(super) fn add_groups(&mut self) -> Result<(), Rejection> {
+        let network = self.network;
+        for group in &network.groups {
+            let id = GroupId(derive_id(self.tenant, "group", group.name.as_bytes()));
+            let users: Result<BTreeSet<UserId>, _> =
+                group.users.iter().map(|name| self.user_id(name)).collect();
+            if !self.is_repeat {
+                self.create_group(id, group, &users?)?;
+                continue;
+            }
+
+            let current = self.tenant_state()?.groups.get(&id).zip(users.ok());
+            if current.is_some_and(|(current, users)| current.users.iter().eq(&users)) {
+                self.note(KEPT, "group", &group.name, "");
+            } else {
+                let detail = "its users differ here, and a repeated takeover changes no group";
+                self.note(SKIPPED, "group", &group.name, detail);
+            }
+        }
+        Ok(())
+    }
+
+    fn create_group(
+        &mut self,
+        id: GroupId,
+        group: &v1::TakeoverGroup,
+        users: &BTreeSet<UserId>,
+    ) -> Result<(), Rejection> {
+        let tenant = self.tenant;
+        let request = v1::GroupCreateRequest {
+            name: group.name.clone(),
+            description: group.description.clone(),
+            ..Default::default()
+        };
+        self.scratch.run(Command::Group(GroupCommand::Create { tenant, id, request }))?;
+
+        let users: Vec<String> = users.iter().map(|user| user.text()).collect();
+        for users in users.chunks(MEMBERS_PER_COMMAND) {
+            let request =
+                v1::GroupUpdateRequest { add_users: users.to_vec(), ..Default::default() };
+            self.scratch.run(Command::Group(GroupCommand::Update { tenant, id, request }))?;
+        }
+        self.note(ADDED, "group", &group.name, &crate::name::plural(users.len(), "user"));
+        Ok(())
+    }
+}
