@@ -169,8 +169,13 @@ fn list_names(mut names: Vec<&str>) -> String {
 /// Explains why a node is offline, with the remedy.
 fn offline_detail(node: &Node) -> String {
     let name = &node.name;
-    if let Some((cause, remedy)) = node.status.explain(name) {
+    if let Some((cause, remedy)) = node.explain_status() {
         return format!("{name} {cause}; {remedy}");
+    }
+    if node.is_app() {
+        return format!(
+            "{name} is not connected to a controller; open the Tailscale app on it, and connect"
+        );
     }
     match node.reached {
         // The compatibility check compares these two sentences with the released ones.

@@ -16,7 +16,7 @@ use crate::id::{
 use crate::idempotency::Idempotency;
 use crate::machine::DedupId;
 use crate::member::MemberCommand;
-use crate::node::random::lifecycle_command;
+use crate::node::random::{app_command, lifecycle_command};
 use crate::node::{Device, MachineInfo, NodeCommand, Register};
 use crate::noun::Noun as _;
 use crate::nouns;
@@ -37,7 +37,7 @@ pub use crate::rng::Rng;
 pub use invariants::{check_invariants, check_keys, check_timers};
 
 /// Names of the generators below, one for every kind of command.
-pub const KINDS: [&str; 27] = [
+pub const KINDS: [&str; 28] = [
     "bootstrap",
     "advertise",
     "tenant_create",
@@ -64,6 +64,7 @@ pub const KINDS: [&str; 27] = [
     "route",
     "lifecycle",
     "dns",
+    "apps",
     // Commands that the nouns generate themselves.
     "noun",
 ];
@@ -73,7 +74,7 @@ pub const KINDS: [&str; 27] = [
 pub struct Generator {
     rng: Rng,
     /// Relative weight of each kind, in the order of [`KINDS`]. `lifecycle` is off by default: it replaces and removes
-    /// machines that a caller may be simulating. `dns` is off too, so that recorded seeds keep their histories.
+    /// machines that a caller may be simulating. `dns` and `apps` are off too, so that recorded seeds keep their histories.
     pub weights: [u64; KINDS.len()],
     /// Earlier registrations, for replay.
     registered: Vec<Register>,
@@ -89,7 +90,8 @@ const KEYED_MAX: usize = 64;
 impl Generator {
     pub fn new(seed: u64) -> Self {
         let weights = [
-            1, 2, 3, 2, 1, 6, 2, 2, 25, 20, 10, 12, 14, 6, 2, 2, 3, 1, 1, 1, 4, 10, 1, 12, 0, 0, 12,
+            1, 2, 3, 2, 1, 6, 2, 2, 25, 20, 10, 12, 14, 6, 2, 2, 3, 1, 1, 1, 4, 10, 1, 12, 0, 0, 0,
+            12,
         ];
         let keys = Rng(seed.rotate_left(32) ^ 0x6b65_7973);
         Self { rng: Rng(seed), weights, registered: Vec::new(), keyed: Vec::new(), keys }
@@ -216,6 +218,10 @@ impl Generator {
                     None => self.cvlan_create(id),
                 }
             }
+            "apps" => match tenant.as_deref().and_then(|it| app_command(&mut self.rng, it)) {
+                Some(command) => command,
+                None => self.cvlan_create(id),
+            },
             "dns" => match tenant.as_deref().and_then(|it| name_command(&mut self.rng, it)) {
                 Some(command) => Command::Name(command),
                 None => self.cvlan_create(id),

@@ -127,10 +127,13 @@ impl Run {
 #[test]
 fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
     let (mut kinds, mut bodies, mut codes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for seed in 0..78 {
+    for seed in 0..84 {
         let mut run = Run::new(seed);
         if seed >= 60 {
             run.grammar.set_weight("lifecycle", 80);
+        }
+        if seed >= 78 {
+            run.grammar.set_weight("apps", 160);
         }
         if seed >= 72 {
             run.grammar.set_weight("dns", 80);
@@ -222,6 +225,8 @@ const ALL_EVENTS: &[&str] = &[
     "nodeKeyExpired",
     "nodeKeyExpiring",
     "nodeKeyRenewed",
+    "nodeLoggedIn",
+    "nodeLoggedOut",
     "nodeOwnerChanged",
     "nodeReplaced",
     "nodeTagsChanged",

@@ -12,12 +12,15 @@ from programs import Programs, until
 from resources import ISSUER, PASSWORD, Resources, sign_jwt, start_change, wg_key
 
 NEEDS_PROVIDER = "needs a browser's login at an identity provider"
+NEEDS_APP = "needs a Tailscale client that has started a login"
 NEEDS_VPP = "needs a vrouter that runs with VPP"
 # Operations that the test does not call, with the reason.
 EXCLUDED = {
     "authStart": NEEDS_PROVIDER,
     "authCallback": NEEDS_PROVIDER,
     "authRedeem": NEEDS_PROVIDER,
+    "ownAppLoginGet": NEEDS_APP,
+    "ownAppLoginConfirm": NEEDS_APP,
     "siteCreate": NEEDS_VPP,
     "siteGet": NEEDS_VPP,
     "siteDelete": NEEDS_VPP,

@@ -105,7 +105,7 @@ async function settings(built) {
   return { data, url, installDir: join(prefix, "share/cvlan/install"), start, remove };
 }
 
-/** `installDir`, `kill`, `start` and `join` exist only if the test started the controller. */
+/** `installDir`, `caFile`, `kill`, `start` and `join` exist only if the test started the controller. */
 export async function controllerStart() {
   const { CVLAN_URL, CVLAN_USER = "admin", CVLAN_PASSWORD } = process.env;
   if (CVLAN_URL) {
@@ -125,6 +125,7 @@ export async function controllerStart() {
     user,
     password,
     installDir,
+    caFile: join(data, "ca.pem"),
     kill: () => running.kill(),
     start: async () => {
       running = await start();

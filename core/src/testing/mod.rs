@@ -3,6 +3,7 @@
 //! It is public for the tests of the crates above this one. No program calls it.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
+pub mod apps;
 pub mod dns;
 pub mod fleet;
 pub mod own;

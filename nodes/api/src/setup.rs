@@ -33,6 +33,9 @@ pub struct Setup {
     /// Name of the first network
     #[arg(long, value_name = "NAME", default_value = "office")]
     cvlan: String,
+    /// Let the stock Tailscale apps join the first network (preview), whose range then comes from 100.64.0.0/10
+    #[arg(long)]
+    apps: bool,
     #[command(flatten)]
     gateway: GatewayOffer,
 }
@@ -62,6 +65,11 @@ impl Setup {
             );
         }
         self.gateway.check(settings.joins())?;
+        if self.apps && settings.joins() {
+            bail!(
+                "--apps applies to the first controller only (hint: cvlanctl cvlan create NAME --apps)"
+            );
+        }
         let keys = Keys::of(&Path::new(DATA).join("keys"));
         let has_cluster = keys.identity()?.is_some() && !Path::new(UNFINISHED).exists();
         let was_running = systemctl(&["is-active", "--quiet", UNIT]).is_ok();
@@ -106,6 +114,7 @@ impl Setup {
                 && has_context_for(url)
                 && succeeds(&["-t", &self.tenant, "cvlan", "get", &self.cvlan])
             {
+                self.accept_apps()?;
                 let gateway = self.gateway.run(&self.host, &self.tenant, &self.cvlan, cvlanctl);
                 return self.print_install_command().and(gateway).map(|()| ExitCode::SUCCESS);
             }
@@ -115,12 +124,27 @@ impl Setup {
             return Ok(ExitCode::SUCCESS);
         }
         self.create_network()?;
+        self.accept_apps()?;
         let gateway = self.gateway.run(&self.host, &self.tenant, &self.cvlan, cvlanctl);
         eprintln!(
             "\nThe web UI is at {url}. Log in as admin, with the password shown by:\n  sudo grep \
              '\"password\"' {DATA}/keys/bootstrap\nThen change it: cvlanctl passwd\n"
         );
         self.print_install_command().and(gateway).map(|()| ExitCode::SUCCESS)
+    }
+
+    /// The network may exist from an earlier run without --apps.
+    fn accept_apps(&self) -> anyhow::Result<()> {
+        if !self.apps {
+            return Ok(());
+        }
+        let update = ["-t", &self.tenant, "cvlan", "update", &self.cvlan, "--apps", "on"];
+        run(cvlanctl().args(update).stdout(Stdio::null()))?;
+        eprintln!(
+            "CVLAN {0} accepts Tailscale apps. To let users log in without a token:\n  cvlanctl cvlan update {0} --self-service on",
+            self.cvlan
+        );
+        Ok(())
     }
 
     fn print_install_command(&self) -> anyhow::Result<()> {
@@ -147,7 +171,7 @@ impl Setup {
         run_for_root(&["context", "tenant", tenant], None);
         if !succeeds(&["cvlan", "get", cvlan]) {
             let create = ["cvlan", "create", cvlan, "--ipv6", "auto"];
-            run(cvlanctl().args(create).stdout(Stdio::null()))?;
+            run(cvlanctl().args(create).args(self.apps.then_some("--apps")).stdout(Stdio::null()))?;
         }
         Ok(())
     }

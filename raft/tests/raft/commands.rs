@@ -24,6 +24,7 @@ fn every_command_and_rejection_round_trips() {
         let mut grammar = Generator::new(seed);
         grammar.set_weight("lifecycle", 12);
         grammar.set_weight("dns", 12);
+        grammar.set_weight("apps", 12);
         let mut state = State::default();
         let mut seq = 0;
         let mut next = grammar.bootstrap();

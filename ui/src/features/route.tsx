@@ -94,7 +94,7 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
   // Plain devices forward nothing.
   const find = async (text: string, signal: AbortSignal) =>
     (await nodesFind(tenant.id, text, PICKED_FROM, signal))
-      .filter(({ tokenId }) => tokenId !== "")
+      .filter(({ tokenId, app }) => tokenId !== "" || app)
       .map((node) => ({ id: node.id, name: node.name, more: nodeHint(node) }));
   return (
     <FormDialog

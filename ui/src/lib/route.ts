@@ -55,6 +55,7 @@ const TASKS = [
   ["login", "grant"],
   ["join", "key"],
   ["renew", "node"],
+  ["app", "ticket"],
 ] as const;
 
 export const taskOf = ({ tenant, cvlan, query }: Route) =>

@@ -2,6 +2,9 @@
 
 use crate::id::{NodeId, TokenId};
 use crate::nouns::Command;
+use crate::nouns::cvlan::CvlanCommand;
+use crate::nouns::node::app_import::ImportedApp;
+use crate::nouns::node::app_login::{AppLogin, Credential};
 use crate::nouns::node::own::{OwnAction, OwnCommand};
 use crate::nouns::node::{MachineInfo, NodeCommand, Register};
 use crate::nouns::token::TokenCommand;
@@ -114,6 +117,54 @@ pub(crate) fn lifecycle_command(rng: &mut Rng, current: &TenantState) -> Option<
             };
             let (id, key) = (TokenId(rng.uuid()), current.record.signing_keys.first()?.id);
             return Some(Command::Token(TokenCommand::Add { tenant, id, key, request }));
+        }
+    }))
+}
+
+/// A command about apps. A few installations share all logins, so that nodes are resumed.
+pub(crate) fn app_command(rng: &mut Rng, current: &TenantState) -> Option<Command> {
+    let tenant = current.record.id;
+    let token = current.tokens.values().max_by_key(|it| it.revision);
+    let cvlan =
+        token.and_then(|it| current.cvlans.get(&it.cvlan)).or(current.cvlans.values().next())?;
+    if !cvlan.record.apps || rng.one_in(16) {
+        let request = v1::CvlanUpdateRequest {
+            apps: Some(!cvlan.record.apps),
+            any_range: Some(true),
+            ..Default::default()
+        };
+        return Some(Command::Cvlan(CvlanCommand::Change { tenant, id: cvlan.record.id, request }));
+    }
+
+    let id = NodeId(rng.uuid());
+    let machine_key = [2 + rng.below(3) as u8; 32];
+    let node_key = rng.bytes();
+    let apps: Vec<_> = current.nodes.values().filter(|it| it.is_app()).collect();
+    Some(Command::Node(match (rng.below(4), rng.pick(apps.iter()), token) {
+        (0, Some(app), _) => NodeCommand::AppLogout { tenant, id: app.id, node_key: app.wg_key },
+        (1 | 2, _, Some(token)) => {
+            let credential = Credential::Token { id: token.id, key: token.key };
+            NodeCommand::AppLogin(Box::new(AppLogin {
+                id,
+                tenant,
+                machine_key,
+                node_key,
+                machine: MachineInfo::default(),
+                credential,
+            }))
+        }
+        _ => {
+            let app = ImportedApp {
+                id,
+                number: rng.below(16),
+                name: format!("n{}", rng.below(64)),
+                machine_key,
+                node_key,
+                ipv4: address(rng, cvlan).and_then(|it| it.parse().ok()),
+                key_expires_ms: rng.one_in(4).then_some(0),
+                ..ImportedApp::default()
+            };
+            NodeCommand::ImportApps { tenant, cvlan: cvlan.record.id, apps: vec![app] }
         }
     }))
 }

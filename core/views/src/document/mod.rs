@@ -6,6 +6,8 @@
 //! The plan of a tenant's own export is always empty.
 
 mod access;
+#[cfg(test)]
+mod app_tests;
 mod dns;
 #[cfg(test)]
 mod dns_tests;

@@ -1,9 +1,10 @@
 //! Random histories of all actors, checked after each step against a model that knows only what each command names.
 //!
-//! 1. Only a command that names a revocation undoes it (`nodes.rs`, `users.rs`).
+//! 1. Only a command that names a revocation undoes it (`nodes.rs`, `apps.rs`, `users.rs`).
 //! 2. A user is one record, whose role and admission follow the stored groups (`users.rs`).
 //! 3. A name that a machine or a user chooses grants nothing (`names.rs`).
 
+mod apps;
 mod history;
 mod names;
 mod nodes;
@@ -25,6 +26,7 @@ const STEPS: usize = 150;
 struct Run {
     history: History,
     nodes: nodes::Model,
+    apps: apps::Model,
     users: users::Model,
     /// Each export, with the last event before it.
     exports: Vec<(v1::Settings, u64)>,
@@ -43,7 +45,16 @@ impl Run {
         names::apply_listing(&mut history);
         history.moments.clear();
         let exports = vec![(history.world.exported(), history.world.seq)];
-        Self { history, nodes, users, exports, saved_revert: None, reverted_to: None, kept: 0 }
+        Self {
+            history,
+            nodes,
+            apps: apps::Model::default(),
+            users,
+            exports,
+            saved_revert: None,
+            reverted_to: None,
+            kept: 0,
+        }
     }
 
     fn step(&mut self) {
@@ -73,6 +84,7 @@ impl Run {
         let Ok(plan) = self.history.world.plan(tenant(1), &request, true) else { return };
         if self.apply(&plan, Origin::Apply) {
             self.nodes.follow_file(&self.history, &settings, exported_at);
+            self.apps.follow_file(&self.history, &settings, exported_at);
             self.users.follow_file(&settings, exported_at);
         }
     }
@@ -137,4 +149,25 @@ fn revoked_access_stays_revoked() {
         kept += run.kept;
     }
     assert!(kept > SEEDS as usize, "only {kept} revocations were at stake");
+}
+
+#[test]
+fn revoked_apps_stay_revoked() {
+    let mut revoked_logins = 0;
+    for seed in 0..SEEDS {
+        let mut run = Run::new(seed);
+        run.apps = apps::Model::new(&mut run.history);
+        for _ in 0..STEPS {
+            run.apps.step(&mut run.history);
+            run.step();
+            if let Err(violation) =
+                run.apps.check(&run.history).and_then(|()| names::check(&run.history))
+            {
+                panic!("seed {seed}: {violation}, after:\n{}", run.history.story());
+            }
+        }
+        cvlan_core::generator::check_invariants(&run.history.world.state).unwrap();
+        revoked_logins += run.apps.revoked_logins;
+    }
+    assert!(revoked_logins > SEEDS as usize, "only {revoked_logins} logins met a revocation");
 }

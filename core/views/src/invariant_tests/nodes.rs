@@ -8,7 +8,7 @@ use cvlan_core::group::GroupCommand;
 use cvlan_core::id::{NodeId, WgKey};
 use cvlan_core::node::own::{OwnAction, OwnCommand};
 use cvlan_core::node::{Device, IssueConfig, NodeCommand};
-use cvlan_core::state::{Node, Reached, State, Status};
+use cvlan_core::state::{Node, State, Status};
 use cvlan_core::testing::fleet::{GROUP, group_of, machine_with_token, token_with};
 use cvlan_core::testing::own::{add_gateway, set_user};
 use cvlan_core::testing::{device, node, node_create, tenant, user};
@@ -64,9 +64,7 @@ impl Model {
     }
 
     pub fn step(&mut self, history: &mut History) {
-        let is_modelled = |it: &Node| {
-            it.id == node(MACHINE) || it.enrolment.is_none() && it.reached != Reached::AsGateway
-        };
+        let is_modelled = |it: &Node| it.id == node(MACHINE) || it.is_device();
         let nodes = history.world.first_tenant().nodes.values().filter(|it| is_modelled(it));
         let devices: Vec<Node> = nodes.map(|it| Node::clone(it)).collect();
         match (history.rng.pick(devices.iter()), history.rng.below(9)) {

@@ -16,7 +16,7 @@ pub fn path(route: &Route, tenant: &str) -> String {
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
     for name in [
         "trust", "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site",
-        "api_key", "rollout", "change", "provider", "name", "domain",
+        "api_key", "rollout", "change", "provider", "name", "domain", "ticket",
     ] {
         path = path.replace(&format!("{{{name}}}"), "00000000-0000-4000-8000-000000000000");
     }
@@ -239,7 +239,8 @@ fn sample(method: &Method, path: &str) -> Value {
             json!({"oldPassword": PASSWORD, "newPassword": "a password of other length"})
         }
         ("POST", "/me/join" | "/me/nodes") => json!({"name": "n", "wgPublicKey": wg_key()}),
-        ("PATCH", "/me/nodes/{node}") | ("POST", "/me/nodes/{node}/renew") => json!({}),
+        ("PATCH", "/me/nodes/{node}")
+        | ("POST", "/me/nodes/{node}/renew" | "/me/app-logins/{ticket}") => json!({}),
         ("POST", "/me/totp" | "/me/totp/secret" | "/me/totp/disable") => json!({}),
         ("PUT", "/tenants/{t}/totp" | "/totp") => json!({"roles": ["auditor"]}),
         ("POST", "/tenants/{t}/trusts") => crate::trust::trust("job"),

@@ -1,6 +1,7 @@
 //! Stock Tailscale clients in a CVLAN, with a real controller and real agents.
 
 mod headscale;
+mod login;
 mod paths;
 
 mod failover;

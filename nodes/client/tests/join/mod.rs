@@ -20,8 +20,8 @@ use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
 const WEB_URL: &str = "https://vpn.example";
-const API_ORIGIN: &str = "https://127.0.0.1:8443";
-const PASSWORD: &str = "correct-horse-battery";
+pub(crate) const API_ORIGIN: &str = "https://127.0.0.1:8443";
+pub(crate) const PASSWORD: &str = "correct-horse-battery";
 
 fn curl(netns: &Netns, args: &[&str]) -> Result<String, String> {
     let mut curl = netns.command("curl");
@@ -31,7 +31,7 @@ fn curl(netns: &Netns, args: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
-fn net_with_curl() -> Option<Netns> {
+pub(crate) fn net_with_curl() -> Option<Netns> {
     if !tool("curl", &["--version"]) {
         skip("curl is missing");
         return None;
@@ -40,22 +40,22 @@ fn net_with_curl() -> Option<Netns> {
 }
 
 /// A session of the admin API.
-struct Session<'a>(&'a Netns, String);
+pub(crate) struct Session<'a>(&'a Netns, String);
 
 impl<'a> Session<'a> {
-    fn login(net: &'a Netns, tenant: &str, name: &str, password: &str) -> Self {
+    pub(crate) fn login(net: &'a Netns, tenant: &str, name: &str, password: &str) -> Self {
         let request = json!({"tenant": tenant, "name": name, "password": password});
         let response = Self(net, String::new()).send("POST", "auth/login", &request);
         Self(net, response["accessToken"].as_str().unwrap().to_owned())
     }
 
-    fn admin(controller: &Controller<'a>) -> Self {
+    pub(crate) fn admin(controller: &Controller<'a>) -> Self {
         let password = std::fs::read_to_string(controller.dir.join("password")).unwrap();
         Self::login(controller.net, "", "admin", &password)
     }
 
     /// Logs in as ann at the provider. An error has the response.
-    fn sso_login(net: &'a Netns, utc_offset: i64) -> Result<Self, String> {
+    pub(crate) fn sso_login(net: &'a Netns, utc_offset: i64) -> Result<Self, String> {
         let cookies = tempfile::NamedTempFile::new().unwrap();
         let cookies = cookies.path().to_str().unwrap();
         let visit = |url: &str| {
@@ -74,7 +74,7 @@ impl<'a> Session<'a> {
         Ok(Self(net, response["accessToken"].as_str().unwrap().to_owned()))
     }
 
-    fn send(&self, method: &str, path: &str, body: &Value) -> Value {
+    pub(crate) fn send(&self, method: &str, path: &str, body: &Value) -> Value {
         let (url, body) = (format!("{API_ORIGIN}/api/v1/{path}"), body.to_string());
         let mut args =
             vec!["-X", method, "-d", &body, "-H", "content-type: application/json", &url];
@@ -86,14 +86,14 @@ impl<'a> Session<'a> {
 }
 
 /// ui/e2e/provider.mjs, on the loopback interface of the controller's namespace.
-struct Provider<'a> {
+pub(crate) struct Provider<'a> {
     net: &'a Netns,
-    issuer: String,
+    pub(crate) issuer: String,
     _process: Running,
 }
 
 impl<'a> Provider<'a> {
-    fn start(net: &'a Netns) -> Self {
+    pub(crate) fn start(net: &'a Netns) -> Self {
         let mut node = net.command("node");
         node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../ui/e2e/provider.mjs"));
         let mut process =
@@ -104,7 +104,7 @@ impl<'a> Provider<'a> {
         Self { net, issuer, _process: process }
     }
 
-    fn control(&self, method: &str, arguments: &Value) {
+    pub(crate) fn control(&self, method: &str, arguments: &Value) {
         let url = format!("{}/control/{method}", self.issuer);
         curl(self.net, &["-d", &arguments.to_string(), &url]).unwrap();
     }

@@ -3,7 +3,7 @@ import { useState } from "react";
 import { keysCreate } from "../../api/session";
 import type { Cvlan, Tenant } from "../../api/types";
 import { FormDialog } from "../../kit/dialog";
-import { Choice, Field } from "../../kit/field";
+import { Checkbox, Choice, Field } from "../../kit/field";
 import { plural } from "../../lib/format";
 import { routeGo, routeHref } from "../../lib/route";
 import { segment } from "../../live/list";
@@ -17,6 +17,7 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
   const [ipv4Cidr, setIpv4Cidr] = useState("");
   const [ipv6, setIpv6] = useState<Ipv6>("auto");
   const [ipv6Cidr, setIpv6Cidr] = useState("");
+  const [apps, setApps] = useState(false);
   const [keys] = useState(keysCreate);
   const client = useQueryClient();
   return (
@@ -27,7 +28,11 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
       onClose={onClose}
       onSubmit={async () => {
         const range = { none: "", auto: "auto", own: ipv6Cidr.trim() }[ipv6];
-        const cvlan = await cvlanCreate(tenant.id, { name, ipv4Cidr: ipv4Cidr.trim(), ipv6Cidr: range }, keys);
+        const cvlan = await cvlanCreate(
+          tenant.id,
+          { name, ipv4Cidr: ipv4Cidr.trim(), ipv6Cidr: range, ...(apps && { apps }) },
+          keys,
+        );
         // Roles without the event stream would not see the new CVLAN yet.
         await client.invalidateQueries({ queryKey: ["cvlans", tenant.id] });
         onClose();
@@ -70,6 +75,12 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
           placeholder="fd12:3456:789a::/64"
         />
       )}
+      <Checkbox
+        label="Tailscale apps (preview)"
+        hint="Windows, macOS and phones join with the stock apps. Addresses then come from 100.64.0.0/10."
+        checked={apps}
+        onChange={setApps}
+      />
     </FormDialog>
   );
 }

@@ -35,6 +35,7 @@ export function EnrolmentFact({ user, ...props }: Props & { user: User }) {
       <span>
         {selfService ? "Tokens and self-service" : "Tokens only"}
         <span className="block text-muted">{APPROVAL_TEXTS[approval]}</span>
+        {props.cvlan.apps && <span className="block text-muted">Accepts Tailscale apps</span>}
       </span>
       {mayManageNetworks(user) && (
         <IconButton icon="edit" label="Change self-service and approval" className="-my-1" onClick={edit} />
@@ -44,14 +45,20 @@ export function EnrolmentFact({ user, ...props }: Props & { user: User }) {
 }
 
 function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => void }) {
-  const before = { selfService: cvlan.selfService ?? false, approval: cvlan.approval ?? "off" };
+  const before = {
+    apps: cvlan.apps ?? false,
+    selfService: cvlan.selfService ?? false,
+    approval: cvlan.approval ?? "off",
+  };
   const [selfService, setSelfService] = useState(before.selfService);
   const [approval, setApproval] = useState(before.approval);
+  const [apps, setApps] = useState(before.apps);
   const { refetch } = useCvlans(cvlan.tenantId);
-  // A concurrent change of the other setting stays.
+  // A concurrent change of another setting stays.
   const body = {
     ...(selfService !== before.selfService && { selfService }),
     ...(approval !== before.approval && { approval }),
+    ...(apps !== before.apps && { apps }),
   };
   return (
     <FormDialog
@@ -84,6 +91,12 @@ function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => vo
           A new machine has no peers until an administrator approves it. Existing machines keep their state.
         </p>
       </div>
+      <Checkbox
+        label="Tailscale apps (preview)"
+        hint="They need a range in 100.64.0.0/10. Turning this off disconnects the apps that have joined."
+        checked={apps}
+        onChange={setApps}
+      />
     </FormDialog>
   );
 }

@@ -21,7 +21,17 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
   const { created, updated, deleted } = event.cvlan ?? {};
   if (created) {
     const { cvlanId: id, name, ipv4Cidr = "", ipv6Cidr = "" } = created;
-    return itemAdd(items, { ...CVLAN, id, tenantId, name, ipv4Cidr, ipv6Cidr, createdAt: event.time, ...stamp(event) });
+    return itemAdd(items, {
+      ...CVLAN,
+      id,
+      tenantId,
+      name,
+      ipv4Cidr,
+      ipv6Cidr,
+      apps: created.apps,
+      createdAt: event.time,
+      ...stamp(event),
+    });
   }
   if (updated) {
     return itemChange(items, updated.cvlanId, (item) => ({
@@ -29,6 +39,7 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
       name: updated.name ?? item.name,
       selfService: updated.selfService ?? item.selfService,
       approval: updated.approval ?? item.approval,
+      apps: updated.apps ?? item.apps,
       ...stamp(event),
     }));
   }

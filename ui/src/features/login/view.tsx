@@ -42,7 +42,7 @@ export function Login({ why }: { why: string | undefined }) {
   if (isPending && !isOverdue && !wantsPassword) return null;
   const showsForm = wantsPassword || providers.length === 0;
   const task = taskOf(route);
-  const reason = why ?? (task === "join" || task === "renew" ? REASONS[task] : undefined);
+  const reason = why ?? (task && task !== "login" ? REASONS[task] : undefined);
   return (
     <CardPage title="Log in to CVLAN" note={showsForm && !account.tenant && !task && <FirstPassword />}>
       {showsForm ? (
@@ -72,7 +72,11 @@ export function Login({ why }: { why: string | undefined }) {
   );
 }
 
-const REASONS = { join: "Log in to add your machine.", renew: "Log in to renew the key of your machine." };
+const REASONS = {
+  app: "Log in to connect your Tailscale app.",
+  join: "Log in to add your machine.",
+  renew: "Log in to renew the key of your machine.",
+};
 
 const Reason = ({ text }: { text: string | undefined }) =>
   text && (

@@ -52,7 +52,7 @@ export interface Filter {
 
 export const STATES = [
   ...["online", "faulty", "offline", "disabled", "device", "refused"],
-  ...["expired", "pending_approval", "owner_disabled"],
+  ...["expired", "pending_approval", "owner_disabled", "apps_off"],
 ] as const;
 const WAYS = ["direct", "relayed", "gateway"] as const;
 

@@ -77,7 +77,7 @@ function machineOf(node: Node, network: string, losses: readonly Loss[] | undefi
     condition,
     losses,
     address: ipv4 || ipv6,
-    system: os || (node.gateway ? "vrouter" : node.tokenId ? "" : "WireGuard"),
+    system: os || (node.gateway ? "vrouter" : node.tokenId || node.app ? "" : "WireGuard"),
     version: versionShort(agentVersion),
     seenAt: online ? undefined : lastSeenAt,
     facts: {

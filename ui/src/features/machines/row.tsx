@@ -104,6 +104,7 @@ function Name({ machine: { name, node, condition, network }, context, index, foc
           {name}
         </bdi>
       )}
+      {node?.app && <Pill tone="quiet">app</Pill>}
       {node?.ephemeral && <Pill tone="quiet">ephemeral</Pill>}
     </span>
   );

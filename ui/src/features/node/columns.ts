@@ -103,6 +103,8 @@ function columnReaders(wire: Wire<NodeColumns>) {
     throughGateway: yes(wire.throughGateway),
     gateway: yes(wire.gateway),
     ephemeral: yes(wire.ephemeral),
+    app: yes(wire.app),
+    loggedOut: yes(wire.loggedOut),
   };
 }
 
@@ -148,6 +150,8 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       throughGateway: of.throughGateway(index),
       gateway: of.gateway(index),
       ephemeral: of.ephemeral(index) || undefined,
+      app: of.app(index) || undefined,
+      loggedOut: of.loggedOut(index) || undefined,
       faults: faults.get(id)?.faults ?? NODE.faults,
       exitId,
       exit: exits.get(exitId) ?? "",

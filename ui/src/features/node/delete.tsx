@@ -29,12 +29,18 @@ export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () =>
       }}
     >
       <p>
-        {device ? "Its" : "Its certificate is revoked, its"} peers disconnect from it immediately, and{" "}
+        {device || node.app ? "Its" : "Its certificate is revoked, its"} peers disconnect from it immediately, and{" "}
         <span className="mono">{node.ipv4 || node.ipv6}</span> is released for later reuse.
       </p>
       <Consequences of={{ tenantId: node.tenantId, nodes: [node.id], disable: false }} />
       <p className="text-muted">
-        To rejoin, {device ? "the device must be added again" : "the machine needs a valid registration token"}.
+        To rejoin,{" "}
+        {node.app
+          ? "the app must log in again"
+          : device
+            ? "the device must be added again"
+            : "the machine needs a valid registration token"}
+        .
       </p>
       <Checkbox
         label="It was lost or stolen"

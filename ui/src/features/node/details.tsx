@@ -58,7 +58,7 @@ interface FactsProps {
 export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & { user: User }) {
   const now = useNow();
   const host = node.hostname === node.name ? "" : node.hostname;
-  const agent = node.agentVersion && `agent ${node.agentVersion}`;
+  const agent = node.agentVersion && `${node.app ? "Tailscale app" : "agent"} ${node.agentVersion}`;
   const about = [host, node.os, agent, node.upgradeTo && `upgrading to ${node.upgradeTo}`].filter(Boolean).join(" · ");
   const records = useRecords(tenant.id).data?.items.filter(({ nodeIds }) => nodeIds.includes(node.id)) ?? [];
   const copyable = (text: string, what: string) => text && <Copyable key={what} {...{ text, what }} />;
@@ -88,7 +88,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
     ["IPv6", copyable(node.ipv6, "the IPv6 address")],
     ["Endpoints", copyable(node.endpoints.join(", "), "the endpoints")],
     ["Tags", node.tags.length > 0 && <Tags key="t" tags={node.tags} />],
-    node.tokenId || node.gateway
+    node.tokenId || node.gateway || node.app
       ? [
           "System",
           <System key="m" text={node.gateway ? `The gateway of ${cvlan.name}` : about} {...{ node, mayWrite }} />,
@@ -96,7 +96,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
       : ["Configuration", <Settings key="s" {...{ tenant, cvlan, node, mayWrite }} />],
     ["Lifetime", node.ephemeral && "Ephemeral: removed when it leaves or stays offline"],
     ["Exit node", node.exitId && <Text key="x" text={node.exit || "deleted"} />],
-    ["Paths", node.tokenId && node.state === "online" && <Paths key="p" node={node} />],
+    ["Paths", node.tokenId && !node.app && node.state === "online" && <Paths key="p" node={node} />],
     ["Public key", copyable(node.wgPublicKey, "the WireGuard public key")],
     ["ID", copyable(node.id, "the ID")],
     ["Joined", <Joined key="j" node={node} now={now} />],
@@ -152,7 +152,7 @@ function System({ text, node, mayWrite }: { text: string; node: Node; mayWrite: 
   return (
     <span className="flex flex-wrap items-baseline gap-x-4">
       <Text text={text} />
-      {mayWrite && !node.gateway && (
+      {mayWrite && !node.gateway && !node.app && (
         <button type="button" onClick={replace} className={LINK_BUTTON}>
           Replace this machine
         </button>
@@ -192,7 +192,7 @@ function Joined({ node, now }: { node: Node; now: number }) {
   return (
     <span title={timeFull(node.createdAt)}>
       {age(node.createdAt, now)} ago
-      {node.tokenId ? " with token " : ", added manually"}
+      {node.tokenId ? " with token " : !node.app && ", added manually"}
       {node.tokenId && <bdi>{nameOf(node.tokenId)}</bdi>}
     </span>
   );

@@ -86,7 +86,7 @@ export function NodeEditDialog({ node, onClose }: { node: Node; onClose: () => v
         if (route.node === node.name) routeGo(routeHref(route.tenant, route.cvlan, draft.name.trim()), true);
       }}
     >
-      <NodeFields draft={draft} set={set} withEndpoints={node.tokenId === ""} />
+      <NodeFields draft={draft} set={set} withEndpoints={node.tokenId === "" && !node.app} />
     </FormDialog>
   );
 }

@@ -59,9 +59,10 @@ function affectsConfigs(items: readonly Node[], event: LogEvent, tenantId: strin
 }
 
 /** Returns true if the event changes an owner, a key expiry or an approval. The controller derives the status from them. */
-function affectsAuthorization(items: readonly Node[], { node, user }: LogEvent): boolean {
+function affectsAuthorization(items: readonly Node[], { node, user, cvlan }: LogEvent): boolean {
   if (node?.created?.authorization || node?.ownerChanged || node?.approved) return true;
   if (node?.keyRenewed || node?.keyExpired) return true;
+  if (node?.created?.app || node?.loggedIn || node?.loggedOut || cvlan?.updated?.apps !== undefined) return true;
   const userId = (user?.disabled ?? user?.enabled ?? user?.deleted)?.userId;
   return userId !== undefined && items.some(({ ownerId }) => ownerId === userId);
 }

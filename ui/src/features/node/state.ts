@@ -8,7 +8,8 @@ import { moment } from "../../lib/format";
 export const faultWords = ({ code }: Fault): string => code.replace(/^(node|vrouter)_/, "").replaceAll("_", " ");
 
 /** A phone or printer that runs WireGuard alone. */
-export const isDevice = ({ tokenId, gateway }: Pick<Node, "tokenId" | "gateway">): boolean => !tokenId && !gateway;
+export const isDevice = ({ tokenId, gateway, app }: Pick<Node, "tokenId" | "gateway" | "app">): boolean =>
+  !tokenId && !gateway && !app;
 
 /** JSON leaves out an empty list. Then no packet passes at all. */
 const isTotal = ({ networks }: Partial<Fault>) => (networks ?? []).length === 0;
@@ -61,7 +62,20 @@ function connectionCondition(node: Node, losses: readonly Loss[]): Condition {
         text: "Pending approval",
         remedies: ["It has no peers until an administrator approves it."],
       };
+    case "apps_off":
+      return {
+        tone: "off",
+        text: "Apps are off",
+        remedies: ["It has no peers until its network accepts Tailscale apps again."],
+      };
     case "expired":
+      if (node.loggedOut)
+        return {
+          tone: "off",
+          text: "Logged out",
+          remedies: ["It has no peers until its Tailscale app logs in again."],
+        };
+
       return {
         tone: "warn",
         text: "Key expired",

@@ -3,6 +3,8 @@ import { Problem } from "../../api/problem";
 import { type Keys, request, requestJson } from "../../api/session";
 import { filled, type User } from "../../api/types";
 import type {
+  OwnAppLogin,
+  OwnAppLoginRequest,
   OwnCvlanList,
   OwnDeviceRequest,
   OwnDeviceResponse,
@@ -68,6 +70,23 @@ export async function ownDeviceAdd(device: Omit<OwnDeviceRequest, "utcOffset">, 
 
 export const ownJoin = async (machine: Omit<OwnJoinRequest, "utcOffset">) =>
   (await requestJson<OwnJoinResponse>("POST", "/me/join", { body: { ...machine, utcOffset: utcOffset() } })).body;
+
+const appLoginPath = (ticket: string) => `/me/app-logins/${segment(ticket)}`;
+
+/** It is read once, because the ticket expires while the page shows the result. */
+export const useAppLogin = (ticket: string) =>
+  useQuery({
+    queryKey: ["app-login", ticket],
+    queryFn: async ({ signal }) => (await requestJson<OwnAppLogin>("GET", appLoginPath(ticket), { signal })).body,
+    staleTime: Number.POSITIVE_INFINITY,
+    gcTime: 0,
+    retry: false,
+  });
+
+export async function appLoginConfirm(ticket: string, node: Omit<OwnAppLoginRequest, "utcOffset">): Promise<OwnNode> {
+  const body = { ...node, utcOffset: utcOffset() };
+  return filled(OWN_NODE, (await requestJson<OwnNode>("POST", appLoginPath(ticket), { body })).body);
+}
 
 /** A key expires with the provider's session that renewed it, so only a new session extends it. */
 export const renewalNeedsLogin = (user: User) => Boolean(user.provider) && !loginIsRecent();

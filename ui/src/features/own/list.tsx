@@ -13,9 +13,10 @@ import { StateMark, TONE_TEXT } from "../../kit/state";
 import { Tags } from "../../kit/tags";
 import { useMinute } from "../../lib/hooks";
 import { loginAgain, ownNodeRenew, renewalNeedsLogin, useOwnCvlans, useOwnNodes, useOwnNodesRefresh } from "./api";
+import { AppSteps } from "./app-steps";
 import { OwnRemoveDialog, PhoneAddDialog } from "./dialogs";
 import { NO_SELF_SERVICE } from "./fields";
-import { expiresSoon, expiryText, joinCommand, ownCondition, renewHref, tenantOf } from "./model";
+import { expiresSoon, expiryText, forApps, joinCommand, ownCondition, renewHref, tenantOf } from "./model";
 
 const CARD = "rounded-xl border bg-panel";
 
@@ -102,7 +103,7 @@ function Row({ user, node }: { user: User; node: OwnNode }) {
           <span role="status" className="mr-1.5 text-ok">
             {renewal.data && "Renewed"}
           </span>
-          {node.keyExpiresAt && (
+          {node.keyExpiresAt && !node.loggedOut && (
             <Button
               variant={expiresSoon(node, now) ? "solid" : "plain"}
               aria-label={`Renew ${node.name}`}
@@ -126,9 +127,15 @@ function Row({ user, node }: { user: User; node: OwnNode }) {
 
 function Add({ user, options }: { user: User; options: OwnCvlanList }) {
   if (options.items.length === 0) return <p className="text-muted">{NO_SELF_SERVICE}</p>;
+  const acceptsApps = forApps(options).items.length > 0;
   const forPhones = { ...options, items: options.items.filter(({ acceptsDevices }) => acceptsDevices) };
   return (
     <>
+      {acceptsApps && (
+        <Section icon="laptop" title="Add a laptop or phone with the Tailscale app">
+          <AppSteps tenant={tenantOf(user)} />
+        </Section>
+      )}
       <Section icon="laptop" title="Add a Linux machine">
         <p className="text-muted">
           Install CVLAN on the machine, then run this command there. It asks you to confirm in a browser.
@@ -138,23 +145,25 @@ function Add({ user, options }: { user: User; options: OwnCvlanList }) {
           lines={[joinCommand(location.origin + location.pathname, tenantOf(user))]}
         />
       </Section>
-      <Section icon="device" title="Add a phone or tablet">
-        {forPhones.items.length === 0 ? (
-          <p className="text-muted">
-            Phones connect through a gateway, and your networks have none. Ask an administrator to set one.
-          </p>
-        ) : (
-          <div className="flex flex-wrap items-center justify-between gap-x-4 gap-y-2">
-            <p className="text-muted">Phones and tablets use the WireGuard app, and are configured with a QR code.</p>
-            <Button
-              icon="plus"
-              onClick={() => dialogOpen((close) => <PhoneAddDialog options={forPhones} onClose={close} />)}
-            >
-              Add a phone
-            </Button>
-          </div>
-        )}
-      </Section>
+      {(forPhones.items.length > 0 || !acceptsApps) && (
+        <Section icon="device" title="Add a phone or tablet">
+          {forPhones.items.length === 0 ? (
+            <p className="text-muted">
+              Phones connect through a gateway, and your networks have none. Ask an administrator to set one.
+            </p>
+          ) : (
+            <div className="flex flex-wrap items-center justify-between gap-x-4 gap-y-2">
+              <p className="text-muted">Phones and tablets use the WireGuard app, and are configured with a QR code.</p>
+              <Button
+                icon="plus"
+                onClick={() => dialogOpen((close) => <PhoneAddDialog options={forPhones} onClose={close} />)}
+              >
+                Add a phone
+              </Button>
+            </div>
+          )}
+        </Section>
+      )}
     </>
   );
 }

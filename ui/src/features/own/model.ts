@@ -1,6 +1,6 @@
 /** A user's own machines and phones. */
 import type { User } from "../../api/types";
-import type { OwnNode } from "../../gen/cvlan/v1/own_node";
+import type { OwnCvlanList, OwnNode } from "../../gen/cvlan/v1/own_node";
 import type { Tone } from "../../kit/state";
 import { moment, shellWord } from "../../lib/format";
 import { ROUTE_OWN, type Route, taskOf } from "../../lib/route";
@@ -24,13 +24,18 @@ export const renewHref = (node: OwnNode, tenant: string) => `#/renew?${new URLSe
 export const joinCommand = (url: string, tenant: string) =>
   `sudo cvlancli join ${shellWord(url.replace(/\/$/, ""))} --tenant ${shellWord(tenant)}`;
 
+export const forApps = (options: OwnCvlanList) => ({
+  ...options,
+  items: options.items.filter(({ acceptsApps }) => acceptsApps),
+});
+
 export interface OwnCondition {
   tone: Tone;
   text: string;
   remedy?: string;
 }
 
-export function ownCondition({ state, lastSeenAt }: OwnNode, now: number): OwnCondition {
+export function ownCondition({ state, lastSeenAt, loggedOut }: OwnNode, now: number): OwnCondition {
   switch (state) {
     case "online":
       return { tone: "ok", text: "Online" };
@@ -42,7 +47,11 @@ export function ownCondition({ state, lastSeenAt }: OwnNode, now: number): OwnCo
         text: "Online, but no packets pass",
         remedy: "Run cvlancli status on the machine to see why.",
       };
+    case "apps_off":
+      return { tone: "off", text: "Apps are off", remedy: "The network no longer accepts Tailscale apps." };
     case "expired":
+      if (loggedOut) return { tone: "off", text: "Logged out", remedy: "Log in again in the Tailscale app." };
+
       return { tone: "bad", text: "Key expired", remedy: "Renew the key to reconnect." };
     case "pending_approval":
       return { tone: "wait", text: "Awaiting approval", remedy: "An administrator has to approve the machine." };
@@ -60,7 +69,9 @@ export const expiresSoon = ({ keyExpiresAt }: OwnNode, now: number) =>
 
 const EXPIRY = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 
-export function expiryText({ keyExpiresAt, state }: OwnNode): string {
+export function expiryText({ keyExpiresAt, state, loggedOut }: OwnNode): string {
+  if (loggedOut) return "Its key was discarded";
+
   if (!keyExpiresAt) return "Key does not expire";
   return `${state === "expired" ? "Expired" : "Key expires"} on ${EXPIRY.format(Date.parse(keyExpiresAt))}`;
 }

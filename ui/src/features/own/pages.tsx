@@ -8,6 +8,7 @@ import { Mark } from "../../kit/icon";
 import { type Route, taskOf } from "../../lib/route";
 import { AccountButtons } from "../account/menu";
 import { linkedTenant } from "../user/account";
+import { AppLoginPage } from "./app-login";
 import { JoinPage } from "./join";
 import { OwnList } from "./list";
 import { mayOwnNodes, OWN_HREF, tenantOf } from "./model";
@@ -61,6 +62,7 @@ function Content({ user, route }: { user: User; route: Route }) {
     );
   }
   if (task === "join") return <JoinPage user={user} query={route.query} />;
+  if (task === "app") return <AppLoginPage user={user} query={route.query} />;
   if (task === "renew") return <RenewPage user={user} query={route.query} />;
   return <OwnList user={user} />;
 }

@@ -48,7 +48,7 @@ const REASONS = new Map([
   ["timeout", "The machine did not report the new version in time"],
   ["up_to_date", "Already runs this version"],
   ["newer", "Runs a newer version"],
-  ["no_agent", "WireGuard device or gateway without an agent"],
+  ["no_agent", "WireGuard device, app or gateway without an agent"],
   ["agent_too_old", "The agent is too old to upgrade itself; upgrade its package manually"],
   ["offline", "Offline"],
   ["disabled", "Disabled"],

@@ -101,7 +101,7 @@ interface SecretProps {
 }
 
 export function TokenSecret({ title, created, outcome, onClose }: SecretProps) {
-  const { token, secret = "", warnings = [], installLine } = created;
+  const { token, secret = "", warnings = [], installLine, appCommand } = created;
   if (created.shownOnce) {
     const name = token?.note ? isolate(token.note) : short(token?.id ?? "");
     return <SecretLost title={title} todo={`Revoke token ${name}`} onClose={onClose} />;
@@ -129,6 +129,12 @@ export function TokenSecret({ title, created, outcome, onClose }: SecretProps) {
             : "This controller serves no packages. Install the cvlan package on the machine first, then run:"}
         </p>
         <Commands label="Copy the commands" tall lines={enrolCommands(secret)} />
+        {appCommand && (
+          <>
+            <p>Or join with the Tailscale app, on a system that trusts this server's certificate:</p>
+            <Commands label="Copy the Tailscale command" tall lines={[appCommand]} />
+          </>
+        )}
         <p className="text-muted">{outcome} Its private keys are generated locally and never leave it.</p>
       </div>
       <DialogDone onClose={onClose} />

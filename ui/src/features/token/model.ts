@@ -70,7 +70,8 @@ export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
   if (event.tenantId !== tenantId) return items;
   const { created, deleted } = event.token ?? {};
   // Only the controller knows the status of tokens that name a node or an address.
-  if (created?.lifecycle || event.node?.replaced) return undefined;
+  if (created?.lifecycle || event.node?.replaced || (event.node?.created?.app ?? event.node?.loggedIn)?.tokenId)
+    return undefined;
   if (created) {
     const { tokenId: id, cvlanId, maxUses = 1, expiresAt, tags = [], note = "" } = created;
     return itemAdd(items, {

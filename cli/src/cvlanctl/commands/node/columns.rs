@@ -42,6 +42,7 @@ pub const NOUN: Noun = Noun {
         Column { name: "owner", wide: true, value: |i, _| owner(i) },
         Column { name: "key-expires", wide: true, value: |i, _| time(i, "keyExpiresAt") },
         Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
+        Column { name: "app", wide: true, value: |i, _| text(i, "app") },
     ],
 };
 
@@ -94,6 +95,7 @@ fn through(item: &Value) -> &'static str {
 /// The running version and, if an upgrade is pending, the desired version.
 fn version(item: &Value) -> String {
     match (text(item, "agentVersion"), text(item, "upgradeTo")) {
+        (running, _) if item.get("app").is_some() => format!("Tailscale {running}"),
         (running, desired) if desired.is_empty() => running,
         (running, desired) => format!("{running}, upgrading to {desired}"),
     }
@@ -131,6 +133,9 @@ fn presence(item: &Value, _: &Names) -> String {
 }
 
 fn presence_with_config(item: &Value, names: &Names) -> String {
+    if item.get("loggedOut").is_some() {
+        return "logged out".to_owned();
+    }
     let is_outdated = text(item, "configState") == "outdated";
     format!("{}{}", presence(item, names), if is_outdated { ", config outdated" } else { "" })
 }

@@ -373,6 +373,12 @@ impl Reissue {
         }
         let mut node = find(&mut client, &NOUN, tenant_path, &self.target.target).await?;
         let (name, form) = (NOUN.name_of(&node), &self.form);
+        if is_set(&node, "app") {
+            return Err(Failure::new(
+                "node_runs_agent",
+                format!("{name} runs a Tailscale app, which takes no WireGuard file"),
+            ));
+        }
         let has_agent = !text(&node, "tokenId").is_empty();
         if has_agent {
             print_message(&format!(

@@ -58,7 +58,8 @@ type Nodes = BTreeMap<NodeId, v1::Node>;
 
 fn observe(node: &v1::Node) -> Observation {
     let is_disabled = node.status == Status::Disabled.as_str();
-    Observation::new(&node.agent_version, node.online, is_disabled, &node.faults)
+    let version = if node.app() { "" } else { &node.agent_version };
+    Observation::new(version, node.online, is_disabled, &node.faults)
 }
 
 impl Upgrade {

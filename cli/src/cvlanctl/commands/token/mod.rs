@@ -277,7 +277,9 @@ impl Create {
                     created.get("token").map(|t| time(t, "expiresAt")).unwrap_or_default(),
                 ));
                 if let Some(script) = script {
-                    return lines([install::command(&script, &secret)?]);
+                    lines([install::command(&script, &secret)?])?;
+                    print_app_command(&created);
+                    return Ok(());
                 }
                 lines([
                     "cvland &".to_owned(),
@@ -287,9 +289,19 @@ impl Create {
                     "\nIf the cvlan package is installed, write the token to /etc/cvlan/token \
                      and restart cvlan-ctrl.",
                 );
+                print_app_command(&created);
                 Ok(())
             }
         }
+    }
+}
+
+/// Scripts run the standard output, so the alternative goes to standard error.
+fn print_app_command(created: &Value) {
+    if let Some(command) = created.get("appCommand").and_then(Value::as_str) {
+        print_message(&format!(
+            "\nOr join with the Tailscale app, on a system that trusts this server's certificate:\n\n{command}"
+        ));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The certificates that a controller presents, and their validity periods.
 
+use crate::security::ca::public::is_valid_for;
 use crate::security::ca::{LiveCa, LiveCertificate};
 use std::sync::Arc;
 
@@ -35,6 +36,12 @@ impl InUse {
 
     pub fn ca(ca: &Arc<LiveCa>) -> Self {
         Self { purpose: "ca", source: CertificateSource::Ca(ca.clone()) }
+    }
+
+    /// Returns true if browsers get this certificate, instead of the cluster's own, for the host name.
+    pub fn serves_browsers(&self, host: &str) -> bool {
+        self.purpose == "browsers"
+            && matches!(&self.source, CertificateSource::Live(live) if is_valid_for(&live.now(), host))
     }
 
     /// Validity period of the certificate currently presented.

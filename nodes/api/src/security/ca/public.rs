@@ -103,13 +103,15 @@ impl ResolvesServerCert for CertificateResolver {
             .certificate_authorities()
             .is_some_and(|all| all.iter().any(|name| name.as_ref() == self.ca));
         let public = self.public.now();
-        let verify_name = |name: &str| {
-            let (leaf, name) = (public.cert.first()?, ServerName::try_from(name).ok()?);
-            verify_server_name(&ParsedCertificate::try_from(leaf).ok()?, &name).ok()
-        };
-        let named = hello.server_name().and_then(verify_name).is_some();
+        let named = hello.server_name().is_some_and(|name| is_valid_for(&public, name));
         Some(if named && !pins { public } else { self.own.now() })
     }
+}
+
+pub fn is_valid_for(certified: &CertifiedKey, host: &str) -> bool {
+    let leaf = certified.cert.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+    leaf.zip(ServerName::try_from(host).ok())
+        .is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
+use crate::base::urls::host_of;
 use crate::security::cluster_keys::purpose;
 use crate::service::App;
 use base64::Engine as _;
@@ -29,9 +30,16 @@ pub struct Ticket {
     pub expires_ms: u64,
 }
 
-/// The URL that users give to an app. It is that of the web UI, whose certificate their systems trust.
+/// The URL of the web UI that has a certificate for browsers. Apps trust the same authorities.
+fn trusted_url(app: &App) -> Option<&String> {
+    let certificates = app.security.certificates.get()?;
+    let is_trusted = |host: String| certificates.iter().any(|it| it.serves_browsers(&host));
+    app.site.api_urls.iter().find(|url| host_of(url).is_some_and(is_trusted))
+}
+
+/// The URL that users give to an app.
 pub fn login_server(app: &App) -> &str {
-    app.site.api_urls.first().map_or("", |url| url.trim_end_matches('/'))
+    trusted_url(app).or(app.site.api_urls.first()).map_or("", |url| url.trim_end_matches('/'))
 }
 
 impl Ticket {

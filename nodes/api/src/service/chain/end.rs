@@ -175,6 +175,9 @@ impl Addresses<'_> {
                 fault.detail,
             ),
             None if chosen.is_some() => ok(format!("{name} is behind the exit node {via}")),
+            None if sender.is_app() => unknown(format!(
+                "{name} is behind the exit node {via}, if {from} uses it; select it in the Tailscale app there"
+            )),
             None => unknown(format!(
                 "{name} is behind the exit node {via}, if {from} uses it; to select it, run \
                  `cvlancli exit {via}` there"

@@ -235,6 +235,9 @@ fn check_path(
             format!("{other} gets no response from {name}, although both are online"),
             format!("run `cvlancli peers` on {other} to see why"),
         ),
+        [None, None] if from.is_app() => {
+            unknown(format!("an app reports no paths; run `tailscale ping {other}` on {name}"))
+        }
         [None, None] => unknown("neither has reported its path to the other to this controller"),
         _ => ok("no path problem is reported"),
     }

@@ -106,6 +106,7 @@ fn path_parameters(route: &Route) -> Vec<Value> {
             "tenant" => "The slug or id.",
             "token" | "change" | "rollout" => "The id.",
             "route" => "The id, or the prefix if only one route has it.",
+            "ticket" => "The parameter `ticket` of the app's login URL.",
             "level" => "The tile's level, from 0.",
             "tile" => "The tile's index, such as `x001/234`, or `007.p/30` for a partial tile.",
             _ => "The name or id.",

@@ -2,7 +2,7 @@
 // source: cvlan/v1/change.proto
 
 /* eslint-disable */
-import type { DeviceConfig, Enrolment, NodeAbout, NodeAuthorization, NodeRestored } from "./node";
+import type { AppIdentity, DeviceConfig, Enrolment, NodeAbout, NodeAuthorization, NodeRestored } from "./node";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -62,6 +62,7 @@ export interface NodeRecord {
   /** The last WireGuard file that was issued for a device. */
   config?: DeviceConfig | undefined;
   authorization?: NodeAuthorization | undefined;
+  app?: AppIdentity | undefined;
 }
 
 /** ChangeNote reports a part of a change that is left out, or that is not restored exactly. */

@@ -31,7 +31,11 @@ export interface Cvlan {
    * The new nodes that need an administrator's approval: users (those that users add themselves), or all (also machines
    * that enrol with any token). Absent if none do.
    */
-  approval?: string | undefined;
+  approval?:
+    | string
+    | undefined;
+  /** True or absent. Stock Tailscale clients may join. */
+  apps?: boolean | undefined;
 }
 
 /** CvlanCreateRequest is the body of POST tenants/{t}/cvlans. */
@@ -41,6 +45,12 @@ export interface CvlanCreateRequest {
   ipv4Cidr: string;
   /** Empty: none. auto: a /64 out of a random unique local /48 (RFC 4193). */
   ipv6Cidr: string;
+  /** Stock Tailscale clients may join. Automatic ranges then come from 100.64.0.0/10 and fd7a:115c:a1e0::/48. */
+  apps?:
+    | boolean
+    | undefined;
+  /** As in CvlanUpdateRequest. */
+  anyRange?: boolean | undefined;
 }
 
 /** CvlanUpdateRequest is the body of PATCH tenants/{t}/cvlans/{c}. Absent fields are unchanged. */
@@ -50,7 +60,15 @@ export interface CvlanUpdateRequest {
     | boolean
     | undefined;
   /** off, users, all. Nodes that already await approval still need it. */
-  approval?: string | undefined;
+  approval?:
+    | string
+    | undefined;
+  /** Stock Tailscale clients may join. False cuts off those that have joined, until it is true again. */
+  apps?:
+    | boolean
+    | undefined;
+  /** With `apps`: accepts an IPv4 range outside 100.64.0.0/10, which those clients do not fully support. */
+  anyRange?: boolean | undefined;
 }
 
 /** CvlanList is the response to GET tenants/{t}/cvlans. */
@@ -71,6 +89,8 @@ export interface CvlanCreated {
   name: string;
   ipv4Cidr: string;
   ipv6Cidr: string;
+  /** True or absent. Added in feature level 9. */
+  apps?: boolean | undefined;
 }
 
 export interface CvlanUpdated {
@@ -80,7 +100,11 @@ export interface CvlanUpdated {
     | undefined;
   /** Both were added in feature level 8. */
   selfService?: boolean | undefined;
-  approval?: string | undefined;
+  approval?:
+    | string
+    | undefined;
+  /** Added in feature level 9. */
+  apps?: boolean | undefined;
 }
 
 export interface CvlanDeleted {

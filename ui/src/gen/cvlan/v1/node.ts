@@ -30,7 +30,7 @@ export interface Node {
   ownerId: string;
   /**
    * active, or the first reason why the node has no peers: disabled, owner_disabled (its owner is disabled or deleted),
-   * pending_approval, expired.
+   * apps_off (its CVLAN no longer accepts apps), pending_approval, expired.
    */
   status: string;
   hostname: string;
@@ -105,7 +105,15 @@ export interface Node {
     | string
     | undefined;
   /** True or absent. The node is removed when its machine leaves, or stays offline. */
-  ephemeral?: boolean | undefined;
+  ephemeral?:
+    | boolean
+    | undefined;
+  /** True or absent. The node runs a stock Tailscale client, whose version is `agent_version`. */
+  app?:
+    | boolean
+    | undefined;
+  /** True or absent. The app has logged out, which counts as an expired key. Only a login in the app reconnects it. */
+  loggedOut?: boolean | undefined;
 }
 
 /** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
@@ -386,7 +394,12 @@ export interface NodeColumns {
     | SharedTexts
     | undefined;
   /** 1 or 0 for each node. Absent if no node is ephemeral. */
-  ephemeral?: string | undefined;
+  ephemeral?:
+    | string
+    | undefined;
+  /** 1 or 0 for each node. Each is absent if it would have no 1. */
+  app?: string | undefined;
+  loggedOut?: string | undefined;
 }
 
 /** SharedTexts is a dictionary-encoded column of strings. */
@@ -421,6 +434,8 @@ export interface NodeEvent {
   keyExpiring?: NodeKeyExpiring | undefined;
   replaced?: NodeReplaced | undefined;
   addressChanged?: NodeAddressChanged | undefined;
+  loggedIn?: NodeLoggedIn | undefined;
+  loggedOut?: NodeLoggedOut | undefined;
 }
 
 export interface NodeCreated {
@@ -462,7 +477,11 @@ export interface NodeCreated {
     | NodeAuthorization
     | undefined;
   /** True or absent. Added in feature level 8. */
-  ephemeral?: boolean | undefined;
+  ephemeral?:
+    | boolean
+    | undefined;
+  /** Present for a stock Tailscale client, which has no `enrolment`. Added in feature level 9. */
+  app?: AppIdentity | undefined;
 }
 
 /** NodeAuthorization has the owner of a node, and the conditions for it to have peers. */
@@ -622,6 +641,36 @@ export interface NodeReplaced {
 export interface NodeAddressChanged {
   nodeId: string;
   address: string;
+}
+
+/** AppIdentity identifies the stock Tailscale client of a node. Its node key is the node's WireGuard key. */
+export interface AppIdentity {
+  /** The static Noise key of the installation, 32 bytes. It outlasts logouts. */
+  machineKey: Uint8Array;
+  /** The numeric id from an import; 0 if it is derived from the node's id. */
+  number: string;
+  /** The token of its last login; empty after a user's login or an import. */
+  tokenId: string;
+  loggedOut: boolean;
+}
+
+/**
+ * NodeLoggedIn replaces an app's node key, and ends its logout or expiry. This event and the next were added in feature
+ * level 9.
+ */
+export interface NodeLoggedIn {
+  nodeId: string;
+  /** 32 bytes. */
+  wgPublicKey: Uint8Array;
+  /** The token that the login uses; empty if the owner confirmed it. */
+  tokenId: string;
+  /** Absent if the key does not expire. */
+  keyExpiresAt?: string | undefined;
+}
+
+/** NodeLoggedOut cuts an app off until it logs in with a new key. */
+export interface NodeLoggedOut {
+  nodeId: string;
 }
 
 /** DiscoverResponse is the response to GET /client/discover?tenant=SLUG. */

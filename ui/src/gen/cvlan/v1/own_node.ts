@@ -2,7 +2,7 @@
 // source: cvlan/v1/own_node.proto
 
 /* eslint-disable */
-import type { DeviceFile } from "./node";
+import type { DeviceFile, NodeAbout } from "./node";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -27,6 +27,8 @@ export interface OwnCvlan {
   needsApproval: boolean;
   /** The CVLAN has a gateway, which POST me/nodes requires. */
   acceptsDevices: boolean;
+  /** True or absent. Stock Tailscale clients may join. */
+  acceptsApps?: boolean | undefined;
 }
 
 /** OwnNode is a node as its owner sees it. It has nothing about other nodes. */
@@ -50,6 +52,8 @@ export interface OwnNode {
   lastSeenAt?: string | undefined;
   keyExpiresAt?: string | undefined;
   createdAt?: string | undefined;
+  app?: boolean | undefined;
+  loggedOut?: boolean | undefined;
 }
 
 /** OwnNodeList is the response to GET me/nodes: all nodes of the caller, oldest first. */
@@ -112,4 +116,44 @@ export interface OwnJoinResponse {
   controllers: string[];
   /** When the token expires. After a renewal, when the node's key expires. */
   expiresAt?: string | undefined;
+}
+
+/** AppTicket is the login that a stock Tailscale client has started. Its login URL carries it, sealed under the cluster key. */
+export interface AppTicket {
+  /** 32 bytes each. */
+  machineKey: Uint8Array;
+  nodeKey: Uint8Array;
+  about?:
+    | NodeAbout
+    | undefined;
+  /** The client's IP address. */
+  source: string;
+  expiresMs: string;
+}
+
+/** OwnAppLogin is the response to GET me/app-logins/{ticket}: the app that waits for the caller's confirmation. */
+export interface OwnAppLogin {
+  /** The app reports these three itself. */
+  hostname: string;
+  os: string;
+  version: string;
+  /** The IP address from which the app started the login. */
+  source: string;
+  /** This request comes from another address, so the link may be from another person. */
+  otherSource: boolean;
+  /** The caller's nodes of this installation. A confirmation for the CVLAN of one reconnects it. */
+  nodes: OwnNode[];
+  /** The node that this login has already connected. */
+  confirmed?: OwnNode | undefined;
+}
+
+/** OwnAppLoginRequest is the body of POST me/app-logins/{ticket}. It confirms the login. */
+export interface OwnAppLoginRequest {
+  /** Id or name. If empty, the CVLAN of the app's node, or else the only one with self-service and apps. */
+  cvlan: string;
+  /** For a new node, as in OwnJoinRequest. */
+  name: string;
+  tags: string[];
+  /** The user's time zone, in minutes east of UTC. */
+  utcOffset: number;
 }

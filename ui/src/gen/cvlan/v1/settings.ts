@@ -88,7 +88,12 @@ export interface CvlanSettings {
     | boolean
     | undefined;
   /** off, users or all. */
-  approval?: string | undefined;
+  approval?:
+    | string
+    | undefined;
+  /** Both are as in CvlanUpdateRequest. An export omits them if they are false. */
+  apps?: boolean | undefined;
+  anyRange?: boolean | undefined;
 }
 
 export interface NodeSettings {

@@ -6,11 +6,11 @@ import type { CaRecord } from "./ca";
 import type { LedgerReference, ResourceChange } from "./change";
 import type { GroupSource } from "./group";
 import type { Actor } from "./log";
-import type { DeviceConfig } from "./node";
+import type { AppIdentity, DeviceConfig } from "./node";
 import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTagOwners, PolicyTest } from "./policy";
 import type { ProviderSettings } from "./provider";
 import type { Fault } from "./sync";
-import type { CheckpointRecord, JwtKey, Sealed } from "./system";
+import type { CheckpointRecord, JwtKey, NoiseKeyImported, Sealed } from "./system";
 import type { TokenLifecycle, TokenOwner } from "./token";
 import type { SavedTotp } from "./totp";
 import type { TrustTerms } from "./trust";
@@ -77,7 +77,11 @@ export interface SavedSystem {
    */
   featureLevel: number;
   /** Absent until the cluster's first certificate authority is rotated. */
-  ca?: SavedCa | undefined;
+  ca?:
+    | SavedCa
+    | undefined;
+  /** Oldest first. */
+  noiseKeys: NoiseKeyImported[];
 }
 
 /**
@@ -141,6 +145,7 @@ export interface SavedCvlan {
   selfService: boolean;
   /** Empty = off. */
   approval: string;
+  apps: boolean;
 }
 
 export interface SavedNode {
@@ -197,6 +202,8 @@ export interface SavedNode {
   replacedMs: string;
   /** The first IPv6 address; empty while it is the current one. */
   firstIpv6: Uint8Array;
+  app?: AppIdentity | undefined;
+  appsOff: boolean;
 }
 
 export interface SavedToken {

@@ -25,6 +25,7 @@ export interface SystemEvent {
   caLearned?: CaLearned | undefined;
   caRetired?: CaRetired | undefined;
   clusterKeyReplaced?: ClusterKeyReplaced | undefined;
+  noiseKeyImported?: NoiseKeyImported | undefined;
 }
 
 /**
@@ -172,6 +173,16 @@ export interface ClusterKeyReplaced {
   secrets: TenantSecret[];
   /** The sequence number of the newest TOTP enrolment or change of a provider. Since feature level 8. */
   newestSecretSeq?: string | undefined;
+}
+
+/**
+ * NoiseKeyImported adds the Noise key of another control server, so that its running clients can connect. Added in feature
+ * level 9.
+ */
+export interface NoiseKeyImported {
+  /** X25519, 32 bytes. */
+  publicKey: Uint8Array;
+  privateKey?: Sealed | undefined;
 }
 
 /**

@@ -103,6 +103,8 @@ export interface TokenCreateResponse {
    * controller has no packages for machines.
    */
   installLine: string;
+  /** The command that joins a stock Tailscale client. Absent unless such a client can use the token. */
+  appCommand?: string | undefined;
 }
 
 /** TokenList is the response to GET tenants/{t}/tokens. */
