@@ -170,6 +170,14 @@ pub(super) struct Comparison<'c> {
     pub(super) counts_external: bool,
 }
 
+fn is_translated(tenant: &TenantState, space: &Space, member: &Member) -> bool {
+    member.block.and_then(|block| space.address(block)).is_some_and(|address| {
+        tenant
+            .routes_via(member.node)
+            .any(|(route, _)| route.is_translated() && route.prefix.contains(&address))
+    })
+}
+
 /// The access that `side` has and `other` lacks, and the number of such pairs.
 fn only_in(
     comparison: &Comparison<'_>,
@@ -178,6 +186,14 @@ fn only_in(
 ) -> (Vec<Difference>, u64) {
     let Comparison { rules, entries, space, counts_external } = *comparison;
     let (parts, counterparts) = side.split(other);
+    let (parts, labels) = parts.split(|part, _, member| {
+        Some((*counterparts.get(part)?, is_translated(side.tenant, space, member)))
+    });
+    let translated = ClassSet::of(
+        labels.len(),
+        labels.iter().enumerate().filter(|(_, it)| it.1).map(|(part, _)| part),
+    );
+    let counterparts = Vec::from_iter(labels.into_iter().map(|(counterparts, _)| counterparts));
     let counterparts_of = |part: usize| counterparts.get(part).copied().unwrap_or_default();
     let here = Matrix::of(&parts, entries);
     let there = Matrix::in_order(
@@ -201,11 +217,13 @@ fn only_in(
         }
         ports
     };
-    // Rules do not connect CVLANs, and routers forward no transit traffic.
+    // Rules do not connect CVLANs, and routers forward transit traffic only between translated subnets.
+    let untranslated = here.externals.without(&translated);
     let restrict = |source, destinations: ClassSet| {
+        let closed = if translated.contains(source) { &untranslated } else { &here.externals };
         let Some(source) = here.profile(source) else { return destinations };
         let local = destinations.and(&here.in_cvlan(source.cvlan));
-        if source.is_external { local.without(&here.externals) } else { local }
+        if source.is_external { local.without(closed) } else { local }
     };
 
     let count = parts.all.len();

@@ -13,6 +13,7 @@ use crate::output::print::{Column, Names, Noun, print_message, text, time, with_
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 /// Route subcommands.
 #[derive(Subcommand)]
@@ -241,7 +242,8 @@ impl Verb {
                 let query = filter.query(&[("cvlan", cvlan.as_deref())]);
                 let routes =
                     client.list(&format!("{tenant_path}/routes{query}"), filter.limit).await?;
-                routes.iter().for_each(print_hint);
+                let mut shown = BTreeSet::new();
+                routes.iter().filter(|it| shown.insert(text(it, "hint"))).for_each(print_hint);
                 NOUN.list(global, routes, &none)
             }
             Self::Get(which) => {

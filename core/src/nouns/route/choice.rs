@@ -26,8 +26,6 @@ impl Route {
             "offered"
         } else if !is_active(tenant, self.via) {
             "disabled"
-        } else if self.translation_fault(tenant).is_some() {
-            "offline"
         } else if tenant.route_machines.get(&(self.via, self.id)) != Some(&true) {
             "standby"
         } else if forwards(tenant, self.via) {

@@ -15,6 +15,9 @@ use cvlan_base::fault::TRANSLATION_UNSUPPORTED;
 use cvlan_proto::v1;
 use ipnet::IpNet;
 
+/// The versions before translation. The fault `translation_unsupported` covers a later downgrade.
+const EARLIER_VERSIONS: [&str; 2] = ["0.1.", "0.2."];
+
 impl Route {
     /// The addresses that the hosts have on their own network.
     pub fn subnet(&self) -> IpNet {
@@ -102,6 +105,17 @@ impl Publication<'_> {
             let detail =
                 format!("{name} cannot translate addresses; specify a machine that runs cvland");
             return Err(Rejection::conflict("node_without_agent", detail));
+        }
+
+        let [_, _, version] = router.about();
+        let is_new =
+            tenant.routes.get(&self.id).is_none_or(|it| it.via != router.id || !it.is_translated());
+        if is_new && EARLIER_VERSIONS.iter().any(|it| version.starts_with(it)) {
+            let detail = format!(
+                "{} runs version {version}, which cannot translate addresses; upgrade CVLAN there first",
+                router.name
+            );
+            return Err(Rejection::invalid("translation_invalid", detail));
         }
 
         let Some(range) = range_overlapping(tenant, subnet) else { return Ok(()) };

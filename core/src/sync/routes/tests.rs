@@ -256,6 +256,27 @@ fn a_translation_gives_no_address_a_second_name() {
     }
     w.ok(add(2, "0.0.0.0/0", NAS));
     w.ok(add(3, LAN, HUB));
+
+    let mut released = machine(7);
+    released.machine.agent_version = "0.2.0+aa684d7".into();
+    w.register(released).unwrap();
+    assert_eq!(w.code(add_translated(4, LAN, PUBLISHED, 7)), "translation_invalid");
+}
+
+#[test]
+fn a_plan_counts_transit_only_between_translated_subnets() {
+    let gains = ["10.202.1.0/24", LAN].map(|local| {
+        let mut w = world();
+        w.ok(add_translated(1, LAN, PUBLISHED, NAS));
+        w.ok(add_translated(2, local, "10.202.1.0/24", HUB));
+        let before = w.first_tenant().clone();
+        let request = v1::RouteUpdateRequest { inbound: Some(true), ..Default::default() };
+        w.ok(Command::Route(RouteCommand::Update { tenant: tenant(1), id: route_id(1), request }));
+        crate::policy::compare::compare_states((&before, 0), (w.first_tenant(), 0))
+            .unwrap()
+            .pairs_gaining
+    });
+    assert_eq!(gains, [2, 3]);
 }
 
 #[test]

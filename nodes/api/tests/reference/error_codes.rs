@@ -299,7 +299,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("totp_own_factor", &[409], "Administrators remove their own factor with their password and a code."),
     ("totp_required", &[401], "The password is correct, and the login also needs a TOTP code."),
     ("translation_bypasses_rule", &[409], "A rule restricts these hosts under another prefix. Add their new addresses to that rule."),
-    ("translation_invalid", &[400], "A subnet is published under a prefix of the same length and address family."),
+    ("translation_invalid", &[400], "Translation needs two prefixes of one length and address family, and a router with version 0.3.0 or later."),
     ("translation_overlap", &[409], "A router publishes each address under one prefix, and a prefix leads to one subnet. Change the other route."),
     ("trust_invalid", &[400], "The trust's issuer, claims, keys or grant are invalid."),
     ("trust_not_found", &[404], "The trust does not exist."),

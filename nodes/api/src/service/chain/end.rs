@@ -4,7 +4,6 @@
 use crate::service::chain::link::{LinkStatus, broken, ok, unknown};
 use crate::service::policy::View;
 use cvlan_core::id::{CvlanId, NodeId};
-use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;
 use cvlan_core::policy::selector::{Selector, Term};
 use cvlan_core::policy::topology::Topology;
@@ -186,20 +185,6 @@ impl Addresses<'_> {
         Some(End { node: Some(exit), address: None, prefix: None, network: Some(network) })
     }
 
-    /// Names the published addresses of a host that the request names by its local address.
-    fn translation_remedy(&self, view: &View) -> Option<String> {
-        let routes =
-            view.tenant.routes.values().filter(|it| self.cvlan.is_none_or(|id| id == it.cvlan));
-        let published = routes.filter_map(|route| {
-            let map = PrefixMap::new(route.local_prefix?, route.prefix)?;
-            let address = map.map_address(*self.samples(view, &map.from).first()?)?;
-            Some(format!("{address} behind {}", view.tenant.nodes.get(&route.via)?.name))
-        });
-        let published = Vec::from_iter(published.take(SAMPLES_MAX));
-        (!published.is_empty())
-            .then(|| format!("use its translated address: {}", published.join(", ")))
-    }
-
     fn unrouted<'s>(&self, view: &'s View) -> End<'s> {
         let (tenant, name) = (&*view.tenant, self.name);
         let routes =
@@ -223,9 +208,7 @@ impl Addresses<'_> {
             ),
             None => broken(
                 format!("there is no route to {name}"),
-                self.translation_remedy(view).unwrap_or_else(|| {
-                    "add one: `cvlanctl route add PREFIX --via MACHINE`".to_owned()
-                }),
+                "add one: `cvlanctl route add PREFIX --via MACHINE`",
             ),
         })
     }

@@ -8,6 +8,7 @@ use crate::service::policy::findings::report_warnings;
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
+use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;
 use cvlan_core::policy::Policy;
 use cvlan_core::policy::budget::check_preview_budget;
@@ -163,12 +164,29 @@ impl QueryEndpoint {
             Some(router) if router.status != Status::Active => Ok(vec![disabled_warning(router)]),
             Some(_) => Ok(vec![unrouted]),
             None => {
-                let cause = unapproved_route(tenant, cvlan, *address).unwrap_or(unrouted);
+                let cause = unapproved_route(tenant, cvlan, *address)
+                    .or_else(|| translated_addresses(tenant, cvlan, *address))
+                    .unwrap_or(unrouted);
                 let detail = format!("{address} is not a machine, and {cause}");
                 Err(Problem::new(StatusCode::NOT_FOUND, "node_not_found", detail))
             }
         }
     }
+}
+
+/// Names the published addresses of a host that a request names by its local address.
+fn translated_addresses(
+    tenant: &TenantState,
+    cvlan: Option<CvlanId>,
+    address: IpAddr,
+) -> Option<String> {
+    let routes = tenant.routes.values().filter(|it| cvlan.is_none_or(|id| id == it.cvlan));
+    let published = routes.filter_map(|route| {
+        let published = PrefixMap::new(route.local_prefix?, route.prefix)?.map_address(address)?;
+        Some(format!("{published} behind {}", tenant.nodes.get(&route.via)?.name))
+    });
+    let published = Vec::from_iter(published.take(RANGES_SHOWN_MAX)).join(", ");
+    (!published.is_empty()).then(|| format!("its subnet is translated; use {published}"))
 }
 
 /// Names the longest advertised subnet route that contains `address` and awaits approval.
