@@ -61,6 +61,8 @@ pub(crate) struct PeerPaths {
     next_id: u64,
     /// A direct path was lost, and the caller has not taken this flag yet.
     has_lost_path: bool,
+    /// See [`Self::take_lost_apps`].
+    lost_apps: BTreeSet<PublicKey>,
 }
 
 impl PeerPaths {
@@ -76,6 +78,7 @@ impl PeerPaths {
             schedule: Schedule::default(),
             next_id: 0,
             has_lost_path: false,
+            lost_apps: BTreeSet::new(),
         }
     }
 
@@ -185,6 +188,12 @@ impl PeerPaths {
     /// Returns true once after a direct path was lost, which may mean that UDP is now blocked.
     pub fn take_lost_path(&mut self) -> bool {
         std::mem::take(&mut self.has_lost_path)
+    }
+
+    /// Returns the apps whose direct path was lost while in use. Each needs a handshake, because it
+    /// may have restarted: unlike an agent, an app then initiates none.
+    pub fn take_lost_apps(&mut self) -> BTreeSet<PublicKey> {
+        std::mem::take(&mut self.lost_apps)
     }
 
     /// Returns true if the direct path to the peer is an MTU black hole.
@@ -374,7 +383,11 @@ impl PeerPaths {
         self.schedule.active.retain(|key| {
             let Some(path) = peers.get_mut(key) else { return false };
             path.keys(own, key);
+            let was_direct = path.direct_address().is_some();
             let due = path.step(&mut context);
+            if was_direct && path.is_relaying_to_app(now) {
+                self.lost_apps.insert(*key);
+            }
             next = next.into_iter().chain(due).min();
             path.is_active = due.is_some();
             path.is_active

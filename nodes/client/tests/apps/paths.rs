@@ -236,9 +236,16 @@ fn two_tenants_with_the_same_addresses_exchange_no_packet_in_soak() {
     assert_eq!(stranger.address(), laptop.address());
     wait_for_relay_clients(&net, 3);
 
+    // A client writes one packet to its own device at its start.
+    let counter = "/sys/class/net/tailscale0/statistics/rx_packets";
+    let received = || -> u64 {
+        let output = stranger.netns.command("cat").arg(counter).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).trim().parse().unwrap()
+    };
+    let before = received();
+
     phone.netns.wait_until_reachable(&laptop.address());
     assert!(!stranger.netns.pings(&phone.address()));
     assert!(stranger.peer("phone").is_none() && phone.peer("stranger").is_none());
-    let counter = "/sys/class/net/tailscale0/statistics/rx_packets";
-    assert_eq!(stranger.netns.command("cat").arg(counter).output().unwrap().stdout, b"0\n");
+    assert_eq!(received(), before);
 }

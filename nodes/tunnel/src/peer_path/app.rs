@@ -22,6 +22,11 @@ impl PeerPath {
         self.disco.is_some()
     }
 
+    /// Returns true if data for an app has no direct path.
+    pub fn is_relaying_to_app(&self, now: Instant) -> bool {
+        self.is_app() && self.is_used(now) && self.direct.is_none()
+    }
+
     pub fn disco_key(&self) -> Option<DiscoKey> {
         self.disco.as_ref().map(|keys| keys.remote)
     }

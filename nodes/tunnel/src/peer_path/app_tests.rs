@@ -95,6 +95,7 @@ fn an_idle_app_gets_no_messages_until_the_next_packet() {
     pair.send_data();
     pair.run(50);
     assert_eq!(pair.run(600), Received::default());
+    assert!(pair.paths.take_lost_apps().is_empty());
 
     assert_eq!(pair.send_data(), SendVia::Relay);
     pair.run(1);
@@ -123,4 +124,19 @@ fn a_disco_key_is_learned_only_through_the_relay_and_only_for_its_holder() {
 
     pair.paths.remove(&APP);
     assert!(!pair.is_ping_answered(&new_ping));
+}
+
+#[test]
+fn an_app_that_stops_answering_gets_one_handshake() {
+    let mut pair = Pair::new();
+    pair.run(5);
+
+    let mut lost = Vec::new();
+    for _ in 0..100 {
+        pair.send_data();
+        pair.now += Duration::from_millis(100);
+        pair.paths.poll(pair.now);
+        lost.extend(pair.paths.take_lost_apps());
+    }
+    assert_eq!(lost, [APP]);
 }

@@ -67,6 +67,11 @@ impl Plane {
                 let (messages, next) = transport.paths().poll(now);
                 paths_due = next;
                 self.send_messages(messages);
+
+                let lost_apps = transport.paths().take_lost_apps();
+                if !lost_apps.is_empty() {
+                    self.initiate(lost_apps.into_iter());
+                }
             }
         }
     }
