@@ -60,7 +60,7 @@ pub async fn take_over(
     }
     let report = v1::TakeoverReport { items };
     if request.dry_run {
-        check_dry_run(head.clone(), after, tenant).await?;
+        check_dry_run(app, head.clone(), after, tenant).await?;
         return Ok(Output::read(&head, report));
     }
 
