@@ -2,12 +2,14 @@
 //! in order.
 
 use super::{Shared, controllers};
+use crate::cvland::read_service_tunnel;
 use cvlan_base::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_link::URLS_MAX;
 use cvlan_link::feed::{Change, DataPlane, FeedError};
 use cvlan_link::local::{Client, Config, LocalError, Relays, Reply, Request, Status, StatusQuery};
 use cvlan_link::store::{Identity, Position, StoreError};
 use cvlan_proto::v1;
+use cvlan_system::helper;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
@@ -17,6 +19,8 @@ use tokio::time::{Instant, sleep};
 /// Retry delays for a data daemon that is down, and for one that rejected a request.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DELAY_REJECTED: Duration = Duration::from_secs(3);
+/// Time after which the service connects to the controllers without the data daemon.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The identity that the data daemon reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +53,14 @@ pub(crate) async fn connect(path: &Path) -> (Client, CvlandInfo) {
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+/// Stands in for a data daemon that does not start, so the controllers learn of that fault. Only the systemd units share its state.
+pub(crate) async fn assume_failed() -> Option<(CvlandInfo, Vec<v1::Fault>)> {
+    sleep(START_TIMEOUT).await;
+    let (ifname, listen_port) = helper::is_configured().then(read_service_tunnel)??;
+    let fault = new_fault(TUNNEL_DOWN, "cvland (the data plane) has not started; check its log");
+    Some((CvlandInfo { public_key: Vec::new(), listen_port, ifname }, vec![fault]))
 }
 
 pub(crate) async fn identify(path: &Path) -> Result<(Client, CvlandInfo), LocalError> {

@@ -7,9 +7,12 @@ use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::removal::{LEAVE_TIMEOUT, RemovalClient};
 use super::run::down;
 use super::status::DaemonLocation;
+use super::status::SERVICE_STATE_DIR;
+use crate::cvland::read_service_tunnel;
 use anyhow::Context;
 use cvlan_link::local::Client;
 use cvlan_link::store::Store;
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -18,6 +21,13 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10).saturating_add(LEAVE_TIME
 
 /// Returns false if the machine is not enrolled.
 pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
+    // Only cvland removes its saved tunnel, and with it the block on private traffic.
+    if daemon.state_dir == Path::new(SERVICE_STATE_DIR)
+        && read_service_tunnel().is_some()
+        && daemon.status().await?.data_plane.is_none()
+    {
+        anyhow::bail!("cvland is not running; start it and try again, or purge the package");
+    }
     let socket = daemon.ctrl_socket()?;
     if let Some(left) = daemon.request::<bool>(CtrlRequest::Leave).await? {
         let deadline = Instant::now() + EXIT_TIMEOUT;

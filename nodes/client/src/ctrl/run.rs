@@ -1,6 +1,8 @@
 //! The control daemon's lifecycle: startup, enrolment, sync and shutdown.
 
-use super::cvland_client::{CvlandClient, CvlandInfo, connect, watch_signing_authority};
+use super::cvland_client::{
+    CvlandClient, CvlandInfo, assume_failed, connect, watch_signing_authority,
+};
 use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::removal::{RemovalCause, RemovalClient};
 use super::status::{self, Status};
@@ -245,7 +247,7 @@ async fn enrol_and_sync(
         {
             return Ok(exit);
         }
-        // The unit deletes an emptied token file as soon as the daemon is ready.
+        // The token is gone by the time that the daemon is ready.
         discard_used_token(&store, settings, token.as_deref())?;
         enrolled.notify_one();
         let followed = sync_until_removed(store, settings, listener, token.as_deref());
@@ -364,8 +366,9 @@ async fn sync_until_removed(
     token: Option<&str>,
 ) -> Result<FollowEnd> {
     let socket = settings.cvland_socket.as_path();
-    let info = tokio::select! {
-        (_, info) = connect(socket) => info,
+    let (info, faults) = tokio::select! {
+        (_, info) = connect(socket) => (info, Vec::new()),
+        Some(assumed) = assume_failed() => assumed,
         never = serve_without_cvland(&store, settings, listener) => match never {},
     };
     let names = HostsUpdater::new(&settings.hosts_file, &info);
@@ -376,7 +379,8 @@ async fn sync_until_removed(
     // Set from the first report on, so that a restart does not briefly restore the IPv6 address.
     let ipv6_off = is_ipv6_off(&info.ifname).then_some(true);
     let (info_tx, infos) = watch::channel(info);
-    let (health_tx, health) = watch::channel(v1::Health { ipv6_off, ..v1::Health::default() });
+    let (health_tx, health) =
+        watch::channel(v1::Health { ipv6_off, faults, ..v1::Health::default() });
     let tls = enrol::identity_tls(&identity, store.authorities()?)?;
     let controller = ControllerClient::new(&tls)?;
     let follow_with = Follow {

@@ -45,6 +45,13 @@ fn read_plan(state_dir: &Path) -> Option<BlockPlan> {
     serde_json::from_slice(&fs::read(state_dir.join(FILE)).ok()?).ok()
 }
 
+/// The device and the UDP port of the tunnel that the systemd unit last ran.
+pub(crate) fn read_service_tunnel() -> Option<(String, u16)> {
+    let state_dir =
+        std::env::var_os("CVLAN_CVLAND_STATE_DIR").unwrap_or_else(|| "/var/lib/cvland".into());
+    read_plan(Path::new(&state_dir)).map(|plan| (plan.ifname, plan.port))
+}
+
 /// Does nothing on a machine that is in no CVLAN.
 pub async fn block_private_traffic(state_dir: &Path) -> Result<()> {
     let Some(BlockPlan { ifname, port, routes, names, .. }) = read_plan(state_dir) else {

@@ -53,6 +53,7 @@ impl NameGuard {
 delete table inet {table}
 table inet {table} {{
   set lease {{ type nf_proto; flags timeout; elements = {{ ipv4 {timeout}, ipv6 {timeout} }}; }}
+  chain deny {{ meta l4proto tcp reject with tcp reset; drop; }}
   chain queries {{
     meta mark & {UNCAPTURED_MARK:#x} == {UNCAPTURED_MARK:#x} accept
     oifname {{ \"lo\", \"{ifname}\" }} accept
@@ -65,19 +66,18 @@ table inet {table} {{
         )
     }
 
-    /// A local sender gets an error for a dropped datagram at once.
     fn name_rules(&self) -> Vec<String> {
         let exempt = self.exempt.iter().filter_map(|name| qname_match(name));
         let mut rules =
             Vec::from_iter(exempt.map(|name| format!("meta l4proto udp {name} accept")));
         if self.blocks_all {
-            rules.push("drop".to_owned());
+            rules.push("goto deny".to_owned());
             return rules;
         }
         for domain in self.domains.iter().take(DOMAINS_MAX) {
             let matches = (0..=PREFIX_BYTES_MAX)
                 .filter_map(|prefix| name_match(domain, QNAME_OFFSET + prefix));
-            rules.extend(matches.map(|name| name + " drop"));
+            rules.extend(matches.map(|name| name + " goto deny"));
         }
         rules
     }
