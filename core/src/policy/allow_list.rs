@@ -5,7 +5,7 @@
 //!                                                                       └─► corrected for the owner's other nodes
 //! ```
 
-use crate::id::{CvlanId, Epoch, NodeId, Seq};
+use crate::id::{CvlanId, Epoch, NodeId, Seq, UserId};
 use crate::policy::access::{Class, Endpoints, Sides, has_both_ends};
 use crate::policy::classes::Bits;
 use crate::policy::compiled::{RuleSet, Source};
@@ -55,6 +55,7 @@ fn host_prefixes(node: &Node) -> Vec<IpNet> {
 struct Host {
     /// One prefix for each address, in every class of sources. They are aggregated last, so they can be removed.
     prefixes: Vec<IpNet>,
+    owner: Option<UserId>,
     sides: Sides,
     /// Towards its owner's other nodes; `None` if it has no owner, or no rule compares owners.
     same_user: Option<Sides>,
@@ -64,6 +65,7 @@ struct Host {
 pub(crate) struct Compiler {
     rules: RuleSet,
     hosts: BTreeMap<NodeId, Host>,
+    owned: BTreeMap<UserId, Vec<NodeId>>,
     sources: Vec<AddressClass>,
     /// The destinations behind each active router and exit node.
     routed: BTreeMap<NodeId, Vec<AddressClass>>,
@@ -97,14 +99,18 @@ impl Compiler {
         }
         let routed = add_external_addresses(&source, cvlan, &mut sources);
 
+        let mut owned = BTreeMap::<UserId, Vec<NodeId>>::new();
+        for (owner, id) in hosts.iter().filter_map(|(id, host)| Some((host.owner?, *id))) {
+            owned.entry(owner).or_default().push(id);
+        }
         let sources = sources.into_list();
-        Self { rules, hosts, sources, routed, evaluated: Mutex::default(), expires_ms }
+        Self { rules, hosts, owned, sources, routed, evaluated: Mutex::default(), expires_ms }
     }
 
-    /// `tenant` is the one that [`Self::new`] got. A node that is not active accepts nothing.
-    pub(crate) fn allow_list(&self, tenant: &TenantState, node: &Node) -> AllowList {
+    /// A node that is not active accepts nothing.
+    pub(crate) fn allow_list(&self, node: &Node) -> AllowList {
         let Some(host) = self.hosts.get(&node.id) else { return AllowList::default() };
-        let own = (&host.prefixes, self.sources_of_host(tenant, node, host));
+        let own = (&host.prefixes, self.sources_of_host(node, host));
         let routed = self.routed.get(&node.id).into_iter().flatten();
         let routed = routed.map(|class| (&class.prefixes, self.shared_sources(&class.sides)));
 
@@ -126,15 +132,15 @@ impl Compiler {
         self.evaluated.lock().entry(destination.to.clone()).or_insert_with(evaluate).clone()
     }
 
-    fn sources_of_host(&self, tenant: &TenantState, node: &Node, host: &Host) -> SourcesByPorts {
-        let Some((owner, same_user)) = node.owner.zip(host.same_user.as_ref()) else {
+    fn sources_of_host(&self, node: &Node, host: &Host) -> SourcesByPorts {
+        let Some((owner, same_user)) = host.owner.zip(host.same_user.as_ref()) else {
             return self.shared_sources(&host.sides);
         };
         let access = &self.rules.access;
         let mut siblings = Vec::new();
         let mut restricted = BTreeSet::<IpNet>::new();
-        let owned = tenant.nodes_owned_by(owner).filter(|other| other.id != node.id);
-        for sibling in owned.filter_map(|other| self.hosts.get(&other.id)) {
+        let owned = self.owned.get(&owner).into_iter().flatten().filter(|id| **id != node.id);
+        for sibling in owned.filter_map(|id| self.hosts.get(id)) {
             let sides = sibling.same_user.clone().unwrap_or_default();
             let shared = access.open_ports(&sibling.sides, &host.sides);
             if !access.open_ports(&sides, same_user).covers(&shared) {
@@ -170,7 +176,15 @@ fn active_hosts(source: &Source<'_>, cvlan: &CvlanState) -> BTreeMap<NodeId, Hos
         let class = source.rules.class(source.tenant, node);
         let same_user = (compares_owners && node.owner.is_some())
             .then(|| sides_of(RuleSet::class_with_common_owner(&class)));
-        (node.id, Host { prefixes: host_prefixes(node), sides: sides_of(class), same_user })
+        (
+            node.id,
+            Host {
+                prefixes: host_prefixes(node),
+                owner: node.owner,
+                sides: sides_of(class),
+                same_user,
+            },
+        )
     });
     hosts.collect()
 }
@@ -221,7 +235,7 @@ impl AllowListCache {
     /// The connections that `node` accepts or forwards at `now_ms`.
     pub fn get(&self, epoch: Epoch, tenant: &TenantState, node: &Node, now_ms: u64) -> AllowList {
         let Some(cvlan) = tenant.cvlans.get(&node.cvlan) else { return AllowList::default() };
-        self.compiler(epoch, tenant, cvlan, now_ms).allow_list(tenant, node)
+        self.compiler(epoch, tenant, cvlan, now_ms).allow_list(node)
     }
 
     fn compiler(

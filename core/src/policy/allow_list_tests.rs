@@ -114,7 +114,7 @@ fn allow_lists_agree_with_explain_at_scale() {
         let (tenant, policy) = random_case(&base, &mut Rng(seed));
         let compiler = Compiler::new(&tenant, &tenant.cvlans[&cvlan(1)], &policy, NOW_MS);
         for viewer in (1..=5).map(node) {
-            let list = compiler.allow_list(&tenant, &tenant.nodes[&viewer]);
+            let list = compiler.allow_list(&tenant.nodes[&viewer]);
             let all = endpoints(&tenant, viewer);
             let sources = all.iter().filter(|from| from.via != Some(viewer));
             let pairs = sources.flat_map(|from| all.iter().map(move |to| (from, to)));

@@ -59,7 +59,7 @@ fn truncated_list(
     routers.peek()?;
 
     let compiler = Compiler::new(tenant, cvlan, policy, 0);
-    let router = routers.find(|app| compiler.allow_list(tenant, app).is_truncated)?;
+    let router = routers.find(|app| compiler.allow_list(app).is_truncated)?;
     Some(format!(
         "app {} needs more than {ALLOW_ENTRIES_MAX} filter entries, so it drops some allowed connections; run the agent \
          on this router",

@@ -8,6 +8,7 @@ use crate::policy::allow_list::AllowListCache;
 use crate::policy::selector::Term;
 use crate::state::TenantState;
 use crate::testing::policy::{node_named, request};
+use crate::testing::provider::{create_in, login, provider};
 use crate::testing::{World, given, node_create, tenant, user, user_create};
 use crate::user::UserCommand;
 use cvlan_proto::v1;
@@ -77,6 +78,25 @@ fn namesake_gets_neither_nodes_nor_rules() {
     assert_eq!(node_named(tenant_state(&w), "n0").owner, Some(imported));
     let is_named = |id| tenant_state(&w).policy().terms().any(|term| *term == Term::User(id));
     assert!(is_named(imported) && !is_named(user(7)));
+}
+
+#[test]
+fn users_of_a_provider_match_by_issuer_and_subject() {
+    let mut w = given();
+    w.ok(create_in(tenant(1), 1, serde_json::json!({})));
+    w.ok(login(1, "early", "ada@example.com", None));
+    let mut network = network(6);
+    for (user, path) in network.users.iter_mut().zip(["acme/early", "acme/late", "acme2/other"]) {
+        user.identity = format!("https://id.example.com/realms/{path}");
+    }
+    w.ok(take_over(network));
+    w.ok(login(1, "late", "bob@example.com", None));
+
+    let owner = |name| node_named(tenant_state(&w), name).owner.unwrap();
+    for (subject, node) in [("early", "n0"), ("late", "n2")] {
+        assert_eq!(w.state.user_by_identity(provider(1), subject).unwrap().id, owner(node));
+    }
+    assert!(w.state.users[&owner("n4")].identity.is_none());
 }
 
 #[test]

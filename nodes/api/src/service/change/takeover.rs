@@ -1,6 +1,7 @@
 //! Takes over another control server's network: first its nodes and rules, then the Noise key that lets its clients connect.
 
 use super::commit::planning_context;
+use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
 use crate::security::auth::password;
 use crate::service::apps::{import_noise_key, noise_keys};
@@ -15,7 +16,6 @@ use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::settings::Scratch;
 use cvlan_proto::v1;
-use tokio::task::spawn_blocking;
 
 /// The key serves all tenants, so a tenant may not add one.
 fn permitted_noise_key(caller: &Caller, bytes: &[u8]) -> Result<Option<[u8; 32]>, Problem> {
@@ -50,10 +50,10 @@ pub async fn take_over(
 
     let head = app.newest_head().await?;
     let mut scratch = Scratch::new(&head.state, &planning_context(app, &head), &App::meta(caller)?);
-    let rehearsal = spawn_blocking(move || {
+    let rehearsal = app.analyses.run(tenant, Lane::of_change(request.dry_run), move || {
         execute(&mut scratch, tenant, &network, &password_hash).map(|items| (items, scratch.state))
     });
-    let (mut items, after) = rehearsal.await.map_err(Problem::internal)??;
+    let (mut items, after) = rehearsal.await??;
     if let Some(key) = &noise_key {
         let action = if noise_keys(app)?.contains(key) { KEPT } else { ADDED };
         items.push(report_item(action, "noise_key", "", ""));
