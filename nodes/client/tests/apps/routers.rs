@@ -89,6 +89,7 @@ fn an_app_uses_a_machine_as_router_and_exit_node_in_soak() {
     controller.ctl("-t acme route add 0.0.0.0/0 --via gw");
     use_routes(&controller, &laptop);
 
+    controller.ctl("-t acme policy delete no-echo --yes");
     controller.ctl(&format!("-t acme route delete {SUBNET} --yes"));
     controller.ctl(&format!("-t acme route add {SUBNET} --as 10.201.7.0/24 --via gw"));
     lab.laptop.wait_until_reachable("10.201.7.9");

@@ -181,3 +181,18 @@ pub(super) fn cluster(bench: &Bench) -> Result<Sample> {
         Ok(Sample::new(disable_ms, vec![("roam_ms", format!("{roam_ms:.0}"))]))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::bench::{Options, main};
+
+    /// Each benchmark fails if an app misses a change.
+    #[test]
+    fn every_change_reaches_2000_apps_and_three_controllers_in_soak() {
+        for name in ["apps_cluster", "apps_2000"] {
+            let only = vec![name.to_owned()];
+            let dir = std::env::temp_dir();
+            main(&Options { only, rounds: 1, seconds: 0.0, callers: 0, events: 0, dir }).unwrap();
+        }
+    }
+}
