@@ -152,7 +152,12 @@ impl MapSession {
                 ..response::Node::default()
             }
         });
-        response.node = Some(response::Node { key_expiry: Some(time_text(EXPIRED_MS)), ..own });
+        // An unauthorised node would make the next login ask for an approval.
+        response.node = Some(response::Node {
+            key_expiry: Some(time_text(EXPIRED_MS)),
+            machine_authorized: true,
+            ..own
+        });
         response.health = Some(vec![SIGNED_OUT.to_owned()]);
         response
     }

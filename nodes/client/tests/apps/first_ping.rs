@@ -54,6 +54,8 @@ fn check(release: Option<TailscaleRelease>) {
     laptop.netns.wait_until_reachable(&db_ip);
     controller.ctl("-t acme node delete laptop --yes");
     laptop.wait_for_state("NeedsLogin");
+    laptop.up(&controller.login_server(), &token, "laptop").unwrap();
+    laptop.netns.wait_until_reachable(&db_ip);
 }
 
 #[test]
