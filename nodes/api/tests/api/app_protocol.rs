@@ -143,6 +143,7 @@ async fn tenants_with_one_range_learn_nothing_of_each_other() {
     assert!(refusal.starts_with("401: this app is not registered"), "{refusal}");
     let map = next_with(&mut own.client.open_map().await.unwrap(), "").await;
     assert_eq!(map["Node"]["Name"], "signed-out.");
+    assert_eq!(map["DERPMap"]["Regions"]["1"]["Nodes"].as_array().unwrap().len(), 1);
     assert!(!map.to_string().contains("secret"), "{map}");
     assert!(own.client.register(&ours, "laptop").await.is_err());
 }

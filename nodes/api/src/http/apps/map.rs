@@ -18,7 +18,8 @@ use cvlan_apps::request::MapRequest;
 use cvlan_apps::response::MapResponse;
 use cvlan_apps::session::{MapSession, SIGNED_OUT, SentSection, Sources};
 use cvlan_apps::status::AppStatus;
-use cvlan_core::state::{Node, Status};
+use cvlan_core::id::CvlanId;
+use cvlan_core::state::{Node, State, Status};
 use cvlan_core::sync::network_map::{GATEWAYS, POLICY, SUBNETS};
 use cvlan_core::sync::{COALESCE_MS, View};
 use std::io;
@@ -219,10 +220,13 @@ impl MapStream {
 
     /// Makes the app drop its peers and ask for a login.
     async fn sign_out(&mut self) -> io::Result<()> {
-        let message = frame::encode(
-            &std::mem::take(&mut self.session).sign_out(self.key, now_ms()),
-            self.is_compressed,
-        )?;
+        let message = {
+            let mut response = std::mem::take(&mut self.session).sign_out(self.key, now_ms());
+            // After a map without a relay, the next login would not connect to one. This one names only the login server.
+            response.derp_map =
+                Some(derp_map(&State::default(), CvlanId::default(), &self.login_server));
+            frame::encode(&response, self.is_compressed)?
+        };
         self.send(message).await?;
 
         let app = &self.caller.app;
