@@ -14,7 +14,7 @@ wait_for() {
   done
 }
 log_in() {
-  docker compose logs --no-log-prefix m1 >m1.log
+  docker logs cvlan-m1-1 >m1.log
   awk '$1 == "superadmin" { print $3; exit }' m1.log |
     cvlanctl login "https://$1:8443" --ca-pin "$(grep -om1 'sha256:[0-9a-f]*' m1.log)" --password-stdin
 }

@@ -383,7 +383,7 @@ case_agent_user() {
     version=0.9 build_package as-root run_as_root
   fi
   container_add elder 10.99.0.97/24
-  must elder "dpkg -i /shared/as-root.deb && echo $(on ctl 'cvlanctl token create -o name 2>/dev/null') >/etc/cvlan/token &&
+  must elder "dpkg -i /shared/as-root.deb && echo $(on ctl 'cvlanctl token create --install 2>/dev/null' | grep -o 'cvj_[^ ]*') >/etc/cvlan/token &&
     systemctl restart cvland cvlan-ctrl"
   until_on elder "$is_connected"
   node=$(on elder 'cvlan-ctrl status -o json' | grep '^  "node_id"')

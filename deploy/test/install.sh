@@ -116,7 +116,8 @@ install_debian_host() {
     --include="${packages[*]}" trixie "$root"
   # Each test starts the services that it needs.
   find "$root/etc/systemd/system" -mindepth 1 -delete
-  rm -f "$root/etc/resolv.conf"
+  # systemd would replace a missing file with a link to the stub of systemd-resolved.
+  rm -f "$root/etc/resolv.conf" && : >"$root/etc/resolv.conf"
   echo host >"$root/etc/hostname"
   echo '127.0.0.1 localhost host' >"$root/etc/hosts"
   # NetworkManager ignores veth devices by default.

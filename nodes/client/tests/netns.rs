@@ -702,13 +702,18 @@ fn internet_traffic_uses_exit_node_or_is_dropped() {
         let rules = [show(&["rule"]), show(&["-6", "rule"])].concat();
         let rules = String::from_utf8(rules).unwrap();
         let table = ["route", "show", "table", "3051820"];
-        // The rules for the machine's own CVLAN addresses stay while it is up.
+        // The rules for the machine's own CVLAN addresses and its range stay while it is up.
+        let is_up = device(&a.netns, "10.77.0.2") == "cvlan0";
         let is_of_exit = |rule: &str| {
             ["5181:", "5182:", "5183:"].iter().any(|priority| rule.starts_with(priority))
                 && !["from 10.77.0.1 ", "from fd77::1 "].iter().any(|own| rule.contains(own))
+                && !(is_up && rule.starts_with("5183:"))
         };
         !rules.lines().any(is_of_exit)
-            && show(&table).is_empty()
+            && String::from_utf8(show(&table))
+                .unwrap()
+                .lines()
+                .all(|route| is_up && route.contains("10.77.0.0/24"))
             && device(&a.netns, "203.0.113.9") == "lan"
             && device(&a.netns, "2001:db8::9") == "lan"
     };

@@ -7,7 +7,7 @@
 //! over when its tunnel is up.
 
 use super::Daemon;
-use super::name_guard::{NameGuard, remove_name_guard};
+use super::name_guard::{NameGuard, Phase, remove_name_guard};
 use super::saved_names::has_names;
 use crate::names_mode::NamesMode;
 use anyhow::{Context, Result};
@@ -19,11 +19,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 const FILE: &str = "block.json";
-/// The next process may be an older version, which would never remove the name guard.
-const RESTART_LEASE: Duration = Duration::from_secs(15);
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct BlockPlan {
@@ -58,7 +55,7 @@ pub async fn block_private_traffic(state_dir: &Path) -> Result<()> {
         return Ok(());
     };
     block_routes(&ifname, port, &routes).context("cannot block the CVLAN's routes")?;
-    names.install(&ifname, port, None).await.context("cannot block private names")
+    names.install(&ifname, port, Phase::Down).await.context("cannot block private names")
 }
 
 /// Ends a block for another device or port than `tunnel`, because the daemon would not take it over.
@@ -108,11 +105,9 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     pub(super) async fn block_names_for_restart(&self) {
-        // The exit node's own guard outlasts a restart.
-        let guard = NameGuard { blocks_all: false, ..self.name_guard() };
         if self.block_file.is_some()
             && let Err(error) =
-                guard.install(&self.ifname, self.listen_port, Some(RESTART_LEASE)).await
+                self.name_guard().install(&self.ifname, self.listen_port, Phase::Restart).await
         {
             tracing::warn!("private names may reach the local network during the restart: {error}");
         }
@@ -124,7 +119,7 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    fn name_guard(&self) -> NameGuard {
+    pub(super) fn name_guard(&self) -> NameGuard {
         let map = self.map.read();
         if !has_names(&map)
             || self.dns.running.as_ref().is_none_or(|dns| dns.mode != NamesMode::Auto)

@@ -9,6 +9,10 @@ use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The next process may be an older version, which would never remove the name guard.
+const RESTART_LEASE: Duration = Duration::from_secs(15);
+/// Longer than systemd-resolved retries a query.
+const SETTLE_TIME: Duration = Duration::from_secs(130);
 const DOMAINS_MAX: usize = 32;
 /// Maximum length of the labels before a domain in a UDP query. TCP's longer header counts against it.
 const PREFIX_BYTES_MAX: usize = 128;
@@ -17,6 +21,15 @@ const QNAME_OFFSET: usize = 8 + 12;
 /// Limits of nftables' raw payload expression: its width, and its offset on older kernels.
 const MATCH_BYTES_MAX: usize = 16;
 const MATCH_OFFSET_MAX: usize = 255;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The rules apply until they are removed.
+    Down,
+    Restart,
+    /// systemd-resolved is configured, but retries its pending queries at the servers that it first chose.
+    Settling,
+}
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct NameGuard {
@@ -29,25 +42,37 @@ pub(super) struct NameGuard {
 }
 
 impl NameGuard {
-    /// The rules apply until they are removed, or until the end of the `lease`.
-    pub async fn install(
-        &self,
-        ifname: &str,
-        port: u16,
-        lease: Option<Duration>,
-    ) -> Result<(), FilterError> {
+    /// Removes the rules, if there are any, once the daemon receives all new queries.
+    pub async fn release(self, ifname: String, port: u16, has_resolved: bool) {
+        if has_resolved
+            && table(port).rules().await.is_ok()
+            && !self.domains.is_empty()
+            && self.install(&ifname, port, Phase::Settling).await.is_ok()
+        {
+            tokio::time::sleep(SETTLE_TIME).await;
+        }
+        remove_name_guard(port).await;
+    }
+
+    pub async fn install(&self, ifname: &str, port: u16, phase: Phase) -> Result<(), FilterError> {
         if self.domains.is_empty() {
             return Ok(());
         }
         let table = table(port);
-        table.apply(&self.script(table.name(), ifname, lease)).await
+        table.apply(&self.script(table.name(), ifname, phase)).await
     }
 
-    fn script(&self, table: &str, ifname: &str, lease: Option<Duration>) -> String {
+    fn script(&self, table: &str, ifname: &str, phase: Phase) -> String {
+        let (lease, sender) = match phase {
+            Phase::Down => (None, ""),
+            Phase::Restart => (Some(RESTART_LEASE), ""),
+            Phase::Settling => (Some(SETTLE_TIME), "meta skuid \"systemd-resolve\""),
+        };
         let timeout =
             lease.map(|lease| format!("timeout {}s", lease.as_secs())).unwrap_or_default();
-        let rules = self.name_rules().join("\n    ");
-        let queries = "meta l4proto { tcp, udp } th dport 53 meta nfproto @lease";
+        let rules = self.name_rules(phase).join("\n    ");
+        let queries =
+            format!("meta l4proto {{ tcp, udp }} th dport 53 meta nfproto @lease {sender}");
         format!(
             "add table inet {table}
 delete table inet {table}
@@ -66,11 +91,12 @@ table inet {table} {{
         )
     }
 
-    fn name_rules(&self) -> Vec<String> {
+    fn name_rules(&self, phase: Phase) -> Vec<String> {
         let exempt = self.exempt.iter().filter_map(|name| qname_match(name));
         let mut rules =
             Vec::from_iter(exempt.map(|name| format!("meta l4proto udp {name} accept")));
-        if self.blocks_all {
+        // In the other phases, the exit node's own guard applies.
+        if self.blocks_all && phase == Phase::Down {
             rules.push("goto deny".to_owned());
             return rules;
         }

@@ -2,7 +2,7 @@
 
 use crate::namespaces::{Netns, ip, tool, wait_for};
 use crate::{Lan, connected, connected_with_clocks, device, routed};
-use cvlan_link::local::{Request, StatusQuery};
+use cvlan_link::local::{Reply, Request, StatusQuery};
 use cvlan_testkit::skip;
 
 fn output(netns: &Netns, line: &str) -> String {
@@ -63,7 +63,8 @@ fn cvlan_addresses_are_closed_to_the_lan_also_after_a_firewall_reload() {
         lan.there.wait_until_reachable("192.168.7.1");
     }
     wait_for("the fault", || {
-        daemon_a.status().warnings.iter().any(|it| it.detail.contains("flush ruleset"))
+        let reply = daemon_a.request(Request::Status(StatusQuery { without_peers: true }));
+        matches!(reply, Reply::Status(status) if status.warnings.iter().any(|it| it.code == "host_unprotected"))
     });
 
     daemon_a.request(Request::Down(()));
@@ -233,7 +234,7 @@ fn tcp_replies_leave_by_a_management_vpn() {
     run("sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.veth.rp_filter=0
         ip route add 192.168.7.0/24 dev vpn table 777; ip rule add priority 100 table 777
         nft 'table ip sent { chain out { type filter hook postrouting priority 9; oifname vpn tcp dport > 0 counter; }; }'");
-    for rule in ["saddr 10.8.0.2", "daddr 192.168.7.0/24"] {
+    for rule in ["saddr 10.8.0.2", "192.168.7.0/24"] {
         wait_for(rule, || run("nft list ruleset").contains(rule));
     }
     output(

@@ -37,7 +37,7 @@ fn resolved_gets_no_private_name_out_with_or_without_polkit_in_soak() {
         ["systemctl start polkit", "systemctl restart cvland", "systemctl restart systemd-resolved"]
     {
         host.run(event);
-        host.wait_for(&format!("{PING_PEER}; ! nft list table inet cvlan-names-51820"));
+        host.wait_for(&format!("{PING_PEER}; nft list table inet cvlan-names-51820 | grep skuid"));
         let names = site.server.queried_names().split_off(earlier_queries);
         assert!(!names.iter().any(|name| name.ends_with(".internal")), "{event}: {names:?}");
     }

@@ -7,7 +7,7 @@ use super::capture::CaptureReport;
 use super::plan::RESOLVED_STUBS;
 use super::state::DnsState;
 use crate::cvland::Daemon;
-use crate::cvland::name_guard::remove_name_guard;
+use crate::cvland::name_guard::NameGuard;
 use crate::cvland::saved_names::has_names;
 use cvlan_dns::DOH_CANARY;
 use cvlan_link::local::Warning;
@@ -73,8 +73,10 @@ enum SyncError {
 struct Link {
     search_mode: SearchMode,
     docker_short_names: bool,
-    /// The UDP port of the tunnel, until its name guard is removed.
-    guarded_port: Option<u16>,
+    ifname: String,
+    port: u16,
+    /// `None` once it is released.
+    name_guard: Option<NameGuard>,
     /// The inputs of the last successful update.
     applied: Option<Inputs>,
 }
@@ -166,7 +168,9 @@ impl<T: Tunnel> Daemon<T> {
         let link = Link {
             search_mode,
             docker_short_names,
-            guarded_port: Some(self.listen_port),
+            ifname: self.ifname.clone(),
+            port: self.listen_port,
+            name_guard: Some(self.name_guard()),
             applied: None,
         };
         let warnings = self.dns.resolved_warnings.clone();
@@ -213,10 +217,10 @@ async fn follow(
         // At boot resolved may start later. Its queries bypass the capture until it is configured.
         let awaits_resolved =
             || !is_running && first_name_server().is_some_and(|it| RESOLVED_STUBS.contains(&it));
-        if let Some(port) =
-            link.guarded_port.take_if(|_| is_tested && result.is_ok() && !awaits_resolved())
+        if let Some(guard) =
+            link.name_guard.take_if(|_| is_tested && result.is_ok() && !awaits_resolved())
         {
-            remove_name_guard(port).await;
+            tokio::spawn(guard.release(link.ifname.clone(), link.port, is_running));
         }
         if result.is_err() {
             check_at = Instant::now() + retry_delay;
