@@ -99,8 +99,8 @@ fn takeover_keeps_access_and_reports_the_rest() {
         "skipped node broken its column tags is invalid",
         "skipped route 10.2.0.0/24 via db the node does not advertise it",
         "skipped route 10.3.0.0/24 via db it is not approved",
-        "skipped policy line 2 bob@ matches no user, or several",
-        "skipped policy line 9 item 1 of ssh",
+        "differs policy line 2 bob@ matches no user, or several",
+        "differs policy line 9 item 1 of ssh",
         "skipped setting dns.base_domain",
     ];
     assert_contains(&take_over(&admin, "--dry-run").ok().out, &expected);

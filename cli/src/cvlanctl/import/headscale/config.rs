@@ -32,8 +32,9 @@ pub struct Config {
 impl Config {
     pub fn parse(text: &str, path: &Path) -> Result<Self, String> {
         // The lines after the first quote the file, which may contain passwords.
-        let first_line =
-            |error: serde_saphyr::Error| error.to_string().lines().take(1).collect::<String>();
+        let first_line = |error: serde_saphyr::Error| {
+            error.to_string().trim_start_matches("error: ").lines().take(1).collect::<String>()
+        };
         let root = serde_saphyr::from_str(text).map_err(first_line)?;
         let config = Self { root, directory: path.parent().unwrap_or(path).to_owned() };
         if config.text("prefixes.v4")?.is_empty() {

@@ -17,6 +17,8 @@ use cvlan_core::name::{NAME_MAX, login_check, name_check, name_from_hostname, pl
 use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The action in the report for a line of the policy that is omitted or narrowed.
+const DIFFERS: &str = "differs";
 /// Leaves space for a numeric suffix.
 const STEM_MAX: usize = NAME_MAX - 8;
 
@@ -168,7 +170,7 @@ pub fn convert(database: &Database, policy: &str) -> Result<Conversion, String> 
         v1::TakeoverNetwork { users, groups: groups.collect(), nodes, ..Default::default() };
     let notes = policy.notes.iter();
     report.extend(
-        notes.map(|(line, note)| report_item(SKIPPED, "policy", &format!("line {line}"), note)),
+        notes.map(|(line, note)| report_item(DIFFERS, "policy", &format!("line {line}"), note)),
     );
     Ok(Conversion { network, policy, report })
 }

@@ -34,6 +34,32 @@ fn contains(set: &Value, address: IpAddr) -> bool {
     text == "*" || (first.parse::<IpAddr>().unwrap()..=last.parse().unwrap()).contains(&address)
 }
 
+/// The first map with the later changes of its peers. A peer that has just restarted reports its ports in several steps.
+fn settled_map(log: &str) -> Option<Value> {
+    let mut messages = logged(log, "MapResponse: ");
+    let mut map = messages.find(|map| map["Peers"].is_array())?;
+    for message in messages {
+        for peer in map["Peers"].as_array_mut()? {
+            let id = peer["ID"].clone();
+            if let Some(changed) = items(&message["PeersChanged"]).find(|it| it["ID"] == id) {
+                *peer = changed.clone();
+            }
+            for patch in items(&message["PeersChangedPatch"]).filter(|it| it["NodeID"] == id) {
+                for field in ["Endpoints", "Online"].into_iter().filter(|it| !patch[*it].is_null())
+                {
+                    peer[field] = patch[field].clone();
+                }
+            }
+        }
+    }
+
+    let is_ready = items(&map["Peers"]).all(|peer| {
+        let has_api = items(&peer["Hostinfo"]["Services"]).any(|it| it["Proto"] == "peerapi4");
+        has_api && peer["Online"] == true && peer["Endpoints"].is_array()
+    });
+    is_ready.then_some(map)
+}
+
 impl Responses {
     /// Restarts the client, which then registers its key again.
     pub fn record(client: &mut Tailscale<'_>) -> Self {
@@ -49,9 +75,7 @@ impl Responses {
         until_blocking("the client has logged both responses", || {
             let log = client.log().split_off(start);
             let register = logged(&log, "RegisterResponse: ").next().ok_or("no registration")?;
-            let map = logged(&log, "MapResponse: ")
-                .find(|map| map["Peers"].is_array())
-                .ok_or("no map")?;
+            let map = settled_map(&log).ok_or("no map in which all peers are ready")?;
             Ok::<_, String>(Self { register, map })
         })
     }
@@ -87,6 +111,18 @@ fn sorted(list: &[Value]) -> Vec<&Value> {
     sorted
 }
 
+/// The manual explains each kind separately, so a field that may differ must still be present.
+fn kind_of_difference(theirs: &Value, ours: &Value) -> &'static str {
+    let is_superset = ours.as_array().is_some_and(|ours| items(theirs).all(|it| ours.contains(it)));
+    if is_zero(ours) {
+        "absent"
+    } else if is_zero(theirs) || is_superset {
+        "more"
+    } else {
+        "differs"
+    }
+}
+
 impl Differences {
     pub fn add(&mut self, theirs: &Responses, ours: &Responses) {
         self.compare("Register", &theirs.register, &ours.register);
@@ -113,8 +149,7 @@ impl Differences {
             _ => {
                 let example = format!("{path}: Headscale {theirs}, CVLAN {ours}");
                 let field = path.replace("Peers.", "Node.");
-                // A field with another value must still be present, so the manual lists absent fields separately.
-                let kind = if is_zero(ours) { "absent" } else { "differs" };
+                let kind = kind_of_difference(theirs, ours);
                 self.0.insert(format!("{kind} {field}"), example);
             }
         }
