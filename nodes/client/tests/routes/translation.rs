@@ -82,7 +82,7 @@ fn offices_with_one_range_are_reached_across_a_revert_and_a_failover() {
     let (controller, _) = Controller::new(&net, dir.path(), 8444);
     let ctl = |args: &str| controller.ctl(&format!("-t acme {args}"));
     ctl("cvlan create sites --ipv4 10.30.0.0/24 --ipv6 fd30::/64");
-    let token = ctl("token create --cvlan sites --max-uses 4 -o name");
+    let token = ctl("token create --cvlan sites --expires 1h --max-uses 4 -o name");
     let mut active = Machine::start(&nas, "nas", &token);
     let _others = [(&laptop, "laptop"), (&spare, "spare"), (&hub, "hub")]
         .map(|(netns, name)| Machine::start(netns, name, &token));
