@@ -35,7 +35,11 @@ type Costs = Vec<(&'static str, Duration)>;
 
 /// The largest ratio between a command's costs at the two sizes. Each key has both, in milliseconds.
 pub(super) fn growth(bench: &Bench) -> anyhow::Result<Sample> {
-    let nodes = std::env::var("CVLAN_GROWTH_NODES").map_or(Ok(NODES), |text| text.parse());
+    compare_sizes(bench, NODES)
+}
+
+fn compare_sizes(bench: &Bench, default_nodes: usize) -> anyhow::Result<Sample> {
+    let nodes = std::env::var("CVLAN_GROWTH_NODES").map_or(Ok(default_nodes), |text| text.parse());
     let nodes = nodes.ok().filter(|nodes| (1_000..=NODES).contains(nodes));
     let nodes = nodes.context("CVLAN_GROWTH_NODES must be a number from 1000 to 10000")?;
     let small = measure_tenant(bench, nodes / FACTOR)?;
@@ -93,15 +97,16 @@ impl VariedTenant {
     }
 
     /// A node's name and settings. The agents come first, and half of the nodes have an owner.
-    fn node(&self, n: usize) -> (String, Value) {
+    fn node(&self, n: usize, exists: bool) -> (String, Value) {
         let mut rng = Rng(n as u64);
         let kinds = [("team", self.teams() as u64), ("role", 20), ("env", 3)];
         let tags = kinds.map(|(kind, count)| format!("{kind}{}", rng.below(count)));
         let mut node = Map::from_iter([("tags".to_owned(), json!(tags))]);
-        if n % 2 == 1 {
+        // A file cannot create a device that has an owner.
+        if exists && n % 2 == 1 {
             node.insert("owner".to_owned(), format!("u{}", n / 4).into());
         }
-        if n >= self.agents() {
+        if !exists && n >= self.agents() {
             node.insert("key".to_owned(), wg_key().into());
         }
         (format!("net/machine-{n}"), node.into())
@@ -165,7 +170,11 @@ impl Admin<'_> {
     fn fill(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
         self.write("password", self.controller.password()?)?;
         self.run(&format!("login {} --password-stdin", self.controller.login_arguments()?))?;
-        self.run("provider create corp --issuer https://127.0.0.1:1 --client-id cvlan --allow-private-addresses")?;
+        self.write("secret", "unused")?;
+        let issuer = "--issuer https://127.0.0.1:1 --allow-private-addresses";
+        self.run(&format!(
+            "provider create corp {issuer} --client-id id --client-secret-file secret"
+        ))?;
         for n in 0..tenant.groups() {
             self.run(&format!("group create g{n}"))?;
             self.run(&format!("group update g{n} --from corp:g{n}"))?;
@@ -176,10 +185,14 @@ impl Admin<'_> {
         self.measure("first_user_sync", "user sync users.csv --provider corp --yes")?;
 
         for first in (0..tenant.nodes).step_by(NODES_PER_APPLY) {
-            let nodes: Map<_, _> =
-                (first..tenant.nodes).take(NODES_PER_APPLY).map(|n| tenant.node(n)).collect();
-            self.write("nodes.yaml", &json!({"nodes": nodes}).to_string())?;
-            self.run("apply nodes.yaml --yes --accept-machines")?;
+            for exists in [false, true] {
+                let nodes: Map<_, _> = (first..tenant.nodes)
+                    .take(NODES_PER_APPLY)
+                    .map(|n| tenant.node(n, exists))
+                    .collect();
+                self.write("nodes.yaml", &json!({"nodes": nodes}).to_string())?;
+                self.run("apply nodes.yaml --yes --accept-machines")?;
+            }
         }
         Ok(())
     }
@@ -258,5 +271,26 @@ impl Admin<'_> {
             }
         }
         bail!("the controller is still busy after {IDLE_TIMEOUT:?}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bench::Options;
+
+    #[test]
+    fn every_measured_command_succeeds_in_soak() {
+        let options = Options {
+            only: Vec::new(),
+            rounds: 1,
+            seconds: 0.1,
+            callers: 1,
+            events: 0,
+            dir: std::env::temp_dir(),
+        };
+        let sample = compare_sizes(&Bench::new(&options), NODES / FACTOR).unwrap();
+        println!("{sample:?}");
+        assert!(sample.value > 0.0);
     }
 }
