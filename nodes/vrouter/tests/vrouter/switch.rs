@@ -157,7 +157,7 @@ fn icmp_errors_are_rate_limited() {
 #[test]
 fn changes_move_addresses_between_peers() {
     let switch = switch();
-    let forwards = |to: &str| switch.pass(&ping("10.9.0.9", to)) == Verdict::Forward;
+    let forwards = |to: &str| switch.pass(&ping("192.168.1.9", to)) == Verdict::Forward;
     // 3 takes over the address of 2, which gets another one; in both orders.
     for (upserts, there) in [
         (vec![peer(3, &["10.9.0.2"]), peer(2, &["10.9.0.4"])], ["10.9.0.2", "10.9.0.4"]),
@@ -320,7 +320,7 @@ fn two_cvlans_with_the_same_range_are_isolated() {
         peers: vec![peer(4, &["10.9.0.4"])],
     });
     for (to, expected) in [("10.9.0.3", [true, false]), ("10.9.0.4", [false, true])] {
-        let packet = ping("10.9.0.2", to);
+        let packet = ping("192.168.1.9", to);
         let got = [&one, &other].map(|switch| switch.pass(&packet) == Verdict::Forward);
         assert_eq!(got, expected, "{to}");
     }
