@@ -47,9 +47,9 @@ step("a cut link says what to do, and My machines has the steps for each system"
   await page.getByText("log in again in the app").waitFor();
 
   await page.getByRole("link", { name: "Go to my machines" }).click();
-  await page.getByText("Android", { exact: true }).click();
+  await page.getByLabel("Operating system").selectOption("Android");
   await page.getByText("Use an alternate server").waitFor();
-  await page.getByText("Windows", { exact: true }).click();
+  await page.getByLabel("Operating system").selectOption("Windows");
   loginArgs = (await page.getByText("--login-server").textContent()).split(" ").slice(2);
   await layoutCheck("apps-steps");
 });

@@ -1,13 +1,14 @@
-//! The Noise keys of other control servers. A running app keeps the key that it fetched at its start, so a takeover needs it.
+//! The Noise keys that controllers accept without publishing them: former ones, and those of other control servers.
 //!
-//! The cluster's own Noise key is derived from its challenge key, and needs no event.
+//! A running app keeps the key that it fetched at its start. Accepting a leaked key gives no access, because the handshake
+//! still needs the app's private machine key.
 
 use crate::state::SystemState;
 use cvlan_proto::v1::NoiseKeyImported;
 use uuid::Uuid;
 
 /// Maximum number of imported keys. A handshake tries each. The oldest is dropped first.
-pub const NOISE_KEYS_MAX: usize = 4;
+pub const NOISE_KEYS_MAX: usize = 16;
 
 /// Identifies the key's secret in a rotation of the cluster key.
 pub(crate) fn secret_id(key: &NoiseKeyImported) -> Uuid {

@@ -55,7 +55,7 @@ impl Status {
                 format!("enable the user, or run `cvlanctl node update {name} --owner USER`"),
             ),
             Self::AppsOff => (
-                "is an app, and its CVLAN accepts no apps",
+                "is an app in a CVLAN that accepts none",
                 "run `cvlanctl cvlan update CVLAN --apps on`".to_owned(),
             ),
             Self::PendingApproval => {

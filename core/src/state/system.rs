@@ -25,6 +25,6 @@ pub struct SystemState {
     pub history_from: Seq,
     /// The log's feature level from [`LEVEL_7`](crate::rules::HEALTH_LEVEL) on, and 0 below it.
     pub feature_level: u32,
-    /// The Noise keys of other control servers, oldest first.
+    /// Former Noise keys and those of other control servers, oldest first.
     pub noise_keys: Vec<NoiseKeyImported>,
 }

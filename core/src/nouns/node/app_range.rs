@@ -47,19 +47,28 @@ pub(crate) fn ipv6_candidates() -> impl Iterator<Item = IpNet> {
     (1..VIA_SUBNET).map(|subnet| IpNet::V6(ipv6_subnet(subnet, 64)))
 }
 
-/// Rejects ranges with which a CVLAN cannot accept apps. An app gets no IPv6 address outside its range, so that needs no
-/// option.
+/// The first of a CVLAN's ranges that lies outside the client's, with the client's range of that family.
+pub fn unsupported_range(ipv4: Ipv4Net, ipv6: Option<Ipv6Net>) -> Option<(IpNet, IpNet)> {
+    let ipv4 = (IpNet::V4(ipv4), IpNet::V4(IPV4_RANGE));
+    let ipv6 = ipv6.map(|it| (IpNet::V6(it), IpNet::V6(IPV6_RANGE)));
+    [ipv4].into_iter().chain(ipv6).find(|(range, supported)| !supported.contains(range))
+}
+
+/// Rejects ranges with which a CVLAN cannot accept apps.
 pub(crate) fn check_ranges(
     ipv4: Ipv4Net,
     ipv6: Option<Ipv6Net>,
     allows_any: bool,
 ) -> Result<(), Rejection> {
     let mut ranges = [IpNet::V4(ipv4)].into_iter().chain(ipv6.map(IpNet::V6));
-    let detail = match ranges.find(|it| is_reserved(it.network())) {
-        Some(range) => format!("Tailscale apps use {range} for themselves; choose another range"),
-        None if allows_any || IPV4_RANGE.contains(&ipv4) => return Ok(()),
-        None => format!(
-            "{ipv4} is outside {IPV4_RANGE}, the only range that Tailscale apps fully support; create a CVLAN with --apps and no range, or add --any-range (anyRange in a file)"
+    let reserved = ranges.find(|it| is_reserved(it.network()));
+    let detail = match (reserved, unsupported_range(ipv4, ipv6).filter(|_| !allows_any)) {
+        (None, None) => return Ok(()),
+        (Some(range), _) => {
+            format!("Tailscale apps use {range} for themselves; choose another range")
+        }
+        (None, Some((range, supported))) => format!(
+            "{range} is outside {supported}, the only range that Tailscale apps fully support; create a CVLAN with --apps and no range, or add --any-range (anyRange in a file)"
         ),
     };
     Err(Rejection::invalid("app_range_invalid", detail))

@@ -75,6 +75,10 @@ fn a_cvlan_gets_the_clients_ranges_without_their_own_addresses() {
         w.code(create(3, json!({"name": "a", "ipv4Cidr": "100.115.93.0/24"}))),
         "app_range_invalid"
     );
+    assert_eq!(
+        w.code(create(3, json!({"name": "a", "ipv6Cidr": "fd01::/64"}))),
+        "app_range_invalid"
+    );
     w.level = 8;
     assert!(w.when(cvlan_core::Actor::System, set_apps(true)).is_err() && !w.state.has_apps());
     w.level = 9;

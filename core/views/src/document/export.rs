@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::dns::NameEntry;
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::net::address::{ipv4_text, ipv6_text};
-use cvlan_core::node::app_range::IPV4_RANGE;
+use cvlan_core::node::app_range::unsupported_range;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::rule::services_proto;
 use cvlan_core::policy::selector::Term;
@@ -32,8 +32,9 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
             self_service: Some(cvlan.record.self_service),
             approval: Some(cvlan.record.approval.as_str().to_owned()),
             apps: cvlan.record.apps.then_some(true),
-            any_range: (cvlan.record.apps && !IPV4_RANGE.contains(&cvlan.record.ipv4))
-                .then_some(true),
+            any_range: (cvlan.record.apps
+                && unsupported_range(cvlan.record.ipv4, cvlan.record.ipv6).is_some())
+            .then_some(true),
         };
         (cvlan.record.name.to_string(), settings)
     });

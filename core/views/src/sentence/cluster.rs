@@ -53,7 +53,7 @@ pub(super) fn system(kind: &system_event::Kind) -> Rendered {
             Remove,
             format!("former certificate authority retired, although {} still needed it", e.lost)
         ),
-        Kind::NoiseKeyImported(_) => sentence!(Add, "Noise key of another control server imported"),
+        Kind::NoiseKeyImported(_) => sentence!(Add, "earlier Noise key kept for running apps"),
         Kind::ClusterKeyReplaced(_) => {
             sentence!(Change, "cluster key rotated; all users have to log in again")
         }

@@ -8,6 +8,7 @@
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::security::cluster_keys::purpose;
+use crate::service::apps::retain_noise_key;
 use crate::service::{App, Caller, Output};
 use cvlan_core::crypto::ca::KEY_PURPOSE;
 use cvlan_core::crypto::cluster_key::{KeyReplacement, SecretOf};
@@ -29,6 +30,7 @@ pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> 
     let stored = tokio::task::spawn_blocking(move || cluster_keys.store_additional_key(&keys, own));
     stored.await.map_err(Problem::internal)??;
     distribute_key(app, &new).await?;
+    retain_noise_key(app, caller).await?;
 
     let former = app.security.cluster_keys.require_voter(&app.log)?;
     let event = reseal_secrets(&app.log.head().state, &former.cluster, &new);

@@ -13,7 +13,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("api_key_malformed", &[401], "The value is not a complete API key. Copy all of it."),
     ("api_key_not_found", &[404], "The API key does not exist."),
     ("app_logged_out", &[409], "The app has logged out, so a renewal cannot reconnect it. Log in again in the app."),
-    ("app_login_not_found", &[404], "An app's login link is incomplete or has expired. Log in again in the app."),
+    ("app_login_not_found", &[404], "An app's login link is incomplete, used or expired. Log in again in the app."),
     ("app_range_invalid", &[400], "Tailscale apps do not support the CVLAN's range."),
     ("app_too_old", &[400], "The Tailscale app is older than 1.80. Update it."),
     ("approval_invalid", &[400], "A route's approval cannot be revoked, or a CVLAN's approval is not off, users or all."),

@@ -1,6 +1,6 @@
 //! Registration with a real client: tokens, logins, approval, expiry, logout and revocations.
 
-use crate::join::{API_ORIGIN, PASSWORD, Provider, Session, net_with_curl};
+use crate::join::{API_ORIGIN, PASSWORD, Provider, Session, curl, net_with_curl};
 use crate::{Controller, Running, wire};
 use cvlan_testkit::{Netns, Tailscale, TailscaleRelease, until_blocking};
 use serde_json::{Value, json};
@@ -132,6 +132,11 @@ fn a_login_outlasts_a_restart_of_the_controller_and_follows_its_user_in_soak() {
 
         Login::start(&controller, &app).confirm(&ann);
         assert_resumed(&controller, &app, &first);
+        assert!(
+            ann.try_send("POST", &login.path, &json!({}))
+                .unwrap_err()
+                .contains("app_login_not_found")
+        );
 
         app.run("logout");
         let logged_out = laptop(&controller);
@@ -183,5 +188,28 @@ fn a_key_expires_with_the_providers_session_and_a_renewal_resumes_it_in_soak() {
         );
         app.wait_for_state("Running");
         assert_eq!(laptop(&controller)["wgPublicKey"], before["wgPublicKey"]);
+    });
+}
+
+#[test]
+fn a_new_cluster_key_brings_a_new_noise_key_and_a_running_app_stays_in_soak() {
+    with_client("app-rekey", |mut controller, token, mut app| {
+        let url = format!("{}/key?v=142", controller.login_server());
+        let before = curl(controller.net, &[&url]).unwrap();
+        app.up(&controller.login_server(), token, "laptop").unwrap();
+
+        controller.ctl("cluster key replace --yes");
+        crate::wait_for("a new key is published", || {
+            curl(controller.net, &[&url]).unwrap() != before
+        });
+        controller.process = None;
+        controller.start();
+        controller.login();
+        controller.ctl("-t acme node disable laptop");
+        app.wait_for_state("NeedsMachineAuth");
+
+        controller.ctl("-t acme node enable laptop");
+        app.restart();
+        app.wait_for_state("Running");
     });
 }

@@ -23,7 +23,7 @@ const WEB_URL: &str = "https://vpn.example";
 pub(crate) const API_ORIGIN: &str = "https://127.0.0.1:8443";
 pub(crate) const PASSWORD: &str = "correct-horse-battery";
 
-fn curl(netns: &Netns, args: &[&str]) -> Result<String, String> {
+pub(crate) fn curl(netns: &Netns, args: &[&str]) -> Result<String, String> {
     let mut curl = netns.command("curl");
     let output =
         curl.args(["-sk", "--fail-with-body", "--noproxy", "*"]).args(args).output().unwrap();
@@ -75,13 +75,18 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn send(&self, method: &str, path: &str, body: &Value) -> Value {
+        self.try_send(method, path, body).unwrap()
+    }
+
+    /// An error has the response.
+    pub(crate) fn try_send(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let (url, body) = (format!("{API_ORIGIN}/api/v1/{path}"), body.to_string());
         let mut args =
             vec!["-X", method, "-d", &body, "-H", "content-type: application/json", &url];
         if !self.1.is_empty() {
             args.extend(["--oauth2-bearer", &self.1]);
         }
-        serde_json::from_str(&curl(self.0, &args).unwrap()).unwrap()
+        Ok(serde_json::from_str(&curl(self.0, &args)?).unwrap())
     }
 }
 

@@ -1,7 +1,7 @@
 /** How a user points the Tailscale app of each operating system at this cluster. */
 import { useState } from "react";
 import { Commands, TextBlock } from "../../kit/copy";
-import { Choice } from "../../kit/field";
+import { Select } from "../../kit/field";
 import { shellWord } from "../../lib/format";
 
 interface Steps {
@@ -24,7 +24,7 @@ const STEPS = {
 
 type System = keyof typeof STEPS;
 
-const SYSTEMS = (Object.keys(STEPS) as System[]).map((system) => [system, system] as const);
+const SYSTEMS = Object.keys(STEPS).map((name) => ({ id: name, name }));
 
 /** Android also names Linux, and iOS also names Mac OS X. */
 const USER_AGENTS: readonly [RegExp, System][] = [
@@ -41,7 +41,7 @@ export function AppSteps({ tenant }: { tenant: string }) {
   const { step, program }: Steps = STEPS[system];
   return (
     <>
-      <Choice label="Operating system" value={system} options={SYSTEMS} onChange={setSystem} />
+      <Select label="Operating system" value={system} options={SYSTEMS} onChange={(id) => setSystem(id as System)} />
       <ol className="list-decimal space-y-2 pl-5">
         <li>Install the Tailscale app, version 1.80 or later. You need no Tailscale account.</li>
         <li>

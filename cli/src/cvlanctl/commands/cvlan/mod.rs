@@ -38,7 +38,7 @@ pub enum Verb {
         /// Let the stock Tailscale apps join (preview); the default range then comes from 100.64.0.0/10
         #[arg(long)]
         apps: bool,
-        /// Accept an IPv4 range outside 100.64.0.0/10, which Tailscale apps do not fully support
+        /// Accept ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which Tailscale apps do not fully support
         #[arg(long, requires = "apps")]
         any_range: bool,
     },
@@ -66,7 +66,7 @@ Self-service and approval do not affect existing nodes. Nodes that await approva
         /// Whether the stock Tailscale apps may join (preview); off cuts off those that have joined
         #[arg(long, value_name = "on|off", group = "change", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
         apps: Option<bool>,
-        /// Accept an IPv4 range outside 100.64.0.0/10, which Tailscale apps do not fully support
+        /// Accept ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which Tailscale apps do not fully support
         #[arg(long, requires = "apps")]
         any_range: bool,
     },

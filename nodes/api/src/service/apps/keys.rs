@@ -3,27 +3,26 @@
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::security::cluster_keys::purpose;
-use crate::service::register::challenge;
 use crate::service::{App, Caller};
 use cvlan_core::Command;
+use cvlan_core::crypto::seal::ClusterKey;
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::system::SystemCommand;
 use cvlan_proto::v1;
-use hmac::{Hmac, Mac};
-use sha2::Sha256;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// The private keys: first the cluster's own, which it publishes, then the imported ones.
-///
-/// The own key is derived from the challenge key. So it is the same on every voter, after a restore, and after a rotation
-/// of the cluster key.
+/// The cluster's own key follows its cluster key. So every voter has it, also after a restore, and one rotation replaces both.
+fn own_key(cluster: &ClusterKey) -> [u8; 32] {
+    cluster.mac(purpose::NOISE_KEY, &[])
+}
+
+/// The private keys: first the published one, then those that running apps may still use.
 pub fn noise_keys(app: &App) -> Result<Vec<[u8; 32]>, Problem> {
     let secrets = app.security.cluster_keys.require()?;
     let head = app.log.head();
-    let seed = challenge(&head.state, &secrets)?;
-    let mac = Hmac::<Sha256>::new_from_slice(seed.as_bytes()).map_err(Problem::internal)?;
-    let mut keys: Vec<[u8; 32]> =
-        vec![mac.chain_update(purpose::NOISE_KEY).finalize().into_bytes().into()];
+    // Another voter may already publish the next key.
+    let mut keys: Vec<_> =
+        std::iter::once(&secrets.cluster).chain(&secrets.cluster.others).map(own_key).collect();
 
     for sealed in head.state.system.noise_keys.iter().filter_map(|it| it.private_key.as_ref()) {
         let key = secrets.cluster.open(purpose::NOISE_KEY, sealed).map_err(Problem::internal)?;
@@ -42,4 +41,14 @@ pub async fn import_noise_key(app: &App, caller: &Caller, key: [u8; 32]) -> Resu
         private_key: Some(sealed.map_err(Problem::internal)?),
     };
     app.write(caller, Command::System(SystemCommand::NoiseKeyImport(imported))).await.map(drop)
+}
+
+/// Puts the published key into the log before a rotation, because later voters get no former cluster key.
+pub async fn retain_noise_key(app: &App, caller: &Caller) -> Result<(), Problem> {
+    if !app.log.head().state.has_apps() {
+        return Ok(());
+    }
+    let key = own_key(&app.security.cluster_keys.require()?.cluster);
+    // The idempotency key belongs to the rotation.
+    import_noise_key(app, &Caller { idempotency: None, ..caller.clone() }, key).await
 }

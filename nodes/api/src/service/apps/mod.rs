@@ -4,6 +4,6 @@ mod keys;
 mod registration;
 mod ticket;
 
-pub use keys::{import_noise_key, noise_keys};
+pub use keys::{import_noise_key, noise_keys, retain_noise_key};
 pub use registration::{Outcome, Registration, register};
 pub use ticket::{Ticket, login_server};

@@ -13,7 +13,7 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::base::rate_limits::address_key;
 use crate::service::App;
-use crate::service::apps::ticket::{TICKET_LIFETIME_MS, Ticket};
+use crate::service::apps::ticket::{TICKET_LIFETIME_MS, Ticket, keys_digest};
 use crate::service::register::record_rejection;
 use cvlan_core::crypto::public_key::check_wg_key;
 use cvlan_core::id::{NodeId, WgKey};
@@ -162,12 +162,15 @@ impl Registration {
     }
 
     fn start_login(&self, app: &App) -> Result<Outcome, Problem> {
+        let head = app.log.head();
         let ticket = Ticket {
             machine_key: self.machine_key,
             node_key: self.node_key,
             machine: self.machine(),
             source: self.source.to_canonical(),
             expires_ms: now_ms() + TICKET_LIFETIME_MS,
+            keys_digest: keys_digest(&head.state, &self.machine_key),
+            seq: head.seq,
         };
         Ok(Outcome::SignIn { url: ticket.url(app, &self.path_hint)? })
     }
@@ -184,7 +187,9 @@ impl Registration {
         let slot = app.quotas.app_logins.try_acquire(address_key(self.source));
         let _slot = slot.ok_or_else(|| busy("too many apps are waiting for a login; try again"))?;
 
-        while now_ms() < ticket.expires_ms && self.node(app, &self.node_key).is_none() {
+        let is_unchanged =
+            || keys_digest(&app.log.head().state, &self.machine_key) == ticket.keys_digest;
+        while now_ms() < ticket.expires_ms && is_unchanged() {
             if *app.lifecycle.draining.borrow() {
                 return Err(busy("this controller is shutting down; try again"));
             }

@@ -8,13 +8,16 @@ use crate::security::cluster_keys::purpose;
 use crate::service::App;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cvlan_core::State;
 use cvlan_core::crypto::seal::ClusterKey;
+use cvlan_core::id::Seq;
 use cvlan_core::id::WgKey;
 use cvlan_core::name::name_check;
 use cvlan_core::node::MachineInfo;
 use cvlan_core::state::app::MachineKey;
 use cvlan_proto::v1;
 use prost::Message as _;
+use sha2::{Digest as _, Sha256};
 use std::net::IpAddr;
 
 pub(super) const TICKET_LIFETIME_MS: u64 = 10 * 60_000;
@@ -28,6 +31,18 @@ pub struct Ticket {
     pub machine: MachineInfo,
     pub source: IpAddr,
     pub expires_ms: u64,
+    /// [`keys_digest`] when the login started.
+    pub keys_digest: [u8; 8],
+    /// The last event before the login started.
+    pub seq: Seq,
+}
+
+/// Changes with each login of an installation, so that a ticket works once.
+pub(super) fn keys_digest(state: &State, machine_key: &MachineKey) -> [u8; 8] {
+    let hash = state
+        .apps_of_machine(machine_key)
+        .fold(Sha256::new(), |hash, node| hash.chain_update(node.wg_key));
+    hash.finalize().first_chunk().copied().unwrap_or_default()
 }
 
 /// The URL of the web UI that has a certificate for browsers. Apps trust the same authorities.
@@ -46,10 +61,21 @@ impl Ticket {
     /// Opens a login URL, or the ticket in it.
     pub fn of_url(app: &App, url: &str) -> Result<Self, Problem> {
         let text = url.rsplit(PARAMETER).next().unwrap_or_default();
-        let detail =
-            "this login link is incomplete or older than 10 minutes; log in again in the app";
+        let detail = "this login link is incomplete, used, or older than 10 minutes; log in again in the app";
         Self::open(&app.security.cluster_keys.require()?.cluster, text, now_ms())
+            .filter(|ticket| ticket.is_current(&app.log.head().state))
             .ok_or_else(|| Problem::not_found("app_login_not_found", detail))
+    }
+
+    /// Returns false once another login, a logout or a deletion has followed this one's start.
+    fn is_current(&self, state: &State) -> bool {
+        if let Some(node) = state.app_by_keys(&self.machine_key, &self.node_key) {
+            return !node.is_logged_out();
+        }
+        let mut deletions =
+            state.tenants.values().filter_map(|it| it.ledger.of_wg_key(&self.node_key));
+        keys_digest(state, &self.machine_key) == self.keys_digest
+            && deletions.all(|it| it.seq <= self.seq)
     }
 
     /// `path_hint` is /TENANT or /TENANT/CVLAN. It is not looked up, so the URL reveals no name.
@@ -74,9 +100,11 @@ impl Ticket {
             source: self.source.to_string(),
             expires_ms: self.expires_ms,
         };
-        let sealed = key
-            .seal(purpose::APP_TICKET, bytes(), &ticket.encode_to_vec())
-            .map_err(Problem::internal)?;
+        let plaintext =
+            [self.keys_digest.as_slice(), &self.seq.0.to_be_bytes(), &ticket.encode_to_vec()]
+                .concat();
+        let sealed =
+            key.seal(purpose::APP_TICKET, bytes(), &plaintext).map_err(Problem::internal)?;
         Ok(URL_SAFE_NO_PAD.encode([sealed.nonce, sealed.ciphertext].concat()))
     }
 
@@ -88,8 +116,10 @@ impl Ticket {
             nonce: nonce.to_vec(),
             ciphertext: ciphertext.to_vec(),
         };
-        let ticket =
-            v1::AppTicket::decode(key.open(purpose::APP_TICKET, &sealed).ok()?.as_slice()).ok()?;
+        let plaintext = key.open(purpose::APP_TICKET, &sealed).ok()?;
+        let (keys_digest, rest) = plaintext.split_first_chunk::<8>()?;
+        let (seq, rest) = rest.split_first_chunk::<8>()?;
+        let ticket = v1::AppTicket::decode(rest).ok()?;
 
         let v1::NodeAbout { hostname, os, agent_version } = ticket.about?;
         Some(Self {
@@ -98,6 +128,8 @@ impl Ticket {
             machine: MachineInfo { hostname, os, agent_version, endpoints: Vec::new() },
             source: ticket.source.parse().ok()?,
             expires_ms: Some(ticket.expires_ms).filter(|ms| now_ms < *ms)?,
+            keys_digest: *keys_digest,
+            seq: Seq(u64::from_be_bytes(*seq)),
         })
     }
 }
@@ -116,6 +148,8 @@ mod tests {
             machine,
             source: [192, 0, 2, 1].into(),
             expires_ms: 1_000,
+            keys_digest: [4; 8],
+            seq: Seq(5),
         };
         let text = ticket.seal(&key).unwrap();
 
