@@ -21,6 +21,8 @@ pub(crate) const PONG_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 pub(crate) const MISSED_PONGS_MAX: u32 = 3;
 /// Time allowed for WireGuard packets to arrive on a new path.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Fewer packets prove nothing. The peer does not count one whose relayed copy arrives first.
+const VERIFY_PACKETS_MIN: u32 = 8;
 
 /// Returns true if less than `limit` has passed since `at`.
 pub(crate) fn within(now: Instant, at: Instant, limit: Duration) -> bool {
@@ -44,6 +46,7 @@ pub(crate) struct DirectPath {
     /// When the first packet was sent, and whether any is known to have arrived.
     first_sent: Option<Instant>,
     verified: bool,
+    sent_packets: u32,
 }
 
 /// The action that a path needs.
@@ -70,6 +73,7 @@ impl DirectPath {
             last_pong: None,
             first_sent: None,
             verified: false,
+            sent_packets: 0,
         }
     }
 
@@ -88,6 +92,7 @@ impl DirectPath {
     /// Records a sent packet to which the peer is likely to reply.
     pub fn record_sent(&mut self, now: Instant) {
         self.first_sent.get_or_insert(now);
+        self.sent_packets = self.sent_packets.saturating_add(1);
         if self.probe_due.is_none() && self.probe_sent.is_none() {
             let is_suspect = self.suspect || !within(now, self.last_received, STALE_AFTER);
             let next_probe =
@@ -110,6 +115,7 @@ impl DirectPath {
         self.round_trip = round_trip;
         self.verified |= packets > 0;
         self.verified
+            || self.sent_packets < VERIFY_PACKETS_MIN
             || self.first_sent.is_none_or(|first_sent| within(now, first_sent, VERIFY_TIMEOUT))
     }
 
@@ -158,6 +164,18 @@ impl DirectPath {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_uncounted_packet_does_not_end_a_path() {
+        for (sent, is_kept) in [(1, true), (VERIFY_PACKETS_MIN, false)] {
+            let now = Instant::now();
+            let mut path = DirectPath::new(([192, 0, 2, 1], 1).into(), Duration::ZERO, now);
+            (0..sent).for_each(|_| path.record_sent(now));
+
+            assert_eq!(path.record_pong(Duration::ZERO, 0, now + VERIFY_TIMEOUT), is_kept);
+            assert!(path.is_suspect(now), "packets still take the relay too");
+        }
+    }
 
     #[test]
     fn keepalive_pings_are_coalesced() {

@@ -21,7 +21,7 @@ mod table;
 mod verdict_cache;
 
 use crate::PublicKey;
-use crate::packet::{Content, addresses, content, later_fragments, quoted};
+use crate::packet::{Content, addresses, content, is_tsmp, later_fragments, quoted};
 use cvlan_base::policy::access::{Access, Evaluation};
 use decision::{Decision, Pair, ambiguous_flow, decide};
 use flow::{Entry, Key, PeerTag, Side};
@@ -246,7 +246,7 @@ impl Filter {
                 }
                 return true;
             }
-            _ if !self.has_rules => return false,
+            _ if !self.has_rules || is_tsmp(packet) => return false,
             Evaluation::Denied(at) => {
                 if let Some(count) = self.counts.get(at) {
                     count.dropped.fetch_add(1, Relaxed);

@@ -98,6 +98,17 @@ pub(super) fn passes(filter: &Filter, packet: &[u8], now_ms: u64) -> bool {
 }
 
 #[test]
+fn tsmp_obeys_the_rules_and_is_not_listed_as_denied() {
+    let filter = filter(&[rule(1, "allow all", DB, ME)], &Arc::default());
+    assert!(passes(&filter, &ipv4(DB, ME, 99, b"p12345678"), 1));
+    assert!(!passes(&filter, &ipv4(CI, ME, 99, b"p12345678"), 1));
+    assert!(filter.report(1).dropped.is_empty());
+
+    assert!(!passes(&filter, &ipv4(CI, ME, 99, b"x12345678"), 1));
+    assert_eq!(filter.report(1).dropped.len(), 1);
+}
+
+#[test]
 fn packets_pass_by_the_direction_of_their_connection() {
     let rules = [
         rule(1, "allow tcp/22", ME, CI),

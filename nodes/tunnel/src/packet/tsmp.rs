@@ -1,5 +1,5 @@
-//! Recognises TSMP, with which Tailscale apps notify their peers inside the tunnel. It is not
-//! traffic for the host, so the packet filter must not list it as denied.
+//! Recognises TSMP, with which Tailscale apps notify their peers inside the tunnel. No user
+//! sent it, so the packet filter omits it from the list of denied traffic.
 
 use super::{IPV4_BYTES, IPV6_BYTES};
 

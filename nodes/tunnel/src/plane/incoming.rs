@@ -8,8 +8,7 @@ use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES, transport_receiver};
 use crate::packet::{
-    Content, GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss, content, is_tsmp,
-    later_fragments,
+    Content, GroBatch, PACKETS_MAX, VNET_BYTES, addresses, clamp_mss, content, later_fragments,
 };
 use std::io::IoSlice;
 use std::net::IpAddr;
@@ -220,9 +219,7 @@ impl Plane {
         {
             return Ok(0);
         }
-        if is_tsmp(packet) {
-            return Ok(0);
-        }
+
         if series.source.is_none_or(|(cached, _)| cached != source) {
             series.source = Some((source, self.peers().is_source_of(source, &series.peer)));
         }
