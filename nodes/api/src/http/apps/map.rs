@@ -8,7 +8,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::http::streamed::{BodySender, finite};
 use crate::service::agent_connection::{AgentConnection, Signal};
-use crate::service::app_maps::controllers::{derp_map, dial_plan};
+use crate::service::app_maps::controllers::{derp_map, dial_plan, mark_silent_voters};
 use crate::service::app_maps::host_report;
 use crate::service::app_maps::soft_state::Feed;
 use axum::response::Response;
@@ -196,8 +196,8 @@ impl MapStream {
         };
         let mut response = self.session.poll(&sources, tenant, node);
         if !std::mem::replace(&mut self.has_controllers, true) {
-            response.derp_map =
-                self.derp_map.if_changed(derp_map(&head.state, node.cvlan, &self.login_server));
+            let relays = derp_map(&head.state, node.cvlan, &self.login_server);
+            response.derp_map = self.derp_map.if_changed(mark_silent_voters(app, relays));
             response.control_dial_plan =
                 self.dial_plan.if_changed(dial_plan(app, &self.login_server, node.number()));
         }

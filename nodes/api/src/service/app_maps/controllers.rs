@@ -34,6 +34,18 @@ pub fn derp_map(state: &State, cvlan: CvlanId, login_server: &str) -> DerpMap {
     DerpMap { regions: [(DERP_REGION, region)].into(), omit_default_regions: true }
 }
 
+/// Renames the relays while voters are silent. An app reconnects when its region changes; by itself, it
+/// would stay at a dead relay for 120 s.
+pub fn mark_silent_voters(app: &App, mut map: DerpMap) -> DerpMap {
+    let count = app.app_maps.silent_voters.lock().len();
+    if count > 0 {
+        for node in map.regions.values_mut().flat_map(|region| &mut region.nodes) {
+            node.name = format!("{}-{count}", node.name);
+        }
+    }
+    map
+}
+
 fn derp_node(node: RegionNode) -> DerpNode {
     let address = |is_family: fn(&IpAddr) -> bool| {
         node.ip.map(|ip| if is_family(&ip) { ip.to_string() } else { "none".to_owned() })

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum wait for a change. It is below the timeout of requests between members.
 const POLL_WAIT: Duration = Duration::from_secs(10);
@@ -20,6 +20,8 @@ const POLL_WAIT: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// Delay after a failed poll, and interval for checking the set of voters.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A voter is silent if a poll fails this long after its last response. A quick restart takes less.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(14);
 /// Maximum number of statuses in a response. Each has less than 2 KiB.
 const PAGE_MAX: usize = 4096;
 
@@ -74,6 +76,7 @@ fn other_voters(app: &App) -> BTreeSet<MemberId> {
 pub(super) async fn follow_members(app: &App) {
     loop {
         let voters = other_voters(app);
+        app.app_maps.silent_voters.lock().retain(|member| voters.contains(member));
         let polls = join_all(voters.iter().map(|member| follow_member(app, *member)));
         let voters_changed = async {
             while other_voters(app) == voters {
@@ -90,11 +93,25 @@ pub(super) async fn follow_members(app: &App) {
 
 async fn follow_member(app: &App, member: MemberId) {
     let mut cursor = Cursor::default();
+    let mut last_response = Instant::now();
     loop {
         let next = poll_member(app, member, cursor).await;
         cursor = next.unwrap_or(cursor);
+        if next.is_some() {
+            last_response = Instant::now();
+        }
+
+        set_silent(app, member, last_response.elapsed() >= SILENCE_TIMEOUT);
         sleep(if next.is_some() { POLL_PAUSE } else { RETRY_INTERVAL }).await;
     }
+}
+
+fn set_silent(app: &App, member: MemberId, is_silent: bool) {
+    let has_changed = match is_silent {
+        true => app.app_maps.silent_voters.lock().insert(member),
+        false => app.app_maps.silent_voters.lock().remove(&member),
+    };
+    app.app_maps.controllers.send_if_modified(|_| has_changed);
 }
 
 async fn poll_member(app: &App, member: MemberId, cursor: Cursor) -> Option<Cursor> {

@@ -4,7 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::quota::PerKeyLimit;
 use cvlan_apps::peer::PeerCache;
 use cvlan_apps::status::{AppStatus, StatusTable, presence_changes};
-use cvlan_core::id::{CvlanId, NodeId};
+use cvlan_core::id::{CvlanId, MemberId, NodeId};
 use cvlan_core::policy::allow_list::AllowListCache;
 use cvlan_core::state::{Node, State};
 use cvlan_proto::v1::NodeAbout;
@@ -46,6 +46,8 @@ pub struct AppMaps {
     pub allow_lists: AllowListCache,
     /// The addresses of the controllers, by the hosts in their URLs. It is also notified when the members change.
     pub controllers: watch::Sender<BTreeMap<String, Vec<IpAddr>>>,
+    /// The voters that do not respond to polls. A change notifies `controllers`.
+    pub(super) silent_voters: Mutex<BTreeSet<MemberId>>,
     /// Noise connections, in total and by source. A listener stops counting a connection at its upgrade.
     pub connections: PerKeyLimit<Option<IpAddr>>,
     /// The statuses of all CVLANs, which other members follow.
