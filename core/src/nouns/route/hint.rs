@@ -3,6 +3,7 @@
 //! The controller cannot see a LAN. It assumes that routers with a common public IPv4 address are at one site.
 
 use crate::id::NodeId;
+use crate::net::address::overlap;
 use crate::net::internet::is_on_internet;
 use crate::net::translation::PrefixMap;
 use crate::policy::rule::Effect;
@@ -54,18 +55,22 @@ impl TenantState {
     }
 
     fn find_bypass(&self, router: NodeId, subnet: IpNet, prefix: IpNet) -> Option<String> {
-        self.rules()?;
+        self.rules().filter(|_| prefix.prefix_len() > 0 && prefix.netmask() == subnet.netmask())?;
         let cvlan = self.nodes.get(&router)?.cvlan;
         let routes = || self.routes.values().filter(|it| it.cvlan == cvlan && it.is_network());
-        let here = routes()
-            .filter(|it| it.subnet() == subnet && self.is_same_site(it.via, router) == Some(true));
+        let here = routes().filter(|it| {
+            overlap(&it.subnet(), &subnet) && self.is_same_site(it.via, router) == Some(true)
+        });
 
         // A rule about routed addresses is about that route, which may lead to another site.
         let unrouted = routes().all(|it| !it.prefix.contains(&subnet)).then_some(subnet);
-        let aliases = here.map(|it| it.prefix).chain(unrouted);
-        aliases
-            .filter_map(|alias| PrefixMap::new(alias, prefix))
-            .find_map(|map| self.bypassed_rule(map))
+        let unrouted = unrouted.and_then(|own| PrefixMap::new(own, prefix));
+        let aliases = here.filter_map(|other| {
+            let common = if subnet.contains(&other.subnet()) { other.subnet() } else { subnet };
+            let there = PrefixMap { from: other.subnet(), to: other.prefix }.map_prefix(&common)?;
+            PrefixMap::new(there, PrefixMap { from: subnet, to: prefix }.map_prefix(&common)?)
+        });
+        aliases.chain(unrouted).find_map(|map| self.bypassed_rule(map))
     }
 
     /// Describes a deny, or an exception of an allow, that names addresses of `map.from` but not their translations.

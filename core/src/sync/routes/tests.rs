@@ -257,7 +257,8 @@ fn a_translation_gives_no_address_a_second_name() {
     w.ok(add(2, "0.0.0.0/0", NAS));
     w.ok(add(3, LAN, HUB));
 
-    let mut released = machine(7);
+    w.ok(crate::testing::fleet::token_with(7, json!({})));
+    let mut released = crate::testing::fleet::machine_with_token(7);
     released.machine.agent_version = "0.2.0+aa684d7".into();
     w.register(released).unwrap();
     assert_eq!(w.code(add_translated(4, LAN, PUBLISHED, 7)), "translation_invalid");
@@ -328,4 +329,29 @@ fn an_agent_that_cannot_translate_gets_no_subnet_and_loses_the_route() {
     guest.sync(&w);
     assert_eq!(guest.prefixes(), PUBLISHED);
     assert!(guest.peers.values().all(|peer| peer.routes.is_none()));
+}
+
+#[test]
+fn a_nested_subnet_of_the_same_site_cannot_escape_a_deny() {
+    let mut w = world();
+    w.ok(add(1, "192.168.0.0/16", NAS));
+    w.ok(update(NAS, json!({"endpoints": ["11.0.0.1:1"]})));
+    let rules = request(&["a deny all from node:guest to subnet:192.168.1.77/32"]);
+    let policy = w.state.tenants[&tenant(1)].policy();
+    let change = Draft::of(&names(&w, &policy), &rules, 0).unwrap().change(&policy).unwrap();
+    w.ok(Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested: Seq(w.seq), change }));
+
+    for (endpoint, prefix, is_refused) in [
+        ("11.0.0.1:2", PUBLISHED, true),
+        ("11.0.0.1:3", LAN, false),
+        ("11.0.0.2:2", PUBLISHED, false),
+    ] {
+        w.ok(update(HUB, json!({"endpoints": [endpoint]})));
+        let result = w.first_tenant().check_no_bypass(
+            node(HUB),
+            LAN.parse().unwrap(),
+            prefix.parse().unwrap(),
+        );
+        assert_eq!(result.is_err(), is_refused, "{prefix} at {endpoint}");
+    }
 }

@@ -140,14 +140,17 @@ pub async fn update(
         app.require_level(LEVEL_9)?;
     }
     let prefix = request.prefix.as_deref().map_or(Ok(route.prefix), prefix_parse)?;
-    if prefix != route.prefix || route.awaits_approval && request.approved() {
-        tenant_state.check_no_bypass(route.via, route.subnet(), prefix)?;
-    }
-
-    let (tenant, id) = (tenant_state.record.id, route.id);
     if let Some(via) = &mut request.via {
         *via = node::find_for_grant(app, tenant_state, via)?.text();
     }
+    let router = request.via.as_deref().map_or(route.via, NodeId::of);
+    if router != route.via || prefix != route.prefix || route.awaits_approval && request.approved()
+    {
+        tenant_state.check_no_bypass(router, route.subnet(), prefix)?;
+    }
+
+    let (tenant, id) = (tenant_state.record.id, route.id);
+
     read_after_write(app, caller, tenant, id, RouteCommand::Update { tenant, id, request }).await
 }
 

@@ -1,7 +1,7 @@
 //! Adds this machine's translated subnets to its routes.
 //!
 //! The tunnel translates, so the kernel forwards to the local prefix as for any route. The published prefix stays a
-//! reject route on the router itself.
+//! reject route on the router itself, whose own connections use the destination NAT of `forward/rules.rs`.
 
 use super::config::{Forwarded, Routes, TranslatedSubnet, Translation};
 use cvlan_base::net::address::prefix_parse;
