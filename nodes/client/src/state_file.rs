@@ -1,12 +1,17 @@
-//! Small files in a daemon's state directory that root also uses. The daemon's user may replace them with links.
+//! Files in a daemon's state directory that root also uses. The daemon's user may replace them with links.
 
 use rustix::fs::OFlags;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-const FILE_BYTES_MAX: u64 = 4_096;
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns true if another user owns the directory, so this process cannot trust its content.
+pub fn is_foreign(state_dir: &Path) -> bool {
+    state_dir.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw())
+}
 
 /// Fails for a symbolic link, and does not wait for the writer of a pipe.
 pub fn read(path: &Path) -> io::Result<String> {

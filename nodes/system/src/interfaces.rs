@@ -15,8 +15,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 pub use crate::platform::{
-    NameServerWatch, first_name_server, has_carrier, has_default_route, host_addresses,
-    interface_exists, interface_index, is_ipv6_off, name_servers, packets_of, search_domains,
+    NameServerWatch, first_name_server, hardware_addresses, has_carrier, has_default_route,
+    host_addresses, interface_exists, interface_index, is_ipv6_off, name_servers, packets_of,
+    search_domains,
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.

@@ -1,6 +1,7 @@
 //! Removes this machine from its CVLAN, with or without a running control daemon.
 
 use super::CtrlRequest;
+use super::cvland_client::CvlandInfo;
 use super::cvland_client::identify;
 use super::login::remove_web_url;
 use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
@@ -8,11 +9,13 @@ use super::removal::{LEAVE_TIMEOUT, RemovalClient};
 use super::run::down;
 use super::status::DaemonLocation;
 use super::status::SERVICE_STATE_DIR;
-use crate::cvland::read_service_tunnel;
+use crate::cvland::{read_service_tunnel, remove_service_tunnel};
+use crate::state_file;
 use anyhow::Context;
 use cvlan_link::local::Client;
 use cvlan_link::store::Store;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -21,13 +24,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10).saturating_add(LEAVE_TIME
 
 /// Returns false if the machine is not enrolled.
 pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
-    // Only cvland removes its saved tunnel, and with it the block on private traffic.
-    if daemon.state_dir == Path::new(SERVICE_STATE_DIR)
-        && read_service_tunnel().is_some()
-        && daemon.status().await?.data_plane.is_none()
-    {
-        anyhow::bail!("cvland is not running; start it and try again, or purge the package");
-    }
+    let stopped = stop_failed_service(daemon).await?;
     let socket = daemon.ctrl_socket()?;
     if let Some(left) = daemon.request::<bool>(CtrlRequest::Leave).await? {
         let deadline = Instant::now() + EXIT_TIMEOUT;
@@ -46,16 +43,43 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     let Some(removal) = RemovalClient::new(&store)? else { return Ok(false) };
     // cvland must be running, or it would bring the tunnel up again at its next start.
     let cvland = daemon.cvland_socket()?;
-    let (_, info) = identify(&cvland).await.context("start cvland, then try again")?;
+    let info = match stopped {
+        Some(info) => {
+            remove_service_tunnel().await?;
+            info
+        }
+        None => identify(&cvland).await.context("start cvland, then try again")?.1,
+    };
     store.leave()?;
     remove_web_url(&daemon.state_dir);
-    remove_written_blocks(&mut store)?;
+    // Root writes to no path that another user has recorded.
+    if !state_file::is_foreign(&daemon.state_dir) {
+        remove_written_blocks(&mut store)?;
+    }
     // Also remove the hosts block of an older version, which did not record where it wrote.
     down(&cvland, &HostsUpdater::new(&HostsFile::System, &info)).await;
     if removal.request_removal().await {
         store.record_removal(removal.node)?;
     }
     Ok(true)
+}
+
+/// Stops both units if `cvland` does not run, because it cannot remove its own tunnel then. Returns that tunnel.
+async fn stop_failed_service(daemon: &DaemonLocation) -> anyhow::Result<Option<CvlandInfo>> {
+    let is_service = daemon.state_dir == Path::new(SERVICE_STATE_DIR)
+        && Path::new("/run/systemd/system").exists();
+    let Some((ifname, listen_port)) = read_service_tunnel().filter(|_| is_service) else {
+        return Ok(None);
+    };
+    if daemon.status().await?.data_plane.is_some() {
+        return Ok(None);
+    }
+    let status = Command::new("systemctl")
+        .args(["stop", "cvlan-ctrl", "cvland"])
+        .status()
+        .context("systemctl")?;
+    anyhow::ensure!(status.success(), "cannot stop cvlan-ctrl and cvland");
+    Ok(Some(CvlandInfo { public_key: Vec::new(), listen_port, ifname }))
 }
 
 /// Returns true if a controller removed this node when the machine left.

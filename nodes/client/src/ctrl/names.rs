@@ -7,6 +7,7 @@ use super::machine_names::{MACHINES_MAX, name_lines};
 use super::record_lines::Records;
 use super::{Shared, controllers};
 use crate::names_mode::NamesMode;
+use crate::state_file;
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::daemon;
 use cvlan_link::local::Warning;
@@ -270,6 +271,8 @@ pub(crate) fn remove_written_blocks(store: &mut Store) -> Result<(), StoreError>
 pub fn remove_names(state_dir: &Path) -> io::Result<()> {
     // A damaged state must not prevent cleaning /etc/hosts.
     let store = Store::open_read_only(state_dir).ok().flatten();
+    // Root writes to no path that another user has recorded.
+    let store = store.filter(|_| !state_file::is_foreign(state_dir));
     for block in store.and_then(|store| store.hosts_blocks().ok()).unwrap_or_default() {
         remove(&block);
     }

@@ -20,7 +20,7 @@ pub(super) struct AuthorityRefresh {
 impl AuthorityRefresh {
     /// Sends a request in the background if the updater's CAs differ from the daemon's.
     pub fn poll(&mut self, store: &Store) -> Result<(), StoreError> {
-        if !helper::is_configured() {
+        if !helper::is_configured() || !AuthorityFile::of_service().exists() {
             return Ok(());
         }
         let pins = BTreeSet::from_iter(store.authorities()?);

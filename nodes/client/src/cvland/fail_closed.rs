@@ -7,17 +7,21 @@
 //! over when its tunnel is up.
 
 use super::Daemon;
+use super::files::ConfigFile;
+use super::host_guard::remove_host_guard;
 use super::name_guard::{NameGuard, Phase, remove_name_guard};
 use super::saved_names::has_names;
 use crate::names_mode::NamesMode;
+use crate::state_file;
 use anyhow::{Context, Result};
 use cvlan_dataplane::files::replace;
-use cvlan_system::routing::{RouteTarget, block_routes, release_rules};
+use cvlan_system::routing::{RouteTarget, block_routes, purge_rules};
 use cvlan_tunnel::Tunnel;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "block.json";
@@ -28,8 +32,9 @@ struct BlockPlan {
     port: u16,
     routes: BTreeMap<IpNet, RouteTarget>,
     names: NameGuard,
-    /// See `Location::on_site`.
+    /// See `Location`.
     on_site: BTreeSet<IpNet>,
+    gateways: BTreeMap<IpAddr, String>,
 }
 
 pub(super) struct BlockFile {
@@ -39,14 +44,24 @@ pub(super) struct BlockFile {
 }
 
 fn read_plan(state_dir: &Path) -> Option<BlockPlan> {
-    serde_json::from_slice(&fs::read(state_dir.join(FILE)).ok()?).ok()
+    serde_json::from_str(&state_file::read(&state_dir.join(FILE)).ok()?).ok()
 }
 
 /// The device and the UDP port of the tunnel that the systemd unit last ran.
 pub(crate) fn read_service_tunnel() -> Option<(String, u16)> {
-    let state_dir =
-        std::env::var_os("CVLAN_CVLAND_STATE_DIR").unwrap_or_else(|| "/var/lib/cvland".into());
-    read_plan(Path::new(&state_dir)).map(|plan| (plan.ifname, plan.port))
+    read_plan(&service_state_dir()).map(|plan| (plan.ifname, plan.port))
+}
+
+/// Removes the saved tunnel of the stopped unit, and ends its block.
+pub(crate) async fn remove_service_tunnel() -> Result<()> {
+    let state_dir = service_state_dir();
+    ConfigFile::new(&state_dir).remove()?;
+    release_other_block(&state_dir, None).await;
+    Ok(())
+}
+
+fn service_state_dir() -> PathBuf {
+    std::env::var_os("CVLAN_CVLAND_STATE_DIR").unwrap_or_else(|| "/var/lib/cvland".into()).into()
 }
 
 /// Does nothing on a machine that is in no CVLAN.
@@ -65,8 +80,9 @@ pub async fn release_other_block(state_dir: &Path, tunnel: Option<(&str, u16)>) 
         return;
     }
     remove_name_guard(port).await;
+    remove_host_guard(port).await;
     if let Err(error) =
-        release_rules(&ifname, port).and_then(|()| fs::remove_file(state_dir.join(FILE)))
+        purge_rules(&ifname, port).and_then(|()| fs::remove_file(state_dir.join(FILE)))
     {
         tracing::warn!("the routes of {ifname} may still be blocked: {error}");
     }
@@ -76,7 +92,13 @@ impl<T: Tunnel> Daemon<T> {
     /// Call this before the first tick.
     pub fn open_block_file(&mut self, state_dir: &Path) {
         let plan = read_plan(state_dir);
-        self.location.on_site.extend(plan.iter().flat_map(|plan| &plan.on_site));
+        match &plan {
+            Some(plan) => {
+                self.location.on_site.clone_from(&plan.on_site);
+                self.location.gateways.clone_from(&plan.gateways);
+            }
+            None => self.location.is_inherited = true,
+        }
         self.block_file = Some(BlockFile { path: state_dir.join(FILE), plan });
     }
 
@@ -87,6 +109,7 @@ impl<T: Tunnel> Daemon<T> {
             routes: self.tunnel.blocked_routes(),
             names: self.name_guard(),
             on_site: self.location.on_site.clone(),
+            gateways: self.location.gateways.clone(),
         });
         let Some(file) = self.block_file.as_mut().filter(|file| file.plan != plan) else { return };
         let save = |plan: &BlockPlan| -> Result<()> {
@@ -126,7 +149,16 @@ impl<T: Tunnel> Daemon<T> {
         {
             return NameGuard::default();
         }
+        // A server outside the tunnel works without the daemon, and logins may depend on it.
+        let routes = self.tunnel.routes();
+        let is_tunneled = |server: &IpAddr| {
+            matches!(
+                routes.iter().rfind(|(prefix, _)| prefix.contains(server)),
+                Some((_, RouteTarget::Tunnel))
+            )
+        };
         let split = map.names().filter(|row| !row.servers.is_empty() && row.name != ".");
+        let split = split.filter(|row| row.servers.iter().all(is_tunneled));
         NameGuard {
             domains: map.zones().into_iter().chain(split.map(|row| row.name.clone())).collect(),
             exempt: self.control_names.clone(),

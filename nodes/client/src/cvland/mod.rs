@@ -48,8 +48,8 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 pub use dns::SearchMode;
 pub use exit_dns::remove_dns_guard;
-pub(crate) use fail_closed::read_service_tunnel;
 pub use fail_closed::{block_private_traffic, release_other_block};
+pub(crate) use fail_closed::{read_service_tunnel, remove_service_tunnel};
 pub use forward::{Forwarder, ForwardingRefusal};
 pub use host_guard::{HostGuard, remove_host_guard};
 pub use name_guard::remove_name_guard;

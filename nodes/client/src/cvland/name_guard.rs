@@ -13,6 +13,8 @@ use std::time::Duration;
 const RESTART_LEASE: Duration = Duration::from_secs(15);
 /// Longer than systemd-resolved retries a query.
 const SETTLE_TIME: Duration = Duration::from_secs(130);
+/// At boot no bridge exists yet. The queries of other hosts that this machine forwards are not its own.
+const CONTAINER_BRIDGES: [&str; 5] = ["docker*", "br-*", "podman*", "virbr*", "cni*"];
 const DOMAINS_MAX: usize = 32;
 /// Maximum length of the labels before a domain in a UDP query. TCP's longer header counts against it.
 const PREFIX_BYTES_MAX: usize = 128;
@@ -73,6 +75,9 @@ impl NameGuard {
         let rules = self.name_rules(phase).join("\n    ");
         let queries =
             format!("meta l4proto {{ tcp, udp }} th dport 53 meta nfproto @lease {sender}");
+        let containers = CONTAINER_BRIDGES
+            .map(|name| format!("iifname \"{name}\" {queries} jump queries; "))
+            .concat();
         format!(
             "add table inet {table}
 delete table inet {table}
@@ -85,7 +90,7 @@ table inet {table} {{
     {rules}
   }}
   chain output {{ type filter hook output priority 1; {queries} jump queries; }}
-  chain forward {{ type filter hook forward priority 1; iifname != \"{ifname}\" {queries} jump queries; }}
+  chain forward {{ type filter hook forward priority 1; {containers} }}
 }}
 "
         )

@@ -6,9 +6,11 @@
 use super::Daemon;
 use cvlan_base::fault::ROUTE_SHADOWED;
 use cvlan_link::local::Warning;
+use cvlan_system::interfaces::hardware_addresses;
 use cvlan_tunnel::{Conflict, HostNetwork, PeerStats, Reach, Tunnel};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// Time for path discovery to find a router on the local network.
@@ -34,6 +36,10 @@ pub(super) struct Location {
     /// The local addresses that are proven to be in the routed subnet. They are saved, because the router may be down
     /// at the next boot.
     pub on_site: BTreeSet<IpNet>,
+    /// The hardware addresses of the next hops while a proof holds. Another network may assign the same address.
+    pub gateways: BTreeMap<IpAddr, String>,
+    /// An older version has kept the packets local. They stay so until the router proves to be elsewhere.
+    pub is_inherited: bool,
 }
 
 impl Location {
@@ -43,6 +49,17 @@ impl Location {
         self.joined.retain(|own, _| addresses.contains(own));
         for own in addresses {
             self.joined.entry(*own).or_insert(now);
+        }
+    }
+
+    fn check_gateways(&mut self, current: BTreeMap<IpAddr, String>) {
+        if current
+            .iter()
+            .any(|(host, mac)| self.gateways.get(host).is_some_and(|known| known != mac))
+        {
+            *self = Self::default();
+        } else if !current.is_empty() {
+            self.gateways = current;
         }
     }
 
@@ -87,6 +104,16 @@ impl<T: Tunnel> Daemon<T> {
     /// Evaluates the paths to the routers, and changes the routes if the machine's location has changed.
     pub(super) async fn update_location(&mut self, now: Instant) {
         let before = self.preferred_subnets();
+        if std::mem::take(&mut self.location.is_inherited) {
+            let inside =
+                self.host_network.networks.iter().filter(|own| before.contains(&own.trunc()));
+            self.location.on_site.extend(inside);
+        }
+        if !self.location.on_site.is_empty() {
+            self.location.check_gateways(
+                hardware_addresses(&self.host_network.required).into_iter().collect(),
+            );
+        }
         self.location.set_addresses(&self.host_network.networks, now);
         for subnet in self.equal_subnets() {
             if let Some(router) = self.router_stats(&subnet).await {
@@ -182,6 +209,16 @@ fn is_elsewhere(router: &PeerStats, local: &[IpNet]) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_saved_proof_ends_at_another_gateway() {
+        let mut location = Location::default();
+        location.on_site.insert("192.168.1.7/24".parse().unwrap());
+        for (mac, proofs) in [("office", 1), ("office", 1), ("home", 0)] {
+            location.check_gateways([(IpAddr::from([192, 168, 1, 1]), mac.to_owned())].into());
+            assert_eq!(location.on_site.len(), proofs, "{mac}");
+        }
+    }
 
     #[test]
     fn only_a_current_path_on_the_link_keeps_packets_local() {

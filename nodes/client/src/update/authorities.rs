@@ -1,13 +1,13 @@
 //! The CAs from whose controllers the updater accepts a package.
 //!
 //! The daemons' user can write `state.db`, so root keeps its own list. A CA enters it from a token that root has stored,
-//! from a state that root owns, or from a controller that the list already trusts.
+//! from a state that only root has owned, or from a controller that the list already trusts.
 
 use super::DIRECTORY;
+use crate::state_file;
 use anyhow::{Context, Result, ensure};
 use cvlan_link::tls::{format_pin, parse_pin};
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const AUTHORITIES_MAX: usize = 16;
@@ -23,9 +23,13 @@ impl AuthorityFile {
         Self(Path::new(DIRECTORY).join("authorities"))
     }
 
-    /// Returns true if this process runs as another user than the owner of the state, and so cannot trust it.
+    /// Returns false only for a state that no other user has owned. A rollback gives the user's files to root.
     pub fn applies_to(state_dir: &Path) -> bool {
-        state_dir.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw())
+        state_file::is_foreign(state_dir) || Self::of_service().exists()
+    }
+
+    pub fn exists(&self) -> bool {
+        self.0.exists()
     }
 
     pub fn read(&self) -> Vec<Pin> {

@@ -214,7 +214,7 @@ fn the_lan_sees_no_private_packet_or_name_in_soak() {
     assert!(!names.iter().any(|name| name.ends_with(".internal")), "{names:?}");
 
     // This also shows that the counter works.
-    host.run(&format!("systemctl stop cvland; cvland --clean-up; ping -c1 {INTERNET_HOST}"));
+    host.run(&format!("cvlancli leave --yes; ping -c1 {INTERNET_HOST}"));
     assert!(has_leaked());
 }
 

@@ -59,7 +59,9 @@ fn the_updater_follows_a_ca_rotation_and_a_custom_path_keeps_working_in_soak() {
     controller.ctl("cluster ca replace --yes");
     host.wait_for(&format!("grep -v {} {file}", first.trim()));
 
-    host.run("echo CVLAN_HOSTS_FILE=/srv/hosts >/etc/cvlan/machine.env; systemctl restart cvland cvlan-ctrl");
+    host.run(
+        "echo CVLAN_HOSTS_FILE=/srv/hosts >/etc/cvlan/machine.env; systemctl restart cvlan-ctrl",
+    );
     host.wait_for("grep gw.office.internal /srv/hosts");
     host.run("rm /etc/cvlan/machine.env; systemctl restart cvland cvlan-ctrl");
     host.wait_for(PING_PEER);

@@ -45,7 +45,9 @@ pub use routing::{DeviceRouting, MARK, block_routes, purge_rules, release_rules}
 pub use search_list::search_domains;
 pub use tcp_sockets::tcp_connections;
 pub use tun::Tun;
-pub use upstream::{NameServerWatch, first_name_server, has_default_route, name_servers};
+pub use upstream::{
+    NameServerWatch, first_name_server, hardware_addresses, has_default_route, name_servers,
+};
 pub use watch::Watch;
 
 /// Registers a file descriptor for read readiness.

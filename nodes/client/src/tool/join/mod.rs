@@ -106,7 +106,8 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
     // The web UI supplies a token, whose CA the updater trusts. So the daemon's copy of the URL only shows that it is current.
     let root_directory = Path::new(crate::update::DIRECTORY);
     let is_confirmed = |url: &String| {
-        !AuthorityFile::applies_to(&daemon.state_dir)
+        !is_service
+            || !AuthorityFile::applies_to(&daemon.state_dir)
             || stored_web_url(root_directory).as_ref() == Some(url)
     };
     let url = join.url.clone().or_else(|| stored_web_url(&daemon.state_dir).filter(is_confirmed));

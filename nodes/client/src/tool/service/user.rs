@@ -52,8 +52,9 @@ pub(super) fn prepare() -> Result<()> {
         obstacle.as_ref().map(|_| format!("{header}\n{settings}\n"))
     };
 
-    let mut is_changed =
+    let is_user_changed =
         set_drop_in("cvlan-helper.socket", ROOT_DROP_IN, if_root("[Socket]\nSocketGroup=root"))?;
+    let mut is_changed = is_user_changed;
     for (unit, state_dir) in
         [("cvland.service", CVLAND_STATE_DIR), ("cvlan-ctrl.service", SERVICE_STATE_DIR)]
     {
@@ -63,6 +64,13 @@ pub(super) fn prepare() -> Result<()> {
     }
     if is_changed {
         run("systemctl", &["daemon-reload"])?;
+    }
+    // The daemons share their sockets, so neither may keep the former user.
+    if is_user_changed {
+        run(
+            "systemctl",
+            &["--no-block", "try-restart", "cvlan-helper.socket", "cvland", "cvlan-ctrl"],
+        )?;
     }
     Ok(())
 }
@@ -80,20 +88,35 @@ fn check_host() -> Result<()> {
     let is_tun_closed = fs::metadata("/dev/net/tun").is_ok_and(|tun| tun.mode() & 0o006 != 0o006);
     ensure!(!is_tun_closed, "only root may open /dev/net/tun; give it mode 0666");
 
-    // This process has the variables of machine.env. Drop-ins may add others.
-    let units = run(
-        "systemctl",
-        &["show", "--property=Environment,ExecStart", "--value", "cvland", "cvlan-ctrl"],
-    )?;
-    units.split_whitespace().try_for_each(check_setting)?;
-    std::env::vars_os().try_for_each(|(name, value)| {
-        check_setting(&format!("{}={}", name.display(), value.display()))
-    })
+    for unit in fs::read_dir("/etc/systemd/system")?.flatten().map(|entry| entry.path()) {
+        let text = fs::read_to_string(&unit).unwrap_or_default();
+        let has_line = |wanted: &str| text.lines().any(|line| line == wanted);
+        ensure!(
+            !has_line("RuntimeDirectory=cvlan") || has_line("User=cvlan"),
+            "{} shares /run/cvlan as root; base it on the current unit",
+            unit.display()
+        );
+    }
+
+    let show = |properties: &str| {
+        run("systemctl", &["show", "--property", properties, "--value", "cvland", "cvlan-ctrl"])
+    };
+    let mut settings = show("Environment,ExecStart")?;
+    for line in show("EnvironmentFiles")?.lines() {
+        let path = line.rsplit_once(" (").map_or(line, |(path, _)| path);
+        let file = fs::read(path).unwrap_or_default();
+        let text = String::from_utf8_lossy(&file).replace([' ', '"', '\''], "");
+        settings = settings + "\n" + &text;
+    }
+    settings.split_whitespace().try_for_each(check_setting)
 }
 
 /// Fails for a flag or a `NAME=VALUE` that the user might be unable to follow.
 fn check_setting(word: &str) -> Result<()> {
     let (name, value) = word.trim_matches('"').split_once('=').unwrap_or((word, ""));
+    let is_wrapper =
+        name == "path" && !value.ends_with("/cvland") && !value.ends_with("/cvlan-ctrl");
+    ensure!(!is_wrapper, "ExecStart runs {value}, whose settings are unknown");
     let is_custom = PATH_VARIABLES
         .iter()
         .any(|(variable, usual)| *variable == name && !value.is_empty() && !usual.contains(&value));
@@ -118,12 +141,13 @@ fn adopt_root_state() -> Result<()> {
 
 /// It outlives this version, and acts only in an older unit, which lacks the helper's variable.
 fn rollback_drop_in(state_dir: &str) -> String {
+    let port = "$${CVLAN_LISTEN_PORT:-51820}";
     format!(
         r#"# Written by cvlan-user.service. After a rollback to a version that runs as root, this returns the files to root,
 # and removes the nftables tables that such a version does not know.
 [Service]
 ExecStartPre=-+/bin/sh -c '[ -z "$${SOCKET_VARIABLE}" ] || exit 0; chown -hR 0:0 {state_dir}/ /run/cvlan; \
-  nft list tables | grep -E " cvlan-(names|host|egress)-" | sed "s/^/delete /" | nft -f -'
+  nft list tables | grep -E " cvlan-(names|host|egress)-{port}$$" | sed "s/^/delete /" | nft -f -'
 "#
     )
 }
@@ -165,6 +189,8 @@ mod tests {
             ("CVLAN_STATE_DIR=", false),
             ("CVLAN_STATE_DIR=/srv/cvlan", true),
             ("--state-dir", true),
+            ("path=/usr/bin/cvland", false),
+            ("path=/opt/wrapper", true),
             ("--socket=/run/other.sock", true),
         ] {
             assert_eq!(check_setting(word).is_err(), needs_root, "{word}");
