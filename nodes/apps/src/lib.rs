@@ -7,6 +7,7 @@
 //! Messages and their fields have the names that the client gives them. Start reading at [`session::MapSession`].
 
 mod dns;
+mod exit_node;
 mod filter;
 pub mod frame;
 #[cfg(any(test, feature = "fuzz"))]

@@ -78,7 +78,7 @@ pub fn own_profile(state: &State, tenant: &TenantState, node: &Node) -> UserProf
 
 /// The prefixes whose active router is this node. An app lists an exit node only if it has both default routes. The
 /// missing family is thus dropped there, and does not bypass the tunnel.
-fn routes(tenant: &TenantState, node: &Node) -> Vec<IpNet> {
+pub(crate) fn routes(tenant: &TenantState, node: &Node) -> Vec<IpNet> {
     let active = tenant.routes_via(node.id).filter(|(_, is_active)| *is_active);
     let mut prefixes: Vec<IpNet> = active.map(|(route, _)| route.prefix).collect();
     if prefixes.iter().any(|prefix| prefix.prefix_len() == 0) {

@@ -4,11 +4,12 @@
 //! other section. A changed peer is always sent whole; the client reduces it to a patch.
 
 use crate::dns::dns_config;
+use crate::exit_node::adapt_to_exit_node;
 use crate::filter::packet_filter;
 use crate::key::NodeKey;
 use crate::peer::{
     EXPIRED_MS, PeerCache, addresses, encode_peer, own_entry, own_profile, owner_profile,
-    peer_entry,
+    peer_entry, routes,
 };
 use crate::response::{
     self, DebugSettings, DnsConfig, EncodedPeer, MapResponse, UserProfile, time_text,
@@ -234,10 +235,16 @@ impl MapSession {
             response.dns_config = self.dns.if_changed(dns_config(&view, &self.devices, exit_node));
         }
 
-        self.set_filter(
-            sources.allow_lists.get(epoch, &view.tenant, &view.node, sources.now_ms),
-            response,
+        let mut list = sources.allow_lists.get(epoch, &view.tenant, &view.node, sources.now_ms);
+        let mut allowed_ips = routes(&view.tenant, &view.node);
+        allowed_ips.extend(addresses(&view.tenant, &view.node).map(IpNet::from));
+        adapt_to_exit_node(
+            &mut list,
+            allowed_ips,
+            sources.statuses.get(view.node.id).map(Arc::as_ref),
         );
+        self.set_filter(list, response);
+
         self.view = Some(view);
     }
 

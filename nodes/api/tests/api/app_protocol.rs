@@ -256,3 +256,31 @@ async fn bad_requests_are_refused_with_their_cause() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn strangers_cannot_take_the_connections_of_nodes() {
+    let controller = Controller::new().await;
+    let token = create_network(&controller.admin().await, "acme").await;
+    let http = http_client(controller.running.ca_pem());
+    let url = controller.url("");
+    let known = AppClient::connect(&http, &url, [7; 32]).await.unwrap();
+    known.register(&token, "laptop").await.unwrap();
+
+    let strangers = (0..128).map(|_| AppClient::connect(&http, &url, random()));
+    let _strangers = futures_util::future::try_join_all(strangers).await.unwrap();
+    let refusal = connect(&controller).await.err().unwrap().to_string();
+    assert!(refusal.contains("503"), "{refusal}");
+
+    let again = AppClient::connect(&http, &url, [7; 32]).await.unwrap();
+    let admin = controller.admin().await;
+    admin.patch(&format!("{NODES}/laptop"), json!({"status": "disabled"})).await.expect(200);
+    // The streams of a disabled node do not end each other.
+    let mut maps = Vec::new();
+    for _ in 0..4 {
+        let mut map = again.open_map().await.unwrap();
+        next_with(&mut map, "").await;
+        maps.push(map);
+    }
+    let refusal = again.open_map().await.err().unwrap().to_string();
+    assert_eq!(refusal, "503: too many open maps of this node; the limit is 4");
+}

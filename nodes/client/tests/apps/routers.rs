@@ -16,6 +16,7 @@ use tempfile::TempDir;
 const SUBNET: &str = "192.168.7.0/24";
 const SERVER: &str = "192.168.7.9";
 const INTERNET: &str = "203.0.113.9";
+const GW_PUBLIC: &str = "198.51.100.1";
 
 struct Lab {
     release: TailscaleRelease,
@@ -41,6 +42,7 @@ impl Lab {
             (&gw, "addr add 192.168.7.1/24 dev lan".to_owned()),
             (&far, format!("addr add {SERVER}/24 dev lan")),
             (&far, format!("addr add {INTERNET}/32 dev lo")),
+            (&gw, format!("addr add {GW_PUBLIC}/32 dev lan")),
             (&gw, "link set lan up".to_owned()),
             (&far, "link set lan up".to_owned()),
             (&gw, format!("route add default via {SERVER}")),
@@ -119,6 +121,12 @@ fn an_app_offers_a_subnet_and_an_exit_node_in_soak() {
     lab.db.wait_until_reachable(SERVER);
     db.cli(&["exit", "gw"]);
     lab.db.wait_until_reachable(INTERNET);
+
+    // The internet includes DNS whatever its ports, and never the exit node's own address.
+    controller.ctl("-t acme policy deny node:laptop internet tcp/1-100 --name no-low-ports");
+    wait_for("the rule closes the port", || is_echo_closed(&lab.laptop, INTERNET));
+    wait_for_answer(&laptop, "later.example", INTERNET);
+    assert!(lab.laptop.first_ping_succeeds(INTERNET) && !lab.laptop.pings(GW_PUBLIC));
 
     gw.run("set --advertise-routes=");
     wait_for("the offer is withdrawn", || !is_listed());

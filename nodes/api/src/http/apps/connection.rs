@@ -10,6 +10,7 @@ use crate::base::rate_limits::address_key;
 use crate::http::agent::stream::{require_upgrade, switching_protocols};
 use crate::http::body::{parse_json, read_body};
 use crate::http::server::{HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, serve_http2};
+use crate::service::app_maps::quota::AppQuota;
 use crate::service::{App, apps};
 use axum::body::Body;
 use axum::extract::Request;
@@ -20,7 +21,7 @@ use cvlan_apps::noise::{self, Accepted, HANDSHAKE_HEADER, NoiseError, PROTOCOL};
 use cvlan_apps::request::BODY_MAX;
 use cvlan_raft::liveness::stall_reason;
 use futures_util::FutureExt;
-use http::{Method, StatusCode};
+use http::Method;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -33,9 +34,6 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of connections, in total and from one address.
-const CONNECTIONS_MAX: usize = 50_000;
-const CONNECTIONS_PER_ADDRESS: usize = 4_096;
 /// Maximum number of concurrent requests on a connection.
 const STREAMS_MAX: u32 = 8;
 /// A member whose log is stalled delays its handshakes, so that a healthy one wins the race of the dial plan.
@@ -51,11 +49,22 @@ pub(super) fn upgrade(
 ) -> Result<Response, Problem> {
     app.quotas.rate.register.check(source, &app.metrics)?;
     require_upgrade(request.headers(), PROTOCOL)?;
-    let slots = acquire_slots(app, source)?;
 
     let initiation = request.headers().get(HANDSHAKE_HEADER);
     let initiation = initiation.and_then(|it| BASE64_STANDARD.decode(it).ok()).unwrap_or_default();
     let accepted = noise::respond(&apps::noise_keys(app)?, &initiation);
+
+    let key = accepted.as_ref().map(|it| it.machine_key.0).unwrap_or_default();
+    let address = address_key(source);
+    let slots = acquire_slots(
+        app,
+        &[AppQuota::ConnectionsOf(key), AppQuota::ConnectionsFrom(address), AppQuota::Connections],
+    )?;
+    let stranger_slots = match has_node(app, &key) {
+        true => Vec::new(),
+        false => acquire_slots(app, &[AppQuota::StrangersFrom(address), AppQuota::Strangers])?,
+    };
+
     // Boxed, so that an established connection does not keep its space.
     let handshake =
         Box::pin(finish_handshake(app.clone(), hyper::upgrade::on(&mut request), accepted));
@@ -64,7 +73,13 @@ pub(super) fn upgrade(
     tokio::spawn(async move {
         match timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|late| Err(late.into())) {
             Ok((machine_key, transport)) => {
-                let caller = AppCaller { app, machine_key, source, reported: None.into() };
+                let caller = AppCaller {
+                    app,
+                    machine_key,
+                    source,
+                    reported: None.into(),
+                    stranger_slots: stranger_slots.into(),
+                };
                 serve(Arc::new(caller), transport).await;
             }
             Err(error) => tracing::debug!(%source, %error, "Noise handshake failed"),
@@ -74,17 +89,17 @@ pub(super) fn upgrade(
     Ok(switching_protocols(PROTOCOL))
 }
 
-fn acquire_slots(app: &App, source: IpAddr) -> Result<[Slot<Option<IpAddr>>; 2], Problem> {
-    let acquire = |key, limit, scope: &str| {
-        app.app_maps.connections.try_acquire(key, limit).ok_or_else(|| {
-            app.metrics.connections_over_limit.fetch_add(1, Relaxed);
-            let detail = format!("{scope} has reached its limit of {limit} app connections");
-            Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 10)
-        })
-    };
+fn has_node(app: &App, machine_key: &[u8; 32]) -> bool {
+    app.log.head().state.apps_of_machine(machine_key).next().is_some()
+}
 
-    let own = acquire(Some(address_key(source)), CONNECTIONS_PER_ADDRESS, "this address")?;
-    Ok([own, acquire(None, CONNECTIONS_MAX, "this controller")?])
+fn acquire_slots(app: &App, quotas: &[AppQuota]) -> Result<Vec<Slot<AppQuota>>, Problem> {
+    let slots: Result<Vec<_>, _> =
+        quotas.iter().map(|quota| quota.acquire(&app.app_maps.slots)).collect();
+    if slots.is_err() {
+        app.metrics.connections_over_limit.fetch_add(1, Relaxed);
+    }
+    slots
 }
 
 /// Sends the response or the refusal, and waits for the record that proves the machine key.
@@ -156,6 +171,10 @@ async fn respond(caller: Arc<AppCaller>, request: Request<Incoming>) -> Response
                 (NonApiRoute::None, Err(Problem::not_found("route_not_found", detail)))
             }
         };
+
+    if has_node(app, &caller.machine_key.0) {
+        caller.stranger_slots.lock().clear();
+    }
 
     let response = result.unwrap_or_else(plain_text);
     app.metrics.other(route, response.status().as_u16(), started.elapsed().as_micros() as u64);

@@ -6,10 +6,12 @@
 use super::request::AppCaller;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::base::quota::Slot;
 use crate::http::streamed::{BodySender, finite};
 use crate::service::agent_connection::{AgentConnection, Signal};
 use crate::service::app_maps::controllers::{derp_map, dial_plan, mark_silent_voters};
 use crate::service::app_maps::host_report;
+use crate::service::app_maps::quota::AppQuota;
 use crate::service::app_maps::soft_state::Feed;
 use axum::response::Response;
 use cvlan_apps::frame;
@@ -54,8 +56,11 @@ pub(super) async fn map(
         return Ok(Response::default());
     }
 
+    let slot =
+        node.as_ref().map(|node| AppQuota::Maps(node.id).acquire(&caller.app.app_maps.slots));
     let (sender, body) = finite(None);
     let stream = Box::new(MapStream {
+        _slot: slot.transpose()?,
         caller: caller.clone(),
         key: request.node_key,
         login_server: login_server.to_owned(),
@@ -87,6 +92,7 @@ fn record_report(caller: &AppCaller, node: &Node, request: &MapRequest) {
 }
 
 struct MapStream {
+    _slot: Option<Slot<AppQuota>>,
     caller: Arc<AppCaller>,
     key: NodeKey,
     login_server: String,

@@ -1,7 +1,9 @@
 //! What the requests of one Noise connection share.
 
 use crate::base::problem::Problem;
+use crate::base::quota::Slot;
 use crate::service::App;
+use crate::service::app_maps::quota::AppQuota;
 use cvlan_apps::key::{MachineKey, NodeKey};
 use cvlan_core::state::{Node, State, TenantState};
 use parking_lot::Mutex;
@@ -16,6 +18,8 @@ pub(super) struct AppCaller {
     pub source: IpAddr,
     /// When the app last reported its status outside a stream.
     pub reported: Mutex<Option<Instant>>,
+    /// Held until the machine key has a node.
+    pub stranger_slots: Mutex<Vec<Slot<AppQuota>>>,
 }
 
 impl AppCaller {

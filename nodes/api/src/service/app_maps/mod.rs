@@ -8,6 +8,7 @@
 
 pub mod controllers;
 pub mod host_report;
+pub mod quota;
 pub mod sharing;
 pub mod soft_state;
 

@@ -2,6 +2,7 @@
 
 use crate::base::clock::now_ms;
 use crate::base::quota::PerKeyLimit;
+use crate::service::app_maps::quota::AppQuota;
 use cvlan_apps::peer::PeerCache;
 use cvlan_apps::status::{AppStatus, StatusTable, presence_changes};
 use cvlan_core::id::{CvlanId, MemberId, NodeId};
@@ -48,8 +49,7 @@ pub struct AppMaps {
     pub controllers: watch::Sender<BTreeMap<String, Vec<IpAddr>>>,
     /// The voters that do not respond to polls. A change notifies `controllers`.
     pub(super) silent_voters: Mutex<BTreeSet<MemberId>>,
-    /// Noise connections, in total and by source. A listener stops counting a connection at its upgrade.
-    pub connections: PerKeyLimit<Option<IpAddr>>,
+    pub slots: PerKeyLimit<AppQuota>,
     /// The statuses of all CVLANs, which other members follow.
     pub(super) statuses: watch::Sender<StatusTable>,
     /// The apps for which a task writes to the log, each with its next report.
