@@ -23,7 +23,7 @@ CREATE TABLE nodes (id, given_name, user_id, tags, expiry, auth_key_id, machine_
     host_info, deleted_at);
 INSERT INTO nodes (id, given_name, user_id, tags, expiry, auth_key_id) VALUES
     (1, 'upper', 1, 'null', NULL, NULL), (2, 'lower', 2, '[]', '2999-01-01 00:00:00+00:00', NULL),
-    (3, 'db', 2, '["tag:DB"]', NULL, NULL), (4, 'old', 2, NULL, '2020-01-01 00:00:00+00:00', NULL),
+    (3, 'db', 2, '["tag:Db_"]', NULL, NULL), (4, 'old', 2, NULL, '2020-01-01 00:00:00+00:00', NULL),
     (5, 'orphan', 3, NULL, NULL, NULL), (6, 'broken', 2, '["tag:', NULL, NULL), (7, 'job', 4, NULL, NULL, 1);
 UPDATE nodes SET machine_key = printf('mkey:%064d', 10 + id), node_key = printf('nodekey:%064d', 20 + id),
     ipv4 = '100.64.0.' || id, ipv6 = 'fd7a:115c:a1e0::' || id;
@@ -32,9 +32,9 @@ UPDATE nodes SET approved_routes = '["10.1.0.0/24", "10.2.0.0/24"]',
 CREATE TABLE policies (id, deleted_at, data);
 INSERT INTO policies VALUES (9, NULL, '{}'), (10, NULL, '{
     "groups": {"group:dba": ["ann@example.com", "bob@"]},
-    "tagOwners": {"tag:DB": ["group:dba"], "tag:db": []},
+    "tagOwners": {"tag:Db_": ["group:dba"], "tag:db": []},
     "grants": [
-        {"src": ["group:dba"], "dst": ["tag:DB"], "ip": ["tcp:5432"]},
+        {"src": ["group:dba"], "dst": ["tag:Db_"], "ip": ["tcp:5432"]},
         {"src": ["Ann@"], "dst": ["100.64.0.3"], "ip": ["tcp:22"]},
         {"src": ["*"], "dst": ["tag:db"], "ip": ["*"]},
     ],
@@ -90,11 +90,11 @@ fn takeover_keeps_access_and_reports_the_rest() {
     let eve = tenant_admin(&controller, &admin);
     let _databases = [&admin, &eve].map(write_files);
 
-    take_over(&eve, "--yes").fails(1, "only a superadmin may add a Noise key");
+    take_over(&eve, "--yes --without-noise-key").fails(1, "(forbidden)");
     let expected = [
         "added node old 100.64.0.4, expired",
         "added route 10.1.0.0/24 via db",
-        "added tag db-2 renamed from tag:DB",
+        "added tag db-2 renamed from tag:Db_",
         "skipped node orphan it has neither a user nor a tag",
         "skipped node broken its column tags is invalid",
         "skipped route 10.2.0.0/24 via db the node does not advertise it",
@@ -107,7 +107,7 @@ fn takeover_keeps_access_and_reports_the_rest() {
     assert_eq!(admin.run("cvlan list -o name").ok().out, "");
 
     assert_contains(
-        &take_over(&eve, "--yes --without-noise-key").ok().err,
+        &take_over(&admin, "--yes --without-noise-key").ok().err,
         &["imported 5 nodes (2 skipped)"],
     );
     assert_contains(
@@ -127,8 +127,10 @@ fn takeover_keeps_access_and_reports_the_rest() {
 
 fn check_warnings_about_apps(admin: &Shell) {
     admin.run("route add 10.3.0.0/24 --via db").ok();
+    admin.run("route add 0.0.0.0/0 --via db").ok();
     let expected = [
         "between the 5 apps of tailnet, rules stop only new",
+        "exit node db is an app",
         "app db does not stop hosts in 10.3.0.0/24",
     ];
     assert_contains(&admin.run("policy show").ok().err, &expected);
@@ -148,7 +150,7 @@ fn check_warnings_about_apps(admin: &Shell) {
 fn bad_files_are_refused_with_their_cause() {
     for (flags, statement, error) in [
         ("--database DIR/config.yaml", "", "config.yaml: this is not an SQLite database"),
-        ("--database DIR/none", "", "none: No such file"),
+        ("--database DIR", "", "this is not a regular file"),
         ("--noise-key DIR/config.yaml", "", "expected `privkey:` and 64 hex digits"),
         ("--policy DIR/config.yaml", "", "config.yaml: line 2"),
         ("", "DROP TABLE nodes", "not a Headscale database, or its -wal file is missing"),

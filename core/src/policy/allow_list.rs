@@ -23,8 +23,10 @@ use std::sync::Arc;
 
 pub use cvlan_base::policy::allow_list::{ALLOW_ENTRIES_MAX, AllowList, AllowRule};
 
-/// Maximum number of cached compilers. Streams of one CVLAN may be at different states.
-const CACHE_ENTRIES_MAX: usize = 32;
+/// Maximum number of cached compilers for one CVLAN, whose streams may be at different states.
+const COMPILERS_MAX: usize = 4;
+/// A CVLAN leaves the cache after this time without a request, when another one enters.
+const CACHE_IDLE_MS: u64 = 10 * 60_000;
 
 /// Collects addresses by the rules that match them.
 #[derive(Default)]
@@ -220,22 +222,40 @@ fn add_external_addresses(
 #[derive(PartialEq)]
 struct Revisions {
     epoch: Epoch,
-    cvlan: CvlanId,
     /// Of the rules, and of the groups, tags and owners that they read.
     policy: Option<(Seq, Seq)>,
     routes: Seq,
     nodes: Seq,
 }
 
+/// The compilers of one CVLAN, newest first. They have their own lock, so no tenant waits for another's compilation.
+type Compilers = Arc<Mutex<VecDeque<(Revisions, Arc<Compiler>)>>>;
+
+#[derive(Default)]
+struct CachedCvlan {
+    compilers: Compilers,
+    used_ms: u64,
+}
+
 /// Shares compilations among all streams of a controller.
 #[derive(Default)]
-pub struct AllowListCache(Mutex<VecDeque<(Revisions, Arc<Compiler>)>>);
+pub struct AllowListCache(Mutex<BTreeMap<CvlanId, CachedCvlan>>);
 
 impl AllowListCache {
     /// The connections that `node` accepts or forwards at `now_ms`.
     pub fn get(&self, epoch: Epoch, tenant: &TenantState, node: &Node, now_ms: u64) -> AllowList {
         let Some(cvlan) = tenant.cvlans.get(&node.cvlan) else { return AllowList::default() };
         self.compiler(epoch, tenant, cvlan, now_ms).allow_list(node)
+    }
+
+    fn compilers_of(&self, cvlan: CvlanId, now_ms: u64) -> Compilers {
+        let mut cvlans = self.0.lock();
+        if !cvlans.contains_key(&cvlan) {
+            cvlans.retain(|_, cached| cached.used_ms.abs_diff(now_ms) < CACHE_IDLE_MS);
+        }
+        let cached = cvlans.entry(cvlan).or_default();
+        cached.used_ms = now_ms;
+        cached.compilers.clone()
     }
 
     fn compiler(
@@ -247,13 +267,13 @@ impl AllowListCache {
     ) -> Arc<Compiler> {
         let revisions = Revisions {
             epoch,
-            cvlan: cvlan.record.id,
             policy: tenant.policy.as_ref().map(|policy| (policy.revision, policy.edited)),
             routes: cvlan.routes_revision,
             nodes: cvlan.scope.last_change(),
         };
+        let compilers = self.compilers_of(cvlan.record.id, now_ms);
         // The lock is held while compiling, so that concurrent callers share the result.
-        let mut cache = self.0.lock();
+        let mut cache = compilers.lock();
         cache.retain(|(_, compiler)| compiler.expires_ms.is_none_or(|end_ms| end_ms > now_ms));
         if let Some((_, compiler)) = cache.iter().find(|(cached, _)| *cached == revisions) {
             return compiler.clone();
@@ -261,7 +281,7 @@ impl AllowListCache {
 
         let compiler = Arc::new(Compiler::new(tenant, cvlan, &tenant.policy(), now_ms));
         cache.push_front((revisions, compiler.clone()));
-        cache.truncate(CACHE_ENTRIES_MAX);
+        cache.truncate(COMPILERS_MAX);
         compiler
     }
 }

@@ -24,6 +24,7 @@ pub(super) fn warnings(
         if !policy.is_default() {
             found.extend(open_connections(cvlan, &apps));
             found.extend(truncated_list(tenant, cvlan, policy, &apps));
+            found.extend(apps.iter().filter_map(|app| exposed_exit_node(tenant, app)));
         }
         found.extend(apps.iter().filter_map(|app| unfiltered_subnet(tenant, app)));
         found
@@ -64,6 +65,15 @@ fn truncated_list(
         "app {} needs more than {ALLOW_ENTRIES_MAX} filter entries, so it drops some allowed connections; run the agent \
          on this router",
         router.name
+    ))
+}
+
+fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<String> {
+    tenant.routes_via(app.id).find(|(route, is_active)| *is_active && !route.is_network())?;
+    Some(format!(
+        "exit node {} is an app, so rules for the internet may also open its own public addresses; run the agent on \
+         it, or block them in its firewall",
+        app.name
     ))
 }
 

@@ -24,7 +24,7 @@ const ALLOW_ALL: &str = r#"{"acls": [{"action": "accept", "src": ["*"], "dst": [
 #[command(after_help = "\
 Imports the users, nodes, approved routes, policy and Noise key of Headscale 0.28 or later into a \
 tenant that has no nodes. When Headscale's URL leads to the controller, its clients reconnect \
-without a new login. A repeated takeover only adds new nodes.
+without a new login. A repeated takeover only adds new nodes. It needs the role superadmin.
 
 Examples:
   cvlanctl -t acme takeover /etc/headscale/config.yaml --dry-run
@@ -44,7 +44,7 @@ pub struct Takeover {
     /// Allow all traffic if Headscale has no policy
     #[arg(long)]
     allow_all: bool,
-    /// Private Noise key, which only a superadmin may add [default: from the configuration]
+    /// Private Noise key [default: from the configuration]
     #[arg(long, value_name = "FILE")]
     noise_key: Option<PathBuf>,
     /// Add no Noise key; each client then reconnects only after its restart
@@ -171,6 +171,9 @@ impl Takeover {
         let in_config = in_file(&self.config);
         let path =
             self.database.clone().map_or_else(|| config.database(), Ok).map_err(&in_config)?;
+        std::fs::metadata(&path)
+            .map_err(crate::file::io(&path))
+            .map_err(with_flag("--database"))?;
         let database =
             Database::read(&path).map_err(in_file(&path)).map_err(with_flag("--database"))?;
         if database.is_newer {

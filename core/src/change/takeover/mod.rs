@@ -1,7 +1,7 @@
 //! Takes over another control server's network in one command, so that no node exists without its access rules.
 //!
 //! Ids are derived from the request. A repeated takeover therefore recognises what an earlier one added, even after a rename
-//! or a deletion. It adds new nodes and their owners, and changes nothing that exists.
+//! or a deletion. It adds new nodes, and changes nothing that exists.
 
 mod nodes;
 #[cfg(test)]
@@ -43,7 +43,7 @@ pub fn execute(
     password_hash: &str,
 ) -> Result<Vec<v1::TakeoverItem>, Rejection> {
     level_needed(scratch.context.level, LEVEL_9)?;
-    permit(&scratch.state, &scratch.meta.actor, Permission::UsersWrite, tenant)?;
+    permit(&scratch.state, &scratch.meta.actor, Permission::ClusterWrite, tenant)?;
     check_size(network)?;
 
     let cvlan = CvlanId(derive_id(tenant, "cvlan", &[]));

@@ -1,6 +1,5 @@
 //! A takeover is atomic, gives no access by a name, and undoes nothing when it is repeated.
 
-use crate::Command;
 use crate::change::ChangeCommand;
 use crate::id::Epoch;
 use crate::node::NodeCommand;
@@ -9,8 +8,9 @@ use crate::policy::selector::Term;
 use crate::state::TenantState;
 use crate::testing::policy::{node_named, request};
 use crate::testing::provider::{create_in, login, provider};
-use crate::testing::{World, given, node_create, tenant, user, user_create};
+use crate::testing::{World, cvlan, given, node_create, tenant, user, user_create};
 use crate::user::UserCommand;
+use crate::{Actor, Command};
 use cvlan_proto::v1;
 use sha2::{Digest, Sha256};
 use std::net::Ipv4Addr;
@@ -100,6 +100,17 @@ fn users_of_a_provider_match_by_issuer_and_subject() {
 }
 
 #[test]
+fn tenant_admin_cannot_claim_the_keys_of_an_app() {
+    let mut w = given();
+    w.ok(user_create(Some(1), 7, "eve", "tenantadmin"));
+    let import = NodeCommand::ImportApps { tenant: tenant(1), cvlan: cvlan(1), apps: Vec::new() };
+    for command in [take_over(network(2)), Command::Node(import)] {
+        let refused = w.when(Actor::User(user(7), "eve".into()), command).unwrap_err();
+        assert_eq!(refused.code, "forbidden");
+    }
+}
+
+#[test]
 fn repeat_adds_new_nodes_and_restores_nothing() {
     let mut w = given();
     w.ok(take_over(network(4)));
@@ -114,6 +125,7 @@ fn repeat_adds_new_nodes_and_restores_nothing() {
 
     let mut later = network(6);
     later.nodes[1].node_key = vec![9; 32];
+    later.nodes[4].owner = "u0".into();
     later.nodes[5].owner = "u1".into();
     later.policy = Some(request(&["all allow all from any to any"]));
     w.ok(take_over(later));

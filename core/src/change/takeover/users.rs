@@ -18,12 +18,6 @@ const MEMBERS_PER_COMMAND: usize = 1000;
 impl Takeover<'_> {
     pub(super) fn add_users(&mut self, password_hash: &str) -> Result<(), Rejection> {
         let network = self.network;
-        let mut new_owners: BTreeSet<&str> =
-            network.nodes.iter().map(|node| &*node.owner).collect();
-        for node in network.nodes.iter().filter(|node| node.ephemeral || self.was_imported(node)) {
-            new_owners.remove(&*node.owner);
-        }
-
         let mut seen = BTreeSet::new();
         for user in &network.users {
             let derived = UserId(derive_id(self.tenant, "user", user.source_id.as_bytes()));
@@ -34,13 +28,9 @@ impl Takeover<'_> {
             let existing = state.users.get(&derived).or(linked).cloned();
             match &existing {
                 Some(existing) => self.note(KEPT, "user", &existing.name, ""),
-                None if self.is_repeat && !new_owners.contains(&*user.name) => {
-                    self.note(
-                        SKIPPED,
-                        "user",
-                        &user.name,
-                        "the user was deleted here, or has no new node",
-                    );
+                // The user may have been deleted here, and the policy may still have this id.
+                None if self.is_repeat => {
+                    self.note(SKIPPED, "user", &user.name, "a repeated takeover creates no user");
                     continue;
                 }
                 None => self.create_user(derived, user, password_hash)?,

@@ -67,9 +67,8 @@ pub(super) fn import(
     apps: &[ImportedApp],
 ) -> Result<Vec<Kind>, Rejection> {
     check_limit("apps", "request", apps.len(), DEVICES_MAX)?;
-    if apps.iter().any(|it| it.owner.is_some()) {
-        permit(state, actor, Permission::UsersRead, tenant.record.id)?;
-    }
+    // Nothing proves these keys, and every peer knows them. A tenant could otherwise capture another tenant's app.
+    permit(state, actor, Permission::ClusterWrite, tenant.record.id)?;
     let cvlan = tenant.cvlans.get(&cvlan).ok_or_else(cvlan_unknown)?;
     if !cvlan.record.apps {
         return Err(apps_off());

@@ -125,8 +125,7 @@ fn select<T: DeserializeOwned>(
 
 impl Database {
     pub fn read(path: &Path) -> Result<Self, String> {
-        // SQLite's own error does not say why it cannot open a file.
-        if !std::fs::metadata(path).map_err(|error| error.to_string())?.is_file() {
+        if !path.is_file() {
             return Err("this is not a regular file".to_owned());
         }
         let connection = &Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)

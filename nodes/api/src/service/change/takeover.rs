@@ -8,24 +8,18 @@ use crate::service::apps::{import_noise_key, noise_keys};
 use crate::service::policy::checked_write::check_dry_run;
 use crate::service::{App, Caller, Output};
 use cvlan_core::Command;
-use cvlan_core::auth::access::Permission;
 use cvlan_core::change::ChangeCommand;
 use cvlan_core::change::takeover::{ADDED, KEPT, execute, report_item};
 use cvlan_core::id::TenantId;
-use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::settings::Scratch;
 use cvlan_proto::v1;
 
-/// The key serves all tenants, so a tenant may not add one.
-fn permitted_noise_key(caller: &Caller, bytes: &[u8]) -> Result<Option<[u8; 32]>, Problem> {
+fn parse_noise_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, Problem> {
     if bytes.is_empty() {
         return Ok(None);
     }
-    if !caller.has_permission(Permission::ClusterWrite, TenantId::default()) {
-        let detail = "only a superadmin may add a Noise key; use --without-noise-key, and have a superadmin repeat the takeover";
-        return Err(Rejection::forbidden("forbidden", detail).into());
-    }
+
     let invalid = |_| Problem::invalid("body_invalid", "noiseKey must have 32 bytes");
     Ok(Some(bytes.try_into().map_err(invalid)?))
 }
@@ -36,7 +30,7 @@ pub async fn take_over(
     tenant: TenantId,
     request: v1::TakeoverRequest,
 ) -> Result<Output<v1::TakeoverReport>, Problem> {
-    let noise_key = permitted_noise_key(caller, &request.noise_key)?;
+    let noise_key = parse_noise_key(&request.noise_key)?;
 
     let network =
         request.network.ok_or_else(|| Problem::invalid("body_invalid", "network is required"))?;
