@@ -14,7 +14,9 @@ use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::change::takeover::{ADDED, SKIPPED, report_item};
 use cvlan_core::name::plural;
+use cvlan_core::node::app_range::{IPV4_RANGE, IPV6_RANGE};
 use cvlan_proto::v1;
+use ipnet::IpNet;
 use std::path::{Path, PathBuf};
 
 /// What Headscale enforces without a policy.
@@ -132,6 +134,7 @@ impl Takeover {
         network.ipv6_cidr = config.text("prefixes.v6").map_err(&in_config)?.to_owned();
         network.policy =
             serde_json::from_value(policy_file("", &policy, &[]).body).map_err(invalid_json)?;
+        warn_of_custom_ranges(&network);
         // Headscale keeps the addresses of a range that was switched off.
         if network.ipv6_cidr.is_empty() {
             network.nodes.iter_mut().for_each(|node| node.ipv6.clear());
@@ -203,6 +206,19 @@ impl Takeover {
             }
         };
         convert(&database, text).map_err(in_file(&origin))
+    }
+}
+
+fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
+    let ranges =
+        [(&network.ipv4_cidr, IpNet::V4(IPV4_RANGE)), (&network.ipv6_cidr, IpNet::V6(IPV6_RANGE))];
+    for (range, usual) in ranges {
+        if range.parse::<IpNet>().is_ok_and(|range| !usual.contains(&range)) {
+            print_message(&format!(
+                "warning: {range} is outside {usual}; rules that name a node by such an address match it only after \
+                 you remove their `subnet:`"
+            ));
+        }
     }
 }
 

@@ -135,6 +135,8 @@ impl Takeover<'_> {
             ipv4_cidr: network.ipv4_cidr.clone(),
             ipv6_cidr: network.ipv6_cidr.clone(),
             apps: Some(true),
+            // The clients already run with these addresses.
+            any_range: Some(true),
             ..Default::default()
         };
         let create = CvlanCommand::CreateForApps { tenant: self.tenant, id: self.cvlan, request };
