@@ -1,6 +1,7 @@
 //! `apps_2000` and `apps_cluster`: what the map streams of apps cost, and how soon they deliver a change.
 //!
-//! All apps are in one CVLAN and see each other. They use our own client, and have no relay connection.
+//! All apps are in one CVLAN and see the first app, so its changes go to every stream.
+//! They use our own client, and have no relay connection.
 
 use super::process::{Cluster, Controller, headers, post};
 use super::wire::Target;
@@ -8,9 +9,10 @@ use super::{Bench, Sample, on_tokio};
 use anyhow::{Context, Result};
 use cvlan_api::http::apps::client::{AppClient, MapReader};
 use cvlan_proto::v1;
-use cvlan_testkit::{AgentListener, crypto_provider, random};
+use cvlan_testkit::{AgentListener, crypto_provider};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -49,7 +51,7 @@ impl Network {
     }
 
     /// Each app has its own loopback address, because handshakes are rate-limited by source.
-    async fn register(&self, controller: &Controller, number: usize) -> Result<AppClient> {
+    async fn connect(&self, controller: &Controller, number: usize) -> Result<AppClient> {
         let source = IpAddr::V4(Ipv4Addr::from(0x7f01_0001 + number as u32));
         let ca = reqwest::Certificate::from_pem(controller.ca_pem().as_bytes())?;
         let http = reqwest::Client::builder()
@@ -58,12 +60,25 @@ impl Network {
             .local_address(source)
             .build()?;
 
-        let client =
-            AppClient::connect(&http, &format!("https://{}", controller.node_address()), random())
-                .await?;
+        let client = AppClient::connect(
+            &http,
+            &format!("https://{}", controller.node_address()),
+            Sha256::digest(number.to_be_bytes()).into(),
+        )
+        .await?;
         client.register(&self.token, &format!("app-{number}")).await?;
         client.report_endpoints(&[]).await?;
         Ok(client)
+    }
+
+    /// A full mesh of 2,000 apps would take a development build many minutes to connect.
+    async fn allow_only_the_first_app(&self) -> Result<()> {
+        let rule = json!({"name": "hub", "allow": ["all"], "from": ["any"], "to": ["node:app-0"]});
+        let policy = json!({"rules": [rule]}).to_string();
+        self.target
+            .once("PUT", "/api/v1/tenants/acme/policy", &headers(&self.admin), policy.as_bytes())
+            .await
+            .map(drop)
     }
 
     async fn update_first_app(&self, body: Value) -> Result<()> {
@@ -146,11 +161,17 @@ pub(super) fn idle<const APPS: usize>(bench: &Bench) -> Result<Sample> {
         sleep(SETTLE).await;
         let before_mib = controller.process.resident_mib()?;
 
+        // Registering first spares the open streams a wake-up for each new node.
+        for first in (0..APPS).step_by(BATCH) {
+            try_join_all((first..first + BATCH).map(|n| network.connect(controller, n))).await?;
+        }
+        network.allow_only_the_first_app().await?;
+
         let mut apps = Vec::new();
         let mut maps = Vec::new();
         for first in (0..APPS).step_by(BATCH) {
             let batch =
-                try_join_all((first..first + BATCH).map(|n| network.register(controller, n)))
+                try_join_all((first..first + BATCH).map(|n| network.connect(controller, n)))
                     .await?;
             maps.extend(try_join_all(batch.iter().map(follow)).await?);
             apps.extend(batch);
@@ -174,7 +195,7 @@ pub(super) fn cluster(bench: &Bench) -> Result<Sample> {
         let network = Network::create(cluster.first()?, 3).await?;
         sleep(PAUSE).await;
         let members = cluster.members.iter().enumerate();
-        let apps = try_join_all(members.map(|(n, member)| network.register(member, n))).await?;
+        let apps = try_join_all(members.map(|(n, member)| network.connect(member, n))).await?;
         let mut maps = try_join_all(apps.iter().map(follow)).await?;
 
         let (disable_ms, roam_ms) = network.measure(&apps, &mut maps).await?;
