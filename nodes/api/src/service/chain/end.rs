@@ -233,7 +233,7 @@ fn route_link(
             format!("enable it: `cvlanctl node enable {via}`"),
         );
     }
-    if let Some((cause, remedy)) = router.status.explain(&router.name) {
+    if let Some((cause, remedy)) = router.explain_status() {
         return broken(format!("{name} is behind {via}, which {cause}"), remedy);
     }
     if let Some(site) = tenant.sites.values().find(|it| it.route == route.id && !it.is_connected) {

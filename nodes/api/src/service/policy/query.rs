@@ -238,7 +238,7 @@ fn node_proto(tenant: &TenantState, node: &Node) -> v1::PolicyNode {
 }
 
 fn disabled_warning(node: &Node) -> String {
-    let cause = node.status.explain(&node.name).map_or("is disabled", |(cause, _)| cause);
+    let cause = node.explain_status().map_or("is disabled", |(cause, _)| cause);
     format!("{} {cause} and has no connections", node.name)
 }
 
