@@ -331,11 +331,17 @@ fn an_agent_that_cannot_translate_gets_no_subnet_and_loses_the_route() {
     assert!(guest.peers.values().all(|peer| peer.routes.is_none()));
 }
 
+fn report_endpoint(w: &mut World, n: u128, endpoint: &str) {
+    let report =
+        NodeCommand::Endpoints { tenant: tenant(1), id: node(n), endpoints: vec![endpoint.into()] };
+    w.when(crate::Actor::Node(node(n), String::new()), Command::Node(report)).unwrap();
+}
+
 #[test]
 fn a_nested_subnet_of_the_same_site_cannot_escape_a_deny() {
     let mut w = world();
     w.ok(add(1, "192.168.0.0/16", NAS));
-    w.ok(update(NAS, json!({"endpoints": ["11.0.0.1:1"]})));
+    report_endpoint(&mut w, NAS, "11.0.0.1:1");
     let rules = request(&["a deny all from node:guest to subnet:192.168.1.77/32"]);
     let policy = w.state.tenants[&tenant(1)].policy();
     let change = Draft::of(&names(&w, &policy), &rules, 0).unwrap().change(&policy).unwrap();
@@ -346,7 +352,7 @@ fn a_nested_subnet_of_the_same_site_cannot_escape_a_deny() {
         ("11.0.0.1:3", LAN, false),
         ("11.0.0.2:2", PUBLISHED, false),
     ] {
-        w.ok(update(HUB, json!({"endpoints": [endpoint]})));
+        report_endpoint(&mut w, HUB, endpoint);
         let result = w.first_tenant().check_no_bypass(
             node(HUB),
             LAN.parse().unwrap(),
