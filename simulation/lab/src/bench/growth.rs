@@ -4,11 +4,12 @@
 //! Nearly every node is a class of its own. A command's cost includes sending its effect to the agents.
 
 use super::machines::ConnectedFleet;
-use super::process::Controller;
+use super::process::{Controller, headers};
 use super::{Bench, Sample, on_tokio};
 use anyhow::{Context, bail, ensure};
 use cvlan_core::rng::Rng;
 use cvlan_testkit::{program, wg_key};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Map, Value, json};
 use std::fs::File;
 use std::path::Path;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 /// Nodes of the larger tenant, unless `CVLAN_GROWTH_NODES` is set.
 const NODES: usize = 10_000;
 const FACTOR: usize = 10;
+const CONCURRENT_REQUESTS: usize = 32;
 const NODES_PER_APPLY: usize = 2_000;
 /// The resolution of a process's CPU time.
 const TICK: Duration = Duration::from_millis(10);
@@ -66,9 +68,25 @@ fn measure_tenant(bench: &Bench, nodes: usize) -> anyhow::Result<Costs> {
         ConnectedFleet::connect(&controller, tenant.agents(), Some(FIRST_RULES)).await?;
         let mut admin = Admin { controller: &controller, dir: dir.path(), costs: Vec::new() };
         admin.fill(&tenant)?;
+        assign_owners(&controller, nodes).await?;
         admin.run_everyday_commands(&tenant)?;
         Ok(admin.costs)
     })
+}
+
+/// Gives every second node an owner, who then has two.
+async fn assign_owners(controller: &Controller, nodes: usize) -> anyhow::Result<()> {
+    let target = &controller.target()?;
+    let bearer = &controller.login(target).await?;
+    let assign = |n: usize| async move {
+        let path = format!("/api/v1/tenants/acme/nodes/machine-{n}");
+        let body = json!({"owner": format!("u{}", n / 4)}).to_string();
+        target.once("PATCH", &path, &headers(bearer), body.as_bytes()).await.map(drop)
+    };
+    stream::iter((1..nodes).step_by(2))
+        .map(Ok)
+        .try_for_each_concurrent(CONCURRENT_REQUESTS, assign)
+        .await
 }
 
 struct VariedTenant {
@@ -96,17 +114,13 @@ impl VariedTenant {
         [header].into_iter().chain((0..self.nodes).map(row)).collect()
     }
 
-    /// A node's name and settings. The agents come first, and half of the nodes have an owner.
-    fn node(&self, n: usize, exists: bool) -> (String, Value) {
+    /// A node's name and settings. The agents come first.
+    fn node(&self, n: usize) -> (String, Value) {
         let mut rng = Rng(n as u64);
         let kinds = [("team", self.teams() as u64), ("role", 20), ("env", 3)];
         let tags = kinds.map(|(kind, count)| format!("{kind}{}", rng.below(count)));
         let mut node = Map::from_iter([("tags".to_owned(), json!(tags))]);
-        // A file cannot create a device that has an owner.
-        if exists && n % 2 == 1 {
-            node.insert("owner".to_owned(), format!("u{}", n / 4).into());
-        }
-        if !exists && n >= self.agents() {
+        if n >= self.agents() {
             node.insert("key".to_owned(), wg_key().into());
         }
         (format!("net/machine-{n}"), node.into())
@@ -170,6 +184,7 @@ impl Admin<'_> {
     fn fill(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
         self.write("password", self.controller.password()?)?;
         self.run(&format!("login {} --password-stdin", self.controller.login_arguments()?))?;
+        self.run("context tenant acme")?;
         self.write("secret", "unused")?;
         let issuer = "--issuer https://127.0.0.1:1 --allow-private-addresses";
         self.run(&format!(
@@ -185,14 +200,10 @@ impl Admin<'_> {
         self.measure("first_user_sync", "user sync users.csv --provider corp --yes")?;
 
         for first in (0..tenant.nodes).step_by(NODES_PER_APPLY) {
-            for exists in [false, true] {
-                let nodes: Map<_, _> = (first..tenant.nodes)
-                    .take(NODES_PER_APPLY)
-                    .map(|n| tenant.node(n, exists))
-                    .collect();
-                self.write("nodes.yaml", &json!({"nodes": nodes}).to_string())?;
-                self.run("apply nodes.yaml --yes --accept-machines")?;
-            }
+            let nodes: Map<_, _> =
+                (first..tenant.nodes).take(NODES_PER_APPLY).map(|n| tenant.node(n)).collect();
+            self.write("nodes.yaml", &json!({"nodes": nodes}).to_string())?;
+            self.run("apply nodes.yaml --yes --accept-machines")?;
         }
         Ok(())
     }
@@ -212,10 +223,10 @@ impl Admin<'_> {
             ("new_deny", "policy deny any tag:role2 tcp/22"),
             ("new_node", &format!("node create new --wg-public-key {} {tags}", wg_key())),
             ("new_tag", "node update new --add-tag team2"),
-            ("new_owner", "node update new --owner u1"),
             ("group_add", "group add g0 --node new"),
             ("new_route", "route add 172.17.0.0/24 --via machine-0"),
             ("new_record", "name add wiki --to new"),
+            ("new_owner", "node update new --owner u1"),
             ("node_delete", "node delete machine-98 --yes"),
             ("node_list", "node list"),
             ("status", "status"),

@@ -13,7 +13,8 @@ use super::process::{Controller, headers, post};
 use super::{Bench, Sample, on_tokio};
 use crate::https::{Connection, connector};
 use anyhow::{Context, anyhow, ensure};
-use cvlan_core::sync::network_map::{LABELS, NAMES, POLICY};
+use cvlan_core::sync::HEARTBEAT_MS;
+use cvlan_core::sync::network_map::{LABELS, NAMES, POLICY, SUBNETS};
 use cvlan_core::token::token_parse;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -167,7 +168,7 @@ impl ConnectedFleet {
             ca: CertificateDer::from_pem_file(controller.ca())?,
             features: rules
                 .iter()
-                .flat_map(|_| [POLICY, LABELS, NAMES])
+                .flat_map(|_| [POLICY, LABELS, NAMES, SUBNETS])
                 .map(str::to_owned)
                 .collect(),
             opened: AtomicUsize::new(0),
@@ -364,12 +365,22 @@ impl Fleet {
         Ok(stream)
     }
 
-    /// Reads until the stream closes.
+    /// Reads until the stream closes. The controller closes a stream without heartbeats.
     async fn listen(&self, mut stream: TlsStream<TcpStream>) {
         let (mut buffer, mut filled) = ([0; 2048], 0);
+        let mut last_heartbeat = Instant::now();
         loop {
             let read = stream.read(buffer.get_mut(filled..).unwrap_or_default()).await;
             let Ok(n @ 1..) = read else { return };
+            if last_heartbeat.elapsed() > Duration::from_millis(HEARTBEAT_MS / 2) {
+                last_heartbeat = Instant::now();
+                let heartbeat = SyncFrame { frame: Some(Frame::Heartbeat(Default::default())) };
+                let Ok(()) = stream.write_all(&heartbeat.encode_length_delimited_to_vec()).await
+                else {
+                    return;
+                };
+            }
+
             filled += n;
             self.bytes.fetch_add(n, Relaxed);
             let bytes = buffer.get(..filled).unwrap_or_default();
