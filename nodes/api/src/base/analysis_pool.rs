@@ -21,16 +21,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of requests in one lane of a tenant.
 const QUEUED_MAX: usize = 1_024;
-/// Maximum number of started analyses, of queries and of writes each.
+/// Maximum number of started analyses, for each kind of lane.
 const STARTED_MAX: usize = 8;
 /// How long an analysis runs before a waiting one gets its core.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
-/// Each tenant has both lanes, so that no query delays an emergency deny.
+/// Each tenant has all lanes, so that no query delays an emergency deny.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Reads, previews and dry runs.
     Query,
+    /// The cached test results that a read of the policy shows. Edits begin with that read.
+    Findings,
     Write,
 }
 
@@ -44,6 +46,7 @@ pub struct AnalysisPool {
     /// Each request in a lane holds one reference to its semaphore.
     lanes: Mutex<BTreeMap<(TenantId, Lane), Weak<Semaphore>>>,
     started_queries: Arc<Semaphore>,
+    started_findings: Arc<Semaphore>,
     started_writes: Arc<Semaphore>,
     cores: Arc<Semaphore>,
 }
@@ -60,6 +63,7 @@ impl AnalysisPool {
         Self {
             lanes: Mutex::default(),
             started_queries: Arc::new(Semaphore::new(STARTED_MAX)),
+            started_findings: Arc::new(Semaphore::new(STARTED_MAX)),
             started_writes: Arc::new(Semaphore::new(STARTED_MAX)),
             cores: Arc::new(Semaphore::new(cores)),
         }
@@ -87,8 +91,11 @@ impl AnalysisPool {
         lane: Lane,
         analysis: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        let started =
-            if lane == Lane::Query { &self.started_queries } else { &self.started_writes };
+        let started = match lane {
+            Lane::Query => &self.started_queries,
+            Lane::Findings => &self.started_findings,
+            Lane::Write => &self.started_writes,
+        };
         let turn = self.queue(tenant, lane).acquire_owned().await.map_err(Problem::internal)?;
         let started = started.clone().acquire_owned().await.map_err(Problem::internal)?;
 
@@ -176,6 +183,7 @@ mod tests {
 
         assert_eq!(pool.run(flooding, Lane::Query, || 1).await.unwrap_err().code, "busy");
         assert_eq!(pool.run(flooding, Lane::Write, || 2).await, Ok(2));
+        assert_eq!(pool.run(flooding, Lane::Findings, || 2).await, Ok(2));
         assert_eq!(pool.run(other, Lane::Query, || 3).await, Ok(3));
 
         drop(flood);

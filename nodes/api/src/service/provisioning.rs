@@ -119,6 +119,15 @@ fn explain_size(problem: Problem) -> Problem {
     if problem.code == "too_large" { Problem { detail: detail.into(), ..problem } } else { problem }
 }
 
+/// The cause's own code may promise that nothing was done.
+fn partly_applied(cause: Problem) -> Problem {
+    let detail = format!(
+        "the sync is partly applied, including all changes to existing users; repeat it. A later step failed: {}",
+        cause.detail
+    );
+    Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", detail, 1)
+}
+
 /// Writes a sync whose events exceed one log entry. After an interruption, repeating the request completes it.
 async fn write_in_steps(
     app: &App,
@@ -146,13 +155,14 @@ async fn write_in_steps(
     let count = bytes.div_ceil(Limits::default().command_bytes / 4);
 
     let mut events = Vec::new();
-    for step in 1..count {
+    for step in 1..=count {
         let (request, new_ids) =
             sync::partial(&after.state, provider, (&request, new_ids), (step, count));
-        events
-            .extend(write(app, &keyless, provider, Action::Sync { request, new_ids }).await?.body);
+        let written = write(app, &keyless, provider, Action::Sync { request, new_ids }).await;
+        events.extend(written.map_err(|it| if step == 1 { it } else { partly_applied(it) })?.body);
     }
-    let last = write(app, caller, provider, whole).await?;
+    // The users of the last step get their roles too.
+    let last = write(app, caller, provider, whole).await.map_err(partly_applied)?;
     Ok(last.map(|last| events.into_iter().chain(last).collect()))
 }
 

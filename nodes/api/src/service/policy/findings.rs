@@ -150,7 +150,7 @@ fn has_tests(tenant: &TenantState) -> bool {
 impl FindingsCache {
     /// A tenant's findings. A cache miss runs the tests, and so blocks.
     ///
-    /// Call it only in the tenant's query lane. A second caller would hold a core while it waits for a paused run.
+    /// Call it only in the tenant's findings lane. A second caller would hold a core while it waits for a paused run.
     pub(crate) fn get(&self, tenant: &Arc<TenantState>, now_ms: u64) -> Arc<Findings> {
         if tenant.policy.is_none() || !has_tests(tenant) && tenant.routes.is_empty() {
             return Arc::default();
@@ -180,7 +180,7 @@ impl FindingsCache {
             async move {
                 // A tenant with a full lane keeps its last findings.
                 let _ = pool
-                    .run(tenant.record.id, Lane::Query, move || cache.get(&tenant, now_ms))
+                    .run(tenant.record.id, Lane::Findings, move || cache.get(&tenant, now_ms))
                     .await;
             }
         };

@@ -149,7 +149,8 @@ pub async fn get(
 ) -> Result<Output<v1::Policy>, Problem> {
     let (view, cache) = (View::new(caller, head.clone(), tenant)?, app.policy_findings.clone());
     let (revision, is_present) = (view.policy.revision.0, caller.read_time.is_present());
-    let found = view.compute(app, Lane::Query, move |view| {
+    let lane = if is_present { Lane::Findings } else { Lane::Query };
+    let found = view.compute(app, lane, move |view| {
         let mut body = view.names().policy_proto();
         // The metrics and the cluster's status read the cache, so the past must not enter it.
         match is_present {
