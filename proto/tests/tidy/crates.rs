@@ -72,7 +72,8 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
 const RESTRICTED_LIBRARIES: [(&str, &[&str]); 7] = [
     ("axum", &["cvlan-api", "cvlan-lab"]),
     ("openraft", &["cvlan-raft", "cvlan-api", "cvlan-sim", "cvlan-lab"]),
-    ("rusqlite", &["cvlan-projections", "cvlan-link"]),
+    // `cvlanctl` only reads Headscale's database.
+    ("rusqlite", &["cvlan-projections", "cvlan-link", "cvlan-cli"]),
     ("sled", &["cvlan-raft"]),
     ("bincode", &["cvlan-raft"]),
     ("sqlx", &["cvlan-projections"]),
