@@ -10,7 +10,7 @@ use crate::DERP_REGION;
 use crate::key::{DiscoKey, MachineKey, NodeKey};
 use crate::response::{self, EncodedPeer, PeerHostinfo, UserProfile, time_text};
 use crate::status::AppStatus;
-use cvlan_core::id::{NodeId, Seq, UserId};
+use cvlan_core::id::{NodeId, Seq};
 use cvlan_core::name::{DOMAIN, RESERVED_LABELS};
 use cvlan_core::net::disco::agent_key;
 use cvlan_core::node::app::number_of;
@@ -46,32 +46,29 @@ pub(crate) fn addresses(tenant: &TenantState, node: &Node) -> impl Iterator<Item
     std::iter::once(node.ipv4.into()).chain(ipv6.map(IpAddr::V6))
 }
 
-pub(crate) fn owner_profile(state: &State, owner: Option<UserId>) -> UserProfile {
-    let user = owner.and_then(|owner| state.users.get(&owner));
+pub(crate) fn owner_profile(state: &State, node: &Node) -> UserProfile {
+    let user = node.owner.and_then(|owner| state.users.get(&owner));
     UserProfile {
-        id: owner_number(owner),
+        id: owner_number(node),
         // The apps recognise this login name.
         login_name: user.map_or("tagged-devices", |user| &user.name).to_owned(),
         display_name: user.map_or("Tagged Devices", |user| &user.name).to_owned(),
     }
 }
 
-fn owner_number(owner: Option<UserId>) -> u64 {
-    owner.map_or(NO_OWNER, |owner| number_of(owner.0))
+/// An app merges its accounts that have one user id, so the id differs between CVLANs.
+fn owner_number(node: &Node) -> u64 {
+    node.owner.map_or(NO_OWNER, |owner| number_of(owner.0) ^ (number_of(node.cvlan.0) >> 1))
 }
 
 /// The account that an app shows. The app opens its PeerAPI to peers of the same user, whatever the packet filter
 /// allows. So an app without an owner gets a user that no peer has.
 pub fn own_profile(state: &State, tenant: &TenantState, node: &Node) -> UserProfile {
     match tenant.cvlans.get(&node.cvlan).filter(|_| node.owner.is_none()) {
-        None => owner_profile(state, node.owner),
+        None => owner_profile(state, node),
         Some(cvlan) => {
             let name = format!("{}.{}", cvlan.record.name, tenant.record.slug);
-            UserProfile {
-                id: number_of(node.cvlan.0),
-                login_name: name.clone(),
-                display_name: name,
-            }
+            UserProfile { id: number_of(node.id.0), login_name: name.clone(), display_name: name }
         }
     }
 }
@@ -106,7 +103,7 @@ fn common_entry(
         // An app saves its exit node by this id, so it has the same form as in Headscale.
         stable_id: node.number().to_string(),
         name: dns_name(cvlan, node),
-        user: owner_number(node.owner),
+        user: owner_number(node),
         key: NodeKey(node.wg_key),
         machine: node.app().map(|app| MachineKey(app.machine_key)),
         disco_key: status.and_then(|status| status.disco_key.if_set()),

@@ -65,6 +65,8 @@ pub struct MapSession {
     view: Option<NodeView>,
     /// The visible devices behind the gateway.
     devices: Vec<Arc<Node>>,
+    /// The subnets that the app routes or offers. A route to another router would cut it off from its own LAN.
+    own_subnets: Vec<IpNet>,
     exit_node: Option<u64>,
     own: Option<response::Node>,
     allow_list: Option<AllowList>,
@@ -100,6 +102,7 @@ impl Default for MapSession {
             status_version: 0,
             view: None,
             devices: Vec::new(),
+            own_subnets: Vec::new(),
             exit_node: None,
             own: None,
             allow_list: None,
@@ -220,14 +223,21 @@ impl MapSession {
             .as_ref()
             .is_some_and(|before| before.cvlan.record.name == view.cvlan.record.name);
 
+        let prefixes = view.tenant.routes_via(view.node.id).map(|(route, _)| route.prefix);
+        let own_subnets: Vec<IpNet> = prefixes.filter(|prefix| prefix.prefix_len() > 0).collect();
+        let has_same_peers = has_same_zone && own_subnets == self.own_subnets;
+        self.own_subnets = own_subnets;
+
         match &update {
-            None => self.add_changed_peers(sources, &view, BTreeSet::new(), response),
-            Some(MapUpdate::Delta { changes, .. }) if has_same_zone => {
+            None if has_same_peers => {
+                self.add_changed_peers(sources, &view, BTreeSet::new(), response)
+            }
+            Some(MapUpdate::Delta { changes, .. }) if has_same_peers => {
                 let upserts = changes.upserts.iter().map(|node| node.id);
                 let changed = upserts.chain(changes.removed.iter().copied()).collect();
                 self.add_changed_peers(sources, &view, changed, response);
             }
-            Some(_) => self.add_all_peers(sources, &view, response),
+            _ => self.add_all_peers(sources, &view, response),
         }
 
         let exit_node = sources.statuses.get(view.node.id).and_then(|status| status.exit_node);
@@ -339,20 +349,28 @@ impl MapSession {
         peers.sort_by_cached_key(|peer| peer.number());
         peers.dedup_by_key(|peer| peer.number());
 
-        let encode = |peer: &Arc<Node>| match peer.reached {
-            Reached::AsGateway => self.encode_gateway(view, peer),
-            Reached::Directly | Reached::ThroughGateway => {
-                sources.peers.get(view, peer, sources.statuses.get(peer.id))
-            }
-        };
-        peers.into_iter().map(encode).collect()
+        peers.into_iter().map(|peer| self.encode_for_app(sources, view, peer)).collect()
     }
 
-    /// An app does not filter what it sends, so the gateway has only the addresses of visible devices.
-    fn encode_gateway(&self, view: &NodeView, gateway: &Node) -> EncodedPeer {
-        let mut peer = peer_entry(view, gateway, None);
-        let devices = self.devices.iter().flat_map(|device| addresses(&view.tenant, device));
-        peer.allowed_ips.extend(devices.map(IpNet::from));
+    /// Only the gateway and the other routers of the app's own subnets differ between apps.
+    fn encode_for_app(&self, sources: &Sources<'_>, view: &NodeView, node: &Node) -> EncodedPeer {
+        let status = sources.statuses.get(node.id);
+        let is_gateway = node.reached == Reached::AsGateway;
+        let is_own = |prefix: &IpNet| self.own_subnets.contains(prefix);
+        let shares_subnet =
+            !self.own_subnets.is_empty() && routes(&view.tenant, node).iter().any(is_own);
+        if !is_gateway && !shares_subnet {
+            return sources.peers.get(view, node, status);
+        }
+
+        let mut peer = peer_entry(view, node, status.map(Arc::as_ref));
+        peer.allowed_ips.retain(|prefix| !is_own(prefix));
+        peer.primary_routes.retain(|prefix| !is_own(prefix));
+        if is_gateway {
+            // An app does not filter what it sends, so the gateway has only the addresses of visible devices.
+            let devices = self.devices.iter().flat_map(|device| addresses(&view.tenant, device));
+            peer.allowed_ips.extend(devices.map(IpNet::from));
+        }
         encode_peer(&peer)
     }
 }
@@ -360,5 +378,5 @@ impl MapSession {
 fn profiles(sources: &Sources<'_>, peers: &[&Arc<Node>]) -> Vec<UserProfile> {
     let mut owners = BTreeSet::new();
     let distinct = peers.iter().filter(|peer| owners.insert(peer.owner));
-    distinct.map(|peer| owner_profile(sources.log.state, peer.owner)).collect()
+    distinct.map(|peer| owner_profile(sources.log.state, peer)).collect()
 }

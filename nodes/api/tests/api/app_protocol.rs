@@ -284,3 +284,22 @@ async fn strangers_cannot_take_the_connections_of_nodes() {
     let refusal = again.open_map().await.err().unwrap().to_string();
     assert_eq!(refusal, "503: too many open maps of this node; the limit is 4");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_router_gets_no_route_to_its_own_subnet() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let _active = JoinedApp::new(&controller, &token, "active").await;
+    let mut standby = JoinedApp::new(&controller, &token, "standby").await;
+    let route = |via: &str| json!({"prefix": "192.168.5.0/24", "via": via});
+    let node = admin.get(&format!("{NODES}/active")).await.json();
+    until_true("the router is online", || controller.online(node["id"].as_str().unwrap())).await;
+
+    admin.post("/tenants/acme/routes", route("active")).await.expect(201);
+    next_with(&mut standby.map, "192.168.5.0/24").await;
+
+    admin.post("/tenants/acme/routes", route("standby")).await.expect(201);
+    let map = next_with(&mut standby.map, "\"Peers\"").await;
+    assert_eq!(map["Peers"][0]["AllowedIPs"], map["Peers"][0]["Addresses"]);
+}
