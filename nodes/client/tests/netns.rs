@@ -584,12 +584,13 @@ fn subnet_is_reached_only_through_its_router() {
     assert!(b.netns.command("nft").arg(quiet).status().unwrap().success());
     assert!(web_page::downloads(&a.netns, "192.168.7.9"));
 
-    // The router is on a local link, so a local network with the subnet's prefix is that subnet.
+    // The router is on a local link, so a local network with the subnet's prefix wins. It is another link, which is a fault.
     let home = Lan::new(&a.netns);
     home.join("192.168.7.5/24");
     wait_for("the own network", || device(&a.netns, "192.168.7.9") == "lan");
     let warnings = daemon_a.status().warnings;
     assert_eq!(warnings[0].code, "network_is_own", "{warnings:?}");
+    assert!(warnings.iter().any(|warning| warning.code == "route_shadowed"), "{warnings:?}");
     home.leave();
     a.netns.wait_until_reachable("192.168.7.9");
 

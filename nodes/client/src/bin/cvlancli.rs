@@ -138,8 +138,8 @@ An administrator makes gw an exit node with:
 
 If gw is unreachable or no longer an exit node, internet traffic is blocked until you run \
 `exit off`. IPv6 is also blocked if gw is an exit node for IPv4 only.
-Local networks stay reachable. SSH sessions from the internet to this machine are \
-disconnected; connect through the CVLAN instead.")]
+Local networks stay reachable. Clients on other networks lose SSH, servers and published \
+ports of this machine; connect through the CVLAN instead.")]
     Exit {
         /// Name or address of the exit node; off disables it
         name: Option<String>,

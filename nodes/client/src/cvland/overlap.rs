@@ -40,6 +40,8 @@ pub(super) struct Location {
     pub gateways: BTreeMap<IpAddr, String>,
     /// An older version has kept the packets local. They stay so until the router proves to be elsewhere.
     pub is_inherited: bool,
+    /// The subnets whose router replies on another local network. A server with two networks may or may not be on them.
+    unproven: BTreeSet<IpNet>,
 }
 
 impl Location {
@@ -47,6 +49,7 @@ impl Location {
     fn set_addresses(&mut self, addresses: &[IpNet], now: Instant) {
         self.on_site.retain(|own| addresses.contains(own) || !self.joined.contains_key(own));
         self.joined.retain(|own, _| addresses.contains(own));
+        self.unproven.retain(|subnet| addresses.iter().any(|own| own.trunc() == *subnet));
         for own in addresses {
             self.joined.entry(*own).or_insert(now);
         }
@@ -72,7 +75,6 @@ impl Location {
         let addresses = Vec::from_iter(self.joined.keys().copied());
         let inside = || self.joined.iter().filter(|(own, _)| own.trunc() == *subnet);
         // An older packet may have come over the previous network.
-
         let is_current = inside().any(|(_, since)| silence < now.saturating_duration_since(*since));
         let is_on_site = match is_elsewhere(router, &addresses) {
             Some(true) => false,
@@ -80,6 +82,12 @@ impl Location {
             _ => self.is_on_site(subnet, &addresses),
         };
 
+        match router.endpoint.map(|at| at.ip()).filter(|ip| ip.is_ipv6() == subnet.addr().is_ipv6())
+        {
+            Some(ip) if subnet.contains(&ip) => _ = self.unproven.remove(subnet),
+            Some(_) => _ = self.unproven.insert(*subnet),
+            None => {}
+        }
         self.on_site.retain(|own| own.trunc() != *subnet);
         self.on_site.extend(inside().map(|(own, _)| *own).filter(|_| is_on_site));
     }
@@ -132,9 +140,12 @@ impl<T: Tunnel> Daemon<T> {
         if self.overlap_mode != OverlapMode::Auto {
             return None;
         }
+        let is_unproven = |subnet: &IpNet| {
+            self.location.unproven.contains(subnet) && !self.routes.standby.contains(subnet)
+        };
         let hidden = conflicts.iter().find_map(|conflict| match conflict {
             Conflict::Network { network, own }
-                if own.contains(network) && self.is_remote(network) =>
+                if own.contains(network) && (self.is_remote(network) || is_unproven(network)) =>
             {
                 Some(network)
             }
