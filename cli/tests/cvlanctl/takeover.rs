@@ -35,7 +35,7 @@ INSERT INTO policies VALUES (9, NULL, '{}'), (10, NULL, '{
     "tagOwners": {"tag:Db_": ["group:dba"], "tag:db": []},
     "grants": [
         {"src": ["group:dba"], "dst": ["tag:Db_"], "ip": ["tcp:5432"]},
-        {"src": ["Ann@"], "dst": ["100.64.0.3"], "ip": ["tcp:22"]},
+        {"src": ["Ann@"], "dst": ["100.64.0.3", "203.0.113.7"], "ip": ["tcp:22"]},
         {"src": ["*"], "dst": ["tag:db"], "ip": ["*"]},
     ],
     "ssh": [{"action": "accept"}],
@@ -101,6 +101,8 @@ fn takeover_keeps_access_and_reports_the_rest() {
         "skipped route 10.3.0.0/24 via db it is not approved",
         "differs policy line 2 bob@ matches no user, or several",
         "differs policy line 9 item 1 of ssh",
+        "wider rule grant-2 (line 6) 100.64.0.3/32 matches its nodes over both",
+        "203.0.113.7/32 is open through every exit node",
         "skipped setting dns.base_domain",
     ];
     assert_contains(&take_over(&admin, "--dry-run").ok().out, &expected);
@@ -135,6 +137,16 @@ fn check_warnings_about_apps(admin: &Shell) {
     ];
     assert_contains(&admin.run("policy show").ok().err, &expected);
 
+    let allowed = admin.run("policy allow any any tcp/81");
+    assert!(!allowed.ok().err.contains("only new connections"));
+    assert_contains(
+        &admin.run("why lower 10.1.0.5 tcp/81").out,
+        &[
+            "lower needs `tailscale set --accept-routes`",
+            "db needs `tailscale set --shields-up=false`",
+        ],
+    );
+
     let why = admin.run("why lower db tcp/22");
     assert_contains(&why.err, &["between the apps db and lower"]);
     assert!(!why.err.contains("packets pass") && !why.out.contains("packets pass"), "{}", why.err);
@@ -144,6 +156,16 @@ fn check_warnings_about_apps(admin: &Shell) {
         &["apps cannot resolve the wildcard"],
     );
     assert_eq!(admin.run("name add wiki --to db").ok().err, "");
+}
+
+#[test]
+fn database_or_directory_gets_a_hint() {
+    let shell = Shell::new();
+    drop(write_files(&shell));
+    for name in ["db.sqlite", "."] {
+        let line = format!("takeover {}", shell.dir.path().join(name).display());
+        assert_contains(&shell.run(&line).err, &["specify Headscale's config.yaml"]);
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@
 
 pub mod access;
 pub mod allow_list;
-mod app_limits;
+pub mod app_limits;
 pub mod budget;
 pub mod check;
 mod class_set;

@@ -43,7 +43,9 @@ pub(super) fn create_node(
     let Some(Kind::Created(mut created)) = kinds.into_iter().next() else { return Ok(Vec::new()) };
 
     let mut notes = Vec::new();
-    for (field, detail) in claim_addresses(tenant, &target, &mut created, context) {
+    for (field, detail) in
+        claim_addresses(tenant, &target, &mut created, context, record.app.is_some())
+    {
         if !allows_other_address {
             return Err(Rejection::conflict("address_changed", detail));
         }
@@ -121,13 +123,16 @@ fn claim_addresses(
     target: &Fields,
     created: &mut v1::NodeCreated,
     context: &Context,
+    is_app: bool,
 ) -> Vec<(&'static str, String)> {
     let Some(cvlan) = tenant.cvlans.get(&CvlanId::of(&created.cvlan_id)) else { return Vec::new() };
     let ipv4 = ipv4_of(target.text("ipv4")).map(|address| u128::from(u32::from(address)));
     let ipv6 = ipv6_of(target.text("ipv6")).map(u128::from);
     let claim = |field, pool: &Pool, wanted: Option<u128>, assigned: &mut String| {
         let text = target.text(field);
-        if *assigned == text || pool.clone().allocate(wanted?, context.time_ms) {
+        let is_lent = is_app
+            && text.parse().is_ok_and(|it| tenant.is_free_gateway_address(&cvlan.record, it));
+        if *assigned == text || is_lent || pool.clone().allocate(wanted?, context.time_ms) {
             text.clone_into(assigned);
             return None;
         }

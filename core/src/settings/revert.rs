@@ -103,9 +103,17 @@ enum Inclusion {
     Keep(&'static str),
 }
 
-fn judge(change: &ResourceChange, scope: RevertScope) -> Inclusion {
+fn judge(change: &ResourceChange, scope: RevertScope, deletes_cvlan: bool) -> Inclusion {
     use ResourceKind as K;
     let (prune, is_tenant) = match scope {
+        // A takeover creates a CVLAN together with the owners of its nodes.
+        RevertScope::Command { .. }
+            if deletes_cvlan && classify(change) == Some((K::User, Action::Delete)) =>
+        {
+            return Inclusion::Keep(
+                "a deleted user cannot be restored; use `cvlanctl user delete`",
+            );
+        }
         RevertScope::Command { .. } => return Inclusion::Include,
         RevertScope::Resource { prune } => (prune, false),
         RevertScope::Tenant { prune } => (prune, true),
@@ -151,8 +159,10 @@ pub fn plan_revert(
     intent: &Intent,
 ) -> Result<Plan, Rejection> {
     let lookup = Lookup::new(now, tenant)?;
+    let deletes_cvlan =
+        wanted.iter().any(|it| classify(it) == Some((ResourceKind::Cvlan, Action::Delete)));
     let mut kept = Vec::new();
-    wanted.retain(|change| match judge(change, scope) {
+    wanted.retain(|change| match judge(change, scope, deletes_cvlan) {
         Inclusion::Include => true,
         Inclusion::Ignore => false,
         Inclusion::Keep(reason) => {

@@ -8,11 +8,11 @@ use crate::failure::Failure;
 use crate::import::headscale::config::{Config, PolicySource};
 use crate::import::headscale::database::Database;
 use crate::import::headscale::node::parse_key;
-use crate::import::headscale::{Conversion, convert};
+use crate::import::headscale::{Conversion, WIDER, convert};
 use crate::output::print::{Format, document, print_message, sanitize, table};
 use crate::output::prompt::confirm;
 use clap::Args;
-use cvlan_core::change::takeover::{ADDED, SKIPPED, report_item};
+use cvlan_core::change::takeover::{ADDED, DELETED_HERE, SKIPPED, report_item};
 use cvlan_core::name::plural;
 use cvlan_core::node::app_range::{IPV4_RANGE, IPV6_RANGE};
 use cvlan_proto::v1;
@@ -99,14 +99,19 @@ impl Prepared {
 
 impl Takeover {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let text = read_text(&self.config.to_string_lossy())?;
-        let config = Config::parse(&text, &self.config).map_err(in_file(&self.config))?;
+        let config = self.read_config().map_err(|failure| {
+            failure.hint(
+                "specify Headscale's config.yaml, which names the database and the other files"
+                    .to_owned(),
+            )
+        })?;
         let prepared = self.prepare(&config)?;
         let mut client = Client::open(global)?;
         let path = format!("{}/takeover", client.tenant_path(global).await?);
 
         let mut report = prepared.send(&mut client, &path, self.dry_run || !self.yes).await?;
         print_report(global, &report)?;
+        advise(&report);
         if self.dry_run {
             print_message(&format!("would import {}; nothing was changed", summary(&report)));
             return Ok(());
@@ -124,6 +129,11 @@ impl Takeover {
         print_message(&format!("imported {}", summary(&report)));
         print_message(&sanitize(&format!("clients reconnect when the controller serves {url}")));
         Ok(())
+    }
+
+    fn read_config(&self) -> Result<Config, Failure> {
+        let text = read_text(&self.config.to_string_lossy())?;
+        Config::parse(&text, &self.config).map_err(in_file(&self.config))
     }
 
     fn prepare(&self, config: &Config) -> Result<Prepared, Failure> {
@@ -219,6 +229,17 @@ fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
                  you remove their `subnet:`"
             ));
         }
+    }
+}
+
+fn advise(report: &v1::TakeoverReport) {
+    if report.items.iter().any(|it| it.action == WIDER) {
+        print_message("warning: the rules marked `wider` can allow more than in Headscale");
+    }
+    if report.items.iter().any(|it| it.detail == DELETED_HERE) {
+        print_message(
+            "a takeover restores no deleted node; undo the deletion with `cvlanctl revert EVENT`, or use a new tenant",
+        );
     }
 }
 

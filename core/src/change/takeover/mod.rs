@@ -29,6 +29,9 @@ pub const ADDED: &str = "added";
 pub const KEPT: &str = "kept";
 pub const SKIPPED: &str = "skipped";
 
+/// The detail for a node that a repeated takeover does not restore.
+pub const DELETED_HERE: &str = "it was deleted here, or its key was replaced";
+
 /// One line of a takeover's report.
 pub fn report_item(action: &str, kind: &str, name: &str, detail: &str) -> v1::TakeoverItem {
     let [action, kind, name, detail] = [action, kind, name, detail].map(str::to_owned);

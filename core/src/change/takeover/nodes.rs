@@ -1,6 +1,6 @@
 //! The nodes and routes of a takeover. A node or a route that is refused is reported, and the others are imported.
 
-use super::{ADDED, KEPT, SKIPPED, Takeover, derive_id, invalid};
+use super::{ADDED, DELETED_HERE, KEPT, SKIPPED, Takeover, derive_id, invalid};
 use crate::event::timestamp_ms;
 use crate::id::{NodeId, RouteId};
 use crate::nouns::Command;
@@ -90,7 +90,7 @@ impl Takeover<'_> {
         if self.was_imported(node)
             || self.tenant_state()?.ledger.of_wg_key(&node.node_key).is_some()
         {
-            return Err(invalid("it was deleted here, or its key was replaced"));
+            return Err(invalid(DELETED_HERE));
         }
         // The ledger does not record the deletion of an ephemeral node.
         if self.is_repeat && node.ephemeral {

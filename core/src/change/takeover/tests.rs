@@ -1,10 +1,11 @@
 //! A takeover is atomic, gives no access by a name, and undoes nothing when it is repeated.
 
-use crate::change::ChangeCommand;
-use crate::id::Epoch;
+use crate::change::{ChangeCommand, Origin};
+use crate::id::{Epoch, Seq};
 use crate::node::NodeCommand;
 use crate::policy::allow_list::AllowListCache;
 use crate::policy::selector::Term;
+use crate::settings::{Intent, RevertScope, diff, plan_revert};
 use crate::state::TenantState;
 use crate::testing::policy::{node_named, request};
 use crate::testing::provider::{create_in, login, provider};
@@ -132,6 +133,32 @@ fn repeat_adds_new_nodes_and_restores_nothing() {
     assert_eq!(node_names(&w), "n0 n4");
     assert!(w.state.user_find(tenant(1), "u1").is_none());
     assert_eq!(tenant_state(&w).policy().rules.len(), 3);
+}
+
+#[test]
+fn undone_revert_restores_owners_and_addresses() {
+    let mut w = given();
+    let empty = w.state.clone();
+    w.ok(take_over(network(2)));
+    let imported = w.state.clone();
+
+    for (target, names) in [(empty, ""), (imported, "n0 n1")] {
+        let wanted = diff(&w.state, &target, tenant(1));
+        let scope = RevertScope::Command { force: false };
+        let intent = Intent { undoes_all: true, ..Intent::default() };
+        let plan = plan_revert(&w.state, &w.context(), tenant(1), wanted, scope, &intent).unwrap();
+        let origin = Origin::RevertTo(Seq(1));
+        w.ok(Command::Change(ChangeCommand::Apply {
+            tenant: tenant(1),
+            origin,
+            set: plan.to_set(),
+        }));
+        assert_eq!(node_names(&w), names);
+    }
+
+    let first = node_named(tenant_state(&w), "n0");
+    assert_eq!(first.owner, Some(w.state.user_find(tenant(1), "u0").unwrap().id));
+    assert_eq!(first.ipv4, Ipv4Addr::new(100, 64, 0, 1));
 }
 
 #[test]

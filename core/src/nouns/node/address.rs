@@ -42,6 +42,13 @@ impl Cvlan {
 }
 
 impl TenantState {
+    /// Returns true if the address is that of an absent gateway, and no node has it.
+    pub(crate) fn is_free_gateway_address(&self, cvlan: &Cvlan, address: IpAddr) -> bool {
+        cvlan.is_gateway_address(address)
+            && !self.gateways.contains_key(&cvlan.id)
+            && !self.nodes.values().any(|it| it.has_address(address))
+    }
+
     /// An imported app may have the gateway's address.
     pub(crate) fn check_gateway_addresses(&self, cvlan: CvlanId) -> Result<(), Rejection> {
         for address in
@@ -197,11 +204,8 @@ impl<'t> Pools<'t> {
     /// Other control servers give the first address of a range to a node, which an import must keep.
     pub(super) fn with_free_gateway_addresses(mut self) -> Self {
         let Self { tenant, cvlan, .. } = self;
-        if !tenant.gateways.contains_key(&cvlan.record.id) {
-            let is_free =
-                |address: &IpAddr| !tenant.nodes.values().any(|it| it.has_address(*address));
-            self.lent = cvlan.record.gateway_addresses().filter(is_free).collect();
-        }
+        let is_free = |address: &IpAddr| tenant.is_free_gateway_address(&cvlan.record, *address);
+        self.lent = cvlan.record.gateway_addresses().filter(is_free).collect();
         self
     }
 

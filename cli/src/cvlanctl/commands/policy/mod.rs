@@ -34,6 +34,7 @@ use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use cvlan_core::group::REQUEST_MEMBERS_MAX;
 use cvlan_core::name::plural;
+use cvlan_core::policy::app_limits::ONLY_NEW_CONNECTIONS;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -361,10 +362,17 @@ async fn add(
     };
     let created = rule.find_created(effect, &policy);
     RULE.row(global, &created, &Names::default())?;
+    let mut found = with_findings(client, path, &policy, Some(&text(&created, "name"))).await;
     if effect == "allow" {
         advise_on_routers(&policy);
+        // A rule that expires takes its access away again.
+        if created.get("until").is_none_or(Value::is_null) {
+            found.retain(|warning| {
+                !warning.as_str().is_some_and(|it| it.contains(ONLY_NEW_CONNECTIONS))
+            });
+        }
     }
-    Ok(with_findings(client, path, &policy, Some(&text(&created, "name"))).await)
+    Ok(found)
 }
 
 /// Returns the warnings of a changed policy, plus those of `policy check` for one rule or for all.

@@ -10,15 +10,19 @@ pub mod node;
 use crate::import::headscale::database::Database;
 use crate::import::headscale::node::{ParsedNode, parse_node};
 use crate::import::hujson::SpannedValue;
+use crate::import::tailscale::addresses::has_public_address;
 use crate::import::tailscale::selectors::KnownNetwork;
-use crate::import::tailscale::{Converted, convert_known};
+use crate::import::tailscale::{Converted, Rule, convert_known};
 use cvlan_core::change::takeover::{ADDED, SKIPPED, report_item};
 use cvlan_core::name::{NAME_MAX, login_check, name_check, name_from_hostname, plural};
 use cvlan_proto::v1;
+use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The action in the report for a line of the policy that is omitted or narrowed.
 const DIFFERS: &str = "differs";
+/// The action in the report for a rule that applies on more paths than in Headscale.
+pub const WIDER: &str = "wider";
 /// Leaves space for a numeric suffix.
 const STEM_MAX: usize = NAME_MAX - 8;
 
@@ -145,6 +149,24 @@ fn credentials_report(database: &Database) -> impl Iterator<Item = v1::TakeoverI
     })
 }
 
+/// Reports where a rule can allow more than in Headscale.
+fn wider_paths(policy: &Converted, rule: &Rule) -> Vec<v1::TakeoverItem> {
+    let terms = rule.from.iter().chain(&rule.to).flat_map(|selector| selector.split('+'));
+    let nodes = terms.filter(|term| term.parse::<IpNet>().is_ok());
+    let nodes = nodes.map(|term| format!("{term} matches its nodes over both IPv4 and IPv6"));
+
+    let subnets = rule.to.iter().filter_map(|selector| selector.strip_prefix("subnet:"));
+    let public = subnets.filter(|name| match policy.subnets.get(*name) {
+        Some(subnet) => subnet.prefixes.iter().any(|prefix| has_public_address(prefix)),
+        None => has_public_address(name),
+    });
+    let public = public
+        .map(|name| format!("{name} is open through every exit node, unless a route contains it"));
+
+    let name = format!("{} (line {})", rule.name, rule.line);
+    nodes.chain(public).map(|detail| report_item(WIDER, "rule", &name, &detail)).collect()
+}
+
 /// An error is about the text of the policy.
 pub fn convert(database: &Database, policy: &str) -> Result<Conversion, String> {
     let mut report = Vec::from_iter(credentials_report(database));
@@ -172,5 +194,7 @@ pub fn convert(database: &Database, policy: &str) -> Result<Conversion, String> 
     report.extend(
         notes.map(|(line, note)| report_item(DIFFERS, "policy", &format!("line {line}"), note)),
     );
+    let enabled = policy.rules.iter().filter(|rule| rule.limited_by.is_none());
+    report.extend(enabled.flat_map(|rule| wider_paths(&policy, rule)));
     Ok(Conversion { network, policy, report })
 }

@@ -25,6 +25,12 @@ fn set_of(prefixes: &[&str]) -> AddressSet {
     prefixes.iter().filter_map(|text| text.parse::<IpNet>().ok()).collect()
 }
 
+/// Returns true if the prefix overlaps `autogroup:internet`.
+pub fn has_public_address(prefix: &str) -> bool {
+    let set = set_of(&[prefix]).without(&set_of(&NOT_INTERNET));
+    set.without(&set_of(&GLOBAL)) != set
+}
+
 /// The addresses of one selector, split by what they become.
 pub struct Addresses<'p> {
     /// The entry in `hosts` or `ipsets`, or `None` for a literal.

@@ -92,6 +92,7 @@ pub fn get(
         shadowed::check(tenant, node, &destination)
             .unwrap_or_else(|| check_node(state, tenant, node))
     });
+    let settings = app_settings(&source, &destination);
     let links = [
         ("sender_network", source.network),
         ("sender", sender),
@@ -101,7 +102,7 @@ pub fn get(
         ("receiver", destination.node.map(|node| check_node(state, tenant, node))),
         ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
         ("network", destination.network),
-        ("program", Some(program(display_name(&to)))),
+        ("program", Some(program(display_name(&to)).with_remedy(settings))),
     ];
     let passes = !links.iter().any(|(_, found)| found.as_ref().is_some_and(LinkStatus::is_broken));
     let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
@@ -258,6 +259,22 @@ fn through_gateway(state: &State, tenant: &TenantState, ends: [&Node; 2]) -> Lin
         Some(fault) => broken("the gateway gets no response from the machine", &*fault.detail),
         None => ok(format!("packets go through the gateway on {}", gateway.active)),
     }
+}
+
+/// The settings of apps that this connection needs, which the controller does not check.
+fn app_settings(source: &End<'_>, destination: &End<'_>) -> String {
+    let mut needed = Vec::new();
+    // Replies to a subnet need its route too.
+    for (near, far) in [(source.node, destination.prefix), (destination.node, source.prefix)] {
+        let is_subnet = far.is_some_and(|prefix| prefix.prefix_len() > 0);
+        if let Some(app) = near.filter(|node| node.is_app() && is_subnet) {
+            needed.push(format!("on Linux, {} needs `tailscale set --accept-routes`", app.name));
+        }
+    }
+    if let Some(app) = destination.node.filter(|node| node.is_app()) {
+        needed.push(format!("{} needs `tailscale set --shields-up=false`", app.name));
+    }
+    needed.join("; ")
 }
 
 fn program(name: &str) -> LinkStatus {

@@ -5,6 +5,7 @@ use crate::service::policy::query::{difference_proto, optional_list, test_result
 use cvlan_core::State;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::TenantId;
+use cvlan_core::policy::app_limits::ONLY_NEW_CONNECTIONS;
 use cvlan_core::policy::compare::compare_states;
 use cvlan_core::policy::names::Names;
 use cvlan_core::state::TenantState;
@@ -48,6 +49,7 @@ pub(super) fn compare(
     let names = Names { state: after, tenant: later, policy: &policies.1, shows_users };
     let (tests, mut warnings) = test_results(&names, after_ms);
     warnings.extend(names.unenforced());
+    warnings.retain(|it| found.pairs_losing > 0 || !it.contains(ONLY_NEW_CONNECTIONS));
     Ok(v1::PolicyPreview {
         gains: found.gains.iter().map(|gain| difference_proto(&names, gain)).collect(),
         losses: found.losses.iter().map(|loss| difference_proto(&old_names, loss)).collect(),
