@@ -13,6 +13,7 @@
 )]
 
 mod admission;
+mod dns_only;
 mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -29,6 +30,7 @@ mod stack;
 mod tcp;
 mod transport;
 
+pub use dns_only::set_controller_names;
 pub use host::ResolveError;
 pub use names::{DOH_CANARY, Lookup};
 pub use packet::is_query;

@@ -189,7 +189,7 @@ fn suffixes(name: &str) -> impl Iterator<Item = &str> {
 
 /// Parses a reverse lookup name into the network it denotes (RFC 1035, section 3.5; RFC 3596,
 /// section 2.5).
-fn parse_reverse_name(name: &str) -> Option<IpNet> {
+pub(crate) fn parse_reverse_name(name: &str) -> Option<IpNet> {
     let (labels, radix, bits, count) = match name.strip_suffix(".in-addr.arpa") {
         Some(labels) => (labels, 10, 8, 4),
         None => (name.strip_suffix(".ip6.arpa")?, 16, 4, 32),

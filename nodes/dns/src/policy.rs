@@ -1,6 +1,7 @@
 //! Decides who answers a query: this server, a split DNS server, the exit node, the server that
 //! the client asked, or the host's resolvers.
 
+use crate::dns_only;
 use crate::forward::{Attempt, Kind, Path, Plan};
 use crate::names::{Lookup, ROOT, View};
 use crate::packet::{Origin, PORT};
@@ -172,9 +173,16 @@ impl Policy {
         Decision::Forward(Plan(attempts))
     }
 
+    /// Returns what the client gets for the response of an upstream server.
+    pub fn response_for(&self, client: IpAddr, query: &[u8], response: Vec<u8>) -> Option<Vec<u8>> {
+        let is_dns_only = self.map.read().dns_only_devices().contains_key(&client);
+        let response = if is_dns_only { dns_only::restrict(query, response)? } else { response };
+        Some(self.correct_denial(query, response))
+    }
+
     /// Turns NXDOMAIN for an ancestor of the CVLAN's zones into NODATA, because it would deny the zones too (RFC 8020).
     /// Such a name is still forwarded: the local network may have a real `acme.internal`.
-    pub fn correct_denial(&self, query: &[u8], response: Vec<u8>) -> Vec<u8> {
+    fn correct_denial(&self, query: &[u8], response: Vec<u8>) -> Vec<u8> {
         let is_denial = Message::from_slice(&response).is_ok_and(|it| {
             it.header().rcode() == Rcode::NXDOMAIN && it.header_counts().ancount() == 0
         });

@@ -226,7 +226,8 @@ impl Server {
         let is_transparent = pending.plan.is_transparent();
         let response = match self.0.forwarder.resolve(pending, query, Protocol::Udp).await {
             Ok(response) => {
-                truncate_to_fit(query, self.policy().correct_denial(query, response), MESSAGE_MAX)?
+                let response = self.policy().response_for(flow.source.ip(), query, response)?;
+                truncate_to_fit(query, response, MESSAGE_MAX)?
             }
             Err(_) if !is_transparent => error(query, OptRcode::SERVFAIL)?,
             Err(error) if error.kind() == ErrorKind::TimedOut => return None,
@@ -241,7 +242,7 @@ impl Server {
         if let Some(pending) = self.admit(client, plan)
             && let Ok(response) = self.0.forwarder.resolve(pending, query, Protocol::Tcp).await
         {
-            return Some(self.policy().correct_denial(query, response));
+            return self.policy().response_for(client, query, response);
         }
         error(query, OptRcode::SERVFAIL).filter(|_| !is_transparent)
     }

@@ -1,6 +1,7 @@
 //! State shared by all gateways of a vrouter.
 
 use crate::dns::Resolvers;
+use crate::dns_only::exempt_controllers;
 use crate::endpoint::Endpoint;
 use crate::status::{GatewayStatus, Status};
 use crate::vpp::Vpp;
@@ -76,6 +77,7 @@ impl Common {
         let before = store.urls()?;
         let rest = before.iter().filter(|existing| !urls.contains(existing));
         let all: Vec<String> = urls.iter().chain(rest).cloned().collect();
+        exempt_controllers(&all);
         if all == before { Ok(()) } else { store.set_urls(&all) }
     }
 

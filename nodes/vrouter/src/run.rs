@@ -132,6 +132,7 @@ async fn run_gateways(
         endpoint: settings.endpoint.to_string(),
         ..Status::default()
     };
+    crate::dns_only::exempt_controllers(&store.urls()?);
     let box_key = store.box_key()?;
     let tls = identity_tls(identity, store.authorities()?)?;
     let common = Rc::new(Common {
