@@ -54,6 +54,8 @@ fn decide_change(
             scratch
                 .record(vec![fact(*tenant, origin.to_event(set.items.len() as u32, acknowledged))]);
             execute(&mut scratch, *tenant, &set.items, OnConflict::Reject)?;
+            // Only the result counts, because a set writes its rules after its routes.
+            scratch.tenant(*tenant)?.check_no_bypass_since(Lookup::new(state, *tenant)?.tenant)?;
             Ok(scratch.into_facts())
         }
         ChangeCommand::Pending { within_s, command } => {

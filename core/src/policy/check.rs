@@ -72,7 +72,7 @@ pub fn check(tenant: &TenantState, policy: &Policy, now_ms: u64) -> Report {
         idle_tests: idle.iter().filter_map(|at| at.checked_sub(rules.len())).collect(),
         unmatched: found
             .into_iter()
-            .map(|(at, gap)| Unmatched::new(owner(at.at), at, gap))
+            .map(|(at, gap)| Unmatched::new(owner(at.at), at, gap).with_published(tenant, policy))
             .collect(),
     }
 }

@@ -2,8 +2,10 @@
 
 use crate::policy::classes::Classes;
 use crate::policy::conditions::{Entry, Position};
+use crate::policy::rule::Policy;
 use crate::policy::segments::{Segment, Space};
 use crate::policy::selector::{Selector, Term};
+use crate::state::TenantState;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +28,8 @@ pub struct Unmatched {
     pub selector: Selector,
     /// The first prefix without a route, if routes cover other prefixes of the subnet.
     pub prefix: Option<IpNet>,
+    /// The prefixes under which translated routes publish its addresses.
+    pub published: BTreeSet<IpNet>,
 }
 
 impl Unmatched {
@@ -36,7 +40,24 @@ impl Unmatched {
             (true, false) => "to",
             (true, true) => "toExcept",
         };
-        Self { owner, field, selector: position.selector.clone(), prefix }
+        Self {
+            owner,
+            field,
+            selector: position.selector.clone(),
+            prefix,
+            published: BTreeSet::new(),
+        }
+    }
+
+    /// Looks up where translated routes publish the selector's addresses.
+    pub(crate) fn with_published(self, tenant: &TenantState, policy: &Policy) -> Self {
+        let mut published = BTreeSet::new();
+        for local in self.selector.0.iter().flat_map(|term| policy.prefixes(term)) {
+            if self.prefix.is_none_or(|gap| gap == *local) {
+                published.extend(tenant.routes.values().filter_map(|it| it.published(local)));
+            }
+        }
+        Self { published, ..self }
     }
 
     /// Formats a warning, using `term` for each term.
@@ -56,7 +77,17 @@ impl Unmatched {
             }
             None => format!("no route covers {selector}"),
         };
-        format!("{owner}: {}: {cause}", self.field)
+        let warning = format!("{owner}: {}: {cause}", self.field);
+        if self.published.is_empty() {
+            return warning;
+        }
+
+        let published = Vec::from_iter(self.published.iter().map(IpNet::to_string));
+        format!(
+            "{warning}, but it is reachable as {}; write subnet:{}",
+            published.join(" and "),
+            published.join(",subnet:")
+        )
     }
 }
 

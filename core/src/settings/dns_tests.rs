@@ -216,3 +216,21 @@ fn ending_a_pending_change_of_a_name_needs_its_role() {
         assert_eq!(lines(&before, &w.state), [""; 0]);
     }
 }
+
+#[test]
+fn a_record_for_a_translated_host_warns_with_its_published_address() {
+    let mut w = crate::testing::given();
+    w.register(crate::testing::machine(1)).unwrap();
+    let via = crate::testing::node(1).text();
+    let request = json!({"prefix": "10.201.1.0/24", "localPrefix": "192.168.1.0/24", "via": via});
+    w.ok(Command::Route(crate::route::RouteCommand::Create {
+        tenant: tenant(1),
+        id: crate::id::RouteId(Uuid::from_u128(1)),
+        request: from_value(request).unwrap(),
+    }));
+    w.ok(record(1, "net", "printer", &["192.168.1.77"]));
+
+    let entry = w.first_tenant().record_find(&id(1).text()).unwrap();
+    let warning = entry.to_record_proto(w.first_tenant()).warning.unwrap();
+    assert!(warning.contains("reachable as 10.201.1.77;"), "{warning}");
+}

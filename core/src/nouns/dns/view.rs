@@ -7,6 +7,8 @@ use crate::rejection::Rejection;
 use crate::state::name_table::{NameEntry, NameKind};
 use crate::state::{Cvlan, TenantState};
 use cvlan_proto::v1;
+use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -64,6 +66,19 @@ fn server_warning(tenant: &TenantState, cvlan: &Cvlan, server: IpAddr) -> Option
     })
 }
 
+/// Names the published form of an address that only a translated route leads to.
+fn translation_warning(tenant: &TenantState, cvlan: &Cvlan, address: IpAddr) -> Option<String> {
+    let routes = tenant.routes.values().filter(|it| it.cvlan == cvlan.id);
+    let published = routes.filter_map(|it| it.published(&IpNet::from(address)));
+    let published = BTreeSet::from_iter(published.map(|it| it.addr().to_string()));
+    if published.is_empty() || tenant.route_for_address(cvlan.id, address).is_some() {
+        return None;
+    }
+
+    let published = Vec::from_iter(published).join(" or ");
+    Some(format!("no route covers {address}, but it is reachable as {published}; use that address"))
+}
+
 impl NameEntry {
     fn cvlan_in<'t>(&self, tenant: &'t TenantState) -> Option<&'t Cvlan> {
         tenant.cvlans.get(&self.cvlan).map(|cvlan| &cvlan.record)
@@ -81,6 +96,8 @@ impl NameEntry {
                 "apps cannot resolve the wildcard {name}; add a record for each name that they need"
             )
         });
+        let translated =
+            self.data.addresses().iter().find_map(|it| translation_warning(tenant, cvlan?, *it));
         v1::DnsName {
             id: self.id.text(),
             tenant_id: self.tenant.text(),
@@ -95,7 +112,7 @@ impl NameEntry {
             created_at: Some(timestamp(self.created_ms)),
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
-            warning,
+            warning: translated.or(warning),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::id::NodeId;
 use crate::net::address::overlap;
 use crate::net::internet::is_on_internet;
 use crate::net::translation::PrefixMap;
-use crate::policy::rule::Effect;
+use crate::policy::rule::{Effect, Policy};
 use crate::policy::selector::Selector;
 use crate::rejection::Rejection;
 use crate::state::{Route, TenantState};
@@ -16,9 +16,25 @@ use std::net::{IpAddr, SocketAddr};
 
 impl Route {
     pub(super) fn hint(&self, tenant: &TenantState) -> Option<String> {
-        let bypass =
-            self.is_network().then(|| tenant.find_bypass(self.via, self.subnet(), self.prefix));
+        let bypass = self
+            .is_network()
+            .then(|| tenant.find_bypass(None, self.via, self.subnet(), self.prefix));
         bypass.flatten().or_else(|| self.other_site_hint(tenant))
+    }
+
+    /// Describes an allow rule that stops matching this route's hosts if it moves to `prefix`.
+    pub fn stranded_rule_hint(&self, tenant: &TenantState, prefix: IpNet) -> Option<String> {
+        let policy = tenant.rules().filter(|_| self.is_network())?;
+        let map = PrefixMap::new(self.prefix, prefix)?;
+
+        policy.rules.values().filter(|rule| rule.effect == Effect::Allow).find_map(|rule| {
+            let ends = [&rule.pairs.from, &rule.pairs.to];
+            let (named, mapped) = ends.into_iter().find_map(|end| find_gap(policy, map, &end.any_of))?;
+            Some(format!(
+                "rule {} allows {named}, but this route's hosts are now {mapped}; to keep their access, add subnet:{mapped} to that rule",
+                rule.name
+            ))
+        })
     }
 
     fn other_site_hint(&self, tenant: &TenantState) -> Option<String> {
@@ -40,25 +56,55 @@ impl Route {
     }
 }
 
+/// Finds a prefix that the selectors name without its translation, and returns both.
+fn find_gap(policy: &Policy, map: PrefixMap, selectors: &[Selector]) -> Option<(IpNet, IpNet)> {
+    let named = || selectors.iter().flat_map(|it| &it.0).flat_map(|term| policy.prefixes(term));
+    named().find_map(|prefix| {
+        let mapped = if prefix.contains(&map.from) { map.to } else { map.map_prefix(prefix)? };
+        named().all(|it| !it.contains(&mapped)).then_some((*prefix, mapped))
+    })
+}
+
+fn refuse(bypass: Option<String>) -> Result<(), Rejection> {
+    bypass.map_or(Ok(()), |detail| Err(Rejection::conflict("translation_bypasses_rule", detail)))
+}
+
 impl TenantState {
     /// Refuses to publish a subnet under a prefix that escapes a rule about another of its prefixes.
-    /// A change set needs no such check, because its plan shows the access that it opens.
     pub fn check_no_bypass(
         &self,
         router: NodeId,
         subnet: IpNet,
         prefix: IpNet,
     ) -> Result<(), Rejection> {
-        let bypass = self.find_bypass(router, subnet, prefix);
-        bypass
-            .map_or(Ok(()), |detail| Err(Rejection::conflict("translation_bypasses_rule", detail)))
+        refuse(self.find_bypass(None, router, subnet, prefix))
     }
 
-    fn find_bypass(&self, router: NodeId, subnet: IpNet, prefix: IpNet) -> Option<String> {
+    /// The same check for each route that a change set added, approved or moved.
+    pub(crate) fn check_no_bypass_since(&self, before: &Self) -> Result<(), Rejection> {
+        let key = |it: &Route| (it.via, it.subnet(), it.prefix, it.is_network());
+        let mut changed = self.routes.values().filter(|it| {
+            it.is_network() && before.routes.get(&it.id).is_none_or(|old| key(old) != key(it))
+        });
+        refuse(
+            changed.find_map(|it| self.find_bypass(Some(before), it.via, it.subnet(), it.prefix)),
+        )
+    }
+
+    /// The routes of `before` count as other prefixes of the subnet.
+    fn find_bypass(
+        &self,
+        before: Option<&Self>,
+        router: NodeId,
+        subnet: IpNet,
+        prefix: IpNet,
+    ) -> Option<String> {
         self.rules().filter(|_| prefix.prefix_len() > 0 && prefix.netmask() == subnet.netmask())?;
         let cvlan = self.nodes.get(&router)?.cvlan;
         let routes = || self.routes.values().filter(|it| it.cvlan == cvlan && it.is_network());
-        let here = routes().filter(|it| {
+        let former = before.into_iter().flat_map(|tenant| tenant.routes.values());
+        let former = former.filter(|it| it.cvlan == cvlan && it.is_network());
+        let here = routes().chain(former).filter(|it| {
             overlap(&it.subnet(), &subnet) && self.is_same_site(it.via, router) == Some(true)
         });
 
@@ -76,20 +122,10 @@ impl TenantState {
     /// Describes a deny, or an exception of an allow, that names addresses of `map.from` but not their translations.
     fn bypassed_rule(&self, map: PrefixMap) -> Option<String> {
         let policy = self.rules()?;
-        let find_gap = |selectors: &[Selector]| {
-            let named =
-                || selectors.iter().flat_map(|it| &it.0).flat_map(|term| policy.prefixes(term));
-            named().find_map(|prefix| {
-                let mapped =
-                    if prefix.contains(&map.from) { map.to } else { map.map_prefix(prefix)? };
-                named().all(|it| !it.contains(&mapped)).then_some((*prefix, mapped))
-            })
-        };
-
         policy.rules.values().find_map(|rule| {
             let ends = [&rule.pairs.from, &rule.pairs.to];
             let (named, mapped) = ends.into_iter().find_map(|end| {
-                find_gap(if rule.effect == Effect::Deny { &end.any_of } else { &end.except })
+                find_gap(policy, map, if rule.effect == Effect::Deny { &end.any_of } else { &end.except })
             })?;
             Some(format!(
                 "rule {} restricts {named}, but not the same hosts as {mapped}; add subnet:{mapped} to that rule",

@@ -28,6 +28,12 @@ impl Route {
         self.local_prefix.is_some()
     }
 
+    /// The published form of the subnet's addresses within `local`; `None` if the route translates none of them.
+    pub(crate) fn published(&self, local: &IpNet) -> Option<IpNet> {
+        let map = PrefixMap::new(self.local_prefix?, self.prefix).filter(|_| self.is_network())?;
+        if local.contains(&map.from) { Some(map.to) } else { map.map_prefix(local) }
+    }
+
     /// Returns true for an approved subnet route of which either prefix overlaps the network.
     pub(super) fn overlaps(&self, network: &IpNet) -> bool {
         self.is_network() && (overlap(&self.prefix, network) || overlap(&self.subnet(), network))

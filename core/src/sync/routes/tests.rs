@@ -5,9 +5,11 @@ use super::*;
 use crate::Command;
 use crate::id::Epoch;
 use crate::node::NodeCommand;
+use crate::nouns::change::{ChangeCommand, Origin};
 use crate::nouns::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::route::RouteCommand;
+use crate::settings::diff;
 use crate::sync::network_map::POLICY;
 use crate::sync::prefixes_feature;
 use crate::sync::{Output, SUPPORTED_FEATURES};
@@ -360,4 +362,58 @@ fn a_nested_subnet_of_the_same_site_cannot_escape_a_deny() {
         );
         assert_eq!(result.is_err(), is_refused, "{prefix} at {endpoint}");
     }
+}
+
+fn set_rule(w: &mut World, rule: &str) {
+    let rules = request(&[rule]);
+    let policy = w.first_tenant().policy();
+    let change = Draft::of(&names(w, &policy), &rules, 0).unwrap().change(&policy).unwrap();
+    w.ok(Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested: Seq(w.seq), change }));
+}
+
+#[test]
+fn warnings_name_the_published_address() {
+    let mut w = world();
+    w.ok(add_translated(1, LAN, PUBLISHED, NAS));
+    set_rule(&mut w, "a deny all from node:guest to subnet:192.168.1.77/32");
+    let report = crate::policy::check::check(w.first_tenant(), &w.first_tenant().policy(), 0);
+    let warning = report.unmatched[0].text(|term| term.to_string());
+    assert!(warning.ends_with("as 10.201.1.77/32; write subnet:10.201.1.77/32"), "{warning}");
+
+    set_rule(&mut w, "a allow all from node:guest to subnet:10.201.1.77/32");
+    let route = w.first_tenant().routes.get(&route_id(1)).unwrap();
+    let hint = |prefix: &str| route.stranded_rule_hint(w.first_tenant(), prefix.parse().unwrap());
+    assert!(hint("10.202.1.0/24").unwrap().contains("add subnet:10.202.1.77/32"));
+    assert_eq!(hint(PUBLISHED), None);
+}
+
+#[test]
+fn a_route_cannot_move_to_a_site_where_it_escapes_a_deny() {
+    let other = "10.202.1.0/24";
+    let mut w = world();
+    w.ok(add_translated(1, LAN, PUBLISHED, NAS));
+    w.ok(crate::testing::token_create(1, 9, 1, 3_600_000));
+    let mut paris = machine(4);
+    paris.token = crate::testing::token(9);
+    w.register(paris).unwrap();
+    w.ok(add_translated(2, LAN, other, 4));
+    report_endpoint(&mut w, NAS, "11.0.0.1:1");
+    report_endpoint(&mut w, HUB, "11.0.0.1:2");
+    set_rule(&mut w, "a deny all from node:guest to subnet:10.201.1.77/32");
+    let direct =
+        w.first_tenant().check_no_bypass(node(HUB), LAN.parse().unwrap(), other.parse().unwrap());
+    assert_eq!(direct.unwrap_err().code, "translation_bypasses_rule");
+
+    let before = w.state.clone();
+    let seq = w.seq;
+    let request = from_value(json!({"via": node(HUB).text()})).unwrap();
+    w.ok(Command::Route(RouteCommand::Update { tenant: tenant(1), id: route_id(2), request }));
+    let set = v1::ChangeSet { items: diff(&before, &w.state, tenant(1)), basis: None };
+    (w.state, w.seq) = (before, seq);
+    let apply =
+        Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set });
+    assert_eq!(w.code(apply.clone()), "translation_bypasses_rule");
+
+    set_rule(&mut w, "a deny all from node:guest to subnet:10.201.1.77/32,subnet:10.202.1.77/32");
+    w.ok(apply);
 }

@@ -150,8 +150,12 @@ pub async fn update(
     }
 
     let (tenant, id) = (tenant_state.record.id, route.id);
+    let stranded = route.stranded_rule_hint(tenant_state, prefix);
 
-    read_after_write(app, caller, tenant, id, RouteCommand::Update { tenant, id, request }).await
+    let command = RouteCommand::Update { tenant, id, request };
+    let mut output = read_after_write(app, caller, tenant, id, command).await?;
+    output.body.hint = stranded.or(output.body.hint.take());
+    Ok(output)
 }
 
 pub async fn delete(
