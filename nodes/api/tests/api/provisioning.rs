@@ -254,14 +254,14 @@ async fn a_repeated_request_deletes_the_tokens_that_the_first_one_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sync_beyond_one_log_entry_disables_first_and_creates_everyone_at_scale() {
+async fn a_sync_beyond_one_log_entry_disables_first_and_creates_everyone() {
     let controller = Controller::new().await;
     let key = set_up(&controller, provider("corp")).await;
     let path = format!("{CORP}/sync");
     key.post(&path, json!({"users": [{"externalName": "leaver"}, {"externalName": "ada"}]}))
         .await
         .expect(200);
-    let count = if std::env::var_os("CVLAN_SOAK").is_some() { 9_998 } else { 5_500 };
+    let count = 9_998;
     let new = (0..count).map(|n| json!({"externalName": format!("u{n}@{:x<200}", ""), "externalId": format!("{n:0250}")}));
     let users: Value = new.chain([json!({"externalName": "ada"})]).collect();
 
