@@ -829,7 +829,8 @@ fn hosts_file_has_peer_names_until_machine_leaves() {
         while next_request(&mut requests).await != Request::Down(()) {}
         assert_eq!(agent.exit_code().await, Some(4));
         assert_eq!(std::fs::read_to_string(dir.path().join("hosts")).unwrap(), system);
-        assert!(!leave().await.status.success(), "it has left already");
+        assert!(leave().await.status.success(), "the fake daemon still reports a tunnel");
+        assert_eq!(next_request(&mut requests).await, Request::Down(()));
         for token in [Some(&first), None] {
             let mut agent = Agent::start(dir.path(), token.map(String::as_str));
             assert_eq!(agent.exit_code().await, Some(4));

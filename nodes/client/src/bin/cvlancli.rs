@@ -259,6 +259,9 @@ async fn leave(daemon: &DaemonLocation, yes: bool) -> Result<bool> {
     }
     let message = match ctrl::is_node_removed(daemon, &status.node_id) {
         true => "This machine has left the CVLAN, and its ephemeral node is removed.\n".to_owned(),
+        false if status.name.is_empty() => {
+            "This machine has left the CVLAN, and its tunnel is removed.\n".to_owned()
+        }
         false => format!(
             "This machine has left the CVLAN. Its node is still on the controller; delete it in \
              the web UI, or run: cvlanctl node delete {}\n",

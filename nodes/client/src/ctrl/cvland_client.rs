@@ -3,6 +3,7 @@
 
 use super::{Shared, controllers};
 use crate::cvland::read_service_tunnel;
+use crate::removal_mark;
 use cvlan_base::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_link::URLS_MAX;
 use cvlan_link::feed::{Change, DataPlane, FeedError};
@@ -153,6 +154,9 @@ impl CvlandClient<'_> {
         self.applied_checkpoint = None;
         self.call(Request::Configure(Box::new(config))).await?;
         self.applied_checkpoint = Some(checkpoint);
+        if let Err(error) = removal_mark::clear() {
+            tracing::warn!("cvland will discard its saved tunnel at its next start: {error}");
+        }
         Ok(())
     }
 

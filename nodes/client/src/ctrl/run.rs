@@ -11,6 +11,7 @@ use super::{
 };
 use crate::ctrl::upgrade::UpgradeRequest;
 use crate::names_mode::NamesMode;
+use crate::removal_mark;
 use anyhow::{Context, Result, bail};
 use cvlan_base::name::{TEXT_MAX, clean_pasted_secret, sanitize_text};
 use cvlan_link::controller::ControllerClient;
@@ -25,6 +26,7 @@ use cvlan_link::renew::renew;
 use cvlan_link::store::{Store, StoreError, has_left_message};
 use cvlan_link::sync::{End, Follow, Host, SyncStatus, follow};
 use cvlan_proto::v1;
+use cvlan_system::helper;
 use cvlan_system::interfaces::{ENDPOINTS_MAX, Interfaces, is_ipv6_off};
 use cvlan_system::name_table::system_hosts_file;
 use cvlan_system::network_watch::{NETWORK_GONE, NetworkWatch, Watch, container_network_gone};
@@ -140,6 +142,7 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
         (Some(token), Some(_)) => enrol::adopt_token_controllers(&mut store, token)?,
         (token, None) if store.has_left()? && !is_new(&store, token.as_deref())? => {
             discard_used_token(&store, settings, token.as_deref())?;
+            take_tunnel_down(&settings.cvland_socket).await;
             tracing::error!("{}", has_left_message());
             return Ok(Exit::Deleted);
         }
@@ -473,6 +476,9 @@ pub(crate) async fn down(socket: &Path, names: &HostsUpdater) {
 }
 
 async fn take_tunnel_down(socket: &Path) {
+    if helper::is_configured() {
+        removal_mark::set();
+    }
     let down = async { Client::connect(socket).await?.call(Request::Down(())).await };
     if let Err(error) = timeout(DOWN_TIMEOUT, down).await.unwrap_or(Err(LocalError::Timeout)) {
         tracing::warn!("cannot ask cvland to bring the tunnel down: {error}");

@@ -12,7 +12,7 @@ use super::host_guard::remove_host_guard;
 use super::name_guard::{NameGuard, Phase, remove_name_guard};
 use super::saved_names::has_names;
 use crate::names_mode::NamesMode;
-use crate::state_file;
+use crate::{removal_mark, state_file};
 use anyhow::{Context, Result};
 use cvlan_dataplane::files::replace;
 use cvlan_system::routing::{RouteTarget, block_routes, purge_rules};
@@ -52,20 +52,28 @@ pub(crate) fn read_service_tunnel() -> Option<(String, u16)> {
     read_plan(&service_state_dir()).map(|plan| (plan.ifname, plan.port))
 }
 
-/// Removes the saved tunnel of the stopped unit, and ends its block.
-pub(crate) async fn remove_service_tunnel() -> Result<()> {
-    let state_dir = service_state_dir();
-    ConfigFile::new(&state_dir).remove()?;
-    release_other_block(&state_dir, None).await;
-    Ok(())
+/// Removes the saved tunnel of the stopped unit, and ends its block. Returns false if it had neither.
+pub(crate) async fn remove_service_tunnel() -> Result<bool> {
+    remove_saved_tunnel(&service_state_dir()).await
+}
+
+async fn remove_saved_tunnel(state_dir: &Path) -> Result<bool> {
+    let config = ConfigFile::new(state_dir);
+    let was_saved = config.exists() || read_plan(state_dir).is_some();
+    config.remove()?;
+    release_other_block(state_dir, None).await;
+    Ok(was_saved)
 }
 
 fn service_state_dir() -> PathBuf {
     std::env::var_os("CVLAN_CVLAND_STATE_DIR").unwrap_or_else(|| "/var/lib/cvland".into()).into()
 }
 
-/// Does nothing on a machine that is in no CVLAN.
+/// Blocks nothing on a machine that is in no CVLAN, and removes the tunnel that it had.
 pub async fn block_private_traffic(state_dir: &Path) -> Result<()> {
+    if removal_mark::is_set() {
+        return remove_saved_tunnel(state_dir).await.map(drop);
+    }
     let Some(BlockPlan { ifname, port, routes, names, .. }) = read_plan(state_dir) else {
         return Ok(());
     };

@@ -71,6 +71,10 @@ impl ConfigFile {
         Self { path: dir.join(CONFIG) }
     }
 
+    pub fn exists(&self) -> bool {
+        self.path.symlink_metadata().is_ok()
+    }
+
     pub fn load(&self) -> Result<Option<SavedState>, FileError> {
         let Some(text) = read(&self.path)? else { return Ok(None) };
         let damaged =

@@ -1,15 +1,19 @@
 //! `cvlancli exit`: lists and selects exit nodes.
 
+use super::status::UNBLOCK_REMEDY;
 use super::{Format, peers, print, print_json, table};
 use crate::ctrl::request_exit_node;
 use crate::ctrl::status::{DaemonLocation, Status};
 use anyhow::Context;
 use serde::Serialize;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use uuid::Uuid;
 
 /// The argument that disables the exit node.
 const OFF: &str = "off";
+
+const INBOUND_WARNING: &str = "With an exit node, this machine's servers, SSH and published container ports \
+     reply only to its local networks and the CVLAN. To undo that, run: cvlancli exit off";
 
 /// An available exit node.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -30,7 +34,7 @@ pub async fn run(
     format: Format,
 ) -> anyhow::Result<()> {
     if name == Some(OFF) {
-        return request_exit_node(daemon, None).await;
+        return select(daemon, None).await;
     }
     let status = daemon.status().await?;
     status.ensure_enrolled()?;
@@ -38,7 +42,20 @@ pub async fn run(
     let peer = peers::find(&status, name)?;
     let node =
         Uuid::parse_str(&peer.node_id).context("the status has no valid id for that machine")?;
-    request_exit_node(daemon, Some(node)).await
+    // An SSH session may not survive the selection.
+    if !peer.internet.is_empty() && std::io::stderr().is_terminal() {
+        let _ = writeln!(std::io::stderr(), "{INBOUND_WARNING}");
+    }
+    select(daemon, Some(node)).await
+}
+
+async fn select(daemon: &DaemonLocation, node: Option<Uuid>) -> anyhow::Result<()> {
+    request_exit_node(daemon, node).await?;
+    anyhow::ensure!(
+        daemon.status().await?.data_plane.is_some(),
+        "the choice is saved, but has no effect until cvland runs; {UNBLOCK_REMEDY}"
+    );
+    Ok(())
 }
 
 fn show(status: &Status, format: Format) -> anyhow::Result<()> {

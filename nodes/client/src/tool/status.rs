@@ -5,6 +5,9 @@ use crate::ctrl::status::{AWAY, DELETED, Status, UNREACHED};
 use cvlan_link::local::{DnsStatus, DropCounter, Dropped};
 use std::fmt::Write;
 
+pub(super) const UNBLOCK_REMEDY: &str =
+    "to unblock the network without cvland, run `systemctl stop cvland && cvland --clean-up`";
+
 /// Prints it. `verbose` adds the sync state, and a line for each peer.
 pub fn show(status: &Status, verbose: bool, format: Format) -> anyhow::Result<()> {
     match format {
@@ -53,6 +56,9 @@ fn text(status: &Status, verbose: bool) -> String {
         Some(_) => "up",
     };
     line("tunnel", tunnel);
+    if status.data_plane.is_none() {
+        line("remedy", &format!("check the log of cvland; {UNBLOCK_REMEDY}"));
+    }
     if let Some(exit) = &status.exit {
         line("internet", &format!("through {exit}"));
     }
@@ -214,6 +220,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|shown| shown == line), "{line:?} is missing in\n{text}");
         }
+        assert!(text.contains("cvland --clean-up"), "{text}");
         assert!(!text.contains("9.9.9.8"), "an hour ago");
     }
 }

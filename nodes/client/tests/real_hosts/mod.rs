@@ -218,6 +218,52 @@ fn the_lan_sees_no_private_packet_or_name_in_soak() {
     assert!(has_leaked());
 }
 
+/// Selects the exit node, and then keeps `cvland` from starting.
+fn break_cvland(host: &DebianHost) {
+    host.wait_for("cvlancli exit gw");
+    host.wait_for("grep -F 0.0.0.0/0 /var/lib/cvland/block.json");
+    host.run("echo CVLAN_MTU=big >/etc/cvlan/machine.env; ! systemctl restart cvland");
+    host.run(&format!("! ping -c1 -W1 {INTERNET_HOST}"));
+}
+
+fn check_repair_restores_no_tunnel(host: &DebianHost) {
+    host.run("rm /etc/cvlan/machine.env; systemctl restart cvland");
+    host.run("test ! -e /var/lib/cvland/config.json");
+    host.run("! ip address | grep -F 10.20.0.");
+    host.run(&format!("ping -c1 {INTERNET_HOST}"));
+}
+
+#[test]
+fn a_machine_leaves_after_a_clean_up_in_soak() {
+    let Some(site) = Site::new() else { return };
+    let (_netns, host) = site.boot();
+    enable_static_network(&host);
+    let _cvlan = site.enrol(&host);
+    break_cvland(&host);
+    assert!(host.run("! cvlancli exit off 2>&1").contains("cvland --clean-up"));
+
+    host.run("cp -p /var/lib/cvland/config.json /root/");
+    host.run("systemctl stop cvland && cvland --clean-up && cvlancli leave --yes");
+    host.run("test ! -e /var/lib/cvland/config.json");
+
+    // A repeated command removes what an earlier version has left.
+    host.run("cp -p /root/config.json /var/lib/cvland/ && cvlancli leave --yes");
+    check_repair_restores_no_tunnel(&host);
+}
+
+#[test]
+fn a_node_deleted_while_cvland_is_down_restores_no_tunnel_in_soak() {
+    let Some(site) = Site::new() else { return };
+    let (_netns, host) = site.boot();
+    enable_static_network(&host);
+    let (controller, _gw) = site.enrol(&host);
+    break_cvland(&host);
+
+    controller.ctl("-t acme node delete host --yes");
+    host.wait_for("! systemctl is-active cvlan-ctrl");
+    check_repair_restores_no_tunnel(&host);
+}
+
 #[test]
 fn the_compose_file_starts_three_voters_under_docker_in_soak() {
     let Some(site) = Site::new() else { return };

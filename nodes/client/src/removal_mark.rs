@@ -1,0 +1,28 @@
+//! Tells the unit of `cvland` that the machine has left its CVLAN or was deleted, even while that daemon is down.
+//!
+//! The mark is in the state directory of `cvlan-ctrl`, because each unit can write only its own.
+
+use crate::ctrl::status::SERVICE_STATE_DIR;
+use crate::state_file;
+use cvlan_system::helper;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+fn path() -> PathBuf {
+    Path::new(SERVICE_STATE_DIR).join("removed")
+}
+
+pub(crate) fn set() {
+    if let Err(error) = state_file::write(&path(), "") {
+        tracing::warn!("cannot write {}: {error}", path().display());
+    }
+}
+
+/// Returns false outside the systemd units.
+pub(crate) fn is_set() -> bool {
+    helper::is_configured() && path().exists()
+}
+
+pub(crate) fn clear() -> io::Result<()> {
+    if is_set() { fs::remove_file(path()) } else { Ok(()) }
+}
