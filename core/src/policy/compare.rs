@@ -31,6 +31,7 @@ pub fn compare_states(before: TenantAt<'_>, after: TenantAt<'_>) -> Result<Previ
     compare_with(
         before,
         after,
+        #[allow(clippy::redundant_closure, reason = "the method is not generic over its lifetime")]
         |tenant, entries, scope| Classes::for_matrix(tenant, entries, scope),
         only_in,
     )

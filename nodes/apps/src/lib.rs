@@ -5,6 +5,7 @@
 //!  bytes ◄─ noise ◄─ frame ◄─ response ◄─ session: peer, dns, filter ◄───────────┴── the replicated state
 //! ```
 //! Messages and their fields have the names that the client gives them. Start reading at [`session::MapSession`].
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::indexing_slicing))]
 
 mod dns;
 mod exit_node;

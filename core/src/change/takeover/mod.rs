@@ -140,7 +140,6 @@ impl Takeover<'_> {
             apps: Some(true),
             // The clients already run with these addresses.
             any_range: Some(true),
-            ..Default::default()
         };
         let create = CvlanCommand::CreateForApps { tenant: self.tenant, id: self.cvlan, request };
         self.scratch.run(Command::Cvlan(create))?;

@@ -46,6 +46,7 @@ pub fn compare_states(before: TenantAt<'_>, after: TenantAt<'_>) -> Result<Previ
     compare_with(
         before,
         after,
+        #[allow(clippy::redundant_closure, reason = "the method is not generic over its lifetime")]
         |tenant, entries, scope| Classes::of(tenant, entries, scope),
         only_in,
     )

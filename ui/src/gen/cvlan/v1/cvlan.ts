@@ -67,7 +67,7 @@ export interface CvlanUpdateRequest {
   apps?:
     | boolean
     | undefined;
-  /** With `apps`: accepts an IPv4 range outside 100.64.0.0/10, which those clients do not fully support. */
+  /** With `apps`: accepts ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which those clients do not fully support. */
   anyRange?: boolean | undefined;
 }
 

@@ -22,7 +22,7 @@ export interface TakeoverRequest {
 }
 
 export interface TakeoverNetwork {
-  /** The name of the CVLAN to create. If an earlier takeover created it, only new users and nodes are added. */
+  /** The name of the CVLAN to create. If an earlier takeover created it, only new nodes are added. */
   cvlan: string;
   ipv4Cidr: string;
   /** Empty for none. */
