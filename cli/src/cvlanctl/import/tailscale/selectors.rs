@@ -358,6 +358,8 @@ fn names_users(word: &str) -> bool {
     match word.split_once(':') {
         None => word.contains('@'),
         Some(("autogroup", role)) => !["tagged", "self", "internet", "shared"].contains(&role),
+        // Headscale also names a user by the issuer's URL and the subject.
+        Some(("https" | "http", identity)) => identity.contains('@'),
         Some((kind, _)) => kind == "group",
     }
 }
