@@ -30,7 +30,7 @@ without a new login. A repeated takeover only adds new nodes. It needs the role 
 
 Examples:
   cvlanctl -t acme takeover /etc/headscale/config.yaml --dry-run
-  cvlanctl -t acme takeover config.yaml --database db.sqlite --noise-key noise_private.key")]
+  cvlanctl -t acme takeover config.yaml --database db --noise-key noise.key")]
 pub struct Takeover {
     /// Headscale's config.yaml, which names the other files
     config: PathBuf,

@@ -127,6 +127,7 @@ async fn a_basic_user_is_refused_on_every_route_that_is_not_listed_here() {
         "/me/totp",
         "/me/totp/secret",
         "/me/totp/disable",
+        "/me/app-logins/{ticket}",
         "/me/cvlans",
         "/me/join",
         "/me/nodes",

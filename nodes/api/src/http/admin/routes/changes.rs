@@ -26,7 +26,7 @@ pub(super) const AREA: Area = area! {
     changeRevert: POST "/tenants/{t}/revert" Requires(P::AuditRead, Tenant), &[], "RevertRequest" => OK "ChangePlan" "change.reverted"
         [commit_permission: Some(P::NetworkWrite), replay: Replay::ChangePlan]
         c reply::ok(service::change::revert::revert(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
-    /// Takes over the network of another control server, such as Headscale. A repeated request only adds new nodes.
+    /// Takes over the network of another control server, such as Headscale; a repeated request only adds new nodes.
     networkTakeOver: POST "/tenants/{t}/takeover" Requires(P::ClusterWrite, Tenant), &[], "TakeoverRequest" => OK "TakeoverReport" "cvlan.created"
         [body_limit: BodyLimit::Large, accepts_rollback_timer: false]
         c reply::ok(service::change::takeover::take_over(&c.app, c.caller()?, c.tenant()?.record.id, c.json()?).await?);
