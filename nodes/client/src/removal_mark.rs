@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 fn path() -> PathBuf {
-    Path::new(SERVICE_STATE_DIR).join("removed")
+    // The units of a second CVLAN have their own directory.
+    let state_dir = std::env::var_os("CVLAN_STATE_DIR").unwrap_or_else(|| SERVICE_STATE_DIR.into());
+    Path::new(&state_dir).join("removed")
 }
 
 pub(crate) fn set() {
