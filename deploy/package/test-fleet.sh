@@ -180,7 +180,8 @@ case_dns() {
   local pid='$(systemctl show -p MainPID --value cvland)' stopped
   local internet_name='getent hosts bank.example' cvlan_name='getent hosts anchor.office.internal'
   if ! command -v dnsmasq >/dev/null; then skip "DNS was not tested under systemd: dnsmasq is not installed"; return; fi
-  ip netns exec "$lan-ctl" dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ \
+  # With --no-daemon it would stall on a TCP connection whose private query the machine has blocked.
+  ip netns exec "$lan-ctl" dnsmasq --keep-in-foreground --pid-file= --log-facility=- --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ \
     --host-record=bank.example,$internet --listen-address=10.99.0.1 --bind-interfaces 2>/dev/null &
   dns_server=$!
   container_add names 10.99.0.98/24

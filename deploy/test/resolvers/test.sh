@@ -221,6 +221,8 @@ check_search_modes() {
   await laptop "wiki $edge"$'\n''mail 203.0.113.10'
   on laptop resolvectl domain eth0 ''
   cvland_kill laptop KILL
+  # A port that a captured query has used still has its conntrack entry, which lacks the masquerade.
+  on pod sh -c 'echo 20000 29999 >/proc/sys/net/ipv4/ip_local_port_range'
   expect laptop "$internet_answers"$'\n''edge.office.internal NXDOMAIN'
   expect pod "$internet_answers"
   cvland_start laptop CVLAN_SEARCH=no
