@@ -34,11 +34,14 @@ fn contains(set: &Value, address: IpAddr) -> bool {
     text == "*" || (first.parse::<IpAddr>().unwrap()..=last.parse().unwrap()).contains(&address)
 }
 
-/// The first map with the later changes of its peers. A peer that has just restarted reports its ports in several steps.
+/// The first map with the later changes of its peers and filter. A peer that has just restarted reports its ports in several steps.
 fn settled_map(log: &str) -> Option<Value> {
     let mut messages = logged(log, "MapResponse: ");
     let mut map = messages.find(|map| map["Peers"].is_array())?;
     for message in messages {
+        if message["PacketFilter"].is_array() {
+            map["PacketFilter"] = message["PacketFilter"].clone();
+        }
         for peer in map["Peers"].as_array_mut()? {
             let id = peer["ID"].clone();
             if let Some(changed) = items(&message["PeersChanged"]).find(|it| it["ID"] == id) {
@@ -76,8 +79,18 @@ impl Responses {
             let log = client.log().split_off(start);
             let register = logged(&log, "RegisterResponse: ").next().ok_or("no registration")?;
             let map = settled_map(&log).ok_or("no map in which all peers are ready")?;
-            Ok::<_, String>(Self { register, map })
+            let responses = Self { register, map };
+            if responses.is_closed_exit_node() {
+                return Err("the exit node's filter lacks the internet".to_owned());
+            }
+            Ok(responses)
         })
+    }
+
+    /// An exit node gets its rules for the internet only after it has reported its endpoints.
+    fn is_closed_exit_node(&self) -> bool {
+        items(&self.map["Node"]["AllowedIPs"]).any(|it| it == "0.0.0.0/0")
+            && !self.accepts([100, 64, 0, 1].into(), [203, 0, 113, 9].into(), 6, 443)
     }
 
     /// Evaluates the packet filter for a new connection.
