@@ -12,7 +12,7 @@ use std::net::IpAddr;
 /// Shared by all servers, because a process belongs to one cluster.
 static CONTROLLER_NAMES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Sets the names that a DNS-only device may resolve to private addresses.
+/// Sets the hosts of the controllers' URLs. A DNS-only device may learn these names and addresses, even if they are private.
 pub fn set_controller_names(names: impl IntoIterator<Item = String>) {
     let names = names.into_iter().map(|name| name.trim_end_matches('.').to_ascii_lowercase());
     *CONTROLLER_NAMES.lock() = names.collect();
@@ -33,8 +33,13 @@ pub(crate) fn restrict(message: &[u8], response: Vec<u8>) -> Option<Vec<u8>> {
         return error(message, OptRcode::NOERROR);
     }
 
-    let is_controller = CONTROLLER_NAMES.lock().contains(&query.name);
-    let is_public = addresses(&response).is_some_and(|all| !all.into_iter().any(is_private));
+    // The web UI may have another name for a controller's address.
+    let controllers = CONTROLLER_NAMES.lock();
+    let is_hidden = |address: IpAddr| {
+        is_private(address) && !controllers.iter().any(|host| host.parse() == Ok(address))
+    };
+    let is_controller = controllers.contains(&query.name);
+    let is_public = addresses(&response).is_some_and(|all| !all.into_iter().any(is_hidden));
     if is_controller || is_public { Some(response) } else { error(message, OptRcode::NXDOMAIN) }
 }
 
@@ -66,13 +71,14 @@ mod tests {
 
     #[test]
     fn only_public_answers_and_controllers_pass() {
-        set_controller_names(["Ctl.corp.example.".to_owned()]);
+        set_controller_names(["Ctl.corp.example.", "10.0.0.9"].map(str::to_owned));
         let at = |address: &str| Lookup::Addresses(vec![address.parse().unwrap()]);
         let named = || Lookup::Ptr("db.corp.example".to_owned());
 
         for (name, qtype, found, passes) in [
             ("www.example", Rtype::A, at("198.51.100.1"), true),
             ("ctl.corp.example", Rtype::A, at("10.0.0.1"), true),
+            ("login.corp.example", Rtype::A, at("10.0.0.9"), true),
             ("db.corp.example", Rtype::A, at("10.0.0.2"), false),
             ("db.corp.example", Rtype::AAAA, at("fd00::2"), false),
             ("db.corp.example", Rtype::ANY, at("10.0.0.2"), false),
