@@ -23,7 +23,7 @@ Each row is one step of the connection, and is ok, broken or unknown:
   receiver         the destination node, or its subnet router or exit node
   receiver_config  the WireGuard file of a destination device
   network          the route to the destination subnet or the internet
-  program          the listening service, the host firewall and app settings (not checked)
+  program          the service, host firewall and app settings (not checked)
 Rows that do not apply are omitted.
 
 Examples:
