@@ -5,6 +5,7 @@ use super::{Format, peers, print, print_json, table};
 use crate::ctrl::request_exit_node;
 use crate::ctrl::status::{DaemonLocation, Status};
 use anyhow::Context;
+use cvlan_link::local::Client;
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
 use uuid::Uuid;
@@ -52,10 +53,19 @@ pub async fn run(
 async fn select(daemon: &DaemonLocation, node: Option<Uuid>) -> anyhow::Result<()> {
     request_exit_node(daemon, node).await?;
     anyhow::ensure!(
-        daemon.status().await?.data_plane.is_some(),
+        is_cvland_running(daemon).await?,
         "the choice is saved, but has no effect until cvland runs; {UNBLOCK_REMEDY}"
     );
     Ok(())
+}
+
+async fn is_cvland_running(daemon: &DaemonLocation) -> anyhow::Result<bool> {
+    if daemon.status().await?.data_plane.is_some() {
+        return Ok(true);
+    }
+    // After a restart of cvland, the control daemon takes a moment to reconnect.
+    let Ok(socket) = daemon.cvland_socket() else { return Ok(false) };
+    Ok(Client::connect(&socket).await.is_ok())
 }
 
 fn show(status: &Status, format: Format) -> anyhow::Result<()> {
