@@ -124,6 +124,15 @@ impl<'a> Tailscale<'a> {
         ))
     }
 
+    /// Tries a token that the controller refuses, and returns the message. The daemon would retry it and
+    /// report that error to the next `up`, so it is restarted.
+    #[track_caller]
+    pub fn refusal(&mut self, url: &str, token: &str, hostname: &str) -> String {
+        let message = self.up(url, token, hostname).expect_err("the token was accepted");
+        self.restart();
+        message
+    }
+
     /// The output of `tailscale status --json`.
     pub fn status(&self) -> Value {
         serde_json::from_str(&self.run("status --json")).unwrap()

@@ -22,8 +22,8 @@ fn check(release: Option<TailscaleRelease>) {
     let (controller, token) = Controller::with_apps(&net, dir.path());
     let db = Machine::start(&homes[0].1, "db", &token);
 
-    let laptop = controller.start_app(&release, &homes[1].1);
-    let refusal = laptop.up(&controller.login_server(), "mistyped", "laptop").unwrap_err();
+    let mut laptop = controller.start_app(&release, &homes[1].1);
+    let refusal = laptop.refusal(&controller.login_server(), "mistyped", "laptop");
     assert!(refusal.contains("token"), "{refusal}");
     laptop.up(&controller.login_server(), &token, "laptop").unwrap();
     let phone = controller.join_app(&release, &homes[2].1, "phone", &token);

@@ -69,11 +69,11 @@ impl Login {
 fn a_token_resumes_its_node_unless_that_is_revoked_in_soak() {
     with_client("app-token", |controller, token, mut app| {
         let server = controller.login_server();
-        let assert_refused = |app: &Tailscale<'_>, token: &str, cause: &str| {
-            let error = app.up(&server, token, "laptop").unwrap_err();
+        let assert_refused = |app: &mut Tailscale<'_>, token: &str, cause: &str| {
+            let error = app.refusal(&server, token, "laptop");
             assert!(error.contains(cause), "{error}");
         };
-        assert_refused(&app, "cvj_cut", "copy the whole token");
+        assert_refused(&mut app, "cvj_cut", "copy the whole token");
 
         let create = "-t acme token create --cvlan office --expires 1h --ephemeral -o name";
         app.up(&server, &controller.ctl(create), "laptop").unwrap();
@@ -94,15 +94,14 @@ fn a_token_resumes_its_node_unless_that_is_revoked_in_soak() {
 
         controller.ctl("-t acme node disable laptop");
         app.run("logout");
-        assert_refused(&app, token, "an administrator disabled this machine");
-        app.restart();
+        assert_refused(&mut app, token, "an administrator disabled this machine");
         controller.ctl("-t acme node enable laptop");
         app.up(&server, token, "laptop").unwrap();
         assert_resumed(&controller, &app, &first);
 
         controller.ctl("-t acme node delete laptop --lost --yes");
         app.run("logout");
-        assert_refused(&app, token, "was reported lost");
+        assert_refused(&mut app, token, "was reported lost");
     });
 }
 
