@@ -13,6 +13,7 @@ pub const NETWORK_DOWN: &str = "network_down";
 pub const NODE_OFFLINE: &str = "node_offline";
 pub const PORT_TAKEN: &str = "port_taken";
 pub const ROUTE_SHADOWED: &str = "route_shadowed";
+pub const RULES_NOT_INSTALLED: &str = "rules_not_installed";
 pub const RULES_UNENFORCED: &str = "rules_unenforced";
 pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
 pub const TRANSLATION_UNSUPPORTED: &str = "translation_unsupported";
@@ -98,6 +99,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Gateway key lost",
         meaning: "The vrouter lacks the gateway's WireGuard key, for example after a restore.",
         remedy: "Unset the gateway, set it again, and give each device a new configuration.",
+    },
+    FaultKind {
+        code: RULES_NOT_INSTALLED,
+        severity: Severity::Critical,
+        listed: Listed::Always,
+        title: "Access rules not installed",
+        meaning: "A gateway cannot install its access rules in VPP, so it forwards nothing.",
+        remedy: "Enable VPP's `acl_plugin.so`, or simplify the rules. The detail names the cause.",
     },
     FaultKind {
         code: CONNECTIONS_EXHAUSTED,
