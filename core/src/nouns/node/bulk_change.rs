@@ -22,7 +22,12 @@ pub fn check_bulk_change(level: u32, request: &v1::NodeBulkChangeRequest) -> Res
         delete,
         upgrade_to,
         lost,
+        approve,
     } = request;
+    let approves = *approve == Some(true);
+    if approves {
+        level_needed(level, LEVEL_9)?;
+    }
     if *lost == Some(true) {
         level_needed(level, LEVEL_9)?;
         if !delete {
@@ -35,9 +40,9 @@ pub fn check_bulk_change(level: u32, request: &v1::NodeBulkChangeRequest) -> Res
     }
     let has_tags = !add_tags.is_empty() || !remove_tags.is_empty();
     let changes = has_tags || status.is_some() || upgrade_to.is_some();
-    if changes == *delete {
+    if [changes, approves, *delete].into_iter().filter(|it| *it).count() != 1 {
         let detail = "specify either tags, a status or a version to change, or that the nodes are to be \
-             deleted";
+             approved or deleted";
         return Err(Rejection::invalid("change_invalid", detail));
     }
     Ok(())
@@ -62,7 +67,7 @@ pub(crate) fn facts_of_all<'n>(
     Ok(all)
 }
 
-/// Derives one node's update from a bulk request that does not delete.
+/// Derives one node's update from a bulk request that neither deletes nor approves.
 pub(crate) fn update_for_node(
     node: &Node,
     request: &v1::NodeBulkChangeRequest,

@@ -342,6 +342,13 @@ impl Noun for NodeCommand {
                 };
                 facts_of_all(ids, find, |node| match request.delete {
                     true => decide_delete(tenant_state, meta, node, request.lost()),
+                    // Unlike a single approval, this never accepts the held name of an admitted node.
+                    false if request.approve() => {
+                        check_revision(meta, node.revision)?;
+                        let is_pending = node.details.authorization().awaits_approval;
+                        let approved = authorization::approve(tenant_state, node);
+                        Ok(Vec::from_iter(approved.filter(|_| is_pending)))
+                    }
                     false => change(&node.id, &update_for_node(node, request)),
                 })?
             }

@@ -72,7 +72,7 @@ export interface DnsDomain {
   servers: string[];
   /** At most 1024 bytes. */
   description: string;
-  /** One sentence for each private server address that no route leads to. */
+  /** One sentence for each server that no route leads to, or that the access rules block. */
   warnings: string[];
   createdAt?: string | undefined;
   updatedAt?: string | undefined;

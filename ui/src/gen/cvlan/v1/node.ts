@@ -302,7 +302,11 @@ export interface NodeBulkChangeRequest {
     | string
     | undefined;
   /** With `delete`: the nodes were lost or stolen. Only a revert that names them brings them or their keys back. */
-  lost?: boolean | undefined;
+  lost?:
+    | boolean
+    | undefined;
+  /** Approves those of the nodes that await approval, and makes no other change. Added in feature level 9. */
+  approve?: boolean | undefined;
 }
 
 /** NodeTagsRequest is the body of PUT tenants/{t}/nodes/{n}/tags. It replaces all tags. */

@@ -387,7 +387,7 @@ export interface PolicyPreview {
   tests: PolicyTestResult[];
   /** As in Policy. */
   enforced: boolean;
-  /** Strings: as in PolicyCheck, for the draft. Absent if there are none. */
+  /** Strings: those warnings of PolicyCheck that the change causes. Absent if there are none. */
   warnings?: Array<any> | undefined;
 }
 

@@ -25,7 +25,7 @@ pub(super) const AREA: Area = area! {
             let made = service::node::create(&c.app, c.caller()?, c.tenant()?, device).await?;
             reply::created(tenant_resource_path(&c, "nodes", &made.body.id), made)
         };
-    /// Changes or deletes several nodes atomically.
+    /// Changes, approves or deletes several nodes atomically.
     nodeBulkUpdate: PATCH "/tenants/{t}/nodes" Requires(P::NetworkWrite, Tenant), &[], "NodeBulkChangeRequest" => NO_CONTENT "" "node.updated"
         c reply::no_content(service::node::bulk_change(&c.app, c.caller()?, c.tenant()?, c.json()?).await?);
     /// Adds several plain WireGuard devices atomically.
