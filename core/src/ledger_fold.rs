@@ -316,6 +316,7 @@ impl Observer<'_> {
             Kind::Created(_)
             | Kind::PasswordChanged(_)
             | Kind::SessionEnded(_)
+            | Kind::LoggedIn(_)
             | Kind::Provisioned(_) => {}
         }
     }

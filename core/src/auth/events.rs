@@ -117,6 +117,7 @@ impl Authorizer<'_> {
             | Kind::Disabled(_)
             | Kind::Enabled(_)
             | Kind::Provisioned(_) => self.require_active_creator(),
+            Kind::LoggedIn(_) => Ok(()),
         }
     }
 

@@ -151,6 +151,8 @@ impl User {
             identity: self.identity.as_ref().map(Identity::to_proto),
             provider: None,
             disabled: self.disabled.then_some(true),
+            groups: None,
+            last_login_at: None,
         }
     }
 }
@@ -407,6 +409,7 @@ impl Noun for UserCommand {
                         sessions_valid_from_ms: stamp.time_ms,
                         logged_out: Arc::default(),
                         totp: None,
+                        last_login_ms: 0,
                         created_ms: stamp.time_ms,
                         updated_ms: stamp.time_ms,
                         revision: stamp.seq,
@@ -456,6 +459,12 @@ impl Noun for UserCommand {
             Some(Kind::Disabled(e)) => set_disabled(state, stamp, &e.user_id, Some(e)),
             Some(Kind::Enabled(e)) => set_disabled(state, stamp, &e.user_id, None),
             Some(Kind::Provisioned(e)) => provisioning::apply(state, stamp, e),
+            Some(Kind::LoggedIn(e)) => {
+                // The revision stays, because sessions are bound to it.
+                if let Some(user) = state.users.get_mut(&UserId::of(&e.user_id)) {
+                    Arc::make_mut(user).last_login_ms = e.at.as_ref().map_or(0, timestamp_ms);
+                }
+            }
             None => {}
         }
     }
@@ -471,6 +480,7 @@ impl Noun for UserCommand {
             Some(Kind::Disabled(e)) => &e.user_id,
             Some(Kind::Enabled(e)) => &e.user_id,
             Some(Kind::Provisioned(e)) => &e.user_id,
+            Some(Kind::LoggedIn(e)) => &e.user_id,
             None => return Vec::new(),
         };
         vec![Key::User(tenant, UserId::of(id))]
@@ -486,6 +496,7 @@ impl Noun for UserCommand {
                 | Kind::RoleChanged(_)
                 | Kind::Linked(_)
                 | Kind::Provisioned(_)
+                | Kind::LoggedIn(_)
                 | Kind::Disabled(_)
                 | Kind::Enabled(_),
             )
@@ -516,6 +527,7 @@ fn user_row(u: &User) -> v1::SavedUser {
         password_hash: u.password_hash.to_string(),
         identity: u.identity.as_ref().map(Identity::to_proto),
         disabled: u.disabled,
+        last_login_ms: u.last_login_ms,
         sessions_valid_from_ms: u.sessions_valid_from_ms,
         created_ms: u.created_ms,
         updated_ms: u.updated_ms,
@@ -544,6 +556,7 @@ fn user_of(r: v1::SavedUser) -> Result<User, Unreadable> {
         disabled: r.disabled,
         sessions_valid_from_ms: r.sessions_valid_from_ms,
         logged_out: ended,
+        last_login_ms: r.last_login_ms,
         totp: None,
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,

@@ -539,6 +539,8 @@ pub struct User {
     /// Sessions logged out since then, sorted by id, each with the event time until which it is
     /// kept.
     pub logged_out: Arc<[(SessionId, u64)]>,
+    /// The last login that the log records; 0 = none.
+    pub last_login_ms: u64,
     /// Event time.
     pub created_ms: u64,
     /// Event time.

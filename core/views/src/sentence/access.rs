@@ -62,6 +62,7 @@ pub(super) fn user(kind: &user_event::Kind) -> Rendered {
         Kind::Disabled(e) => sentence!(Remove, subject(&e.user_id), " disabled"),
         Kind::Enabled(e) => sentence!(Change, subject(&e.user_id), " enabled"),
         Kind::SessionEnded(e) => sentence!(Quiet, subject(&e.user_id), " logged out"),
+        Kind::LoggedIn(e) => sentence!(Quiet, subject(&e.user_id), " logged in"),
         Kind::Deleted(e) => sentence!(Remove, subject(&e.user_id), " deleted"),
     }
 }

@@ -192,6 +192,7 @@ mod tests {
             identity: None,
             totp: None,
             disabled: false,
+            last_login_ms: 0,
             sessions_valid_from_ms: 0,
             logged_out: Default::default(),
             created_ms: 0,

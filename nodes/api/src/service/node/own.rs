@@ -110,6 +110,8 @@ impl<'s> SelfService<'s> {
             created_at: full.created_at,
             app: full.app,
             logged_out: full.logged_out,
+            config_outdated: None,
+            config_replaceable: None,
         }
     }
 

@@ -111,7 +111,10 @@ pub fn list_providers(state: &State, query: &Params) -> v1::LoginProviderList {
         let start_url = format!("{}/api/v1/auth/start?{query}", provider.web_url);
         v1::LoginProvider { name: provider.name.to_string(), start_url }
     };
-    v1::LoginProviderList { items: providers_of(state, tenant).into_iter().map(item).collect() }
+    v1::LoginProviderList {
+        items: providers_of(state, tenant).into_iter().map(item).collect(),
+        default_tenant: None,
+    }
 }
 
 /// Returns the named provider, or else the tenant's only one.

@@ -19,6 +19,11 @@ export interface LoginProvider {
 /** LoginProviderList is the response to GET /auth/providers. */
 export interface LoginProviderList {
   items: LoginProvider[];
+  /**
+   * The slug of the tenant that the login form offers first. Only a request without a tenant has it: the controller's
+   * --login-tenant, or else the cluster's only tenant if it has a provider.
+   */
+  defaultTenant?: string | undefined;
 }
 
 /** RedeemRequest is the body of POST /auth/redeem. */

@@ -53,7 +53,15 @@ export interface OwnNode {
   keyExpiresAt?: string | undefined;
   createdAt?: string | undefined;
   app?: boolean | undefined;
-  loggedOut?: boolean | undefined;
+  loggedOut?:
+    | boolean
+    | undefined;
+  /** True or absent. The device's WireGuard file lacks a change of the network. */
+  configOutdated?:
+    | boolean
+    | undefined;
+  /** True or absent. PUT me/nodes/{node}/config accepts the device in its present state. */
+  configReplaceable?: boolean | undefined;
 }
 
 /** OwnNodeList is the response to GET me/nodes: all nodes of the caller, oldest first. */
@@ -73,7 +81,16 @@ export interface OwnDeviceRequest {
   utcOffset: number;
 }
 
-/** OwnDeviceResponse has the new device and its WireGuard file. */
+/**
+ * OwnConfigRequest is the body of PUT me/nodes/{node}/config. It gives an active device a new key and a current WireGuard
+ * file. The old file stops working. Addresses, approval and key expiry stay the same.
+ */
+export interface OwnConfigRequest {
+  /** X25519, base64. */
+  wgPublicKey: string;
+}
+
+/** OwnDeviceResponse has the device and its WireGuard file. */
 export interface OwnDeviceResponse {
   node?: OwnNode | undefined;
   file?: DeviceFile | undefined;

@@ -250,6 +250,8 @@ export interface SavedUser {
   ended: SavedSession[];
   identity?: UserIdentity | undefined;
   disabled: boolean;
+  /** 0 if no login is on record. */
+  lastLoginMs: string;
 }
 
 /** SavedProvider is an identity provider. */

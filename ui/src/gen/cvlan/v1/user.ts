@@ -39,7 +39,15 @@ export interface User {
     | boolean
     | undefined;
   /** Absent unless the user has a second factor. */
-  totp?: boolean | undefined;
+  totp?:
+    | boolean
+    | undefined;
+  /** Strings: the names of the user's groups, sorted. Only a list with details=true has this field and the next. */
+  groups?:
+    | Array<any>
+    | undefined;
+  /** Absent if no login is on record. The log records one login per user and day (UTC), so a later one of that day may be missing. */
+  lastLoginAt?: string | undefined;
 }
 
 /** UserIdentity is a user's account at an identity provider. Since feature level 8. */
@@ -134,6 +142,7 @@ export interface UserEvent {
   linked?: UserLinked | undefined;
   disabled?: UserDisabled | undefined;
   enabled?: UserEnabled | undefined;
+  loggedIn?: UserLoggedIn | undefined;
   provisioned?: UserProvisioned | undefined;
 }
 
@@ -182,6 +191,12 @@ export interface UserPasswordChanged {
 
 export interface UserDeleted {
   userId: string;
+}
+
+/** UserLoggedIn records a login after it happened, at most once per user and day (UTC). Since feature level 9. */
+export interface UserLoggedIn {
+  userId: string;
+  at?: string | undefined;
 }
 
 /** UserSessionEnded records a logout. Since feature level 3. */
