@@ -43,6 +43,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "TokenEvent.kind.created",
         "TotpEvent.kind.enabled",
         "UserEvent.kind.created",
+        "WebhookEvent.kind.created",
+        "WebhookEvent.kind.updated",
     ];
     let mut config = prost_build::Config::new();
     for kind in large {
@@ -125,6 +127,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.TotpEnableResponse",
         ".cvlan.v1.TotpSecret",
         ".cvlan.v1.TotpStatus",
+        ".cvlan.v1.Webhook",
+        ".cvlan.v1.WebhookDelivery",
+        ".cvlan.v1.WebhookList",
     ];
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?

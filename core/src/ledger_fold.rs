@@ -69,6 +69,7 @@ impl Observer<'_> {
             | Body::Site(_)
             | Body::Provider(_)
             | Body::Totp(_)
+            | Body::Webhook(_)
             | Body::Member(_)
             | Body::Vrouter(_) => {}
             // These give no access by themselves.

@@ -31,12 +31,13 @@ pub mod totp;
 pub mod trust;
 pub mod user;
 pub mod vrouter;
+pub mod webhook;
 
 // `crate::name` has the checks of all names, so the module of the noun `name` is `dns`.
 use self::dns as name;
 use crate::auth::forward_policy::TrustedSender;
 use crate::event::{
-    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, Stamp, tenant_of,
+    DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, Stamp, tenant_of,
 };
 use crate::id::{CvlanId, Key, TenantId};
 use crate::idempotency;
@@ -230,4 +231,6 @@ nouns! {
     Totp: totp::TotpCommand from LEVEL_8,
     /// Custom DNS records and split DNS domains.
     Name: name::NameCommand from LEVEL_8,
+    /// Webhooks.
+    Webhook: webhook::WebhookCommand from LEVEL_9,
 }

@@ -270,6 +270,9 @@ const ALL_EVENTS: &[&str] = &[
     "vrouterJoined",
     "vrouterRemoved",
     "vrouterUpdated",
+    "webhookCreated",
+    "webhookDeleted",
+    "webhookUpdated",
 ];
 
 /// The event's noun and verb, as named in JSON.

@@ -85,6 +85,7 @@ macro_rules! tables {
                 | Key::Site(..)
                 | Key::Rollout(..)
                 | Key::Name(..)
+                | Key::Webhook(..)
                 | Key::Policy(_) => Ok(()),
             }
         }

@@ -80,6 +80,8 @@ uuid_id! {
     RolloutId,
     /// A custom DNS record or a split DNS domain.
     NameId,
+    /// A webhook of a tenant.
+    WebhookId,
     /// A command. The listener chooses the ID at random, and a retry keeps it.
     CommandId,
 }
@@ -139,6 +141,7 @@ pub enum Key {
     Rollout(TenantId, RolloutId),
     /// A custom DNS record or a split DNS domain.
     Name(TenantId, NameId),
+    Webhook(TenantId, WebhookId),
 }
 
 impl Key {
@@ -161,6 +164,7 @@ impl Key {
             Self::Policy(_) => "policy",
             Self::Rollout(..) => "rollout",
             Self::Name(..) => "name",
+            Self::Webhook(..) => "webhook",
         }
     }
 
@@ -182,6 +186,7 @@ impl Key {
             Self::ApiKey(_, id) => id.0,
             Self::Rollout(_, id) => id.0,
             Self::Name(_, id) => id.0,
+            Self::Webhook(_, id) => id.0,
         }
     }
 
@@ -201,6 +206,7 @@ impl Key {
             | Self::Site(tenant, _)
             | Self::Rollout(tenant, _)
             | Self::Name(tenant, _)
+            | Self::Webhook(tenant, _)
             | Self::ApiKey(tenant, _) => *tenant,
             Self::Member(_) | Self::Vrouter(_) => TenantId::default(),
         }

@@ -79,6 +79,7 @@ impl Authorizer<'_> {
                 e.kind.iter().try_for_each(|kind| self.authorize_api_key(event, kind))
             }
             Body::Provider(_) | Body::Totp(_) => self.require_session(event),
+            Body::Webhook(_) => self.require_active_creator(),
             Body::System(_)
             | Body::Tenant(_)
             | Body::Cvlan(_)
@@ -154,7 +155,7 @@ impl Authorizer<'_> {
             return Ok(());
         };
         let detail = format!(
-            "this key cannot manage users, because its creator {} was disabled, deleted or demoted; have an administrator create a new one",
+            "this key cannot manage users or webhooks, because its creator {} was disabled, deleted or demoted; have an administrator create a new one",
             key.creator_name
         );
         Err(Rejection::forbidden("creator_offboarded", detail))

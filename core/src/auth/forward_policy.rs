@@ -116,6 +116,7 @@ mod tests {
     use crate::totp::{TotpCommand, VerifiedCode};
     use crate::user::UserCommand;
     use crate::vrouter::VRouterCommand;
+    use crate::webhook::WebhookCommand;
     use crate::{Command, CommandEnvelope};
     use std::collections::BTreeSet;
 
@@ -207,6 +208,9 @@ mod tests {
             Command::Provider(ProviderCommand::Create(Default::default())),
             Command::Provider(ProviderCommand::Update(Default::default())),
             Command::Provider(ProviderCommand::Delete { tenant, id: Default::default() }),
+            Command::Webhook(WebhookCommand::Create(Default::default())),
+            Command::Webhook(WebhookCommand::Update(Default::default())),
+            Command::Webhook(WebhookCommand::Delete { tenant, id: Default::default() }),
             Command::Member(MemberCommand::Admit {
                 name: "m".into(),
                 secret_hash: [1; 32],
@@ -493,6 +497,9 @@ mod tests {
         "2.1 cvlan.update",
         "2.2 cvlan.delete",
         "2.3 cvlan.change",
+        "20.0 webhook.create",
+        "20.1 webhook.update",
+        "20.2 webhook.delete",
         "3.0 node.create",
         "3.1 node.register",
         "3.11 node.approve",

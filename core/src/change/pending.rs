@@ -154,6 +154,7 @@ fn check_events(facts: &[Fact]) -> Result<(), Rejection> {
             _ => None,
         },
         Body::Totp(_) => Some("a rollback cannot undo a change of second factors"),
+        Body::Webhook(_) => Some("a rollback cannot undo a change of a webhook"),
         Body::Provider(_) => Some("a rollback cannot restore an identity provider"),
         Body::User(v1::UserEvent {
             kind:

@@ -7,9 +7,10 @@
 //! still contain such secrets.
 
 use crate::crypto::noise_key::secret_id;
-use crate::id::TenantId;
+use crate::id::{TenantId, WebhookId};
 use crate::rejection::Rejection;
 use crate::state::State;
+use crate::state::webhook::complement;
 use cvlan_proto::v1::{self, Sealed, TenantSecret, system_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -32,6 +33,7 @@ pub enum SecretOf {
     Provider,
     Totp,
     NoiseKey,
+    Webhook,
 }
 
 impl State {
@@ -58,14 +60,22 @@ impl State {
                 key.private_key.as_ref()?,
             ))
         });
-        of_tenants.chain(providers).chain(factors).chain(noise_keys)
+        let webhooks = self.webhooks.values().flat_map(|it| {
+            [
+                (SecretOf::Webhook, it.tenant, it.id.0, &it.url),
+                (SecretOf::Webhook, it.tenant, complement(it.id.0), &it.secret),
+            ]
+        });
+        of_tenants.chain(providers).chain(factors).chain(noise_keys).chain(webhooks)
     }
 
     /// The last change of a secret that keeps its ID when it is replaced. A rotation that was
     /// prepared before that change would restore the former secret.
     pub fn newest_secret_seq(&self) -> Option<u64> {
         let factors = self.users.values().filter_map(|user| Some(user.totp.as_ref()?.enabled_seq));
-        factors.chain(self.providers.values().map(|it| it.revision)).max().map(|seq| seq.0)
+        let providers = self.providers.values().map(|it| it.revision);
+        let webhooks = self.webhooks.values().map(|it| it.revision);
+        factors.chain(providers).chain(webhooks).max().map(|seq| seq.0)
     }
 }
 
@@ -129,6 +139,7 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
         if let Some(provider) = state.providers.get_mut(&crate::id::ProviderId::of(id)) {
             Arc::make_mut(provider).client_secret = secret.clone().unwrap_or_default();
         }
+        reseal_webhook(state, TenantId::of(tenant_id), WebhookId::of(id), secret.as_ref());
         let (Some(tenant), Ok(id)) =
             (state.tenant_mut(TenantId::of(tenant_id)), Uuid::parse_str(id))
         else {
@@ -139,6 +150,15 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
         } else if let Some(site) = tenant.sites.get_mut(&crate::id::SiteId(id)) {
             Arc::make_mut(site).secret = secret.clone().unwrap_or_default();
         }
+    }
+}
+
+fn reseal_webhook(state: &mut State, tenant: TenantId, id: WebhookId, sealed: Option<&Sealed>) {
+    if let Some(webhook) = state.webhooks.get_mut(&(tenant, id)) {
+        Arc::make_mut(webhook).url = sealed.cloned().unwrap_or_default();
+    }
+    if let Some(webhook) = state.webhooks.get_mut(&(tenant, WebhookId(complement(id.0)))) {
+        Arc::make_mut(webhook).secret = sealed.cloned().unwrap_or_default();
     }
 }
 

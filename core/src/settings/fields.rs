@@ -27,6 +27,7 @@ named_enum! {
         ApiKey = "api_key",
         Provider = "provider",
         Totp = "totp",
+        Webhook = "webhook",
     }
 }
 

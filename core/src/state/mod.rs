@@ -11,7 +11,7 @@
 //!       │                        ├ sites ─► Site
 //!       │                        ├ names ─► NameEntry
 //!       │                        └ policy ─► Policy
-//!       ├ users, providers
+//!       ├ users, providers, webhooks
 //!       ├ members
 //!       ├ vrouters
 //!       ├ api_keys
@@ -39,10 +39,11 @@ pub mod site;
 pub(crate) mod snapshot;
 pub(crate) mod system;
 pub(crate) mod totp;
+pub(crate) mod webhook;
 
 use crate::id::{
     CvlanId, GroupId, Key, KeyId, MemberId, NodeId, ProviderId, RouteId, Seq, SessionId, SiteId,
-    TenantId, TokenId, UserId, VRouterId,
+    TenantId, TokenId, UserId, VRouterId, WebhookId,
 };
 use crate::idempotency::UsedKeys;
 use crate::name::DOMAIN;
@@ -62,6 +63,7 @@ use crate::state::provider::{Identity, Provider};
 use crate::state::rollout::Rollout;
 use crate::state::shared_index::SharedIndex;
 use crate::state::site::Site;
+use crate::state::webhook::Webhook;
 use cvlan_proto::v1::{TokenLifecycle, TokenOwner};
 use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -93,6 +95,8 @@ pub struct State {
     pub vrouters: OrdMap<VRouterId, Arc<VRouter>>,
     /// Global API keys and those of all tenants.
     pub api_keys: ApiKeys,
+    /// Outside the tenants, so that the leader finds all of them without a scan.
+    pub webhooks: OrdMap<(TenantId, WebhookId), Arc<Webhook>>,
     /// Tenant or nil → the roles whose local users need TOTP. No set is empty.
     pub totp_roles: OrdMap<TenantId, std::collections::BTreeSet<Role>>,
     /// Callers' idempotency keys, each kept for a day.
@@ -310,6 +314,7 @@ impl State {
             Key::ApiKey(_, id) => self.api_keys.get(*id).map(|key| key.revision),
             Key::Rollout(_, id) => tenant?.rollout(*id).map(|rollout| rollout.revision),
             Key::Name(_, id) => tenant?.names.get(*id).map(|entry| entry.revision),
+            Key::Webhook(tenant, id) => self.webhooks.get(&(*tenant, *id)).map(|it| it.revision),
             Key::Policy(_) => tenant.map(|tenant| tenant.policy().revision),
         }
     }

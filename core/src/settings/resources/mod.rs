@@ -14,6 +14,7 @@ mod tenant;
 mod token;
 mod totp;
 mod user;
+mod webhook;
 
 use crate::auth::access::Permission;
 use crate::settings::fields::ResourceKind;
@@ -42,6 +43,7 @@ impl ResourceKind {
             Self::ApiKey => &api_key::RESOURCE,
             Self::Provider => &provider::RESOURCE,
             Self::Totp => &totp::RESOURCE,
+            Self::Webhook => &webhook::RESOURCE,
         }
     }
 

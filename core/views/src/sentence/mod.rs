@@ -17,6 +17,7 @@ mod policy;
 mod rollout;
 #[cfg(test)]
 mod tests;
+mod webhook;
 
 pub use command::describe_command;
 pub use names::{Names, name_in, name_of};
@@ -71,6 +72,7 @@ fn render_body(body: &Body, rules: &EarlierRules) -> Option<Rendered> {
         Body::Name(e) => dns::name(e.kind.as_ref()?),
         Body::Change(e) => change::change(e.kind.as_ref()?),
         Body::Rollout(e) => rollout::rollout(e.kind.as_ref()?),
+        Body::Webhook(e) => webhook::webhook(e.kind.as_ref()?),
     })
 }
 

@@ -73,6 +73,7 @@ fn reseal_secrets(
             SecretOf::Provider => purpose::PROVIDER_SECRET,
             SecretOf::Totp => purpose::TOTP_SECRET,
             SecretOf::NoiseKey => purpose::NOISE_KEY,
+            SecretOf::Webhook => purpose::WEBHOOK_SECRET,
         };
         let secret = Some(reseal(purpose, sealed)?);
         Ok(TenantSecret {

@@ -64,6 +64,7 @@ pub mod trust;
 pub mod user;
 pub mod vrouter;
 pub mod warnings;
+pub mod webhook;
 
 use crate::Log;
 use crate::base::analysis_pool::AnalysisPool;

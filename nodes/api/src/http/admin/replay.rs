@@ -234,6 +234,7 @@ async fn replay_resource(
         Key::Gateway(t, id) => reply.with(gateway::render(source, t, id)?),
         Key::Route(t, id) => reply.with(service::route::render(source, t, id)?),
         Key::Site(t, id) => reply.with(site::render(source, t, id)?),
+        Key::Webhook(t, id) => reply.with(service::webhook::render(source, t, id)?),
         Key::Rollout(t, id) => reply.with(rollout::render(source, t, id)?),
         Key::Member(id) => reply.with(member::render_created(app, source, actor, id)?),
         Key::Vrouter(id) if route.creates() => {

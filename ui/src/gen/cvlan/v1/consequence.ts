@@ -42,14 +42,14 @@ export interface Consequence {
    * indirectly, and it still grants access. password_set, role_set: `created_by` was the last to
    * reset the password, or to set the role, of this user. key_set: `created_by` set the current
    * WireGuard key of this device. identity_set: `created_by` linked this user to an identity provider,
-   * or edited this provider.
+   * or edited this provider. A webhook outlives the user who set its URL.
    * cut_off: the node loses its peers, because its owner `cause` is deleted or disabled.
    * loses_target: the custom DNS record loses its target `cause`. loses_server: the split DNS domain loses its server `cause`.
    */
   effect: string;
   /**
    * api_key, domain, gateway, group, member, name, node, pending_change, provider, route, rule, site, test, token, user,
-   * vrouter.
+   * vrouter, webhook.
    */
   kind: string;
   /** Empty for rules and tests. */
@@ -114,7 +114,7 @@ export interface DeletedName {
 export interface AccessWarning {
   /** creator_offboarded, scopes_missing, trust_too_wide, not_in_directory or source_lost. */
   code: string;
-  /** api_key, user or group. */
+  /** api_key, user, group or webhook. */
   kind: string;
   id: string;
   name: string;

@@ -21,6 +21,7 @@ import type { TokenEvent } from "./token";
 import type { TotpEvent } from "./totp";
 import type { UserEvent } from "./user";
 import type { GatewayEvent, VRouterEvent } from "./vrouter";
+import type { WebhookEvent } from "./webhook";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -110,6 +111,7 @@ export interface Event {
   provider?: ProviderEvent | undefined;
   name?: NameEvent | undefined;
   totp?: TotpEvent | undefined;
+  webhook?: WebhookEvent | undefined;
 }
 
 /** EventList is a page of events in the API, oldest first. */

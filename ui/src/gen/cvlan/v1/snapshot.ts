@@ -15,6 +15,7 @@ import type { TokenLifecycle, TokenOwner } from "./token";
 import type { SavedTotp } from "./totp";
 import type { TrustTerms } from "./trust";
 import type { Maker, UserIdentity } from "./user";
+import type { SavedWebhook } from "./webhook";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -28,7 +29,7 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
  * groups, gateways, routes, sites, policy, rollouts, pending changes, DNS names and ledger; then users; then members;
- * then vrouters; then API keys; then providers; then second factors; then used keys by seq.
+ * then vrouters; then API keys; then providers; then second factors; then webhooks; then used keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -56,6 +57,7 @@ export interface SavedRow {
   ledger?: SavedLedger | undefined;
   ledgerEntry?: SavedLedgerEntry | undefined;
   totp?: SavedTotp | undefined;
+  webhook?: SavedWebhook | undefined;
 }
 
 export interface SavedSystem {
