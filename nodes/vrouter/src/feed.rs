@@ -141,7 +141,10 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         self.gateway.set_active(self.gateway.should_forward());
         // The fault may no longer apply when this vrouter becomes active again.
         self.gateway.set_fault(None);
-        self.stop().await;
+        // VPP forwards across a restart of vrouterd, so it is left unchanged until the role is known.
+        if self.is_up || !self.gateway.is_role_unconfirmed() {
+            self.stop().await;
+        }
         Ok(())
     }
 

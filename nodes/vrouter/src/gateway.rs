@@ -32,6 +32,7 @@ use cvlan_link::sync::{Effect, End, Follow, Host, Sink, SyncStatus, follow};
 use cvlan_proto::v1::{self, Fault, GatewayKeyRequest, Health, VRouterGateway};
 use cvlan_tunnel::{HubEndpoints, TunnelError};
 use devices::Devices;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use sites::Tunnels;
 use std::cell::{Cell, RefCell};
@@ -172,8 +173,13 @@ impl Gateway {
 
     /// Returns true if this vrouter should forward the gateway's packets.
     pub fn should_forward(&self) -> bool {
+        self.listed.borrow().active && !self.is_role_unconfirmed()
+    }
+
+    /// Returns true if this vrouter was active before it started, and the other one may have taken over.
+    pub fn is_role_unconfirmed(&self) -> bool {
         let listed = self.listed.borrow();
-        listed.active && (!listed.shared || self.common.may_activate_shared.get())
+        listed.active && listed.shared && !self.common.may_activate_shared.get()
     }
 
     /// Queues new peer endpoints for the other vrouter.
@@ -431,7 +437,7 @@ impl Gateway {
         let path = format!("/vrouter/gateways/{}/{resource}", self.cvlan);
         let mut last_error = "no controller URL".to_owned();
         for url in self.common.urls().map_err(|error| error.to_string())? {
-            match self.common.controller.post::<KeyResponse>(&url, &path, body.clone()).await {
+            match self.common.controller.post::<IgnoredAny>(&url, &path, body.clone()).await {
                 Ok(_) => return Ok(()),
                 Err(error) => last_error = error.to_string(),
             }

@@ -150,8 +150,7 @@ async fn run_gateways(
         on_standby: settings.on_standby.clone(),
         vpp: plane.vpp().cloned(),
         heartbeat_at: Cell::new(Instant::now()),
-        // VPP has kept forwarding for them throughout.
-        may_activate_shared: Cell::new(plane.vpp().is_some()),
+        may_activate_shared: Cell::new(false),
         refresh_list: Notify::new(),
         list_at: Cell::default(),
         status: RefCell::new(status),
