@@ -21,6 +21,7 @@ for tool in "$@"; do
     go) packages+=(golang-go) ;;
     mkfs.ext4) packages+=(e2fsprogs) ;;
     wg) packages+=(wireguard-tools) ;;
+    swanctl) packages+=(strongswan-{charon,swanctl} libcharon-extra-plugins libstrongswan-{standard,extra}-plugins) ;;
     rpmbuild) packages+=(rpm) ;;
     dpkg-deb) packages+=(dpkg) ;;
     systemd-nspawn) packages+=(systemd-container) ;;

@@ -18,6 +18,7 @@ mod oidc;
 mod process;
 mod step_ca;
 mod tailscale;
+mod vpp;
 mod vrouter;
 mod wait;
 mod webhook;
@@ -35,6 +36,7 @@ pub use oidc::{
 pub use process::{Process, free_ports, program};
 pub use step_ca::{StepCa, web_certificate};
 pub use tailscale::{Tailscale, TailscaleRelease};
+pub use vpp::RealVpp;
 pub use vrouter::{VRouter, request_as, vrouter_join_body};
 pub use wait::{TEST_TIMEOUT, poll, until, until_blocking, until_true};
 pub use webhook::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest};

@@ -21,5 +21,6 @@ mod site;
 mod switch;
 mod takeover;
 mod vpp;
+mod vpp_rules;
 
 use cvlan_testkit::namespaces;

@@ -24,7 +24,7 @@ use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A daemon, killed with -9 when this is dropped.
@@ -97,9 +97,13 @@ pub struct Controller<'a> {
 
 impl<'a> Controller<'a> {
     pub fn start(net: &'a Netns, dir: &'a Path) -> Self {
+        Self::start_with_env(net, dir, &[])
+    }
+
+    pub fn start_with_env(net: &'a Netns, dir: &'a Path, env: &[(&str, &Path)]) -> Self {
         let file = |name: &str| File::create(dir.join(name)).unwrap();
         let mut command = net.command(program("cvlan-api").to_str().unwrap());
-        command.arg("--data-dir").arg(dir.join("data"));
+        command.envs(env.iter().copied()).arg("--data-dir").arg(dir.join("data"));
         command.args(["--listen", "127.0.0.1:8443", "--node-listen", "0.0.0.0:8444"]);
         command.args(["--advertise-node", "https://192.0.2.1:8444"]);
         command.stdin(Stdio::null()).stdout(file("api.out")).stderr(file("api.log"));
@@ -123,10 +127,15 @@ impl<'a> Controller<'a> {
         controller
     }
 
-    pub fn ctl(&self, args: &str) -> String {
+    /// `cvlanctl` with the session of the superadmin.
+    pub fn command(&self, args: &str) -> Command {
         let mut command = self.net.command(program("cvlanctl").to_str().unwrap());
         command.env("CVLAN_CONTEXT_DIR", self.dir).args(args.split_whitespace());
-        let output = command.output().unwrap();
+        command
+    }
+
+    pub fn ctl(&self, args: &str) -> String {
+        let output = self.command(args).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "cvlanctl {args}: {error}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -168,9 +177,9 @@ pub fn machine_named(name: &str, netns: &Netns, dir: &Path, token: &str) -> [Run
 /// wireguard-go with a file as `cvlanctl node create` prints it.
 pub struct Phone {
     _wireguard: Running,
-    device: String,
+    pub device: String,
     pub address: String,
-    ipv6: String,
+    pub ipv6: String,
 }
 
 /// The UAPI socket of wireguard-go.

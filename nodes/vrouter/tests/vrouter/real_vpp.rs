@@ -8,8 +8,8 @@ use cvlan_vpp_plan::{APIS, Dumps};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use vpp_api_client::Client;
-use vpp_api_client::control::CliInband;
+use vpp_api_client::control::{self, CliInband};
+use vpp_api_client::{Api, Client};
 
 /// VPP's end of the uplink.
 const DEVICE: &str = "up0";
@@ -20,14 +20,26 @@ pub fn connect(netns: &Netns, net: &Netns) {
     let far = format!("tovpp{}", COUNTER.fetch_add(1, Ordering::Relaxed));
     let (netns, net) = (&netns.0, &net.0);
     ip(&format!("-n {netns} link add {DEVICE} type veth peer name {far} netns {net}"));
-    ip(&format!("-n {net} link set {far} master br0 up"));
+    // A veth passes UDP GSO packets on whole, and VPP cannot decrypt them.
+    ip(&format!("-n {net} link set {far} gso_max_segs 1 master br0 up"));
     ip(&format!("-n {netns} link set {DEVICE} up"));
 }
 
 /// Starts it with its sockets and log in `dir`, and sets up the uplink with this address. VPP runs
 /// the commands of a `startup.conf` 2 s later, which would be too late here.
 pub fn start(program: &OsString, netns: &Netns, dir: &Path, address: &str) -> RealVpp {
-    let running = RealVpp::start(netns.command(program.to_str().unwrap()), dir);
+    start_without(&[], program, netns, dir, address)
+}
+
+/// Like [`start`], with these plugins disabled.
+pub fn start_without(
+    plugins: &[&str],
+    program: &OsString,
+    netns: &Netns,
+    dir: &Path,
+    address: &str,
+) -> RealVpp {
+    let running = RealVpp::start_without(plugins, netns.command(program.to_str().unwrap()), dir);
     let host = address.split('/').next().unwrap();
     interface(dir, DEVICE, address);
     commands(dir, &["ip table add 5"]);
@@ -42,8 +54,8 @@ pub fn interface(dir: &Path, device: &str, address: &str) {
     commands(dir, &[&made, &address, &format!("set interface state host-{device} up")]);
 }
 
-fn commands(dir: &Path, commands: &[&str]) {
-    with_vpp(dir, async |vpp| {
+pub fn commands(dir: &Path, commands: &[&str]) {
+    with_vpp(dir, &[control::API], async |vpp| {
         for cmd in commands {
             let cmd = (*cmd).to_owned();
             let output = vpp.call(CliInband { cmd: cmd.clone() }).await.unwrap().reply;
@@ -54,15 +66,32 @@ fn commands(dir: &Path, commands: &[&str]) {
 
 /// The operator's own objects in VPP, as text.
 pub fn foreign(dir: &Path) -> String {
-    with_vpp(dir, async |vpp| foreign_parts(&Dumps::read(&vpp).await.unwrap()))
+    with_vpp(dir, APIS, async |vpp| foreign_parts(&Dumps::read(&vpp).await.unwrap()))
 }
 
-fn with_vpp<T>(dir: &Path, work: impl AsyncFnOnce(Client) -> T) -> T {
+fn with_vpp<T>(dir: &Path, apis: &[Api], work: impl AsyncFnOnce(Client) -> T) -> T {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async { work(real::connect(dir, APIS).await).await })
+    runtime.block_on(async { work(real::connect(dir, apis).await).await })
 }
 
 /// The API socket of a VPP in this directory.
 pub fn socket(dir: &Path) -> PathBuf {
     dir.join("api.sock")
+}
+
+/// Attaches a host with the address 172.30.1.10, whose router is VPP.
+pub fn attach_lan(edge: &Netns, dir: &Path) -> Netns {
+    let lan = Netns::new("lan").unwrap();
+    ip(&format!("-n {} link add lan0 type veth peer name lan0 netns {}", edge.0, lan.0));
+    ip(&format!("-n {} link set lan0 up", edge.0));
+    ip(&format!("-n {} addr add 172.30.1.10/24 dev lan0", lan.0));
+    ip(&format!("-n {} link set lan0 up", lan.0));
+    ip(&format!("-n {} route add default via 172.30.1.1", lan.0));
+    // VPP receives packets unmodified, and the kernel would offload checksums to a NIC that does
+    // not exist.
+    assert!(
+        lan.command("ethtool").args(["-K", "lan0", "tx", "off"]).output().unwrap().status.success()
+    );
+    interface(dir, "lan0", "172.30.1.1/24");
+    lan
 }

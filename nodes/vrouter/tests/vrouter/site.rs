@@ -22,14 +22,25 @@ use std::process::Stdio;
 const CHARON: &str = "/usr/lib/ipsec/charon";
 
 /// strongSwan on a site's router. It uses userspace IPsec, because the kernel here has none.
-struct Router<'a> {
+pub struct Router<'a> {
     netns: &'a Netns,
     dir: PathBuf,
     _charon: Running,
 }
 
 impl<'a> Router<'a> {
-    fn start(netns: &'a Netns, dir: PathBuf) -> Self {
+    /// Reports the test as skipped if a program is missing.
+    pub fn is_installed() -> bool {
+        let found = Path::new(CHARON).exists()
+            && tool("swanctl", &["--help"])
+            && tool("ethtool", &["--version"]);
+        if !found {
+            skip("it needs ethtool, and strongSwan: charon, swanctl and its extra plugins");
+        }
+        found
+    }
+
+    pub fn start(netns: &'a Netns, dir: PathBuf) -> Self {
         std::fs::create_dir_all(&dir).unwrap();
         let at = |name: &str| dir.join(name).display().to_string();
         let plugins = "openssl random nonce aes sha1 sha2 hmac kdf gcm socket-default kernel-libipsec \
@@ -48,7 +59,9 @@ impl<'a> Router<'a> {
             at("log"),
         );
         std::fs::write(at("strongswan.conf"), settings).unwrap();
-        let mut charon = netns.command(CHARON);
+        // The path of its PID file is fixed. `ip netns exec` keeps this mount private.
+        let mut charon = netns.command("sh");
+        charon.args(["-c", &format!("mount -t tmpfs tmpfs /run && exec {CHARON}")]);
         charon.env("STRONGSWAN_CONF", at("strongswan.conf")).stdin(Stdio::null());
         let output = File::create(at("out")).unwrap();
         charon.stdout(output.try_clone().unwrap()).stderr(output);
@@ -65,7 +78,7 @@ impl<'a> Router<'a> {
         assert!(done.status.success(), "swanctl {args:?}: {output}\n{}", log());
     }
 
-    fn load(&self, settings: &str) {
+    pub fn load(&self, settings: &str) {
         let file = self.dir.join("swanctl.conf");
         std::fs::write(&file, settings).unwrap();
         self.ctl(&["--load-all", "--file", file.to_str().unwrap()]);
@@ -81,11 +94,8 @@ fn state(controller: &Controller<'_>) -> String {
 #[test]
 fn site_and_cvlan_reach_each_other_during_rekeying() {
     let Some(program) = real::program("tunnels to sites") else { return };
-    if !Path::new(CHARON).exists()
-        || !tool("swanctl", &["--help"])
-        || !tool("ethtool", &["--version"])
-    {
-        return skip("it needs ethtool, and strongSwan: charon, swanctl and its extra plugins");
+    if !Router::is_installed() {
+        return;
     }
     let Some(net) = net() else { return };
     let [edge, phone, far, late] = [11, 20, 70, 40].map(|n| host(&net, n));
@@ -147,16 +157,7 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
     phone.wait_until_reachable("10.77.0.1");
 
     // A network attached to VPP, which routes the CVLAN's range to VPP like everything else.
-    let lan = Netns::new("lan").unwrap();
-    ip(&format!("-n {} link add lan0 type veth peer name lan0 netns {}", edge.0, lan.0));
-    ip(&format!("-n {} link set lan0 up", edge.0));
-    ip(&format!("-n {} addr add 172.30.1.10/24 dev lan0", lan.0));
-    ip(&format!("-n {} link set lan0 up", lan.0));
-    ip(&format!("-n {} route add default via 172.30.1.1", lan.0));
-    // VPP receives packets unmodified, and the kernel would offload checksums to a NIC that does
-    // not exist.
-    assert!(lan.command("ethtool").args(["-K", "lan0", "tx", "off"]).status().unwrap().success());
-    real_vpp::interface(&vpp_dir, "lan0", "172.30.1.1/24");
+    let lan = real_vpp::attach_lan(&edge, &vpp_dir);
     let foreign = real_vpp::foreign(&vpp_dir);
     controller.ctl("-t acme route add 172.30.1.0/24 --via gateway");
     late.wait_until_reachable("172.30.1.10");

@@ -23,27 +23,25 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-const HUB: &str = "198.18.0.1";
+pub(super) const HUB: &str = "198.18.0.1";
 const PORT: &str = "51820";
 const RANGE: &str = "10.0.0.0/8";
 const BUFFER: usize = 256 << 10;
 
 /// `hub`: Mbit/s.
 pub(super) fn hub(bench: &Bench) -> anyhow::Result<Sample> {
-    let (dir, hub) = (bench.dir()?, Arc::new(Namespace::new()?));
-    for command in ["link set lo up", "link add br0 type bridge", "link set br0 up"] {
-        hub.ip(command)?;
-    }
-    hub.ip(&format!("address add {HUB}/24 dev br0"))?;
+    let dir = bench.dir()?;
+    let hub = Arc::new(bridge()?);
     let controller = hub.run_inside(|| Controller::start(dir.path(), HUB))?;
     let keys = [generate_key()?, generate_key()?];
-    let network = hub.run_inside(|| Network::bootstrap(&controller, dir.path(), &keys))?;
+    let network =
+        hub.run_inside(|| Network::bootstrap(&controller, dir.path(), &keys, HUB, None))?;
     let phones = [
         Phone::start(&hub, dir.path(), 2, &keys[0], &network.addresses[0])?,
         Phone::start(&hub, dir.path(), 3, &keys[1], &network.addresses[1])?,
     ];
     let measure = |hub_key: &str| {
-        phones.iter().try_for_each(|phone| phone.set_hub(hub_key))?;
+        phones.iter().try_for_each(|phone| phone.set_hub(HUB, hub_key))?;
         let [from, to] = &phones;
         transfer([&from.device.at, &to.device.at], &to.address, bench.length())
     };
@@ -60,6 +58,16 @@ pub(super) fn hub(bench: &Bench) -> anyhow::Result<Sample> {
     // This sysctl applies to the network namespace of the writing thread.
     hub.run_inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
     Ok(Sample::new(own, Vec::new()).with_peer("wireguard-go", measure(&key.public)?))
+}
+
+/// Creates a namespace whose bridge `br0` has the address [`HUB`].
+pub(super) fn bridge() -> anyhow::Result<Namespace> {
+    let hub = Namespace::new()?;
+    for command in ["link set lo up", "link add br0 type bridge", "link set br0 up"] {
+        hub.ip(command)?;
+    }
+    hub.ip(&format!("address add {HUB}/24 dev br0"))?;
+    Ok(hub)
 }
 
 /// A WireGuard key pair.
@@ -86,14 +94,21 @@ pub(super) fn generate_key() -> anyhow::Result<Key> {
 }
 
 /// A CVLAN with a gateway and two phones.
-struct Network {
+pub(super) struct Network {
     vrouterd: Process,
-    gateway_key: String,
-    addresses: [String; 2],
+    pub(super) gateway_key: String,
+    pub(super) addresses: [String; 2],
 }
 
 impl Network {
-    fn bootstrap(controller: &Controller, dir: &Path, keys: &[Key; 2]) -> anyhow::Result<Self> {
+    /// The phones reach the gateway at `host`. `vpp` is the API socket of its data plane, if that is VPP.
+    pub(super) fn bootstrap(
+        controller: &Controller,
+        dir: &Path,
+        keys: &[Key; 2],
+        host: &str,
+        vpp: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         on_one_thread(async {
             let target = controller.target()?;
             let bearer = controller.bootstrap(&target).await?;
@@ -102,9 +117,10 @@ impl Network {
             let token = created.get("joinToken").and_then(Value::as_str).context("no token")?;
             let mut vrouterd = Command::new(program("vrouterd")?);
             vrouterd.env("CVLAN_LOG", "error").env("CVLAN_JOIN_TOKEN", token);
-            vrouterd.args(["--endpoint", &format!("{HUB}:{PORT}")]);
+            vrouterd.args(["--endpoint", &format!("{host}:{PORT}")]);
             vrouterd.arg("--state-dir").arg(dir.join("vrouter"));
             vrouterd.arg("--socket").arg(dir.join("vrouterd.sock"));
+            vrouterd.envs(vpp.map(|socket| ("CVLAN_VPP", socket)));
             let vrouterd = Process::start(&mut vrouterd)?;
             poll_field(&target, &bearer, "/vrouters/edge", "endpoint").await?;
             let gateway = "/tenants/acme/cvlans/net/gateway";
@@ -191,14 +207,24 @@ impl Drop for WireGuard {
 }
 
 /// A device whose only peer is the hub.
-struct Phone {
+pub(super) struct Phone {
     device: WireGuard,
     key: Key,
-    address: String,
+    pub(super) address: String,
 }
 
 impl Phone {
-    fn start(hub: &Namespace, dir: &Path, n: u8, key: &Key, address: &str) -> anyhow::Result<Self> {
+    pub(super) fn namespace(&self) -> &Namespace {
+        &self.device.at
+    }
+
+    pub(super) fn start(
+        hub: &Namespace,
+        dir: &Path,
+        n: u8,
+        key: &Key,
+        address: &str,
+    ) -> anyhow::Result<Self> {
         let at = Arc::new(Namespace::new()?);
         let hub_pid = hub.holder.0.id();
         at.ip(&format!("link add up0 type veth peer name to{n} netns {hub_pid}"))?;
@@ -210,8 +236,8 @@ impl Phone {
         Ok(Self { device, key: key.clone(), address: address.to_owned() })
     }
 
-    fn set_hub(&self, key: &str) -> anyhow::Result<()> {
-        let peer = format!("PublicKey = {key}\nAllowedIPs = {RANGE}\nEndpoint = {HUB}:{PORT}\n");
+    pub(super) fn set_hub(&self, host: &str, key: &str) -> anyhow::Result<()> {
+        let peer = format!("PublicKey = {key}\nAllowedIPs = {RANGE}\nEndpoint = {host}:{PORT}\n");
         // The other phone cannot connect until the hub has learned this phone's endpoint.
         self.device.set(&self.key, &format!("[Peer]\n{peer}PersistentKeepalive = 1\n"))
     }

@@ -33,6 +33,7 @@ mod store;
 mod tailscale;
 mod tunnel;
 mod userspace;
+mod vpp;
 mod wire;
 mod write;
 
@@ -224,6 +225,8 @@ pub const FIGURES: &[Figure] = &[
     beside("rss_agent", "MiB", None, None, agents::rss_agent),
     beside("pairs", "ms", None, None, pairs::pairs),
     beside("hub", "Mbit/s", None, None, hub::hub),
+    beside("vpp_hub", "Mbit/s", None, None, vpp::throughput),
+    beside("vpp_rules", "ms", None, None, vpp::rule_change),
     beside("tunnel", "Mbit/s", None, None, tunnel::one_stream),
     beside("tunnel_singly", "Mbit/s", None, None, tunnel::without_gso),
     beside("tunnel_narrow", "Mbit/s", None, None, tunnel::low_mtu),

@@ -1,0 +1,9 @@
+//! Access rules on a real VPP, with real packets. Needs what `site.rs` needs.
+
+mod connections;
+mod faults;
+mod flow;
+mod lifecycle;
+mod office;
+mod stream;
+mod verdicts;
