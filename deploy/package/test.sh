@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release archive and the packages: deploy/package/test.sh PROGRAMS [SUITE [BUILD]]
 # It installs, upgrades and removes them in an overlay of this host's files. Then test-fleet.sh runs SUITE under systemd.
+# The suite `install` also runs the commands of docs/getting-started.md.
 # Runs with the same directory BUILD share one build of the packages.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -40,3 +41,4 @@ tar -C "$work/root/usr/local" --strip-components=1 -xzf "$archive"
 cp deploy/package/{test-inside,machine}.sh nodes/client/src/update/linux.rs "$work/root/tmp"
 chroot "$work/root" /bin/bash /tmp/test-inside.sh || fail "see above"
 deploy/package/test-fleet.sh "$build/packages" "$suite"
+[ "$suite" != install ] || deploy/package/test-getting-started.sh "$build/packages"

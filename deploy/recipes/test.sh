@@ -19,7 +19,7 @@ cd "$work"
 mkdir tmp
 
 # Writes each code block of the manual to the file that its info string names: file=NAME, run=NAME or output=NAME.
-awk '/^```/ { if (open) { open = 0 } else { open = 1; name = $2; sub(/^file=/, "", name) }; next } open { print > name }' "$manual"
+awk '/^```/ { if (open) { open = 0 } else { open = 1; name = $2; sub(/^file=/, "", name) }; next } open && name { print > name }' "$manual"
 # Runs a block without capabilities, so that a recipe cannot depend on them even if root runs the test.
 unprivileged=()
 [ "$(id -u)" != 0 ] || unprivileged=(setpriv --bounding-set -all --inh-caps -all)

@@ -34,8 +34,9 @@ select_for_manual() { # PATH
   echo 'tests binary_id(=cvlan-api::reference)'
   case $1 in
     docs/automation.md) echo 'stage recipes' ;;
+    docs/getting-started.md) echo 'stage packages' ;;
     docs/openapi.json) echo 'stage contract' ;;
-    docs/terraform.md) echo 'campaign terraform' ;;
+    docs/terraform.md | docs/reference/terraform-resources.md) echo 'campaign terraform' ;;
   esac
 }
 

@@ -6,5 +6,6 @@ mod files;
 mod glossary;
 mod imports;
 mod layers;
+mod manual;
 mod names;
 mod source;

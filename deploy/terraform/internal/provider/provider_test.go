@@ -11,7 +11,7 @@ import (
 )
 
 func TestEveryAttributeIsDescribedAndInTheManual(t *testing.T) {
-	manual, err := os.ReadFile("../../../../docs/terraform.md")
+	manual, err := os.ReadFile("../../../../docs/reference/terraform-resources.md")
 	if err != nil {
 		t.Fatal(err)
 	}
