@@ -13,8 +13,8 @@ pages() { # COMMAND…
   page=$(IFS=-; echo "$name${*:+-$*}")
   (cd "$(dirname "$program")" && PATH=.:$PATH help2man --no-info --no-discard-stderr --version-string="$version" --name="${about%.}" "$name${*:+ $*}") |
     sed "s/^\.TH [^ ]*/.TH ${page^^}/; s/^${name}-*[a-z]* \\\\- /$page \\\\- /" | gzip -9n >"$out/$page.1.gz"
-  # Subcommands are listed below "Commands:", indented by two spaces. Their descriptions are indented further.
-  sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\).*/\1/p' <<<"$help" | while read -r command; do
+  # Subcommands are listed between the usage and the first option, indented by two spaces. Their descriptions are indented further.
+  sed -n '/^Usage:/,/^ \{2,6\}-/s/^  \([a-z][a-z-]*\).*/\1/p' <<<"$help" | while read -r command; do
     [ "$command" = help ] || pages "$@" "$command"
   done
 }

@@ -5,8 +5,8 @@
 //!                          │           └── api/context_store.rs: `contexts.json`
 //!                          └─► output/: data to stdout, messages to stderr        failure.rs: one line, a code, a hint
 //! ```
-//! Each noun has one file with its verbs and columns, and is registered in [`Command`] and
-//! `nouns.rs`. Exit status: 0 success, 1 failure, 2 usage error.
+//! Each noun has one file with its verbs and columns, and is registered in [`Command`],
+//! `grammar.rs` and `nouns.rs`. Exit status: 0 success, 1 failure, 2 usage error.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -19,6 +19,7 @@ mod complete;
 mod failure;
 mod file;
 mod global;
+mod grammar;
 mod import;
 mod name_completion;
 mod nouns;
@@ -26,7 +27,7 @@ mod output;
 mod similar_name;
 
 use api::client::Client;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::env::{CompleteEnv, Shells};
 use cvlan_core::version;
 use failure::Failure;
@@ -34,7 +35,7 @@ use global::Global;
 use std::process::ExitCode;
 
 const EXAMPLES: &str = "\
-Start here:
+Examples:
   cvlanctl login https://127.0.0.1:8443 --ca-pin sha256:…  cvlan-api prints it
   cvlanctl tenant create acme
   cvlanctl context tenant acme                             makes -t optional
@@ -46,6 +47,8 @@ Start here:
   cvlanctl policy who db --at 3d                           who had access then
   cvlanctl events --follow
 
+`cvlanctl COMMAND --help` describes a command. The common verbs are create (or add), list, get (or show), \
+update and delete (or remove).
 Refer to resources by name, id or address. Read-only commands also accept a unique name prefix.
 The tenant and the CVLAN are optional if there is only one. Results go to stdout, messages to \
 stderr.
@@ -55,8 +58,8 @@ Exit status: 0 success, 1 failure, 2 usage error.";
 const VERSION: &str = cvlan_version::version!();
 
 /// Manage CVLAN from the command line: tenants, networks, machines, users and the log
-#[derive(Parser)]
-#[command(name = "cvlanctl", version = VERSION, after_help = EXAMPLES, max_term_width = 120)]
+#[derive(Args)]
+#[command(version = VERSION, after_help = EXAMPLES, max_term_width = 120)]
 struct Cli {
     #[command(flatten)]
     global: Global,
@@ -64,11 +67,23 @@ struct Cli {
     command: Command,
 }
 
+impl CommandFactory for Cli {
+    fn command() -> clap::Command {
+        grammar::apply(Self::augment_args(clap::Command::new("cvlanctl")))
+    }
+
+    fn command_for_update() -> clap::Command {
+        Self::augment_args_for_update(clap::Command::new("cvlanctl"))
+    }
+}
+
+impl Parser for Cli {}
+
 #[derive(Subcommand)]
 enum Command {
     /// Log in to a controller and save the session in a context
     Login(commands::account::Login),
-    /// Log out; the context keeps the address, the user and the fingerprint
+    /// Log out; the context keeps the address, user and fingerprint
     Logout,
     /// Change your own password
     Passwd(commands::account::Passwd),
@@ -92,7 +107,7 @@ enum Command {
     /// Manage nodes, the machines and devices in a CVLAN
     #[command(subcommand)]
     Node(commands::node::Verb),
-    /// Watch and cancel rollouts, the staged updates that `node upgrade` starts
+    /// Watch and cancel the staged updates that `node upgrade` starts
     #[command(subcommand)]
     Rollout(commands::rollout::Verb),
     /// Manage registration tokens, which machines enrol with
@@ -101,33 +116,33 @@ enum Command {
     /// Manage users and their roles
     #[command(subcommand)]
     User(commands::user::Verb),
-    /// Manage identity providers, at which users log in with single sign-on
+    /// Manage identity providers for single sign-on
     #[command(subcommand)]
     Provider(commands::provider::Verb),
     /// Manage API keys for scripts and automation
     #[command(subcommand)]
     ApiKey(commands::api_key::Verb),
-    /// Manage trusts, with which CI jobs authenticate without a stored secret
+    /// Manage trusts, which let CI jobs in without a stored secret
     #[command(subcommand)]
     Trust(commands::trust::Verb),
     /// Manage groups, named sets of nodes and users
     #[command(subcommand)]
     Group(commands::group::Verb),
-    /// Manage access rules, which control which machines may reach each other
+    /// Manage access rules (ACLs), and query who may reach what
     #[command(subcommand)]
     Policy(commands::policy::Verb),
-    /// Confirm or roll back the changes that were made with --confirm-within
+    /// Confirm or roll back changes made with --confirm-within
     #[command(subcommand)]
     Change(commands::pending_change::Verb),
     /// Print a tenant's settings as YAML, for version control
     Export(commands::settings::export::Export),
-    /// Compare a tenant with YAML files, and show who would gain or lose access
+    /// Preview the changes and the access that YAML files would cause
     Plan(commands::settings::plan::Plan),
-    /// Change a tenant to match YAML files or a saved plan, atomically
+    /// Apply YAML files or a saved plan to a tenant, atomically
     Apply(commands::settings::plan::Apply),
-    /// Take over a Headscale server, whose clients keep their logins and addresses
+    /// Take over a Headscale server, with its logins and addresses
     Takeover(commands::takeover::Takeover),
-    /// Diagnose why one node cannot reach another: checks each step between them and suggests a fix
+    /// Diagnose a connection step by step, and suggest a fix
     Why(commands::why::Why),
     /// Manage routes to subnets and exit nodes
     #[command(subcommand)]
@@ -135,13 +150,13 @@ enum Command {
     /// Manage custom DNS records and wildcards
     #[command(subcommand)]
     Name(commands::dns::name::Verb),
-    /// Manage split DNS: domains whose queries go to your own DNS servers
+    /// Manage split DNS: domains that your own DNS servers resolve
     #[command(subcommand)]
     Domain(commands::dns::domain::Verb),
-    /// Manage sites, remote networks connected to a CVLAN through IPsec tunnels
+    /// Manage sites, remote networks connected through IPsec
     #[command(subcommand)]
     Site(commands::site::Verb),
-    /// Manage gateways, through which phones and other plain WireGuard devices reach a CVLAN
+    /// Manage gateways for phones and other plain WireGuard devices
     #[command(subcommand)]
     Gateway(commands::gateway::Verb),
     /// Manage vrouters, which host gateways
@@ -149,16 +164,16 @@ enum Command {
     Vrouter(commands::vrouter::Verb),
     /// Show the event log; with --follow, stream new events
     Events(commands::event::Events),
-    /// List and search the changes of a tenant, or of one resource, even a deleted one
+    /// Search the changes of a tenant or a resource, even if deleted
     History(commands::history::History),
     /// Undo a change, or restore the settings of an earlier moment
     Revert(commands::revert::Revert),
-    /// Compare a tenant's settings between two moments, with the author of each change
+    /// Compare a tenant's settings between two moments, with authors
     Diff(commands::diff::Diff),
     /// Verify and export the event log, and fetch proofs
     #[command(subcommand)]
     Log(commands::log::Verb),
-    /// Create an archive for troubleshooting the controllers; it contains no secrets
+    /// Archive the controllers' diagnostics, without secrets
     SupportBundle(commands::support_bundle::SupportBundleArgs),
     /// Print the shell completion script for commands and names
     #[command(after_help = "bash:  source <(cvlanctl completions bash)\n\
@@ -194,7 +209,7 @@ impl Command {
             | Self::Group(group::Verb::List(_) | group::Verb::Get(_))
             | Self::Policy(policy::Verb::Show | policy::Verb::Check)
             | Self::Policy(policy::Verb::Explain { .. } | policy::Verb::Who { .. })
-            | Self::Policy(policy::Verb::Subnet(SubnetVerb::List))
+            | Self::Policy(policy::Verb::Subnet(SubnetVerb::List | SubnetVerb::Get { .. }))
             | Self::Route(route::Verb::List { .. } | route::Verb::Get(_))
             | Self::Name(name::Verb::List(_) | name::Verb::Get(_))
             | Self::Domain(domain::Verb::List(_) | domain::Verb::Get(_))

@@ -20,6 +20,8 @@ fn a_phone_has_one_peer() {
     let vrouter =
         runtime.block_on(VRouter::join(&controller.member, &token, "gw.example.net:51820"));
     shell.run("gateway set edge1 edge2 edge3").fails(1, "a gateway needs one or two");
+    shell.run("gateway create edge1").ok();
+    shell.run("gateway add edge2").fails(2, "already has a gateway");
     shell.run("gateway set edge1").ok();
 
     // The vrouter has not generated the gateway's key yet, so the command waits for it.

@@ -11,6 +11,7 @@ mod consequences;
 mod devices;
 mod dns;
 mod environment;
+mod everyday;
 mod factor;
 mod gateway;
 mod import;

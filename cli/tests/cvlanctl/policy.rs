@@ -60,7 +60,7 @@ fn policy_is_previewed_before_it_is_applied() {
 
     shell.run("node update ci --status disabled").ok();
     let off = shell.run("policy explain ci ann").ok();
-    assert!(off.out.starts_with("ci may not reach ann on all ports\n"), "{}", off.out);
+    assert!(off.out.starts_with("ci may not reach ann on any port\n"), "{}", off.out);
     assert!(off.err.contains("warning: ci is disabled"), "{}", off.err);
     assert_eq!(shell.run("policy who ann -o name").ok().out, "db\n");
     shell.run("node update ci --status active").ok();

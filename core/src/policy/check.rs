@@ -211,7 +211,11 @@ mod tests {
         let tests = vec![test("tag:ci", "tag:bd", "all", "deny")];
         let request = v1::PolicySetRequest { tests, ..request(&rules) };
         let report = check(&tenant_state(), &policy_of(&world(), &request).unwrap(), 0);
-        let found: Vec<_> = report.unmatched.iter().map(|it| it.text(|t| t.to_string())).collect();
+        let found: Vec<_> = report
+            .unmatched
+            .iter()
+            .map(|it| format!("{}: {}", it.owner, it.text(|t| t.to_string())))
+            .collect();
         let expected = [
             "rule b: from: no inbound route covers subnet:192.168.1.0/24",
             "rule b: to: no route covers subnet:192.168.2.0/24",

@@ -29,6 +29,7 @@ pub mod compare;
 pub(crate) mod compiled;
 mod conditions;
 mod differences;
+pub mod dns_server;
 pub mod draft;
 pub mod enforcement;
 pub mod explain;
@@ -63,6 +64,7 @@ mod test_run;
 pub mod topology;
 pub mod unmatched;
 pub(crate) mod visibility;
+pub mod warnings;
 
 #[cfg(test)]
 mod allow_list_tests;

@@ -147,6 +147,13 @@ impl Names<'_> {
 
     /// Converts the policy to its API form.
     pub fn policy_proto(&self) -> v1::Policy {
+        let mut body = self.policy_proto_without_rule_warnings();
+        body.warnings.extend(self.unknown_network_warnings());
+        body
+    }
+
+    /// For the response to a change, which warns only about the rules that it touches.
+    pub fn policy_proto_without_rule_warnings(&self) -> v1::Policy {
         let policy = self.policy;
         let term = |term: &Term| self.text(term);
         v1::Policy {
@@ -157,7 +164,7 @@ impl Names<'_> {
             updated_at: (policy.revision > Seq(0)).then(|| timestamp(policy.updated_ms)),
             revision: policy.revision.0,
             enforced: true,
-            warnings: [self.unenforced(), self.unknown_network_warnings()].concat(),
+            warnings: self.unenforced(),
             confirm_by: policy.pending.as_ref().map(|unconfirmed| timestamp(unconfirmed.until_ms)),
             subnets: (!policy.subnets.is_empty()).then(|| subnets_proto(&policy.subnets)),
             routers: policy.routers.unless_default(),
@@ -167,31 +174,29 @@ impl Names<'_> {
         }
     }
 
-    /// One warning for each network in a rule that overlaps no CVLAN.
+    /// One warning for each rule with a network that overlaps no CVLAN.
     fn unknown_network_warnings(&self) -> Vec<String> {
-        let ranges = self.tenant.cvlans.values().flat_map(|cvlan| {
+        let warnings = self.policy.rules.values().filter_map(|rule| {
+            let causes = rule.pairs.terms().filter_map(|term| self.explain_unknown_network(term));
+            let causes = Vec::from_iter(causes.take(NETWORK_WARNINGS_MAX)).join("; ");
+            (!causes.is_empty()).then(|| format!("rule {}: {causes}", rule.name))
+        });
+        warnings.take(NETWORK_WARNINGS_MAX).collect()
+    }
+
+    /// `None` unless the term is a network that overlaps no CVLAN.
+    pub(crate) fn explain_unknown_network(&self, term: &Term) -> Option<String> {
+        let Term::Network(network) = term else { return None };
+        let mut ranges = self.tenant.cvlans.values().flat_map(|cvlan| {
             let ipv6 = cvlan.record.ipv6.map(IpNet::V6);
             [Some(IpNet::V4(cvlan.record.ipv4)), ipv6].into_iter().flatten()
         });
-        let ranges: Vec<IpNet> = ranges.collect();
-        let mut found = Vec::new();
-        for rule in self.policy.rules.values() {
-            for term in rule.pairs.terms() {
-                let Term::Network(network) = term else { continue };
-                if ranges.iter().any(|range| overlap(range, network)) {
-                    continue;
-                }
-                if found.len() == NETWORK_WARNINGS_MAX {
-                    return found;
-                }
-                found.push(format!(
-                    "rule {}: no CVLAN has addresses in {network}; for addresses behind a subnet \
-                     router, use subnet:{network}",
-                    rule.name
-                ));
-            }
-        }
-        found
+        ranges.all(|range| !overlap(&range, network)).then(|| {
+            format!(
+                "no CVLAN has addresses in {network}; for addresses behind a subnet router, use \
+                 subnet:{network}"
+            )
+        })
     }
 
     fn cvlan_name(&self, id: CvlanId) -> Option<&str> {
@@ -321,9 +326,9 @@ mod tests {
         rule.pairs.to.any_of = to.map(Selector::of).to_vec();
         policy.rules.insert(1, std::sync::Arc::new(rule));
         let warnings = names(&w, &policy, true).policy_proto().warnings;
-        assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert!(warnings[0].ends_with("use subnet:192.168.7.20/32"), "{warnings:?}");
-        assert!(warnings[1].ends_with("use subnet:192.168.9.0/24"), "{warnings:?}");
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].contains("use subnet:192.168.7.20/32"), "{warnings:?}");
+        assert!(warnings[0].ends_with("use subnet:192.168.9.0/24"), "{warnings:?}");
     }
 
     #[test]

@@ -8,15 +8,25 @@ use crate::policy::selector::{Selector, Term};
 use crate::state::TenantState;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 /// The rule or test that contains a selector.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     /// By name.
     Rule(Arc<str>),
     /// By index.
     Test(usize),
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rule(name) => write!(f, "rule {name}"),
+            Self::Test(index) => write!(f, "test {}", index + 1),
+        }
+    }
 }
 
 /// A selector that matches nothing, or a named subnet with a prefix that matches nothing.
@@ -60,12 +70,8 @@ impl Unmatched {
         Self { published, ..self }
     }
 
-    /// Formats a warning, using `term` for each term.
+    /// Names the list and the cause, using `term` for each term.
     pub fn text(&self, term: impl Fn(&Term) -> String) -> String {
-        let owner = match &self.owner {
-            Owner::Rule(name) => format!("rule {name}"),
-            Owner::Test(index) => format!("test {}", index + 1),
-        };
         let selector = self.selector.text(term);
         let is_source = matches!(self.field, "from" | "except");
         let cause = match self.prefix {
@@ -77,7 +83,7 @@ impl Unmatched {
             }
             None => format!("no route covers {selector}"),
         };
-        let warning = format!("{owner}: {}: {cause}", self.field);
+        let warning = format!("{}: {cause}", self.field);
         if self.published.is_empty() {
             return warning;
         }

@@ -33,7 +33,7 @@ const CRATES: [Layers; 12] = [
     Layers {
         sources: "cli/src/cvlanctl",
         layers: &[
-            &["clock", "complete", "failure", "global", "similar_name"],
+            &["clock", "complete", "failure", "global", "grammar", "similar_name"],
             &["api/context_store", "file", "output"],
             &["api"],
             &["commands", "import"],

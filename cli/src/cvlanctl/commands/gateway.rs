@@ -29,13 +29,9 @@ With two vrouters, the standby takes over within 3 seconds if the active one fai
   cvlanctl gateway set --cvlan office edge2        keep only edge2")]
 pub enum Verb {
     /// Set the gateway of a CVLAN: cvlanctl gateway set --cvlan office edge1
-    Set {
-        #[command(flatten)]
-        selector: GatewayTarget,
-        /// The vrouters that host the gateway: one, or two for failover (the second is the standby)
-        #[arg(required = true, value_name = "VROUTER", add = vrouters())]
-        vrouters: Vec<String>,
-    },
+    Set(Hosting),
+    /// Like `set`, but fails if the CVLAN has a gateway
+    Create(Hosting),
     /// Show the gateway of a CVLAN and the devices behind it
     Get(GatewayTarget),
     /// List the gateways of a tenant
@@ -48,6 +44,16 @@ pub enum Verb {
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+/// A gateway and its vrouters.
+#[derive(Args)]
+pub struct Hosting {
+    #[command(flatten)]
+    selector: GatewayTarget,
+    /// The vrouters that host the gateway: one, or two for failover (the second is the standby)
+    #[arg(required = true, value_name = "VROUTER", add = vrouters())]
+    vrouters: Vec<String>,
 }
 
 /// Selects a gateway by its CVLAN.
@@ -164,13 +170,20 @@ impl Verb {
         if matches!(self, Self::Get(_)) { &SHEET } else { &NOUN }.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         let tenant_path = client.tenant_path(global).await?;
+        let may_replace = matches!(self, Self::Set(_));
         match self {
-            Self::Set { selector: target, vrouters } => {
+            Self::Set(hosting) | Self::Create(hosting) => {
+                let Hosting { selector: target, vrouters } = hosting;
                 let (cvlan, path) = target.path(&mut client, &tenant_path).await?;
                 let is_new = match client.get(&path).await {
                     Err(failure) if failure.code == "gateway_not_found" => true,
                     existing => existing.map(|_| false)?,
                 };
+                if !is_new && !may_replace {
+                    return Err(Failure::usage(format!("{cvlan} already has a gateway"))
+                        .hint("name all its vrouters in `cvlanctl gateway set`"));
+                }
+
                 let gateway = client.put(&path, json!({ "vrouters": vrouters })).await?;
                 print_message(&format!(
                     "new plain WireGuard devices in {cvlan} will use this gateway as their only \

@@ -33,7 +33,6 @@ pub enum Verb {
     /// List the changes that await confirmation, oldest first
     List,
     /// Show what a pending change did, and when it is rolled back
-    #[command(alias = "get")]
     Show(ChangeArg),
     /// Make a pending change permanent
     Confirm(ChangeArg),

@@ -44,7 +44,6 @@ pub enum Verb {
         whose: UserScope,
     },
     /// Show all settings of a provider, except its client secret
-    #[command(visible_alias = "get")]
     Show {
         #[command(flatten)]
         target: Target,

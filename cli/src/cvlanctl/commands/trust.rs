@@ -28,7 +28,6 @@ pub enum Verb {
     /// List the trusts of a tenant, with their last use
     List,
     /// Show all fields of one trust, including the audience that jobs must request
-    #[command(visible_alias = "get")]
     Show(Target),
     /// Delete a trust, which ends its sessions. Lists the tokens and nodes that it created
     Delete {

@@ -31,11 +31,13 @@ pub enum Verb {
     List {
         #[command(flatten)]
         filter: Filter,
+        /// Show each user's name at the provider, groups and last login
+        #[arg(long)]
+        details: bool,
         #[command(flatten)]
         whose: UserScope,
     },
     /// Show the details of a user
-    #[command(visible_alias = "show")]
     Get {
         #[command(flatten)]
         target: Target,
@@ -235,6 +237,20 @@ pub const NOUN: Noun = Noun {
     ],
 };
 
+/// Table layout of `user list --details`.
+const DETAILS: Noun = Noun {
+    columns: &[
+        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
+        Column { name: "external-name", wide: false, value: |i, _| identity(i, "externalName") },
+        Column { name: "role", wide: false, value: |i, _| text(i, "role") },
+        Column { name: "status", wide: false, value: |i, _| status(i).to_owned() },
+        Column { name: "groups", wide: false, value: |i, _| text(i, "groups") },
+        Column { name: "last-login", wide: false, value: |i, _| time(i, "lastLoginAt") },
+        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
+    ],
+    ..NOUN
+};
+
 fn identity(user: &Value, field: &str) -> String {
     user.get("identity").map(|identity| text(identity, field)).unwrap_or_default()
 }
@@ -260,7 +276,9 @@ async fn read_password(name: &str, stdin: bool) -> Result<String, Failure> {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        NOUN.selected_columns(global)?;
+        let layout =
+            if matches!(self, Self::List { details: true, .. }) { &DETAILS } else { &NOUN };
+        layout.selected_columns(global)?;
         let (mut client, none) = (Client::open(global)?, Names::default());
         match self {
             Self::Create { name, role, password_stdin, whose } => {
@@ -273,12 +291,12 @@ impl Verb {
                     &none,
                 )
             }
-            Self::List { filter, whose } => {
+            Self::List { filter, details, whose } => {
+                let query = filter.query(&[("details", details.then_some("true"))]);
                 let tenant_path = whose.base_path(&mut client, global).await?;
-                let items = client
-                    .list(&format!("{tenant_path}/users{}", filter.query(&[])), filter.limit)
-                    .await?;
-                NOUN.list(global, items, &none)
+                let items =
+                    client.list(&format!("{tenant_path}/users{query}"), filter.limit).await?;
+                layout.list(global, items, &none)
             }
             Self::Get { target, whose } => {
                 let tenant_path = whose.base_path(&mut client, global).await?;

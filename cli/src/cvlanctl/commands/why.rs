@@ -2,12 +2,12 @@
 //! for any that fails.
 
 use crate::api::client::{Client, encoded};
-use crate::commands::policy::output::{warn, warnings};
-use crate::commands::policy::query::endpoint;
+use crate::commands::policy::endpoint::Connections;
+use crate::commands::policy::output::{items, warn, warnings};
 use crate::complete::nodes;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::print::{Column, Format, Names, Noun, document, lines, text};
+use crate::output::print::{Column, Format, Names, Noun, lines, text};
 use clap::Args;
 use serde_json::Value;
 
@@ -29,15 +29,16 @@ Rows that do not apply are omitted.
 Examples:
   cvlanctl why web-1 db
   cvlanctl why phone nas tcp/445
+  cvlanctl why ann wiki tcp/443    each node of a user, to a DNS record
   cvlanctl why phone 192.168.7.20
   cvlanctl why 192.168.7.20 db tcp/5432
   cvlanctl why web-1 internet tcp/443
   cvlanctl why web-1 db -o json")]
 pub struct Why {
-    /// The source: a node, an address, or subnet:NAME
+    /// The source: a node, a user, a DNS record, an address, or subnet:NAME
     #[arg(add = nodes())]
     from: String,
-    /// The destination: a node, an address, subnet:NAME, or internet
+    /// The destination: a node, a user, a DNS record, an address, subnet:NAME, or internet
     #[arg(add = nodes())]
     to: String,
     /// Port or service: tcp/5432 [default: all]
@@ -67,24 +68,33 @@ impl Why {
         LINK.selected_columns(global)?;
         let mut client = Client::open(global)?;
         let tenant_path = client.tenant_path(global).await?;
-        let from = endpoint(&mut client, &tenant_path, &self.from).await?;
-        let to = endpoint(&mut client, &tenant_path, &self.to).await?;
+        let connections =
+            Connections::find(&mut client, &tenant_path, &self.from, &self.to).await?;
         let port = encoded(&self.port.unwrap_or_default());
-        let (from, to) = (encoded(&from), encoded(&to));
-        let chain =
-            client.get(&format!("{tenant_path}/chain?from={from}&to={to}&port={port}")).await?;
-        let links = chain.get("links").and_then(Value::as_array).cloned().unwrap_or_default();
-        warn(&warnings(&chain));
+
+        let mut chains = Vec::new();
+        for [from, to] in &connections.pairs {
+            let query = format!("from={}&to={}&port={port}", encoded(from), encoded(to));
+            let chain = client.get(&format!("{tenant_path}/chain?{query}")).await?;
+            warn(&warnings(&chain));
+            match global.output {
+                Format::Json | Format::Yaml => {}
+                Format::Name => {
+                    let passes = chain.get("passes").and_then(Value::as_bool).unwrap_or_default();
+                    lines([if passes { "passes" } else { "stops" }.to_owned()])?;
+                }
+                Format::Table | Format::Wide => {
+                    lines((!chains.is_empty()).then(String::new))?;
+                    lines([text(&chain, "summary")])?;
+                    LINK.list(global, items(&chain, "links"), &Names::default())?;
+                }
+            }
+            chains.push(chain);
+        }
+
         match global.output {
-            Format::Json | Format::Yaml => document(global.output, &chain),
-            Format::Name => {
-                let passes = chain.get("passes").and_then(Value::as_bool).unwrap_or_default();
-                lines([if passes { "passes" } else { "stops" }.to_owned()])
-            }
-            Format::Table | Format::Wide => {
-                lines([text(&chain, "summary")])?;
-                LINK.list(global, links, &Names::default())
-            }
+            Format::Json | Format::Yaml => connections.print_document(global, &chains),
+            _ => Ok(()),
         }
     }
 }

@@ -18,6 +18,7 @@ mod view;
 
 pub use crate::state::name_table::{DnsName, NameData, NameEntry, NameKind, NameTable};
 pub use data::{SERVERS_MAX, TARGETS_MAX, parse_servers};
+pub use syntax::covering_names;
 pub use view::name_unknown;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};

@@ -190,3 +190,12 @@ impl DnsName {
         }
     }
 }
+
+/// The record names that could answer a query: the name itself, then the wildcards from the closest one.
+pub fn covering_names(name: &str) -> Vec<String> {
+    if name.len() > ABSOLUTE_MAX + 1 {
+        return Vec::new();
+    }
+    let wildcards = name.match_indices('.').map(|(at, _)| format!("*{}", name.split_at(at).1));
+    [name.to_owned()].into_iter().chain(wildcards).collect()
+}

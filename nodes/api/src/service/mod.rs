@@ -24,6 +24,7 @@ pub mod deleted_names;
 pub mod device_config;
 pub mod disk;
 pub mod dns;
+pub mod dns_access;
 pub mod duplicate_identity;
 pub mod ephemeral;
 pub mod event;

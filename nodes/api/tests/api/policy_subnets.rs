@@ -220,3 +220,27 @@ async fn tests_guard_each_deletion_of_a_gateway_but_no_revocation() {
     admin.delete("/tenants/acme/nodes/dev").await.expect(204);
     admin.delete("/vrouters/edge").await.expect(204);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_accept_a_dns_record_with_one_target() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    office(&controller, &admin).await;
+    for (name, to) in
+        [("wiki", &["gw"][..]), ("*.lan", &["192.168.1.7"]), ("files", &["nas", "nas-2"])]
+    {
+        let record = json!({"cvlan": "office", "name": name, "to": to});
+        admin.post("/tenants/acme/names", record).await.expect(201);
+    }
+
+    for (to, status, expected) in [
+        ("wiki", 200, "reach gw"),
+        ("tv.lan.office.internal", 200, "reach 192.168.1.7"),
+        ("files", 409, "nas-2"),
+        ("user:admin", 404, "node_not_found"),
+    ] {
+        let text =
+            admin.get(&format!("/tenants/acme/chain?from=dev&to={to}")).await.expect(status).text;
+        assert!(text.contains(expected), "{to}: {text}");
+    }
+}

@@ -32,6 +32,7 @@ vote, because a quorum would need both. Any member accepts any command; writes a
 the leader.")]
 pub enum Verb {
     /// Show the cluster's controllers with their roles and replication progress
+    #[command(visible_alias = "list")]
     Status,
     /// Add a controller; prints its join token once
     Add(Add),

@@ -1,5 +1,6 @@
 //! `cvlanctl node …`
 
+pub mod approve;
 pub mod columns;
 pub mod device;
 pub mod device_config;
@@ -184,14 +185,16 @@ confirmation.")]
         #[arg(long, value_name = "IP", group = "change")]
         address: Option<IpAddr>,
     },
-    /// Admit a node that awaits approval, so that it gets its peers
+    /// Admit nodes that await approval, so that they get their peers
     #[command(after_help = "\
 Examples:
   cvlanctl node list --status pending_approval
-  cvlanctl node approve maras-laptop
+  cvlanctl node approve maras-laptop maras-phone
+  cvlanctl node approve --where 'owner mara'
+  cvlanctl node approve --all
 
 `cvlanctl cvlan update --approval` selects the nodes that need approval.")]
-    Approve(Target),
+    Approve(approve::Approve),
     /// Rename a node
     Rename {
         #[command(flatten)]
@@ -436,10 +439,10 @@ impl Verb {
                 }
                 node
             }
-            Self::Approve(Target { target }) => {
-                let path = path(&mut client, &tenant_path, &target).await?;
-                client.post(&format!("{path}/approve"), None).await?
-            }
+            Self::Approve(approve) => match approve.run(&mut client, &tenant_path).await? {
+                Some(node) => node,
+                None => return Ok(()),
+            },
             Self::Rename { target, name } => {
                 change(&mut client, &tenant_path, &target.target, json!({"name": name})).await?
             }

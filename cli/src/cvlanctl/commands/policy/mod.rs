@@ -1,6 +1,7 @@
 //! `cvlanctl policy …`: defines the subcommands and implements those that change access rules.
 
 pub mod deleted_names;
+pub mod endpoint;
 pub mod file;
 pub mod import;
 pub mod output;
@@ -37,9 +38,6 @@ use cvlan_core::name::plural;
 use cvlan_core::policy::app_limits::ONLY_NEW_CONNECTIONS;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-
-/// Maximum number of warnings of `policy check` that a change prints.
-const FINDINGS_MAX: usize = 50;
 
 /// Access rule subcommands.
 #[derive(Subcommand)]
@@ -88,6 +86,7 @@ Examples:
         confirmation: ChangeOptions,
     },
     /// Show the rules and subnets; -o yaml prints the whole policy as a file for `apply`
+    #[command(visible_alias = "list")]
     Show,
     /// Replace the policy with the contents of a file
     #[command(after_help = "\
@@ -142,10 +141,10 @@ Examples:
   cvlanctl policy explain laptop subnet:office-lan
   cvlanctl policy explain laptop internet tcp/443")]
     Explain {
-        /// The source: a node, an address or subnet:NAME
+        /// The source: a node, a user, a DNS record, an address or subnet:NAME
         #[arg(add = nodes())]
         from: String,
-        /// The destination: a node, an address, subnet:NAME or internet
+        /// The destination: a node, a user, a DNS record, an address, subnet:NAME or internet
         #[arg(add = nodes())]
         to: String,
         /// Port or service: tcp/5432 [default: all]
@@ -159,7 +158,7 @@ Examples:
   cvlanctl policy who internet
   cvlanctl policy who laptop --outbound")]
     Who {
-        /// A node, an address, subnet:NAME or internet
+        /// A node, a user, a DNS record, an address, subnet:NAME or internet
         #[arg(add = nodes())]
         node: String,
         /// Port or service: tcp/5432 [default: all]
@@ -362,7 +361,7 @@ async fn add(
     };
     let created = rule.find_created(effect, &policy);
     RULE.row(global, &created, &Names::default())?;
-    let mut found = with_findings(client, path, &policy, Some(&text(&created, "name"))).await;
+    let mut found = warnings(&policy);
     if effect == "allow" {
         advise_on_routers(&policy);
         // A rule that expires takes its access away again.
@@ -373,29 +372,6 @@ async fn add(
         }
     }
     Ok(found)
-}
-
-/// Returns the warnings of a changed policy, plus those of `policy check` for one rule or for all.
-/// These reveal mistyped tags. The change is already committed, so a failed check is ignored.
-async fn with_findings(
-    client: &mut Client,
-    path: &str,
-    policy: &Value,
-    rule: Option<&str>,
-) -> Vec<Value> {
-    let report = client.get(&format!("{path}/check")).await.unwrap_or_default();
-    let is_relevant = |finding: &Value| {
-        let mut words = finding.as_str().unwrap_or_default().split([' ', ':']);
-        rule.is_none() || (words.next(), words.next()) == (Some("rule"), rule)
-    };
-    let existing = warnings(policy);
-    let mut findings = warnings(&report);
-    findings.retain(|finding| is_relevant(finding) && !existing.contains(finding));
-    if findings.len() > FINDINGS_MAX {
-        let more = findings.split_off(FINDINGS_MAX).len();
-        findings.push(format!("`cvlanctl policy check` lists {more} more").into());
-    }
-    [existing, findings].concat()
 }
 
 async fn delete(
@@ -466,7 +442,7 @@ async fn apply(
         });
     }
     advise_on_routers(&policy);
-    let mut findings = with_findings(client, path, &policy, None).await;
+    let mut findings = warnings(&policy);
     if deleted_tests > 0 {
         let tests = plural(deleted_tests, "test");
         findings

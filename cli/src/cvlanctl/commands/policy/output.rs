@@ -8,6 +8,8 @@ use crate::output::print::{
 };
 use cvlan_core::name::plural;
 use serde_json::Value;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 /// Maximum number of rules that the advice on routers names.
 const RULES_NAMED_MAX: usize = 5;
@@ -134,7 +136,8 @@ pub fn result(test: &Value) -> &'static str {
 fn describe_nodes(set: Option<&Value>) -> String {
     let set = set.unwrap_or(&Value::Null);
     let (count, names) = (number(set, "count"), items(set, "names"));
-    match text(set, "selectors") {
+    // The nodes match all selectors, and a comma would mean any of them.
+    match text(set, "selectors").replace(',', "+") {
         _ if count == names.len() as u64 => text(set, "names"),
         _ if field(set, "external") == &Value::Bool(true) => {
             format!("{} and {} more", text(set, "names"), count.saturating_sub(names.len() as u64))
@@ -158,10 +161,16 @@ pub fn warnings(policy: &Value) -> Vec<Value> {
     all
 }
 
-/// Prints warnings on stderr.
+/// Prints warnings on stderr. Each appears once, although a preview and its change both return it.
 pub fn warn(warnings: &[Value]) {
-    for warning in warnings {
-        print_message(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+    thread_local! {
+        static PRINTED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
+    }
+
+    for warning in warnings.iter().filter_map(Value::as_str) {
+        if PRINTED.with_borrow_mut(|printed| printed.insert(warning.to_owned())) {
+            print_message(&format!("warning: {warning}"));
+        }
     }
 }
 
@@ -214,7 +223,7 @@ mod tests {
             describe_nodes(Some(&json!({"count": count, "names": names, "selectors": selectors})))
         };
         assert_eq!(set(2, &["cvlan:lab"]), "a,b");
-        assert_eq!(set(9, &["cvlan:lab", "tag:db"]), "9 nodes (cvlan:lab,tag:db)");
+        assert_eq!(set(9, &["cvlan:lab", "tag:db"]), "9 nodes (cvlan:lab+tag:db)");
         assert_eq!(set(9, &[]), "9 nodes");
         let ranges = json!({"count": 7, "names": ["10.1.0.0/16", "internet"], "external": true});
         assert_eq!(describe_nodes(Some(&ranges)), "10.1.0.0/16,internet and 5 more");

@@ -3,9 +3,8 @@
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, PAGE_MAX, encoded};
-use crate::api::target::{find_destination, find_exact};
-use crate::commands::node;
 use crate::commands::policy::deleted_names::annotate;
+use crate::commands::policy::endpoint::{Connections, Endpoints};
 use crate::commands::policy::file::{PolicyFile, names_external};
 use crate::commands::policy::output::{
     DECIDING_RULE, DIFFERENCE, PEER, TEST, field, items, result, warn, warnings,
@@ -14,7 +13,6 @@ use crate::commands::policy::request::{explain_unsupported, preview_file};
 use crate::failure::Failure;
 use crate::output::print::{Format, Names, document, lines, number, print_message, text};
 use cvlan_core::name::plural;
-use cvlan_core::policy::subnet::parse_prefix;
 use serde_json::{Value, json};
 
 /// Shows the access that a file would add and remove.
@@ -53,35 +51,6 @@ pub fn print_preview(global: &Global, found: &Value) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Resolves an argument to a node's id. Other addresses, subnets and `internet` are left to the controller.
-pub async fn endpoint(
-    client: &mut Client,
-    tenant_path: &str,
-    target: &str,
-) -> Result<String, Failure> {
-    if target == "internet" {
-        // A node may have this name.
-        let node = find_exact(client, &node::NOUN, tenant_path, target).await;
-        return Ok(node.map_or_else(|_| target.to_owned(), |node| text(&node, "id")));
-    }
-    if target.starts_with("subnet:") {
-        return Ok(target.to_owned());
-    }
-    if target.contains('/') && parse_prefix(target).is_some() {
-        return Ok(format!("subnet:{target}"));
-    }
-    let name = target.strip_prefix("node:").unwrap_or(target);
-    let found = find_destination(client, &node::NOUN, tenant_path, name).await;
-    if found.as_ref().is_err_and(|failure| &*failure.code == "node_not_found") {
-        let policy = client.get(&format!("{tenant_path}/policy")).await.unwrap_or_default();
-        let subnets = items(field(&policy, "subnets"), "items");
-        if subnets.iter().any(|subnet| text(subnet, "name") == target) {
-            return Ok(format!("subnet:{target}"));
-        }
-    }
-    found
-}
-
 /// Sends a query about these endpoints.
 async fn query(
     client: &mut Client,
@@ -116,6 +85,7 @@ fn format_verdict(found: &Value) -> String {
     };
     match text(found, "verdict").as_str() {
         "allow" => format!("{from} may reach {to} on {}", ports("asked")),
+        "deny" if text(found, "asked") == "all" => format!("{from} may not reach {to} on any port"),
         "deny" => format!("{from} may not reach {to} on {}", ports("asked")),
         _ if ["from", "to"].iter().any(|end| !field(field(found, end), "external").is_null()) => {
             format!(
@@ -137,32 +107,50 @@ pub async fn explain(
 ) -> Result<Vec<Value>, Failure> {
     DECIDING_RULE.selected_columns(global)?;
     let (path, port) = (format!("{tenant_path}/policy"), encoded(&port.unwrap_or_default()));
-    let (from, to) =
-        (endpoint(client, tenant_path, from).await?, endpoint(client, tenant_path, to).await?);
-    let query_path = format!("explain?from={}&to={}&port={port}", encoded(&from), encoded(&to));
-    let found = query(client, &path, &query_path, &[&from, &to]).await?;
-    match global.output {
-        Format::Json | Format::Yaml => document(global.output, &found)?,
-        Format::Name => lines([text(&found, "verdict")])?,
-        Format::Table | Format::Wide => {
-            lines([format_verdict(&found)])?;
-            match items(&found, "rules") {
-                none if none.is_empty() => print_message("no rule allows this, so it is denied"),
-                rules => DECIDING_RULE.list(
-                    global,
-                    annotate(client, &path, rules).await,
-                    &Names::default(),
-                )?,
-            }
-            for end in ["from", "to"].map(|end| field(&found, end)) {
-                let via = text(end, "via");
-                if !via.is_empty() {
-                    print_message(&format!("{} is routed via {via}", endpoint_name(end)));
-                }
+    let connections = Connections::find(client, tenant_path, from, to).await?;
+
+    let mut responses = Vec::new();
+    for [from, to] in &connections.pairs {
+        let query_path = format!("explain?from={}&to={}&port={port}", encoded(from), encoded(to));
+        let found = query(client, &path, &query_path, &[from, to]).await?;
+        match global.output {
+            Format::Json | Format::Yaml => {}
+            Format::Name => lines([text(&found, "verdict")])?,
+            Format::Table | Format::Wide => {
+                lines((!responses.is_empty()).then(String::new))?;
+                print_explanation(client, global, &path, &found).await?;
             }
         }
+        responses.push(found);
     }
-    Ok(warnings(&found))
+
+    if matches!(global.output, Format::Json | Format::Yaml) {
+        connections.print_document(global, &responses)?;
+    }
+    Ok(responses.iter().flat_map(warnings).collect())
+}
+
+async fn print_explanation(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+    found: &Value,
+) -> Result<(), Failure> {
+    lines([format_verdict(found)])?;
+    match items(found, "rules") {
+        none if none.is_empty() => print_message("no rule allows this, so it is denied"),
+        rules => {
+            DECIDING_RULE.list(global, annotate(client, path, rules).await, &Names::default())?
+        }
+    }
+
+    for end in ["from", "to"].map(|end| field(found, end)) {
+        let via = text(end, "via");
+        if !via.is_empty() {
+            print_message(&format!("{} is routed via {via}", endpoint_name(end)));
+        }
+    }
+    Ok(())
 }
 
 /// Lists the peers of an endpoint. `end` is its role in the connections: `from` or `to`.
@@ -175,10 +163,35 @@ pub async fn who(
 ) -> Result<Vec<Value>, Failure> {
     PEER.selected_columns(global)?;
     let (path, port) = (format!("{tenant_path}/policy"), encoded(&port.unwrap_or_default()));
-    let subject = endpoint(client, tenant_path, target).await?;
-    let query_path = format!("who?{end}={}&port={port}", encoded(&subject));
-    let first =
-        query(client, &path, &format!("{query_path}&limit={PAGE_MAX}"), &[&subject]).await?;
+    let subjects = Endpoints::find(client, tenant_path, target).await?;
+    let is_single = subjects.values.len() == 1;
+    if !is_single && !matches!(global.output, Format::Table | Format::Wide) {
+        let detail = format!("{target} stands for several nodes or addresses");
+        return Err(Failure::usage(detail).hint("name one of them, or omit -o"));
+    }
+
+    let mut all = Vec::new();
+    for (index, subject) in subjects.values.iter().enumerate() {
+        if let Some(name) = subjects.names.get(index).filter(|_| !is_single) {
+            lines([String::new(), format!("{end} {name}:")])?;
+        }
+        let query_path = format!("who?{end}={}&port={port}", encoded(subject));
+        all.extend(list_peers(client, global, &path, &query_path, subject).await?);
+    }
+
+    all.extend(warnings(&client.get(&path).await?));
+    Ok(all)
+}
+
+/// Prints all pages of one `who` query.
+async fn list_peers(
+    client: &mut Client,
+    global: &Global,
+    path: &str,
+    query_path: &str,
+    subject: &str,
+) -> Result<Vec<Value>, Failure> {
+    let first = query(client, path, &format!("{query_path}&limit={PAGE_MAX}"), &[subject]).await?;
     let mut machines = items(&first, "items");
     if !text(&first, "nextCursor").is_empty() {
         machines = client.list(&format!("{path}/{query_path}"), LIST_MAX).await?;
@@ -204,11 +217,7 @@ pub async fn who(
             PEER.list(global, rows.collect(), &Names::default())?;
         }
     }
-    let mut all = warnings(&first);
-    let mut general = warnings(&client.get(&path).await?);
-    general.retain(|warning| !all.contains(warning));
-    all.extend(general);
-    Ok(all)
+    Ok(warnings(&first))
 }
 
 /// Runs the tests, and fails if any of them does.
@@ -262,7 +271,7 @@ mod tests {
     fn verdict_is_formatted_as_a_sentence() {
         for (verdict, asked, open, target) in [
             ("allow", "tcp/22", "all", "a may reach b on tcp/22"),
-            ("deny", "all", "nothing", "a may not reach b on all ports"),
+            ("deny", "all", "nothing", "a may not reach b on any port"),
             (
                 "partly",
                 "all",

@@ -27,14 +27,13 @@ Examples:
   cvlanctl policy allow group:dev subnet:printer tcp/631")]
 pub enum SubnetVerb {
     /// Define a subnet, or replace its prefixes
-    Set {
+    Set(Definition),
+    /// Like `set`, but fails if the subnet exists
+    Create(Definition),
+    /// Show one subnet
+    Get {
         /// Name of the subnet
         name: String,
-        /// Prefixes or single addresses: 192.168.1.0/24
-        #[arg(required = true, value_name = "PREFIX", value_delimiter = ',')]
-        prefixes: Vec<String>,
-        #[command(flatten)]
-        confirmation: ChangeOptions,
     },
     /// Delete a subnet that no rule or test refers to
     Delete {
@@ -45,6 +44,18 @@ pub enum SubnetVerb {
     },
     /// List the named subnets
     List,
+}
+
+/// A subnet and its prefixes.
+#[derive(Args)]
+pub struct Definition {
+    /// Name of the subnet
+    name: String,
+    /// Prefixes or single addresses: 192.168.1.0/24
+    #[arg(required = true, value_name = "PREFIX", value_delimiter = ',')]
+    prefixes: Vec<String>,
+    #[command(flatten)]
+    confirmation: ChangeOptions,
 }
 
 /// `cvlanctl policy separate-routers`
@@ -68,6 +79,10 @@ pub struct SeparateRouters {
     confirmation: ChangeOptions,
 }
 
+fn find_subnet(policy: &Value, name: &str) -> Option<Value> {
+    subnets(policy).into_iter().find(|item| text(item, "name") == unqualified(name))
+}
+
 impl SubnetVerb {
     /// Runs the command on the policy at `path`.
     pub async fn run(
@@ -77,8 +92,16 @@ impl SubnetVerb {
         path: &str,
     ) -> Result<Vec<Value>, Failure> {
         SUBNET.selected_columns(global)?;
+        if let Self::Create(Definition { name, .. }) = &self
+            && find_subnet(&client.get(path).await?, name).is_some()
+        {
+            return Err(Failure::usage(format!("subnet {name} already exists"))
+                .hint("name all its prefixes in `cvlanctl policy subnet set`"));
+        }
+
         match self {
-            Self::Set { name, prefixes, confirmation } => {
+            Self::Set(definition) | Self::Create(definition) => {
+                let Definition { name, prefixes, confirmation } = definition;
                 let prefixes = prefixes.iter().map(|prefix| prefix.trim());
                 let prefixes: Vec<&str> = prefixes.filter(|prefix| !prefix.is_empty()).collect();
                 let name = unqualified(&name);
@@ -86,7 +109,7 @@ impl SubnetVerb {
                     json!({"setSubnets": {"items": [{"name": name, "prefixes": prefixes}]}});
                 let policy =
                     update(client, path, confirmation.with_rollback_timer(request)).await?;
-                let subnet = subnets(&policy).into_iter().find(|item| text(item, "name") == name);
+                let subnet = find_subnet(&policy, name);
                 SUBNET.row(global, &subnet.unwrap_or_default(), &Names::default())?;
                 Ok(warnings(&policy))
             }
@@ -100,6 +123,14 @@ impl SubnetVerb {
                 }
                 print_message(&format!("deleted subnet {name}"));
                 Ok(warnings(&policy))
+            }
+            Self::Get { name } => {
+                let subnet = find_subnet(&client.get(path).await?, &name).ok_or_else(|| {
+                    Failure::new("subnet_not_found", format!("subnet {name:?} not found"))
+                        .hint("`cvlanctl policy subnet list` lists them")
+                })?;
+                SUBNET.row(global, &subnet, &Names::default())?;
+                Ok(Vec::new())
             }
             Self::List => {
                 SUBNET.list(global, subnets(&client.get(path).await?), &Names::default())?;

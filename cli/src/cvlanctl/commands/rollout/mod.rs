@@ -32,7 +32,6 @@ pub enum Verb {
     /// List the rollouts of a tenant, newest first
     List,
     /// Show a rollout and the state of each of its nodes
-    #[command(alias = "get")]
     Show(RolloutArg),
     /// Print the progress of a rollout until it ends; exit status 1 if it is cancelled or a machine fails
     Watch(RolloutArg),

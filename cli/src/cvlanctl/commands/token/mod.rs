@@ -43,7 +43,6 @@ pub enum Verb {
         status: Option<Status>,
     },
     /// Show the details of a token, except its secret, and the node that it admitted
-    #[command(visible_alias = "show")]
     Get(Target),
     /// Delete a token, so that no more machines can enrol with it; enrolled nodes are not affected
     Delete(DeleteArgs),

@@ -144,8 +144,10 @@ pub(super) const LOGIN_CALLBACK: &[Parameter] = &[
     text("error_description", "The provider's error message."),
 ];
 
-const SOURCE: Parameter =
-    text("from", "The source: a node, an address, a prefix, `subnet:NAME` or `subnet:CIDR`.");
+const SOURCE: Parameter = text(
+    "from",
+    "The source: a node, an address, a prefix, `subnet:NAME`, `subnet:CIDR`, or a DNS record or user with one target.",
+);
 const DESTINATION: Parameter = text("to", "The destination: as `from`, or `internet`.");
 const PORT: Parameter = text("port", "A service, or ports such as `tcp/443`; all by default.");
 

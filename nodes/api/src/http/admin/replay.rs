@@ -202,7 +202,8 @@ async fn render_policy(
     let actor = actor.clone();
 
     let id = tenant.record.id;
-    let render = move || service::policy::policy_response(&head.state, &tenant, &policy, &actor);
+    let render =
+        move || service::policy::policy_response(&head.state, &tenant, &policy, None, &actor);
     let body = app.analyses.run_admitted(id, Lane::Write, render).await?;
     Ok(Rendered { revision: body.revision, body })
 }
@@ -243,7 +244,14 @@ async fn replay_resource(
         Key::Vrouter(id) => reply.with(vrouter::render(source, id)?),
         Key::Name(t, id) => match dns::render::<v1::DnsName>(source, t, id) {
             Ok(record) => reply.with(record),
-            Err(_) => reply.with(dns::render::<v1::DnsDomain>(source, t, id)?),
+            Err(_) => {
+                let mut domain = dns::render::<v1::DnsDomain>(source, t, id)?;
+                if let Some(tenant) = source.context.tenants.get(&t) {
+                    let domains = std::slice::from_mut(&mut domain.body);
+                    service::dns_access::add_warnings(app, tenant, past.time_ms, domains).await;
+                }
+                reply.with(domain)
+            }
         },
         Key::ApiKey(_, id) if past.state.api_keys.get(id).is_some_and(|it| it.trust.is_some()) => {
             reply.with(trust::render(app, source, time, id)?)

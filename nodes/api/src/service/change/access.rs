@@ -6,8 +6,10 @@ use cvlan_core::State;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::TenantId;
 use cvlan_core::policy::app_limits::ONLY_NEW_CONNECTIONS;
+use cvlan_core::policy::check::PolicySnapshot;
 use cvlan_core::policy::compare::compare_states;
 use cvlan_core::policy::names::Names;
+use cvlan_core::policy::warnings::Baseline;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use http::StatusCode;
@@ -47,9 +49,18 @@ pub(super) fn compare(
     let policies = (earlier.policy(), later.policy());
     let old_names = Names { state: before, tenant: earlier, policy: &policies.0, shows_users };
     let names = Names { state: after, tenant: later, policy: &policies.1, shows_users };
-    let (tests, mut warnings) = test_results(&names, after_ms);
-    warnings.extend(names.unenforced());
-    warnings.retain(|it| found.pairs_losing > 0 || !it.contains(ONLY_NEW_CONNECTIONS));
+    let snapshot = PolicySnapshot { tenant: earlier, policy: &policies.0 };
+    let baseline = Baseline { snapshot, now_ms: before_ms };
+    let (tests, mut warnings) = test_results(&names, Some(baseline), after_ms);
+
+    // A known gap in enforcement matters only to a change that takes access away.
+    let mut gaps = names.unenforced();
+    if found.pairs_losing == 0 && !gaps.is_empty() {
+        let known = old_names.unenforced();
+        gaps.retain(|gap| !known.contains(gap) && !gap.contains(ONLY_NEW_CONNECTIONS));
+    }
+    warnings.extend(gaps);
+
     Ok(v1::PolicyPreview {
         gains: found.gains.iter().map(|gain| difference_proto(&names, gain)).collect(),
         losses: found.losses.iter().map(|loss| difference_proto(&old_names, loss)).collect(),

@@ -9,9 +9,11 @@ use cvlan_core::State;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::name::plural;
-use cvlan_core::policy::check::{Report, check};
+use cvlan_core::policy::Policy;
+use cvlan_core::policy::check::{PolicySnapshot, check};
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::separate::routers_named;
+use cvlan_core::policy::warnings::{Baseline, report_warnings};
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -23,8 +25,6 @@ use std::time::Duration;
 
 /// Maximum number of failing tests that a policy's warnings describe.
 const FAILING_SHOWN_MAX: usize = 10;
-/// Maximum number of unmatched selectors that a response lists.
-const UNMATCHED_SHOWN_MAX: usize = 1_000;
 /// Maximum number of tenants that the cluster's warnings name.
 const TENANTS_SHOWN_MAX: usize = 10;
 /// Maximum number of tenants whose findings are refreshed at once.
@@ -64,27 +64,19 @@ impl Findings {
     }
 }
 
-/// A sentence for each test that an expiry will break, and for each selector that matches nothing.
-pub(crate) fn report_warnings(names: &Names<'_>, report: &Report) -> Vec<String> {
-    let Report { expiring, unmatched, .. } = report;
-    let expiring = expiring.iter().map(|(at, rule)| {
-        format!("test {} passes only until deny rule {rule} expires; add a deny without `until`, or narrow the allow", at + 1)
-    });
-    let shown =
-        unmatched.iter().take(UNMATCHED_SHOWN_MAX).map(|it| it.text(|term| names.text(term)));
-    let mut warnings: Vec<String> = expiring.chain(shown).collect();
-    if unmatched.len() > UNMATCHED_SHOWN_MAX {
-        let more = unmatched.len() - UNMATCHED_SHOWN_MAX;
-        warnings.push(format!("{more} more selectors match nothing"));
-    }
-    warnings
-}
-
-/// Builds the policy response to a change, including its findings and unmatched selectors.
-pub(crate) fn changed_policy(names: &Names<'_>, now_ms: u64) -> v1::Policy {
-    let (mut body, report) = (names.policy_proto(), check(names.tenant, names.policy, now_ms));
+/// Builds the policy response to a change, with its findings. It omits the warnings that `before` had too.
+pub(crate) fn changed_policy(
+    names: &Names<'_>,
+    before: Option<&Policy>,
+    now_ms: u64,
+) -> v1::Policy {
+    let mut body = names.policy_proto_without_rule_warnings();
+    let report = check(names.tenant, names.policy, now_ms);
     let routers_named = routers_named(names.tenant, names.policy, now_ms);
-    let warnings = report_warnings(names, &report);
+    let snapshot = before.map(|policy| PolicySnapshot { tenant: names.tenant, policy });
+    let warnings =
+        report_warnings(names, &report, snapshot.map(|snapshot| Baseline { snapshot, now_ms }));
+
     Findings { failing: report.failing, routers_named }.add_to(&mut body);
     body.warnings.extend(warnings);
     body

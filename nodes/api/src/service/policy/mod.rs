@@ -2,6 +2,7 @@
 
 pub mod checked_write;
 pub mod findings;
+mod named_endpoint;
 pub(crate) mod query;
 pub mod separate;
 
@@ -119,10 +120,11 @@ pub fn policy_response(
     state: &State,
     tenant: &TenantState,
     policy: &Policy,
+    before: Option<&Policy>,
     actor: &Actor,
 ) -> v1::Policy {
     let shows_users = shows_users(state, tenant.record.id, actor);
-    changed_policy(&Names { state, tenant, policy, shows_users }, now_ms())
+    changed_policy(&Names { state, tenant, policy, shows_users }, before, now_ms())
 }
 
 /// [`policy_response`] for the policy that `state` has, in the analysis pool.
@@ -130,13 +132,16 @@ pub(super) async fn policy_response_off_thread(
     app: &App,
     lane: Lane,
     state: State,
+    before: &State,
     tenant: TenantId,
     caller: &Caller,
 ) -> Result<v1::Policy, Problem> {
     let tenant = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
     let actor = caller.actor();
     let id = tenant.record.id;
-    let respond = move || policy_response(&state, &tenant, &tenant.policy(), &actor);
+    let before = before.tenants.get(&id).map(|tenant| tenant.policy());
+    let respond =
+        move || policy_response(&state, &tenant, &tenant.policy(), before.as_deref(), &actor);
     app.analyses.run_admitted(id, lane, respond).await
 }
 
@@ -277,10 +282,17 @@ async fn write_command(
     tenant: TenantId,
     command: PolicyCommand,
 ) -> Result<Output<v1::Policy>, Problem> {
+    let before = app.log.head();
     let response = app.write(caller, Command::Policy(command)).await?;
-    let body =
-        policy_response_off_thread(app, Lane::Write, app.log.head().state.clone(), tenant, caller)
-            .await?;
+    let body = policy_response_off_thread(
+        app,
+        Lane::Write,
+        app.log.head().state.clone(),
+        &before.state,
+        tenant,
+        caller,
+    )
+    .await?;
     let revision = body.revision;
     Ok(app.written(&response, body).revision(revision))
 }

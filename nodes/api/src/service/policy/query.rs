@@ -4,7 +4,7 @@ use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
 use crate::service::list::Params;
 use crate::service::policy::View;
-use crate::service::policy::findings::report_warnings;
+use crate::service::policy::named_endpoint;
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
@@ -12,7 +12,7 @@ use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;
 use cvlan_core::policy::Policy;
 use cvlan_core::policy::budget::check_preview_budget;
-use cvlan_core::policy::check::check;
+use cvlan_core::policy::check::{PolicySnapshot, check};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::enforcement;
 use cvlan_core::policy::explain::{Match, Subject, Verdict, explain as explain_pair};
@@ -26,8 +26,8 @@ use cvlan_core::policy::reach::{
 use cvlan_core::policy::rule::needs_level_8;
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
+use cvlan_core::policy::warnings::{Baseline, report_warnings};
 use cvlan_core::rejection::level_needed;
-use cvlan_core::released_text::NO_EFFECT_YET;
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_proto::{StringList, v1};
@@ -63,7 +63,7 @@ pub(crate) enum QueryEndpoint {
 }
 
 impl QueryEndpoint {
-    /// Reads a node's name or id, an address, a prefix, `subnet:NAME`, `subnet:CIDR` or `internet`.
+    /// Reads a node's name or id, a DNS record, a user, an address, a prefix, `subnet:NAME`, `subnet:CIDR` or `internet`.
     pub(crate) fn parse(view: &View, text: Option<&str>, is_source: bool) -> Result<Self, Problem> {
         let (tenant, text) = (&view.tenant, text.unwrap_or_default());
         let address: Option<IpAddr> = text.parse().ok();
@@ -83,7 +83,14 @@ impl QueryEndpoint {
         {
             Selector(vec![Term::Subnet(text.into())])
         } else {
-            return Ok(Self::Machine(Arc::new(node::find(tenant, text)?.clone())));
+            return match node::find(tenant, text) {
+                Ok(node) => Ok(Self::Machine(Arc::new(node.clone()))),
+                Err(problem) if problem.code == "node_not_found" => {
+                    let target = named_endpoint::resolve(&view.names(), text)?.ok_or(problem)?;
+                    Self::parse(view, Some(&target), is_source)
+                }
+                Err(problem) => Err(problem),
+            };
         };
         for term in &selector.0 {
             match term {
@@ -533,6 +540,7 @@ fn reach_page(
 /// The results of a policy's tests, and warnings about selectors that match nothing.
 pub(crate) fn test_results(
     names: &Names<'_>,
+    baseline: Option<Baseline<'_>>,
     now_ms: u64,
 ) -> (Vec<v1::PolicyTestResult>, Vec<String>) {
     let (policy, report) = (names.policy, check(names.tenant, names.policy, now_ms));
@@ -541,11 +549,7 @@ pub(crate) fn test_results(
         holds: !report.failing.contains_key(&at),
         detail: report.failing.get(&at).cloned().unwrap_or_default(),
     });
-    let rules = report.idle_rules.iter().map(|rule| format!("rule {}", rule.name));
-    let idle = rules.chain(report.idle_tests.iter().map(|at| format!("test {}", at + 1)));
-    let idle = idle
-        .map(|what| format!("{what} {NO_EFFECT_YET}: no machine matches its `from` or its `to`"));
-    (tests.collect(), idle.chain(report_warnings(names, &report)).collect())
+    (tests.collect(), report_warnings(names, &report, baseline))
 }
 
 /// Runs the policy tests against the current state.
@@ -557,7 +561,7 @@ pub async fn report(
 ) -> Result<Output<v1::PolicyCheck>, Problem> {
     let view = View::new(caller, head.clone(), tenant)?;
     let checked = view.compute(app, Lane::Query, |view| {
-        let (tests, mut warnings) = test_results(&view.names(), view.now_ms);
+        let (tests, mut warnings) = test_results(&view.names(), None, view.now_ms);
         warnings.extend(view.names().unenforced());
         Ok(v1::PolicyCheck { tests, warnings, enforced: true })
     });
@@ -613,7 +617,9 @@ pub(crate) fn preview_proto(
 ) -> v1::PolicyPreview {
     let names = Names { policy: after, ..view.names() };
     let difference = |found: &Difference| difference_proto(&names, found);
-    let (tests, more) = test_results(&names, view.now_ms);
+    let snapshot = PolicySnapshot { tenant: &view.tenant, policy: &view.policy };
+    let baseline = Baseline { snapshot, now_ms: view.now_ms };
+    let (tests, more) = test_results(&names, Some(baseline), view.now_ms);
     warnings.extend(more.into_iter().chain(names.unenforced()));
     v1::PolicyPreview {
         gains: found.gains.iter().map(difference).collect(),

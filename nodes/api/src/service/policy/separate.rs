@@ -55,15 +55,23 @@ async fn attempt(
     let command = Command::Policy(command);
     if request.dry_run {
         let state = app.dry_run(&head, caller, command)?;
-        let policy = policy_response_off_thread(app, lane, state, tenant, caller).await?;
+        let policy =
+            policy_response_off_thread(app, lane, state, &head.state, tenant, caller).await?;
         return Ok(Output::read(&head, v1::PolicySeparation { policy: Some(policy), ..body }));
     }
     if !request.force {
         check_lossless(body.preview.as_ref().map_or(&[][..], |preview| &preview.losses))?;
     }
     let response = app.write(caller, command).await?;
-    let policy =
-        policy_response_off_thread(app, lane, app.log.head().state.clone(), tenant, caller).await?;
+    let policy = policy_response_off_thread(
+        app,
+        lane,
+        app.log.head().state.clone(),
+        &head.state,
+        tenant,
+        caller,
+    )
+    .await?;
     let revision = policy.revision;
     let body = v1::PolicySeparation { policy: Some(policy), ..body };
     Ok(app.written(&response, body).revision(revision))

@@ -1,0 +1,191 @@
+//! The ends of a connection in `why`, `policy explain` and `policy who`.
+//!
+//! The controller evaluates one pair of endpoints. A user or a DNS record may stand for several, so the
+//! commands send one query for each pair.
+
+use crate::api::client::{Client, LIST_MAX, encoded, segment};
+use crate::api::target::{find_destination, find_exact};
+use crate::commands::node;
+use crate::commands::policy::output::{field, items};
+use crate::failure::Failure;
+use crate::global::Global;
+use crate::output::print::{document, print_message, text};
+use cvlan_core::dns::covering_names;
+use cvlan_core::policy::subnet::parse_prefix;
+use serde_json::{Value, json};
+
+/// Maximum number of pairs that one command evaluates.
+const PAIRS_MAX: usize = 100;
+
+/// The endpoints that one argument stands for.
+pub struct Endpoints {
+    /// Node ids, addresses or selectors; at least one.
+    pub values: Vec<String>,
+    /// The names of the values, if the argument is a user or a DNS record. Otherwise empty.
+    pub names: Vec<String>,
+}
+
+impl Endpoints {
+    /// Tries a node, a subnet, a DNS record, a user, and last the prefix of a node's name.
+    pub async fn find(
+        client: &mut Client,
+        tenant_path: &str,
+        target: &str,
+    ) -> Result<Self, Failure> {
+        if let Some(name) = target.strip_prefix("user:") {
+            let user = client.get(&format!("{tenant_path}/users/{}", segment(name)?)).await?;
+            return Self::of_user(client, tenant_path, &user).await;
+        }
+
+        let found = find_node_or_subnet(client, tenant_path, target).await;
+        let name = segment(target)?;
+        let may_be_other = match &found {
+            Ok(value) if value == target || value.starts_with("subnet:") => false,
+            Err(failure) if !failure.is_unresolved("node") => false,
+            _ => {
+                let exact = client.get(&format!("{tenant_path}/nodes/{name}")).await;
+                exact.is_err_and(|failure| failure.code == "node_not_found")
+            }
+        };
+        if may_be_other {
+            if let Some(record) = find_record(client, tenant_path, target).await? {
+                return Self::of_record(&record);
+            }
+            // Not every role may read users.
+            if let Ok(user) = client.get(&format!("{tenant_path}/users/{name}")).await {
+                let owned = Self::of_user(client, tenant_path, &user).await;
+                if owned.is_ok() || found.is_err() {
+                    return owned;
+                }
+            }
+        }
+        Ok(Self { values: vec![found?], names: Vec::new() })
+    }
+
+    async fn of_user(
+        client: &mut Client,
+        tenant_path: &str,
+        user: &Value,
+    ) -> Result<Self, Failure> {
+        let name = text(user, "name");
+        let path = format!("{tenant_path}/nodes?owner={}", text(user, "id"));
+        let nodes = client.list(&path, LIST_MAX).await?;
+        if nodes.is_empty() {
+            return Err(Failure::new("node_not_found", format!("user {name} owns no node")));
+        }
+
+        let names: Vec<String> = nodes.iter().map(|node| text(node, "name")).collect();
+        print_message(&format!("user {name} owns {}", names.join(", ")));
+        Ok(Self { values: nodes.iter().map(|node| text(node, "id")).collect(), names })
+    }
+
+    fn of_record(record: &Value) -> Result<Self, Failure> {
+        let name = text(record, "name");
+        let targets = |nodes: &str| -> Vec<String> {
+            let all = [items(record, nodes), items(record, "addresses")].concat();
+            all.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+        };
+        let names = targets("nodes");
+        if names.is_empty() {
+            return Err(Failure::new(
+                "node_not_found",
+                format!("DNS record {name} has no targets"),
+            )
+            .hint("set them with `cvlanctl name update`"));
+        }
+
+        print_message(&format!("{name} resolves to {}", names.join(", ")));
+        Ok(Self { values: targets("nodeIds"), names })
+    }
+}
+
+/// The connections between two arguments.
+pub struct Connections {
+    /// Source and destination.
+    pub pairs: Vec<[String; 2]>,
+    /// True if an argument is a user or a DNS record.
+    is_list: bool,
+}
+
+impl Connections {
+    pub async fn find(
+        client: &mut Client,
+        tenant_path: &str,
+        from: &str,
+        to: &str,
+    ) -> Result<Self, Failure> {
+        let sources = Endpoints::find(client, tenant_path, from).await?;
+        let destinations = Endpoints::find(client, tenant_path, to).await?;
+        let count = sources.values.len() * destinations.values.len();
+        if count > PAIRS_MAX {
+            let detail = format!("{from} and {to} form {count} pairs; the maximum is {PAIRS_MAX}");
+            return Err(Failure::usage(detail).hint("name a node, or use `cvlanctl policy who`"));
+        }
+
+        let mut pairs = Vec::with_capacity(count);
+        for source in &sources.values {
+            let others = destinations.values.iter().filter(|it| count == 1 || *it != source);
+            pairs.extend(others.map(|destination| [source.clone(), destination.clone()]));
+        }
+        Ok(Self { pairs, is_list: !sources.names.is_empty() || !destinations.names.is_empty() })
+    }
+
+    /// Prints the responses as JSON or YAML. The shape does not depend on how many nodes a user has.
+    pub fn print_document(&self, global: &Global, responses: &[Value]) -> Result<(), Failure> {
+        match responses {
+            [response] if !self.is_list => document(global.output, response),
+            _ => document(global.output, &json!({ "items": responses })),
+        }
+    }
+}
+
+/// The record with this name, or else the closest wildcard.
+async fn find_record(
+    client: &mut Client,
+    tenant_path: &str,
+    name: &str,
+) -> Result<Option<Value>, Failure> {
+    for candidate in covering_names(name) {
+        let path = format!("{tenant_path}/names?name={}", encoded(&candidate));
+        // An older controller has no records.
+        let mut records = client.list(&path, LIST_MAX).await.unwrap_or_default();
+        if let [first, _, ..] = records.as_slice() {
+            let detail = format!("several CVLANs have the DNS record {candidate}");
+            return Err(Failure::new("name_ambiguous", detail)
+                .hint(format!("name the CVLAN, as in {}/{candidate}", text(first, "cvlan"))));
+        }
+        if let Some(record) = records.pop() {
+            return Ok(Some(record));
+        }
+    }
+    Ok(None)
+}
+
+/// Resolves an argument to a node's id. Other addresses, subnets and `internet` are left to the controller.
+async fn find_node_or_subnet(
+    client: &mut Client,
+    tenant_path: &str,
+    target: &str,
+) -> Result<String, Failure> {
+    if target == "internet" {
+        // A node may have this name.
+        let node = find_exact(client, &node::NOUN, tenant_path, target).await;
+        return Ok(node.map_or_else(|_| target.to_owned(), |node| text(&node, "id")));
+    }
+    if target.starts_with("subnet:") {
+        return Ok(target.to_owned());
+    }
+    if target.contains('/') && parse_prefix(target).is_some() {
+        return Ok(format!("subnet:{target}"));
+    }
+    let name = target.strip_prefix("node:").unwrap_or(target);
+    let found = find_destination(client, &node::NOUN, tenant_path, name).await;
+    if found.as_ref().is_err_and(|failure| &*failure.code == "node_not_found") {
+        let policy = client.get(&format!("{tenant_path}/policy")).await.unwrap_or_default();
+        let subnets = items(field(&policy, "subnets"), "items");
+        if subnets.iter().any(|subnet| text(subnet, "name") == target) {
+            return Ok(format!("subnet:{target}"));
+        }
+    }
+    found
+}

@@ -1,0 +1,166 @@
+//! Turns a policy's report into one warning for each rule or test, and selects those that a change causes.
+
+use crate::policy::check::{PolicySnapshot, Report, check};
+use crate::policy::names::Names;
+use crate::policy::rule::Policy;
+use crate::policy::unmatched::{Owner, Unmatched};
+use crate::released_text::NO_EFFECT_YET;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Maximum number of warnings in a response.
+const WARNINGS_MAX: usize = 1_000;
+/// Maximum number of selectors that one warning names.
+const SELECTORS_MAX: usize = 10;
+
+/// The state before a change.
+#[derive(Clone, Copy)]
+pub struct Baseline<'b> {
+    pub snapshot: PolicySnapshot<'b>,
+    /// The time at which its rules are evaluated.
+    pub now_ms: u64,
+}
+
+/// Everything that a report has about one rule or test.
+#[derive(Default)]
+struct Finding<'r> {
+    is_idle: bool,
+    unmatched: Vec<&'r Unmatched>,
+    /// The deny whose expiry will break the test.
+    expiring: Option<&'r Arc<str>>,
+}
+
+type Findings<'r> = BTreeMap<Owner, Finding<'r>>;
+
+impl Finding<'_> {
+    fn adds_to(&self, earlier: &Finding<'_>) -> bool {
+        let is_known = |new: &&Unmatched| {
+            let mut known = earlier.unmatched.iter();
+            known.any(|old| {
+                old.field == new.field && old.selector == new.selector && old.prefix == new.prefix
+            })
+        };
+        (self.is_idle && !earlier.is_idle)
+            || (self.expiring.is_some() && self.expiring != earlier.expiring)
+            || !self.unmatched.iter().all(is_known)
+    }
+
+    fn text(&self, owner: &Owner, names: &Names<'_>) -> String {
+        let describe = |it: &&Unmatched| match it
+            .selector
+            .0
+            .iter()
+            .find_map(|term| names.explain_unknown_network(term))
+        {
+            Some(cause) => format!("{}: {cause}", it.field),
+            None => it.text(|term| names.text(term)),
+        };
+        let mut causes = Vec::from_iter(self.unmatched.iter().take(SELECTORS_MAX).map(describe));
+        if let Some(more @ 1..) = self.unmatched.len().checked_sub(SELECTORS_MAX) {
+            causes.push(format!("and {more} more"));
+        }
+
+        if let Some(rule) = self.expiring {
+            causes.insert(0, "add a deny without `until`, or narrow the allow".to_owned());
+            return format!(
+                "{owner} passes only until deny rule {rule} expires; {}",
+                causes.join("; ")
+            );
+        }
+        if causes.is_empty() {
+            causes.push("no machine matches its `from` or its `to`".to_owned());
+        }
+        match self.is_idle {
+            true => format!("{owner} {NO_EFFECT_YET}: {}", causes.join("; ")),
+            false => format!("{owner}: {}", causes.join("; ")),
+        }
+    }
+}
+
+/// The warnings of `report`, which is about the policy of `names`. With a baseline, only those that the change causes.
+pub fn report_warnings(
+    names: &Names<'_>,
+    report: &Report,
+    baseline: Option<Baseline<'_>>,
+) -> Vec<String> {
+    let mut findings = group_findings(report);
+    if let Some(baseline) = baseline {
+        retain_caused(&mut findings, names, baseline);
+    }
+
+    let shown = findings.iter().take(WARNINGS_MAX);
+    let mut warnings = Vec::from_iter(shown.map(|(owner, finding)| finding.text(owner, names)));
+    if findings.len() > WARNINGS_MAX {
+        warnings.push(format!("{WARNINGS_MAX} of {} warnings are listed", findings.len()));
+    }
+    warnings
+}
+
+fn group_findings(report: &Report) -> Findings<'_> {
+    let mut findings = Findings::new();
+    let idle_rules = report.idle_rules.iter().map(|rule| Owner::Rule(rule.name.clone()));
+    for owner in idle_rules.chain(report.idle_tests.iter().copied().map(Owner::Test)) {
+        findings.entry(owner).or_default().is_idle = true;
+    }
+    for unmatched in &report.unmatched {
+        findings.entry(unmatched.owner.clone()).or_default().unmatched.push(unmatched);
+    }
+    for (index, rule) in &report.expiring {
+        findings.entry(Owner::Test(*index)).or_default().expiring = Some(rule);
+    }
+    findings
+}
+
+/// Drops the findings that an untouched rule or test already had.
+fn retain_caused(findings: &mut Findings<'_>, after: &Names<'_>, baseline: Baseline<'_>) {
+    let before = baseline.snapshot;
+    let untouched = find_untouched(findings, after.policy, baseline);
+    if untouched.is_empty() {
+        return;
+    }
+
+    // What a selector matches does not depend on other rules, so an edit of rules needs no second analysis.
+    let has_expiring = findings.values().any(|it| it.expiring.is_some());
+    let has_same_endpoints = std::ptr::eq(before.tenant, after.tenant)
+        && before.policy.subnets == after.policy.subnets
+        && before.policy.routers == after.policy.routers;
+    if has_same_endpoints && !has_expiring {
+        findings.retain(|owner, _| !untouched.contains_key(owner));
+        return;
+    }
+
+    let mut policy = before.policy.clone();
+    if untouched.keys().all(|owner| matches!(owner, Owner::Rule(_))) {
+        let rules = before.policy.rules.iter();
+        let rules =
+            rules.filter(|(_, rule)| untouched.contains_key(&Owner::Rule(rule.name.clone())));
+        policy.rules = rules.map(|(number, rule)| (*number, rule.clone())).collect();
+        policy.tests = Arc::default();
+    }
+    let report = check(before.tenant, &policy, baseline.now_ms);
+    let earlier = group_findings(&report);
+    findings.retain(|owner, finding| {
+        untouched.get(owner).and_then(|it| earlier.get(it)).is_none_or(|it| finding.adds_to(it))
+    });
+}
+
+/// Maps each unchanged rule or test with a finding to its form in the baseline, where a test may have another index.
+fn find_untouched(
+    findings: &Findings<'_>,
+    after: &Policy,
+    baseline: Baseline<'_>,
+) -> BTreeMap<Owner, Owner> {
+    let before = baseline.snapshot.policy;
+    let old_rules =
+        BTreeMap::from_iter(before.live(baseline.now_ms).map(|rule| (&rule.name, rule)));
+    let new_rules = BTreeMap::from_iter(after.rules.values().map(|rule| (&rule.name, rule)));
+
+    let find_earlier = |owner: &Owner| match owner {
+        Owner::Rule(name) => (old_rules.get(name) == new_rules.get(name)).then(|| owner.clone()),
+        Owner::Test(index) => {
+            let test = after.tests.get(*index)?;
+            before.tests.iter().position(|it| it == test).map(Owner::Test)
+        }
+    };
+    findings.keys().filter_map(|owner| Some((owner.clone(), find_earlier(owner)?))).collect()
+}
