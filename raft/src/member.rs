@@ -426,8 +426,15 @@ impl<M: StateMachine, RT: AsyncRuntime> Member<M, RT> {
             }
             Cfg::<RT>::sleep(crate::peer::limits::RETRY_PAUSE).await;
         };
-        let applied =
-            raft.wait(Some(APPLY_TIMEOUT)).applied_index_at_least(Some(index), "linearize").await;
+
+        // openraft's wait is a large future that copies all metrics, and a leader seldom needs it.
+        let applied_index = raft.metrics().borrow_watched().last_applied.map(|id| id.index);
+        if applied_index >= Some(index) {
+            return Ok(());
+        }
+
+        let wait = raft.wait(Some(APPLY_TIMEOUT));
+        let applied = Box::pin(wait.applied_index_at_least(Some(index), "linearize")).await;
         applied.map(drop).map_err(|_| match shared.pipeline.is_stopped() {
             true => MemberError::Stopped,
             false => MemberError::TimedOut,

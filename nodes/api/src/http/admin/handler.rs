@@ -1,4 +1,6 @@
 //! The stages of handling a request, in order; see [`RoutedRequest::handle`].
+//!
+//! Rare steps are boxed. A future is as large as its largest step, and every request copies it several times.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -91,7 +93,7 @@ impl RoutedRequest<'_> {
     pub async fn handle(self, body: Body) -> Result<Response, Problem> {
         let auth_result = self.authenticate().await;
         if let Some(moment) = at::requested_moment(self.query()) {
-            let granted = self.authorise_past(auth_result, &moment).await?;
+            let granted = Box::pin(self.authorise_past(auth_result, &moment)).await?;
             return self.execute(granted, body).await;
         }
         let body = match self.route_or_forward(body, &auth_result).await? {
@@ -153,7 +155,10 @@ impl RoutedRequest<'_> {
         };
         let claims = match app.security.auth.claims(&app.log.head().state, token, now_ms())? {
             Some(claims) => claims,
-            None => validate_via_voter(app, self.client, headers, token, self.request_id).await?,
+            None => {
+                Box::pin(validate_via_voter(app, self.client, headers, token, self.request_id))
+                    .await?
+            }
         };
         // A login on another controller has just created or changed the user.
         if claims.rev.is_some_and(|revision| revision > app.log.head().seq.0) {
@@ -222,7 +227,7 @@ impl RoutedRequest<'_> {
             idempotent: !changes || logout_token.is_some() || headers.contains_key(IDEMPOTENCY_KEY),
         };
         // A member that is being removed applies no further entries.
-        let response = forward.send(self.app, changes && !is_self_removal).await?;
+        let response = Box::pin(forward.send(self.app, changes && !is_self_removal)).await?;
         if let Some(token) = logout_token.filter(|_| response.status().is_success()) {
             auth.record_logout(&token, now_ms());
         }
@@ -367,7 +372,7 @@ impl RoutedRequest<'_> {
 
         let keyed = KeyedRequest::attach(&mut call, self.route, &self.head, idempotency_key)?;
         if let Some(keyed) = &keyed
-            && let Some(original) = keyed.find_replay(self.app).await?
+            && let Some(original) = Box::pin(keyed.find_replay(self.app)).await?
         {
             return Ok(original);
         }
@@ -378,7 +383,9 @@ impl RoutedRequest<'_> {
             Err(problem) => Err(problem),
         };
         let mut response = match (result, keyed) {
-            (Err(problem), Some(keyed)) => return keyed.replay_or_reject(self.app, problem).await,
+            (Err(problem), Some(keyed)) => {
+                return Box::pin(keyed.replay_or_reject(self.app, problem)).await;
+            }
             (result, _) => result?,
         };
 
@@ -445,14 +452,14 @@ impl RoutedRequest<'_> {
 
         // After an upgrade, the log keeps its feature level until a request needs the new one.
         let log = &self.app.log;
-        let retry = log.level_is_held().then(|| call.clone());
+        let retry = log.level_is_held().then(|| Box::new(call.clone()));
         let result = (self.route.run)(call).await;
         let needs_level = result.as_ref().is_err_and(|problem| problem.code == "feature_level");
         if let Some(call) = retry
             && needs_level
-            && log.level_raise(LEVEL_RAISE_TIMEOUT).await
+            && Box::pin(log.level_raise(LEVEL_RAISE_TIMEOUT)).await
         {
-            return (self.route.run)(Call { head: log.head(), ..call }).await;
+            return (self.route.run)(Call { head: log.head(), ..*call }).await;
         }
         result
     }
@@ -511,7 +518,7 @@ impl Conditions {
             return Ok(single);
         }
         // With several tags, or one that is not a revision, compare against the current ETag.
-        let Some(current) = current_etag(call, route).await? else { return Ok(single) };
+        let Some(current) = Box::pin(current_etag(call, route)).await? else { return Ok(single) };
         let differs = self.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(&current));
         if differs || self.if_none_match.as_ref().is_some_and(|tags| tags.matches_weakly(&current))
         {

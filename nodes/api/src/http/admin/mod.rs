@@ -110,7 +110,7 @@ async fn respond(
             let params = PathParams::from(&params);
             let request = RoutedRequest { app, route, params, client, request_id, head };
             match route.is_login_page() {
-                true => request.handle_login_page(body).await,
+                true => Box::pin(request.handle_login_page(body)).await,
                 false => request.handle(body).await,
             }
         }

@@ -10,9 +10,14 @@ use cvlan_core::version;
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 
+/// Initial size of a JSON body, which fits a typical resource.
+const JSON_CAPACITY: usize = 1024;
+
 /// A JSON response with the checkpoint headers and the resource's ETag.
 pub fn json<T: Serialize>(status: StatusCode, output: Output<T>) -> Result<Response, Problem> {
-    let body = serde_json::to_vec(&output.body).map_err(Problem::internal)?;
+    let mut body = Vec::with_capacity(JSON_CAPACITY);
+    serde_json::to_writer(&mut body, &output.body).map_err(Problem::internal)?;
+
     let mut response = bare(status, &output, Body::from(body))?;
     response
         .headers_mut()

@@ -83,9 +83,9 @@ fn add_live_state(app: &App, state: &State, time: ReadTime, node: &mut v1::Node)
     node.last_seen_at = last_seen_ms.map(timestamp);
     node.presence_known = !node.token_id.is_empty() || node.gateway || node.app();
     node.health = time.is_present().then(|| app.streams.health(id)).flatten();
-    let tenant = state.node_tenant(id).and_then(|tenant| state.tenants.get(&tenant));
-    let device = tenant.filter(|_| !node.presence_known).and_then(|tenant| tenant.nodes.get(&id));
-    if let Some((tenant, device)) = tenant.zip(device) {
+    let found = state.node_find(id);
+    let tenant = found.map(|(tenant, _)| tenant);
+    if let Some((tenant, device)) = found.filter(|_| !node.presence_known) {
         let presence = state.device_presence(tenant, device);
         (node.presence_known, node.online) = (presence.is_known, presence.online);
         node.last_seen_at = presence.last_seen_ms.map(timestamp);

@@ -35,13 +35,13 @@ pub(in crate::service) async fn write(
         let head = app.log.head();
         let effect = command.access_effect(&head.state);
         if let AccessEffect::Confirmation(tenant) = effect {
-            check_confirmation(app, caller, tenant, command.clone()).await?;
+            Box::pin(check_confirmation(app, caller, tenant, command.clone())).await?;
         }
         if tenants_to_test(&head.state, effect).is_empty() {
             return submit(app, caller, command).await;
         }
 
-        match test_and_submit(app, caller, command.clone()).await {
+        match Box::pin(test_and_submit(app, caller, command.clone())).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
         }
@@ -78,8 +78,7 @@ fn tenants_to_test(state: &State, effect: AccessEffect) -> Vec<TenantId> {
 }
 
 fn has_tests(state: &State, tenant: TenantId) -> bool {
-    state.tenants.get(&tenant).is_some_and(|tenant| {
-        let policy = tenant.policy();
+    state.tenants.get(&tenant).and_then(|tenant| tenant.policy.as_ref()).is_some_and(|policy| {
         let rollback = policy.pending.as_ref().map(|pending| &pending.before);
         !policy.tests.is_empty() || rollback.is_some_and(|policy| !policy.tests.is_empty())
     })
