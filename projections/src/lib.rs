@@ -35,6 +35,7 @@ mod nouns;
 mod postgres;
 mod sql;
 mod sqlite;
+mod sqlite_rows;
 mod table;
 mod target;
 #[cfg(test)]

@@ -1,17 +1,17 @@
-//! The SQLite backend of the projections. Each change is written row by row in one transaction.
+//! The SQLite backend of the projections. Each change is written in one transaction.
 
 use crate::error::Error;
 use crate::fold;
 use crate::meta;
 use crate::nouns::{self, TABLES};
 use crate::sql::{Sql, SqlReader};
-use crate::table::{Cell, Dialect, Reader, Table, Tables, Value, int};
+use crate::sqlite_rows::write_rows;
+use crate::table::{Dialect, Reader, Value, int};
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
 use cvlan_proto::v1::Event;
 use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 use rusqlite::{Connection, params, params_from_iter};
-use uuid::Uuid;
 
 /// The schema version.
 pub(crate) fn schema_version() -> i64 {
@@ -36,7 +36,7 @@ pub(crate) fn fold(
     events: &[&Event],
 ) -> Result<Checkpoint, Error> {
     let tx = db.transaction()?;
-    let to = fold::fold(&mut Rows(&tx), previous, state, events)?;
+    let to = write_rows(&tx, |rows| fold::fold(rows, previous, state, events))?;
     let (_, audit_from) = meta::read(&*tx)?;
     move_checkpoint(&tx, previous, to, audit_from)?;
     tx.commit()?;
@@ -54,7 +54,7 @@ pub(crate) fn rebuild(
     for table in TABLES {
         tx.execute(&format!("DELETE FROM {}", table.name), [])?;
     }
-    nouns::all(&mut Rows(&tx), state)?;
+    write_rows(&tx, |rows| nouns::all(rows, state))?;
     move_checkpoint(&tx, previous, to, Seq(to.seq.0 + 1))?;
     Ok(tx.commit()?)
 }
@@ -68,7 +68,7 @@ pub(crate) fn backfill(
 ) -> Result<Seq, Error> {
     let tx = db.transaction()?;
     let (_, from) = meta::read(&*tx)?;
-    let from = fold::backfill(&mut Rows(&tx), from, events)?;
+    let from = write_rows(&tx, |rows| fold::backfill(rows, from, events))?;
     move_checkpoint(&tx, previous, previous, from)?;
     tx.commit()?;
     Ok(from)
@@ -91,25 +91,6 @@ fn move_checkpoint(
     match db.prepare_cached(meta::MOVE)?.execute(args)? {
         1 => Ok(()),
         _ => Err(Error::Fenced),
-    }
-}
-
-struct Rows<'t>(&'t Connection);
-
-impl Tables for Rows<'_> {
-    fn put(&mut self, table: &'static Table, row: &[Cell<'_>]) -> Result<(), Error> {
-        self.0.prepare_cached(&table.sql().upsert)?.execute(params_from_iter(row))?;
-        Ok(())
-    }
-
-    fn delete(&mut self, table: &'static Table, id: Uuid) -> Result<(), Error> {
-        self.0.prepare_cached(&table.sql().delete)?.execute([id.as_bytes()])?;
-        Ok(())
-    }
-
-    fn sweep(&mut self, table: &'static Table, tenant: Uuid) -> Result<(), Error> {
-        self.0.prepare_cached(&table.sql().sweep)?.execute([tenant.as_bytes()])?;
-        Ok(())
     }
 }
 
@@ -139,18 +120,6 @@ fn value(of: ValueRef<'_>) -> Value {
         ValueRef::Integer(n) => Value::Int(n),
         ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into_owned()),
         ValueRef::Blob(bytes) => Value::Bytes(bytes.to_vec()),
-    }
-}
-
-impl ToSql for Cell<'_> {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(ToSqlOutput::Borrowed(match self {
-            Self::Null => ValueRef::Null,
-            Self::Id(id) => ValueRef::Blob(id.as_bytes()),
-            Self::Bytes(bytes) => ValueRef::Blob(bytes),
-            Self::Text(text) => ValueRef::Text(text.as_bytes()),
-            Self::Int(n) => ValueRef::Integer(*n),
-        }))
     }
 }
 

@@ -16,6 +16,9 @@ use std::borrow::Cow;
 use std::sync::OnceLock;
 use uuid::Uuid;
 
+/// Number of rows that SQLite writes with one statement.
+pub(crate) const BATCH_ROWS: usize = 32;
+
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ColumnType {
@@ -80,6 +83,8 @@ pub(crate) struct Table {
 pub(crate) struct RowStatements {
     /// Takes one argument per column.
     pub(crate) upsert: String,
+    /// The same for [`BATCH_ROWS`] rows, in SQLite only.
+    pub(crate) upsert_batch: String,
     /// Takes the row's key.
     pub(crate) delete: String,
     /// Deletes all rows of one tenant.
@@ -142,18 +147,24 @@ impl Table {
         format!("ON CONFLICT ({}) DO UPDATE SET {set}", self.key())
     }
 
-    /// The statements for writing rows, which are the same for all databases.
+    /// The statements for writing rows.
     pub(crate) fn sql(&self) -> &RowStatements {
         self.statements.get_or_init(|| {
             let (name, key) = (self.name, self.key());
             let values =
                 (1..=self.columns.len()).map(|i| format!("${i}")).collect::<Vec<_>>().join(", ");
-            RowStatements {
-                upsert: format!(
+            let row = vec!["?"; self.columns.len()].join(", ");
+            let upsert = |values: String| {
+                format!(
                     "INSERT INTO {name} ({}) VALUES ({values}) {}",
                     self.column_list(),
                     self.conflict()
-                ),
+                )
+            };
+
+            RowStatements {
+                upsert: upsert(values),
+                upsert_batch: upsert(vec![row; BATCH_ROWS].join("), (")),
                 delete: format!("DELETE FROM {name} WHERE {key} = $1"),
                 sweep: format!("DELETE FROM {name} WHERE {} = $1", self.tenant_column),
             }

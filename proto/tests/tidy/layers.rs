@@ -25,7 +25,7 @@ const CRATES: [Layers; 12] = [
             &["error", "table", "sql", "meta", "target"],
             &["list", "audit", "changes"],
             &["nouns"],
-            &["fold", "sqlite", "db"],
+            &["fold", "sqlite_rows", "sqlite", "db"],
             &["postgres", "writer"],
         ],
         cycle_max: 1,
