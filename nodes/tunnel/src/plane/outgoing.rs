@@ -14,9 +14,12 @@ use cvlan_system::heartbeat::Heartbeat;
 use rustix::event::PollFlags;
 use std::io::{ErrorKind, IoSlice};
 
-/// A longer packet is sent immediately. A shorter one may be followed by more, which are batched
-/// with it.
+/// A shorter packet may be followed by more, which are batched with it. A longer one is sent
+/// immediately, up to [`BULK_BYTES`].
 const SHORT_BYTES: usize = 2_000;
+/// A longer GSO packet belongs to a bulk transfer, and may overflow a batch once it is encrypted. Its last segments are
+/// batched with the next packet if that is already queued, which halves the number of sends.
+const BULK_BYTES: usize = 60_000;
 /// A buffer size that fits the kernel's largest GSO packet.
 const FRAME_BYTES: usize = VNET_BYTES + (1 << 16);
 
@@ -34,7 +37,7 @@ impl Plane {
                         self.seal(frame, &mut batch);
                     }
                     // A flood of queries keeps the device readable, and must not hold back a batch.
-                    if is_dns || length > SHORT_BYTES {
+                    if is_dns || (SHORT_BYTES..BULK_BYTES).contains(&length) {
                         self.flush(&mut batch);
                     }
                 }
