@@ -158,7 +158,7 @@ impl TenantState {
 }
 
 /// `a, b, c, d, e and 2 more`.
-fn list_names(mut names: Vec<&str>) -> String {
+pub(crate) fn list_names(mut names: Vec<&str>) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     names.sort_unstable();
     names.truncate(NAMED_MAX);

@@ -628,8 +628,20 @@ mod tests {
             "a allow all from any to any",
             "b deny udp from any to any",
         ]);
+        assert!(
+            warnings(&w, &closed)[0]
+                .starts_with("VPP enforces the rules on the gateway of net, with")
+        );
+        assert!(warnings(&w, &Policy::default()).is_empty());
+
+        let request = v1::VRouterAboutRequest {
+            version: "0.2.0+aa684d7".into(),
+            connects_sites: true,
+            ..Default::default()
+        };
+        w.ok(Command::Vrouter(VRouterCommand::About { id: vrouter(1), request }));
         let wanted = "access rules are not enforced on the gateway of net and its IPsec sites (berlin): \
-                      vrouter edge1 forwards with VPP; start its vrouterd without --vpp";
+                      vrouter edge1 is too old to filter with VPP; upgrade CVLAN on its host";
         assert_eq!(warnings(&w, &closed), [wanted]);
         assert!(warnings(&w, &Policy::default()).is_empty(), "the default rule closes nothing");
 

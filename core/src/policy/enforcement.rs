@@ -1,9 +1,9 @@
-//! Reports the machines, gateways and IPsec sites that do not enforce access rules.
+//! Reports the machines, gateways and IPsec sites that do not enforce access rules, or not exactly.
 //!
 //! A gateway is assessed by what its vrouters have registered. The warning therefore appears for a
 //! preview and for the first rule, before the vrouter has received any rules and reported a fault.
 
-use crate::fault::RULES_UNENFORCED;
+use crate::fault::{RULES_UNENFORCED, list_names};
 use crate::id::NodeId;
 use crate::policy::app_limits;
 use crate::policy::rule::Policy;
@@ -12,14 +12,23 @@ use std::collections::BTreeSet;
 
 /// The versions of vrouterd that do not support access rules.
 const VERSION_WITHOUT_RULES: &str = "0.1.";
+/// The versions of vrouterd that enforce them only in the software data plane.
+const VERSION_WITHOUT_ACLS: &str = "0.2.";
+/// How VPP's ACLs differ from the filter of the software data plane.
+const VPP_DIFFERENCES: &str = "unsolicited TCP replies, UDP fragments and ICMP errors pass from \
+    allowed destinations; a revoked flow can continue if the opposite direction is allowed; changes \
+    can interrupt UDP replies, and TCP from low to high ports; TCP fragments are dropped, as are \
+    other IPv6 protocols unless all ports are open";
 /// Maximum number of gateways with a warning each, and of sites in one warning.
 const LISTED_MAX: usize = 10;
 
 /// Why a vrouter does not filter, with the remedy.
 fn unenforced_reason(vrouter: &VRouter) -> Option<String> {
     let (name, joined) = (&vrouter.name, vrouter.joined.as_ref()?);
-    if joined.connects_sites {
-        return Some(format!("vrouter {name} forwards with VPP; start its vrouterd without --vpp"));
+    if joined.connects_sites && joined.version.starts_with(VERSION_WITHOUT_ACLS) {
+        return Some(format!(
+            "vrouter {name} is too old to filter with VPP; upgrade CVLAN on its host"
+        ));
     }
     let is_old = joined.version.starts_with(VERSION_WITHOUT_RULES);
     is_old.then(|| format!("vrouter {name} is too old; upgrade CVLAN on its host"))
@@ -44,6 +53,26 @@ fn gateway_warning(state: &State, tenant: &TenantState, gateway: &Gateway) -> Op
     Some(format!("access rules are not enforced on the gateway of {cvlan}{sites}{when}: {why}"))
 }
 
+/// One warning for all gateways whose active or standby vrouter filters with VPP.
+fn vpp_warning(
+    state: &State,
+    tenant: &TenantState,
+    counts: impl Fn(NodeId) -> bool,
+) -> Option<String> {
+    let uses_vpp = |gateway: &Gateway| {
+        let mut joined =
+            gateway.vrouters.iter().filter_map(|id| state.vrouters.get(id)?.joined.as_ref());
+        gateway.node.is_some_and(&counts) && joined.any(|joined| joined.connects_sites)
+    };
+    let cvlans = tenant
+        .gateways
+        .values()
+        .filter(|gateway| uses_vpp(gateway))
+        .filter_map(|gateway| tenant.cvlans.get(&gateway.cvlan));
+    let names: Vec<&str> = cvlans.map(|cvlan| &*cvlan.record.name).collect();
+    (!names.is_empty()).then(|| format!("VPP enforces the rules on the gateway of {}, with these differences: {VPP_DIFFERENCES}", list_names(names)))
+}
+
 /// Warns about the nodes that `counts` accepts, and that would not enforce `policy`. The default policy needs no enforcement.
 pub fn warnings(
     state: &State,
@@ -62,6 +91,9 @@ pub fn warnings(
         all.push(format!("access rules are not enforced on the gateways of {more} more CVLANs"));
     }
     all.extend(tenant.rules_ignored(|id| counts(id) && !named.contains(&id)));
+    if !policy.is_default() {
+        all.extend(vpp_warning(state, tenant, |id| counts(id) && !named.contains(&id)));
+    }
     all.extend(app_limits::warnings(tenant, policy, counts));
     all
 }

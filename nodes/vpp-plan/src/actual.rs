@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use vpp_api_client::acl::{AclDetails, AclDump, AclInterfaceListDetails, AclInterfaceListDump};
 use vpp_api_client::fib::FibSourceDump;
 use vpp_api_client::ikev2::{Ikev2Profile, Ikev2ProfileDump};
 use vpp_api_client::interface::{
@@ -18,7 +19,10 @@ use vpp_api_client::wireguard::{
 };
 use vpp_api_client::{Client, Code, Error, Prefix, Secret};
 
-use crate::{FIRST_NUMBER, Identity, Interface, NextHop, Number, Peer, PublicKey, State, site};
+use crate::{
+    Attachment, FIRST_NUMBER, Identity, Interface, Loopback, NextHop, Number, Peer, PublicKey,
+    State, Table, acl, loopback, site,
+};
 
 /// The name of our FIB source in VPP's main table.
 pub(crate) const SOURCE: &str = "cvlan";
@@ -35,7 +39,7 @@ pub struct Dumps {
     pub wireguard: Vec<WireguardInterface>,
     /// The IPv4 and IPv6 tables of the WireGuard interfaces, in the same order.
     pub interface_tables: Vec<[u32; 2]>,
-    /// The addresses of the WireGuard interfaces, by interface index.
+    /// The addresses of the WireGuard interfaces and of our loopbacks, by interface index.
     pub addresses: Vec<(u32, Prefix)>,
     /// The peers of all interfaces.
     pub peers: Vec<WireguardPeer>,
@@ -49,6 +53,9 @@ pub struct Dumps {
     pub source: Option<u8>,
     /// The main table's routes from that source.
     pub main_routes: Vec<IpRoute>,
+    /// `None` if VPP lacks the ACL plugin.
+    pub acls: Option<Vec<AclDetails>>,
+    pub bound_acls: Vec<AclInterfaceListDetails>,
 }
 
 /// The indexes that VPP assigned to its objects.
@@ -62,6 +69,10 @@ pub struct Indexes {
     pub routes: BTreeMap<(Number, Prefix), u32>,
     /// The instance number and interface index of each site tunnel.
     pub tunnels: BTreeMap<(Number, Ipv4Addr), (u32, u32)>,
+    /// The interface index of each loopback.
+    pub loopbacks: BTreeMap<(Number, Loopback), u32>,
+    /// The indexes of each interface's ACLs, the output list last.
+    pub acls: BTreeMap<(Number, Attachment), Vec<u32>>,
     /// The id of our FIB source in the main table.
     pub source: Option<u8>,
     /// Sites that have an IKE profile.
@@ -111,7 +122,28 @@ impl Dumps {
         dumps.tunnels = tunnels.into_iter().map(|found| found.tunnel).collect();
         let profiles = vpp.dump(Ikev2ProfileDump {}).await?;
         dumps.profiles = profiles.into_iter().map(|found| found.profile).collect();
+        dumps.read_filters(vpp).await?;
         Ok(dumps)
+    }
+
+    async fn read_filters(&mut self, vpp: &Client) -> Result<(), Error> {
+        for found in &self.interfaces {
+            if Loopback::identify(found).is_none() {
+                continue;
+            }
+            let sw_if_index = found.sw_if_index;
+            for is_ipv6 in [false, true] {
+                let addresses = vpp.dump(IpAddressDump { sw_if_index, is_ipv6 }).await?;
+                self.addresses.extend(addresses.iter().map(|found| (sw_if_index, found.prefix)));
+            }
+        }
+
+        self.acls = match vpp.dump(AclDump::default()).await {
+            Err(Error::Incompatible { .. }) => return Ok(()),
+            acls => Some(acls?),
+        };
+        self.bound_acls = vpp.dump(AclInterfaceListDump::default()).await?;
+        Ok(())
     }
 }
 
@@ -128,8 +160,10 @@ impl Indexes {
 pub fn actual(dumps: &Dumps) -> (State, Indexes) {
     let (mut state, mut indexes) = (State::new(), Indexes::default());
     for table in &dumps.tables {
-        if let Some(number) = parse_table_name(&table.name) {
-            let [ip4, ip6] = &mut state.entry(number).or_default().tables;
+        if let Some((number, kind)) = parse_table_name(&table.name) {
+            let parts = state.entry(number).or_default();
+            let [ip4, ip6] =
+                if kind == Table::Egress { &mut parts.egress_tables } else { &mut parts.tables };
             *(if table.is_ip6 { ip6 } else { ip4 }) = true;
         }
     }
@@ -143,16 +177,36 @@ pub fn actual(dumps: &Dumps) -> (State, Indexes) {
         indexes.interfaces.insert(number, sw_if_index);
     }
     site::actual(dumps, &mut state, &mut indexes);
+    loopback::actual(dumps, &mut state, &mut indexes);
+    acl::actual(dumps, &mut state, &mut indexes);
     indexes.source = dumps.source;
+    read_ranges(dumps, &mut state, &indexes);
+    read_routes(dumps, &mut state, &mut indexes);
+    (state, indexes)
+}
+
+fn read_ranges(dumps: &Dumps, state: &mut State, indexes: &Indexes) {
     for route in &dumps.main_routes {
-        let table = route.paths.first().map_or(0, |path| path.table_id);
-        let number = table.checked_sub(FIRST_NUMBER).unwrap_or(Number::MAX);
-        state.entry(number).or_default().ranges.insert(route.prefix);
+        let path = route.paths.first();
+        let interface = path.and_then(|path| path.sw_if_index);
+        let loopback = indexes.loopbacks.iter().find(|(_, index)| Some(**index) == interface);
+        let number = match loopback {
+            Some(((number, _), _)) => *number,
+            None => {
+                path.and_then(|path| path.table_id.checked_sub(FIRST_NUMBER)).unwrap_or(Number::MAX)
+            }
+        };
+        state.entry(number).or_default().ranges.insert(route.prefix, loopback.is_some());
     }
+}
+
+fn read_routes(dumps: &Dumps, state: &mut State, indexes: &mut Indexes) {
     for route in &dumps.routes {
-        let Some(number) = route.table_id.checked_sub(FIRST_NUMBER) else { continue };
+        let Some((number, table)) = Table::identify(route.table_id) else { continue };
+        let policy = indexes.loopbacks.get(&(number, Loopback::Policy)).copied();
         let ours = indexes.interfaces.get(&number).copied();
         let next_hop = match route.paths.as_slice() {
+            [path] if policy.is_some() && path.sw_if_index == policy => Some(NextHop::Policy),
             [path] if ours.is_some() && path.sw_if_index == ours => {
                 path.next_hop().map(NextHop::Peer)
             }
@@ -162,10 +216,15 @@ pub fn actual(dumps: &Dumps) -> (State, Indexes) {
             [path] => path.sw_if_index.and_then(|index| indexes.site(number, index)),
             _ => None,
         };
-        state.entry(number).or_default().routes.insert(route.prefix, next_hop);
-        indexes.routes.insert((number, route.prefix), route.stats_index);
+
+        let parts = state.entry(number).or_default();
+        let routes =
+            if table == Table::Egress { &mut parts.egress_routes } else { &mut parts.routes };
+        routes.insert(route.prefix, next_hop);
+        if next_hop != Some(NextHop::Policy) {
+            indexes.routes.insert((number, route.prefix), route.stats_index);
+        }
     }
-    (state, indexes)
 }
 
 fn interface(
@@ -208,10 +267,10 @@ fn peers(dumps: &Dumps, sw_if_index: u32, indexes: &mut Indexes) -> BTreeMap<Pub
 }
 
 /// Returns the name of a CVLAN's table.
-pub(crate) fn table_name(number: Number) -> String {
-    format!("cvlan:{number}")
+pub(crate) fn table_name(table_id: u32) -> String {
+    format!("cvlan:{}", table_id - FIRST_NUMBER)
 }
 
-fn parse_table_name(name: &str) -> Option<Number> {
-    name.strip_prefix("cvlan:")?.parse().ok()
+fn parse_table_name(name: &str) -> Option<(Number, Table)> {
+    Table::identify(FIRST_NUMBER.checked_add(name.strip_prefix("cvlan:")?.parse().ok()?)?)
 }

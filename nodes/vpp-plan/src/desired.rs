@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use vpp_api_client::{Prefix, Secret};
 
-use crate::{Identity, Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State};
+use crate::{
+    Acls, Attachment, Identity, Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State,
+};
 
 /// A CVLAN that this gateway serves.
 #[derive(Clone, Debug)]
@@ -34,6 +36,8 @@ pub struct Cvlan {
     pub ranges: Vec<Prefix>,
     /// Sites, by the public address of each site's router.
     pub sites: BTreeMap<Ipv4Addr, Site>,
+    /// Empty if the CVLAN has no access rules.
+    pub acls: BTreeMap<Attachment, Acls>,
 }
 
 /// A machine or device of a CVLAN.
@@ -72,7 +76,11 @@ fn parts(cvlan: &Cvlan) -> Parts {
         interface: Some(interface),
         // VPP keeps a tunnel up by itself, so a standby gateway has none.
         sites: if cvlan.is_active { cvlan.sites.clone() } else { BTreeMap::new() },
-        ranges: cvlan.ranges.iter().copied().collect(),
+        ranges: cvlan
+            .ranges
+            .iter()
+            .map(|range| (*range, cvlan.acls.contains_key(&Attachment::LAN)))
+            .collect(),
         ..Parts::default()
     };
     parts.routes.extend(cvlan.networks.iter().map(|network| (*network, Some(NextHop::Main))));
@@ -94,5 +102,26 @@ fn parts(cvlan: &Cvlan) -> Parts {
         };
         parts.peers.insert(member.public_key, peer);
     }
+    if !cvlan.acls.is_empty() {
+        add_filter(cvlan, &mut parts);
+    }
     parts
+}
+
+/// Moves the routes behind the policy loopback.
+fn add_filter(cvlan: &Cvlan, parts: &mut Parts) {
+    parts.egress_tables = [true; 2];
+    parts.egress_routes = parts.routes.clone();
+    parts.routes.values_mut().for_each(|next_hop| *next_hop = Some(NextHop::Policy));
+
+    for (attachment, acls) in &cvlan.acls {
+        match attachment {
+            Attachment::Site(remote) if !parts.sites.contains_key(remote) => continue,
+            Attachment::Site(_) => {}
+            Attachment::Loopback(loopback) => {
+                parts.loopbacks.insert(*loopback, Some(loopback.addresses(&cvlan.addresses)));
+            }
+        }
+        parts.acls.insert(*attachment, acls.clone());
+    }
 }

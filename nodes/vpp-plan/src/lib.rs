@@ -14,18 +14,29 @@
 //! leaves nothing that the next plan cannot find:
 //! - tables by their name, `cvlan:7`, and all routes in them that were added through the API;
 //! - WireGuard interfaces by their instance number, 1,000 plus the CVLAN's, and all their peers;
+//! - loopbacks by their MAC address, and ACLs by their tag, `cvlan:7:policy`;
 //! - routes in VPP's main table by their source, `cvlan`;
 //! - site tunnels by their instance number, from 1,000,000 up, and their IKE profiles by name,
 //!   `cvlan:7:203.0.113.9`.
 //!
 //! Everything else belongs to VPP's operator and is never touched.
+//!
+//! A CVLAN with access rules has two tables. No route leads to a loopback before its ACLs are bound.
+//!
+//! ```text
+//! peers ─────────────────────┐
+//! sites ─ ACL ───────────────┼─► ingress table ─► policy loopback ─► egress table ─► peers, sites,
+//! main table ─ LAN loopback ─┘                                                       main table
+//! ```
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
+mod acl;
 mod actual;
 mod desired;
+mod loopback;
 mod plan;
 mod run;
 mod site;
@@ -33,8 +44,10 @@ mod site;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+pub use acl::{Acls, Attachment};
 pub use actual::{Dumps, Indexes, actual};
 pub use desired::{Cvlan, Member, desired};
+pub use loopback::Loopback;
 pub use plan::{Step, plan};
 pub use run::{APIS, run};
 pub use site::{Site, TUNNEL_MTU};
@@ -53,6 +66,34 @@ pub type State = BTreeMap<Number, Parts>;
 /// use other numbers. VPP's own start at 0, and WireGuard instances end at 16,383.
 pub const FIRST_NUMBER: u32 = 1000;
 
+/// An egress table is numbered and named like the table of a CVLAN whose number is this much
+/// higher. After a rollback, a version without ACLs therefore removes its routes.
+const EGRESS_OFFSET: Number = 100_000;
+
+/// One of a CVLAN's routing tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Table {
+    /// Receives every packet. Without access rules it is the only table.
+    Ingress,
+    /// Receives the packets that the access rules allow.
+    Egress,
+}
+
+impl Table {
+    fn id(self, number: Number) -> u32 {
+        FIRST_NUMBER + number + if self == Self::Egress { EGRESS_OFFSET } else { 0 }
+    }
+
+    fn identify(id: u32) -> Option<(Number, Self)> {
+        let number = id.checked_sub(FIRST_NUMBER)?;
+        let egress = number.checked_sub(EGRESS_OFFSET).map(|number| (number, Self::Egress));
+        egress.or(Some((number, Self::Ingress)))
+    }
+}
+
+/// The next hop of each prefix in a table. `None` marks a route that no CVLAN needs.
+pub type Routes = BTreeMap<Prefix, Option<NextHop>>;
+
 /// The VPP objects that belong to one CVLAN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parts {
@@ -62,10 +103,27 @@ pub struct Parts {
     pub peers: BTreeMap<PublicKey, Peer>,
     /// The tunnels to sites, by the public address of each site's router.
     pub sites: BTreeMap<Ipv4Addr, Site>,
-    /// Prefixes that VPP's main table routes into the CVLAN's table.
-    pub ranges: BTreeSet<Prefix>,
-    /// The next hop of each prefix in the table. `None` marks a route that no CVLAN needs.
-    pub routes: BTreeMap<Prefix, Option<NextHop>>,
+    /// Prefixes that VPP's main table routes to the CVLAN: `true` if through the LAN loopback.
+    pub ranges: BTreeMap<Prefix, bool>,
+    /// The routes of the ingress table.
+    pub routes: Routes,
+    pub egress_tables: [bool; 2],
+    pub egress_routes: Routes,
+    /// The addresses of each loopback; `None` if it is incomplete.
+    pub loopbacks: BTreeMap<Loopback, Option<BTreeSet<Prefix>>>,
+    pub acls: BTreeMap<Attachment, Acls>,
+}
+
+impl Parts {
+    /// Returns true if every forwarded packet passes the ACLs of `wanted`.
+    pub fn enforces(&self, wanted: &Self) -> bool {
+        let is_installed = |(attachment, acls): (&Attachment, &Acls)| match attachment {
+            Attachment::Site(remote) if !self.sites.contains_key(remote) => true,
+            _ => self.acls.get(attachment) == Some(acls),
+        };
+        let has_bypass = self.routes.values().any(|next_hop| *next_hop != Some(NextHop::Policy));
+        wanted.acls.is_empty() || (!has_bypass && wanted.acls.iter().all(is_installed))
+    }
 }
 
 /// The next hop of a route.
@@ -77,6 +135,8 @@ pub enum NextHop {
     Site(Ipv4Addr),
     /// A lookup in VPP's main table.
     Main,
+    /// The policy loopback.
+    Policy,
 }
 
 /// A CVLAN's WireGuard interface.

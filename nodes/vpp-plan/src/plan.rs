@@ -5,7 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use vpp_api_client::Prefix;
 
-use crate::{Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State};
+use crate::{
+    Acls, Attachment, Interface, Loopback, NextHop, Number, Parts, Peer, PublicKey, Routes, Site,
+    State, Table,
+};
 
 /// One call to VPP. It identifies objects by CVLAN, because VPP's indexes of new objects are not
 /// known yet.
@@ -13,6 +16,7 @@ use crate::{Interface, NextHop, Number, Parts, Peer, PublicKey, Site, State};
 pub enum Step {
     RemoveRoute {
         number: Number,
+        table: Table,
         prefix: Prefix,
     },
     RemovePeer {
@@ -28,10 +32,12 @@ pub enum Step {
     },
     DeleteTable {
         number: Number,
+        table: Table,
         is_ip6: bool,
     },
     CreateTable {
         number: Number,
+        table: Table,
         is_ip6: bool,
     },
     /// Creates the interface down, with only its identity.
@@ -63,6 +69,7 @@ pub enum Step {
     },
     AddRoute {
         number: Number,
+        table: Table,
         prefix: Prefix,
         next_hop: NextHop,
     },
@@ -74,6 +81,8 @@ pub enum Step {
     AddRange {
         number: Number,
         prefix: Prefix,
+        /// The route leads through the LAN loopback.
+        is_filtered: bool,
     },
     RemoveSite {
         number: Number,
@@ -83,6 +92,27 @@ pub enum Step {
         number: Number,
         remote: Ipv4Addr,
         site: Site,
+        /// Bound before the site can connect.
+        acls: Option<Acls>,
+    },
+    CreateLoopback {
+        number: Number,
+        loopback: Loopback,
+        addresses: BTreeSet<Prefix>,
+    },
+    DeleteLoopback {
+        number: Number,
+        loopback: Loopback,
+    },
+    SetAcls {
+        number: Number,
+        attachment: Attachment,
+        acls: Acls,
+        keeps_sessions: bool,
+    },
+    RemoveAcls {
+        number: Number,
+        attachment: Attachment,
     },
     SetUp {
         number: Number,
@@ -95,6 +125,7 @@ pub enum Step {
 /// Returns the calls that turn `actual` into `desired`, or none if they match.
 ///
 /// All removals come first, so that a key, address or port can move from one CVLAN to another.
+/// ACLs change next, so that neither owner of an address ever has the other's access.
 pub fn plan(desired: &State, actual: &State) -> Vec<Step> {
     let (mut removing, mut building) = (Vec::new(), Vec::new());
     let empty = Parts::default();
@@ -122,32 +153,17 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
     });
     // A tunnel borrows the address of the CVLAN's interface.
     kept.sites.retain(|remote, site| keeps_interface && wanted.sites.get(remote) == Some(site));
-    // Remove a route together with its peer. Otherwise VPP would keep sending to the peer's old
-    // index.
-    let hosts = kept.peers.values().flat_map(|peer| &peer.allowed_ips);
-    let hosts: BTreeSet<IpAddr> = hosts.map(|prefix| prefix.address).collect();
-    kept.routes.retain(|prefix, next_hop| {
-        let next_hop_exists = match next_hop {
-            Some(NextHop::Peer(host)) => hosts.contains(host),
-            Some(NextHop::Site(remote)) => kept.sites.contains_key(remote),
-            Some(NextHop::Main) => true,
-            None => false,
-        };
-        next_hop_exists && wanted.routes.get(prefix) == Some(next_hop)
-    });
-    for prefix in found.routes.keys().filter(|prefix| !kept.routes.contains_key(prefix)) {
-        steps.push(Step::RemoveRoute { number, prefix: *prefix });
-    }
-    kept.ranges.retain(|prefix| wanted.ranges.contains(prefix));
-    for prefix in found.ranges.difference(&kept.ranges) {
-        steps.push(Step::RemoveRange { number, prefix: *prefix });
-    }
+
+    kept.loopbacks.retain(|loopback, addresses| wanted.loopbacks.get(loopback) == Some(addresses));
+
+    remove_routes(number, wanted, &mut kept, steps);
     for public_key in found.peers.keys().filter(|key| !kept.peers.contains_key(*key)) {
         steps.push(Step::RemovePeer { number, public_key: *public_key });
     }
     for remote in found.sites.keys().filter(|remote| !kept.sites.contains_key(*remote)) {
         steps.push(Step::RemoveSite { number, remote: *remote });
     }
+    remove_filter(number, wanted, found, &mut kept, steps);
 
     if let Some(interface) = &mut kept.interface {
         let addresses = wanted.interface.as_ref().map(|wanted| &wanted.addresses);
@@ -167,24 +183,114 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
             kept.interface = None;
         }
     }
-    for (is_ip6, (found, wanted)) in families(&mut kept.tables, &wanted.tables) {
-        if *found && !wanted {
-            steps.push(Step::DeleteTable { number, is_ip6 });
-            *found = false;
-        }
-    }
+    let unwanted = extra_tables(found, wanted);
+    steps.extend(unwanted.map(|(table, is_ip6)| Step::DeleteTable { number, table, is_ip6 }));
     kept
 }
 
-/// Adds the missing objects. The interface is brought up last.
-fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>) {
-    for (is_ip6, (found, wanted)) in families(&mut kept.tables, &wanted.tables) {
-        if wanted && !*found {
-            steps.push(Step::CreateTable { number, is_ip6 });
+/// Removes unwanted routes, and those whose next hop is not kept. Otherwise VPP would keep sending
+/// to a peer's old index.
+fn remove_routes(number: Number, wanted: &Parts, kept: &mut Parts, steps: &mut Vec<Step>) {
+    let hosts = kept.peers.values().flat_map(|peer| &peer.allowed_ips);
+    let hosts: BTreeSet<IpAddr> = hosts.map(|prefix| prefix.address).collect();
+    let exists = |next_hop| match next_hop {
+        NextHop::Peer(host) => hosts.contains(&host),
+        NextHop::Site(remote) => kept.sites.contains_key(&remote),
+        NextHop::Policy => kept.loopbacks.contains_key(&Loopback::Policy),
+        NextHop::Main => true,
+    };
+    let mut prune = |table, routes: &mut Routes, wanted: &Routes| {
+        routes.retain(|prefix, next_hop| {
+            let stays = next_hop.is_some_and(exists) && wanted.get(prefix) == Some(next_hop);
+            steps.extend((!stays).then_some(Step::RemoveRoute { number, table, prefix: *prefix }));
+            stays
+        });
+    };
+    prune(Table::Ingress, &mut kept.routes, &wanted.routes);
+    prune(Table::Egress, &mut kept.egress_routes, &wanted.egress_routes);
+
+    kept.ranges.retain(|prefix, is_filtered| {
+        let has_path = !*is_filtered || kept.loopbacks.contains_key(&Loopback::Lan);
+        let stays = has_path && wanted.ranges.get(prefix) == Some(is_filtered);
+        steps.extend((!stays).then_some(Step::RemoveRange { number, prefix: *prefix }));
+        stays
+    });
+}
+
+/// Removes ACLs and loopbacks, after the routes through them.
+fn remove_filter(
+    number: Number,
+    wanted: &Parts,
+    found: &Parts,
+    kept: &mut Parts,
+    steps: &mut Vec<Step>,
+) {
+    kept.acls.retain(|&attachment, _| {
+        let has_interface = match attachment {
+            Attachment::Site(remote) => kept.sites.contains_key(&remote),
+            Attachment::Loopback(loopback) => kept.loopbacks.contains_key(&loopback),
+        };
+        let stays = has_interface && wanted.acls.contains_key(&attachment);
+        steps.extend((!stays).then_some(Step::RemoveAcls { number, attachment }));
+        stays
+    });
+    for &loopback in found.loopbacks.keys().filter(|each| !kept.loopbacks.contains_key(each)) {
+        steps.push(Step::DeleteLoopback { number, loopback });
+    }
+
+    // Binding new lists ends all sessions, which the next owner of an address must not inherit.
+    if kept.peers.len() < found.peers.len() {
+        kept.acls.remove(&Attachment::POLICY);
+    }
+}
+
+/// Adds the loopbacks, and sets the ACLs of all interfaces but new sites.
+fn build_filter(number: Number, wanted: &Parts, kept: &Parts, steps: &mut Vec<Step>) {
+    for (&loopback, addresses) in &wanted.loopbacks {
+        let missing = addresses.clone().filter(|_| !kept.loopbacks.contains_key(&loopback));
+        steps.extend(missing.map(|addresses| Step::CreateLoopback { number, loopback, addresses }));
+    }
+
+    for (&attachment, acls) in wanted.acls.iter().filter(|(_, acls)| acls.entry_count() > 0) {
+        let found = kept.acls.get(&attachment);
+        let is_new_site =
+            matches!(attachment, Attachment::Site(remote) if !kept.sites.contains_key(&remote));
+        if found != Some(acls) && !is_new_site {
+            let keeps_sessions = found.is_some_and(|found| acls.keeps_sessions_of(found));
+            steps.push(Step::SetAcls { number, attachment, acls: acls.clone(), keeps_sessions });
         }
     }
+}
+
+fn build_routes(number: Number, wanted: &Parts, kept: &Parts, steps: &mut Vec<Step>) {
+    let mut add = |table, wanted: &Routes, kept: &Routes| {
+        for (&prefix, next_hop) in wanted.iter().filter(|(to, _)| !kept.contains_key(to)) {
+            steps.extend(next_hop.map(|next_hop| Step::AddRoute {
+                number,
+                table,
+                prefix,
+                next_hop,
+            }));
+        }
+    };
+    add(Table::Egress, &wanted.egress_routes, &kept.egress_routes);
+    add(Table::Ingress, &wanted.routes, &kept.routes);
+
+    for (&prefix, &is_filtered) in
+        wanted.ranges.iter().filter(|(to, _)| !kept.ranges.contains_key(to))
+    {
+        steps.push(Step::AddRange { number, prefix, is_filtered });
+    }
+}
+
+/// Adds the missing objects. The ACLs precede the interface, which is brought up last.
+fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>) {
+    let missing = extra_tables(wanted, &kept);
+    steps.extend(missing.map(|(table, is_ip6)| Step::CreateTable { number, table, is_ip6 }));
+    build_filter(number, wanted, &kept, steps);
+
     let Some(interface) = &wanted.interface else { return };
-    let found = kept.interface.unwrap_or_else(|| {
+    let found = kept.interface.take().unwrap_or_else(|| {
         steps.push(Step::CreateInterface { number, interface: interface.clone() });
         steps.extend([false, true].map(|is_ip6| Step::SetTable { number, is_ip6 }));
         Interface { mtu: 0, mss: 0, addresses: BTreeSet::new(), is_up: false, ..interface.clone() }
@@ -203,14 +309,10 @@ fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>)
         steps.push(Step::AddPeer { number, public_key: *public_key, peer: peer.clone() });
     }
     for (remote, site) in wanted.sites.iter().filter(|(at, _)| !kept.sites.contains_key(*at)) {
-        steps.push(Step::AddSite { number, remote: *remote, site: site.clone() });
+        let acls = wanted.acls.get(&Attachment::Site(*remote)).cloned();
+        steps.push(Step::AddSite { number, remote: *remote, site: site.clone(), acls });
     }
-    for (prefix, next_hop) in wanted.routes.iter().filter(|(to, _)| !kept.routes.contains_key(to)) {
-        steps.extend(next_hop.map(|next_hop| Step::AddRoute { number, prefix: *prefix, next_hop }));
-    }
-    for prefix in wanted.ranges.difference(&kept.ranges) {
-        steps.push(Step::AddRange { number, prefix: *prefix });
-    }
+    build_routes(number, wanted, &kept, steps);
     if found.is_up != interface.is_up {
         let endpoints = wanted.peers.values().filter_map(|peer| peer.endpoint);
         let hosts = endpoints.filter(|_| interface.is_up).map(|endpoint| endpoint.ip()).collect();
@@ -218,9 +320,12 @@ fn build(number: Number, wanted: &Parts, mut kept: Parts, steps: &mut Vec<Step>)
     }
 }
 
-fn families<'a>(
-    found: &'a mut [bool; 2],
-    wanted: &'a [bool; 2],
-) -> impl Iterator<Item = (bool, (&'a mut bool, bool))> {
-    [false, true].into_iter().zip(found.iter_mut().zip(wanted.iter().copied()))
+/// Returns the tables that only `parts` has, each with `true` for IPv6.
+fn extra_tables(parts: &Parts, other: &Parts) -> impl Iterator<Item = (Table, bool)> {
+    let has = |parts: &Parts, (table, is_ip6)| {
+        let [ip4, ip6] = if table == Table::Egress { parts.egress_tables } else { parts.tables };
+        if is_ip6 { ip6 } else { ip4 }
+    };
+    let all = [Table::Ingress, Table::Egress].map(|table| [(table, false), (table, true)]);
+    all.into_iter().flatten().filter(move |table| has(parts, *table) && !has(other, *table))
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use vpp_api_client::fib::{FibSource, FibSourceAdd};
 use vpp_api_client::interface::{
-    IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags, SwInterfaceSetMtu,
-    SwInterfaceSetTable,
+    DeleteLoopback, IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags,
+    SwInterfaceSetMtu, SwInterfaceSetTable,
 };
 use vpp_api_client::ip::{
     FibPath, IpRoute, IpRouteAddDel, IpRouteAddDelV2, IpRouteV2, IpTable, IpTableAddDel,
@@ -24,7 +24,10 @@ use vpp_api_client::{Api, Call, Client, Code, Error, Prefix};
 use vpp_api_client::{fib, ikev2, interface, ip, ipip, mss_clamp, wireguard};
 
 use crate::actual::{Indexes, SOURCE, table_name};
-use crate::{FIRST_NUMBER, NextHop, Number, Peer, PublicKey, Step, site};
+use crate::{
+    Attachment, FIRST_NUMBER, Loopback, NextHop, Number, Peer, PublicKey, Step, Table, acl,
+    loopback, site,
+};
 
 /// The APIs of VPP that every gateway needs.
 pub const APIS: &[Api] =
@@ -95,30 +98,43 @@ struct Run<'a> {
 impl Run<'_> {
     async fn send(&mut self, step: Step) -> Result<Reply, Error> {
         match step {
-            Step::RemoveRoute { number, prefix } => {
+            Step::RemoveRoute { number, table, prefix } => {
                 self.indexes.routes.remove(&(number, prefix));
                 let route = IpRoute { prefix, ..IpRoute::default() };
-                let request = IpRouteAddDel { is_add: false, ..route_request(number, route) };
+                let request =
+                    IpRouteAddDel { is_add: false, ..route_request(table.id(number), route) };
                 self.send_pipelined(request).await
             }
-            Step::AddRoute { number, prefix, next_hop } => {
-                let path = match next_hop {
-                    NextHop::Main => FibPath::table(0, prefix),
-                    NextHop::Peer(host) => FibPath::via(self.interface(number)?, host),
-                    NextHop::Site(remote) if self.is_refused(number, remote) => return no_reply(),
-                    NextHop::Site(remote) => {
-                        let tunnel = self.indexes.tunnels.get(&(number, remote));
-                        let sw_if_index = require_index(tunnel.map(|(_, index)| index))?;
-                        FibPath::via(sw_if_index, Ipv4Addr::UNSPECIFIED.into())
-                    }
-                };
-                let paths = vec![path];
-                let route = IpRoute { prefix, paths, ..IpRoute::default() };
-                let sent = self.vpp.send(route_request(number, route)).await?;
-                Ok(Box::pin(async move {
-                    Ok(Created::Route(number, prefix, sent.reply().await?.stats_index))
-                }))
+            Step::AddRoute { number, table, prefix, next_hop } => {
+                self.add_route(number, table, prefix, next_hop).await
             }
+            Step::CreateLoopback { number, loopback, addresses } => {
+                let created = loopback::create(self.vpp, number, loopback, addresses).await?;
+                self.indexes.loopbacks.insert((number, loopback), created);
+                no_reply()
+            }
+            Step::DeleteLoopback { number, loopback } => {
+                let sw_if_index =
+                    require_index(self.indexes.loopbacks.remove(&(number, loopback)).as_ref())?;
+                self.send_pipelined(DeleteLoopback { sw_if_index }).await
+            }
+            Step::SetAcls { number, attachment: Attachment::Site(remote), .. }
+                if self.is_refused(number, remote) =>
+            {
+                no_reply()
+            }
+            Step::SetAcls { number, attachment, acls, keeps_sessions: true } => {
+                acl::update(self.vpp, self.indexes, (number, attachment), &acls)
+                    .await
+                    .and(no_reply())
+            }
+            Step::SetAcls { number, attachment, acls, keeps_sessions: false } => {
+                acl::bind(self.vpp, self.indexes, (number, attachment), &acls).await.and(no_reply())
+            }
+            Step::RemoveAcls { number, attachment } => {
+                acl::remove(self.vpp, self.indexes, (number, attachment)).await.and(no_reply())
+            }
+
             Step::RemovePeer { public_key, .. } => {
                 let peer_index = require_index(self.indexes.peers.remove(&public_key).as_ref())?;
                 self.send_pipelined(WireguardPeerRemove { peer_index }).await
@@ -126,16 +142,29 @@ impl Run<'_> {
             Step::AddPeer { number, public_key, peer } => {
                 self.add_peer(number, public_key, peer).await
             }
-            Step::RemoveRange { number, prefix } => {
-                self.set_range_route(number, prefix, false).await
+            Step::RemoveRange { prefix, .. } => self.set_range_route(prefix, None).await,
+            Step::AddRange { number, prefix, is_filtered } => {
+                let path = match is_filtered {
+                    true => self.loopback_path(number, Loopback::Lan, prefix)?,
+                    false => FibPath::table(FIRST_NUMBER + number, prefix),
+                };
+                self.set_range_route(prefix, Some(path)).await
             }
-            Step::AddRange { number, prefix } => self.set_range_route(number, prefix, true).await,
             Step::RemoveSite { number, remote } => {
                 site::remove(self.vpp, self.indexes, (number, remote)).await
             }
-            Step::AddSite { number, remote, site } => {
+            Step::AddSite { number, remote, site, acls } => {
                 let interface = self.interface(number)?;
-                match site::add(self.vpp, self.indexes, (number, remote), interface, &site).await {
+                match site::add(
+                    self.vpp,
+                    self.indexes,
+                    (number, remote),
+                    interface,
+                    &site,
+                    acls.as_ref(),
+                )
+                .await
+                {
                     Err(Error::Refused { code, .. }) => {
                         self.indexes.refused.insert((number, remote), code);
                         no_reply()
@@ -164,8 +193,12 @@ impl Run<'_> {
                 self.indexes.interfaces.insert(number, created);
                 no_reply()
             }
-            Step::DeleteTable { number, is_ip6 } => self.table(number, is_ip6, false).await,
-            Step::CreateTable { number, is_ip6 } => self.table(number, is_ip6, true).await,
+            Step::DeleteTable { number, table, is_ip6 } => {
+                self.table(table.id(number), is_ip6, false).await
+            }
+            Step::CreateTable { number, table, is_ip6 } => {
+                self.table(table.id(number), is_ip6, true).await
+            }
             Step::SetTable { number, is_ip6 } => {
                 let (sw_if_index, vrf_id) = (self.interface(number)?, FIRST_NUMBER + number);
                 self.send_pipelined(SwInterfaceSetTable { sw_if_index, is_ipv6: is_ip6, vrf_id })
@@ -198,6 +231,47 @@ impl Run<'_> {
         }
     }
 
+    async fn add_route(
+        &self,
+        number: Number,
+        table: Table,
+        prefix: Prefix,
+        next_hop: NextHop,
+    ) -> Result<Reply, Error> {
+        let path = match next_hop {
+            NextHop::Policy => self.loopback_path(number, Loopback::Policy, prefix)?,
+            NextHop::Main => FibPath::table(0, prefix),
+            NextHop::Peer(host) => FibPath::via(self.interface(number)?, host),
+            NextHop::Site(remote) if self.is_refused(number, remote) => return no_reply(),
+            NextHop::Site(remote) => {
+                let tunnel = self.indexes.tunnels.get(&(number, remote));
+                let sw_if_index = require_index(tunnel.map(|(_, index)| index))?;
+                FibPath::via(sw_if_index, Ipv4Addr::UNSPECIFIED.into())
+            }
+        };
+        let paths = vec![path];
+        let route = IpRoute { prefix, paths, ..IpRoute::default() };
+        let request = route_request(table.id(number), route);
+        if next_hop == NextHop::Policy {
+            // Its counter includes denied packets.
+            return self.send_pipelined(request).await;
+        }
+
+        let sent = self.vpp.send(request).await?;
+        Ok(Box::pin(
+            async move { Ok(Created::Route(number, prefix, sent.reply().await?.stats_index)) },
+        ))
+    }
+
+    fn loopback_path(
+        &self,
+        number: Number,
+        loopback: Loopback,
+        prefix: Prefix,
+    ) -> Result<FibPath, Error> {
+        Ok(loopback::path(require_index(self.indexes.loopbacks.get(&(number, loopback)))?, prefix))
+    }
+
     /// Makes VPP resolve the hosts' MAC addresses by adding a route to them. VPP drops packets to
     /// an unresolved on-link host, so a peer there would miss the first handshake and wait 5 s for
     /// the next.
@@ -218,7 +292,7 @@ impl Run<'_> {
             };
             let paths = hosts.iter().map(|host| FibPath::host(0, *host)).collect();
             let route = IpRoute { prefix: Prefix::host(unused), paths, ..IpRoute::default() };
-            let add = route_request(number, route);
+            let add = route_request(Table::Ingress.id(number), route);
             self.neighbor_routes.push(IpRouteAddDel { is_add: false, ..add.clone() });
             sent.push(self.vpp.send(add).await?);
         }
@@ -246,9 +320,8 @@ impl Run<'_> {
     /// Adds or removes a route in the main table. The operator's own routes take precedence.
     async fn set_range_route(
         &mut self,
-        number: Number,
         prefix: Prefix,
-        is_add: bool,
+        path: Option<FibPath>,
     ) -> Result<Reply, Error> {
         let src = match self.indexes.source {
             Some(source) => source,
@@ -258,7 +331,8 @@ impl Run<'_> {
             }
         };
         self.indexes.source = Some(src);
-        let paths = vec![FibPath::table(FIRST_NUMBER + number, prefix)];
+        let is_add = path.is_some();
+        let paths = path.into_iter().collect();
         let route = IpRoute { prefix, paths, ..IpRoute::default() };
         let route = IpRouteV2 { route, src };
         self.send_pipelined(IpRouteAddDelV2 { is_add, is_multipath: false, route }).await
@@ -272,8 +346,8 @@ impl Run<'_> {
         Ok(Box::pin(async { sent.reply().await.map(|_| Created::Nothing) }))
     }
 
-    async fn table(&self, number: Number, is_ip6: bool, is_add: bool) -> Result<Reply, Error> {
-        let table = IpTable { table_id: FIRST_NUMBER + number, is_ip6, name: table_name(number) };
+    async fn table(&self, table_id: u32, is_ip6: bool, is_add: bool) -> Result<Reply, Error> {
+        let table = IpTable { table_id, is_ip6, name: table_name(table_id) };
         self.send_pipelined(IpTableAddDel { is_add, table }).await
     }
 
@@ -327,13 +401,13 @@ fn set_up(sw_if_index: u32, is_up: bool) -> SwInterfaceSetFlags {
     SwInterfaceSetFlags { sw_if_index, flags }
 }
 
-fn route_request(number: Number, route: IpRoute) -> IpRouteAddDel {
-    let route = IpRoute { table_id: FIRST_NUMBER + number, ..route };
+fn route_request(table_id: u32, route: IpRoute) -> IpRouteAddDel {
+    let route = IpRoute { table_id, ..route };
     IpRouteAddDel { is_add: true, is_multipath: false, route }
 }
 
 /// Fails if the index is unknown, which means that the plan was computed for a different state.
-fn require_index(index: Option<&u32>) -> Result<u32, Error> {
+pub(crate) fn require_index(index: Option<&u32>) -> Result<u32, Error> {
     let missing = || Error::Refused {
         message: "a plan computed for a different state",
         code: Code::NO_SUCH_ENTRY,

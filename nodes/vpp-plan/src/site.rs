@@ -17,7 +17,7 @@ use vpp_api_client::{Call, Client, Error, Prefix, Secret};
 
 use crate::actual::{Dumps, Indexes};
 use crate::run::{Created, Reply};
-use crate::{FIRST_NUMBER, Number, State};
+use crate::{Acls, Attachment, FIRST_NUMBER, Number, State, acl};
 
 /// The tunnel MTU in bytes. IPsec with NAT traversal adds up to 86 bytes.
 pub const TUNNEL_MTU: u16 = 1400;
@@ -140,6 +140,7 @@ pub(crate) async fn add(
     site_key: SiteKey,
     interface: u32,
     site: &Site,
+    acls: Option<&Acls>,
 ) -> Result<Reply, Error> {
     indexes.refused.remove(&site_key);
     let (number, remote) = site_key;
@@ -155,6 +156,9 @@ pub(crate) async fn add(
     // The next calls need the index that VPP assigns.
     let sw_if_index = vpp.call(IpipAddTunnel { tunnel }).await?.sw_if_index;
     indexes.tunnels.insert(site_key, (instance, sw_if_index));
+    if let Some(acls) = acls {
+        acl::bind(vpp, indexes, (number, Attachment::Site(remote)), acls).await?;
+    }
     indexes.profiles.insert(site_key);
     let name = || profile_name(site_key);
     let vrf_id = FIRST_NUMBER + number;

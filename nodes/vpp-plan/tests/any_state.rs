@@ -10,11 +10,12 @@ use std::ffi::OsString;
 use std::process::Command;
 
 use cvlan_vpp_plan::{
-    APIS, Cvlan, Dumps, FIRST_NUMBER, Indexes, Member, Number, Site, Step, actual, desired, plan,
-    run,
+    APIS, Acls, Attachment, Cvlan, Dumps, FIRST_NUMBER, Indexes, Member, Number, Site, Step,
+    actual, desired, plan, run,
 };
 use real::RealVpp;
 use tempfile::TempDir;
+use vpp_api_client::acl::{AclInterfaceSetAclList, AclRule};
 use vpp_api_client::fake::Fake;
 use vpp_api_client::interface::{
     CreateLoopbackInstance, IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags,
@@ -189,6 +190,35 @@ async fn change_one_among_a_thousand(vpp: &Vpp) {
     assert_eq!(vpp.steps(&map).await.0, []);
 }
 
+/// A crash can stop a plan after any step.
+#[tokio::test]
+async fn peer_exists_only_under_the_acls_that_were_compiled_for_it() {
+    let vpp = Vpp::fake().await;
+    let mut cvlan = Random(1).cvlan(0);
+    let acls_of = |key: u8| {
+        let rule = AclRule { dstport_or_icmpcode_last: key.into(), ..AclRule::default() };
+        Acls { input: [AclRule::default()].into(), output: [rule].into() }
+    };
+
+    for key in [2, 3] {
+        // Both owners have the same address.
+        cvlan.members = vec![Member { public_key: [key; 32], ..member(0, 2) }];
+        cvlan.acls = [(Attachment::POLICY, acls_of(key))].into();
+        let (steps, mut indexes) = vpp.steps(&[(0, cvlan.clone())].into()).await;
+        assert!(
+            steps.iter().any(|step| matches!(step, Step::SetAcls { keeps_sessions: false, .. }))
+        );
+
+        for step in steps {
+            run(&vpp.client, &mut indexes, vec![step]).await.unwrap();
+            let parts = &actual(&vpp.dumps().await).0[&0];
+            for peer in parts.peers.keys() {
+                assert_eq!(parts.acls[&Attachment::POLICY], acls_of(peer[0]));
+            }
+        }
+    }
+}
+
 fn member_of_many(number: u16) -> Member {
     let [high, low] = number.to_be_bytes();
     let mut public_key = [7; 32];
@@ -244,6 +274,11 @@ impl Random {
                 let remote = [198, 51, 100, 10 + number as u8 * 2 + self.below(2) as u8];
                 cvlan.sites.insert(remote.into(), self.site());
             }
+            if self.below(3) > 0 {
+                let sites = cvlan.sites.keys().copied().map(Attachment::Site);
+                let all = sites.chain([Attachment::LAN, Attachment::POLICY]);
+                cvlan.acls = all.map(|attachment| (attachment, self.acls())).collect();
+            }
             // A duplicate number keeps its first CVLAN, and the keys of the second stay unused.
             map.entry(number).or_insert(cvlan);
         }
@@ -269,6 +304,15 @@ impl Random {
             networks: Vec::new(),
             ranges: Vec::new(),
             sites: BTreeMap::new(),
+            acls: BTreeMap::new(),
+        }
+    }
+
+    fn acls(&mut self) -> Acls {
+        let rule = |port| AclRule { dstport_or_icmpcode_last: port as u16, ..AclRule::default() };
+        Acls {
+            input: (0..=self.below(2)).map(rule).collect(),
+            output: (0..self.below(3)).map(rule).collect(),
         }
     }
 
@@ -339,6 +383,13 @@ async fn damage(vpp: &Client, random: &mut Random) {
                     WireguardPeer { public_key, sw_if_index, allowed_ips, ..Default::default() };
                 vpp.call(WireguardPeerAdd { peer }).await.unwrap();
             }
+            6 => {
+                let sw_if_index =
+                    dumps.interfaces[random.below(dumps.interfaces.len())].sw_if_index;
+                vpp.call(AclInterfaceSetAclList { sw_if_index, ..Default::default() })
+                    .await
+                    .unwrap();
+            }
             _ => {}
         }
     }
@@ -365,7 +416,7 @@ async fn make_foreign_parts(vpp: &Client) {
 
 /// The operator's interfaces have low numbers.
 fn is_ours(interface: &str) -> bool {
-    interface.starts_with("wg1") || interface.starts_with("ipip1")
+    ["wg1", "ipip1", "loop1"].iter().any(|prefix| interface.starts_with(prefix))
 }
 
 /// Returns all objects that are not ours, as text.

@@ -29,9 +29,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Reported if devices use an exit node while VPP is the data plane.
 const EXITS_NEED_SOFTWARE: &str = "devices use an exit node, which requires the software data plane: start vrouterd without \
      --vpp; `cvlanctl node list -o wide` shows the exit nodes";
-/// Reported if access rules exist while VPP is the data plane.
-const RULES_NEED_SOFTWARE: &str = "access rules are not enforced between devices, because that requires the software data \
-     plane: start vrouterd without --vpp";
 
 /// One gateway's data plane and its applied configuration.
 pub(crate) struct Feeder<'a, G> {
@@ -43,8 +40,6 @@ pub(crate) struct Feeder<'a, G> {
     /// The last seen endpoint of each peer, as stored.
     endpoints: BTreeMap<PublicKey, SocketAddr>,
     access: AccessTable,
-    /// The data plane cannot enforce the access rules.
-    ignores_rules: bool,
     error: String,
     poll_timer: Interval,
 }
@@ -167,7 +162,14 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
                 self.plane.reinitiate_handshakes(&self.peers_with_endpoints()).await;
                 Ok(())
             }
-            Event::Poll => Ok(self.poll_data_plane().await?),
+            Event::Poll => {
+                self.poll_data_plane().await?;
+                // A rule has expired.
+                match self.is_up && self.plane.has_pending_filter() {
+                    true => Err(FeedError::OutOfStep),
+                    false => Ok(()),
+                }
+            }
         }
     }
 
@@ -197,7 +199,6 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             access: AccessTable::of_gateway(map.clone()),
             map,
             endpoints,
-            ignores_rules: false,
             error: String::new(),
             poll_timer: interval(POLL_INTERVAL),
         }
@@ -205,11 +206,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
 
     /// Applies the current access rules to the packet filter.
     fn update_filter(&mut self) {
-        let before = self.ignores_rules;
-        self.access.update_filter(|filter| self.ignores_rules = !self.plane.set_filter(filter));
-        if self.ignores_rules && !before {
-            tracing::warn!(cvlan = %self.gateway.name(), "{RULES_NEED_SOFTWARE}");
-        }
+        self.access.update_filter(|filter| self.plane.set_filter(filter));
     }
 
     /// Records the result as the gateway's fault, which is reported to the controller.
@@ -263,7 +260,6 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
     /// Stores the current peer endpoints, and publishes the gateway's status.
     pub async fn poll_data_plane(&mut self) -> Result<(), StoreError> {
         self.update_filter();
-        self.gateway.ignores_rules.set(self.is_up && self.ignores_rules);
         self.plane.set_location(self.gateway.location());
         let peers = self.plane.stats().await;
         let connected = peers.iter().filter(|peer| peer.last_handshake.is_some());
@@ -302,7 +298,6 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             tx_bytes: peers.iter().map(|peer| peer.tx_bytes).sum(),
             error: match self.error.as_str() {
                 "" if self.exits_unsupported() => EXITS_NEED_SOFTWARE.to_owned(),
-                "" if self.ignores_rules => RULES_NEED_SOFTWARE.to_owned(),
                 error => error.to_owned(),
             },
             dropped: report.dropped.iter().map(dropped).collect(),

@@ -18,8 +18,9 @@ use crate::shared_key;
 use crate::status::GatewayStatus;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_base::fault::rules_unenforced;
-use cvlan_base::fault::{GATEWAY_OTHER_KEY, PORT_TAKEN, TUNNEL_DOWN, new_fault};
+use cvlan_base::fault::{
+    GATEWAY_OTHER_KEY, PORT_TAKEN, RULES_NOT_INSTALLED, TUNNEL_DOWN, new_fault,
+};
 use cvlan_base::id::WgKey;
 use cvlan_base::id::{Checkpoint, CvlanId, VRouterId};
 use cvlan_base::token::vrouter::key_proof_make;
@@ -73,8 +74,6 @@ pub(crate) struct Gateway {
     /// Why the data plane is not running.
     fault: RefCell<Option<GatewayFault>>,
     on_active_error: RefCell<String>,
-    /// The data plane passes packets that access rules should drop.
-    pub ignores_rules: Cell<bool>,
     tunnels: Tunnels,
     devices: Devices,
     backup_dns: BackupDns,
@@ -131,7 +130,6 @@ impl Gateway {
             role_changed: Notify::new(),
             fault: RefCell::default(),
             on_active_error: RefCell::default(),
-            ignores_rules: Cell::default(),
             tunnels: Tunnels::default(),
             devices: Devices::default(),
             moved: RefCell::default(),
@@ -353,6 +351,12 @@ impl Gateway {
 
     /// Returns why this vrouter cannot host the gateway or take it over, if there is a reason.
     pub fn fault(&self) -> Option<GatewayFault> {
+        let has_rules = || self.own().ok().flatten().is_some_and(|own| own.access.is_some());
+        if let Some(vpp) = &self.common.vpp
+            && let Some(detail) = vpp.rules_fault(self.port, has_rules)
+        {
+            return Some(GatewayFault { code: RULES_NOT_INSTALLED, detail });
+        }
         if let Some(fault) = &*self.fault.borrow() {
             return Some(fault.clone());
         }
@@ -450,10 +454,7 @@ impl Gateway {
         let (mut before, mut total) = ([0; 2], [0; 2]);
         let (mut now, mut counted) = (Health::default(), None::<Instant>);
         loop {
-            let unenforced =
-                || rules_unenforced("its data plane is VPP; start vrouterd without --vpp");
-            let unenforced = self.ignores_rules.get().then(unenforced);
-            now.faults = self.fault().map(Fault::from).into_iter().chain(unenforced).collect();
+            now.faults = self.fault().map(Fault::from).into_iter().collect();
             let status = self.common.gateways.borrow().get(&self.cvlan).cloned();
             if counted.is_none_or(|at| at.elapsed() >= HEALTH_INTERVAL)
                 && let Some(status) = status

@@ -39,10 +39,12 @@ pub trait GatewayPlane {
         false
     }
 
-    /// Sets the filter for packets between peers; `None` allows all. Returns false if the data
-    /// plane cannot enforce it.
-    fn set_filter(&mut self, filter: Option<Arc<Filter>>) -> bool {
-        filter.is_none_or(|filter| !filter.has_rules())
+    /// Sets the filter for packets between peers; `None` allows all.
+    fn set_filter(&mut self, filter: Option<Arc<Filter>>);
+
+    /// Returns true if the last filter takes effect only with the next configuration or patch.
+    fn has_pending_filter(&self) -> bool {
+        false
     }
 
     /// Sets all prefixes of the CVLAN. A prefix without a router is a reject route.
@@ -113,8 +115,12 @@ impl<G: GatewayPlane> GatewayPlane for StatsCache<G> {
         self.plane.supports_exit_nodes()
     }
 
-    fn set_filter(&mut self, filter: Option<Arc<Filter>>) -> bool {
-        self.plane.set_filter(filter)
+    fn set_filter(&mut self, filter: Option<Arc<Filter>>) {
+        self.plane.set_filter(filter);
+    }
+
+    fn has_pending_filter(&self) -> bool {
+        self.plane.has_pending_filter()
     }
 
     fn set_prefixes(&mut self, prefixes: PrefixTable) {

@@ -52,9 +52,8 @@ impl GatewayPlane for SoftwareGateway {
         true
     }
 
-    fn set_filter(&mut self, filter: Option<Arc<Filter>>) -> bool {
+    fn set_filter(&mut self, filter: Option<Arc<Filter>>) {
         self.switch.set_filter(filter);
-        true
     }
 
     fn set_prefixes(&mut self, prefixes: PrefixTable) {

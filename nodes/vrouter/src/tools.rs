@@ -287,7 +287,9 @@ impl Names {
         let family = |is_ip6: &bool| if *is_ip6 { "IPv6" } else { "IPv4" }.to_owned();
         let interface = |number: &Number| format!("wg{}", FIRST_NUMBER + number);
         match step {
-            Step::RemoveRoute { number, prefix } => (*number, "remove route", prefix.to_string()),
+            Step::RemoveRoute { number, prefix, .. } => {
+                (*number, "remove route", prefix.to_string())
+            }
             Step::AddRoute { number, prefix, .. } => (*number, "add route", prefix.to_string()),
             Step::RemovePeer { number, public_key } => {
                 (*number, "remove peer", self.peer(public_key))
@@ -298,7 +300,7 @@ impl Names {
             Step::RemoveRange { number, prefix } => {
                 (*number, "remove return route to", prefix.to_string())
             }
-            Step::AddRange { number, prefix } => {
+            Step::AddRange { number, prefix, .. } => {
                 (*number, "add return route to", prefix.to_string())
             }
             Step::RemoveSite { number, remote } => (*number, "remove site", remote.to_string()),
@@ -311,9 +313,21 @@ impl Names {
             Step::CreateInterface { number, .. } => {
                 (*number, "create interface", interface(number))
             }
-            Step::DeleteTable { number, is_ip6 } => (*number, "delete table", family(is_ip6)),
-            Step::CreateTable { number, is_ip6 } => (*number, "create table", family(is_ip6)),
+            Step::DeleteTable { number, is_ip6, .. } => (*number, "delete table", family(is_ip6)),
+            Step::CreateTable { number, is_ip6, .. } => (*number, "create table", family(is_ip6)),
             Step::SetTable { number, is_ip6 } => (*number, "set table", family(is_ip6)),
+            Step::CreateLoopback { number, loopback, .. } => {
+                (*number, "create interface", format!("loop{}", loopback.instance(*number)))
+            }
+            Step::DeleteLoopback { number, loopback } => {
+                (*number, "delete interface", format!("loop{}", loopback.instance(*number)))
+            }
+            Step::SetAcls { number, attachment, acls, .. } => {
+                (*number, "set ACL", format!("{attachment}, {} entries", acls.entry_count()))
+            }
+            Step::RemoveAcls { number, attachment } => {
+                (*number, "remove ACL", attachment.to_string())
+            }
             Step::SetMtu { number, mtu } => (*number, "set MTU", mtu.to_string()),
             Step::SetMss { number, mss } => (*number, "set TCP segment size", mss.to_string()),
             Step::SetUp { number, is_up, .. } => {

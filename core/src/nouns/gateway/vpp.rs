@@ -76,7 +76,7 @@ pub(crate) fn check_forwarding_options(options: ForwardingOptions) -> Result<(),
     }
     if options.inbound == Some(false) {
         let detail = "VPP allows connections in both directions; allow inbound connections for this \
-             route, and restrict this network's hosts with rules in VPP";
+             route, and restrict this network's hosts with access rules";
         return Err(Rejection::invalid("inbound_invalid", detail));
     }
     Ok(())

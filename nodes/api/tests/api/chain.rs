@@ -90,7 +90,13 @@ async fn every_response_warns_about_a_gateway_with_vpp() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
-    let _edge = gateway(&admin, "edge1", "office").await;
+    let (edge, _) = gateway(&admin, "edge1", "office").await;
+    let report_version = async |version: &str| {
+        let about =
+            json!({"version": version, "connectsSites": true, "answersNames": true}).to_string();
+        assert_eq!(edge.request(&controller, "POST /vrouter/about HTTP/1.1", &about).await.0, 200);
+    };
+    report_version("0.2.0").await;
     admin.post("/tenants/acme/sites", berlin("office")).await.expect(201);
     for name in ["p", "q"] {
         let device = json!({"cvlan": "office", "name": name, "wgPublicKey": wg_key()});
@@ -123,5 +129,17 @@ async fn every_response_warns_about_a_gateway_with_vpp() {
     for query in ["from=p&to=q", "from=p&to=10.77.0.5", "from=10.77.0.5&to=q"] {
         let part = "blocked by rule no-ssh, but packets pass: access rules are not enforced";
         check(&admin, &format!("{query}&port=tcp/22"), "rules", "unknown", part).await;
+    }
+
+    report_version("0.3.0").await;
+    check(&admin, "from=p&to=q&port=tcp/22", "rules", "broken", "blocked by rule no-ssh").await;
+    for path in ["policy", "policy/explain?from=10.77.0.5&to=q", "chain?from=p&to=q"] {
+        let warnings =
+            admin.get(&format!("/tenants/acme/{path}")).await.expect(200).json()["warnings"]
+                .to_string();
+        assert!(
+            warnings.contains("with these differences") && !warnings.contains("not enforced"),
+            "{warnings}"
+        );
     }
 }

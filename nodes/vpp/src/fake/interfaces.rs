@@ -12,6 +12,7 @@ use crate::interface::{
     SwInterfaceSetTable, SwInterfaceSetUnnumbered, SwInterfaceTagAddDel, WantInterfaceEvents,
 };
 use crate::ip::{IpAddressDetails, IpAddressDump, SwInterfaceIp6EnableDisable};
+use crate::ip_neighbor::{IpNeighborAddDel, IpNeighborAddDelReply};
 use crate::mss_clamp::{MssClampDetails, MssClampDir, MssClampEnableDisable, MssClampGet};
 use crate::types::Prefix;
 
@@ -45,7 +46,7 @@ pub(super) fn register(handlers: &mut Handlers) {
             model.interface(request.sw_if_index).map(|found| found.table(request.is_ipv6).1);
         SwInterfaceGetTableReply { retval: retval(&table), vrf_id: table.unwrap_or(u32::MAX) }
     });
-    // No message in this crate reads back the next two settings.
+    // No message in this crate reads back the next three settings.
     handlers.act::<SwInterfaceSetUnnumbered>(|model, request| {
         let tables = model.interface(request.unnumbered_sw_if_index)?.tables;
         match model.interfaces.get(request.sw_if_index).filter(|_| request.is_add) {
@@ -56,6 +57,10 @@ pub(super) fn register(handlers: &mut Handlers) {
     });
     handlers.act::<SwInterfaceIp6EnableDisable>(|model, request| {
         model.interface(request.sw_if_index).map(|_| ())
+    });
+    handlers.call::<IpNeighborAddDel>(|model, request| IpNeighborAddDelReply {
+        retval: retval(&model.interface(request.neighbor.sw_if_index)),
+        stats_index: 0,
     });
     handlers.act::<SwInterfaceAddDelAddress>(add_del_address);
     handlers.dump::<IpAddressDump>(|model, request| {
@@ -74,7 +79,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         Ok(())
     });
     handlers.call::<CreateLoopbackInstance>(|model, request| {
-        let created = create_loopback(model, request.is_specified.then_some(request.user_instance));
+        let created = create_loopback(model, request);
         let retval = retval(&created);
         CreateLoopbackInstanceReply { retval, sw_if_index: created.unwrap_or(u32::MAX) }
     });
@@ -125,6 +130,7 @@ fn dump(model: &mut Model, request: SwInterfaceDump) -> Vec<SwInterfaceDetails> 
     let details = named.map(|(sw_if_index, interface)| SwInterfaceDetails {
         sw_if_index,
         sup_sw_if_index: sw_if_index,
+        l2_address: interface.mac_address,
         flags: interface.flags(),
         mtu: interface.mtu,
         interface_name: interface.name.clone(),
@@ -201,7 +207,8 @@ pub(super) fn contains(network: Prefix, address: IpAddr) -> bool {
     (network_bits ^ address_bits).checked_shr(host_bits).unwrap_or(0) == 0
 }
 
-fn create_loopback(model: &mut Model, instance: Option<u32>) -> Result<u32, Code> {
+fn create_loopback(model: &mut Model, request: CreateLoopbackInstance) -> Result<u32, Code> {
+    let instance = request.is_specified.then_some(request.user_instance);
     let is_taken = |number: u32| {
         let name = format!("loop{number}");
         model.interfaces.iter().any(|(_, interface)| interface.name == name)
@@ -210,5 +217,6 @@ fn create_loopback(model: &mut Model, instance: Option<u32>) -> Result<u32, Code
     if is_taken(instance) {
         return Err(Code::INVALID_REGISTRATION);
     }
-    Ok(model.add_interface(Interface::new(format!("loop{instance}"), InterfaceKind::Loopback)))
+    let interface = Interface::new(format!("loop{instance}"), InterfaceKind::Loopback);
+    Ok(model.add_interface(Interface { mac_address: request.mac_address, ..interface }))
 }

@@ -1,6 +1,6 @@
 //! A small VPP for tests. It speaks the real protocol, so that any client can talk to it.
 //!
-//! It keeps tables, routes, interfaces, WireGuard peers and IPsec tunnels. It rejects what VPP
+//! It keeps tables, routes, interfaces, ACLs, WireGuard peers and IPsec tunnels. It rejects what VPP
 //! 24.10 rejects, with the same codes, and forwards no packets. It supports no other messages: a
 //! client that requires them gets an error when it connects.
 //!
@@ -21,6 +21,7 @@
 //! # }
 //! ```
 
+mod acl;
 mod handlers;
 mod interfaces;
 mod ipsec;

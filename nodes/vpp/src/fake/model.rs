@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::handlers::bytes;
+use crate::acl::{AclDetails, BoundAcls};
 use crate::code::Code;
 use crate::define::Event;
 use crate::fib::FibSource;
@@ -27,6 +28,8 @@ pub(super) struct Model {
     pub interfaces: Pool<Interface>,
     pub peers: Pool<WireguardPeer>,
     pub profiles: Vec<Ikev2Profile>,
+    pub acls: Pool<AclDetails>,
+    pub refuses_acls: bool,
     /// Keyed by interface. As in VPP, they outlive the interface.
     pub clamps: BTreeMap<u32, MssClampDetails>,
     pub interface_events: BTreeSet<Subscriber>,
@@ -69,6 +72,8 @@ pub(super) struct Interface {
     /// For IPv4 and IPv6.
     pub tables: [u32; 2],
     pub addresses: Vec<Prefix>,
+    pub mac_address: [u8; 6],
+    pub acls: BoundAcls,
 }
 
 pub(super) enum InterfaceKind {
@@ -88,6 +93,8 @@ impl Interface {
             mtu: [9000, 0, 0, 0],
             tables: [0; 2],
             addresses: Vec::new(),
+            mac_address: [0; 6],
+            acls: BoundAcls::default(),
         }
     }
 
@@ -114,6 +121,8 @@ impl Default for Model {
             interfaces: Pool::default(),
             peers: Pool::default(),
             profiles: Vec::new(),
+            acls: Pool::default(),
+            refuses_acls: false,
             clamps: BTreeMap::new(),
             interface_events: BTreeSet::new(),
             peer_events: BTreeMap::new(),

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::handlers::{Handlers, bytes};
 use super::model::Model;
-use super::{interfaces, ipsec, routes, wireguard};
+use super::{acl, interfaces, ipsec, routes, wireguard};
 use crate::control::{
     ControlPing, ControlPingReply, MemclntKeepalive, ShowVersion, ShowVersionReply,
 };
@@ -119,6 +119,11 @@ impl Fake {
         }
     }
 
+    /// Starts or stops rejecting new and changed ACLs.
+    pub fn refuse_acls(&self, refuses: bool) {
+        self.shared.state().model.refuses_acls = refuses;
+    }
+
     /// Ignores all requests from now on, like a hung VPP.
     pub fn fall_silent(&self) {
         self.shared.state().is_silent = true;
@@ -175,6 +180,7 @@ fn handlers() -> Handlers {
     routes::register(&mut handlers);
     wireguard::register(&mut handlers);
     ipsec::register(&mut handlers);
+    acl::register(&mut handlers);
     handlers
 }
 

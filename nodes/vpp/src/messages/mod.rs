@@ -1,10 +1,12 @@
 //! The messages, one file for each API of VPP.
 
+pub mod acl;
 pub mod control;
 pub mod fib;
 pub mod ikev2;
 pub mod interface;
 pub mod ip;
+pub mod ip_neighbor;
 pub mod ipip;
 pub mod mss_clamp;
 pub mod wireguard;
@@ -21,4 +23,6 @@ pub const ALL: &[Api] = &[
     ipip::API,
     mss_clamp::API,
     ikev2::API,
+    acl::API,
+    ip_neighbor::API,
 ];

@@ -1,6 +1,7 @@
 //! Computes VPP's desired state. No I/O.
 
-use super::name_server;
+use super::rules::{CompiledRules, RulesError, TOTAL_ENTRIES_MAX};
+use super::{name_server, prefix};
 use crate::gateway_plane::ExternalNetworks;
 use cvlan_base::net::address::overlap;
 use cvlan_proto::v1::VRouterSite;
@@ -27,8 +28,9 @@ pub(super) struct Gateway {
     pub private_key: [u8; 32],
     pub listen_port: u16,
     pub target: Target,
-    /// Takes effect with the next configuration.
     pub external: ExternalNetworks,
+    /// Changes together with the configuration. After an error the gateway is absent from VPP.
+    pub rules: Result<CompiledRules, RulesError>,
 }
 
 /// What VPP should contain for a gateway.
@@ -45,6 +47,16 @@ pub(super) enum Target {
 pub(super) type Endpoints = BTreeMap<PublicKey, SocketAddr>;
 
 impl DesiredState {
+    /// Sets a gateway's rules, if VPP has capacity for them.
+    pub fn set_rules(&mut self, number: Number, rules: Result<CompiledRules, RulesError>) {
+        let others = self.gateways.iter().filter(|(other, _)| **other != number);
+        let all = others.flat_map(|(_, gateway)| &gateway.rules).chain(&rules);
+        let fits = all.map(CompiledRules::entry_count).sum::<usize>() <= TOTAL_ENTRIES_MAX;
+        if let Some(gateway) = self.gateways.get_mut(&number) {
+            gateway.rules = if fits { rules } else { Err(RulesError::NoCapacity) };
+        }
+    }
+
     /// Returns the desired state of everything that `vrouterd` owns in VPP. `actual` is the current
     /// state.
     pub fn state(&self, actual: &State, source: IpAddr, endpoints: &Endpoints) -> State {
@@ -77,7 +89,8 @@ impl DesiredState {
         match gateway.map(|gateway| (gateway, &gateway.target)) {
             Some((gateway, Target::Configured(config))) => {
                 let ranges = self.ranges(number).into_iter().map(prefix).collect();
-                let cvlan = gateway.cvlan(config, source, endpoints, ranges);
+                let cvlan =
+                    gateway.cvlan(config, gateway.rules.as_ref().ok()?, source, endpoints, ranges);
                 desired(&BTreeMap::from([(number, cvlan)])).remove(&number)
             }
             Some((_, Target::Absent)) => None,
@@ -101,6 +114,7 @@ impl Gateway {
     fn cvlan(
         &self,
         config: &Config,
+        rules: &CompiledRules,
         source: IpAddr,
         endpoints: &Endpoints,
         ranges: Vec<Prefix>,
@@ -125,11 +139,12 @@ impl Gateway {
             members: names
                 .iter()
                 .chain(&config.peers)
-                .filter_map(|peer| member(peer, source, endpoints))
+                .filter_map(|peer| member(peer, rules, source, endpoints))
                 .collect(),
             networks: self.external.networks.iter().copied().map(prefix).collect(),
             ranges,
             sites: self.external.sites.iter().filter_map(|site| site_of(site, source)).collect(),
+            acls: rules.acls.clone(),
         }
     }
 
@@ -167,9 +182,15 @@ fn site_of(listed: &VRouterSite, source: IpAddr) -> Option<(Ipv4Addr, Site)> {
 }
 
 /// Returns `None` for a peer without an address, which VPP would reject.
-fn member(peer: &Peer, source: IpAddr, endpoints: &Endpoints) -> Option<Member> {
+fn member(
+    peer: &Peer,
+    rules: &CompiledRules,
+    source: IpAddr,
+    endpoints: &Endpoints,
+) -> Option<Member> {
     let own = peer.addresses.iter().copied().map(Prefix::host);
-    let prefixes: Vec<Prefix> = own.chain(peer.networks.iter().copied().map(prefix)).collect();
+    let subnets = rules.subnets.get(&peer.public_key).unwrap_or(&peer.networks);
+    let prefixes: Vec<Prefix> = own.chain(subnets.iter().copied().map(prefix)).collect();
     let last = endpoints.get(&peer.public_key);
     let mut endpoints = last.into_iter().chain(&peer.endpoints);
     let member = Member {
@@ -180,8 +201,4 @@ fn member(peer: &Peer, source: IpAddr, endpoints: &Endpoints) -> Option<Member> 
         keepalive: 0,
     };
     (!member.prefixes.is_empty()).then_some(member)
-}
-
-fn prefix(net: IpNet) -> Prefix {
-    Prefix { address: net.addr(), len: net.prefix_len() }
 }

@@ -7,12 +7,13 @@
 //! ```
 
 use super::desired::{DesiredState, Endpoints, Gateway, Target};
+use super::rules::{CompiledRules, RulesError};
 use super::uplink;
 use super::{VppSettings, VppStatus};
 use crate::gateway_plane::ExternalNetworks;
 use crate::show::GatewayView;
 use cvlan_tunnel::{Config, Patch, PeerStats, PublicKey, TunnelError};
-use cvlan_vpp_plan::{APIS, Dumps, Indexes, Number, State, Step, actual, plan, run};
+use cvlan_vpp_plan::{APIS, Dumps, Indexes, Number, Parts, State, Step, actual, plan, run};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -33,22 +34,53 @@ const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Timeout for one plan. 10,000 peers take 2 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Stands for the port of a gateway that exists only in VPP.
+const UNLISTED_PORT: u16 = 0;
 
 type Responder<T> = oneshot::Sender<Result<T, String>>;
 
 /// A request from a gateway or a local tool.
 pub(super) enum Request {
-    Expect { number: Number, private_key: [u8; 32], listen_port: u16 },
+    Expect {
+        number: Number,
+        private_key: [u8; 32],
+        listen_port: u16,
+    },
     Settled,
-    ExternalNetworks { number: Number, networks: ExternalNetworks },
-    Configure { number: Number, config: Config, done: Responder<()> },
-    Patch { number: Number, patch: Patch, done: Responder<()> },
-    Remove { number: Number, done: Responder<()> },
-    InitiateHandshakes { number: Number },
-    Peers { number: Number, reply: Responder<Vec<PeerStats>> },
-    ReadGateways { reply: Responder<Vec<GatewayView>> },
-    Compare { reply: Responder<Vec<Step>> },
-    Resync { reply: Responder<usize> },
+
+    Configure {
+        number: Number,
+        config: Config,
+        external: ExternalNetworks,
+        rules: Result<CompiledRules, RulesError>,
+        done: Responder<()>,
+    },
+    Patch {
+        number: Number,
+        patch: Patch,
+        rules: Result<CompiledRules, RulesError>,
+        done: Responder<()>,
+    },
+    Remove {
+        number: Number,
+        done: Responder<()>,
+    },
+    InitiateHandshakes {
+        number: Number,
+    },
+    Peers {
+        number: Number,
+        reply: Responder<Vec<PeerStats>>,
+    },
+    ReadGateways {
+        reply: Responder<Vec<GatewayView>>,
+    },
+    Compare {
+        reply: Responder<Vec<Step>>,
+    },
+    Resync {
+        reply: Responder<usize>,
+    },
 }
 
 /// Why VPP is not in the desired state.
@@ -60,6 +92,16 @@ pub(super) enum DriverError {
     Uplink(String),
     #[error("VPP has not responded for {} s", RESPONSE_TIMEOUT.as_secs())]
     Timeout,
+}
+
+impl DriverError {
+    /// Returns true if one request failed, and VPP still accepts others.
+    fn is_rejection(&self) -> bool {
+        matches!(
+            self,
+            Self::Vpp(Error::Refused { .. } | Error::Invalid { .. } | Error::Incompatible { .. })
+        )
+    }
 }
 
 pub(super) struct Driver {
@@ -86,6 +128,21 @@ pub(super) struct Connection {
     /// Bytes sent to each destination, indexed by its route's counter index.
     pub to_routes: Vec<Counter>,
     pub peers_read: Option<Instant>,
+}
+
+impl Connection {
+    /// Brings one gateway to this state. After an error, VPP's state must be read again.
+    async fn converge(
+        &mut self,
+        number: Number,
+        desired: Option<Parts>,
+    ) -> Result<(), DriverError> {
+        let desired: State = desired.map(|parts| (number, parts)).into_iter().collect();
+        let found: State = self.state.remove_entry(&number).into_iter().collect();
+        with_timeout(run(&self.vpp, &mut self.indexes, plan(&desired, &found))).await?;
+        self.state.extend(desired);
+        Ok(())
+    }
 }
 
 impl Driver {
@@ -205,14 +262,15 @@ impl Driver {
         match with_timeout(run(&connection.vpp, &mut connection.indexes, steps)).await {
             Ok(()) => {
                 connection.state = desired;
-                self.status(|status| status.rejected.clear());
+                self.status(|status| status.rejected.remove(&UNLISTED_PORT));
+                self.desired.gateways.keys().for_each(|number| self.record_converged(*number));
                 if calls > 0 {
                     tracing::info!(
                         "VPP differed from the gateways' desired state: {calls} API calls"
                     );
                 }
             }
-            Err(DriverError::Vpp(Error::Refused { .. } | Error::Invalid { .. })) => {
+            Err(error) if error.is_rejection() => {
                 self.sync_each(connection, desired.keys().copied()).await?;
             }
             Err(error) => return Err(error),
@@ -256,23 +314,41 @@ impl Driver {
             None => self.read(connection, false).await?,
         };
         let desired = self.desired.parts(number, &connection.state, source, &self.endpoints);
-        let found = connection.state.remove(&number);
-        let only = |parts: &Option<_>| parts.clone().map(|parts| (number, parts)).into_iter();
-        let steps = plan(&only(&desired).collect(), &only(&found).collect());
-        let done = with_timeout(run(&connection.vpp, &mut connection.indexes, steps)).await;
+        let error = match connection.converge(number, desired.clone()).await {
+            Err(error) if error.is_rejection() => error,
+            done => return done.map(|()| self.record_converged(number)),
+        };
+
         let port = self.port(number);
-        match done {
-            Ok(()) => {
-                connection.state.extend(only(&desired));
-                self.status(|status| status.rejected.remove(&port));
-                Ok(())
-            }
-            Err(DriverError::Vpp(error @ (Error::Refused { .. } | Error::Invalid { .. }))) => {
-                self.status(|status| status.rejected.insert(port, error.to_string()));
-                self.read(connection, false).await.map(drop)
-            }
-            Err(error) => Err(error),
+        self.read(connection, false).await?;
+        let found = connection.state.get(&number).cloned().unwrap_or_default();
+        if desired.is_none_or(|desired| found.enforces(&desired)) {
+            self.status(|status| {
+                status.rules_rejected.remove(&port);
+                status.rejected.insert(port, error.to_string());
+            });
+            return Ok(());
         }
+
+        self.status(|status| match status.lacks_acl_plugin {
+            true => status.reject_rules(port, RulesError::NoPlugin),
+            false => status.reject_rules(port, error),
+        });
+        connection.converge(number, None).await
+    }
+
+    /// Clears a gateway's error, unless its rules did not compile.
+    fn record_converged(&self, number: Number) {
+        let port = self.port(number);
+        let error =
+            self.desired.gateways.get(&number).and_then(|gateway| gateway.rules.as_ref().err());
+        self.status(|status| match error {
+            Some(error) => status.reject_rules(port, error),
+            None => {
+                status.rejected.remove(&port);
+                status.rules_rejected.remove(&port);
+            }
+        });
     }
 
     /// Toggles the interface, because VPP initiates handshakes with its peers when it comes up.
@@ -299,6 +375,7 @@ impl Driver {
     ) -> Result<IpAddr, DriverError> {
         let vpp = &connection.vpp;
         let dumps = with_timeout(Dumps::read(vpp)).await?;
+        self.status(|status| status.lacks_acl_plugin = dumps.acls.is_none());
         let refused = std::mem::take(&mut connection.indexes.refused);
         (connection.state, connection.indexes) = actual(&dumps);
         connection.indexes.refused = refused;
@@ -395,26 +472,28 @@ impl Driver {
                 let is_successor = gateways.contains_key(&number);
                 let target = if is_successor { Target::Absent } else { Target::Unchanged };
                 let external = ExternalNetworks::default();
-                gateways.insert(number, Gateway { private_key, listen_port, target, external });
+                let rules = Ok(CompiledRules::default());
+                gateways
+                    .insert(number, Gateway { private_key, listen_port, target, external, rules });
                 RemainingWork::Nothing
             }
-            Request::ExternalNetworks { number, networks } => {
-                if let Some(gateway) = gateways.get_mut(&number) {
-                    gateway.external = networks;
-                }
-                RemainingWork::Nothing
-            }
+
             Request::Settled => {
                 self.desired.is_settled = true;
                 RemainingWork::Resync(oneshot::channel().0)
             }
-            Request::Configure { number, config, done } => {
+            Request::Configure { number, config, external, rules, done } => {
                 set_target(number, Target::Configured(config));
+                gateways.entry(number).and_modify(|gateway| gateway.external = external);
+                self.desired.set_rules(number, rules);
                 RemainingWork::Change(number, done)
             }
-            Request::Patch { number, patch, done } => {
+            Request::Patch { number, patch, rules, done } => {
                 match gateways.get_mut(&number).is_some_and(|gateway| gateway.patch(patch)) {
-                    true => RemainingWork::Change(number, done),
+                    true => {
+                        self.desired.set_rules(number, rules);
+                        RemainingWork::Change(number, done)
+                    }
                     false => {
                         let _ = done.send(Err(TunnelError::Down.to_string()));
                         RemainingWork::Nothing
@@ -423,6 +502,7 @@ impl Driver {
             }
             Request::Remove { number, done } => {
                 set_target(number, Target::Absent);
+                self.desired.set_rules(number, Ok(CompiledRules::default()));
                 RemainingWork::Change(number, done)
             }
             Request::InitiateHandshakes { number } => RemainingWork::InitiateHandshakes(number),
@@ -434,7 +514,7 @@ impl Driver {
     }
 
     pub fn port(&self, number: Number) -> u16 {
-        self.desired.gateways.get(&number).map_or(0, |gateway| gateway.listen_port)
+        self.desired.gateways.get(&number).map_or(UNLISTED_PORT, |gateway| gateway.listen_port)
     }
 
     pub fn status<T>(&self, change: impl FnOnce(&mut VppStatus) -> T) -> T {

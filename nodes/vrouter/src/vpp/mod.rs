@@ -9,32 +9,40 @@
 //!   that is already correct.
 //! - A gateway's objects in VPP are identified by its number on this vrouter, which a controller
 //!   assigns.
+//! - A gateway whose access rules cannot be installed is removed from VPP.
 //! - Everything else in VPP, including the uplink, belongs to the operator.
 
 mod desired;
 mod driver;
 mod name_server;
 mod peers;
+mod rules;
 mod uplink;
 
 use crate::dns::Resolvers;
+use crate::dns_only::with_dns_only_devices;
 use crate::endpoint::Endpoint;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::show::GatewayView;
 use cvlan_link::network_map::SharedMap;
-use cvlan_tunnel::{Config, Patch, PeerStats, PublicKey, TunnelError};
+use cvlan_tunnel::{Config, Filter, Patch, PeerStats, PublicKey, TunnelError};
 use cvlan_vpp_plan::{Number, Step};
 use driver::{Driver, Request};
+use ipnet::IpNet;
 use name_server::NameServer;
 use parking_lot::Mutex;
+use rules::{CompiledRules, RulesError, RulesInput};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::future::pending;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::spawn_blocking;
+use vpp_api_client::Prefix;
 
 /// How to connect to VPP.
 #[derive(Clone, Debug)]
@@ -71,6 +79,9 @@ pub struct VppStatus {
     pub last_reconciled: Option<(Instant, usize)>,
     /// Errors of the gateways that VPP rejected, by UDP port.
     pub rejected: BTreeMap<u16, String>,
+    /// The rejected gateways that are absent from VPP because their rules could not be installed.
+    pub rules_rejected: BTreeSet<u16>,
+    pub lacks_acl_plugin: bool,
     /// Bytes from and to the peers of each gateway, by UDP port.
     pub bytes: BTreeMap<u16, [u64; 2]>,
     /// VPP's address on the uplink, once it is known.
@@ -79,6 +90,17 @@ pub struct VppStatus {
     pub connected: BTreeSet<String>,
     /// Why the other sites have no tunnel, by id.
     pub no_tunnel: BTreeMap<String, String>,
+}
+
+impl VppStatus {
+    fn reject_rules(&mut self, port: u16, cause: impl Display) {
+        self.rejected.insert(port, rules_detail(cause));
+        self.rules_rejected.insert(port);
+    }
+}
+
+fn rules_detail(cause: impl Display) -> String {
+    format!("the gateway forwards nothing, because its access rules cannot be installed: {cause}")
 }
 
 impl Vpp {
@@ -122,6 +144,16 @@ impl Vpp {
         global_error.or_else(|| status.rejected.get(&port)).cloned()
     }
 
+    /// Returns why the gateway with this port cannot install its access rules. A missing plugin is
+    /// also reported on standby, which prevents a failover to this vrouter.
+    pub fn rules_fault(&self, port: u16, has_rules: impl FnOnce() -> bool) -> Option<String> {
+        let status = self.status.lock();
+        if status.lacks_acl_plugin && has_rules() {
+            return Some(rules_detail(RulesError::NoPlugin));
+        }
+        status.rejected.get(&port).filter(|_| status.rules_rejected.contains(&port)).cloned()
+    }
+
     /// Reads the gateways' state from VPP.
     pub async fn read_gateways(&self) -> Result<Vec<GatewayView>, String> {
         self.call_driver(|response| Request::ReadGateways { reply: response }).await
@@ -161,6 +193,13 @@ pub struct VppGateway {
     vpp: Vpp,
     names: NameServer,
     is_up: bool,
+    external: ExternalNetworks,
+    /// As of the last configuration. Without the plugin, DNS-only devices get no session.
+    has_acl_plugin: bool,
+    /// The subnets of each subnet router, as of the last compilation.
+    subnets: Vec<(PublicKey, Vec<IpNet>)>,
+    /// `None` if the rules must be compiled again.
+    rules: Option<Result<CompiledRules, RulesError>>,
 }
 
 impl VppGateway {
@@ -169,7 +208,41 @@ impl VppGateway {
         let number = vpp.number(listen_port);
         vpp.send(Request::Expect { number, private_key, listen_port });
         let names = NameServer::new(&private_key, listen_port, vpp.resolvers.clone());
-        Self { number, vpp: vpp.clone(), names, is_up: false }
+        Self {
+            number,
+            vpp: vpp.clone(),
+            names,
+            is_up: false,
+            external: ExternalNetworks::default(),
+            has_acl_plugin: true,
+            subnets: Vec::new(),
+            rules: None,
+        }
+    }
+
+    /// Returns the rules for the current network map.
+    async fn compile_rules(&mut self) -> Result<CompiledRules, RulesError> {
+        let map = self.names.network_map();
+        let subnets = map
+            .read()
+            .subnet_routers()
+            .map(|peer| (peer.public_key, peer.subnets.clone()))
+            .collect();
+        let has_same_subnets = std::mem::replace(&mut self.subnets, subnets) == self.subnets;
+        if let Some(rules) = self.rules.take().filter(|_| has_same_subnets) {
+            return self.rules.insert(rules).clone();
+        }
+
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let input = RulesInput::new(&map.read(), &self.external);
+        let rules = match input.filter(|input| self.has_acl_plugin || input.has_rules()) {
+            // A large policy must not delay heartbeats.
+            Some(input) => spawn_blocking(move || input.compile(now.as_millis() as u64))
+                .await
+                .unwrap_or(Err(RulesError::Aborted)),
+            None => Ok(CompiledRules::default()),
+        };
+        self.rules.insert(rules).clone()
     }
 
     /// Checks whether devices can resolve names.
@@ -193,8 +266,24 @@ impl VppGateway {
 impl GatewayPlane for VppGateway {
     async fn configure(&mut self, desired: &Config) -> Result<(), TunnelError> {
         self.names.set_addresses(&desired.addresses);
-        let (number, config) = (self.number, desired.clone());
-        let done = self.vpp.call_driver(|done| Request::Configure { number, config, done }).await;
+        self.has_acl_plugin = !self.vpp.status.lock().lacks_acl_plugin;
+        self.rules = None;
+        let rules = self.compile_rules().await;
+        let mut config = desired.clone();
+        if rules.as_ref().is_ok_and(|rules| !rules.acls.is_empty()) {
+            config = with_dns_only_devices(config, &self.names.network_map().read());
+        }
+
+        let done = self
+            .vpp
+            .call_driver(|done| Request::Configure {
+                number: self.number,
+                config,
+                external: self.external.clone(),
+                rules,
+                done,
+            })
+            .await;
         self.is_up = done.is_ok();
         done.map_err(TunnelError::WireGuard)
     }
@@ -203,8 +292,9 @@ impl GatewayPlane for VppGateway {
         if let Some(addresses) = &patch.addresses {
             self.names.set_addresses(addresses);
         }
+        let rules = self.compile_rules().await;
         let (number, patch) = (self.number, patch.clone());
-        let done = self.vpp.call_driver(|done| Request::Patch { number, patch, done }).await;
+        let done = self.vpp.call_driver(|done| Request::Patch { number, patch, rules, done }).await;
         done.map_err(TunnelError::WireGuard)
     }
 
@@ -213,7 +303,17 @@ impl GatewayPlane for VppGateway {
     }
 
     fn set_external_networks(&mut self, networks: ExternalNetworks) {
-        self.vpp.send(Request::ExternalNetworks { number: self.number, networks });
+        self.external = networks;
+    }
+
+    /// The ACLs are compiled from the network map, and change together with the peers.
+    fn set_filter(&mut self, filter: Option<Arc<Filter>>) {
+        self.names.set_filter(filter);
+        self.rules = None;
+    }
+
+    fn has_pending_filter(&self) -> bool {
+        self.rules.is_none()
     }
 
     fn sites_connected(&self) -> BTreeSet<String> {
@@ -253,4 +353,8 @@ impl GatewayPlane for VppGateway {
         // If VPP does not respond now, the driver removes the gateway later.
         let _ = self.vpp.call_driver(|done| Request::Remove { number, done }).await;
     }
+}
+
+fn prefix(net: IpNet) -> Prefix {
+    Prefix { address: net.addr(), len: net.prefix_len() }
 }

@@ -12,11 +12,12 @@ use crate::dns::Resolvers;
 use crate::switch::CvlanSwitch;
 use cvlan_base::net::address::dns_ipv4;
 use cvlan_link::network_map::SharedMap;
-use cvlan_tunnel::{Config, Hub, Patch, Peer, PublicKey, TunnelError};
+use cvlan_tunnel::{Config, Filter, Hub, Patch, Peer, PublicKey, TunnelError};
 use hkdf::Hkdf;
 use ipnet::IpNet;
 use sha2::Sha256;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use x25519_dalek::StaticSecret;
@@ -66,6 +67,11 @@ impl NameServer {
     /// The source of its answers.
     pub fn network_map(&self) -> &SharedMap {
         self.switch.network_map()
+    }
+
+    /// Sets the access rules, which decide the names that a device resolves.
+    pub fn set_filter(&self, filter: Option<Arc<Filter>>) {
+        self.switch.set_filter(filter);
     }
 
     /// Sets the gateway's addresses.

@@ -207,11 +207,12 @@ fn view(number: Number, parts: &Parts) -> GatewayView {
         endpoint: peer.endpoint,
         session: None,
     });
-    let routes = parts.routes.iter().map(|(prefix, next_hop)| RouteView {
+    let routes = if parts.acls.is_empty() { &parts.routes } else { &parts.egress_routes };
+    let routes = routes.iter().map(|(prefix, next_hop)| RouteView {
         prefix: prefix.to_string(),
         public_key: match next_hop {
             Some(NextHop::Peer(host)) => hosts.get(host).copied(),
-            Some(NextHop::Site(_) | NextHop::Main) | None => None,
+            Some(NextHop::Site(_) | NextHop::Main | NextHop::Policy) | None => None,
         },
     });
     let interface = parts.interface.as_ref();

@@ -108,7 +108,7 @@ impl Vpp {
 
 /// Interfaces of the operator have low numbers.
 fn is_ours(interface: &str) -> bool {
-    interface.starts_with("wg1") || interface.starts_with("ipip1")
+    ["wg1", "ipip1", "loop100"].iter().any(|prefix| interface.starts_with(prefix))
 }
 
 /// Everything in VPP that belongs to no gateway, as text.
@@ -355,15 +355,83 @@ async fn vpp_errors_are_reported_and_clear() {
         status.data_plane_error.is_empty() && gateway.error.is_empty() && gateway.peers == 2
     })
     .await;
+}
 
-    // VPP cannot enforce access rules.
+/// Sends one rule that opens a port for everyone, or no rules.
+async fn send_rule(stream: &mut Stream, seq: u64, port: Option<&str>, until_ms: u64) {
+    let any = Some(v1::AccessEnd { any_of: vec![Vec::new()], except: Vec::new() });
+    let rule = port.map(|port| v1::AccessRule {
+        ports: vec![port.to_owned()],
+        from: any.clone(),
+        to: any,
+        until_ms,
+        ..Default::default()
+    });
     let self_ = Some(v1::Self_ {
         node_id: NODE.to_string(),
         addresses: vec![format!("{GATEWAY}/24")],
-        access: Some(v1::AccessRules::default()),
+        access: rule.map(|rule| v1::AccessRules { rules: vec![rule], ..Default::default() }),
         ..v1::Self_::default()
     });
-    let delta = v1::Delta { checkpoint: at(12), self_, ..v1::Delta::default() };
-    stream.send(Frame::Delta(delta)).await;
-    wait_for_error("access rules are not enforced").await;
+    stream
+        .send(Frame::Delta(v1::Delta { checkpoint: at(seq), self_, ..v1::Delta::default() }))
+        .await;
+}
+
+fn opens_port(parts: &Parts, port: u16) -> bool {
+    parts
+        .acls
+        .values()
+        .flat_map(|acls| acls.output.iter())
+        .any(|rule| rule.dstport_or_icmpcode_first == port)
+}
+
+async fn wait_for_rules_fault(dir: &Path, cause: &str) {
+    let is_it = |error: &str| error.contains("forwards nothing") && error.contains(cause);
+    wait_for_status(dir, |status| status.gateways.iter().any(|gateway| is_it(&gateway.error)))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateway_forwards_nothing_while_its_rules_are_not_installed() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let plugin = ["acl_add_replace", "acl_dump"];
+    let vpp = Vpp::set_up(Fake::start_without(dir.join("api.sock"), &plugin).unwrap()).await;
+    let (_vrouterd, _controller, mut stream, _listener) =
+        gateway_with(dir, free_port(), vec![peer(2), peer(3)]).await;
+    let is_down =
+        async |vpp: &Vpp| match vpp.state().await.remove(&0).and_then(|parts| parts.interface) {
+            None => Ok(()),
+            Some(interface) => Err(format!("{interface:?}")),
+        };
+
+    // Only rules need the plugin.
+    stream.acked(&at(10)).await;
+    send_rule(&mut stream, 11, Some("tcp/22"), 0).await;
+    wait_for_rules_fault(dir, "acl_plugin.so").await;
+    until("the gateway is down", async || is_down(&vpp).await).await;
+
+    drop(vpp);
+    let vpp = Vpp::start(dir).await;
+    stream.acked(&at(11)).await;
+    vpp.wait_for_gateway(|parts| opens_port(parts, 22)).await;
+
+    // The previous rules must not stay in effect.
+    vpp.fake.refuse_acls(true);
+    send_rule(&mut stream, 12, Some("tcp/80"), 0).await;
+    wait_for_rules_fault(dir, "VPP rejected acl_add_replace").await;
+    until("the gateway is down", async || is_down(&vpp).await).await;
+    vpp.fake.refuse_acls(false);
+    stream.acked(&at(12)).await;
+    vpp.wait_for_gateway(|parts| opens_port(parts, 80)).await;
+
+    // A rule expires without a controller.
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+    send_rule(&mut stream, 13, Some("tcp/80"), now.as_millis() as u64 + 1_000).await;
+    vpp.wait_for_gateway(|parts| !opens_port(parts, 80)).await;
+
+    send_rule(&mut stream, 14, None, 0).await;
+    vpp.wait_for_gateway(|parts| parts.acls.is_empty() && parts.loopbacks.is_empty()).await;
+    assert_eq!(vpp.fake.mistakes(), [""; 0]);
 }

@@ -1,0 +1,242 @@
+//! Writes ACL entries. The first match decides.
+//!
+//! A packet first passes the policy loopback's output list, which enforces the rules. The input
+//! list then creates a session, with which replies skip the output list. An initiator's own session
+//! never lets it skip that list, so a revocation stops its next packet.
+//!
+//! TCP needs no sessions, because only a SYN opens a connection. It thus survives failovers.
+
+use super::addresses::{AddressPlan, matchable};
+use super::grants::{Grant, PortRange, Service};
+use super::{ENTRIES_MAX, RulesError};
+use crate::vpp::prefix;
+use cvlan_vpp_plan::Acls;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use vpp_api_client::acl::AclAction::{self, Deny, Permit, PermitReflect};
+use vpp_api_client::acl::{AclRule, IpProto};
+
+const ANY: PortRange = (0, u16::MAX);
+/// No service has port 0, and VPP ignores the ports of an entry for non-initial fragments.
+const FRAGMENTS: PortRange = (0, 0);
+const SERVICE_PORTS: PortRange = (0, 32_767);
+const EPHEMERAL_PORTS: PortRange = (32_768, u16::MAX);
+pub(super) const SYN: u8 = 0x02;
+pub(super) const ACK: u8 = 0x10;
+
+/// The parts of the output list, then those of the input list, in order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Section {
+    Allowed,
+    TcpReplies,
+    OtherProtocols,
+    Sessions,
+    OtherSessions,
+    Untracked,
+}
+
+/// The numbers of one address family.
+struct Family {
+    everything: IpNet,
+    icmp: IpProto,
+    /// The types of errors that pass, which path MTU discovery needs.
+    errors: PortRange,
+    echo_request: u16,
+}
+
+impl Family {
+    fn both() -> [Self; 2] {
+        [
+            Self {
+                everything: Ipv4Net::default().into(),
+                icmp: IpProto::ICMP,
+                errors: (3, 3),
+                echo_request: 8,
+            },
+            Self {
+                everything: Ipv6Net::default().into(),
+                icmp: IpProto::ICMP6,
+                errors: (1, 4),
+                echo_request: 128,
+            },
+        ]
+    }
+
+    fn select(&self, prefixes: &[IpNet]) -> Vec<IpNet> {
+        prefixes.iter().copied().filter(|net| self.everything.contains(net)).collect()
+    }
+
+    /// The entries for all addresses with which the sections begin.
+    fn preambles(&self) -> [(Section, AclRule); 12] {
+        let syn = |rule| AclRule { tcp_flags_mask: SYN | ACK, tcp_flags_value: SYN, ..rule };
+        let echo = self.echo_request;
+        [
+            // A later fragment could supply other TCP flags (RFC 1858).
+            (Section::Allowed, entry(Deny, IpProto::TCP, FRAGMENTS, FRAGMENTS)),
+            (Section::TcpReplies, syn(entry(Deny, IpProto::TCP, ANY, ANY))),
+            // The client of a revoked connection must not pass as a server of the opposite direction.
+            (Section::TcpReplies, entry(Deny, IpProto::TCP, EPHEMERAL_PORTS, SERVICE_PORTS)),
+            (Section::OtherProtocols, entry(Deny, IpProto::TCP, ANY, ANY)),
+            (Section::OtherProtocols, entry(Deny, IpProto::UDP, ANY, ANY)),
+            // Real replies from an ephemeral port to a service port therefore need a session.
+            (
+                Section::Sessions,
+                syn(entry(PermitReflect, IpProto::TCP, SERVICE_PORTS, EPHEMERAL_PORTS)),
+            ),
+            (Section::Sessions, entry(Permit, IpProto::TCP, ANY, ANY)),
+            (Section::Sessions, entry(PermitReflect, self.icmp, (echo, echo), ANY)),
+            // One entry of the output list spans errors, echo requests, and these types between them.
+            (Section::Sessions, entry(Deny, self.icmp, (self.errors.1 + 1, echo - 1), ANY)),
+            (Section::Sessions, entry(Permit, self.icmp, ANY, ANY)),
+            (Section::OtherSessions, entry(Permit, IpProto::UDP, ANY, ANY)),
+            (Section::Untracked, entry(Permit, IpProto::ANY, ANY, ANY)),
+        ]
+    }
+
+    /// The entries from the initiator of a service to its responder.
+    fn requests(&self, service: Service) -> Vec<(Section, AclRule)> {
+        match service {
+            Service::Tcp(ports) => {
+                vec![(Section::Allowed, entry(Permit, IpProto::TCP, ANY, ports))]
+            }
+            Service::Udp(ports) => vec![
+                (Section::Allowed, entry(Permit, IpProto::UDP, ANY, ports)),
+                (Section::Sessions, entry(PermitReflect, IpProto::UDP, ANY, ports)),
+            ],
+            Service::Icmp => {
+                let types = (self.errors.0, self.echo_request);
+                vec![(Section::Allowed, entry(Permit, self.icmp, types, ANY))]
+            }
+            Service::OtherProtocols { is_ipv6 } if is_ipv6 == self.everything.addr().is_ipv6() => {
+                vec![
+                    (Section::OtherProtocols, entry(Permit, IpProto::ANY, ANY, ANY)),
+                    (Section::OtherSessions, entry(PermitReflect, IpProto::ANY, ANY, ANY)),
+                ]
+            }
+            Service::OtherProtocols { .. } | Service::UdpFragments => Vec::new(),
+        }
+    }
+
+    /// The entry for replies that have no session.
+    fn reply(&self, service: Service) -> Option<(Section, AclRule)> {
+        match service {
+            Service::Tcp(ports) => {
+                Some((Section::TcpReplies, entry(Permit, IpProto::TCP, ports, ANY)))
+            }
+            Service::UdpFragments => {
+                Some((Section::Allowed, entry(Permit, IpProto::UDP, FRAGMENTS, FRAGMENTS)))
+            }
+            Service::Icmp => Some((Section::Allowed, entry(Permit, self.icmp, self.errors, ANY))),
+            Service::Udp(_) | Service::OtherProtocols { .. } => None,
+        }
+    }
+}
+
+/// An entry for all IPv4 addresses.
+fn entry(action: AclAction, proto: IpProto, from: PortRange, to: PortRange) -> AclRule {
+    AclRule {
+        is_permit: action,
+        proto,
+        srcport_or_icmptype_first: from.0,
+        srcport_or_icmptype_last: from.1,
+        dstport_or_icmpcode_first: to.0,
+        dstport_or_icmpcode_last: to.1,
+        ..AclRule::default()
+    }
+}
+
+fn between(rule: AclRule, from: IpNet, to: IpNet) -> AclRule {
+    AclRule { src_prefix: prefix(from), dst_prefix: prefix(to), ..rule }
+}
+
+#[derive(Default)]
+struct Lists {
+    sections: BTreeMap<Section, Vec<AclRule>>,
+    entry_count: usize,
+}
+
+impl Lists {
+    /// Appends each entry for every pair of prefixes.
+    fn append(
+        &mut self,
+        entries: impl IntoIterator<Item = (Section, AclRule)>,
+        sources: &[IpNet],
+        destinations: &[IpNet],
+    ) -> Result<(), RulesError> {
+        for (section, rule) in entries {
+            self.entry_count += sources.len() * destinations.len();
+            if self.entry_count > ENTRIES_MAX {
+                return Err(RulesError::TooLarge);
+            }
+            let section = self.sections.entry(section).or_default();
+            for from in sources {
+                section.extend(destinations.iter().map(|to| between(rule, *from, *to)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the lists of the policy loopback.
+pub(super) fn policy(plan: &AddressPlan, grants: &[Grant]) -> Result<Acls, RulesError> {
+    let mut lists = Lists::default();
+    let permit = entry(Permit, IpProto::ANY, ANY, ANY);
+    let exemption = [(Section::Allowed, permit), (Section::Sessions, permit)];
+    for family in Family::both() {
+        let everything = [family.everything];
+        let exempt = family.select(&plan.exempt);
+        lists.append(exemption, &exempt, &everything)?;
+        lists.append(exemption, &everything, &exempt)?;
+        lists.append(family.preambles(), &everything, &everything)?;
+    }
+
+    let mut covers = BTreeMap::new();
+    for grant in grants {
+        for family in Family::both() {
+            let [sources, destinations] = [&grant.sources, &grant.destinations].map(|classes| {
+                let cover: &Vec<IpNet> =
+                    covers.entry(classes).or_insert_with(|| plan.cover(classes));
+                family.select(cover)
+            });
+            lists.append(family.requests(grant.service), &sources, &destinations)?;
+            lists.append(family.reply(grant.service), &destinations, &sources)?;
+        }
+    }
+
+    let input = lists.sections.split_off(&Section::Sessions).into_values().flatten().collect();
+    Ok(Acls { input, output: lists.sections.into_values().flatten().collect() })
+}
+
+/// Returns a list that passes everything, except that these hosts reach only the gateway.
+pub(super) fn isolation(plan: &AddressPlan, hosts: &[IpAddr]) -> Result<Acls, RulesError> {
+    let hosts: Vec<IpNet> = hosts.iter().copied().map(IpNet::from).collect();
+    let all_traffic = |action| [(Section::Allowed, entry(action, IpProto::ANY, ANY, ANY))];
+    let mut lists = Lists::default();
+    for family in Family::both() {
+        let everything = [family.everything];
+        for (action, prefixes) in
+            [(Permit, family.select(&plan.exempt)), (Deny, family.select(&hosts))]
+        {
+            lists.append(all_traffic(action), &prefixes, &everything)?;
+            lists.append(all_traffic(action), &everything, &prefixes)?;
+        }
+        lists.append(all_traffic(Permit), &everything, &everything)?;
+    }
+    Ok(Acls { output: lists.sections.into_values().flatten().collect(), ..Acls::default() })
+}
+
+/// Returns an input list that passes only these source addresses.
+pub(super) fn source_check(sources: &[IpNet]) -> Acls {
+    let sources = matchable(sources);
+    let permit = entry(Permit, IpProto::ANY, ANY, ANY);
+    let permits = Family::both().into_iter().flat_map(|family| {
+        family
+            .select(&sources)
+            .into_iter()
+            .map(move |from| between(permit, from, family.everything))
+    });
+    // An empty list would not be bound.
+    let input = permits.chain([entry(Deny, IpProto::ANY, ANY, ANY)]).collect();
+    Acls { input, ..Acls::default() }
+}

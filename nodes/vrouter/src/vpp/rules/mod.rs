@@ -1,0 +1,128 @@
+//! Compiles a gateway's access rules to VPP's ACLs. No I/O.
+//!
+//! ```text
+//!  network map ─► addresses: classes ─► grants: sources × destinations × service ─► entries: ACLs
+//! ```
+//! docs/reference/gateways.md lists how the result differs from the software filter.
+
+mod addresses;
+mod entries;
+mod grants;
+#[cfg(test)]
+mod tests;
+
+use crate::gateway_plane::ExternalNetworks;
+use addresses::{AddressPlan, Router};
+use cvlan_base::policy::access::Access;
+use cvlan_link::network_map::{MapPeer, NetworkMap};
+use cvlan_proto::v1;
+use cvlan_vpp_plan::{Acls, Attachment, PublicKey};
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// Maximum number of ACL entries of one gateway. A list must fit into one API message.
+const ENTRIES_MAX: usize = 200_000;
+/// The same for all gateways together. VPP aborts if its heap is exhausted.
+pub(super) const TOTAL_ENTRIES_MAX: usize = 500_000;
+/// VPP accepts 255 allowed IPs for a peer, two of which are its own addresses.
+const PEER_PREFIXES_MAX: usize = 253;
+
+/// Why a gateway has no ACLs, and so must not forward.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RulesError {
+    #[error(
+        "they need more than {ENTRIES_MAX} ACL entries; simplify them, or use a vrouter without --vpp"
+    )]
+    TooLarge,
+    #[error(
+        "the vrouter has no capacity for their ACL entries; simplify them, or use another vrouter"
+    )]
+    NoCapacity,
+    #[error(
+        "a subnet router needs more than {PEER_PREFIXES_MAX} prefixes; remove some of its routes, or of the routes inside them"
+    )]
+    TooManyPrefixes,
+    #[error("VPP lacks its ACL plugin; enable acl_plugin.so in its startup.conf")]
+    NoPlugin,
+    #[error("their compilation failed; see the log of vrouterd")]
+    Aborted,
+}
+
+/// The rules of one gateway. The default filters nothing.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CompiledRules {
+    pub acls: BTreeMap<Attachment, Acls>,
+    /// Each subnet router's prefixes, without the addresses of others. VPP accepts any source in a
+    /// peer's allowed IPs, even if another peer has a longer match.
+    pub subnets: BTreeMap<PublicKey, Vec<IpNet>>,
+}
+
+impl CompiledRules {
+    pub fn entry_count(&self) -> usize {
+        self.acls.values().map(Acls::entry_count).sum()
+    }
+}
+
+/// A copy of everything that the ACLs depend on, so that another thread can compile them.
+pub(super) struct RulesInput {
+    own: v1::Self_,
+    own_addresses: Vec<IpNet>,
+    peers: Vec<MapPeer>,
+    dns_only: Vec<IpAddr>,
+    external: ExternalNetworks,
+}
+
+impl RulesInput {
+    /// Returns `None` if the gateway needs no ACLs.
+    pub fn new(map: &NetworkMap, external: &ExternalNetworks) -> Option<Self> {
+        Some(Self {
+            own: map
+                .own()
+                .filter(|own| own.access.is_some() || !map.dns_only_devices().is_empty())?
+                .clone(),
+            own_addresses: map.own_addresses(),
+            peers: map.peers().cloned().collect(),
+            dns_only: map.dns_only_devices().keys().copied().collect(),
+            external: external.clone(),
+        })
+    }
+
+    /// Without rules, the ACLs only isolate the devices that are expired or await approval.
+    pub fn has_rules(&self) -> bool {
+        self.own.access.is_some()
+    }
+
+    /// Compiles the rules that have not expired at `now_ms`, milliseconds since 1970.
+    pub fn compile(&self, now_ms: u64) -> Result<CompiledRules, RulesError> {
+        let read = |sent| Access::from_rules(sent, &BTreeSet::new(), now_ms);
+        let access = self.own.access.as_ref().map(read).unwrap_or_default();
+        let plan = AddressPlan::new(self, &access);
+        if !self.has_rules() {
+            let policy = entries::isolation(&plan, &self.dns_only)?;
+            return Ok(CompiledRules {
+                acls: [(Attachment::POLICY, policy)].into(),
+                ..CompiledRules::default()
+            });
+        }
+
+        let grants = grants::evaluate(&access, &plan.classes)?;
+        let policy = entries::policy(&plan, &grants)
+            .or_else(|_| entries::policy(&plan, &grants::without_direct(&grants, &plan.direct)))?;
+
+        let mut rules = CompiledRules::default();
+        rules.acls.insert(Attachment::POLICY, policy);
+        for (router, prefixes) in plan.routed {
+            match router {
+                Router::Peer(_) if prefixes.len() > PEER_PREFIXES_MAX => {
+                    return Err(RulesError::TooManyPrefixes);
+                }
+                Router::Peer(key) => drop(rules.subnets.insert(key, prefixes)),
+                Router::Gateway(attachment) => {
+                    rules.acls.insert(attachment, entries::source_check(&prefixes));
+                }
+            }
+        }
+        (rules.entry_count() <= ENTRIES_MAX).then_some(rules).ok_or(RulesError::TooLarge)
+    }
+}
