@@ -563,6 +563,7 @@ impl Generator {
                     let role = if n == 3 { "member" } else { "auditor" };
                     UserCommand::Role { tenant: some.0, id: some.1, role: role.to_owned() }
                 }
+                8 => UserCommand::ReportLogins { logins: vec![(some.1, u64::MAX)] },
                 n => UserCommand::Password { id: some.1, password_hash: format!("$argon2id${n}") },
             },
             _ => UserCommand::Delete { tenant: some.0, id: some.1 },

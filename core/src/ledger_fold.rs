@@ -157,7 +157,7 @@ impl Observer<'_> {
             Kind::ConfigIssued(e) => {
                 if let Some(key) = e.wg_public_key.as_ref().filter(|key| **key != node.wg_key) {
                     self.lift_wg_key(key);
-                    self.record(EntryKind::KeyReplaced.key(node.id, BASE64.encode(node.wg_key)));
+                    self.record_replaced_key(node);
                 }
             }
             Kind::TagsChanged(e) => self.observe_tags(node, &e.tags),
@@ -173,6 +173,13 @@ impl Observer<'_> {
             | Kind::LoggedOut(_)
             | Kind::AddressChanged(_) => {}
         }
+    }
+
+    fn record_replaced_key(&mut self, node: &Node) {
+        let is_actor = |owner: &String| self.event.actor.as_ref().is_some_and(|it| it.id == *owner);
+        let values = Vec::from_iter(node.owner.map(|it| it.text()).filter(is_actor));
+        let entry = self.entry(EntryKind::KeyReplaced.key(node.id, BASE64.encode(node.wg_key)));
+        self.insert(Entry { values, ..entry });
     }
 
     fn observe_new_node(&mut self, created: &v1::NodeCreated) {

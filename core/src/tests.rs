@@ -262,6 +262,7 @@ const ALL_EVENTS: &[&str] = &[
     "userDisabled",
     "userEnabled",
     "userLinked",
+    "userLoggedIn",
     "userPasswordChanged",
     "userRoleChanged",
     "userSessionEnded",

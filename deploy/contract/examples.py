@@ -77,6 +77,7 @@ def change_nodes(resources: Resources) -> None:
     api.with_path(node="phone").call("nodeApprove")
     owner.call("ownNodeUpdate", {"description": "private"})
     owner.call("ownNodeRenew", {"utcOffset": -60})
+    owner.call("ownNodeConfigReplace", {"wgPublicKey": wg_key("phone, replaced")})
     owner.call("ownJoin", {"wgPublicKey": wg_key("laptop")})
     api.call("nodeUpdate", {"description": "second floor", "name": None})
     api.call("nodeTagsSet", {"tags": ["eu"]})
@@ -103,6 +104,7 @@ def change_nodes(resources: Resources) -> None:
 
 def change_policy(api: Client) -> None:
     policy = {"rules": [RULE]}
+    api.call("policyConvert", {"text": '{"acls": [{"src": ["group:it"], "dst": ["*:22"]}]}', "users": True})
     api.call("policyPreview", policy)
     api.call("policySet", policy)
     api.call("policyUpdate", {"setRules": [RULE | {"name": "web", "allow": ["tcp/80"]}], "confirmWithinSeconds": "86400"})

@@ -153,6 +153,7 @@ impl AffectsAccess for OwnCommand {
             OwnAction::Delete { id } => deletion_effect(state, self.tenant, &[*id]),
             // These are a machine's login.
             OwnAction::Join { .. } | OwnAction::Renew { .. } => Exempt,
+            OwnAction::ReplaceConfig { .. } => Unchanged,
         }
     }
 }
@@ -170,6 +171,7 @@ impl AffectsAccess for UserCommand {
             | Self::Password { .. }
             | Self::EndSession { .. }
             | Self::EndSessions { .. }
+            | Self::ReportLogins { .. }
             | Self::Role { .. } => Unchanged,
         }
     }

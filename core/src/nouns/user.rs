@@ -16,7 +16,7 @@ use crate::nouns::provider::account::{
 use crate::nouns::provider::login::{self, VerifiedLogin};
 use crate::nouns::provider::provisioning::{self, Provision};
 use crate::nouns::provider::standing;
-use crate::rejection::{Rejection, level_needed};
+use crate::rejection::{Rejection, check_limit, level_needed};
 use crate::state::pending_change::check_not_provisional;
 use crate::state::provider::Identity;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
@@ -44,6 +44,10 @@ pub const REVOKED_SESSIONS_MAX: usize = 1024;
 pub const REVOCATION_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
 /// The same for a user of an identity provider, whose sessions last up to 180 days.
 pub const PROVIDER_REVOCATION_RETENTION_MS: u64 = 180 * 24 * 3_600_000 + REVOCATION_RETENTION_MS;
+
+/// Maximum number of logins in one report.
+pub const REPORTED_LOGINS_MAX: usize = 500;
+const DAY_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UserCommand {
@@ -114,12 +118,19 @@ pub enum UserCommand {
     EndSessions { tenant: TenantId, id: UserId },
     /// Cuts off a user whose login the provider's settings have refused. `tokens` is as in [`Self::Disable`].
     RefuseLogin { id: UserId, tokens: Vec<(TenantId, TokenId)> },
+    /// Records logins that have happened, each with its time. Requires feature level 9.
+    ReportLogins { logins: Vec<(UserId, u64)> },
 }
 
 impl User {
     /// Returns true if this session was logged out.
     pub fn is_logged_out(&self, session: SessionId) -> bool {
         self.logged_out.binary_search_by_key(&session, |ended| ended.0).is_ok()
+    }
+
+    /// Returns true if the log has no login of this user on that day (UTC) or a later one.
+    pub fn is_login_unrecorded(&self, at_ms: u64) -> bool {
+        at_ms / DAY_MS > self.last_login_ms / DAY_MS
     }
 
     /// How long a logout of this user is remembered.
@@ -227,6 +238,23 @@ pub fn check_local(user: &User) -> Result<(), Rejection> {
     }
     let detail = format!("user {} logs in at an identity provider, and has no password", user.name);
     Err(Rejection::conflict("user_not_local", detail))
+}
+
+fn record_logins(
+    state: &State,
+    context: &Context,
+    logins: &[(UserId, u64)],
+) -> Result<Vec<Fact>, Rejection> {
+    check_limit("logins", "report", logins.len(), REPORTED_LOGINS_MAX)?;
+
+    let record = |(id, at_ms): &(UserId, u64)| {
+        // The reporter's clock may be ahead, and a login in the future would hide the real ones.
+        let at_ms = context.present_ms().min(*at_ms);
+        let user = state.users.get(id).filter(|it| it.is_login_unrecorded(at_ms))?;
+        let login = v1::UserLoggedIn { user_id: id.text(), at: Some(timestamp(at_ms)) };
+        Some(fact(user.tenant, Kind::LoggedIn(login)))
+    };
+    Ok(logins.iter().filter_map(record).collect())
 }
 
 impl Noun for UserCommand {
@@ -337,7 +365,9 @@ impl Noun for UserCommand {
                 };
                 Ok(vec![fact(user.tenant, Kind::SessionEnded(ended))])
             }
-            Self::Login { .. } | Self::RefuseLogin { .. } if meta.actor != Actor::System => {
+            Self::Login { .. } | Self::RefuseLogin { .. } | Self::ReportLogins { .. }
+                if meta.actor != Actor::System =>
+            {
                 Err(Rejection::forbidden("forbidden", "only a controller may report a login"))
             }
             Self::Login { new_id, login } => login::decide(state, context.level, *new_id, login),
@@ -367,11 +397,16 @@ impl Noun for UserCommand {
                 Ok(Vec::from_iter(user.disabled.then(|| fact(*tenant, enabled))))
             }
             Self::Provision(provision) => provision.decide(state, context, meta),
+            Self::ReportLogins { logins } => record_logins(state, context, logins),
         }
     }
 
     fn weight(&self) -> usize {
-        if let Self::Provision(provision) = self { provision.weight() } else { 1 }
+        match self {
+            Self::Provision(provision) => provision.weight(),
+            Self::ReportLogins { logins } => logins.len().max(1),
+            _ => 1,
+        }
     }
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
@@ -384,6 +419,7 @@ impl Noun for UserCommand {
             Self::EndSession { .. } => (TrustedSender::User, "user.end_session"),
             Self::Login { .. } => (TrustedSender::Voter, "user.login"),
             Self::RefuseLogin { .. } => (TrustedSender::Voter, "user.refuse_login"),
+            Self::ReportLogins { .. } => (TrustedSender::Voter, "user.report_logins"),
             Self::EndSessions { .. } => (TrustedSender::User, "user.end_sessions"),
             Self::Link { .. } => (TrustedSender::User, "user.link"),
             Self::Disable { .. } => (TrustedSender::User, "user.disable"),

@@ -28,7 +28,7 @@ named_enum! {
     EntryKind {
         /// A node.
         Disabled = "disabled",
-        /// A node, and its former key.
+        /// A node, and its former key. If its owner replaced the key, the value is that user's id.
         KeyReplaced = "key_replaced",
         /// A node, and its last key.
         Lost = "lost",
@@ -340,6 +340,10 @@ impl Ledger {
         }
         let keys = [EntryKind::NameHeld, EntryKind::NameAwaited].map(|kind| kind.key(cvlan, name));
         keys.iter().filter_map(|key| self.get(key)).find(|it| now_ms < it.time_ms + NAME_HOLD_MS)
+    }
+
+    pub(crate) fn pinned_count(&self) -> usize {
+        self.pinned.len()
     }
 
     /// The pinned entries, newest first.

@@ -15,6 +15,7 @@ pub mod ephemeral;
 pub(crate) mod index;
 mod kind;
 pub mod own;
+pub mod own_config;
 mod owned_name;
 pub(crate) mod random;
 pub(crate) mod registration;

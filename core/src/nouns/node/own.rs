@@ -2,7 +2,7 @@
 //! a key is taken.
 
 use crate::auth::access::{Permission, permit};
-use crate::event::{Fact, LEVEL_8, Stamp, timestamp};
+use crate::event::{Fact, LEVEL_8, LEVEL_9, Stamp, timestamp};
 use crate::id::{KeyId, NodeId, TenantId, TokenId, UserId};
 use crate::machine::Context;
 use crate::meta::{Actor, Meta};
@@ -12,6 +12,7 @@ use crate::nouns::device::{self, Device, fact, normalize_tags, wg_key_parse};
 use crate::nouns::node::authorization::{OWNED_NODES_MAX, renew};
 use crate::nouns::node::change::{decide_delete, decide_update};
 use crate::nouns::node::index::node_of;
+use crate::nouns::node::own_config;
 use crate::nouns::token::TOKENS_MAX;
 use crate::rejection::{Rejection, check_limit, level_needed};
 use crate::state::app::MachineKey;
@@ -66,6 +67,11 @@ pub enum OwnAction {
     },
     Delete {
         id: NodeId,
+    },
+    /// Gives a device a new key, and records its current file. Requires feature level 9.
+    ReplaceConfig {
+        id: NodeId,
+        wg_key: WgKey,
     },
 }
 
@@ -254,12 +260,9 @@ impl<'s> Owner<'s> {
     ) -> Result<Vec<Kind>, Rejection> {
         let (cvlan, authorization) =
             self.admit(ctx, (&request.cvlan, &request.tags), key_expires_ms)?;
-        let no_gateway = || {
-            let detail = "this CVLAN has no working gateway, which a phone needs; ask an administrator to add one";
-            Rejection::conflict("gateway_required", detail)
-        };
+
         if !self.tenant.gateways.contains_key(&cvlan.id) {
-            return Err(no_gateway());
+            return Err(own_config::gateway_required());
         }
         let device = Device {
             id,
@@ -277,7 +280,7 @@ impl<'s> Owner<'s> {
         let node =
             node_of(Stamp { seq: ctx.next_seq, time_ms: ctx.time_ms }, cvlan.tenant, &created);
         let config = Configs::new(self.state, self.tenant).desired(&node, no_dns, false);
-        let config = Some(config.map_err(|_| no_gateway())?);
+        let config = Some(config.map_err(|_| own_config::gateway_required())?);
         let issued = v1::NodeConfigIssued { node_id: id.text(), config, wg_public_key: None };
         Ok(vec![Kind::Created(created), Kind::ConfigIssued(issued.into())])
     }
@@ -344,6 +347,10 @@ impl OwnCommand {
             }
             OwnAction::Delete { id } => {
                 decide_delete(tenant, meta, owner.editable_node(*id)?, false)?
+            }
+            OwnAction::ReplaceConfig { id, wg_key } => {
+                level_needed(ctx.level, LEVEL_9)?;
+                own_config::replace(state, tenant, meta, owner.editable_node(*id)?, *wg_key)?
             }
         };
         Ok(kinds.into_iter().map(|kind| fact(self.tenant, kind)).collect())

@@ -138,6 +138,7 @@ impl Run {
 #[test]
 fn revoked_access_stays_revoked() {
     let mut kept = 0;
+    let mut own_files = 0;
     for seed in 0..SEEDS {
         let mut run = Run::new(seed);
         for _ in 0..STEPS {
@@ -147,8 +148,10 @@ fn revoked_access_stays_revoked() {
             }
         }
         kept += run.kept;
+        own_files += run.nodes.own_files;
     }
     assert!(kept > SEEDS as usize, "only {kept} revocations were at stake");
+    assert!(own_files > SEEDS as usize / 2, "owners replaced only {own_files} files");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use cvlan_core::node::own::{OwnAction, OwnCommand};
 use cvlan_core::node::{Device, IssueConfig, NodeCommand};
 use cvlan_core::state::{Node, State, Status};
 use cvlan_core::testing::fleet::{GROUP, group_of, machine_with_token, token_with};
+use cvlan_core::testing::own::add_phone;
 use cvlan_core::testing::own::{add_gateway, set_user};
 use cvlan_core::testing::{device, node, node_create, tenant, user};
 use cvlan_core::{Actor, Command};
@@ -19,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The only machine of this model; `names.rs` has the others.
 const MACHINE: u128 = 5;
+/// Devices that their owner added.
+const OWN_PHONES: [u128; 2] = [41, 42];
 
 #[derive(Default)]
 pub struct Model {
@@ -31,6 +34,11 @@ pub struct Model {
     is_owner_disabled: bool,
     /// Timers that undid the acknowledged removal of a group member.
     undone_removals: usize,
+    /// The devices whose key an administrator replaced.
+    rekeyed: BTreeSet<NodeId>,
+    /// New files that owners got, in all and for a revoked device.
+    pub own_files: usize,
+    own_files_after_revocation: usize,
 }
 
 fn change(id: NodeId, request: Value) -> Command {
@@ -58,6 +66,9 @@ impl Model {
         }
         history.world.ok(group_of(&[1, 2, 3]));
         add_gateway(&mut history.world);
+        for n in OWN_PHONES {
+            add_phone(&mut history.world, n, &format!("own{n}")).unwrap();
+        }
         history.world.ok(token_with(MACHINE, json!({})));
         assert_eq!(history.world.register(machine_with_token(MACHINE)), Ok(1));
         Self::default()
@@ -67,10 +78,11 @@ impl Model {
         let is_modelled = |it: &Node| it.id == node(MACHINE) || it.is_device();
         let nodes = history.world.first_tenant().nodes.values().filter(|it| is_modelled(it));
         let devices: Vec<Node> = nodes.map(|it| Node::clone(it)).collect();
-        match (history.rng.pick(devices.iter()), history.rng.below(9)) {
+        match (history.rng.pick(devices.iter()), history.rng.below(11)) {
             (_, 0) => self.switch_owner(history),
             (None, _) | (_, 1 | 2) => self.create_again(history),
             (Some(device), 3) => self.reuse_key(history, device.id),
+            (Some(device), 4 | 5) => self.replace_own_file(history, device),
             (Some(device), _) => self.edit(history, device),
         }
     }
@@ -122,6 +134,30 @@ impl Model {
         history.run_as(session(OWNER), Command::Node(NodeCommand::Own(add.into())));
     }
 
+    /// The owner asks for a new file, with a new key or a revoked one.
+    fn replace_own_file(&mut self, history: &mut History, device: &Node) {
+        let mut new_key: WgKey = history.rng.bytes();
+        new_key[31] &= 0x3f;
+        let revoked: Vec<WgKey> =
+            self.replaced.iter().chain(&self.lost).chain(self.disabled.keys()).copied().collect();
+        let reused = history.rng.pick(revoked.iter()).copied();
+        let wg_key = reused.filter(|_| history.rng.one_in(3)).unwrap_or(new_key);
+
+        let action = OwnAction::ReplaceConfig { id: device.id, wg_key };
+        let replace = OwnCommand { tenant: tenant(1), user: user(OWNER), action };
+        if !history.run_as(session(OWNER), Command::Node(NodeCommand::Own(replace.into()))) {
+            return;
+        }
+
+        let was_revoked = self.is_owner_disabled
+            || self.disabled.contains_key(&device.wg_key)
+            || self.rekeyed.contains(&device.id);
+        self.own_files += 1;
+        self.own_files_after_revocation += usize::from(was_revoked);
+        self.replaced.insert(device.wg_key);
+        self.owned.insert(wg_key);
+    }
+
     /// Keeping a revocation must not cost a revert the rest of its work.
     pub fn check_restored(&self, history: &History, then: &State) -> Result<(), String> {
         let now = history.world.first_tenant();
@@ -160,6 +196,7 @@ impl Model {
                 let mut new_key: WgKey = history.rng.bytes();
                 new_key[31] &= 0x3f;
                 if history.run(issue(id, new_key)) {
+                    self.rekeyed.insert(id);
                     self.replaced.insert(wg_key);
                 }
             }
@@ -241,6 +278,9 @@ impl Model {
             if let Some((cause, _)) = causes.iter().find(|(_, applies)| *applies) {
                 return Err(format!("{} {cause}, and is active", device.name));
             }
+        }
+        if self.own_files_after_revocation > 0 {
+            return Err("an owner got a new file for a revoked device".to_owned());
         }
         if self.undone_removals > 0 {
             return Err("a timer undid another caller's removal".to_owned());

@@ -170,6 +170,9 @@ settings! {
     /// Addresses and networks of your reverse proxies and load balancers. Only they may supply the
     /// client's address, through Forwarded, X-Forwarded-For or the PROXY protocol
     trusted_proxies: Vec<String>, "CVLAN_TRUSTED_PROXIES", "CIDR" [value_delimiter = ','] yaml "one_or_many";
+    /// The tenant that the login page offers first; every visitor sees its name [default: the only
+    /// tenant, if it has an identity provider]
+    login_tenant: String, "CVLAN_LOGIN_TENANT", "TENANT";
     /// Send HSTS, so that browsers use only HTTPS for this host name, on every port, for this many
     /// seconds [default: no HSTS]
     hsts_max_age: NonZeroU64, "CVLAN_HSTS_MAX_AGE", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
@@ -381,6 +384,7 @@ impl Settings {
             offloads_off: list(self.offloads_off),
             sink: split(self.sink, ' '),
             views: text(self.views),
+            login_tenant: text(self.login_tenant),
             trusted_proxies: list(self.trusted_proxies),
             ..self
         };

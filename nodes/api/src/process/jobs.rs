@@ -48,6 +48,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(token::run_sweeper(app.clone())),
         tokio::spawn(expiry::run_expiry(app.clone())),
         tokio::spawn(api_key::run_maintenance(app.clone())),
+        tokio::spawn(crate::service::user_details::run_login_reports(app.clone())),
         tokio::spawn(crate::service::totp::run_recorder(app.clone())),
         tokio::spawn(ca::run_retirement(app.clone())),
         tokio::spawn(step_ca::run_refresh(app.clone())),

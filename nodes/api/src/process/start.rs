@@ -404,6 +404,7 @@ async fn application(
         site: Site {
             data: options.data_dir.clone(),
             ca_export: options.redacted.ca_export.clone(),
+            login_tenant: options.redacted.login_tenant.clone(),
             install: options.install_dir.clone(),
             node_urls: advertised(&options.advertise_node, at.agent),
             api_urls: advertised(&options.advertise_api, at.admin),

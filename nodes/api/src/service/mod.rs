@@ -63,6 +63,7 @@ pub mod token;
 pub mod totp;
 pub mod trust;
 pub mod user;
+pub mod user_details;
 pub mod vrouter;
 pub mod warnings;
 pub mod webhook;

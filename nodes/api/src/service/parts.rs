@@ -128,6 +128,8 @@ pub struct Site {
     pub node_urls: Vec<String>,
     /// URLs of the admin listener.
     pub api_urls: Vec<String>,
+    /// The tenant that the login page offers first.
+    pub login_tenant: Option<String>,
     /// This member's settings as YAML, without secrets.
     pub settings: String,
     /// Offloads that are disabled on machines connected to this member, as in `Relays`.

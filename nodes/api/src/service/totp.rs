@@ -55,7 +55,10 @@ pub async fn login(
     let head = app.log.head();
     head.state.users.get(&user.id).ok_or_else(login_failed)?;
     let (sid, now_ms) = (hex::encode(bytes::<16>()), now_ms());
-    auth.issue(&head.state, &user, sid, now_ms / 1000 + REFRESH_LIFETIME_S, now_ms)
+    let response =
+        auth.issue(&head.state, &user, sid, now_ms / 1000 + REFRESH_LIFETIME_S, now_ms)?;
+    auth.recent_logins.record(&user, now_ms);
+    Ok(response)
 }
 
 /// Accepts a code once. If the log is unavailable, only this controller remembers the code.

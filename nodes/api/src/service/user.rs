@@ -9,7 +9,7 @@ use crate::security::auth::jwt::{REFRESH_LIFETIME_S, SESSION_LIFETIME_MAX_S};
 use crate::security::key_files::BOOTSTRAP;
 use crate::service::list::ListRequest;
 use crate::service::render::{Rendered, Source};
-use crate::service::{App, Caller, Output, creator};
+use crate::service::{App, Caller, Output, creator, user_details};
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, SESSIONS_LEVEL};
@@ -39,6 +39,13 @@ pub async fn list(
             let v1::User { identity, provider, disabled, .. } = user.to_proto_in(&head.state);
             (item.identity, item.provider, item.disabled) = (identity, provider, disabled);
         }
+    }
+
+    if list_params.params.flag("details")?
+        && let Some(tenant) = head.state.tenants.get(&tenant)
+    {
+        user_details::add_groups(tenant, &mut page.body.items);
+        user_details::add_last_logins(app, &head.state, list_params.time, &mut page.body.items);
     }
     Ok(page.map(|p| v1::UserList { items: p.items, next_cursor: p.next_cursor }))
 }

@@ -239,6 +239,7 @@ fn sample(method: &Method, path: &str) -> Value {
             json!({"oldPassword": PASSWORD, "newPassword": "a password of other length"})
         }
         ("POST", "/me/join" | "/me/nodes") => json!({"name": "n", "wgPublicKey": wg_key()}),
+        ("PUT", "/me/nodes/{node}/config") => json!({"wgPublicKey": wg_key()}),
         ("PATCH", "/me/nodes/{node}")
         | ("POST", "/me/nodes/{node}/renew" | "/me/app-logins/{ticket}") => json!({}),
         ("POST", "/me/totp" | "/me/totp/secret" | "/me/totp/disable") => json!({}),
@@ -438,7 +439,7 @@ fn every_route_entry_is_complete() {
         let login = ["/auth/login", "/auth/redeem", "/auth/refresh"].contains(&route.path)
             || ["/auth/exchange", "/me/totp/secret"].contains(&route.path);
         let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)
-            || route.path == "/tenants/{t}/plan"
+            || ["/tenants/{t}/plan", "/tenants/{t}/policy/convert"].contains(&route.path)
             || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;
         assert_eq!(

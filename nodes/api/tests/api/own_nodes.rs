@@ -5,6 +5,7 @@ use cvlan_api::base::clock::now_ms;
 use cvlan_api::http::admin::routes::{Access, ROUTES};
 use cvlan_api::process::start::Options;
 use cvlan_api::service::node::expiry::expire_keys;
+use cvlan_api::service::user_details::report_logins;
 use cvlan_core::id::{NodeId, UserId};
 use cvlan_core::node::NodeCommand;
 use cvlan_core::node::authorization::{POSTPONEMENT_MS, expiring_nodes};
@@ -132,6 +133,7 @@ async fn a_basic_user_is_refused_on_every_route_that_is_not_listed_here() {
         "/me/join",
         "/me/nodes",
         "/me/nodes/{node}",
+        "/me/nodes/{node}/config",
         "/me/nodes/{node}/renew",
     ];
     let controller = Controller::new().await;
@@ -320,4 +322,72 @@ async fn expiry_waits_for_an_unreachable_provider_and_a_login_renews_the_key() {
     let authorization = app.log.head().state.node_find(ids[0]).unwrap().1.details.authorization();
     let days = (authorization.key_expires_ms.unwrap() - now_ms()) / (24 * 3_600_000);
     assert!((5..7).contains(&days), "the key lasts as long as the provider's session: {days}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_login_page_learns_only_of_the_single_or_the_chosen_tenant() {
+    let offered = async |controller: &Controller| {
+        let response = send(controller.request(Method::GET, "/api/v1/auth/providers")).await;
+        response.expect(200).json()
+    };
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    assert_eq!(offered(&controller).await, json!({"items": []}));
+
+    admin.post("/tenants/acme/providers", crate::account::provider("corp")).await.expect(201);
+    assert_eq!(offered(&controller).await["defaultTenant"], "acme");
+
+    admin.post("/tenants", json!({"slug": "globex"})).await.expect(201);
+    assert_eq!(offered(&controller).await, json!({"items": []}));
+
+    let controller = controller
+        .restart_with(|directory| {
+            let mut options = options(directory);
+            options.redacted.login_tenant = Some("globex".to_owned());
+            options
+        })
+        .await;
+    assert_eq!(offered(&controller).await["defaultTenant"], "globex");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recorded_login_keeps_the_session_and_outlasts_a_restart() {
+    const DETAILS: &str = "/tenants/acme/users?details=true&consistency=linearizable";
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let ann = add_basic_user(&admin, "ann").await;
+    admin.post("/tenants/acme/groups", json!({"name": "ops", "users": ["ann"]})).await.expect(201);
+    let listed = admin.get(DETAILS).await.expect(200).json();
+    assert_eq!(listed["items"][0]["groups"], json!(["ops"]));
+    assert!(listed["items"][0]["lastLoginAt"].is_string(), "{listed}");
+
+    for events in [1, 0] {
+        assert_eq!(report_logins(controller.running.app()).await.unwrap(), events);
+    }
+    ann.get("/me").await.expect(200);
+
+    let controller = controller.restart().await;
+    assert_eq!(controller.admin().await.get(DETAILS).await.json(), listed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_request_for_a_new_file_gets_the_same_file() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    add_hub(&admin).await;
+    let ann = add_basic_user(&admin, "ann").await;
+    let phone = json!({"name": "phone", "wgPublicKey": wg_key()});
+    let first = ann.post("/me/nodes?noDns=true", phone).await.expect(201).json();
+
+    let body = json!({"wgPublicKey": wg_key()});
+    for _ in 0..2 {
+        let request = ann
+            .request(Method::PUT, "/me/nodes/phone/config")
+            .header("idempotency-key", "new-file");
+        let replaced = send(request.json(&body)).await.expect(200).json();
+        assert_eq!(replaced["node"]["wgPublicKey"], body["wgPublicKey"]);
+        assert_eq!(replaced["file"]["afterKey"], first["file"]["afterKey"]);
+    }
 }

@@ -134,3 +134,16 @@ async fn earlier_cvlanctl_gets_no_unknown_field_and_keeps_the_subnets() {
     assert_eq!((&kept["subnets"], &kept["routers"]), (&subnets, &json!("separate")));
     assert_eq!((&kept["rules"][0]["name"], &kept["tagOwners"]), (&json!("b"), &tags));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conversion_shows_users_only_to_a_role_that_may_list_them() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let member = admin.api_key("acme", "ci", "member").await;
+
+    let path = format!("{POLICY}/convert");
+    member.post(&path, json!({"text": "{}"})).await.expect(200);
+    member.post(&path, json!({"text": "{}", "users": true})).await.problem(403, "forbidden");
+    member.post(&path, json!({"text": "{"})).await.problem(400, "policy_file_invalid");
+}

@@ -1,14 +1,17 @@
 //! The status of a machine that belongs to a user: key expiry, approval, and the link that renews the key.
 
+use super::Shared;
 use super::status::Status;
 use crate::state_file;
 use cvlan_link::local::Warning;
+use cvlan_link::store::{Store, StoreError};
 use cvlan_proto::Timestamp;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::time::{sleep, timeout};
 
 /// Values of `Self.status` for a machine that keeps its stream, but has no peers.
 pub(crate) const EXPIRED: &str = "expired";
@@ -17,6 +20,10 @@ const OWNER_DISABLED: &str = "owner_disabled";
 
 /// The status warns for this long before the key expires.
 const EXPIRY_WARNING_S: i64 = 3 * 86_400;
+/// The warning period begins without a change of the network map.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// Minimum time between two checks while the network map keeps changing.
+const CHECK_PAUSE: Duration = Duration::from_secs(5);
 /// The file in the state directory with the URL that `cvlancli join` was given.
 const WEB_URL_FILE: &str = "web_url";
 
@@ -32,6 +39,40 @@ pub(crate) fn store_web_url(state_dir: &Path, url: &str) -> io::Result<()> {
 /// The machine may next enrol with another cluster.
 pub(super) fn remove_web_url(state_dir: &Path) {
     let _ = fs::remove_file(state_dir.join(WEB_URL_FILE));
+}
+
+/// Logs each warning about the key, the approval or the owner once, when it begins. Returns only if the store fails.
+pub(super) async fn log_warnings(shared: &Shared, state_dir: &Path) -> StoreError {
+    let mut map_changed = shared.map_changed.subscribe();
+    let mut logged = None;
+    loop {
+        let warning = match stored_warning(&shared.store.borrow(), state_dir) {
+            Ok(warning) => warning,
+            Err(error) => return error,
+        };
+        if let Some(new) = warning.as_ref().filter(|it| logged.as_ref() != Some(&it.detail)) {
+            tracing::warn!(code = new.code, "{}", new.detail);
+        }
+        logged = warning.map(|it| it.detail);
+
+        sleep(CHECK_PAUSE).await;
+        let _ = timeout(CHECK_INTERVAL, map_changed.changed()).await;
+    }
+}
+
+/// A complete status would also read every peer.
+fn stored_warning(store: &Store, state_dir: &Path) -> Result<Option<Warning>, StoreError> {
+    let own = store.position()?.own.unwrap_or_default();
+    let mut status = Status {
+        node_id: store.identity()?.map(|it| it.node_id.to_string()).unwrap_or_default(),
+        name: own.name,
+        tenant: own.tenant,
+        status: own.status,
+        key_expires_at: own.key_expires_at,
+        ..Status::default()
+    };
+    status.add_login(state_dir);
+    Ok(status.warnings.pop())
 }
 
 impl Status {

@@ -7,7 +7,8 @@ use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::removal::{RemovalCause, RemovalClient};
 use super::status::{self, Status};
 use super::{
-    CtrlRequest, Shared, controllers, exit, health, offers, online, public_status, token_file,
+    CtrlRequest, Shared, controllers, exit, health, login, offers, online, public_status,
+    token_file,
 };
 use crate::ctrl::upgrade::UpgradeRequest;
 use crate::names_mode::NamesMode;
@@ -439,6 +440,7 @@ async fn sync_until_removed(
         error = renew(&controller, &shared.store) => End::Store(error),
         error = watch_signing_authority(&shared) => End::Store(error),
         error = mark_token_used(&shared, settings, token) => End::Store(error),
+        error = login::log_warnings(&shared, &settings.state_dir) => End::Store(error),
         error = controllers::watch(&shared) => End::Store(error),
         error = names.update_hosts_file(&shared, settings.names) => End::Store(error),
         error = offers::report_offers(&shared, &controller, &settings.offers) => End::Store(error),

@@ -5,12 +5,12 @@ use crate::api::client::Client;
 use crate::commands::policy::file::{PolicyFile, read_text};
 use crate::commands::policy::output::items;
 use crate::failure::Failure;
-use crate::import::tailscale::users::TenantUser;
-use crate::import::tailscale::{Converted, Rule, Test, convert};
 use crate::output::print::{Format, document, lines, print_message, sanitize, text};
 use clap::Args;
 use cvlan_core::policy::subnet::Routers;
 use cvlan_proto::v1;
+use cvlan_views::import::tailscale::users::TenantUser;
+use cvlan_views::import::tailscale::{Converted, Rule, Test, convert};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_saphyr::{FlowMap, FlowSeq};
@@ -18,9 +18,6 @@ use std::collections::BTreeSet;
 
 /// A selector that matches no machine.
 pub const NO_MACHINE: &str = "0.0.0.0/32";
-/// In Tailscale, `*` allows every address behind an exit node.
-const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to private, \
-                         multicast or cloud metadata addresses; a private subnet needs a route";
 
 /// `cvlanctl policy import`
 #[derive(Args)]
@@ -102,11 +99,7 @@ impl Import {
         let file = &self.file;
         let mut converted = convert(&read_text(file)?, users)
             .map_err(|error| Failure::usage(format!("{file}: {error}")))?;
-        for rule in converted.rules.iter().filter(|rule| rule.limited_by.is_none()) {
-            if rule.to.iter().any(|selector| selector == "any") {
-                converted.notes.insert((rule.line, EXIT_NOTE.to_owned()));
-            }
-        }
+        converted.note_exit_nodes();
         for (line, note) in &converted.notes {
             print_message(&sanitize(&format!("{file}, line {line}: {note}")));
         }

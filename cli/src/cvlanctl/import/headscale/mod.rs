@@ -9,13 +9,13 @@ pub mod node;
 
 use crate::import::headscale::database::Database;
 use crate::import::headscale::node::{ParsedNode, parse_node};
-use crate::import::hujson::SpannedValue;
-use crate::import::tailscale::addresses::has_public_address;
-use crate::import::tailscale::selectors::KnownNetwork;
-use crate::import::tailscale::{Converted, Rule, convert_known};
 use cvlan_core::change::takeover::{ADDED, SKIPPED, report_item};
 use cvlan_core::name::{NAME_MAX, login_check, name_check, name_from_hostname, plural};
 use cvlan_proto::v1;
+use cvlan_views::import::hujson::SpannedValue;
+use cvlan_views::import::tailscale::addresses::has_public_address;
+use cvlan_views::import::tailscale::selectors::KnownNetwork;
+use cvlan_views::import::tailscale::{Converted, Rule, convert_known};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 

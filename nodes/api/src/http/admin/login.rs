@@ -29,7 +29,8 @@ const STYLE: &str = ":root{color-scheme:light dark}\
     pre{white-space:pre-wrap;word-break:break-all;user-select:all;border:1px solid;padding:1rem}";
 
 pub(super) fn providers(c: &Call) -> Result<Response, Problem> {
-    reply::ok(Output::read(&c.head, start::list_providers(&c.head.state, &c.query)))
+    let login_tenant = c.app.site.login_tenant.as_deref();
+    reply::ok(Output::read(&c.head, start::list_providers(&c.head.state, &c.query, login_tenant)))
 }
 
 pub(super) async fn start(c: &Call) -> Result<Response, Problem> {

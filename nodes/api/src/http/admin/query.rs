@@ -86,6 +86,13 @@ const SORT: Parameter = text(
 const CVLAN: Parameter = text("cvlan", "Selects one CVLAN, by name or id.");
 
 pub(super) const LIST: &[Parameter] = &[LIMIT, CURSOR, SEARCH, SORT];
+pub(super) const LIST_USERS: &[Parameter] = &[
+    LIMIT,
+    CURSOR,
+    SEARCH,
+    SORT,
+    flag("details", "Adds the groups and the last login of each user."),
+];
 pub(super) const LIST_UNPAGED: &[Parameter] = &[LIMIT, SEARCH];
 pub(super) const LIST_ROUTES: &[Parameter] = &[LIMIT, CURSOR, SEARCH, SORT, CVLAN];
 pub(super) const LIST_DNS: &[Parameter] = &[

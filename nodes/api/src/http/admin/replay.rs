@@ -141,7 +141,7 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
             let body = v1::TotpEnableResponse { shown_once: true, recovery_codes: Vec::new() };
             reply::ok(events.map(|_| body))
         }
-        Replay::OwnJoin | Replay::OwnDevice | Replay::OwnNode => {
+        Replay::OwnJoin | Replay::OwnDevice | Replay::OwnConfig | Replay::OwnNode => {
             replay_own(app, route, actor, first, events)
         }
     }?;
@@ -180,6 +180,10 @@ fn replay_own(
         (Some(Key::Node(_, id)), Replay::OwnDevice) => {
             let body = own.device(id).map_err(gone)?;
             reply::created(format!("{BASE}/me/nodes/{id}"), events.map(|_| body))
+        }
+        (Some(Key::Node(_, id)), Replay::OwnConfig) => {
+            let body = own.device(id).map_err(gone)?;
+            reply::ok(events.map(|_| body))
         }
         (Some(Key::Node(_, id)), _) => {
             let node = own.get(&id.text()).map_err(gone)?;

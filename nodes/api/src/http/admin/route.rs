@@ -81,6 +81,7 @@ pub enum Replay {
     TotpEnabled,
     OwnJoin,
     OwnDevice,
+    OwnConfig,
     OwnNode,
 }
 

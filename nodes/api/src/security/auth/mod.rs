@@ -17,6 +17,7 @@ pub mod jwt;
 pub mod lockout;
 pub mod password;
 pub mod principal;
+pub mod recent_logins;
 pub mod session;
 pub mod totp;
 

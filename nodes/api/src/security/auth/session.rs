@@ -10,6 +10,7 @@ use crate::security::auth::jwt::{
 use crate::security::auth::lockout::{Attempt, Lockout};
 use crate::security::auth::password::Passwords;
 use crate::security::auth::principal::Principal;
+use crate::security::auth::recent_logins::RecentLogins;
 use crate::security::auth::totp::CodeVerifier;
 use crate::security::cluster_keys::ClusterKeyStore;
 use cvlan_core::State;
@@ -99,6 +100,7 @@ pub struct Auth {
     checked: RwLock<HashMap<[u8; 32], Arc<Claims>>>,
     /// When each API key was last used on this controller.
     pub api_key_uses: ApiKeyUses,
+    pub recent_logins: RecentLogins,
     pub codes: CodeVerifier,
 }
 
@@ -125,6 +127,7 @@ impl Auth {
             revoked: Mutex::default(),
             checked: RwLock::default(),
             api_key_uses: ApiKeyUses::default(),
+            recent_logins: RecentLogins::default(),
             codes: CodeVerifier::default(),
         })
     }

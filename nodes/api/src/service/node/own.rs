@@ -10,10 +10,12 @@ use crate::service::token::TokenSigner;
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::auth::access::Permission;
 use cvlan_core::auth::login_expiry::login_expiry_ms;
+use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
 use cvlan_core::id::{NodeId, TokenId, UserId};
 use cvlan_core::node::app_login::{AppLogin, Credential};
 use cvlan_core::node::own::{OwnAction, OwnCommand, Owner, not_a_tenant_user, own_node_unknown};
+use cvlan_core::node::own_config::check_replaceable;
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{Node, NodeCommand, wg_key_parse};
 use cvlan_core::rules::{LEVEL_8, LEVEL_9, timestamp};
@@ -61,7 +63,8 @@ impl<'s> SelfService<'s> {
     }
 
     pub fn list(&self) -> Output<v1::OwnNodeList> {
-        let items = self.owner.nodes().map(|node| self.to_proto(node)).collect();
+        let mut configs = Configs::new(&self.head.state, self.tenant);
+        let items = self.owner.nodes().map(|node| self.to_proto_with(&mut configs, node)).collect();
         Output::read(self.head, v1::OwnNodeList { items })
     }
 
@@ -87,10 +90,18 @@ impl<'s> SelfService<'s> {
     }
 
     fn to_proto(&self, node: &Node) -> v1::OwnNode {
+        self.to_proto_with(&mut Configs::new(&self.head.state, self.tenant), node)
+    }
+
+    fn to_proto_with(&self, configs: &mut Configs<'_>, node: &Node) -> v1::OwnNode {
         let mut full = node.to_proto();
         node::add_live_state(self.app, &self.head.state, ReadTime::Present, &mut full);
         set_state(&mut full, false);
         let cvlan = self.tenant.cvlans.get(&node.cvlan);
+        let config = configs.state_of(node);
+        let is_replaceable =
+            self.head.feature_level >= LEVEL_9 && check_replaceable(self.tenant, node).is_ok();
+
         v1::OwnNode {
             id: full.id,
             name: full.name,
@@ -110,8 +121,8 @@ impl<'s> SelfService<'s> {
             created_at: full.created_at,
             app: full.app,
             logged_out: full.logged_out,
-            config_outdated: None,
-            config_replaceable: None,
+            config_outdated: matches!(config, Some(ConfigState::Outdated(_))).then_some(true),
+            config_replaceable: is_replaceable.then_some(true),
         }
     }
 
@@ -122,7 +133,8 @@ impl<'s> SelfService<'s> {
         // The file of a direct device lists every node.
         let is_private = source.device.through_gateway;
         let no_dns = node.details.config().is_some_and(|issued| issued.config.no_dns);
-        let file = is_private.then(|| source.render(FileOptions { no_dns, ipv4_only: false }));
+        let ipv4_only = node.details.config().is_some_and(|issued| issued.config.ipv4_only);
+        let file = is_private.then(|| source.render(FileOptions { no_dns, ipv4_only }));
         Ok(v1::OwnDeviceResponse { node: Some(self.to_proto(node)), file })
     }
 
@@ -270,6 +282,20 @@ impl<'s> SelfService<'s> {
         let response = self
             .write(caller, OwnAction::AddDevice { id, request, no_dns, key_expires_ms })
             .await?;
+        self.respond(&response, |after| after.device(id))
+    }
+
+    pub async fn replace_config(
+        &self,
+        caller: &Caller,
+        name: &str,
+        request: v1::OwnConfigRequest,
+    ) -> Result<Output<v1::OwnDeviceResponse>, Problem> {
+        self.app.require_level(LEVEL_9)?;
+        let id = self.find(name)?.id;
+        let wg_key = wg_key_parse(&request.wg_public_key)?;
+
+        let response = self.write(caller, OwnAction::ReplaceConfig { id, wg_key }).await?;
         self.respond(&response, |after| after.device(id))
     }
 

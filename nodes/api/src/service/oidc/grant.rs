@@ -142,7 +142,8 @@ pub async fn redeem(
     let user = user.filter(|user| !user.disabled).ok_or_else(invalid)?;
     let auth = &app.security.auth;
     let response = auth.issue(&head.state, user, grant.sid, grant.session_expires_s, now_ms())?;
-    // The replicated log has no event for a returning user.
+    auth.recent_logins.record(user, now_ms());
+    // The replicated log has only one login a day, without its source.
     tracing::info!(
         %source,
         tenant = provider.tenant.text(),

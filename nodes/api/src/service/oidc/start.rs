@@ -101,7 +101,21 @@ fn providers_of<'s>(state: &'s State, slug: &str) -> Vec<&'s Arc<Provider>> {
     providers
 }
 
-pub fn list_providers(state: &State, query: &Params) -> v1::LoginProviderList {
+/// The caller is anonymous, so a cluster with several tenants names only the one that its operator chose.
+fn default_tenant(state: &State, login_tenant: Option<&str>) -> Option<String> {
+    if let Some(slug) = login_tenant {
+        return Some(slug.to_owned());
+    }
+
+    let only = &state.tenants.values().next().filter(|_| state.tenants.len() == 1)?.record;
+    state.providers_of(only.id).next().map(|_| only.slug.to_string())
+}
+
+pub fn list_providers(
+    state: &State,
+    query: &Params,
+    login_tenant: Option<&str>,
+) -> v1::LoginProviderList {
     let tenant = query.get("tenant").unwrap_or_default();
     let item = |provider: &Arc<Provider>| {
         let query = form_urlencoded::Serializer::new(String::new())
@@ -113,7 +127,7 @@ pub fn list_providers(state: &State, query: &Params) -> v1::LoginProviderList {
     };
     v1::LoginProviderList {
         items: providers_of(state, tenant).into_iter().map(item).collect(),
-        default_tenant: None,
+        default_tenant: default_tenant(state, login_tenant).filter(|_| tenant.is_empty()),
     }
 }
 

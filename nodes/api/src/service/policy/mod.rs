@@ -1,6 +1,7 @@
 //! Reading and changing a tenant's access rules. Work that covers all machines runs in the analysis pool.
 
 pub mod checked_write;
+pub mod convert;
 pub mod findings;
 mod named_endpoint;
 pub(crate) mod query;

@@ -76,6 +76,10 @@ pub(super) const AREA: Area = area! {
     ownNodeRenew: POST "/me/nodes/{node}/renew" Requires(P::OwnNodes, Own), &[], "OwnNodeRenewRequest" => OK "OwnNode" "node.key_renewed"
         [replay: Replay::OwnNode]
         c reply::ok(c.self_service()?.renew(c.caller()?, c.param("node"), c.json()?).await?);
+    /// Gives a device of the caller a new key and a current WireGuard file.
+    ownNodeConfigReplace: PUT "/me/nodes/{node}/config" Requires(P::OwnNodes, Own), &[], "OwnConfigRequest" => OK "OwnDeviceResponse" "node.config_issued"
+        [replay: Replay::OwnConfig]
+        c reply::ok(c.self_service()?.replace_config(c.caller()?, c.param("node"), c.json()?).await?);
     /// Deletes a node of the caller.
     ownNodeDelete: DELETE "/me/nodes/{node}" Requires(P::OwnNodes, Own), &[], "" => NO_CONTENT "" "node.deleted"
         c reply::no_content(c.self_service()?.delete(c.caller()?, c.param("node")).await?);

@@ -34,6 +34,9 @@ pub(super) const AREA: Area = area! {
     policyPreview: POST "/tenants/{t}/policy/preview" Requires(P::NetworkRead, Tenant), &[], "PolicySetRequest" => OK "PolicyPreview" ""
         [body_limit: BodyLimit::Large]
         c reply::ok(service::policy::preview(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.json()?).await?);
+    /// Converts a Tailscale or Headscale policy file into a settings document.
+    policyConvert: POST "/tenants/{t}/policy/convert" Requires(P::NetworkRead, Tenant), &[], "PolicyConvertRequest" => OK "PolicyConversion" ""
+        c reply::ok(service::policy::convert::convert(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.json()?).await?);
     /// Reports which rules decide a connection.
     policyExplain: GET(Past) "/tenants/{t}/policy/explain" Requires(P::NetworkRead, Tenant), query::CONNECTION, "" => OK "PolicyExplanation" ""
         c reply::ok(service::policy::query_off_thread(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, &c.query, service::policy::explain).await?);

@@ -12,7 +12,7 @@ pub(super) const AREA: Area = area! {
     "users"
 
     /// Lists a tenant's users.
-    userList: GET(Past) "/tenants/{t}/users" Requires(P::UsersRead, Tenant), query::LIST, "" => OK "UserList" ""
+    userList: GET(Past) "/tenants/{t}/users" Requires(P::UsersRead, Tenant), query::LIST_USERS, "" => OK "UserList" ""
         c reply::ok(service::user::list(&c.app, c.tenant()?.record.id, &c.list_query()).await?);
     /// Creates a user with a password.
     userCreate: POST "/tenants/{t}/users" Requires(P::UsersWrite, Tenant), &[], "UserCreateRequest" => CREATED "User" "user.created"

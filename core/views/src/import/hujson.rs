@@ -49,6 +49,23 @@ fn excerpt(text: &str) -> String {
 }
 
 impl SpannedValue {
+    /// Counts this value and those in it. Fails at a string or a field name that is longer than `bytes_max`.
+    pub fn count_values(&self, bytes_max: usize) -> Result<usize, String> {
+        let check = |text: &str| match text.len() <= bytes_max {
+            true => Ok(0),
+            false => Err(self.error_at(&format!("a string is longer than {bytes_max} bytes"))),
+        };
+        let nested: Result<usize, String> = match &self.value {
+            Value::Text(text) | Value::Literal(text) => check(text),
+            Value::List(items) => items.iter().map(|it| it.count_values(bytes_max)).sum(),
+            Value::Object(fields) => fields
+                .iter()
+                .map(|(name, it)| check(name).and_then(|_| it.count_values(bytes_max)))
+                .sum(),
+        };
+        Ok(nested? + 1)
+    }
+
     /// Parses a top-level object, accepting any line endings. Errors include the position.
     pub fn read(text: &str) -> Result<Self, String> {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");

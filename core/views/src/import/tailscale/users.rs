@@ -22,7 +22,8 @@ pub struct Identity {
 
 /// The users of the tenant that the policy is imported into.
 pub struct Users<'u> {
-    all: &'u [TenantUser],
+    /// By login name, in lower case.
+    by_login: BTreeMap<String, Vec<&'u TenantUser>>,
     /// The login name that each user was found for, in lower case.
     logins: BTreeMap<&'u str, String>,
     /// Set if two login names led to one user, who would then get the access of both.
@@ -37,20 +38,22 @@ fn login_name(user: &TenantUser) -> &str {
 
 impl<'u> Users<'u> {
     pub fn new(all: &'u [TenantUser]) -> Self {
-        Self { all, logins: BTreeMap::new(), conflict: None, guessed: BTreeSet::new() }
+        let mut by_login = BTreeMap::<_, Vec<_>>::new();
+        for user in all {
+            by_login.entry(login_name(user).to_lowercase()).or_default().push(user);
+        }
+        Self { by_login, logins: BTreeMap::new(), conflict: None, guessed: BTreeSet::new() }
     }
 
     /// Returns the user's name, if there is such a user, and a line for the report unless the external name matched.
     pub fn find(&mut self, login: &str) -> (Option<&'u str>, Option<String>) {
         // Headscale writes the user ann as `ann@`.
-        let (all, login) = (self.all, login.strip_suffix('@').unwrap_or(login).to_lowercase());
+        let login = login.strip_suffix('@').unwrap_or(login).to_lowercase();
         let local_part = login.split('@').next().unwrap_or_default();
-        let linked: Vec<&TenantUser> =
-            all.iter().filter(|user| login_name(user).to_lowercase() == login).collect();
-        let is_namesake = |user: &&TenantUser| {
-            user.name.eq_ignore_ascii_case(local_part) && user.identity.external_name.is_empty()
-        };
-        let (user, note) = match (linked.as_slice(), all.iter().find(is_namesake)) {
+        let named = |name: &str| self.by_login.get(name).map(Vec::as_slice).unwrap_or_default();
+        let namesake =
+            named(local_part).iter().copied().find(|user| user.identity.external_name.is_empty());
+        let (user, note) = match (named(&login), namesake) {
             ([user], _) => (*user, None),
             ([], Some(user)) => {
                 let name = &user.name;

@@ -55,6 +55,8 @@ pub struct KnownNetwork {
 struct Names {
     assigned: BTreeMap<String, String>,
     taken: BTreeSet<String>,
+    /// The last suffix of each name, at which the search for a free one continues.
+    suffixes: BTreeMap<String, u32>,
 }
 
 impl Names {
@@ -71,9 +73,12 @@ impl Names {
             "" => "group",
             plain => plain,
         };
-        let numbered = (2..).map(|number: u32| format!("{plain}-{number}"));
-        let mut free = std::iter::once(plain.to_owned()).chain(numbered);
-        let name = free.find(|name| !self.taken.contains(name)).unwrap_or_default();
+        let suffix = self.suffixes.entry(plain.to_owned()).or_insert(1);
+        let mut name = plain.to_owned();
+        while self.taken.contains(&name) {
+            *suffix += 1;
+            name = format!("{plain}-{suffix}");
+        }
         self.taken.insert(name.clone());
         self.assigned.insert(word.to_owned(), name.clone());
         name
@@ -83,7 +88,7 @@ impl Names {
 /// The state of one conversion.
 pub struct Selectors<'p> {
     root: &'p SpannedValue,
-    resolver: Resolver<'p>,
+    pub(super) resolver: Resolver<'p>,
     group_names: Names,
     subnet_names: Names,
     /// The description of each group: the users or addresses that it represents.

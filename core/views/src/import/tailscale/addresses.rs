@@ -49,6 +49,8 @@ pub struct Resolver<'p> {
     ipsets: BTreeMap<&'p str, &'p SpannedValue>,
     resolved: BTreeMap<String, Result<Rc<AddressSet>, String>>,
     range_count: usize,
+    /// Number of prefixes that all selectors have resolved to.
+    pub(super) prefix_count: usize,
 }
 
 impl<'p> Resolver<'p> {
@@ -57,7 +59,7 @@ impl<'p> Resolver<'p> {
             entries.iter().map(|(name, part)| (name.as_str(), part)).collect()
         };
         let (hosts, ipsets) = (index(hosts), index(ipsets));
-        Self { hosts, ipsets, resolved: BTreeMap::new(), range_count: 0 }
+        Self { hosts, ipsets, resolved: BTreeMap::new(), range_count: 0, prefix_count: 0 }
     }
 
     /// Returns `None` if the selector is not about addresses. An error explains why its addresses
@@ -75,6 +77,7 @@ impl<'p> Resolver<'p> {
             let has_via = nodes != own;
             // A prefix that contains a node range is not split: `subnet:` never matches a machine.
             let (whole, cut) = (set.prefixes(), external.prefixes());
+            self.prefix_count += whole.len();
             let is_shorter = !external.is_empty() && whole.len() < cut.len();
             let external = if is_shorter { whole } else { cut };
             Addresses { definition, external, nodes: nodes.prefixes(), has_via }

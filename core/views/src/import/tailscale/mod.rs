@@ -30,6 +30,14 @@ use std::collections::{BTreeMap, BTreeSet};
 const ACL_FIELDS: &[&str] = &["action", "proto", "src", "users", "dst", "ports"];
 const GRANT_FIELDS: &[&str] = &["src", "dst", "ip", "app"];
 const TEST_FIELDS: &[&str] = &["proto", "src", "user", "accept", "allow", "deny"];
+/// In Tailscale, `*` allows every address behind an exit node.
+const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to private, \
+                         multicast or cloud metadata addresses; a private subnet needs a route";
+
+/// Limits of [`convert_bounded`]: the values of a file, the length of a string, and the selectors, ports and prefixes that it expands to.
+const VALUES_MAX: usize = 20_000;
+const STRING_BYTES_MAX: usize = 1_024;
+const EXPANDED_MAX: usize = 500_000;
 
 /// An allow rule.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -87,15 +95,32 @@ pub struct Converted {
     pub notes: BTreeSet<(u64, String)>,
 }
 
+impl Converted {
+    /// Adds a note to each enabled rule whose destination is `any`.
+    pub fn note_exit_nodes(&mut self) {
+        let enabled = self.rules.iter().filter(|rule| rule.limited_by.is_none());
+        let to_any = enabled.filter(|rule| rule.to.iter().any(|selector| selector == "any"));
+        self.notes.extend(to_any.map(|rule| (rule.line, EXIT_NOTE.to_owned())));
+    }
+}
+
 /// Converts the text of a policy file. Errors include the position. Without `users`, each user becomes a group.
 pub fn convert(text: &str, users: Option<&[TenantUser]>) -> Result<Converted, String> {
     let root = SpannedValue::read(text)?;
-    Converter {
-        root: &root,
-        selectors: Selectors::new(&root, users)?,
-        output: Converted::default(),
+    Converter::new(&root, Selectors::new(&root, users)?, usize::MAX).all()
+}
+
+/// Like [`convert`], in bounded time and memory. A small file can expand to very many rules, and tenants share the controller.
+pub fn convert_bounded(text: &str, users: Option<&[TenantUser]>) -> Result<Converted, String> {
+    let root = SpannedValue::read(text)?;
+    if root.count_values(STRING_BYTES_MAX).map_err(|cause| too_large(&cause))? > VALUES_MAX {
+        return Err(too_large(&format!("the file has more than {VALUES_MAX} values")));
     }
-    .all()
+    Converter::new(&root, Selectors::new(&root, users)?, EXPANDED_MAX).all()
+}
+
+fn too_large(cause: &str) -> String {
+    format!("{cause}; convert it with `cvlanctl policy import`")
 }
 
 /// Converts the policy of a network that is taken over with its users, tags and addresses.
@@ -103,7 +128,7 @@ pub fn convert_known(text: &str, known: &KnownNetwork) -> Result<Converted, Stri
     let root = SpannedValue::read(text)?;
     let mut selectors = Selectors::new(&root, Some(&[]))?;
     selectors.known = Some(known);
-    Converter { root: &root, selectors, output: Converted::default() }.all()
+    Converter::new(&root, selectors, usize::MAX).all()
 }
 
 /// A destination and its converted ports.
@@ -117,9 +142,40 @@ struct Converter<'p> {
     root: &'p SpannedValue,
     selectors: Selectors<'p>,
     output: Converted,
+    /// Number of selectors and ports that were produced.
+    expanded: usize,
+    expanded_max: usize,
 }
 
 impl<'p> Converter<'p> {
+    fn new(root: &'p SpannedValue, selectors: Selectors<'p>, expanded_max: usize) -> Self {
+        Self { root, selectors, output: Converted::default(), expanded: 0, expanded_max }
+    }
+
+    fn count_expanded(&mut self, items: usize) -> Result<(), String> {
+        self.expanded += items;
+        if self.expanded + self.selectors.resolver.prefix_count <= self.expanded_max {
+            return Ok(());
+        }
+
+        let cause = format!(
+            "the file expands to more than {} selectors, ports and prefixes",
+            self.expanded_max
+        );
+        Err(too_large(&cause))
+    }
+
+    fn convert_selector(
+        &mut self,
+        part: &SpannedValue,
+        word: &str,
+        side: Side,
+    ) -> Result<Vec<String>, String> {
+        let selectors = self.selectors.convert(part, word, side);
+        self.count_expanded(selectors.len())?;
+        Ok(selectors)
+    }
+
     fn all(mut self) -> Result<Converted, String> {
         for (number, acl) in (1..).zip(self.items("acls")?) {
             self.acl(&format!("acl-{number}"), acl)?;
@@ -171,7 +227,7 @@ impl<'p> Converter<'p> {
                          a Tailscale policy; correct the name"
                     )));
                 }
-                let why = why.unwrap_or("this version of cvlanctl does not recognise it");
+                let why = why.unwrap_or("this version does not recognise it");
                 self.output.notes.extend(entries(name, section, why));
             }
         }
@@ -239,6 +295,7 @@ impl<'p> Converter<'p> {
         }
         let mut targets = Vec::new();
         for part in field_by_any_name(grant, &["dst"])?.list()? {
+            self.count_expanded(ports.len())?;
             targets.push(Target { part, selector: part.text()?.to_owned(), ports: ports.clone() });
         }
         self.rules(name, grant, (field_by_any_name(grant, &["src"])?, targets), GRANT_FIELDS)
@@ -251,7 +308,7 @@ impl<'p> Converter<'p> {
         }
         let protocol = test.field("proto").map(SpannedValue::text).transpose()?.unwrap_or_default();
         let src = field_by_any_name(test, &["src", "user"])?;
-        let from = self.selectors.convert(src, src.text()?, Side::Source);
+        let from = self.convert_selector(src, src.text()?, Side::Source)?;
         for (fields, expect) in [(&["accept", "allow"][..], "allow"), (&["deny"], "deny")] {
             let Ok(targets) = field_by_any_name(test, fields) else { continue };
             // In Tailscale, one allowed protocol passes the test. In CVLAN, all ports of a test
@@ -259,9 +316,10 @@ impl<'p> Converter<'p> {
             let protocol = if protocol.is_empty() && expect == "allow" { "tcp" } else { protocol };
             for part in targets.list()? {
                 let Target { selector, ports, .. } = self.target(part, protocol)?;
-                let to = self.selectors.convert(part, &selector, Side::Destination);
+                let to = self.convert_selector(part, &selector, Side::Destination)?;
                 let line = part.position.line;
                 for (from, to) in list_pairs(&from, &to).filter(|_| !ports.is_empty()) {
+                    self.count_expanded(from.len() + to.len() + ports.len())?;
                     self.output.tests.push(Test { from, to, ports: ports.clone(), expect, line });
                 }
             }
@@ -298,6 +356,7 @@ impl<'p> Converter<'p> {
             let why = "access rules match TCP and UDP, and ping is allowed if any port is";
             self.note(part, format!("protocol {protocol} has no equivalent: {why}"));
         }
+        self.count_expanded(ports.as_ref().map_or(0, Vec::len))?;
         Ok(ports.unwrap_or_default())
     }
 
@@ -327,18 +386,18 @@ impl<'p> Converter<'p> {
     ) -> Result<(), String> {
         let mut from = Vec::new();
         for part in src.list()? {
-            from.extend(self.selectors.convert(part, part.text()?, Side::Source));
+            from.extend(self.convert_selector(part, part.text()?, Side::Source)?);
         }
         let personal: Vec<String> = from.iter().filter_map(|it| personal_part(it)).collect();
         // The sources, the ports and the destinations of each rule.
         let mut allowed: Vec<(&[String], Vec<String>, Vec<String>)> = Vec::new();
         for Target { part, selector, ports } in targets {
-            let to = self.selectors.convert(part, &selector, Side::Destination);
+            let to = self.convert_selector(part, &selector, Side::Destination)?;
             let from = if selector == SELF { personal.as_slice() } else { from.as_slice() };
             if from.is_empty() || to.is_empty() || ports.is_empty() {
                 continue;
             }
-            match allowed.iter_mut().find(|(sources, known, _)| *sources == from && *known == ports)
+            match allowed.iter_mut().find(|(sources, known, _)| *known == ports && *sources == from)
             {
                 Some((_, _, all)) => all.extend(to),
                 None => allowed.push((from, ports, to)),
@@ -370,7 +429,10 @@ impl<'p> Converter<'p> {
             line: item.position.line,
             limited_by: limited_by.clone(),
         });
-        self.output.rules.extend(rules);
+        for rule in rules {
+            self.count_expanded(rule.allow.len() + rule.from.len() + rule.to.len())?;
+            self.output.rules.push(rule);
+        }
         Ok(())
     }
 }
