@@ -271,7 +271,7 @@ step("a route links to its inbound access, and questions accept subnets", async 
   await menu("Networks").click();
   await page.getByRole("link", { name: "Who can reach 192.168.7.0/24" }).click();
   await page
-    .getByRole("region", { name: "Access to subnet 192.168.7.0/24 + network prod" })
+    .getByRole("region", { name: "Access to subnet 192.168.7.0/24 in network prod" })
     .getByRole("link", { name: "ci" })
     .waitFor();
   await page.getByRole("link", { name: "Who can reach printer" }).click();

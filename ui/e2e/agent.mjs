@@ -23,6 +23,7 @@ export async function agentStart(hostname, token) {
     CVLAN_LISTEN_PORT: String(await freePort()),
     CVLAN_PROXY_LISTEN: `127.0.0.1:${await freePort()}`,
   };
+  const log = [];
   const programs = new Map();
   const start = (name, args = [], options = {}) =>
     programs.set(name, spawn(programPath(name), args, { stdio: "ignore", env, ...options })).get(name);
@@ -46,8 +47,11 @@ export async function agentStart(hostname, token) {
       });
       await inBrowser(await until(() => /(https:\S+)\n/.exec(output)?.[1] ?? assert.fail(output)));
       await until(() => assert.equal(child.exitCode, 0, output));
-      start("cvlan-ctrl", [`--token-file=${join(env.CVLAN_STATE_DIR, "token")}`]);
+      const ctrl = start("cvlan-ctrl", [`--token-file=${join(env.CVLAN_STATE_DIR, "token")}`], { stdio: "pipe" });
+      for (const stream of [ctrl.stdout, ctrl.stderr]) stream.on("data", (chunk) => log.push(chunk));
     },
+    /** The log of cvlan-ctrl after `join`. */
+    log: () => log.join(""),
     suspend: () => programs.get("cvlan-ctrl").kill("SIGSTOP"),
     stop: async () => {
       for (const name of programs.keys()) await stopProgram(name);

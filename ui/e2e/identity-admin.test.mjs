@@ -168,9 +168,10 @@ step("an auditor has no buttons, and an administrator approves on a phone", asyn
 });
 
 step("deleting a rule keeps the tag owners", async () => {
-  await open("/~access");
+  await open("/~access?show=tags");
   await region("Tag owners").getByText("may be used by user ada").waitFor();
   await shot("tag-owners");
+  await open("/~access");
   await button("Delete smb").click();
   const form = page.getByRole("form", { name: "Delete smb" });
   await form.getByLabel("Roll back after").uncheck();

@@ -35,6 +35,11 @@ export const loggedEvent = (text, of = eventsPage) =>
 
 /** Submits the login form, and does not wait for the result. */
 export async function loginSubmit(of, name, password, tenant = "") {
+  // With a single tenant, the page offers its identity provider first.
+  const toForm = of.getByRole("button", { name: "Use a password or another tenant" });
+  await toForm.or(of.getByLabel("Name")).waitFor();
+  if (await toForm.isVisible()) await toForm.click();
+
   await of.getByLabel("Name").fill(name);
   await of.getByLabel("Password").fill(password);
   await of.getByLabel("Tenant").fill(tenant);
@@ -64,8 +69,8 @@ export async function tenantNew() {
 }
 
 /** Returns the elements that scroll horizontally. Only the view tabs may do so. */
-const sideways = () =>
-  page.evaluate(() =>
+const sideways = (of) =>
+  of.evaluate(() =>
     [document.documentElement, ...document.querySelectorAll("body *")]
       .filter((element) => element.clientWidth > 0 && element.scrollWidth > element.clientWidth)
       .filter((element) => !element.matches("nav[aria-label=Views]"))
@@ -74,7 +79,7 @@ const sideways = () =>
   );
 
 /** Waits until nothing scrolls sideways. The page draws its diagrams again after the width has changed. */
-export const fitsWidth = (what) => until(async () => assert.deepEqual(await sideways(), [], what));
+export const fitsWidth = (what, of = page) => until(async () => assert.deepEqual(await sideways(of), [], what));
 
 /** Runs in the browser: intervals of two seconds or more, with which the page polls, do nothing while they are held. */
 function pollsMakeHoldable() {
@@ -153,7 +158,7 @@ async function pageFrom(context) {
   const policy = (await context.request.get(controller.url)).headers()["content-security-policy"];
   const files = readdirSync(CVLAN_DIST, { recursive: true });
   await context.route(
-    (url) => url.origin === origin && !url.pathname.startsWith("/api/"),
+    (url) => url.origin === origin && !/^\/(api|install)\//.test(url.pathname),
     (route) => {
       const requested = new URL(route.request().url()).pathname.slice(1) || "index.html";
       // Playwright does not route the target of a redirect. That page is the controller's, and has other hashes.

@@ -4,7 +4,17 @@ import { routeHref } from "../lib/route";
 import { nodeTextsLine } from "./node/fields";
 
 export interface Target {
-  kind: "page" | "tenant" | "network" | "machine" | "DNS record" | "split DNS" | "access rule" | "connectivity";
+  kind:
+    | "page"
+    | "tenant"
+    | "network"
+    | "machine"
+    | "subnet"
+    | "user"
+    | "DNS record"
+    | "split DNS"
+    | "access rule"
+    | "connectivity";
   name: string;
   /** Distinguishes items with the same name. */
   more: string;

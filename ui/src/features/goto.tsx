@@ -20,6 +20,7 @@ import {
 import { nodesFind } from "./node/api";
 import { useTenants } from "./tenant/api";
 import { mayReadCluster } from "./user/model";
+import { useUserTargets } from "./user/targets";
 
 /** Debounce interval. */
 const DEBOUNCE_MS = 150;
@@ -64,7 +65,7 @@ interface GoToProps {
   onClose: () => void;
 }
 
-/** The Ctrl+K dialog. It searches tenants, networks, machines and the open tenant's DNS names, and checks connectivity. */
+/** The Ctrl+K dialog. It searches tenants, networks, machines and the open tenant's users and DNS names, and checks connectivity. */
 export function GoTo({ user, tenant, onClose }: GoToProps) {
   const tenants = useTenants().data?.items;
   const [text, setText] = useState("");
@@ -76,7 +77,8 @@ export function GoTo({ user, tenant, onClose }: GoToProps) {
   const places = [...(mayReadCluster(user) ? clusterPages() : []), ...(tenants ?? []).map(tenantTarget)];
   const matching = (all: readonly Target[]) => all.filter((target) => targetMatches(target, parts));
   const dns = useDnsTargets(tenant);
-  const found = [...matching(places), ...(progress?.targets ?? []), ...(progress ? matching(dns) : [])];
+  const users = useUserTargets(user, tenant);
+  const found = [...matching(places), ...(progress?.targets ?? []), ...(progress ? matching([...users, ...dns]) : [])];
   const targets = answer?.targets ?? found;
   const shown = targets.slice(0, TARGETS_MAX);
 
@@ -123,7 +125,13 @@ export function GoTo({ user, tenant, onClose }: GoToProps) {
         className="h-72 overflow-auto border-t p-1.5"
       >
         {shown.map((target, index) => (
-          <Line key={target.href} target={target} id={`goto-${index}`} current={index === at} onGo={go} />
+          <Line
+            key={`${target.href} ${target.name} ${target.more}`}
+            target={target}
+            id={`goto-${index}`}
+            current={index === at}
+            onGo={go}
+          />
         ))}
       </div>
       {answer ? (
@@ -172,7 +180,7 @@ function Status({ progress, tenants = [], asked, found }: StatusProps) {
   const { responded = 0, failed = 0 } = progress ?? {};
   const done = responded + failed === tenants.length;
   const statusText = () => {
-    if (!asked) return "Type to search the machines of all tenants.";
+    if (!asked) return "Search machines, users and DNS names, or ask: who can reach db?";
     if (found >= TARGETS_MAX) return `Showing the first ${TARGETS_MAX} results. Type more to narrow the search.`;
     if (!done) return `Searching… ${count(responded + failed)} of ${count(tenants.length)} tenants.`;
     if (failed > 0) return `${count(failed)} of ${count(tenants.length)} tenants could not be searched.`;

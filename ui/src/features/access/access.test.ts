@@ -26,12 +26,12 @@ describe("a rule is formatted as a sentence", () => {
     [{ from: ["tag:ci"] }, "tag ci may reach any destination"],
     [
       { from: ["subnet:fd00:1::/64"], to: ["subnet:printer+cvlan:prod", "internet"], toExcept: ["subnet:8.8.8.0/24"] },
-      "subnet fd00:1::/64 may reach subnet printer + network prod or the internet (except subnet 8.8.8.0/24)",
+      "subnet fd00:1::/64 may reach subnet printer in network prod, or the internet (except subnet 8.8.8.0/24)",
     ],
     [{ from: ["group:ops"], to: ["tag:db"], allow: ["tcp/5432"] }, "group ops may reach tag db on tcp/5432"],
     [
       { from: ["group:ops", "tag:app+cvlan:prod"], to: ["node:db"], allow: ["web", "udp/53", "ssh"] },
-      "group ops or tag app + network prod may reach db on web, udp/53 or ssh",
+      "group ops or machines with tag app in network prod may reach db on web, udp/53 or ssh",
     ],
     [
       { allow: [], deny: ["all"], except: ["tag:app"], to: ["10.0.0.0/28"], toExcept: ["node:web.lab"] },

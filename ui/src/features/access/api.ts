@@ -11,6 +11,7 @@ import type {
   PolicySeparation,
   PolicySetRequest,
 } from "../../gen/cvlan/v1/policy";
+import type { PolicyConversion, PolicyConvertRequest } from "../../gen/cvlan/v1/policy_import";
 import type { Snapshot } from "../../live/fold";
 import { segment } from "../../live/list";
 import { usePolling } from "../../live/live";
@@ -80,6 +81,23 @@ export const useReach = (tenantId: string, direction: Direction, end: string, mo
     refetchInterval: usePolling(),
   });
 
+export interface ReachQuestion {
+  direction: Direction;
+  end: string;
+  /** Empty: all ports. */
+  port: string;
+}
+
+export function reachRead(
+  tenantId: string,
+  { direction, end, port }: ReachQuestion,
+  most: number,
+  signal: AbortSignal,
+) {
+  const query = new URLSearchParams({ [direction]: end, limit: String(most), ...(port && { port }) });
+  return readSnapshot(`${path(tenantId)}/who?${query}`, REACH, signal);
+}
+
 export interface Question {
   from: string;
   to: string;
@@ -127,7 +145,12 @@ export const useSeparation = (tenantId: string, revision: string) =>
     gcTime: 0,
   });
 
-function usePolicyRefresh(tenantId: string): () => Promise<unknown> {
+export async function policyConvert(tenantId: string, body: PolicyConvertRequest): Promise<PolicyConversion> {
+  const response = await requestJson<PolicyConversion>("POST", `${path(tenantId)}/convert`, { body });
+  return { notes: [], warnings: [], ...response.body };
+}
+
+export function usePolicyRefresh(tenantId: string): () => Promise<unknown> {
   const client = useQueryClient();
   return () =>
     Promise.all(

@@ -1,4 +1,4 @@
-/** A change of one rule, service, subnet or test, as a request for the whole policy. */
+/** A change of one rule, service, subnet, test or owned tag, as a request for the whole policy. */
 import type { Problem } from "../../api/problem";
 import type {
   Policy,
@@ -6,15 +6,16 @@ import type {
   PolicyService,
   PolicySetRequest,
   PolicySubnet,
+  PolicyTagOwner,
   PolicyTest,
 } from "../../gen/cvlan/v1/policy";
-import { subnetsOf } from "./external";
 
 export interface Lists {
   rules: PolicyRule;
   services: PolicyService;
   subnets: PolicySubnet;
   tests: PolicyTest;
+  tagOwners: PolicyTagOwner;
 }
 
 /** Without `before` it adds, and without `after` it deletes. */
@@ -26,8 +27,11 @@ export interface Edit<List extends keyof Lists = keyof Lists> {
 
 export type Item = Lists[keyof Lists];
 
+/** A request that omits one of these lists leaves it unchanged. */
+const isOptional = (list: keyof Lists) => list === "subnets" || list === "tagOwners";
+
 const itemsOf = (policy: Policy, list: keyof Lists): readonly Item[] =>
-  list === "subnets" ? subnetsOf(policy) : policy[list];
+  isOptional(list) ? (policy[list]?.items ?? []) : policy[list];
 
 const keyOf = (item: Item): string => ("name" in item ? item.name : JSON.stringify(item));
 
@@ -36,7 +40,7 @@ export const editIndex = (policy: Policy, { list, before }: Edit): number =>
   before ? itemsOf(policy, list).findIndex((item) => keyOf(item) === keyOf(before)) : -1;
 
 /**
- * The request omits the tag owners, and the subnets unless they are edited, so the controller keeps them. It repeats the
+ * The request omits the tag owners and the subnets unless they are edited, so the controller keeps them. It repeats the
  * mode `separate`, which the controller requires. An item that was deleted meanwhile is added again.
  */
 export function editApply(policy: Policy, edit: Edit, confirmWithinS = 0): PolicySetRequest {
@@ -46,7 +50,7 @@ export function editApply(policy: Policy, edit: Edit, confirmWithinS = 0): Polic
   const after = edit.after ? [edit.after] : [];
   if (at < 0) items.push(...after);
   else items.splice(at, 1, ...after);
-  const edited = { [edit.list]: edit.list === "subnets" ? { items } : items };
+  const edited = { [edit.list]: isOptional(edit.list) ? { items } : items };
   const mode = policy.routers === "separate" && { routers: policy.routers };
   return { rules, services, tests, confirmWithinSeconds: String(confirmWithinS), ...mode, ...edited };
 }
@@ -81,9 +85,10 @@ export function faultOf({ detail, location }: Pick<Problem, "detail" | "location
   const at = editIndex(policy, edit);
   const position = (at < 0 ? itemsOf(policy, edit.list).length : at) + 1;
   const name = edit.after && "name" in edit.after ? edit.after.name : "";
-  const isNamed = edit.list === "services" || edit.list === "subnets";
+  const isNamed = edit.list === "services" || isOptional(edit.list);
   const isSame = isNamed ? location?.name === name : location?.position === position;
-  if (!edit.after || !isSame || location?.kind !== edit.list.slice(0, -1)) return { field: "", text: detail };
+  const kind = edit.list === "tagOwners" ? "tag" : edit.list.slice(0, -1);
+  if (!edit.after || !isSame || location?.kind !== kind) return { field: "", text: detail };
   const field = location.field === "allow" || location.field === "deny" ? "ports" : location.field;
   return { field: field || "name", text: location.message };
 }

@@ -1,6 +1,6 @@
 /** Parses search queries such as "can web reach db on tcp/5432?" and "why can web not reach db?". */
 import type { PolicyExplanation } from "../../gen/cvlan/v1/policy";
-import type { Question } from "./api";
+import type { Question, ReachQuestion } from "./api";
 import { either, openText } from "./words";
 
 const QUESTION =
@@ -10,6 +10,15 @@ export function questionRead(text: string): Question | undefined {
   const found = QUESTION.exec(text.trim());
   const [, from = "", to = "", port = ""] = found ?? [];
   return found ? { from: from.toLowerCase(), to: to.toLowerCase(), port: port.toLowerCase() } : undefined;
+}
+
+const REACH_QUESTION = /^(?:who|what)\s+(?:can|may)\s+(?:reach\s+([^\s?]+)|(\S+)\s+reach)(?:\s+on\s+([^\s?]+))?\s*\??$/;
+
+/** Parses "who can reach db?" and "what can web reach on tcp/22?". */
+export function reachQuestionRead(text: string): ReachQuestion | undefined {
+  const [, to, from, port = ""] = REACH_QUESTION.exec(text.trim().toLowerCase()) ?? [];
+  const end = to ?? from;
+  return end ? { direction: to ? "to" : "from", end, port } : undefined;
 }
 
 /** Rules are only one reason why a machine does not reach another. */

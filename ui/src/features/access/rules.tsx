@@ -9,7 +9,18 @@ import { type Machines, machinesNamed } from "./count";
 import type { Item, Lists } from "./edit";
 import { EditBox } from "./preview";
 import { type KnownWords, RuleForm } from "./rule-form";
-import { ANY_DESTINATION, conditions, isDeny, onPorts, portsOf, ruleText, termHref, termOf, verbOf } from "./words";
+import {
+  ANY_DESTINATION,
+  clausesOf,
+  isDeny,
+  onPorts,
+  portsOf,
+  ruleText,
+  separatorBefore,
+  termHref,
+  termOf,
+  verbOf,
+} from "./words";
 
 /** The form that is open: for a new item, or for an existing item by its key. */
 export type Open = { what: "new" } | { what: "edit" | "delete"; key: string } | undefined;
@@ -209,7 +220,7 @@ export function Selectors({ tenant, machines, all, except = [], isDestination = 
     <>
       {all.map((selector, at) => (
         <Fragment key={selector}>
-          {at > 0 && <span className="text-muted">{at === all.length - 1 ? " or " : ", "}</span>}
+          {at > 0 && <span className="text-muted">{separatorBefore(all, at)}</span>}
           {isDestination && selector === "any" ? (
             <span className="font-semibold">{ANY_DESTINATION}</span>
           ) : (
@@ -231,13 +242,13 @@ function Selector({ tenant, machines, selector }: { tenant: string; machines: Ma
   const total = machinesNamed(selector, machines);
   return (
     <>
-      {conditions(selector).map((condition, at) => {
+      {clausesOf(selector).map(({ condition, link, ...term }) => {
         const deleted = machines.deleted?.find((each) => each.selector === condition);
-        const { kind, name } = termOf(deleted?.lastSelector ?? condition);
+        const { kind, name } = deleted ? termOf(deleted.lastSelector) : term;
         const href = deleted ? undefined : termHref(tenant, condition);
         return (
           <Fragment key={condition}>
-            {at > 0 && <span className="text-muted"> + </span>}
+            {link && <span className="text-muted">{link}</span>}
             {kind && <span className="text-muted">{kind} </span>}
             {href ? (
               <a href={href} className="font-semibold hover:underline">

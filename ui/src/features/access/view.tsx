@@ -12,16 +12,17 @@ import { ROUTE_ACCESS, type Route, routeHref } from "../../lib/route";
 import { ChangeList } from "../change/list";
 import { GroupSection, groupAdd } from "../group";
 import { useRoutes } from "../route";
-import { mayManageNetworks, mayReadLog } from "../user/model";
+import { mayManageNetworks, mayReadLog, mayReadUsers } from "../user/model";
 import { useCheck, usePolicy } from "./api";
 import { externalSelectors, routedPrefixes, subnetsOf } from "./external";
+import { importOpen } from "./import";
 import { selectorsKnown, useMachinesNamed } from "./known";
 import { RoutersMode } from "./routers";
 import { portsKnown } from "./rule-form";
 import { type Open, RuleList } from "./rules";
 import { ServiceList } from "./services";
 import { SubnetList } from "./subnets";
-import { TagOwners } from "./tag-owners";
+import { TagOwnerList } from "./tag-owners";
 import { TestList } from "./tests";
 import { Warnings } from "./warnings";
 import { WhoReaches } from "./who";
@@ -31,6 +32,7 @@ const TABS = {
   groups: "Groups",
   services: "Services",
   subnets: "Subnets",
+  tags: "Tags",
   tests: "Tests",
   history: "History",
 } as const;
@@ -41,6 +43,7 @@ const NEW: Readonly<Partial<Record<Tab, string>>> = {
   groups: "Group",
   services: "Service",
   subnets: "Subnet",
+  tags: "Tag owners",
   tests: "Test",
 };
 
@@ -64,6 +67,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   const check = useCheck(tenant.id).data?.items[0];
   const machines = useMachinesNamed(tenant);
   const mayWrite = mayManageNetworks(user);
+  const showsUsers = mayReadUsers(user, tenant.id);
   const [opened, setOpened] = useState<{ tab: Tab; open: Open }>();
   const open = opened?.tab === tab ? opened.open : undefined;
   const onOpen = (next: Open) => setOpened({ tab, open: next });
@@ -87,6 +91,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   const totals: Partial<Record<Tab, number | undefined>> = {
     ...{ rules: rules?.rules.length, services: rules?.services.length, tests: rules?.tests.length },
     subnets: rules && subnetsOf(rules).length,
+    tags: rules && (rules.tagOwners?.items.length ?? 0),
     groups: rules && machines.groups.length,
   };
   return (
@@ -96,9 +101,14 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         more="Access control list (ACL). Traffic that no rule allows is denied."
         actions={
           added && (
-            <Button variant="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
-              {added}
-            </Button>
+            <>
+              {tab === "rules" && (
+                <Button onClick={() => importOpen({ tenantId: tenant.id, showsUsers })}>Import…</Button>
+              )}
+              <Button variant="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
+                {added}
+              </Button>
+            </>
           )
         }
       />
@@ -126,7 +136,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         {tab === "groups" && <GroupSection {...{ user, tenant }} />}
         {isPolicyTab && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
-        {tab === "rules" && rules && <TagOwners policy={rules} />}
+        {tab === "tags" && lists && <TagOwnerList {...lists} showsUsers={showsUsers} />}
         {tab === "services" && lists && <ServiceList {...lists} />}
         {tab === "subnets" && lists && <WhoReaches {...{ tenant, route }} known={external} />}
         {tab === "subnets" && lists && <SubnetList {...lists} />}

@@ -14,7 +14,7 @@ const PLAIN: Readonly<Record<string, string>> = {
   any: "all machines",
   "same-cvlan": "machines of the same network",
   "same-user": "machines of the same user",
-  "is:personal": "machines of users",
+  "is:personal": "personal machines",
   internet: "the internet",
 };
 
@@ -37,11 +37,58 @@ export const conditions = (selector: string): string[] => selector.split("+").ma
 /** As a destination, `any` also matches every subnet and the internet, which "all machines" would hide. */
 export const ANY_DESTINATION = "any destination";
 
+/** A condition in a sentence, after the words that link it to the previous one. */
+export interface Clause extends Term {
+  condition: string;
+  link: string;
+}
+
+/** The links of each kind of condition, in the order of a sentence. The second is for a repetition: "and" could read as a union. */
+const LINKS: readonly (readonly [RegExp, string, string])[] = [
+  [/^(user:|same-user$)/, "of", "that also belong to"],
+  [/^group:/, "of", "that are also in"],
+  [/^tag:/, "with", "that also have"],
+  [/^(cvlan:|same-cvlan$)/, "in", "that are also in"],
+  [/^(node:|is:)/, "among", "among"],
+  [/^/, "within", "that are also within"],
+];
+/** The conditions that can be the noun of an intersection, by preference. */
+const NOUNS = [/^internet$/, /^subnet:/, /^node:/, /^is:personal$/];
+
+const rankOf = (condition: string) => LINKS.findIndex(([pattern]) => pattern.test(condition));
+
+/** An intersection is a noun that each further condition narrows: personal machines of group ops. */
+export function clausesOf(selector: string): Clause[] {
+  const all = [...new Set(conditions(selector))].filter((condition) => condition !== "any");
+  const noun =
+    all.length <= 1 ? (all[0] ?? "any") : NOUNS.flatMap((pattern) => all.filter((it) => pattern.test(it)))[0];
+  const clauses = noun === undefined ? [] : [{ ...termOf(noun), condition: noun, link: "" }];
+
+  let previous = "";
+  for (const condition of all.filter((it) => it !== noun).sort((a, b) => rankOf(a) - rankOf(b))) {
+    const [, first = "", repeated = ""] = LINKS[rankOf(condition)] ?? [];
+    const link = `${clauses.length === 0 ? "machines" : ""} ${first === previous ? repeated : first} `;
+    const { kind, name } = termOf(condition);
+    clauses.push({ kind, name: name.replace("machines of ", ""), condition, link });
+    previous = first;
+  }
+  return clauses;
+}
+
 export const wordsOf = (selector: string): string =>
-  conditions(selector)
-    .map(termOf)
-    .map(({ kind, name }) => (kind ? `${kind} ${name}` : name))
-    .join(" + ");
+  clausesOf(selector)
+    .map(({ link, kind, name }) => `${link}${kind && `${kind} `}${name}`)
+    .join("");
+
+/** The text before a list's selector. A comma ends an intersection, which the next selector would seem to continue. */
+export function separatorBefore(selectors: readonly string[], at: number): string {
+  if (at === 0) return "";
+  if (at < selectors.length - 1) return ", ";
+  return selectors[at - 1]?.includes("+") ? ", or " : " or ";
+}
+
+const union = (selectors: readonly string[], words = wordsOf): string =>
+  selectors.map((selector, at) => separatorBefore(selectors, at) + words(selector)).join("");
 
 /** a, b or c. */
 export const either = (items: readonly string[], word = "or"): string =>
@@ -73,7 +120,7 @@ export const onPorts = (ports: readonly string[]): string => (ports.includes("al
 const destinationOf = (selector: string): string => (selector === "any" ? ANY_DESTINATION : wordsOf(selector));
 
 const end = (selectors: readonly string[], except: readonly string[], words = wordsOf): string =>
-  either(selectors.map(words)) + (except.length > 0 ? ` (except ${either(except.map(wordsOf))})` : "");
+  union(selectors, words) + (except.length > 0 ? ` (except ${union(except)})` : "");
 
 /** Tag app may reach tag db on tcp/5432. */
 export const ruleText = (rule: PolicyRule): string =>
@@ -93,8 +140,15 @@ function listed(items: readonly string[], total = items.length): string {
 
 export const prefixesText = (prefixes: readonly string[]): string => listed(prefixes);
 
+export const ownersText = (owners: readonly string[]): string =>
+  either(
+    owners.map((owner) => (owner === "any" ? "all users" : wordsOf(owner))),
+    "and",
+  ) || "administrators only";
+
 export function itemText(item: Item): string {
   if ("expect" in item) return testText(item);
+  if ("owners" in item) return `tag ${item.name} may be used by ${ownersText(item.owners)}`;
   if ("from" in item) return `${ruleText(item)}${item.until ? `, until ${timeFull(item.until)}` : ""}`;
   return `${item.name} is ${either("ports" in item ? item.ports : item.prefixes, "and")}`;
 }

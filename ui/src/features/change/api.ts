@@ -1,4 +1,5 @@
 /** The history of settings, reverts and pending changes. These reads are about the present, also on a page of the past. */
+
 import { useQuery } from "@tanstack/react-query";
 import { isPast } from "../../api/past";
 import { type Keys, PRESENT, request, requestJson } from "../../api/session";
@@ -14,6 +15,7 @@ import type {
   RevertRequest,
 } from "../../gen/cvlan/v1/history";
 import type { EventList } from "../../gen/cvlan/v1/log";
+import type { ApplyRequest } from "../../gen/cvlan/v1/settings";
 import { READS_PRESENT } from "../../live/client";
 import type { Snapshot } from "../../live/fold";
 import { segment } from "../../live/list";
@@ -102,9 +104,17 @@ export interface RevertOptions {
   confirmWithin?: number;
 }
 
-export async function revert(tenantId: string, body: Wire<RevertRequest>, options: RevertOptions): Promise<ChangePlan> {
+export const revert = (tenantId: string, body: Wire<RevertRequest>, options: RevertOptions) =>
+  changeSend(tenantId, "revert", body, options);
+
+export async function changeSend(
+  tenantId: string,
+  action: "revert" | "plan" | "apply",
+  body: Wire<RevertRequest> | Wire<ApplyRequest>,
+  options: RevertOptions,
+): Promise<ChangePlan> {
   const { confirmWithin = 0, keys, ...rest } = options;
-  const path = `${tenantPath(tenantId)}/revert${confirmWithin > 0 ? `?confirmWithin=${confirmWithin}` : ""}`;
+  const path = `${tenantPath(tenantId)}/${action}${confirmWithin > 0 ? `?confirmWithin=${confirmWithin}` : ""}`;
   // The controller rejects a key that returns with another path.
   const keysOfPath = keys && ((sent: unknown) => keys([path, sent]));
   const plan = (await requestJson<ChangePlan>("POST", path, { ...rest, body, keys: keysOfPath })).body;

@@ -116,6 +116,8 @@ it("a search may name a day", () => {
   expect(parse(" mara  deleted ")).toEqual({ q: "mara deleted" });
   expect(parse("Yesterday mara")).toEqual({ q: "mara", since: midnight(21) - 1, until: midnight(22) - 1 });
   expect(parse("db 2026-12-03")).toEqual({ q: "db", since: midnight(3) - 1, until: midnight(4) - 1 });
+  expect(parse("Monday")).toEqual(parse("yesterday"));
+  expect(parse("tuesday")).toEqual(parse("2026-12-15"));
   expect(parse("today")).toEqual({ q: "", since: midnight(22) - 1 });
   for (const text of ["2026-02-31", "2027-01-01"]) expect(parse(text)).toEqual({ q: text });
 });

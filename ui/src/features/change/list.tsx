@@ -104,16 +104,21 @@ function Lines({ feed, user, tenantId, search = "", Heading = "h2" }: ListProps 
           </li>
         ))}
       </ol>
-      <Tail {...{ feed, state }} isSearch={search.trim() !== ""} />
+      <Tail {...{ feed, state, search }} />
     </>
   );
 }
 
-function Tail({ feed, state, isSearch }: { feed: Feed; state: FeedState; isSearch: boolean }) {
+const SEARCHED_DAY = new Intl.DateTimeFormat("en-GB", { dateStyle: "full" });
+
+function Tail({ feed, state, search }: { feed: Feed; state: FeedState; search: string }) {
   const { items, cursor, isLoading, error } = state;
   if (isLoading && cursor === undefined) return <Skeleton rows={2} />;
   const isFull = items.length >= CHANGES_MAX;
-  const none = isSearch ? "No change in the log matches." : "No changes yet.";
+  const isSearch = search.trim() !== "";
+  const { since } = searchParse(search, Date.now());
+  const period = since === undefined ? "in the log" : `on ${SEARCHED_DAY.format(since + 1)}`;
+  const none = isSearch ? `No change ${period} matches.` : "No changes yet.";
   const end = isSearch ? "The whole log was searched." : "Start of the history";
   return (
     <div className="grid justify-items-center gap-2 px-3 py-3 text-xs text-muted">

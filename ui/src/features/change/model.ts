@@ -87,11 +87,19 @@ export const pendingFold: Fold<PendingChange> = (items, { tenantId, change, poli
 
 const DAY = /^(\d{4})-(\d\d)-(\d\d)$/;
 
-/** Splits a search into words and a day in local time: `today`, `yesterday` or 2026-12-21. */
+const WEEKDAYS = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
+
+/** As in `cvlanctl`, a weekday is the last such day before today. Returns -1 for other words. */
+function daysAgoOf(word: string, today: Date): number {
+  const weekday = WEEKDAYS.indexOf(word);
+  return weekday < 0 ? ["today", "yesterday"].indexOf(word) : ((today.getDay() + 6 - weekday) % 7) + 1;
+}
+
+/** Splits a search into words and a day in local time: `today`, `yesterday`, `monday` or 2026-12-21. */
 export function searchParse(text: string, now: number): { q: string; since?: number; until?: number } {
   const today = new Date(now);
   const dayOf = (word: string): Date | undefined => {
-    const daysAgo = ["today", "yesterday"].indexOf(word.toLowerCase());
+    const daysAgo = daysAgoOf(word.toLowerCase(), today);
     if (daysAgo >= 0) return new Date(today.getFullYear(), today.getMonth(), today.getDate() - daysAgo);
     const [, year, month, day] = DAY.exec(word)?.map(Number) ?? [];
     const date = new Date(year ?? Number.NaN, (month ?? 0) - 1, day);

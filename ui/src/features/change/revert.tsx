@@ -141,7 +141,7 @@ function RevocationChoices({ notes, undone, onChange }: RevocationProps) {
   ));
 }
 
-function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangePlan; verb: string }) {
+export function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangePlan; verb: string }) {
   const { leftOut, undone, caveats } = notesSplit(notes);
   return (
     <>
@@ -153,7 +153,7 @@ function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangePlan; ve
         )}
       </section>
       <Notes title="Gives access back" notes={undone} />
-      <Notes title="Not restored" notes={leftOut} />
+      <Notes title={verb === "Import" ? "Left out" : "Not restored"} notes={leftOut} />
       <Notes title="Needs attention" notes={caveats} />
       {access && changes.length > 0 && (
         <div className="overflow-hidden rounded-lg border">

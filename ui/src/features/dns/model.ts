@@ -32,7 +32,7 @@ export const recordFold: Fold<DnsName> = (items, { tenantId, name, cvlan, node }
 /** Scope: [tenant id]. The warnings depend on routes and nodes. */
 export const domainFold: Fold<DnsDomain> = (items, event, { args: [own] }) => {
   const { tenantId, name, cvlan, route, site, node } = event;
-  const mayChangeWarnings = cvlan || route || site || node?.created || node?.deleted;
+  const mayChangeWarnings = event.policy || cvlan || route || site || node?.created || node?.deleted;
   return tenantId === own && (name || (items.length > 0 && mayChangeWarnings)) ? undefined : items;
 };
 

@@ -20,13 +20,19 @@ export interface SsoLogin {
 }
 
 /** An empty tenant selects the providers of cluster-wide users. */
-export async function providersRead(tenant: string): Promise<LoginProvider[]> {
+export async function providersRead(tenant: string): Promise<LoginProviderList> {
   const query = tenant && `?${new URLSearchParams({ tenant })}`;
-  return (await requestJson<LoginProviderList>("GET", `/auth/providers${query}`, PRESENT)).body.items ?? [];
+  return { items: [], ...(await requestJson<LoginProviderList>("GET", `/auth/providers${query}`, PRESENT)).body };
 }
 
-export const useLoginProviders = (tenant: string) =>
-  useQuery({ queryKey: ["login-providers", tenant], queryFn: () => providersRead(tenant), retry: false, gcTime: 0 });
+export const useLoginProviders = (tenant: string, enabled = true) =>
+  useQuery({
+    queryKey: ["login-providers", tenant],
+    queryFn: () => providersRead(tenant),
+    enabled,
+    retry: false,
+    gcTime: 0,
+  });
 
 /** Minutes east of UTC. Sessions and keys expire at night in this time zone. */
 export const utcOffset = () => 0 - new Date().getTimezoneOffset();

@@ -30,9 +30,17 @@ export function Login({ why }: { why: string | undefined }) {
   const route = useRoute();
   // Undefined until the user chooses or edits the password form, which then stays.
   const [typed, setTyped] = useState<Partial<Account>>();
-  const account = { ...accountPropose(route, lastLoginTenant()), ...typed };
-  const tenant = useDebounced(slugOf(account.tenant), typed ? TYPING_PAUSE_MS : 0);
-  const { data: providers = [], isPending } = useLoginProviders(tenant);
+  const last = lastLoginTenant();
+  const needsDefault = last === undefined && accountPropose(route, last).tenant === "";
+  const cluster = useLoginProviders("", needsDefault);
+  const account = { ...accountPropose(route, last, cluster.data?.defaultTenant), ...typed };
+  const settled = useDebounced(slugOf(account.tenant), TYPING_PAUSE_MS);
+  const tenant = typed?.tenant === undefined ? slugOf(account.tenant) : settled;
+  const { data, isPending } = useLoginProviders(tenant);
+  const providers = data?.items ?? [];
+  // The default tenant must not hide the providers of cluster-wide users.
+  const clusterProviders = needsDefault && tenant ? (cluster.data?.items ?? []) : [];
+
   const wantsPassword = typed !== undefined || linkedUser(route) !== "";
   const [isOverdue, setOverdue] = useState(false);
   useEffect(() => {
@@ -47,7 +55,7 @@ export function Login({ why }: { why: string | undefined }) {
     <CardPage title="Log in to CVLAN" note={showsForm && !account.tenant && !task && <FirstPassword />}>
       {showsForm ? (
         <>
-          <PasswordForm {...{ account, reason, route }} onChange={(change) => setTyped({ ...typed, ...change })} />
+          <PasswordForm {...{ account, reason, route }} onChange={(change) => setTyped({ ...account, ...change })} />
           {providers.length > 0 && (
             <div className="grid grid-cols-1 gap-2 border-t pt-4">
               <Providers {...{ providers, tenant }} variant="plain" />
@@ -63,6 +71,12 @@ export function Login({ why }: { why: string | undefined }) {
             </p>
           )}
           <Providers {...{ providers, tenant }} variant="solid" />
+          {clusterProviders.length > 0 && (
+            <>
+              <p className="border-t pt-4 text-center text-muted">Cluster-wide users</p>
+              <Providers providers={clusterProviders} tenant="" variant="plain" />
+            </>
+          )}
           <Button variant="quiet" className="justify-center" onClick={() => setTyped({})}>
             Use a password or another tenant
           </Button>

@@ -11,6 +11,7 @@ import { Consequences } from "../consequences/list";
 import { useGroups } from "../group";
 import { useNodesRefresh } from "../node/api";
 import { RolloutCreateDialog } from "../rollout/dialogs";
+import { ApproveDialog, awaitsApproval } from "./approvals";
 import { CHANGED_MAX, type Change, GROUPED_MAX, nodesChange } from "./change";
 import type { Machine } from "./model";
 
@@ -48,6 +49,11 @@ function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> 
     dialogOpen((close) => (
       <BulkDialog {...{ tenant, nodes }} what={what} onClose={close} onDone={() => onSelect(new Set())} />
     ));
+  const waiting = nodes.filter(awaitsApproval);
+  const approve = () =>
+    dialogOpen((close) => (
+      <ApproveDialog tenant={tenant} nodes={waiting} onClose={close} onDone={() => onSelect(new Set())} />
+    ));
   useShortcut("Delete", () => open("delete"));
   useShortcut("Escape", () => onSelect(new Set()));
   return (
@@ -58,6 +64,11 @@ function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> 
       <span role="status" className="num px-1.5 font-medium whitespace-nowrap">
         {count(nodes.length)} selected
       </span>
+      {waiting.length > 0 && (
+        <Button variant="solid" icon="check" onClick={approve}>
+          Approve {count(waiting.length)}
+        </Button>
+      )}
       <Button
         icon="up"
         onClick={() => dialogOpen((close) => <RolloutCreateDialog {...{ tenant, nodes }} onClose={close} />)}

@@ -15,6 +15,7 @@ export type Change =
   /** By id. */
   | { what: "group"; groupId: string }
   | { what: "status"; status: "active" | "disabled" }
+  | { what: "approve" }
   | { what: "delete" };
 
 interface ChangeRequest {
@@ -25,6 +26,7 @@ interface ChangeRequest {
 
 function bodyOf(change: Exclude<Change, { what: "group" }>): Partial<NodeBulkChangeRequest> {
   if (change.what === "tags") return { addTags: change.add, removeTags: change.remove };
+  if (change.what === "approve") return { approve: true };
   return change.what === "status" ? { status: change.status } : { delete: true };
 }
 

@@ -7,6 +7,7 @@ import { dialogOpen } from "../../kit/open";
 import { StateMark, type Tone } from "../../kit/state";
 import { count } from "../../lib/format";
 import { useVersionNewest } from "./api";
+import { PENDING_FILTER } from "./approvals";
 import { filterHolds, filterParse } from "./filter";
 import { type Machine, machinesCount } from "./model";
 import { type Shown, shownHref, shownOf, useViews, VIEW_NAME_MAX, type View, viewDelete, viewSave } from "./views";
@@ -35,7 +36,7 @@ function useTabs(tenant: string, machines: readonly Machine[]): Tab[] {
   return [
     given("All", ""),
     given("Needs attention", "trouble", machines.some(({ condition: { tone } }) => tone === "bad") ? "bad" : "warn"),
-    ...(has("pending_approval") ? [given("Pending approval", "state pending_approval", "wait")] : []),
+    ...(has("pending_approval") ? [given("Pending approval", PENDING_FILTER, "wait")] : []),
     ...(has("expired") ? [given("Key expired", "state expired", "warn")] : []),
     given("Offline", "off", "off"),
     ...(newest ? [given("Upgrade available", `version below ${newest}`)] : []),

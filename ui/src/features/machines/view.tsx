@@ -18,6 +18,7 @@ import { DeviceAddDialog } from "../node/device";
 import { TokenCreateDialog } from "../token/dialogs";
 import { mayManageNetworks } from "../user/model";
 import { type ServerFilter, useMachines, useVersionNewest } from "./api";
+import { ApprovalBanner } from "./approvals";
 import { BulkBar } from "./bulk";
 import { type Filter, filterHolds, filterParse } from "./filter";
 import { FirstMachine } from "./first";
@@ -105,6 +106,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
       {all.machines?.length === 0 && <FirstMachine {...{ user, tenant }} cvlans={cvlans.data?.items ?? []} />}
       {all.machines && all.machines.length > 0 && (
         <>
+          {mayWrite && <ApprovalBanner tenant={tenant} machines={all.machines} />}
           <ViewTabs {...{ tenant, nowMs }} shown={address} machines={all.machines} />
           <FilterField
             {...{ shown, filter, total }}

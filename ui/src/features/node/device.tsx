@@ -19,7 +19,7 @@ import { nodeConfigIssue, nodeCreate, useDeviceFile, useNodesRefresh } from "./a
 import { configBare, configText, WITHOUT_DNS, type Without } from "./config";
 import { NodeFields } from "./edit";
 import { type NodeDraft, nodeDraft, nodeTidy } from "./form";
-import { type KeyPair, keyPairMake } from "./keys";
+import { type KeyPair, keyPairMake, useKeyPair } from "./keys";
 import { NODE } from "./model";
 
 interface AddProps {
@@ -118,9 +118,7 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
 
 /** Rotates a device's key, then shows its configuration with the new private key. */
 export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigProps, "privateKey" | "mayWrite">) {
-  // The pair is stable, so that a retry after a lost response succeeds. Null if this browser cannot generate keys.
-  const [pair, setPair] = useState<KeyPair | null>();
-  useEffect(() => void keyPairMake().then((created) => setPair(created ?? null)), []);
+  const pair = useKeyPair();
   const [rotated, setRotated] = useState<Node>();
   if (rotated && pair) {
     return <DeviceConfig {...{ tenant, cvlan, onClose }} node={rotated} privateKey={pair.privateKey} mayWrite />;

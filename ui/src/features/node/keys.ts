@@ -1,3 +1,5 @@
+import { useEffect, useState } from "react";
+
 /** Base64, as in wg(8). */
 export interface KeyPair {
   privateKey: string;
@@ -21,4 +23,11 @@ export async function keyPairMake(): Promise<KeyPair | undefined> {
   } catch {
     return undefined;
   }
+}
+
+/** The pair is stable, so that a retry is the same request. Null if this browser cannot generate keys. */
+export function useKeyPair(): KeyPair | null | undefined {
+  const [pair, setPair] = useState<KeyPair | null>();
+  useEffect(() => void keyPairMake().then((created) => setPair(created ?? null)), []);
+  return pair;
 }

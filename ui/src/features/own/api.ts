@@ -68,6 +68,9 @@ export async function ownDeviceAdd(device: Omit<OwnDeviceRequest, "utcOffset">, 
   return (await requestJson<OwnDeviceResponse>("POST", path, { body, keys })).body;
 }
 
+export const ownConfigReplace = async (node: OwnNode, wgPublicKey: string) =>
+  (await requestJson<OwnDeviceResponse>("PUT", `${nodePath(node)}/config`, { body: { wgPublicKey } })).body;
+
 export const ownJoin = async (machine: Omit<OwnJoinRequest, "utcOffset">) =>
   (await requestJson<OwnJoinResponse>("POST", "/me/join", { body: { ...machine, utcOffset: utcOffset() } })).body;
 
@@ -93,7 +96,7 @@ export const renewalNeedsLogin = (user: User) => Boolean(user.provider) && !logi
 
 /** Leaves for the user's provider, and returns to the fragment `returnTo`. */
 export async function loginAgain(user: User, returnTo: string): Promise<void> {
-  const provider = (await providersRead(user.tenantId)).find(({ name }) => name === user.provider);
+  const provider = (await providersRead(user.tenantId)).items.find(({ name }) => name === user.provider);
   if (!provider)
     throw new Problem(0, "page_failed", "Your identity provider is missing", "Log out, then log in again.");
   await ssoStart(provider, { tenant: tenantOf(user), returnTo });

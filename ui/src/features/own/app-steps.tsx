@@ -1,8 +1,10 @@
 /** How a user points the Tailscale app of each operating system at this cluster. */
+
 import { useState } from "react";
 import { Commands, TextBlock } from "../../kit/copy";
 import { Select } from "../../kit/field";
 import { shellWord } from "../../lib/format";
+import { ownSystem, type System } from "./system";
 
 interface Steps {
   step: string;
@@ -20,21 +22,9 @@ const STEPS = {
   },
   Android: { step: "Open Settings, then Accounts. In the menu there, choose “Use an alternate server”, and enter:" },
   Linux: { step: "Run this command:", program: "sudo tailscale" },
-} satisfies Record<string, Steps>;
-
-type System = keyof typeof STEPS;
+} satisfies Record<System, Steps>;
 
 const SYSTEMS = Object.keys(STEPS).map((name) => ({ id: name, name }));
-
-/** Android also names Linux, and iOS also names Mac OS X. */
-const USER_AGENTS: readonly [RegExp, System][] = [
-  [/Android/, "Android"],
-  [/iPhone|iPad/, "iOS"],
-  [/Mac/, "macOS"],
-  [/Linux/, "Linux"],
-];
-
-const ownSystem = () => USER_AGENTS.find(([pattern]) => pattern.test(navigator.userAgent))?.[1] ?? "Windows";
 
 export function AppSteps({ tenant }: { tenant: string }) {
   const [system, setSystem] = useState<System>(ownSystem);

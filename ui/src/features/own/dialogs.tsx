@@ -1,53 +1,37 @@
-import { useEffect, useState } from "react";
+import { useState } from "react";
 import { keysCreate } from "../../api/session";
 import type { OwnCvlanList, OwnDeviceResponse, OwnNode } from "../../gen/cvlan/v1/own_node";
-import { Button } from "../../kit/button";
-import { Dialog, FormDialog } from "../../kit/dialog";
+import { FormDialog } from "../../kit/dialog";
 import { Checkbox } from "../../kit/field";
-import { textSave } from "../../lib/save";
-import { configText, WITHOUT_DNS } from "../node/config";
-import { Scan } from "../node/device";
-import { type KeyPair, keyPairMake } from "../node/keys";
-import { ownDeviceAdd, ownNodeDelete, useOwnNodesRefresh } from "./api";
+import { WITHOUT_DNS } from "../node/config";
+import { useKeyPair } from "../node/keys";
+import { ownConfigReplace, ownDeviceAdd, ownNodeDelete, useOwnNodesRefresh } from "./api";
 import { type OwnDraft, OwnFields, requestOf } from "./fields";
+import { type DeviceKind, OwnFileDialog } from "./file";
 
-/** `options` has only the networks that accept devices. */
-export function PhoneAddDialog({ options, onClose }: { options: OwnCvlanList; onClose: () => void }) {
+const NO_KEYS = "This browser cannot generate WireGuard keys. Use a current browser, over HTTPS.";
+
+interface AddProps {
+  kind: DeviceKind;
+  /** Only the networks that accept devices. */
+  options: OwnCvlanList;
+  onClose: () => void;
+}
+
+export function OwnDeviceAddDialog({ kind, options, onClose }: AddProps) {
   const refresh = useOwnNodesRefresh();
   const [draft, setDraft] = useState<OwnDraft>({ name: "", cvlan: "", tags: "" });
   const [omitsDns, setOmitsDns] = useState(false);
   const [keys] = useState(keysCreate);
-  // The pair is stable, so that a retry is the same request. Null if this browser cannot generate keys.
-  const [pair, setPair] = useState<KeyPair | null>();
-  useEffect(() => void keyPairMake().then((created) => setPair(created ?? null)), []);
+  const pair = useKeyPair();
   const [{ node, file }, setCreated] = useState<OwnDeviceResponse>({});
-  if (node && file && pair) {
-    const config = configText(file, pair.privateKey);
-    return (
-      <Dialog title={`Configuration of ${node.name}`} wide once onClose={onClose}>
-        <div className="grid grid-cols-1 gap-4 px-5 py-4">
-          <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-            The private key is shown only once. It was generated in this browser and is not stored.
-          </p>
-          <Scan config={config} name={node.name} peers={file.peerCount} />
-          {node.status === "pending_approval" && <p>The phone connects when an administrator approves it.</p>}
-        </div>
-        <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
-          <Button icon="save" onClick={() => textSave(file.fileName, config)}>
-            Download the file
-          </Button>
-          <Button variant="solid" onClick={onClose}>
-            Done
-          </Button>
-        </footer>
-      </Dialog>
-    );
-  }
+  if (node && file && pair) return <OwnFileDialog {...{ node, file, kind, onClose }} privateKey={pair.privateKey} />;
+
   return (
     <FormDialog
-      title="Add a phone"
-      refusal={pair === null && "This browser cannot generate WireGuard keys. Use a current browser, over HTTPS."}
-      action="Add phone"
+      title={`Add a ${kind}`}
+      refusal={pair === null && NO_KEYS}
+      action={`Add ${kind}`}
       ready={draft.name !== "" && pair !== undefined}
       onClose={onClose}
       onSubmit={async () => {
@@ -56,11 +40,36 @@ export function PhoneAddDialog({ options, onClose }: { options: OwnCvlanList; on
         void refresh();
       }}
     >
-      <p className="text-muted">
-        Install the WireGuard app on the phone or tablet. The next step shows a QR code for it.
-      </p>
+      <p className="text-muted">The next step shows its configuration for the WireGuard app.</p>
       <OwnFields {...{ draft, options }} onChange={setDraft} />
       <Checkbox label="Omit DNS" hint={WITHOUT_DNS} checked={omitsDns} onChange={setOmitsDns} />
+    </FormDialog>
+  );
+}
+
+export function OwnKeyDialog({ node, onClose }: { node: OwnNode; onClose: () => void }) {
+  const refresh = useOwnNodesRefresh();
+  const pair = useKeyPair();
+  const [{ file }, setReplaced] = useState<OwnDeviceResponse>({});
+  if (file && pair) return <OwnFileDialog {...{ node, file, onClose }} privateKey={pair.privateKey} isReplacement />;
+
+  return (
+    <FormDialog
+      title={`New key for ${node.name}?`}
+      refusal={pair === null && NO_KEYS}
+      action="Replace the key"
+      ready={pair !== undefined}
+      onClose={onClose}
+      onSubmit={async () => {
+        if (!pair) return;
+        setReplaced(await ownConfigReplace(node, pair.publicKey));
+        void refresh();
+      }}
+    >
+      <p>
+        You get a current configuration for the WireGuard app. {node.name} keeps its address, and needs no new approval.
+      </p>
+      <p>The old configuration stops working immediately. If you are on that device, turn its tunnel off first.</p>
     </FormDialog>
   );
 }

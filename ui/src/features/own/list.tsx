@@ -1,24 +1,19 @@
 /** The page "My machines". */
 import { useMutation } from "@tanstack/react-query";
-import type { ReactNode } from "react";
 import type { User } from "../../api/types";
-import type { OwnCvlanList, OwnNode } from "../../gen/cvlan/v1/own_node";
+import type { OwnNode } from "../../gen/cvlan/v1/own_node";
 import { Button, IconButton } from "../../kit/button";
-import { Commands } from "../../kit/copy";
-import { Icon, type IconName } from "../../kit/icon";
+import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { Tags } from "../../kit/tags";
 import { useMinute } from "../../lib/hooks";
+import { AddSections, CARD } from "./add";
 import { loginAgain, ownNodeRenew, renewalNeedsLogin, useOwnCvlans, useOwnNodes, useOwnNodesRefresh } from "./api";
-import { AppSteps } from "./app-steps";
-import { OwnRemoveDialog, PhoneAddDialog } from "./dialogs";
-import { NO_SELF_SERVICE } from "./fields";
-import { expiresSoon, expiryText, forApps, joinCommand, ownCondition, renewHref, tenantOf } from "./model";
-
-const CARD = "rounded-xl border bg-panel";
+import { OwnKeyDialog, OwnRemoveDialog } from "./dialogs";
+import { expiresSoon, expiryText, expiryWarning, ownCondition, renewHref, tenantOf } from "./model";
 
 export function OwnList({ user }: { user: User }) {
   const [nodes, cvlans] = [useOwnNodes(), useOwnCvlans()];
@@ -28,6 +23,7 @@ export function OwnList({ user }: { user: User }) {
       <div className="mx-auto grid max-w-3xl grid-cols-1 gap-4 px-6 py-8 phone:px-3 phone:py-4">
         <h1 className="text-xl font-semibold">My machines</h1>
         <ProblemBox error={nodes.error ?? cvlans.error} onRetry={retry} />
+        <ExpiryWarning nodes={nodes.data ?? []} />
         {(nodes.isPending || cvlans.isPending) && <Skeleton />}
         {nodes.data?.length === 0 && (
           <p className={`${CARD} px-4 py-8 text-center text-muted`}>You have no machines yet.</p>
@@ -39,9 +35,20 @@ export function OwnList({ user }: { user: User }) {
             ))}
           </ul>
         )}
-        {cvlans.data && <Add user={user} options={cvlans.data} />}
+        {cvlans.data && <AddSections user={user} options={cvlans.data} />}
       </div>
     </main>
+  );
+}
+
+function ExpiryWarning({ nodes }: { nodes: readonly OwnNode[] }) {
+  const text = expiryWarning(nodes, useMinute());
+  return (
+    text && (
+      <p role="status" className="rounded-xl border border-warn/40 bg-warn-wash px-4 py-3 wrap-anywhere">
+        {text}
+      </p>
+    )
   );
 }
 
@@ -103,6 +110,15 @@ function Row({ user, node }: { user: User; node: OwnNode }) {
           <span role="status" className="mr-1.5 text-ok">
             {renewal.data && "Renewed"}
           </span>
+          {node.configReplaceable && (
+            <Button
+              variant={node.configOutdated ? "solid" : "plain"}
+              aria-label={`New key for ${node.name}`}
+              onClick={() => dialogOpen((close) => <OwnKeyDialog node={node} onClose={close} />)}
+            >
+              New key
+            </Button>
+          )}
           {node.keyExpiresAt && !node.loggedOut && (
             <Button
               variant={expiresSoon(node, now) ? "solid" : "plain"}
@@ -122,60 +138,5 @@ function Row({ user, node }: { user: User; node: OwnNode }) {
       </div>
       <ProblemBox error={renewal.error} />
     </li>
-  );
-}
-
-function Add({ user, options }: { user: User; options: OwnCvlanList }) {
-  if (options.items.length === 0) return <p className="text-muted">{NO_SELF_SERVICE}</p>;
-  const acceptsApps = forApps(options).items.length > 0;
-  const forPhones = { ...options, items: options.items.filter(({ acceptsDevices }) => acceptsDevices) };
-  return (
-    <>
-      {acceptsApps && (
-        <Section icon="laptop" title="Add a laptop or phone with the Tailscale app">
-          <AppSteps tenant={tenantOf(user)} />
-        </Section>
-      )}
-      <Section icon="laptop" title="Add a Linux machine">
-        <p className="text-muted">
-          Install CVLAN on the machine, then run this command there. It asks you to confirm in a browser.
-        </p>
-        <Commands
-          label="Copy the join command"
-          lines={[joinCommand(location.origin + location.pathname, tenantOf(user))]}
-        />
-      </Section>
-      {(forPhones.items.length > 0 || !acceptsApps) && (
-        <Section icon="device" title="Add a phone or tablet">
-          {forPhones.items.length === 0 ? (
-            <p className="text-muted">
-              Phones connect through a gateway, and your networks have none. Ask an administrator to set one.
-            </p>
-          ) : (
-            <div className="flex flex-wrap items-center justify-between gap-x-4 gap-y-2">
-              <p className="text-muted">Phones and tablets use the WireGuard app, and are configured with a QR code.</p>
-              <Button
-                icon="plus"
-                onClick={() => dialogOpen((close) => <PhoneAddDialog options={forPhones} onClose={close} />)}
-              >
-                Add a phone
-              </Button>
-            </div>
-          )}
-        </Section>
-      )}
-    </>
-  );
-}
-
-function Section({ icon, title, children }: { icon: IconName; title: string; children: ReactNode }) {
-  return (
-    <section className={`${CARD} grid grid-cols-1 gap-2 p-4`}>
-      <h2 className="flex items-center gap-2 text-base font-semibold">
-        <Icon name={icon} className="text-muted" />
-        {title}
-      </h2>
-      {children}
-    </section>
   );
 }

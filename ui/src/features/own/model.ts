@@ -35,7 +35,17 @@ export interface OwnCondition {
   remedy?: string;
 }
 
-export function ownCondition({ state, lastSeenAt, loggedOut }: OwnNode, now: number): OwnCondition {
+export function ownCondition(node: OwnNode, now: number): OwnCondition {
+  const { state, lastSeenAt, loggedOut } = node;
+  if (node.configOutdated && node.status === "active") {
+    const step = node.configReplaceable ? "Choose “New key”" : "Ask an administrator";
+    return {
+      tone: "warn",
+      text: "Configuration outdated",
+      remedy: `The network has changed, so some connections may fail. ${step} for a current configuration.`,
+    };
+  }
+
   switch (state) {
     case "online":
       return { tone: "ok", text: "Online" };
@@ -66,6 +76,15 @@ export function ownCondition({ state, lastSeenAt, loggedOut }: OwnNode, now: num
 
 export const expiresSoon = ({ keyExpiresAt }: OwnNode, now: number) =>
   keyExpiresAt !== undefined && Date.parse(keyExpiresAt) - now < EXPIRY_WARNING_MS;
+
+/** Names the working machines whose key is about to expire. Empty if there are none. */
+export function expiryWarning(nodes: readonly OwnNode[], now: number): string {
+  const names = nodes.filter((node) => node.status === "active" && expiresSoon(node, now)).map(({ name }) => name);
+  if (names.length === 0) return "";
+
+  const subject = names.length === 1 ? `The key of ${names[0]} expires` : `The keys of ${names.join(", ")} expire`;
+  return `${subject} within 3 days. Choose “Renew” to stay connected.`;
+}
 
 const EXPIRY = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 

@@ -1,6 +1,6 @@
 /**
- * The account that prefills the login form. It comes only from the URL and local storage, because the controller
- * reveals no tenants or users before a login.
+ * The account that prefills the login form. It comes from the URL, local storage or the controller's default tenant.
+ * The controller reveals no other tenant and no user before a login.
  */
 import { problemOf } from "../../api/problem";
 import { type Route, routeHref, taskOf } from "../../lib/route";
@@ -12,7 +12,7 @@ export interface Account {
   name: string;
   /** Empty for a cluster-wide user. */
   tenant: string;
-  /** True if the tenant comes only from the URL. Cluster-wide users follow such links too. */
+  /** True if the tenant is only the URL's or the default one. Cluster-wide users open such pages too. */
   isGuess: boolean;
 }
 
@@ -25,12 +25,12 @@ export const linkedUser = ({ query }: Route) => new URLSearchParams(query).get(U
 export const linkedTenant = ({ query }: Route) => new URLSearchParams(query).get("tenant") ?? "";
 
 /** `last` is the tenant of the last login in this browser, if there was one. */
-export function accountPropose(route: Route, last: string | undefined): Account {
+export function accountPropose(route: Route, last: string | undefined, defaultTenant = ""): Account {
   if (linkedTenant(route)) return { name: linkedUser(route), tenant: linkedTenant(route), isGuess: false };
   const shown = route.tenant.startsWith("~") || taskOf(route) ? "" : route.tenant;
   const name = linkedUser(route);
   if (name) return { name, tenant: shown, isGuess: false };
-  const tenant = last ?? shown;
+  const tenant = last ?? (shown || defaultTenant);
   return { name: tenant || taskOf(route) ? "" : "admin", tenant, isGuess: last === undefined && tenant !== "" };
 }
 

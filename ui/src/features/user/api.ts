@@ -19,6 +19,22 @@ export const useUsers = (tenantId: string, enabled: boolean) =>
     refetchInterval: usePolling(),
   });
 
+/** A login has no event of its own. */
+const DETAILS_POLL_MS = 30_000;
+
+/** The groups and last logins of a tenant's users, by id. Only the Users page needs them. */
+export const useUserDetails = (tenantId: string) =>
+  useQuery({
+    queryKey: ["user-details", tenantId],
+    queryFn: async ({ signal }) => {
+      const { items } = await listRead(usersPath(tenantId), { details: "true" }, USER, USERS_MAX, signal);
+      return new Map(items.map(({ id, groups, lastLoginAt }) => [id, { groups, lastLoginAt }]));
+    },
+    enabled: tenantId !== "",
+    refetchInterval: DETAILS_POLL_MS,
+    gcTime: 0,
+  });
+
 /** Searches user names on the controller. */
 export const usersFind = async (tenantId: string, text: string, most: number, signal: AbortSignal): Promise<User[]> =>
   (await listRead(usersPath(tenantId), text ? { q: text } : {}, USER, most, signal)).items;

@@ -1,4 +1,4 @@
-import { useMemo, useState } from "react";
+import { useEffect, useMemo, useState } from "react";
 import type { Tenant, User } from "../../api/types";
 import { IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
@@ -7,12 +7,13 @@ import { Pill, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { SectionHead } from "../../kit/section";
 import { StateMark, TONE_TEXT } from "../../kit/state";
-import { count, plural, timeFull } from "../../lib/format";
-import { routeHref } from "../../lib/route";
+import { count, moment, plural, timeFull } from "../../lib/format";
+import { useMinute } from "../../lib/hooks";
+import { routeHref, useRoute } from "../../lib/route";
 import { useMachines } from "../machines/api";
 import { type Machine, machinesByOwner } from "../machines/model";
 import { KeyExpiry } from "../node/owner";
-import { useUsers } from "./api";
+import { useUserDetails, useUsers } from "./api";
 import { type UserAction, UserDialog } from "./dialogs";
 import { mayManageUsers, userMatches } from "./model";
 import { AccessWarnings } from "./warnings";
@@ -36,11 +37,19 @@ export function UserList({ me, tenant }: UserListProps) {
   const { data, dataUpdatedAt, error, refetch } = useUsers(tenantId, true);
   const { machines } = useMachines(tenant);
   const owned = useMemo(() => machinesByOwner(machines ?? []), [machines]);
-  const [text, setText] = useState("");
-  const all = data?.items ?? [];
+  const route = useRoute();
+  const linked = tenant ? (new URLSearchParams(route.query).get("q") ?? "") : "";
+  const [text, setText] = useState(linked);
+  useEffect(() => setText(linked), [linked]);
+
+  const details = useUserDetails(tenantId).data;
+  const all = (data?.items ?? []).map((user) => ({ ...user, ...details?.get(user.id) }));
   const found = all
     .filter((user) => userMatches(user, text))
-    .toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+    .toSorted(
+      (a, b) =>
+        Number(b.name === text) - Number(a.name === text) || a.name.localeCompare(b.name, "en", { numeric: true }),
+    );
   return (
     <section aria-label={tenant ? "Users" : "Cluster-wide users"}>
       <SectionHead
@@ -56,7 +65,7 @@ export function UserList({ me, tenant }: UserListProps) {
         <input
           type="search"
           aria-label="Find a user"
-          placeholder="Find by name, role, provider or “disabled”…"
+          placeholder="Find by name, role, group, provider or “disabled”…"
           className="input my-1.5 h-7.5"
           value={text}
           onChange={(event) => setText(event.target.value)}
@@ -125,9 +134,21 @@ function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
         </span>
         {mayWrite && <UserActions {...{ user, own }} />}
       </div>
+      <UserDetails user={user} />
       {isOpen && machines.length > 0 && <OwnedMachines {...{ user, tenant, machines }} />}
     </li>
   );
+}
+
+/** The controller has an e-mail address only from a directory or a link. It stores none from a login. */
+function UserDetails({ user: { identity, groups, lastLoginAt } }: Pick<UserRowProps, "user">) {
+  const now = useMinute();
+  const facts = [
+    identity?.externalName,
+    groups?.length && `${groups.length === 1 ? "group" : "groups"} ${groups.join(", ")}`,
+    groups && (lastLoginAt ? `last login ${moment(lastLoginAt, now)}` : "no login on record"),
+  ].filter(Boolean);
+  return facts.length > 0 && <p className="-mt-1 pb-1.5 text-xs text-muted wrap-anywhere">{facts.join(" · ")}</p>;
 }
 
 /** The user of a provider has neither a password nor a second factor here. */

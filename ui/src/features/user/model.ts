@@ -38,9 +38,12 @@ const isLocalSuperadmin = ({ role, identity, disabled }: User) => role === "supe
 export const isLastSuperadmin = (user: User, globals: readonly User[]) =>
   isLocalSuperadmin(user) && globals.every((other) => other.id === user.id || !isLocalSuperadmin(other));
 
-/** A user matches by name, role, provider, or the words `local`, `disabled` and `totp`. */
-export function userMatches({ name, role, provider = "local", identity, disabled, totp }: User, text: string): boolean {
-  const facts = [name, role, provider, identity?.externalName, disabled && "disabled", totp && "totp"];
+/** A user matches by name, role, provider, group, or the words `local`, `disabled` and `totp`. */
+export function userMatches(
+  { name, role, provider = "local", identity, disabled, totp, groups = [] }: User,
+  text: string,
+): boolean {
+  const facts = [name, role, provider, identity?.externalName, ...groups, disabled && "disabled", totp && "totp"];
   const all = facts.filter(Boolean).join(" ").toLowerCase();
   return words(text.toLowerCase()).every((word) => all.includes(word));
 }

@@ -1,0 +1,150 @@
+/** Imports a Tailscale or Headscale policy. The controller converts and plans it, and applies exactly that plan. */
+import { useState } from "react";
+import { keysCreate } from "../../api/session";
+import type { ChangePlan } from "../../gen/cvlan/v1/history";
+import type { PolicyConversion, PolicyConversionNote } from "../../gen/cvlan/v1/policy_import";
+import { Button } from "../../kit/button";
+import { FormDialog } from "../../kit/dialog";
+import { Checkbox, TextArea } from "../../kit/field";
+import { dialogOpen } from "../../kit/open";
+import { changeSend } from "../change/api";
+import { Plan } from "../change/revert";
+import { policyConvert, usePolicyRefresh } from "./api";
+import { CONFIRM_TIMEOUT_S } from "./confirmation";
+import { RollbackChoice } from "./preview";
+import { Warnings } from "./warnings";
+
+/** The controller's limit for a request. */
+const FILE_BYTES_MAX = 1 << 20;
+
+interface ImportProps {
+  tenantId: string;
+  showsUsers: boolean;
+}
+
+interface Review extends PolicyConversion {
+  plan: ChangePlan;
+}
+
+export const importOpen = (props: ImportProps) => dialogOpen((close) => <ImportDialog {...props} onClose={close} />);
+
+function ImportDialog({ tenantId, showsUsers, onClose }: ImportProps & { onClose: () => void }) {
+  const [text, setText] = useState("");
+  const [users, setUsers] = useState(showsUsers);
+  const [review, setReview] = useState<Review>();
+  if (review) return <ReviewDialog {...{ tenantId, review, onClose }} onBack={() => setReview(undefined)} />;
+
+  const preview = async () => {
+    const conversion = await policyConvert(tenantId, { text, users });
+    setReview({ ...conversion, plan: await changeSend(tenantId, "plan", { settings: conversion.settings }, {}) });
+  };
+  return (
+    <FormDialog
+      wide
+      title="Import a policy"
+      action="Preview"
+      ready={text.trim() !== ""}
+      onClose={onClose}
+      onSubmit={preview}
+    >
+      <p>Converts the policy file of Tailscale or Headscale. Nothing changes until you accept the preview.</p>
+      <FileField onRead={setText} />
+      <TextArea label="Policy" hint="HuJSON or JSON, with acls or grants." rows={10} value={text} onChange={setText} />
+      {showsUsers && (
+        <Checkbox
+          label="Convert users, their groups and tagOwners"
+          hint="The users must exist in this tenant. Without this, each user becomes an empty group."
+          checked={users}
+          onChange={setUsers}
+        />
+      )}
+    </FormDialog>
+  );
+}
+
+function FileField({ onRead }: { onRead: (text: string) => void }) {
+  const [error, setError] = useState("");
+  const read = (file: File | undefined) => {
+    if (!file) return;
+    if (file.size > FILE_BYTES_MAX) return setError(`${file.name} is larger than 1 MiB. Use cvlanctl policy import.`);
+
+    setError("");
+    file.text().then(onRead, () => setError(`${file.name} cannot be read.`));
+  };
+  return (
+    <label className="grid grid-cols-1 gap-1">
+      <span className="font-medium">Open a file, or paste it below</span>
+      <input
+        type="file"
+        className="text-muted file:mr-3 file:rounded-md file:border file:border-edge file:px-2.5 file:py-1 file:text-text"
+        onChange={(event) => read(event.target.files?.[0])}
+      />
+      {error && (
+        <span role="alert" className="text-xs text-bad">
+          {error}
+        </span>
+      )}
+    </label>
+  );
+}
+
+interface ReviewProps {
+  tenantId: string;
+  review: Review;
+  onBack: () => void;
+  onClose: () => void;
+}
+
+function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, onBack, onClose }: ReviewProps) {
+  const refresh = usePolicyRefresh(tenantId);
+  const [keys] = useState(keysCreate);
+  const [isChecked, setChecked] = useState(warnings.length === 0);
+  const [rollsBack, setRollsBack] = useState(true);
+
+  const apply = async (reason: string) => {
+    const options = { keys, reason, confirmWithin: rollsBack ? CONFIRM_TIMEOUT_S : 0 };
+    await changeSend(tenantId, "apply", { settings, plannedAt: plan.plannedAt }, options);
+    await refresh();
+    onClose();
+  };
+  return (
+    <FormDialog
+      wide
+      askReason
+      title="Replace the policy?"
+      action="Import"
+      ready={isChecked && plan.changes.length > 0}
+      onClose={onClose}
+      onSubmit={apply}
+    >
+      <div className="flex flex-wrap items-center justify-between gap-2">
+        <p>The import replaces all rules, services, subnets and tests.</p>
+        <Button onClick={onBack}>Back to the file</Button>
+      </div>
+      <Warnings all={warnings} className="rounded-lg" />
+      {warnings.length > 0 && (
+        <Checkbox label="I have checked these users and groups" checked={isChecked} onChange={setChecked} />
+      )}
+      <ConversionNotes notes={notes} />
+      <Plan plan={plan} verb="Import" />
+      <RollbackChoice value={rollsBack} onChange={setRollsBack} />
+    </FormDialog>
+  );
+}
+
+function ConversionNotes({ notes }: { notes: readonly PolicyConversionNote[] }) {
+  if (notes.length === 0) return null;
+  return (
+    <section aria-label="Differences from the file" className="min-w-0">
+      <h3 className="label mb-1">Differences from the file</h3>
+      <ul>
+        {notes.map(({ line, text }) => (
+          <li key={`${line} ${text}`} className="py-0.5 wrap-anywhere first-letter:uppercase">
+            {line > 0 && <span className="text-muted">line {line}: </span>}
+            {text}
+          </li>
+        ))}
+      </ul>
+    </section>
+  );
+}
