@@ -175,6 +175,18 @@ impl Compiled {
         self.comparing.is_some()
     }
 
+    /// Returns true if both give agents the same routes and `subnet:` prefixes.
+    pub(crate) fn has_same_addresses(&self, other: &Self) -> bool {
+        let [one, other] =
+            [self, other].map(|it| it.exact.as_ref().map(|exact| (&exact.table, &exact.active)));
+        one == other
+    }
+
+    /// Returns true if the node's rules may depend on addresses that another router serves.
+    pub(crate) fn has_router_fallback(&self, node: NodeId) -> bool {
+        self.router_fallback.is_some() && self.carried(node).is_some()
+    }
+
     /// The rules that agree with `explain`.
     pub(crate) fn exact(&self) -> &RuleSet {
         self.exact.as_ref().map_or(&self.fallback, |exact| &exact.rules)

@@ -3,7 +3,7 @@
 
 use crate::Command;
 use crate::group::{Group, GroupCommand};
-use crate::id::{Epoch, GroupId, NodeId, Seq};
+use crate::id::{Checkpoint, Epoch, GroupId, NodeId, Seq};
 use crate::node::{NodeCommand, Reached};
 use crate::policy::PolicyCommand;
 use crate::policy::access::{Access, Evaluation, labels};
@@ -17,11 +17,13 @@ use crate::policy::reach::{Direction, Endpoint, OpenPorts, reach};
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::visibility::{PeerVisibility, Viewer};
 use crate::rng::Rng;
+use crate::state::change_index::FIRST_ROW;
 use crate::state::{Node, State, TenantState};
-use crate::sync::network_map::{GATEWAYS, LABELS, POLICY};
-use crate::sync::{COALESCE_MS, Output, Session, View};
+use crate::sync::network_map::{GATEWAYS, LABELS, POLICY, node_view};
+use crate::sync::{COALESCE_MS, Output, Session, SharedOutput, SharedPeers, View};
 use crate::testing::{World, cvlan_create, given, node, node_create, tenant, user, user_create};
 use cvlan_base::policy::port::{Port, Ports};
+use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -351,10 +353,26 @@ impl Agent {
         now_ms: u64,
         w: &World,
     ) -> (usize, usize) {
+        self.apply_shared(session, now_ms, w, &SharedPeers::default())
+    }
+
+    fn apply_shared(
+        &mut self,
+        session: &mut Session,
+        now_ms: u64,
+        w: &World,
+        shared: &SharedPeers,
+    ) -> (usize, usize) {
         let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
         let by_id = |peer: v1::Peer| (peer.node_id.clone(), peer);
         let (mut deltas, mut relabelled) = (0, 0);
-        while let Some(output) = session.poll(now_ms, view) {
+        while let Some(output) = session.poll_shared(now_ms, view, shared) {
+            let output = match output {
+                SharedOutput::Map(bytes) => {
+                    Output::Send(SyncFrame::decode_length_delimited(&*bytes).unwrap())
+                }
+                SharedOutput::Other(output) => output,
+            };
             match output {
                 Output::Send(SyncFrame { frame: Some(Frame::Map(map)) }) => {
                     self.own = map.self_;
@@ -382,12 +400,16 @@ impl Agent {
 }
 
 pub(super) fn stream(id: NodeId, now_ms: u64) -> Session {
+    resumed_stream(id, now_ms, String::new())
+}
+
+fn resumed_stream(id: NodeId, now_ms: u64, checkpoint: String) -> Session {
     let mut session = Session::new(id, now_ms);
     // Half of the agents filter packets.
     let count = if id.0.as_bytes()[15].is_multiple_of(2) { 1 } else { 3 };
     let features = [GATEWAYS, POLICY, LABELS].into_iter().take(count);
     let features = features.map(str::to_owned).collect();
-    let hello = Frame::Hello(v1::Hello { features, ..v1::Hello::default() });
+    let hello = Frame::Hello(v1::Hello { checkpoint, features, ..v1::Hello::default() });
     session.handle(now_ms, SyncFrame { frame: Some(hello) }).unwrap();
     session
 }
@@ -405,6 +427,7 @@ fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes(third: usize
     let ids = (1..=NODES).map(node);
     let mut agents: Vec<_> = ids.map(|id| (id, stream(id, 0), Agent::default())).collect();
     let (mut deltas, mut relabelled, mut seen) = (0, 0, [0; 2]);
+    let shared = SharedPeers::default();
     for step in 1..=600 {
         let (tenant, id) = (tenant(1), node(1 + u128::from(rng.below(NODES as u64))));
         let command = match rng.below(8) {
@@ -454,7 +477,10 @@ fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes(third: usize
                 Command::Node(NodeCommand::Endpoints { tenant, id, endpoints })
             }
         };
-        w.ok(command);
+        let events = w.ok(command);
+        if !events.is_empty() {
+            shared.on_applied(&w.state, &events);
+        }
         let now_ms = step * 2 * COALESCE_MS;
         for (at, (id, session, agent)) in agents.iter_mut().enumerate() {
             // Some agents receive several changes at once.
@@ -462,14 +488,83 @@ fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes(third: usize
                 continue;
             }
             session.wake(now_ms, 1);
-            let counts = agent.apply_stream(session, now_ms + COALESCE_MS, &w);
+            let counts = agent.apply_shared(session, now_ms + COALESCE_MS, &w, &shared);
             (deltas, relabelled) = (deltas + counts.0, relabelled + counts.1);
             let mut fresh = Agent::default();
             fresh.apply_stream(&mut stream(*id, 0), 0, &w);
             assert_eq!(*agent, fresh, "step {step}, {id}");
             seen[usize::from(agent.peers.is_empty())] += 1;
+            let (peers, _) = node_view(&w.state, *id).unwrap().peers_from(FIRST_ROW);
+            assert_eq!(peers.len(), agent.peers.len(), "step {step}, {id}");
+
+            if step % 7 == 0 {
+                *session = resumed_stream(*id, now_ms, checkpoint_of(&w));
+            }
         }
     }
     assert!(relabelled > 10, "{relabelled}: hardly tried");
     assert!(deltas > 167 && seen.iter().all(|count| *count > 33), "{deltas} {seen:?}");
+}
+
+fn checkpoint_of(w: &World) -> String {
+    Checkpoint { epoch: Epoch([1; 16]), seq: Seq(w.seq) }.to_string()
+}
+
+fn set_rules(w: &mut World, shared: &SharedPeers, rules: &[&str]) {
+    use crate::testing::policy::{names, request};
+
+    let policy = w.state.tenants[&tenant(1)].policy();
+    let change =
+        Draft::of(&names(w, &policy), &request(rules), 0).unwrap().change(&policy).unwrap();
+    let events = w.ok(Command::Policy(PolicyCommand::Change {
+        tenant: tenant(1),
+        tested: Seq(w.seq),
+        change,
+    }));
+    shared.on_applied(&w.state, &events);
+}
+
+#[test]
+fn change_of_the_rules_sends_the_smallest_update() {
+    const FIRST: &str = "a allow all from node:n1 to node:n2";
+    // The added rule; whether the agent reconnects, and a snapshot is installed, meanwhile; what node 1 receives.
+    for (added, reconnects, has_snapshot, expected) in [
+        ("b allow all from node:n4 to node:n5", false, false, "delta +0 -0"),
+        ("b allow all from node:n4 to node:n1", false, false, "delta +1 -0 rules"),
+        ("b deny all from any to node:n2", true, false, "delta +0 -1 rules"),
+        ("b deny all from any to node:n2", true, true, "map of 0"),
+        ("b allow all from any to any", false, false, "map of 155"),
+    ] {
+        let mut w = empty_world();
+        (20..170).for_each(|n| drop(w.ok(node_create(1, 1, n, &format!("n{n}")))));
+        let shared = SharedPeers::default();
+        set_rules(&mut w, &shared, &[FIRST]);
+        let mut session = stream(node(1), 0);
+        Agent::default().apply_shared(&mut session, 0, &w, &shared);
+
+        if reconnects {
+            session = resumed_stream(node(1), 0, checkpoint_of(&w));
+        }
+        set_rules(&mut w, &shared, &[FIRST, added]);
+        if has_snapshot {
+            shared.on_applied(&w.state, &[]);
+        }
+
+        session.wake(0, 1);
+        let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
+        let Some(Output::Send(sent)) = session.poll_frame(COALESCE_MS, view, &shared) else {
+            panic!("{added}")
+        };
+        let received = match sent.frame.unwrap() {
+            Frame::Map(map) => format!("map of {}", map.peers.len()),
+            Frame::Delta(it) => format!(
+                "delta +{} -{}{}",
+                it.upserts.len(),
+                it.removed.len(),
+                it.self_.map_or("", |_| " rules")
+            ),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(received, expected, "{added}");
+    }
 }

@@ -3,29 +3,31 @@
 //!
 //! ```text
 //!  rules, routes, tags, groups ─► PeerVisibility: the machines of a CVLAN, by class ─► sees, difference
-//!                                   └─ VisibilityCache holds the most recent: streams of one CVLAN share them
+//!                                   └─ VisibilityCache: the streams of one CVLAN share it
 //! ```
 //! A router also represents the addresses behind it, in both directions.
 
+mod cache;
 mod classifier;
 mod difference;
+mod peer_set;
 
-use crate::id::{CvlanId, Epoch, GroupId, NodeId, Seq, UserId};
+pub(crate) use cache::VisibilityCache;
+pub(crate) use peer_set::PeerSet;
+
+use crate::id::{GroupId, NodeId, UserId};
 use crate::policy::access::{Access, Class, Sides};
 use crate::policy::classes::Bits;
 use crate::policy::compiled::{Compiled, RuleSet};
-use crate::policy::rule::Policy;
 use crate::state::{CvlanState, Group, Node, TenantState};
 use classifier::Classifier;
 use difference::PartitionCache;
+use foldhash::{HashMap, HashMapExt};
 use imbl::OrdMap;
-use parking_lot::Mutex;
+use peer_set::RuleIndex;
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-
-/// Maximum number of cached entries. A policy change needs two for each CVLAN.
-const CACHE_ENTRIES_MAX: usize = 16;
+use std::sync::{Arc, OnceLock};
 
 /// The kind of agent for which a [`PeerVisibility`] selects peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,7 +43,11 @@ pub(crate) enum Viewer {
 /// The machines of one class, or one router with the addresses behind it.
 #[derive(Debug)]
 struct Member {
-    class: Arc<Class>,
+    class: Class,
+    /// Set if the member has addresses behind it.
+    router: Option<NodeId>,
+    /// See [`fingerprint`].
+    fingerprint: u64,
     own: Sides,
     carried: Arc<[Sides]>,
     /// Indexes of the carried addresses that differ as sources, and of those that differ as destinations.
@@ -50,13 +56,21 @@ struct Member {
 }
 
 impl Member {
-    fn new(class: Arc<Class>, own: Sides, carried: Arc<[Sides]>) -> Self {
+    fn new(class: Class, router: Option<NodeId>, own: Sides, carried: Arc<[Sides]>) -> Self {
         let distinct = |side: fn(&Sides) -> &Bits| -> Vec<usize> {
             let indexes: BTreeMap<&Bits, usize> = carried.iter().map(side).zip(0..).collect();
             indexes.into_values().collect()
         };
         let (sources, destinations) = (distinct(|sides| &sides.from), distinct(|sides| &sides.to));
-        Self { class, own, carried, sources, destinations }
+        Self {
+            fingerprint: fingerprint(&class, router),
+            class,
+            router,
+            own,
+            carried,
+            sources,
+            destinations,
+        }
     }
 
     fn endpoints(&self) -> impl Iterator<Item = &Sides> {
@@ -87,16 +101,97 @@ impl Member {
     }
 }
 
+/// A hash of what identifies a member. Labels are hashes already.
+fn fingerprint(class: &Class, router: Option<NodeId>) -> u64 {
+    class.labels().fold(router.map_or(0, |id| id.0.as_u64_pair().1), u64::wrapping_add)
+}
+
+/// Collects distinct members. A collision of fingerprints only causes a duplicate.
+#[derive(Default)]
+struct Members {
+    list: Vec<Arc<Member>>,
+    by_fingerprint: HashMap<u64, usize>,
+}
+
+impl Members {
+    fn find(&self, fingerprint: u64, class: &Class, router: Option<NodeId>) -> Option<usize> {
+        let index = *self.by_fingerprint.get(&fingerprint)?;
+        self.list.get(index).filter(|it| it.class == *class && it.router == router).map(|_| index)
+    }
+
+    fn push(&mut self, member: Arc<Member>) -> usize {
+        self.by_fingerprint.insert(member.fingerprint, self.list.len());
+        self.list.push(member);
+        self.list.len() - 1
+    }
+
+    fn reuse(&mut self, member: &Arc<Member>) -> usize {
+        self.find(member.fingerprint, &member.class, member.router)
+            .unwrap_or_else(|| self.push(member.clone()))
+    }
+
+    /// Adds the members that a machine has in `earlier`.
+    fn copy_machine(&mut self, earlier: &PeerVisibility, node: NodeId) -> Option<Membership> {
+        let known = earlier.nodes.get(&node)?;
+        let owned = match known.owned {
+            Some((owner, index)) => Some((owner, self.reuse(earlier.members.get(index)?))),
+            None => None,
+        };
+        Some(Membership { index: self.reuse(earlier.members.get(known.index)?), owned })
+    }
+
+    fn classify(
+        &mut self,
+        node: &Node,
+        classifier: &Classifier,
+        compiled: &Compiled,
+    ) -> Membership {
+        let carried = compiled.carried(node.id);
+        let router = carried.map(|_| node.id);
+        let mut index_of = |class: Class| {
+            self.find(fingerprint(&class, router), &class, router).unwrap_or_else(|| {
+                let own = classifier.sides(&class);
+                self.push(Arc::new(Member::new(
+                    class,
+                    router,
+                    own,
+                    carried.cloned().unwrap_or_default(),
+                )))
+            })
+        };
+
+        let class = classifier.class(node);
+        let owner = node.owner.filter(|_| compiled.compares_owners());
+        let owned = owner.map(|owner| (owner, index_of(RuleSet::class_with_common_owner(&class))));
+        Membership { index: index_of(class), owned }
+    }
+}
+
+/// A machine's indexes in [`PeerVisibility::members`].
+#[derive(Clone, Copy, Debug)]
+struct Membership {
+    index: usize,
+    /// If the rules compare owners: the owner, and the index that applies towards that owner's other machines.
+    owned: Option<(UserId, usize)>,
+}
+
+impl Membership {
+    /// The indexes that apply between two machines of one owner; `None` for all other pairs.
+    fn with_common_owner(&self, other: &Self) -> Option<(usize, usize)> {
+        let ((owner, one), (other_owner, other)) = self.owned.zip(other.owned)?;
+        (owner == other_owner).then_some((one, other))
+    }
+}
+
 /// The peer visibility of one CVLAN at one point in time.
 #[derive(Debug)]
 pub struct PeerVisibility {
     pub(crate) compiled: Arc<Compiled>,
     viewer: Viewer,
-    /// Each machine, by id, with its index in `members`.
-    nodes: Vec<(NodeId, usize)>,
+    nodes: HashMap<NodeId, Membership>,
     members: Vec<Arc<Member>>,
-    /// If the rules compare owners: each machine's owner, and the index that applies towards that owner's other machines.
-    owned: BTreeMap<NodeId, (UserId, usize)>,
+    /// Built for the first [`PeerSet`].
+    rule_index: OnceLock<RuleIndex>,
     partition: PartitionCache,
     /// The tenant's nodes and groups that it was computed from.
     classified: (OrdMap<NodeId, Arc<Node>>, OrdMap<GroupId, Arc<Group>>),
@@ -123,119 +218,42 @@ impl PeerVisibility {
             Arc::ptr_eq(&it.compiled, &compiled) && it.classified.1.ptr_eq(&tenant.groups)
         });
         let classifier = LazyCell::new(|| Classifier::new(tenant, compiled.exact()));
-        let mut indexes = BTreeMap::<(Arc<Class>, Option<NodeId>), usize>::new();
-        let mut members = Vec::new();
-        let mut owned = BTreeMap::new();
-        let mut nodes = Vec::new();
+        let mut members = Members::default();
+        let mut nodes = HashMap::with_capacity(cvlan.names.len());
 
         for node in cvlan.scope.nodes().filter_map(|id| tenant.nodes.get(&id)) {
-            let carried = compiled.carried(node.id);
-            let mut index_of = |class: Arc<Class>, known: Option<&Arc<Member>>| {
-                *indexes.entry((class, carried.map(|_| node.id))).or_insert_with_key(
-                    |(class, _)| {
-                        members.push(known.cloned().unwrap_or_else(|| {
-                            let own = classifier.sides(class);
-                            Arc::new(Member::new(
-                                class.clone(),
-                                own,
-                                carried.cloned().unwrap_or_default(),
-                            ))
-                        }));
-                        members.len() - 1
-                    },
-                )
-            };
-
-            let earlier = earlier
-                .filter(|it| it.classified.0.get(&node.id).is_some_and(|it| Arc::ptr_eq(it, node)));
-            let known = earlier.and_then(|it| it.member(node.id));
-            let class =
-                known.map_or_else(|| Arc::new(classifier.class(node)), |it| it.class.clone());
-            if let Some(owner) = node.owner.filter(|_| compiled.compares_owners()) {
-                let known = earlier.and_then(|it| it.members.get(it.owned.get(&node.id)?.1));
-                let class = known.map_or_else(
-                    || Arc::new(RuleSet::class_with_common_owner(&class)),
-                    |it| it.class.clone(),
-                );
-                owned.insert(node.id, (owner, index_of(class, known)));
-            }
-            nodes.push((node.id, index_of(class, known)));
+            let membership = earlier
+                .filter(|it| it.classified.0.get(&node.id).is_some_and(|it| Arc::ptr_eq(it, node)))
+                .and_then(|earlier| members.copy_machine(earlier, node.id))
+                .unwrap_or_else(|| members.classify(node, &classifier, &compiled));
+            nodes.insert(node.id, membership);
         }
-        nodes.sort_unstable();
 
         let classified = (tenant.nodes.clone(), tenant.groups.clone());
         Self {
             compiled: compiled.clone(),
             viewer,
             nodes,
-            members,
-            owned,
+            members: members.list,
+            rule_index: OnceLock::new(),
             partition: PartitionCache::default(),
             classified,
         }
     }
 
     fn member(&self, node: NodeId) -> Option<&Arc<Member>> {
-        let at = self.nodes.binary_search_by_key(&node, |(id, _)| *id).ok()?;
-        self.members.get(self.nodes.get(at)?.1)
+        self.members.get(self.nodes.get(&node)?.index)
     }
 
-    /// Whether two machines of one owner see each other; `None` for all other pairs.
-    fn sees_own(&self, one: NodeId, other: NodeId) -> Option<bool> {
-        let (owner, one) = self.owned.get(&one)?;
-        let (_, other) = self.owned.get(&other).filter(|(other, _)| other == owner)?;
-        Some(self.members.get(*one)?.sees(self.members.get(*other)?, self))
+    fn members_see(&self, (one, other): (usize, usize)) -> bool {
+        let both = self.members.get(one).zip(self.members.get(other));
+        both.is_some_and(|(one, other)| one.sees(other, self))
     }
 
     /// Returns true if any traffic is allowed between the two.
     pub(crate) fn sees(&self, one: NodeId, other: NodeId) -> bool {
-        self.sees_own(one, other).unwrap_or_else(|| {
-            let both = self.member(one).zip(self.member(other));
-            both.is_some_and(|(one, other)| one.sees(other, self))
+        self.nodes.get(&one).zip(self.nodes.get(&other)).is_some_and(|(one, other)| {
+            self.members_see(one.with_common_owner(other).unwrap_or((one.index, other.index)))
         })
-    }
-}
-
-/// The inputs of [`Compiled`]: the log, the CVLAN, and the revisions of its rules and routes.
-type RulesKey = (Epoch, CvlanId, Seq, Seq);
-/// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups, tags, owners and addresses, the set of machines,
-/// and the viewer.
-type Key = (RulesKey, Seq, (usize, Seq), Viewer);
-
-/// A cache of recent results, shared by all streams of a controller.
-#[derive(Debug, Default)]
-pub(crate) struct VisibilityCache(Mutex<Vec<(Key, Arc<PeerVisibility>)>>);
-
-impl VisibilityCache {
-    /// The visibility of the current machines and routes under `policy`, which may be an earlier
-    /// one.
-    pub(crate) fn get(
-        &self,
-        epoch: Epoch,
-        (tenant, cvlan): (&TenantState, &CvlanState),
-        policy: &Policy,
-        viewer: Viewer,
-    ) -> Arc<PeerVisibility> {
-        let edited = tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
-        let rules_key = (epoch, cvlan.record.id, policy.revision, cvlan.routes_revision);
-        let key = (rules_key, edited, cvlan.scope.membership_version(), viewer);
-        // The lock is held while computing, so that concurrent callers share the result.
-        let mut cache = self.0.lock();
-        if let Some((_, visibility)) = cache.iter().find(|(cached_key, _)| *cached_key == key) {
-            return visibility.clone();
-        }
-        let earlier =
-            cache.iter().rfind(|(cached_key, _)| cached_key.0 == rules_key).map(|(_, it)| &**it);
-        let compiled = match earlier {
-            Some(visibility) => visibility.compiled.clone(),
-            None => Arc::new(Compiled::of(tenant, cvlan, policy)),
-        };
-        let visibility =
-            Arc::new(PeerVisibility::updated(earlier, (tenant, cvlan), compiled, viewer));
-        if cache.len() >= CACHE_ENTRIES_MAX {
-            cache.remove(0);
-        }
-        cache.push((key, visibility.clone()));
-        visibility
     }
 }

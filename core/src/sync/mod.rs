@@ -21,6 +21,7 @@ pub(crate) mod ipv6_off;
 mod names;
 pub mod network_map;
 mod own_parts;
+mod past_rules;
 mod routes;
 mod shared_peers;
 mod tracker;
@@ -36,9 +37,9 @@ use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
 use crate::net::relay::{FEATURE, relays_of};
 use crate::node::Node;
 use crate::policy::access::labels;
-use crate::policy::visibility::VisibilityCache;
+use crate::policy::visibility::PeerSet;
 use crate::state::State;
-use crate::state::change_index::Row;
+use crate::state::change_index::{FIRST_ROW, Row};
 use crate::sync::network_map::{NodeView, node_view};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -121,8 +122,8 @@ struct Transfer {
     removed: VecDeque<NodeId>,
     /// Peers whose only change is their labels.
     relabelled: VecDeque<Arc<Node>>,
-    /// The encoded peers of full maps, if they are shared.
-    blocks: Option<Arc<Blocks>>,
+    /// Selects the peers of a full map from the shared blocks.
+    peer_set: Option<PeerSet>,
     /// The peer that discards the packets of hidden prefixes, for older agents.
     sink: Option<v1::Peer>,
 }
@@ -146,7 +147,10 @@ pub struct Session {
     /// The checkpoint sent to the agent; `None` before hello.
     sent: Option<Checkpoint>,
     tracker: MapTracker,
-    transfer: Option<Transfer>,
+    /// Boxed, because most sessions are idle.
+    transfer: Option<Box<Transfer>>,
+    /// The encoded peers of full maps. They stay until the next heartbeat, for the agents that connect next.
+    blocks: Option<Arc<Blocks>>,
     /// When to check the state next.
     due_ms: Option<u64>,
     /// When the state was last checked.
@@ -174,6 +178,7 @@ impl Session {
             sent: None,
             tracker: MapTracker::new(Capabilities::default()),
             transfer: None,
+            blocks: None,
             due_ms: None,
             was_due_ms: now_ms,
             last_heartbeat_ms: now_ms,
@@ -294,7 +299,17 @@ impl Session {
     /// Returns the next action. Call it until it returns `None`, then wait for a frame, a wake-up
     /// or the deadline.
     pub fn poll(&mut self, now_ms: u64, view: View<'_>) -> Option<Output> {
-        match self.due(now_ms, view, &VisibilityCache::default())? {
+        self.poll_frame(now_ms, view, &SharedPeers::default())
+    }
+
+    /// Like `poll`, but shares the peer visibility with other sessions.
+    pub fn poll_frame(
+        &mut self,
+        now_ms: u64,
+        view: View<'_>,
+        peers: &SharedPeers,
+    ) -> Option<Output> {
+        match self.due(now_ms, view, peers)? {
             Due::Part => self.next_part().map(Output::Send),
             Due::Output(output) => Some(output),
         }
@@ -307,7 +322,7 @@ impl Session {
         view: View<'_>,
         peers: &SharedPeers,
     ) -> Option<SharedOutput> {
-        match self.due(now_ms, view, &peers.visibilities)? {
+        match self.due(now_ms, view, peers)? {
             Due::Part if self.transfer.as_ref().is_some_and(|transfer| transfer.full) => {
                 self.next_map_part(peers).map(SharedOutput::Map)
             }
@@ -316,7 +331,7 @@ impl Session {
         }
     }
 
-    fn due(&mut self, now_ms: u64, view: View<'_>, visibilities: &VisibilityCache) -> Option<Due> {
+    fn due(&mut self, now_ms: u64, view: View<'_>, shared: &SharedPeers) -> Option<Due> {
         let Some(sent) = self.sent else {
             let silent = now_ms >= self.opened_ms + HELLO_TIMEOUT_MS;
             return silent.then(|| Due::Output(bye("sync_silent", "timed out waiting for hello")));
@@ -343,13 +358,14 @@ impl Session {
         if self.transfer.is_none() && self.due_ms.is_some_and(|due| due <= now_ms) {
             self.due_ms = None;
             self.was_due_ms = now_ms;
-            self.transfer = self.begin_with_routes(current, sent, view, visibilities);
+            self.transfer = self.begin_with_routes(current, sent, view, shared).map(Box::new);
         }
         if self.transfer.is_some() {
             return Some(Due::Part);
         }
         if is_heartbeat_due {
             self.last_heartbeat_ms = now_ms;
+            self.blocks = None;
             return Some(Due::Output(Output::Send(self.heartbeat(sent, view))));
         }
         None
@@ -380,7 +396,7 @@ impl Session {
         current: NodeView,
         sent: Checkpoint,
         view: View<'_>,
-        visibilities: &VisibilityCache,
+        shared: &SharedPeers,
     ) -> Option<Transfer> {
         let to = Checkpoint { epoch: view.epoch, seq: view.seq };
         if sent.epoch == view.epoch && sent.seq > view.seq {
@@ -391,7 +407,7 @@ impl Session {
             self.force_relay_reconnect(self.relay_repeats ^ 1);
         }
 
-        let update = self.tracker.advance(&current, sent, view.epoch, visibilities)?;
+        let update = self.tracker.advance(&current, sent, view.epoch, shared)?;
         Some(self.transfer_of(update, current, sent.seq, to))
     }
 
@@ -455,13 +471,16 @@ impl Session {
         let (own, mut own_bytes) = transfer.own.next_part();
         let names = transfer.names.next_part(&transfer.node, &mut own_bytes);
         let sink = Vec::from_iter(transfer.sink.take());
-        let shared = transfer.blocks.get_or_insert_with(|| peers.blocks());
+        if transfer.rest == Some(FIRST_ROW) {
+            transfer.peer_set = transfer.node.peer_set();
+        }
+        let shared = self.blocks.get_or_insert_with(|| peers.blocks());
         let (mut blocks, mut bytes) = (Vec::new(), 0);
         while let Some(row) = transfer.rest
             && own_bytes + bytes < PART_BYTES
         {
-            let (block, rest) = shared.get(&transfer.node, row, features);
-            let visible = block.visible_ranges(&transfer.node);
+            let (block, rest) = shared.get(transfer.to.epoch, &transfer.node, row, features);
+            let visible = block.visible_ranges(&transfer.node, transfer.peer_set.as_ref());
             bytes += visible.iter().map(ExactSizeIterator::len).sum::<usize>();
             blocks.push((block, visible));
             transfer.rest = rest;

@@ -16,7 +16,7 @@ use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
 use crate::policy::same_user::compared_owners;
 use crate::policy::tenant::scopes_affected_by_rules;
-use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
+use crate::policy::visibility::{PeerSet, PeerVisibility, Viewer, VisibilityCache};
 use crate::route;
 use crate::state::change_index::{ChangedResource, Row};
 use crate::state::{CvlanState, State, TenantState};
@@ -138,7 +138,7 @@ impl NodeView {
     }
 
     /// The event at which the access rules last changed.
-    fn rules_revision(&self) -> Seq {
+    pub(super) fn rules_revision(&self) -> Seq {
         self.rules().map(|rules| rules.revision).unwrap_or_default()
     }
 
@@ -290,6 +290,17 @@ impl NodeView {
             || self.visibility().is_none_or(|visibility| visibility.sees(self.node.id, other.id))
     }
 
+    /// The machines that the rules make visible; `None` if the machine sees all.
+    pub(super) fn peer_set(&self) -> Option<PeerSet> {
+        Some(self.visibility().filter(|_| !self.is_gateway())?.peer_set(self.node.id))
+    }
+
+    /// Returns true if a change of the policy alone since `before` has left the machine's rules as they were.
+    pub(super) fn has_same_rules(&self, before: &PeerVisibility) -> bool {
+        !self.is_gateway()
+            && self.visibility().is_some_and(|it| it.has_same_rules(before, self.node.id))
+    }
+
     /// Returns true if a delta can bring an agent at this checkpoint up to date.
     pub fn can_delta(&self, epoch: Epoch, from: Checkpoint) -> bool {
         from.epoch == epoch
@@ -300,6 +311,15 @@ impl NodeView {
     /// The changes after `from`. Valid only if [`NodeView::can_delta`]. `gateways` is as for
     /// [`NodeView::self_entry`].
     pub fn changes(&self, from: Seq, gateways: bool) -> Changes {
+        let mut changes = self.node_changes(from, gateways);
+        if self.rules_revision() > from {
+            changes.self_entry = Some(self.self_entry(gateways));
+        }
+        changes
+    }
+
+    /// Like [`Self::changes`], but ignores a change of the rules.
+    pub(super) fn node_changes(&self, from: Seq, gateways: bool) -> Changes {
         let mut changes = Changes::default();
         for item in self.cvlan.scope.changed_after(from) {
             match item {
@@ -316,9 +336,7 @@ impl NodeView {
         // A restored node keeps its tombstone.
         let deleted = self.cvlan.scope.deleted_after(from);
         changes.removed.extend(deleted.filter(|id| !self.tenant.nodes.contains_key(id)));
-        if self.rules_revision() > from {
-            changes.self_entry = Some(self.self_entry(gateways));
-        }
+
         changes
     }
 
@@ -346,17 +364,21 @@ impl NodeView {
         self.visibility.get().filter(|_| self.rules().is_some()).cloned()
     }
 
-    /// Adds the peers that became visible since `before`, and removes those that no longer are.
-    /// `changes` already has the peers that changed after `from`.
-    pub(crate) fn add_visibility_changes(
+    /// The machines that have become visible (true) or hidden since `before`.
+    pub(super) fn visibility_changes(&self, before: &PeerVisibility) -> Vec<(NodeId, bool)> {
+        // A gateway always sees every node.
+        let visibility = self.visibility().filter(|_| !self.is_gateway());
+        visibility.map(|it| it.difference(before, self.node.id)).unwrap_or_default()
+    }
+
+    /// Adds the result of [`Self::visibility_changes`]. `changes` already has the peers that changed after `from`.
+    pub(super) fn add_visibility_changes(
         &self,
-        before: &PeerVisibility,
+        difference: Vec<(NodeId, bool)>,
         from: Seq,
         changes: &mut Changes,
     ) {
-        // A gateway always sees every node.
-        let Some(visibility) = self.visibility().filter(|_| !self.is_gateway()) else { return };
-        for (id, sees) in visibility.difference(before, self.node.id) {
+        for (id, sees) in difference {
             if self.tenant.nodes.get(&id).is_some_and(|node| node.peer_revision > from) {
                 continue;
             }

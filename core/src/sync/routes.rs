@@ -10,11 +10,11 @@
 //! *sink*: a peer that is the router of such prefixes, and that has no endpoint and no private key.
 
 use super::dns_only::dns_only_devices;
-use super::{Session, Transfer, View};
+use super::{Session, SharedPeers, Transfer, View};
 use crate::id::{Checkpoint, CvlanId, NodeId, RouteId, Seq};
 use crate::net::internet::non_internet_ranges;
 use crate::policy::topology::Topology;
-use crate::policy::visibility::{PeerVisibility, VisibilityCache};
+use crate::policy::visibility::PeerVisibility;
 use crate::sync::network_map::{Changes, GATEWAYS, NodeView, PREFIXES};
 use cvlan_base::sync::agent_feature::{DNS_ONLY, TRANSLATION};
 use cvlan_base::sync::prefixes_checksum;
@@ -163,15 +163,15 @@ impl Session {
         current: NodeView,
         sent: Checkpoint,
         view: View<'_>,
-        visibilities: &VisibilityCache,
+        shared: &SharedPeers,
     ) -> Option<Transfer> {
-        let pending = self.begin(current.clone(), sent, view, visibilities);
+        let pending = self.begin(current.clone(), sent, view, shared);
         if sent.epoch == view.epoch && sent.seq > view.seq {
             pending
         } else if self.routes.checksum.is_some() {
-            self.add_prefixes(current, pending, view, visibilities)
+            self.add_prefixes(current, pending, view, shared)
         } else if self.routes.needs_sink && current.rules().is_some() && !current.is_cut_off() {
-            self.add_sink(current, pending, view, visibilities)
+            self.add_sink(current, pending, view, shared)
         } else {
             pending
         }
@@ -182,7 +182,7 @@ impl Session {
         current: NodeView,
         mut pending: Option<Transfer>,
         view: View<'_>,
-        visibilities: &VisibilityCache,
+        shared: &SharedPeers,
     ) -> Option<Transfer> {
         // A delta lists each changed inactive node as removed, and each activated device as an upsert.
         let has_device_changes = current.is_gateway()
@@ -195,7 +195,7 @@ impl Session {
                     &self.routes.with_prefixes(&current, v1::Self_::default()),
                 ));
         if is_outdated && pending.as_ref().is_none_or(|transfer| transfer.own.head.is_none()) {
-            current.share_visibility(view.epoch, visibilities, self.tracker.viewer());
+            current.share_visibility(view.epoch, &shared.visibilities, self.tracker.viewer());
             let changes = Changes {
                 self_entry: Some(current.self_entry(self.tracker.capabilities.gateways)),
                 ..Changes::default()
@@ -220,7 +220,7 @@ impl Session {
         current: NodeView,
         pending: Option<Transfer>,
         view: View<'_>,
-        visibilities: &VisibilityCache,
+        shared: &SharedPeers,
     ) -> Option<Transfer> {
         let is_unknown = self.routes.sink.is_none();
         let is_idle =
@@ -228,7 +228,7 @@ impl Session {
         if is_unknown && is_idle || current.is_gateway() {
             return pending;
         }
-        current.share_visibility(view.epoch, visibilities, self.tracker.viewer());
+        current.share_visibility(view.epoch, &shared.visibilities, self.tracker.viewer());
         let is_full = pending.as_ref().is_some_and(|transfer| transfer.full);
         if !self.routes.update_inputs(&current, current.cached_visibility())
             && !is_full

@@ -9,13 +9,16 @@
 //! ```
 //! A row is a node and its last change visible to peers, so equal rows encode to equal peers. Block
 //! boundaries depend on node ids, so a change leaves the other blocks intact. The blocks are freed
-//! with the last map that uses them.
+//! once no stream has sent a full map since its last heartbeat.
 
+use crate::id::{Epoch, NodeId, Seq};
 use crate::node::Status;
-use crate::policy::visibility::VisibilityCache;
+use crate::policy::visibility::{PeerSet, VisibilityCache};
 use crate::state::change_index::{ChangedResource, Row};
+use crate::state::{Reached, State};
 use crate::sync::capabilities::PeerFields;
 use crate::sync::network_map::NodeView;
+use crate::sync::past_rules::PastRules;
 use cvlan_proto::{Message, v1};
 use parking_lot::Mutex;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -38,10 +41,16 @@ pub struct SharedPeers {
     blocks: Mutex<Weak<Blocks>>,
     /// Cached peer visibility.
     pub(super) visibilities: VisibilityCache,
+    pub(super) past_rules: Mutex<PastRules>,
 }
 
 impl SharedPeers {
-    /// Returns the shared blocks, which live as long as a map holds them.
+    /// Follows the log, without gaps. `state` is the state after `events`; no events means that a snapshot was installed.
+    pub fn on_applied(&self, state: &State, events: &[v1::Event]) {
+        self.past_rules.lock().on_applied(state, events);
+    }
+
+    /// Returns the shared blocks, which live as long as a session holds them.
     pub(super) fn blocks(&self) -> Arc<Blocks> {
         let mut shared = self.blocks.lock();
         shared.upgrade().unwrap_or_else(|| {
@@ -70,12 +79,21 @@ pub(super) struct Block {
     rows: Vec<(Row, Range<usize>)>,
     /// The peers, encoded as in a map.
     bytes: Vec<u8>,
+    /// The gateways among them, which every machine sees.
+    gateways: Vec<NodeId>,
+    /// False for the last block of a CVLAN, which later rows extend.
+    is_complete: bool,
+    generation: Generation,
 }
+
+/// What encoded peers depend on beside their rows: the log, and the revisions of the CVLAN and of the rules.
+type Generation = (Epoch, Seq, Seq);
 
 impl Blocks {
     /// Returns the block that starts at `from`, and the row after it.
     pub(super) fn get(
         &self,
+        epoch: Epoch,
         view: &NodeView,
         from: Row,
         features: PeerFields,
@@ -84,13 +102,16 @@ impl Blocks {
         let Some(first) = rows.peek().copied() else { return Default::default() };
         let cache = || self.0.lock();
         let cached = cache().blocks.get(&(features, first)).cloned();
-        if let Some(block) = cached {
+        let generation = (epoch, view.cvlan.record.revision, view.rules_revision());
+        if let Some(block) = cached.filter(|block| block.generation == generation) {
             let mut rows = view.cvlan.scope.rows_from(from);
-            if block.rows.iter().all(|(row, _)| rows.next() == Some(*row)) {
-                return (block, rows.next());
+            let has_same_rows = block.rows.iter().all(|(row, _)| rows.next() == Some(*row));
+            let rest = rows.next();
+            if has_same_rows && (block.is_complete || rest.is_none()) {
+                return (block, rest);
             }
         }
-        let block = Arc::new(Block::encode(view, &mut rows, features));
+        let block = Arc::new(Block { generation, ..Block::encode(view, &mut rows, features) });
         let mut cache = cache();
         if cache.bytes > BYTES_MAX {
             *cache = BlockCache::default();
@@ -116,22 +137,30 @@ impl Block {
                 let peers = vec![view.peer_for_features(node, features)];
                 let map = v1::Map { peers, ..v1::Map::default() };
                 block.bytes.extend(map.encode_to_vec());
+                block.gateways.extend((node.reached == Reached::AsGateway).then_some(node.id));
             }
             block.rows.push((row, start..block.bytes.len()));
             let is_last =
                 node.is_some_and(|node| node.id.0.as_bytes()[15].is_multiple_of(BLOCK_NODES));
             if is_last || block.bytes.len() >= BLOCK_BYTES {
+                block.is_complete = true;
                 break;
             }
         }
         block
     }
 
-    /// The byte ranges of the peers visible to this machine.
-    pub(super) fn visible_ranges(&self, view: &NodeView) -> Vec<Range<usize>> {
-        if view.rules().is_some() {
+    /// The byte ranges of the peers visible to this machine. `peers` is its [`NodeView::peer_set`].
+    pub(super) fn visible_ranges(
+        &self,
+        view: &NodeView,
+        peers: Option<&PeerSet>,
+    ) -> Vec<Range<usize>> {
+        if let Some(peers) = peers {
             let is_visible = |resource: &ChangedResource| match resource {
-                ChangedResource::Node(id) => view.peer_node(*id).is_some(),
+                ChangedResource::Node(id) => {
+                    *id != view.node.id && (peers.contains(*id) || self.gateways.contains(id))
+                }
                 ChangedResource::Network => false,
             };
             let rows = self.rows.iter().filter(|((_, resource), _)| is_visible(resource));
@@ -174,7 +203,6 @@ pub(super) fn map_frame<'a>(
 mod tests {
     use super::*;
     use crate::Command;
-    use crate::id::NodeId;
     use crate::node::NodeCommand;
     use crate::state::change_index::FIRST_ROW;
     use crate::sync::network_map::node_view;
@@ -185,7 +213,7 @@ mod tests {
     fn blocks(w: &World, blocks: &Blocks) -> Vec<Arc<Block>> {
         let (view, mut next) = (node_view(&w.state, node(200)).unwrap(), Some(FIRST_ROW));
         let more = || {
-            let (block, rest) = blocks.get(&view, next?, PeerFields::default());
+            let (block, rest) = blocks.get(Epoch::default(), &view, next?, PeerFields::default());
             next = rest;
             Some(block)
         };

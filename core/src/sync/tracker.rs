@@ -1,19 +1,22 @@
 //! Decides what a client needs to get from its checkpoint to the current state, without any framing.
 //!
 //! If a tenant has custom access rules, the tracker keeps the rules by which it selected peers, so it can compute a
-//! delta when they change. A client that connects after such a change gets a full map.
+//! delta when they change. A client that connects after such a change gets a delta if the controller still knows its rules.
 
 use super::capabilities::Capabilities;
 use super::network_map::{Changes, NodeView};
 use super::shared_peers::SharedPeers;
-use crate::id::{Checkpoint, Epoch, Seq, UserId};
+use crate::id::{Checkpoint, Epoch, NodeId, Seq, UserId};
 use crate::node::Node;
 use crate::policy::rule::Policy;
-use crate::policy::visibility::{PeerVisibility, Viewer, VisibilityCache};
+use crate::policy::visibility::{PeerVisibility, Viewer};
 use cvlan_base::sync::LEARNS;
 use cvlan_proto::v1;
 use std::mem::{replace, take};
 use std::sync::Arc;
+
+/// A delta with fewer new peers is never replaced by a full map.
+const LARGE_DELTA_PEERS: usize = 128;
 
 /// What to send to a client.
 #[expect(clippy::large_enum_variant, reason = "returned once a change, never stored")]
@@ -49,6 +52,10 @@ pub struct MapTracker {
     /// The owners of the rules that this tracker last sent. `None` before that, because an earlier controller may have
     /// sent the agent's rules without their owners.
     owners: Option<Vec<UserId>>,
+    /// The client is an agent. Its rules name labels, so they do not depend on its peers.
+    is_agent: bool,
+    /// This tracker has sent the client's rules. An earlier controller may have compiled them differently.
+    has_sent_rules: bool,
 }
 
 impl MapTracker {
@@ -62,6 +69,8 @@ impl MapTracker {
             visibility: None,
             rules: None,
             owners: None,
+            is_agent: false,
+            has_sent_rules: false,
         }
     }
 
@@ -71,6 +80,7 @@ impl MapTracker {
             has_legacy_peers: hello.features.iter().any(|name| name == LEARNS),
             // A poll sends no version. If it counted as resumed, every poll would return immediately.
             is_resumed: !hello.agent_version.is_empty(),
+            is_agent: true,
             ..Self::new(Capabilities::of_features(&hello.features))
         }
     }
@@ -84,7 +94,7 @@ impl MapTracker {
         epoch: Epoch,
         shared: &SharedPeers,
     ) -> Option<MapUpdate> {
-        let update = self.advance(current, sent, epoch, &shared.visibilities);
+        let update = self.advance(current, sent, epoch, shared);
         if let Some(visibility) = &self.visibility {
             current.reuse_visibility(visibility);
         }
@@ -96,7 +106,7 @@ impl MapTracker {
         current: &NodeView,
         sent: Checkpoint,
         epoch: Epoch,
-        visibilities: &VisibilityCache,
+        shared: &SharedPeers,
     ) -> Option<MapUpdate> {
         if current.is_cut_off() {
             return self.cut_off(current, sent, epoch);
@@ -115,9 +125,12 @@ impl MapTracker {
             && rules
                 .as_ref()
                 .is_some_and(|rules| !self.capabilities.policy || rules.matches_addresses());
-        let before = replace(&mut self.rules, rules);
+        let has_new_rules = revision.is_some_and(|changed| changed > sent.seq);
+        let before = replace(&mut self.rules, rules).or_else(|| {
+            has_new_rules.then(|| shared.past_rules.lock().at(current.node.tenant, sent.seq))?
+        });
         // The rules by which the agent's peers were selected are unknown.
-        self.needs_map |= before.is_none() && revision.is_some_and(|changed| changed > sent.seq);
+        self.needs_map |= before.is_none() && has_new_rules;
         let before = before.filter(|before| Some(before.revision) != revision);
         let has_other_peers = peers_follow_routes || before.is_some();
         // The earlier routes are unknown too.
@@ -129,29 +142,56 @@ impl MapTracker {
         }
 
         let viewer = self.viewer();
-        current.share_visibility(epoch, visibilities, viewer);
+        current.share_visibility(epoch, &shared.visibilities, viewer);
         let previous = replace(&mut self.visibility, current.cached_visibility());
-        if is_full {
+        let earlier = || {
+            Some(shared.visibilities.get(
+                epoch,
+                (&current.tenant, &current.cvlan),
+                &*before?,
+                viewer,
+            ))
+        };
+        let base =
+            (has_other_peers && !is_full).then(|| previous.clone().or_else(earlier)).flatten();
+        let difference = base.map(|base| current.visibility_changes(&base)).unwrap_or_default();
+        if is_full || self.is_agent && is_mostly_new(current, &difference) {
             self.owners = Some(current.compared_owners().unwrap_or_default());
+            self.has_sent_rules = true;
             return Some(MapUpdate::Full);
         }
 
-        let mut changes = current.changes(sent.seq, self.capabilities.gateways);
-        let earlier =
-            || Some(visibilities.get(epoch, (&current.tenant, &current.cvlan), &*before?, viewer));
-        if has_other_peers && let Some(before) = previous.clone().or_else(earlier) {
-            current.add_visibility_changes(&before, sent.seq, &mut changes);
-        }
+        Some(self.delta(current, sent.seq, previous.as_deref(), difference, is_rerouted))
+    }
 
+    /// `previous` is the visibility at `from`, and `difference` has the peers that other rules or routes reveal and hide.
+    fn delta(
+        &mut self,
+        current: &NodeView,
+        from: Seq,
+        previous: Option<&PeerVisibility>,
+        difference: Vec<(NodeId, bool)>,
+        is_rerouted: bool,
+    ) -> MapUpdate {
+        let mut changes = current.node_changes(from, self.capabilities.gateways);
+        current.add_visibility_changes(difference, from, &mut changes);
+
+        let comparable = previous.filter(|_| self.is_agent && self.has_sent_rules && !is_rerouted);
+        let has_other_rules = current.rules_revision() > from
+            && !comparable.is_some_and(|it| current.has_same_rules(it));
         let has_other_owners = self.update_owners(current, &changes);
-        if has_other_owners || is_rerouted && self.has_other_access(current, previous.as_deref()) {
+        if has_other_rules
+            || has_other_owners
+            || is_rerouted && self.has_other_access(current, previous)
+        {
             changes.self_entry = Some(current.self_entry(self.capabilities.gateways));
+            self.has_sent_rules = true;
         }
 
         let previous = previous.filter(|_| self.capabilities.labels);
         let relabelled =
-            previous.map(|previous| current.take_relabelled(&previous, sent.seq, &mut changes));
-        Some(MapUpdate::Delta { changes, relabelled: relabelled.unwrap_or_default() })
+            previous.map(|previous| current.take_relabelled(previous, from, &mut changes));
+        MapUpdate::Delta { changes, relabelled: relabelled.unwrap_or_default() }
     }
 
     /// A node that is cut off gets a map only when its own entry changes.
@@ -198,4 +238,10 @@ impl MapTracker {
     fn has_missed_names(&self, view: &NodeView, from: Seq) -> bool {
         self.capabilities.names && from < view.tenant.names.floor()
     }
+}
+
+/// Returns true if at least half of many peers are new. A full map is then cheaper, because streams share its encoding.
+fn is_mostly_new(current: &NodeView, difference: &[(NodeId, bool)]) -> bool {
+    let gained = difference.iter().filter(|(_, is_visible)| *is_visible).count();
+    gained >= LARGE_DELTA_PEERS && current.peer_set().is_some_and(|all| 2 * gained >= all.count())
 }

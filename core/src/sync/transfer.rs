@@ -31,7 +31,7 @@ impl Session {
             rest: None,
             removed: removed.into(),
             relabelled: VecDeque::new(),
-            blocks: None,
+            peer_set: None,
             sink: None,
         }
     }

@@ -14,6 +14,8 @@ use tokio_rustls::client::TlsStream;
 
 /// Maximum size of a response body, in bytes.
 const RESPONSE_MAX: usize = 512 << 10;
+/// Initial size of the response buffer. Thousands of connections may be open.
+const BUFFER_MIN: usize = 4 << 10;
 
 /// A TLS connector for servers whose certificate is issued by the CA in file `ca`. `identity` is
 /// the client certificate and key (PEM).
@@ -106,7 +108,7 @@ impl Response {
 impl Connection {
     /// Wraps an open stream.
     pub fn new(stream: TlsStream<TcpStream>) -> Self {
-        Self { stream, buffer: vec![0; RESPONSE_MAX] }
+        Self { stream, buffer: vec![0; BUFFER_MIN] }
     }
 
     /// Sends one JSON request and reads the response. `headers` are complete lines. After an error
@@ -126,6 +128,9 @@ impl Connection {
         self.stream.flush().await?;
         let mut filled = 0;
         loop {
+            if filled == self.buffer.len() {
+                self.buffer.resize(RESPONSE_MAX.min(4 * filled), 0);
+            }
             let free = self
                 .buffer
                 .get_mut(filled..)

@@ -32,6 +32,9 @@ enum Verb {
     /// The writer process of `cut`.
     #[command(hide = true)]
     CutWriter(torture::cut::Writer),
+    /// A process with simulated agents, for `bench`.
+    #[command(hide = true)]
+    FleetGenerator,
     /// An HTTPS listener with an empty handler, for `bench`.
     #[command(hide = true)]
     Floor {
@@ -47,6 +50,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Verb::Torture(options) => torture::main(&options),
         Verb::Cut(options) => torture::cut::main(&options),
         Verb::CutWriter(writer) => torture::cut::write(&writer),
+        Verb::FleetGenerator => bench::run_generator().map(|()| ExitCode::SUCCESS),
         Verb::Floor { dir } => bench::floor_serve(&dir).map(|()| ExitCode::SUCCESS),
     }
 }

@@ -268,6 +268,8 @@ fn incremental_peer_visibility_equals_a_fresh_one() {
             Arc::new(PeerVisibility::of((tenant, cvlan), compiled, viewer))
         });
         let (tenant, cvlan) = scopes[1];
+        let later_rules = Arc::new(Compiled::of(scopes[0].0, scopes[0].1, &tenant.policy()));
+        let reruled = Arc::new(PeerVisibility::of((scopes[0].0, scopes[0].1), later_rules, viewer));
         let [updated, fresh] = [Some(&*old), None].map(|earlier| {
             PeerVisibility::updated(earlier, (tenant, cvlan), old.compiled.clone(), viewer)
         });
@@ -275,6 +277,16 @@ fn incremental_peer_visibility_equals_a_fresh_one() {
         for one in (1..=5).map(node) {
             let others = || (1..=5).map(node).filter(|other| *other != one);
             assert!(others().all(|it| updated.sees(one, it) == fresh.sees(one, it)), "seed {seed}");
+            let peers = new.peer_set(one);
+            assert!(others().all(|it| peers.contains(it) == new.sees(one, it)), "seed {seed}");
+            if reruled.has_same_rules(&old, one) {
+                let tenant = scopes[0].0;
+                let rules = |it: &PeerVisibility| {
+                    it.compiled.access_rules(tenant, &tenant.nodes[&one], true)
+                };
+                let is_gateway = tenant.nodes[&one].reached == crate::state::Reached::AsGateway;
+                assert!(is_gateway || rules(&reruled) == rules(&old), "seed {seed}");
+            }
             let visible = others().map(|other| (other, new.sees(one, other)));
             let expected: Vec<_> =
                 visible.filter(|(other, now)| *now != old.sees(one, *other)).collect();

@@ -15,8 +15,10 @@ pub(super) struct Classifier<'r> {
     rules: &'r RuleSet,
     groups_of_nodes: HashMap<NodeId, Vec<Label>>,
     groups_of_users: HashMap<UserId, Vec<Label>>,
-    /// The distinct selectors, by their first label. `any` has none.
+    /// The distinct selectors, by their first label.
     selectors: HashMap<Option<Label>, HashMap<&'r [u8], Uses>>,
+    /// The uses of `any`, which matches every class.
+    universal: [Bits; 4],
 }
 
 impl<'r> Classifier<'r> {
@@ -44,7 +46,12 @@ impl<'r> Classifier<'r> {
                 }
             }
         }
-        Self { rules, groups_of_nodes, groups_of_users, selectors }
+
+        let mut universal = [(); 4].map(|()| Bits::with_capacity(rules.rules.len()));
+        for uses in selectors.remove(&None).unwrap_or_default().values() {
+            insert_uses(&mut universal, uses);
+        }
+        Self { rules, groups_of_nodes, groups_of_users, selectors, universal }
     }
 
     /// Equals [`RuleSet::class`].
@@ -58,13 +65,11 @@ impl<'r> Classifier<'r> {
 
     /// Equals `Access::sides`.
     pub(super) fn sides(&self, class: &Class) -> Sides {
-        let mut matched = [(); 4].map(|()| Bits::with_capacity(self.rules.rules.len()));
-        let keys = class.labels().map(Some).chain([None]);
+        let mut matched = self.universal.clone();
+        let keys = class.labels().map(Some);
         for (selector, uses) in keys.filter_map(|key| self.selectors.get(&key)).flatten() {
             if unpack_labels(selector).all(|required| class.labels().any(|it| it == required)) {
-                for (bits, rules) in matched.iter_mut().zip(uses) {
-                    rules.iter().for_each(|at| bits.insert(*at));
-                }
+                insert_uses(&mut matched, uses);
             }
         }
 
@@ -72,5 +77,11 @@ impl<'r> Classifier<'r> {
         from.remove(&not_from);
         to.remove(&not_to);
         Sides { from, to }
+    }
+}
+
+fn insert_uses(matched: &mut [Bits; 4], uses: &Uses) {
+    for (bits, rules) in matched.iter_mut().zip(uses) {
+        rules.iter().for_each(|at| bits.insert(*at));
     }
 }

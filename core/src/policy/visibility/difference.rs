@@ -8,19 +8,23 @@ use super::Member;
 use super::PeerVisibility;
 use crate::id::{NodeId, UserId};
 use crate::policy::classes::Bits;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-/// Machines by their later and their earlier index in `members`.
-type Parts = BTreeMap<(usize, usize), Vec<NodeId>>;
+/// Beyond this number of affected parts, one pass over the rule index is faster than evaluating each pair.
+const PAIRWISE_PARTS_MAX: usize = if cfg!(test) { 3 } else { 1_024 };
+
+/// Machines with their later and their earlier index in `members`.
+type Parts = Vec<((usize, usize), Vec<NodeId>)>;
 
 /// How a change bears on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Exposure {
     /// The same unchanged rules match it. The flags show at which ends an added or removed rule does.
     Stable { is_source: bool, is_destination: bool },
-    /// It is a router, or was classified differently.
+    /// It was classified differently.
     Unstable,
 }
 
@@ -43,6 +47,10 @@ struct RuleChanges {
     earlier_indexes: Vec<Option<usize>>,
     /// The later rules and the earlier rules that are unchanged.
     kept: [Bits; 2],
+    /// The later rules that are new, and the earlier rules that are gone.
+    changed: [Bits; 2],
+    /// Every unchanged rule has kept its index.
+    is_aligned: bool,
 }
 
 impl RuleChanges {
@@ -61,29 +69,46 @@ impl RuleChanges {
             }
             earlier_indexes.push(equal);
         }
-        Self { earlier_indexes, kept }
+
+        let changed = [(later, &kept[0]), (earlier, &kept[1])].map(|(rules, kept)| {
+            let mut changed = Bits::with_capacity(rules.len());
+            (0..rules.len()).filter(|at| !kept.contains(*at)).for_each(|at| changed.insert(at));
+            changed
+        });
+        Self { is_aligned: kept[0] == kept[1], earlier_indexes, kept, changed }
+    }
+
+    /// Whether a changed rule is in either set; `None` if their unchanged rules differ.
+    fn has_changed_rule(&self, now: &Bits, before: &Bits) -> Option<bool> {
+        let is_stable = if self.is_aligned {
+            now == before || now.and(&self.kept[0]) == before.and(&self.kept[1])
+        } else {
+            now.iter()
+                .filter_map(|at| *self.earlier_indexes.get(at)?)
+                .eq(before.common(&self.kept[1]))
+        };
+        is_stable.then(|| {
+            now.intersects(now, &self.changed[0]) || before.intersects(before, &self.changed[1])
+        })
     }
 
     fn exposure(&self, members: [Option<&Arc<Member>>; 2]) -> Exposure {
-        let [Some(now), Some(before)] = members.map(|it| it.filter(|it| it.carried.is_empty()))
-        else {
+        let [Some(now), Some(before)] = members else { return Exposure::Unstable };
+        if now.carried.len() != before.carried.len() {
             return Exposure::Unstable;
-        };
-        let has_changed_rule = |now: &Bits, before: &Bits| {
-            let kept = now.iter().filter_map(|at| *self.earlier_indexes.get(at)?);
-            let is_stable = kept.eq(before.common(&self.kept[1]));
-            is_stable
-                .then(|| now.and(&self.kept[0]) != *now || before.and(&self.kept[1]) != *before)
-        };
-        match (
-            has_changed_rule(&now.own.from, &before.own.from),
-            has_changed_rule(&now.own.to, &before.own.to),
-        ) {
-            (Some(is_source), Some(is_destination)) => {
-                Exposure::Stable { is_source, is_destination }
-            }
-            _ => Exposure::Unstable,
         }
+
+        let mut is_source = false;
+        let mut is_destination = false;
+        for (now, before) in now.endpoints().zip(before.endpoints()) {
+            let ends = self
+                .has_changed_rule(&now.from, &before.from)
+                .zip(self.has_changed_rule(&now.to, &before.to));
+            let Some((from, to)) = ends else { return Exposure::Unstable };
+            is_source |= from;
+            is_destination |= to;
+        }
+        Exposure::Stable { is_source, is_destination }
     }
 }
 
@@ -93,7 +118,8 @@ struct Partition {
     rules: RuleChanges,
     parts: BTreeMap<Exposure, Parts>,
     /// By their owner in either.
-    by_owner: BTreeMap<UserId, Vec<NodeId>>,
+    by_owner: HashMap<UserId, Vec<NodeId>>,
+    has_same_addresses: bool,
 }
 
 /// The partition for the visibility that this one was last compared with.
@@ -127,9 +153,13 @@ impl PeerVisibility {
         };
         let affected =
             partition.parts.iter().filter(|(other, _)| exposure.may_change_with(**other));
-        for ((now, before), nodes) in affected.flat_map(|(_, parts)| parts) {
-            let is_visible = self.sees_member(own[0], *now);
-            if is_visible != previous.sees_member(own[1], *before) {
+        let affected = affected.map(|(_, parts)| parts);
+        let is_large = affected.clone().map(Vec::len).sum::<usize>() > PAIRWISE_PARTS_MAX;
+        let sees_now = self.member_filter(own[0], is_large);
+        let saw_before = previous.member_filter(own[1], is_large);
+        for ((now, before), nodes) in affected.flatten() {
+            let is_visible = sees_now(*now);
+            if is_visible != saw_before(*before) {
                 let others = nodes.iter().filter(|id| !same_owner.contains(id));
                 differs.extend(others.map(|id| (*id, is_visible)));
             }
@@ -139,22 +169,49 @@ impl PeerVisibility {
         differs
     }
 
-    fn sees_member(&self, own: Option<&Arc<Member>>, index: usize) -> bool {
-        own.zip(self.members.get(index)).is_some_and(|(own, other)| own.sees(other, self))
+    /// Returns a test of whether `own` sees the member at an index.
+    fn member_filter(&self, own: Option<&Arc<Member>>, uses_index: bool) -> impl Fn(usize) -> bool {
+        let visible = own.filter(|_| uses_index).map(|own| self.visible_members(own));
+        move |index| match &visible {
+            Some(visible) => visible.contains(index),
+            None => {
+                own.zip(self.members.get(index)).is_some_and(|(own, other)| own.sees(other, self))
+            }
+        }
+    }
+
+    /// Returns true if no changed rule matches the machine or an address behind it. Both visibilities must have the same routes.
+    pub(crate) fn has_same_rules(self: &Arc<Self>, previous: &Self, node: NodeId) -> bool {
+        let Some((now, before)) = self.nodes.get(&node).zip(previous.nodes.get(&node)) else {
+            return false;
+        };
+        let partition = previous.partition(self);
+        let is_unaffected = |(now, before): (usize, usize)| {
+            partition.rules.exposure([self.members.get(now), previous.members.get(before)])
+                == Exposure::Stable { is_source: false, is_destination: false }
+        };
+        let is_unowned = now.owned.is_none() && before.owned.is_none();
+
+        partition.has_same_addresses
+            && !self.compiled.has_router_fallback(node)
+            && !previous.compiled.has_router_fallback(node)
+            && is_unaffected((now.index, before.index))
+            && (is_unowned || now.with_common_owner(before).is_some_and(is_unaffected))
     }
 
     fn partition(&self, later: &Arc<Self>) -> Arc<Partition> {
         // The lock is held while computing, so that concurrent callers share the result.
         let mut cache = self.partition.0.lock();
         if cache.0.as_ptr() != Arc::as_ptr(later) {
-            let mut partition =
-                Partition { rules: RuleChanges::between([later, self]), ..Partition::default() };
-            let mut parts = Parts::new();
-            let mut earlier = self.nodes.iter().peekable();
-            for (id, index) in &later.nodes {
-                while earlier.next_if(|(other, _)| other < id).is_some() {}
-                if let Some((_, before)) = earlier.next_if(|(other, _)| other == id) {
-                    parts.entry((*index, *before)).or_default().push(*id);
+            let mut partition = Partition {
+                rules: RuleChanges::between([later, self]),
+                has_same_addresses: later.compiled.has_same_addresses(&self.compiled),
+                ..Partition::default()
+            };
+            let mut parts = HashMap::<_, Vec<NodeId>>::default();
+            for (id, now) in &later.nodes {
+                if let Some(before) = self.nodes.get(id) {
+                    parts.entry((now.index, before.index)).or_default().push(*id);
                     for owner in owners([later, self], *id) {
                         partition.by_owner.entry(owner).or_default().push(*id);
                     }
@@ -163,7 +220,7 @@ impl PeerVisibility {
             for ((now, before), nodes) in parts {
                 let exposure =
                     partition.rules.exposure([later.members.get(now), self.members.get(before)]);
-                partition.parts.entry(exposure).or_default().insert((now, before), nodes);
+                partition.parts.entry(exposure).or_default().push(((now, before), nodes));
             }
             *cache = (Arc::downgrade(later), Arc::new(partition));
         }
@@ -173,7 +230,8 @@ impl PeerVisibility {
 
 /// The distinct owners of a machine, in those visibilities whose rules compare owners.
 fn owners(both: [&PeerVisibility; 2], node: NodeId) -> impl Iterator<Item = UserId> {
-    let [one, other] = both.map(|visibility| visibility.owned.get(&node).map(|(owner, _)| *owner));
+    let [one, other] =
+        both.map(|visibility| visibility.nodes.get(&node)?.owned.map(|(owner, _)| owner));
     one.into_iter().chain(other.filter(|_| other != one))
 }
 
@@ -218,8 +276,12 @@ mod tests {
                         .collect();
                     assert_eq!(now.difference(&before, own), expected, "round {round}");
                     changed += expected.len();
-                    by_owner +=
-                        expected.iter().filter(|(id, _)| now.sees_own(own, *id).is_some()).count();
+                    by_owner += expected
+                        .iter()
+                        .filter(|(id, _)| {
+                            now.nodes[&own].with_common_owner(&now.nodes[id]).is_some()
+                        })
+                        .count();
                 }
                 assert!(Arc::ptr_eq(&before.partition(&now), &before.partition(&now)));
             }

@@ -12,7 +12,10 @@ pub(crate) static SIGNATURE_ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
 )]
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+    // A client sends a key share for its first group. The default is P-384, which costs far more CPU time.
+    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+    provider
 }
 
 /// The signature methods of a certificate verifier. They check as the WebPKI verifiers of rustls do, whichever CA is trusted.

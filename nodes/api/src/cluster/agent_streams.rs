@@ -10,6 +10,7 @@
 //! this controller. `service/duplicate_identity.rs` first decides whether the newer stream belongs
 //! to a clone.
 
+use crate::base::pacer::Pacer;
 use crate::cluster::agent_health::AgentHealth;
 use crate::cluster::agent_liveness::Liveness;
 use crate::cluster::vrouters::Vrouters;
@@ -32,6 +33,9 @@ use tokio::sync::Notify;
 const RELAY_LOSS_TTL: Duration = Duration::from_secs(60);
 /// Relay loss numbers wrap around after this value.
 const RELAY_LOSS_NUMBERS: usize = 8;
+/// Maps and deltas that a core starts in one round of the scheduler, and how many of them one CVLAN gets.
+const UPDATE_TURNS: usize = 16;
+const SCOPE_UPDATE_TURNS: usize = 8;
 
 /// The tenant and CVLAN of a stream's node.
 pub type Scope = (TenantId, CvlanId);
@@ -44,6 +48,8 @@ pub struct Stream {
     scope: Scope,
     /// Notified when its scope changes or it is superseded.
     pub wake: Notify,
+    /// Shared by the streams of its scope.
+    pacer: Arc<Pacer>,
     /// Number of streams woken together with it.
     streams: AtomicUsize,
     superseded: AtomicBool,
@@ -113,6 +119,7 @@ pub struct Streams {
     pub dirty: Notify,
     /// Peer data shared between full network maps.
     pub peers: SharedPeers,
+    pacer: Pacer,
     /// Vrouter state, used while this controller is the leader.
     pub vrouters: Vrouters,
 }
@@ -127,6 +134,7 @@ impl Default for Streams {
             base: u64::from_be_bytes(crate::base::random::bytes()),
             dirty: Notify::new(),
             peers: SharedPeers::default(),
+            pacer: Pacer::new(UPDATE_TURNS),
             vrouters: Vrouters::default(),
         }
     }
@@ -174,7 +182,11 @@ impl Streams {
         let n = inner.last;
         let session =
             inner.by_node.get(&node).map_or(self.base.wrapping_add(n), |older| older.session);
+        let sibling = inner.by_scope.get(&scope).and_then(|streams| streams.values().next());
+        let pacer =
+            sibling.map_or_else(|| Arc::new(Pacer::new(SCOPE_UPDATE_TURNS)), |it| it.pacer.clone());
         let stream = Arc::new(Stream {
+            pacer,
             n,
             session,
             node,
@@ -224,6 +236,7 @@ impl Streams {
     /// Wakes the streams in the scopes that these events touched. `state` is the state after them.
     /// No events means that a snapshot was installed, so anything may have changed.
     pub fn on_applied(&self, state: &State, events: &[Event]) {
+        self.peers.on_applied(state, events);
         if !self.has_opened.load(Relaxed) {
             return;
         }
@@ -499,6 +512,13 @@ impl Streams {
 pub struct StreamGuard {
     streams: Arc<Streams>,
     stream: Arc<Stream>,
+}
+
+impl StreamGuard {
+    /// Waits until the stream may build a map or delta. A large CVLAN delays neither the log nor other CVLANs.
+    pub async fn wait_turn(&self) {
+        self.stream.pacer.wait_turn_in(&self.streams.pacer).await;
+    }
 }
 
 impl std::ops::Deref for StreamGuard {

@@ -16,6 +16,7 @@
 //! TCP keepalives drop a dead peer after 15 s. Sessions are not resumed, so every connection
 //! presents its certificate.
 
+use crate::base::tls_acceptor::TlsAcceptor;
 use crate::security::ca::{LiveCa, LiveCertificate, MemberPeer, member_name, member_read};
 use crate::security::pin::JOIN;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -39,7 +40,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+use tokio_rustls::{TlsConnector, client, server};
 
 /// ALPN protocol for Raft traffic between members.
 pub const MEMBER: &[u8] = b"cvlan-member/1";
@@ -203,18 +204,22 @@ impl TlsTransport {
         let client = client_config(ca, own.clone(), MEMBER)?;
         let voter_connector = client_config(ca, own.clone(), VOTER)?;
         let relay_connector = client_config(ca, own.clone(), RELAY)?;
-        let provider = Arc::new(crate::base::tls::crypto_provider());
-        let builder =
-            ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
-        let mut server = builder.with_client_cert_verifier(ca.clone()).with_cert_resolver(own);
-        server.alpn_protocols = [MEMBER, JOIN, REBUILD, VOTER, RELAY].map(<[u8]>::to_vec).to_vec();
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.send_tls13_tickets = 0;
+        let acceptor = TlsAcceptor::new(|provider| {
+            let builder =
+                ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
+            let mut server =
+                builder.with_client_cert_verifier(ca.clone()).with_cert_resolver(own.clone());
+            server.alpn_protocols =
+                [MEMBER, JOIN, REBUILD, VOTER, RELAY].map(<[u8]>::to_vec).to_vec();
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+            Ok(server)
+        })?;
         let tls = TlsConfigs {
             connector: TlsConnector::from(client),
             voter_connector: TlsConnector::from(voter_connector),
             relay_connector: TlsConnector::from(relay_connector),
-            acceptor: TlsAcceptor::from(Arc::new(server)),
+            acceptor,
             address: address.to_owned(),
         };
         let _ = self.0.tls.set(tls);

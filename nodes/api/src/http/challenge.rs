@@ -54,6 +54,7 @@ pub async fn serve_challenges(app: Arc<App>, page: Arc<WebCertificate>) {
         tls: None,
         connections_max: CONNECTIONS_MAX,
         tcp_user_timeout: Some(WRITE_TIMEOUT),
+        descriptors_max: None,
         address_share: Some(CONNECTIONS_PER_ADDRESS),
         trusted_proxies: Default::default(),
         metrics: app.metrics.clone(),

@@ -44,7 +44,7 @@ metrics! {
     histogram "cvlan_commit_seconds" []
         "Time until an entry proposed here is durable on a majority, and applied.";
     counter "cvlan_connections_refused_total" []
-        "Connections closed because a machine or an address exceeded its limit.";
+        "Connections closed because a machine or an address exceeded its limit, or few file descriptors were left.";
     gauge "cvlan_disk_free_bytes" []
         "Free space on the file system of the data directory.";
     gauge "cvlan_disk_full" []

@@ -8,6 +8,7 @@
 use crate::base::counters::Metrics;
 use crate::base::quota::PerKeyLimit;
 use crate::base::rate_limits::address_key;
+use crate::base::tls_acceptor::TlsAcceptor;
 use crate::http::body::{Unread, with_unread};
 use crate::http::drained;
 use crate::http::proxied::TrustedProxies;
@@ -21,11 +22,11 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -35,7 +36,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
 use uuid::Uuid;
 
 /// Timeout of a TLS handshake.
@@ -71,11 +71,13 @@ pub struct Listener {
     /// Already bound.
     pub listener: TcpListener,
     /// `None` = plain HTTP.
-    pub tls: Option<Arc<ServerConfig>>,
+    pub tls: Option<TlsAcceptor>,
     /// Maximum number of open connections; further ones wait in the listen backlog. An
     /// unauthenticated client can hold one by requesting a web UI file and not reading it. The
     /// per-address limit bounds this.
     pub connections_max: usize,
+    /// New connections are closed while the process has this many open files. Unlike `connections_max`, it counts upgraded ones.
+    pub descriptors_max: Option<u64>,
     /// Disconnects a client that accepts no data for this long (`TCP_USER_TIMEOUT`, RFC 5482).
     /// `None` allows any delay, as for a user paging through an export.
     pub tcp_user_timeout: Option<Duration>,
@@ -98,7 +100,7 @@ pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiv
         per_address,
     });
     let shared = Arc::new(Shared {
-        tls: config.tls.map(TlsAcceptor::from),
+        tls: config.tls,
         shares,
         trusted_proxies: config.trusted_proxies,
         metrics: config.metrics,
@@ -106,6 +108,7 @@ pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiv
     });
     // They are aborted together with this task.
     let mut connections = JoinSet::new();
+    let mut has_warned = false;
     loop {
         let accepted = async {
             let permit = permits.clone().acquire_owned().await.ok()?;
@@ -117,6 +120,17 @@ pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiv
             () = drained(&mut draining) => break,
         };
         match accepted {
+            // A new descriptor has the lowest free number, so all below it are in use.
+            Ok((tcp, _))
+                if config.descriptors_max.is_some_and(|max| tcp.as_raw_fd() as u64 >= max) =>
+            {
+                shared.metrics.connections_over_limit.fetch_add(1, Relaxed);
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(
+                        "refusing machines, because few file descriptors are left; raise LimitNOFILE or add a controller"
+                    );
+                }
+            }
             Ok((tcp, address)) => {
                 if let Some(limit) = config.tcp_user_timeout {
                     // It fails only on a dead socket.
@@ -130,6 +144,8 @@ pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiv
                     draining.clone(),
                     permit,
                 ));
+                // A burst waits in the listen backlog, where it takes none of the process's memory.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
@@ -223,8 +239,11 @@ async fn connection(
             return reject_over_limit(&address);
         }
     }
-    let Some(tls) = &shared.tls else { return serve_http1(routed(None), tcp, draining).await };
-    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)).await {
+    let Some(tls) = &shared.tls else {
+        return Box::pin(serve_http1(routed(None), tcp, draining)).await;
+    };
+    // Each phase is boxed, so that a connection holds only the memory of its current one.
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(tcp))).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             shared.metrics.handshakes_failed.fetch_add(1, Relaxed);
@@ -253,9 +272,16 @@ async fn connection(
     let http2 = session.alpn_protocol() == Some(b"h2");
     match http2 {
         true => {
-            serve_http2(routed(certificate), stream, draining, HEADER_TIMEOUT, STREAMS_MAX).await
+            Box::pin(serve_http2(
+                routed(certificate),
+                stream,
+                draining,
+                HEADER_TIMEOUT,
+                STREAMS_MAX,
+            ))
+            .await
         }
-        false => serve_http1(routed(certificate), stream, draining).await,
+        false => Box::pin(serve_http1(routed(certificate), stream, draining)).await,
     }
 }
 
@@ -397,6 +423,7 @@ mod tests {
             listener,
             tls: None,
             connections_max: 9,
+            descriptors_max: None,
             tcp_user_timeout,
             address_share: None,
             trusted_proxies: TrustedProxies::default(),
@@ -482,6 +509,16 @@ mod tests {
 
     #[tokio::test]
     async fn connections_are_limited_per_address() {
+        check_admission(None, [true, true, false, false]).await;
+    }
+
+    #[tokio::test]
+    async fn connections_leave_reserved_descriptors_free() {
+        check_admission(Some(3), [false; 4]).await;
+        check_admission(Some(1 << 20), [true, true, false, false]).await;
+    }
+
+    async fn check_admission(descriptors_max: Option<u64>, admitted: [bool; 4]) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let metrics = Arc::new(Metrics::default());
@@ -489,6 +526,7 @@ mod tests {
             listener,
             tls: None,
             connections_max: 9,
+            descriptors_max,
             tcp_user_timeout: None,
             address_share: Some(2),
             metrics: metrics.clone(),
@@ -503,12 +541,15 @@ mod tests {
             client.read(&mut [0; 512]).await.is_ok_and(|read| read > 0)
         };
         let mut held = Vec::new();
-        for answered in [true, true, false, false] {
+        for answered in admitted {
             let mut client = TcpStream::connect(address).await.unwrap();
             assert_eq!(ask(&mut client).await, answered, "connection {}", held.len() + 1);
             held.push(client);
         }
-        assert_eq!(metrics.connections_over_limit.load(Relaxed), 2);
+        assert_eq!(
+            metrics.connections_over_limit.load(Relaxed),
+            admitted.iter().filter(|it| !**it).count() as u64
+        );
         serving.abort();
     }
 }

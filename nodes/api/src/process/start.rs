@@ -19,6 +19,7 @@ use crate::base::problem::Problem;
 use crate::base::quota::{FairQueue, Slots};
 use crate::base::random::RequestIds;
 use crate::base::rate_limits::Limits;
+use crate::base::tls_acceptor::TlsAcceptor;
 use crate::base::urls::host_of;
 use crate::cluster::force::force;
 use crate::cluster::runtime::{
@@ -70,6 +71,8 @@ use tokio::task::JoinHandle;
 const ADMIN_CONNECTIONS_MAX: usize = 10_000;
 /// Maximum number of connections on the agent listener.
 const AGENT_CONNECTIONS_MAX: usize = 120_000;
+/// Number of file descriptors that agents cannot use.
+const RESERVED_DESCRIPTORS: u64 = 512;
 /// Maximum number of admin connections per address. A whole office may share one.
 const ADMIN_CONNECTIONS_PER_ADDRESS: usize = 2_048;
 /// Maximum number of agent connections per address without a node certificate. Many machines may
@@ -444,6 +447,7 @@ fn serve_all(
             listener,
             tls,
             connections_max,
+            descriptors_max: None,
             tcp_user_timeout: write_timeout,
             address_share,
             trusted_proxies,
@@ -460,6 +464,7 @@ fn serve_all(
     let share = Some(AGENT_CONNECTIONS_PER_ADDRESS);
     let agent_at = agent.address;
     let agent = listen(agent, Some(agent_tls), AGENT_CONNECTIONS_MAX, Some(WRITE_TIMEOUT), share)?;
+    let agent = Listener { descriptors_max: agent_descriptors_max(), ..agent };
     let metrics = listen(metrics, None, METRICS_CONNECTIONS_MAX, None, None)?;
     routers.send_replace(Some(Routers {
         admin: admin_router.clone(),
@@ -490,29 +495,37 @@ fn serve_all(
     Ok(serving)
 }
 
+/// Agents leave some of the process's file descriptors to the log, the other cluster members and administrators.
+fn agent_descriptors_max() -> Option<u64> {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current?;
+    Some(limit - RESERVED_DESCRIPTORS.min(limit / 4))
+}
+
 fn tls(
     app: &App,
     certificate: Arc<dyn ResolvesServerCert>,
     machines: bool,
-) -> Result<Arc<ServerConfig>, StartError> {
-    let setup = |e: &dyn std::fmt::Display| StartError::Setup(format!("TLS: {e}"));
-    let provider = Arc::new(crate::base::tls::crypto_provider());
-    let builder = ServerConfig::builder_with_provider(provider);
-    let builder = builder.with_safe_default_protocol_versions().map_err(|e| setup(&e))?;
-    let mut config = if machines {
-        let verifier = app.security.machine_cas.clone();
-        builder.with_client_cert_verifier(verifier).with_cert_resolver(certificate)
-    } else {
-        builder.with_no_client_auth().with_cert_resolver(certificate)
-    };
+) -> Result<TlsAcceptor, StartError> {
+    let setup = |error: rustls::Error| StartError::Setup(format!("TLS: {error}"));
     let (port, alpn) = match machines {
         true => ("agent", vec![b"http/1.1".to_vec()]),
         false => ("admin", vec![b"h2".to_vec(), b"http/1.1".to_vec()]),
     };
-    config.alpn_protocols = alpn;
-    let tickets = Tickets::new(app.security.cluster_keys.clone(), port);
-    config.ticketer = tickets.map_err(|e| setup(&e))?;
-    Ok(Arc::new(config))
+    let tickets = Tickets::new(app.security.cluster_keys.clone(), port).map_err(setup)?;
+
+    TlsAcceptor::new(|provider| {
+        let builder =
+            ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let builder = match machines {
+            true => builder.with_client_cert_verifier(app.security.machine_cas.clone()),
+            false => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_cert_resolver(certificate.clone());
+        config.alpn_protocols = alpn.clone();
+        config.ticketer = tickets.clone();
+        Ok(config)
+    })
+    .map_err(setup)
 }
 
 /// What a member announces about itself through the log.

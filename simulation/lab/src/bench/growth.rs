@@ -62,16 +62,31 @@ fn compare_sizes(bench: &Bench, default_nodes: usize) -> anyhow::Result<Sample> 
 fn measure_tenant(bench: &Bench, nodes: usize) -> anyhow::Result<Costs> {
     let dir = bench.dir()?;
     let controller = Controller::start(dir.path(), "127.0.0.1")?;
-    let tenant = VariedTenant { nodes };
+    let tenant = VariedTenant { nodes, agents: nodes / 10 };
     on_tokio(async {
         // The agents run on the runtime's workers, so this thread may block.
-        ConnectedFleet::connect(&controller, tenant.agents(), Some(FIRST_RULES)).await?;
+        ConnectedFleet::connect(&controller, tenant.agents, Some(FIRST_RULES)).await?;
         let mut admin = Admin { controller: &controller, dir: dir.path(), costs: Vec::new() };
         admin.fill(&tenant)?;
         assign_owners(&controller, nodes).await?;
         admin.run_everyday_commands(&tenant)?;
         Ok(admin.costs)
     })
+}
+
+/// Makes `acme` a varied tenant with its policy. All of its nodes are machines, and have registered.
+pub(super) async fn vary_tenant(
+    controller: &Controller,
+    dir: &Path,
+    nodes: usize,
+) -> anyhow::Result<()> {
+    let tenant = VariedTenant { nodes, agents: nodes };
+    let mut admin = Admin { controller, dir, costs: Vec::new() };
+    admin.fill(&tenant)?;
+    assign_owners(controller, nodes).await?;
+
+    admin.write("policy.json", &tenant.policy().to_string())?;
+    admin.run("policy apply -f policy.json").map(drop)
 }
 
 /// Gives every second node an owner, who then has two.
@@ -91,13 +106,11 @@ async fn assign_owners(controller: &Controller, nodes: usize) -> anyhow::Result<
 
 struct VariedTenant {
     nodes: usize,
+    /// This many of the nodes are machines. The others are devices.
+    agents: usize,
 }
 
 impl VariedTenant {
-    fn agents(&self) -> usize {
-        self.nodes / 10
-    }
-
     fn teams(&self) -> usize {
         self.nodes / 20
     }
@@ -120,7 +133,7 @@ impl VariedTenant {
         let kinds = [("team", self.teams() as u64), ("role", 20), ("env", 3)];
         let tags = kinds.map(|(kind, count)| format!("{kind}{}", rng.below(count)));
         let mut node = Map::from_iter([("tags".to_owned(), json!(tags))]);
-        if n >= self.agents() {
+        if n >= self.agents {
             node.insert("key".to_owned(), wg_key().into());
         }
         (format!("net/machine-{n}"), node.into())

@@ -207,18 +207,20 @@ pub fn floor_serve(dir: &Path) -> anyhow::Result<()> {
         std::fs::write(dir.join("ca.pem"), ca.pem())?;
         let certificate =
             ca.chain(signer.server(&["localhost".to_owned()], &server_key, now_ms)?, &server_key)?;
-        let provider = Arc::new(cvlan_testkit::crypto_provider());
-        let tls = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(
-                certificate.as_ref().clone(),
-            )));
+        let tls = cvlan_api::base::tls_acceptor::TlsAcceptor::new(|provider| {
+            Ok(rustls::ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()?
+                .with_no_client_auth()
+                .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(
+                    certificate.as_ref().clone(),
+                ))))
+        })?;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         std::fs::write(dir.join("port"), format!("{}\n", listener.local_addr()?.port()))?;
         let listener = Listener {
             listener,
-            tls: Some(Arc::new(tls)),
+            tls: Some(tls),
+            descriptors_max: None,
             connections_max: 1000,
             tcp_user_timeout: None,
             address_share: None,

@@ -41,7 +41,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const CHANGES: [&str; 4] = ["change-before", "change-after", "change-of-rules", "change-of-names"];
 /// The default rule of every tenant, plus one that names a tag. Without the latter, machines would
 /// not be sent the tag's holders.
-const RULES: &str = r#"{"rules":[
+pub(super) const RULES: &str = r#"{"rules":[
     {"name":"within-cvlan","allow":["all"],"from":["any"],"to":["same-cvlan"]},
     {"name":"db","allow":["tcp/5432"],"from":["any"],"to":["tag:db"]}]}"#;
 /// Maximum random delay before an agent first reconnects after its stream broke.
@@ -262,8 +262,8 @@ struct Request {
 /// The only field of a `RegisterResponse` needed here. The others are skipped: they can hold
 /// hundreds of KiB of peers.
 #[derive(serde::Deserialize)]
-struct Registered {
-    certificate: String,
+pub(super) struct Registered {
+    pub(super) certificate: String,
 }
 
 /// A machine with a certificate.

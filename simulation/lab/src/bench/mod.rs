@@ -14,9 +14,11 @@ mod cluster;
 mod dns;
 mod dns_flood;
 mod etcd;
+mod fleet;
 mod growth;
 mod https;
 mod hub;
+mod limits;
 mod load;
 mod machines;
 mod maps;
@@ -37,6 +39,7 @@ mod vpp;
 mod wire;
 mod write;
 
+pub use fleet::run_generator;
 pub use https::floor_serve;
 
 use anyhow::{Context, bail};
@@ -199,6 +202,7 @@ pub const FIGURES: &[Figure] = &[
     in_process("first_map", "ns/peer", None, None, maps::first_map),
     beside("machines_2000", "registrations/s", None, None, machines::machines::<2_000>),
     beside("machines_10000", "registrations/s", None, None, machines::machines::<10_000>),
+    beside("fleet", "ms", None, None, fleet::fleet),
     beside("apps_2000", "KiB/app", None, None, apps::idle::<2_000>),
     beside("apps_cluster", "ms", None, None, apps::cluster),
     beside("offboarding", "ms", None, None, offboarding::offboarding),
@@ -215,6 +219,7 @@ pub const FIGURES: &[Figure] = &[
     in_process("disk_per_event_single", "bytes/byte", None, None, replay::disk_per_event_single),
     beside("policy_explain", "us", None, None, policy::explain),
     beside("growth", "times", None, None, growth::growth),
+    beside("limits", "s", None, None, limits::limits),
     beside("page_p99", "us", None, None, page::p99),
     beside("policy_streams", "ms", None, None, machines::rules::<10_000>),
     in_process("filter_packet", "ns", Some("tailscale_tcp"), None, policy::filter),
@@ -256,11 +261,17 @@ pub struct Bench {
     options: Options,
     long_log: OnceLock<replay::LongLog>,
     large_state: OnceLock<ready::LargeState>,
+    fleet: OnceLock<Sample>,
 }
 
 impl Bench {
     fn new(options: &Options) -> Self {
-        Self { options: options.clone(), long_log: OnceLock::new(), large_state: OnceLock::new() }
+        Self {
+            options: options.clone(),
+            long_log: OnceLock::new(),
+            large_state: OnceLock::new(),
+            fleet: OnceLock::new(),
+        }
     }
 
     /// Creates a temporary directory that is removed on drop.

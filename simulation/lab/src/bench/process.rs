@@ -1,9 +1,10 @@
 //! Runs controllers as separate processes on loopback, each with its own directory: a single one,
-//! or three voters.
+//! or a cluster.
 
 use super::wire::Target;
 use super::{Bench, on_one_thread, on_tokio};
 use anyhow::Context;
+use cvlan_api::cluster::membership_reconciler::VOTERS_MAX;
 use cvlan_proto::v1;
 use cvlan_testkit::{
     AgentListener, LISTEN_FLAGS, Process, announced, command, free_ports, poll, start,
@@ -213,7 +214,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with this number of voters.
+    /// Starts a cluster with this number of members. Those beyond the fifth are learners.
     pub(super) fn start(bench: &Bench, voters: usize) -> anyhow::Result<Self> {
         let dir = bench.dir()?;
         let founder = Controller::start(&dir.path().join("1"), "127.0.0.1")?;
@@ -244,7 +245,7 @@ impl Cluster {
             let is_voter =
                 |member: &&serde_json::Value| member.get("voter").is_some_and(|v| v == true);
             let count = members.map_or(0, |members| members.iter().filter(is_voter).count());
-            if count == voters { Ok(()) } else { Err(list.to_string()) }
+            if count == voters.min(VOTERS_MAX) { Ok(()) } else { Err(list.to_string()) }
         };
         poll("all cluster members are voters", START_TIMEOUT, all_are_voters).await
     }

@@ -173,7 +173,9 @@ impl Poll {
             }
             let is_expired = self.started.elapsed() >= self.wait;
             let bye = connection.is_replaced(&head.state).then(bye_replaced);
-            let output = match bye.or_else(|| self.session.poll(self.now(), view)) {
+            let output = match bye
+                .or_else(|| self.session.poll_frame(self.now(), view, &app.streams.peers))
+            {
                 None if is_expired => Some(Output::Send(self.session.keepalive(view))),
                 output => output,
             };

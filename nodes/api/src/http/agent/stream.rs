@@ -7,7 +7,7 @@
 //!  write ◄── frame ◄──────────────────────────────────────────────── poll until it has nothing to send
 //! ```
 //! The write provides back-pressure: nothing is generated for an agent that does not read. Only one
-//! part of a map is in memory.
+//! part of a map is in memory. Futures that hold a frame are boxed, so that an idle stream's task stays small.
 
 use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
@@ -39,6 +39,7 @@ use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -76,18 +77,9 @@ pub async fn upgrade(
             AgentConnection::open(&app, &view.node, vrouter_of(&client), client.address);
         // This snapshot was only for the checks; the session reads the latest state.
         drop(view);
-        let mut stream = Stream {
-            app,
-            connection,
-            io: TokioIo::new(upgraded),
-            read: BytesMut::new(),
-            frames: FrameWriter::default(),
-        };
-        let result = match stream.connection.is_contested() {
-            true => stream.run_contested(upgraded_at).await,
-            false => stream.run(None).await,
-        };
-        if let Err(error) = result {
+        let mut stream =
+            Stream { app, connection, io: TokioIo::new(upgraded), read: BytesMut::new() };
+        if let Err(error) = stream.run(upgraded_at).await {
             tracing::debug!(%node, %error, "sync stream ended");
         }
         // The peer may already be gone.
@@ -156,7 +148,6 @@ struct Stream<T> {
     connection: AgentConnection,
     io: T,
     read: BytesMut,
-    frames: FrameWriter,
 }
 
 /// A running session, and the work that it has pending.
@@ -193,29 +184,6 @@ impl SyncProgress {
     }
 }
 
-/// Writes length-prefixed frames.
-#[derive(Default)]
-struct FrameWriter(Vec<u8>);
-
-impl FrameWriter {
-    /// Returns once the whole frame is written. The buffer is shrunk afterwards, because a stream
-    /// is idle most of the time.
-    async fn write(
-        &mut self,
-        io: &mut (impl AsyncWrite + Unpin),
-        frame: SyncFrame,
-    ) -> io::Result<()> {
-        let Self(buffer) = self;
-        frame.encode_length_delimited(buffer).map_err(|e| io::Error::other(e.to_string()))?;
-        // A slow reader should only pin the encoded bytes.
-        drop(frame);
-        let written = write(io, buffer).await;
-        buffer.clear();
-        buffer.shrink_to(READ_BUFFER);
-        written
-    }
-}
-
 /// Writes and flushes all bytes, with a timeout.
 async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     let written = async {
@@ -227,8 +195,11 @@ async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<(
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
-    /// Runs the stream unless its agent is a clone. The agent sent its hello after `upgraded_at`.
-    async fn run_contested(&mut self, upgraded_at: Instant) -> io::Result<()> {
+    /// Returns the agent's hello, unless the agent may be a clone. It sent the hello after `upgraded_at`.
+    async fn admit_contested(
+        &mut self,
+        upgraded_at: Instant,
+    ) -> io::Result<Option<Box<SyncFrame>>> {
         let first =
             tokio::time::timeout(Duration::from_millis(HELLO_TIMEOUT_MS), self.read_frame());
         let first = first.await??;
@@ -237,8 +208,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         };
 
         match self.connection.admit(upgraded_at.elapsed(), !hello.checkpoint.is_empty()).await {
-            Admission::Admit => self.run(Some(first)).await,
-            Admission::Retry => Ok(()),
+            Admission::Admit => Ok(Some(Box::new(first))),
+            Admission::Retry => Ok(None),
             Admission::Refuse => {
                 // Released agents only take their tunnel down and keep their identity if they are
                 // reported as disabled.
@@ -248,7 +219,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                     if supports_duplicates { DUPLICATE_IDENTITY } else { Refusal::Disabled.code() };
                 let detail = duplicate_identity::refusal_detail(self.connection.vrouter.is_some());
                 let bye = v1::Bye { code: code.to_owned(), detail };
-                self.send(SyncFrame { frame: Some(Frame::Bye(bye)) }).await
+                self.send(SyncFrame { frame: Some(Frame::Bye(bye)) }).await.map(|()| None)
             }
         }
     }
@@ -264,8 +235,15 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         }
     }
 
-    /// `first` is a frame that has already been read.
-    async fn run(&mut self, mut first: Option<SyncFrame>) -> io::Result<()> {
+    async fn run(&mut self, upgraded_at: Instant) -> io::Result<()> {
+        let mut first = None;
+        if self.connection.is_contested() {
+            first = Box::pin(self.admit_contested(upgraded_at)).await?;
+            if first.is_none() {
+                return Ok(());
+            }
+        }
+
         let mut sync = SyncProgress::new(self.connection.node());
         sync.session
             .delay_endpoints(self.app.streams.endpoints_wait_ms(self.connection.node(), now_ms()));
@@ -279,22 +257,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 return Ok(());
             }
 
-            self.handle_frames(&mut sync, first.take())?;
+            self.handle_frames(&mut sync, first.take().map(|hello| *hello))?;
             self.run_due_checks(&mut sync);
-            if let Some(bye) = self.write_due_frames(&mut sync).await? {
-                return self.send(bye).await;
+            if sync.session.is_due(sync.now()) {
+                self.connection.stream.wait_turn().await;
             }
-
-            if sync.session.is_idle() && std::mem::take(&mut sync.is_probed) {
-                let heartbeat = {
-                    let head = self.app.log.head();
-                    sync.session.keepalive(View {
-                        epoch: head.epoch,
-                        seq: head.seq,
-                        state: &head.state,
-                    })
-                };
-                self.send(heartbeat).await?;
+            if Box::pin(self.write_pending(&mut sync)).await?.is_break() {
+                return Ok(());
             }
 
             let deadline = sync.started + Duration::from_millis(sync.session.deadline());
@@ -304,10 +273,30 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 signal = self.connection.next_signal() => match signal {
                     Signal::Changed => sync.wake(&self.connection),
                     Signal::Probed => sync.is_probed = true,
-                    Signal::Redirect => return self.send(redirect(&self.app)).await,
+                    Signal::Redirect => return Box::pin(self.send(redirect(&self.app))).await,
                 },
             }
         }
+    }
+
+    /// Writes the due frames and a probe's heartbeat. Breaks if the stream has ended.
+    async fn write_pending(&mut self, sync: &mut SyncProgress) -> io::Result<ControlFlow<()>> {
+        if let Some(bye) = self.write_due_frames(sync).await? {
+            return self.send(bye).await.map(ControlFlow::Break);
+        }
+
+        if sync.session.is_idle() && std::mem::take(&mut sync.is_probed) {
+            let heartbeat = {
+                let head = self.app.log.head();
+                sync.session.keepalive(View {
+                    epoch: head.epoch,
+                    seq: head.seq,
+                    state: &head.state,
+                })
+            };
+            self.send(heartbeat).await?;
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Handles `first`, and then the complete frames in the read buffer.
@@ -435,7 +424,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             )
             | None => {}
         }
-        self.frames.write(&mut self.io, frame).await
+
+        let bytes = frame.encode_length_delimited_to_vec();
+        // A slow reader should only pin the encoded bytes.
+        drop(frame);
+        write(&mut self.io, &bytes).await
     }
 }
 
@@ -509,26 +502,4 @@ pub(super) fn redirect(app: &App) -> SyncFrame {
     let urls = app.node_urls_elsewhere();
     let after_ms = RECONNECT_AFTER_MS + RECONNECT_AFTER_MS * u32::from(jitter) / 255;
     SyncFrame { frame: Some(Frame::Redirect(v1::Redirect { urls, after_ms })) }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::http::agent::stream::*;
-
-    #[tokio::test]
-    async fn buffer_shrinks_after_a_large_frame() {
-        let (mut near, mut far) = tokio::io::duplex(1 << 20);
-        let mut frames = FrameWriter::default();
-        for peers in [1_000, 0] {
-            let peers = vec![v1::Peer { name: "n".repeat(60), ..v1::Peer::default() }; peers];
-            let map = v1::Map { peers, ..v1::Map::default() };
-            let frame = SyncFrame { frame: Some(Frame::Map(map)) };
-            let length = frame.encoded_len();
-            frames.write(&mut near, frame.clone()).await.unwrap();
-            assert!(frames.0.capacity() <= READ_BUFFER, "{} bytes", frames.0.capacity());
-            let mut read = vec![0; length + prost::length_delimiter_len(length)];
-            far.read_exact(&mut read).await.unwrap();
-            assert_eq!(SyncFrame::decode_length_delimited(read.as_slice()).unwrap(), frame);
-        }
-    }
 }

@@ -1,0 +1,133 @@
+//! Shares each [`PeerVisibility`] among the streams of its CVLAN.
+//!
+//! An entry lives as long as a stream uses it, so any number of tenants fit. Each CVLAN has its own lock.
+
+use super::{PeerVisibility, Viewer};
+use crate::id::{CvlanId, Epoch, Seq};
+use crate::policy::compiled::Compiled;
+use crate::policy::rule::Policy;
+use crate::state::{CvlanState, TenantState};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+
+/// Number of the newest entries that stay without a stream, for polling and reconnecting agents.
+const RETAINED_MAX: usize = 16;
+
+/// The inputs of [`Compiled`]: the log, and the revisions of the CVLAN's rules and routes.
+type RulesKey = (Epoch, Seq, Seq);
+/// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups, tags, owners and addresses, the set of machines,
+/// and the viewer.
+type Key = (RulesKey, Seq, (usize, Seq), Viewer);
+/// The entries of one CVLAN, oldest first.
+type Entries = Mutex<Vec<(Key, Weak<PeerVisibility>)>>;
+
+/// Shared by all streams of a controller.
+#[derive(Debug, Default)]
+pub(crate) struct VisibilityCache {
+    cvlans: Mutex<Cvlans>,
+    retained: Mutex<VecDeque<Arc<PeerVisibility>>>,
+}
+
+#[derive(Debug, Default)]
+struct Cvlans {
+    entries: BTreeMap<CvlanId, Arc<Entries>>,
+    /// Unused CVLANs are removed when there are more than this.
+    sweep_above: usize,
+}
+
+impl Cvlans {
+    fn entries_of(&mut self, cvlan: CvlanId) -> Arc<Entries> {
+        if self.entries.len() > self.sweep_above {
+            self.entries.retain(|_, entries| {
+                Arc::get_mut(entries)
+                    .is_none_or(|it| it.get_mut().iter().any(|(_, it)| it.strong_count() > 0))
+            });
+            self.sweep_above = 2 * self.entries.len();
+        }
+        self.entries.entry(cvlan).or_default().clone()
+    }
+}
+
+impl VisibilityCache {
+    /// The visibility of the current machines and routes under `policy`, which may be an earlier
+    /// one.
+    pub(crate) fn get(
+        &self,
+        epoch: Epoch,
+        (tenant, cvlan): (&TenantState, &CvlanState),
+        policy: &Policy,
+        viewer: Viewer,
+    ) -> Arc<PeerVisibility> {
+        let edited = tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
+        let rules_key = (epoch, policy.revision, cvlan.routes_revision);
+        let key = (rules_key, edited, cvlan.scope.membership_version(), viewer);
+
+        let entries = self.cvlans.lock().entries_of(cvlan.record.id);
+        // The lock is held while computing, so that concurrent callers share the result.
+        let mut entries = entries.lock();
+        let newest = |matches: &dyn Fn(&Key) -> bool| {
+            entries.iter().rev().filter(|(key, _)| matches(key)).find_map(|(_, it)| it.upgrade())
+        };
+        if let Some(visibility) = newest(&|cached| *cached == key) {
+            return visibility;
+        }
+
+        let earlier = newest(&|cached| cached.0 == rules_key);
+        let compiled = match &earlier {
+            Some(visibility) => visibility.compiled.clone(),
+            None => Arc::new(Compiled::of(tenant, cvlan, policy)),
+        };
+        let visibility = Arc::new(PeerVisibility::updated(
+            earlier.as_deref(),
+            (tenant, cvlan),
+            compiled,
+            viewer,
+        ));
+        entries.retain(|(_, it)| it.strong_count() > 0);
+        entries.push((key, Arc::downgrade(&visibility)));
+        drop(entries);
+
+        self.retain(visibility.clone());
+        visibility
+    }
+
+    fn retain(&self, visibility: Arc<PeerVisibility>) {
+        let mut retained = self.retained.lock();
+        let evicted = (retained.len() == RETAINED_MAX).then(|| retained.pop_front());
+        retained.push_back(visibility);
+        // Freeing a large entry takes milliseconds.
+        drop(retained);
+        drop(evicted);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{cvlan, cvlan_create, given, tenant};
+
+    #[test]
+    fn entries_live_while_they_are_used_and_few_live_longer() {
+        let mut w = given();
+        for n in 100..200 {
+            w.ok(cvlan_create(1, n, &format!("c{n}"), &format!("10.{n}.0.0/24"), ""));
+        }
+        let cache = VisibilityCache::default();
+        let tenant = &w.state.tenants[&tenant(1)];
+        let get = |n| {
+            cache.get(
+                Epoch([1; 16]),
+                (tenant, &tenant.cvlans[&cvlan(n)]),
+                &tenant.policy(),
+                Viewer::Filtering,
+            )
+        };
+
+        let used = Vec::from_iter((100..200).map(get));
+        assert!((100..200).zip(&used).all(|(n, used)| Arc::ptr_eq(&get(n), used)));
+
+        let unused = Vec::from_iter(used.into_iter().map(|it| Arc::downgrade(&it)));
+        assert_eq!(unused.iter().filter_map(Weak::upgrade).count(), RETAINED_MAX);
+    }
+}

@@ -1,0 +1,120 @@
+//! Accepts TLS connections with the key exchange group that the client prefers.
+//!
+//! rustls picks P-384 whenever a client offers it. That triples the cost of a handshake, and adds a HelloRetryRequest for a
+//! client with another key share. Clients send a share for their most preferred groups (RFC 8446, section 4.2.8), so each
+//! ClientHello gets a configuration with only the first of its groups that the provider has.
+
+use crate::base::pacer::Pacer;
+use crate::base::tls::crypto_provider;
+use futures_util::FutureExt;
+use rustls::crypto::CryptoProvider;
+use rustls::{NamedGroup, ServerConfig};
+use std::io;
+use std::sync::Arc;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+
+/// Handshakes that a core starts in one round of the scheduler.
+const HANDSHAKE_TURNS: usize = 4;
+
+/// The TLS server of one listener.
+pub struct TlsAcceptor {
+    by_group: Vec<(NamedGroup, Arc<ServerConfig>)>,
+    /// Has all groups, for a client that names none of them.
+    fallback: Arc<ServerConfig>,
+    pacer: Pacer,
+}
+
+impl TlsAcceptor {
+    /// Calls `configure` with several providers. The configurations should share their ticket keys.
+    pub fn new(
+        configure: impl Fn(Arc<CryptoProvider>) -> Result<ServerConfig, rustls::Error>,
+    ) -> Result<Self, rustls::Error> {
+        let mut by_group = Vec::new();
+        for group in crypto_provider().kx_groups {
+            let provider = CryptoProvider { kx_groups: vec![group], ..crypto_provider() };
+            by_group.push((group.name(), Arc::new(configure(Arc::new(provider))?)));
+        }
+
+        let fallback = Arc::new(configure(Arc::new(crypto_provider()))?);
+        Ok(Self { by_group, fallback, pacer: Pacer::new(HANDSHAKE_TURNS) })
+    }
+
+    /// Completes the handshake. The caller applies a timeout.
+    pub async fn accept(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let handshake = {
+            let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
+            self.pacer.wait_turn().await;
+
+            // Under overload, work for clients that have given up would make the next ones time out too.
+            let readiness = start.io.ready(Interest::READABLE).now_or_never().transpose()?;
+            if readiness.is_some_and(|it| it.is_read_closed()) {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+
+            let config = self.config_for(start.client_hello().named_groups().unwrap_or_default());
+            start.into_stream(config)
+        };
+        handshake.await
+    }
+
+    fn config_for(&self, offered: &[NamedGroup]) -> Arc<ServerConfig> {
+        let preferred =
+            offered.iter().find_map(|group| self.by_group.iter().find(|(name, _)| name == group));
+        preferred.map_or(&self.fallback, |(_, config)| config).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    use rustls::pki_types::PrivateKeyDer;
+    use rustls::version::{TLS12, TLS13};
+    use rustls::{ClientConfig, HandshakeKind, RootCertStore};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsConnector;
+
+    #[tokio::test]
+    async fn every_client_gets_its_first_group_without_a_retry() {
+        let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let acceptor = TlsAcceptor::new(|provider| {
+            let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+            let builder = ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()?;
+            builder.with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key)
+        })
+        .unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(own.cert.der().clone()).unwrap();
+
+        for (client, version, kx_groups, expected) in [
+            ("this version", &TLS13, crypto_provider().kx_groups, X25519),
+            ("a released agent", &TLS13, vec![SECP384R1, X25519, SECP256R1], SECP384R1),
+            ("NIST curves only", &TLS13, vec![SECP256R1, SECP384R1], SECP256R1),
+            ("TLS 1.2", &TLS12, crypto_provider().kx_groups, X25519),
+        ] {
+            let provider = Arc::new(CryptoProvider { kx_groups, ..crypto_provider() });
+            let config = ClientConfig::builder_with_provider(provider)
+                .with_protocol_versions(&[version])
+                .unwrap();
+            let config = config.with_root_certificates(roots.clone()).with_no_client_auth();
+            let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let connecting =
+                TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), tcp);
+            let accepting = acceptor.accept(listener.accept().await.unwrap().0);
+            let (stream, _) = tokio::try_join!(connecting, accepting).unwrap();
+
+            let (_, session) = stream.get_ref();
+            assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full), "{client}");
+            assert_eq!(
+                session.negotiated_key_exchange_group().unwrap().name(),
+                expected.name(),
+                "{client}"
+            );
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! A simulated agent. It has a real one's certificate, features, acknowledgements, timeouts and backoff, but discards the
+//! content of its maps and has no relay connection.
+
+use super::generator::{Arrival, Progress, Setup};
+use crate::https::{Connection, connector};
+use crate::lock;
+use anyhow::{Context, anyhow, bail, ensure};
+use cvlan_core::id::Checkpoint;
+use cvlan_core::sync::{SUPPORTED_FEATURES, prefixes_feature};
+use cvlan_link::backoff::Backoff;
+use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
+use cvlan_proto::{Message, StringList};
+use rustls::client::Resumption;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+
+pub(super) const DISCOVER_PATH: &str = "/client/discover?tenant=acme";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum number of a generator's agents that wait for their first map. Reconnections have no such limit.
+const STARTING_MAX: usize = 32;
+/// Each agent has its own address, because controllers limit the rate and the connections of one.
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);
+/// Below the ephemeral ports. Linux gives no port that any socket has bound to an outgoing connection, so a fleet
+/// on ephemeral ports would leave the host none.
+const SOURCE_PORTS: Range<u16> = 20_000..32_000;
+
+type Stream = tokio_rustls::client::TlsStream<TcpStream>;
+
+/// The fields of a `SyncFrame` that the agent reads.
+#[derive(prost::Message)]
+struct Envelope {
+    #[prost(message, optional, tag = "1")]
+    map: Option<MapHead>,
+    #[prost(message, optional, tag = "2")]
+    delta: Option<DeltaHead>,
+    #[prost(message, optional, tag = "3")]
+    heartbeat: Option<v1::Heartbeat>,
+    #[prost(message, optional, tag = "5")]
+    bye: Option<v1::Bye>,
+}
+
+#[derive(prost::Message)]
+struct MapHead {
+    #[prost(string, tag = "1")]
+    checkpoint: String,
+    #[prost(message, optional, tag = "2")]
+    own: Option<OwnPrefixes>,
+    #[prost(bool, tag = "4")]
+    more: bool,
+}
+
+/// Omits the prefixes, because no change of the benchmark touches a route.
+#[derive(prost::Message)]
+struct DeltaHead {
+    #[prost(string, tag = "1")]
+    checkpoint: String,
+    #[prost(bool, tag = "5")]
+    more: bool,
+}
+
+#[derive(prost::Message)]
+struct OwnPrefixes {
+    #[prost(message, optional, tag = "13")]
+    prefixes: Option<StringList>,
+}
+
+/// One agent has received these events.
+struct Receipt {
+    events: Range<u64>,
+    time: SystemTime,
+}
+
+/// What the agents of one generator share.
+pub(super) struct Fleet {
+    pub(super) setup: Setup,
+    /// Connects without a client certificate.
+    pub(super) anonymous: TlsConnector,
+    progress: Mutex<Progress>,
+    /// By tenant.
+    receipts: Mutex<BTreeMap<usize, Vec<Receipt>>>,
+}
+
+impl Fleet {
+    pub(super) fn new(setup: Setup) -> anyhow::Result<Self> {
+        let anonymous = connector(&setup.ca, None, b"http/1.1")?;
+        Ok(Self { setup, anonymous, progress: Mutex::default(), receipts: Mutex::default() })
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        lock(&self.progress).clone()
+    }
+
+    pub(super) fn arrival(&self, tenant: usize, seq: u64) -> Arrival {
+        let receipts = lock(&self.receipts);
+        let receipts =
+            receipts.get(&tenant).into_iter().flatten().filter(|it| it.events.contains(&seq));
+        receipts.fold(Arrival::default(), |sum, it| Arrival {
+            machines: sum.machines + 1,
+            last: sum.last.max(Some(it.time)),
+        })
+    }
+
+    pub(super) async fn start_agents(self: Arc<Self>, agents: Vec<Agent>) -> anyhow::Result<()> {
+        let starting = Arc::new(Semaphore::new(STARTING_MAX));
+        for mut agent in agents {
+            agent.starting = Some(starting.clone().acquire_owned().await?);
+            tokio::spawn(agent.run(self.clone()));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn connect(
+        &self,
+        agent: usize,
+        controller: usize,
+        tls: &TlsConnector,
+    ) -> anyhow::Result<Stream> {
+        let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + agent as u32);
+        let port = SOURCE_PORTS.start + random_below(SOURCE_PORTS.len()) as u16;
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((address, port).into())?;
+
+        let controller = *self.setup.controllers.get(controller).context("no such controller")?;
+        let connecting = async {
+            let tcp = socket.connect(controller).await?;
+            tcp.set_nodelay(true)?;
+            anyhow::Ok(tls.connect("localhost".try_into()?, tcp).await?)
+        };
+        timeout(CONNECT_TIMEOUT, connecting).await?
+    }
+
+    async fn discover(
+        self: Arc<Self>,
+        agent: usize,
+        controller: usize,
+        tls: TlsConnector,
+    ) -> anyhow::Result<usize> {
+        Connection::new(self.connect(agent, controller, &tls).await?)
+            .read_whole(DISCOVER_PATH, "")
+            .await
+    }
+}
+
+pub(super) struct Agent {
+    number: usize,
+    tenant: usize,
+    identity: Arc<SingleCertAndKey>,
+    checkpoint: Option<Checkpoint>,
+    /// The checksum of its prefixes, as a feature of its hello.
+    prefixes: Option<String>,
+    /// It counts in [`Progress::connected`].
+    is_connected: bool,
+    starting: Option<OwnedSemaphorePermit>,
+}
+
+impl Agent {
+    pub(super) fn new(number: usize, tenant: usize, identity: CertifiedKey) -> Self {
+        Self {
+            number,
+            tenant,
+            identity: Arc::new(identity.into()),
+            checkpoint: None,
+            prefixes: None,
+            is_connected: false,
+            starting: None,
+        }
+    }
+
+    /// Runs until the generator exits.
+    async fn run(mut self, fleet: Arc<Fleet>) {
+        let controllers = fleet.setup.controllers.len();
+        let mut backoff = Backoff::new(controllers);
+        let mut controller = self.number % controllers;
+        loop {
+            let Err(error) = self.follow(&fleet, controller).await;
+            lock(&fleet.progress).last_error = Some(format!("{error:#}"));
+            let delay = if std::mem::take(&mut self.is_connected) {
+                let mut progress = lock(&fleet.progress);
+                progress.connected -= 1;
+                progress.broken += 1;
+                backoff.reset(controllers);
+                Backoff::wait_spread()
+            } else {
+                lock(&fleet.progress).failed += 1;
+                backoff.wait()
+            };
+
+            controller = (controller + 1 + random_below(controllers - 1)) % controllers;
+            sleep(delay).await;
+        }
+    }
+
+    async fn open(&self, fleet: &Arc<Fleet>, controller: usize) -> anyhow::Result<Stream> {
+        let mut config = rustls::ClientConfig::clone(fleet.anonymous.config());
+        config.client_auth_cert_resolver = self.identity.clone();
+        // Real controllers have distinct names, so a failover needs a full handshake. Only the discovery after it resumes.
+        let is_failover = self.checkpoint.is_some();
+        config.resumption = if is_failover {
+            Resumption::in_memory_sessions(cvlan_link::URLS_MAX)
+        } else {
+            Resumption::disabled()
+        };
+        let tls = TlsConnector::from(Arc::new(config));
+
+        let stream = fleet.connect(self.number, controller, &tls).await?;
+        let upgrade = cvlan_testkit::Sync::upgrade_to(stream, "/client/sync", "cvlan-sync/1");
+        let (mut stream, _) =
+            timeout(RESPONSE_TIMEOUT, upgrade).await?.map_err(|error| anyhow!(error))?;
+        let hello = v1::Hello {
+            checkpoint: self.checkpoint.map(|it| it.to_string()).unwrap_or_default(),
+            agent_version: "0".to_owned(),
+            features: SUPPORTED_FEATURES
+                .into_iter()
+                .map(str::to_owned)
+                .chain(self.prefixes.clone())
+                .collect(),
+            ..v1::Hello::default()
+        };
+        let health =
+            v1::Heartbeat { health: Some(v1::Health::default()), ..v1::Heartbeat::default() };
+        stream
+            .write_all(&[Frame::Hello(hello), Frame::Heartbeat(health)].map(encode).concat())
+            .await?;
+
+        if is_failover {
+            tokio::spawn(fleet.clone().discover(self.number, controller, tls));
+        }
+        Ok(stream)
+    }
+
+    async fn follow(
+        &mut self,
+        fleet: &Arc<Fleet>,
+        controller: usize,
+    ) -> anyhow::Result<Infallible> {
+        let mut stream = Box::pin(self.open(fleet, controller)).await?;
+        let mut buffer = Vec::new();
+        loop {
+            let received = stream.fill_buf().await?;
+            let length = received.len();
+            ensure!(length > 0, "the controller closed the stream");
+            buffer.extend_from_slice(received);
+            stream.consume(length);
+
+            while let Some(frame) = frame_range(&buffer) {
+                let ack = self.handle(fleet, buffer.get(frame.clone()).unwrap_or_default())?;
+                buffer = buffer.split_off(frame.end);
+                if let Some(ack) = ack {
+                    stream.write_all(&ack).await?;
+                }
+            }
+        }
+    }
+
+    /// Returns the acknowledgement to send.
+    fn handle(&mut self, fleet: &Fleet, frame: &[u8]) -> anyhow::Result<Option<Vec<u8>>> {
+        let mut progress = lock(&fleet.progress);
+        progress.bytes += frame.len();
+        let reached = match Envelope::decode(frame)? {
+            Envelope { bye: Some(bye), .. } => bail!("{}", bye.detail),
+            Envelope { map: Some(map), .. } => {
+                if let Some(OwnPrefixes { prefixes: prefixes @ Some(_) }) = map.own {
+                    self.prefixes =
+                        prefixes_feature(Some(&v1::Self_ { prefixes, ..v1::Self_::default() }));
+                }
+                progress.maps += usize::from(!map.more);
+                (!map.more).then_some(map.checkpoint)
+            }
+            Envelope { delta: Some(delta), .. } => (!delta.more).then_some(delta.checkpoint),
+            Envelope { heartbeat, .. } => heartbeat.map(|it| it.checkpoint),
+        };
+
+        if let Some(text) = &reached {
+            let checkpoint: Checkpoint =
+                text.parse().map_err(|_| anyhow!("invalid checkpoint {text}"))?;
+            let first = self.checkpoint.replace(checkpoint).map_or(0, |it| it.seq.0 + 1);
+            let receipt = Receipt { events: first..checkpoint.seq.0 + 1, time: SystemTime::now() };
+            lock(&fleet.receipts).entry(self.tenant).or_default().push(receipt);
+        }
+        if self.checkpoint.is_some() && !std::mem::replace(&mut self.is_connected, true) {
+            progress.connected += 1;
+            progress.last_connected = Some(SystemTime::now());
+            self.starting = None;
+        }
+        Ok(reached.map(|checkpoint| encode(Frame::Ack(v1::Ack { checkpoint }))))
+    }
+}
+
+/// The position of the first frame after its length, if it is complete.
+fn frame_range(buffer: &[u8]) -> Option<Range<usize>> {
+    let length = prost::decode_length_delimiter(buffer).ok()?;
+    let start = prost::length_delimiter_len(length);
+    (start + length <= buffer.len()).then_some(start..start + length)
+}
+
+fn encode(frame: Frame) -> Vec<u8> {
+    SyncFrame { frame: Some(frame) }.encode_length_delimited_to_vec()
+}
+
+fn random_below(limit: usize) -> usize {
+    usize::from_le_bytes(cvlan_testkit::random()) % limit
+}
