@@ -1,5 +1,7 @@
 //! Sets of endpoint classes, by index. One operation on a word evaluates 64 classes.
 
+use std::cmp::Ordering;
+
 pub(super) const WORD_BITS: usize = 64;
 /// A search tests this many words without a branch, so that the compiler can vectorize it.
 const CHUNK_WORDS: usize = 16;
@@ -75,14 +77,13 @@ impl ClassSet {
 
     /// In ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().enumerate().flat_map(|(at, word)| {
-            let mut rest = *word;
-            std::iter::from_fn(move || {
-                let bit = (rest != 0).then(|| rest.trailing_zeros() as usize)?;
-                rest &= rest - 1;
-                Some(at * WORD_BITS + bit)
-            })
-        })
+        self.words().flat_map(Word::classes)
+    }
+
+    /// The words that have a class, in ascending order.
+    pub(super) fn words(&self) -> impl Iterator<Item = Word> {
+        let words = self.0.iter().enumerate().filter(|(_, bits)| **bits != 0);
+        words.map(|(at, bits)| Word { first: at * WORD_BITS, bits: *bits })
     }
 
     fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> u64) -> Self {
@@ -93,5 +94,106 @@ impl ClassSet {
         self.0.chunks(CHUNK_WORDS).zip(other.0.chunks(CHUNK_WORDS)).any(|(one, other)| {
             one.iter().zip(other).fold(0, |bits, (one, other)| bits | operation(*one, *other)) != 0
         })
+    }
+}
+
+/// A subset of 64 neighbouring classes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Word {
+    /// The class of the lowest bit, a multiple of 64.
+    pub(super) first: usize,
+    pub(super) bits: u64,
+}
+
+impl Word {
+    pub(super) fn of(class: usize) -> Self {
+        Self { first: class - class % WORD_BITS, bits: 1 << (class % WORD_BITS) }
+    }
+
+    fn classes(mut self) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let bit = (self.bits != 0).then(|| self.bits.trailing_zeros() as usize)?;
+            self.bits &= self.bits - 1;
+            Some(self.first + bit)
+        })
+    }
+}
+
+/// A set that stores only the words that have a class, in ascending order. It is compact for few classes and for many.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct SparseSet(Vec<Word>);
+
+impl SparseSet {
+    pub(super) fn of(class: usize) -> Self {
+        Self(vec![Word::of(class)])
+    }
+
+    pub(super) fn words(&self) -> &[Word] {
+        &self.0
+    }
+
+    /// `word` must follow all words of the set.
+    pub(super) fn push(&mut self, word: Word) {
+        self.0.push(word);
+    }
+
+    pub(super) fn add(&mut self, mut more: Self) {
+        if more.0.len() > self.0.len() {
+            std::mem::swap(self, &mut more);
+        }
+        for word in more.0 {
+            let at = self.0.partition_point(|it| it.first < word.first);
+            match self.0.get_mut(at).filter(|it| it.first == word.first) {
+                Some(own) => own.bits |= word.bits,
+                None => self.0.insert(at, word),
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, class: usize) {
+        let removed = Word::of(class);
+        self.0.retain_mut(|word| {
+            if word.first == removed.first {
+                word.bits &= !removed.bits;
+            }
+            word.bits != 0
+        });
+    }
+
+    pub(super) fn contains(&self, class: usize) -> bool {
+        let wanted = Word::of(class);
+        let at = self.0.binary_search_by_key(&wanted.first, |word| word.first).ok();
+        at.and_then(|at| self.0.get(at)).is_some_and(|word| word.bits & wanted.bits != 0)
+    }
+
+    pub(super) fn and(&self, other: &ClassSet) -> Self {
+        let common = |word: &Word| Word { bits: word.bits & other.word_of(word.first), ..*word };
+        Self(self.0.iter().map(common).filter(|word| word.bits != 0).collect())
+    }
+
+    /// The size of the intersection.
+    pub(super) fn count_common(&self, other: &ClassSet) -> u64 {
+        self.0.iter().map(|it| u64::from((it.bits & other.word_of(it.first)).count_ones())).sum()
+    }
+
+    /// In ascending order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().copied().flat_map(Word::classes)
+    }
+}
+
+/// The order of the sorted lists of classes.
+impl Ord for SparseSet {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let equal = self.0.iter().zip(&other.0).take_while(|(one, other)| one == other).count();
+        let [one, other] =
+            [self, other].map(|set| set.0.iter().skip(equal).copied().flat_map(Word::classes));
+        one.cmp(other)
+    }
+}
+
+impl PartialOrd for SparseSet {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }

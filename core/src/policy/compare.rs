@@ -76,7 +76,13 @@ pub(super) fn compare_with(
     };
     let (losses, pairs_losing) = only_in(&comparison, &earlier, &later);
     let (gains, pairs_gaining) = only_in(&comparison, &later, &earlier);
-    Ok(Preview { gains, losses, pairs_gaining, pairs_losing })
+    Ok(Preview {
+        gains,
+        losses,
+        pairs_gaining,
+        pairs_losing,
+        counts_external: comparison.counts_external,
+    })
 }
 
 /// The live rules of both policies. A rule with the same name and meaning in both is listed once.

@@ -6,6 +6,7 @@ use crate::policy::classes::Bits;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::selector::{Pairs, Selector, Term};
 use crate::state::{Group, Node, TenantState};
+use foldhash::HashMap;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -102,12 +103,12 @@ pub(super) fn with_relations(
 /// Finds the conditions that a machine meets, without scanning all of them.
 #[derive(Default)]
 pub(super) struct TermIndex<'t> {
-    tags: BTreeMap<&'t str, ConditionId>,
+    tags: HashMap<&'t str, ConditionId>,
     pub(super) cvlans: BTreeMap<CvlanId, ConditionId>,
     /// Of the machine itself, and of its groups.
-    nodes: BTreeMap<NodeId, Vec<ConditionId>>,
+    nodes: HashMap<NodeId, Vec<ConditionId>>,
     /// Of the owner, and of the owner's groups.
-    owners: BTreeMap<UserId, Vec<ConditionId>>,
+    owners: HashMap<UserId, Vec<ConditionId>>,
     personal: Option<ConditionId>,
     networks: BTreeMap<IpNet, ConditionId>,
     /// The prefix lengths of those networks, as (is IPv6, length).

@@ -1,9 +1,10 @@
 //! Groups pairs with equal gains or losses, and describes each group: all endpoints of one set towards all of another.
 
-use crate::id::NodeId;
+use crate::policy::class_set::SparseSet;
 use crate::policy::classes::{Bits, Class, Classes};
 use crate::policy::explain::open_ports;
 use crate::policy::interrupt::yield_point;
+use crate::policy::pair_counter::PairCounter;
 use crate::policy::rule::Rule;
 use crate::policy::segments::Space;
 use crate::policy::selector::Term;
@@ -16,13 +17,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// Maximum number of gains, and of losses, that are reported.
-const REPORTED_MAX: usize = 100;
+pub(super) const REPORTED_MAX: usize = 100;
 /// Maximum number of machines listed for a set.
 const LISTED_MAX: usize = 5;
 /// Maximum number of differences that are collected to find the largest. Later ones only count in the totals.
 const COLLECTED_MAX: usize = 100_000;
-/// Maximum number of class indexes in the collected differences.
-const COLLECTED_CLASSES_MAX: usize = 4_000_000;
+/// Maximum number of sources and destination words in the collected differences.
+const COLLECTED_SIZE_MAX: usize = 2_000_000;
 
 /// A set of machines, or of external addresses.
 #[derive(Debug, PartialEq)]
@@ -73,37 +74,43 @@ pub(super) fn open_in(rules: &[Compared<'_>], matching: &Bits, is_after: bool) -
 /// The ports of a difference, and whether its source and its destination are external.
 type Kind = (Rc<Ports>, (bool, bool));
 
-/// The sorted destination classes of one source, by their difference.
-pub(super) type Destinations = BTreeMap<Kind, Vec<usize>>;
+/// The destination classes of one source, by their difference.
+pub(super) type Destinations = BTreeMap<Kind, SparseSet>;
 
 /// Gains or losses, collected one source class at a time.
 #[derive(Default)]
 pub(super) struct DifferenceCollector {
     /// The source classes that have the same difference towards the same destination classes.
-    collected: BTreeMap<Kind, HashMap<Vec<usize>, Vec<usize>>>,
+    collected: BTreeMap<Kind, HashMap<SparseSet, Vec<usize>>>,
     /// The number of differences in `collected`.
     count: usize,
-    /// The number of class indexes in `collected`.
+    /// The number of sources and destination words in `collected`.
     size: usize,
 }
 
 impl DifferenceCollector {
     pub(super) fn is_full(&self) -> bool {
-        self.size >= COLLECTED_CLASSES_MAX
+        self.size >= COLLECTED_SIZE_MAX
     }
 
-    /// Sources arrive sorted.
-    pub(super) fn add(&mut self, source: usize, destinations: Destinations) {
-        for (kind, to) in destinations {
-            if self.is_full() {
-                return;
+    /// Sources arrive sorted. A source's destinations include its own class if the rules match that pair.
+    ///
+    /// A single machine stays among many destinations. Otherwise a rule from `any` to `any` would have one difference for each machine.
+    pub(super) fn add(&mut self, summary: &Summary<'_>, source: usize, destinations: Destinations) {
+        for (kind, mut to) in destinations {
+            if summary.is_single(source) && to.iter().nth(LISTED_MAX).is_none() {
+                to.remove(source);
             }
+            if self.is_full() || to.words().is_empty() {
+                continue;
+            }
+
             if let Some(sources) = self.collected.get_mut(&kind).and_then(|it| it.get_mut(&to)) {
                 sources.push(source);
                 self.size += 1;
             } else if self.count < COLLECTED_MAX {
                 self.count += 1;
-                self.size += 1 + to.len();
+                self.size += 1 + to.words().len();
                 self.collected.entry(kind).or_default().insert(to, vec![source]);
             }
         }
@@ -115,8 +122,7 @@ pub(super) struct Summary<'s> {
     tenant: &'s TenantState,
     space: &'s Space,
     pub(super) classes: &'s Classes<'s>,
-    /// The class of each router and exit node.
-    carriers: BTreeMap<NodeId, usize>,
+    pub(super) counter: PairCounter<'s>,
     /// Whether pairs with an external end count in the totals.
     pub(super) counts_external: bool,
 }
@@ -128,56 +134,33 @@ impl<'s> Summary<'s> {
         classes: &'s Classes<'s>,
         counts_external: bool,
     ) -> Self {
-        let mut carriers: BTreeMap<NodeId, usize> =
-            tenant.routes.values().map(|route| (route.via, 0)).collect();
-        for (at, class) in classes.all.iter().enumerate().filter(|(_, c)| !c.is_external()) {
-            for member in &class.members {
-                carriers.entry(member.node).and_modify(|class| *class = at);
-            }
+        Self { tenant, space, classes, counter: PairCounter::new(&classes.all), counts_external }
+    }
+
+    fn is_single(&self, class: usize) -> bool {
+        self.classes.all.get(class).is_some_and(|class| class.members.len() == 1)
+    }
+
+    /// Removes a machine from its own destinations if no other source shares them. It may then join other sources.
+    fn remove_lone_sources(&self, differences: &mut HashMap<SparseSet, Vec<usize>>) {
+        let lone = differences.extract_if(
+            |to, from| matches!(**from, [source] if self.is_single(source) && to.contains(source)),
+        );
+        for (mut to, from) in Vec::from_iter(lone) {
+            from.iter().for_each(|source| to.remove(*source));
+            differences.entry(to).or_default().extend(from);
         }
-        Self { tenant, space, classes, carriers, counts_external }
-    }
-
-    fn resolve(&self, indexes: &[usize]) -> Vec<&'s Class> {
-        indexes.iter().filter_map(|at| self.classes.all.get(*at)).collect()
-    }
-
-    /// Counts the pairs between two sorted sets of classes. A node does not pair with itself or
-    /// with addresses behind it.
-    fn count_pairs(&self, from: &[usize], to: &[usize], is_external: (bool, bool)) -> u64 {
-        let size =
-            |set: &[usize]| -> usize { self.resolve(set).iter().map(|c| c.members.len()).sum() };
-        let nodes = |set: &[usize]| -> Vec<NodeId> {
-            let members = self.resolve(set).into_iter().flat_map(|class| &class.members);
-            members.map(|member| member.node).collect()
-        };
-        let carried_by = |external: &[usize], machines: &[usize]| {
-            let classes = nodes(external).into_iter().filter_map(|node| self.carriers.get(&node));
-            classes.filter(|at| machines.binary_search(at).is_ok()).count()
-        };
-        let same_node: usize = match is_external {
-            (false, false) => {
-                let both = from.iter().copied().filter(|at| to.binary_search(at).is_ok());
-                size(&both.collect::<Vec<_>>())
-            }
-            (true, false) => carried_by(from, to),
-            (false, true) => carried_by(to, from),
-            (true, true) => {
-                let mut sources: BTreeMap<NodeId, usize> = BTreeMap::new();
-                nodes(from).into_iter().for_each(|node| *sources.entry(node).or_default() += 1);
-                nodes(to).iter().filter_map(|node| sources.get(node)).sum()
-            }
-        };
-        size(from) as u64 * size(to) as u64 - same_node as u64
+        differences.values_mut().for_each(|sources| sources.sort_unstable());
     }
 
     /// The differences with the most pairs.
-    pub(super) fn largest(&self, found: DifferenceCollector) -> Vec<Difference> {
+    pub(super) fn largest(&self, mut found: DifferenceCollector) -> Vec<Difference> {
         let mut sets = Vec::with_capacity(found.count);
-        for (kind, differences) in &found.collected {
-            for (to, from) in differences {
+        for (kind, differences) in &mut found.collected {
+            self.remove_lone_sources(differences);
+            for (to, from) in &*differences {
                 yield_point();
-                sets.push((Reverse(self.count_pairs(from, to, kind.1)), kind, to, from));
+                sets.push((Reverse(self.counter.count_between(from, to)), kind, to, from));
             }
         }
         sets.sort_unstable();
@@ -185,8 +168,8 @@ impl<'s> Summary<'s> {
         let differences =
             sets.into_iter().take(REPORTED_MAX).map(|(Reverse(pairs), (ports, _), to, from)| {
                 Difference {
-                    from: self.describe(from),
-                    to: self.describe(to),
+                    from: self.describe(from.iter().copied()),
+                    to: self.describe(to.iter()),
                     ports: Ports::clone(ports),
                     pairs,
                 }
@@ -194,8 +177,8 @@ impl<'s> Summary<'s> {
         differences.collect()
     }
 
-    fn describe(&self, set: &[usize]) -> Machines {
-        let classes = self.resolve(set);
+    fn describe(&self, set: impl Iterator<Item = usize>) -> Machines {
+        let classes: Vec<&Class> = set.filter_map(|at| self.classes.all.get(at)).collect();
         let members = classes.iter().flat_map(|class| &class.members);
         let terms = self.classes.shared_terms(&classes);
         if classes.iter().any(|class| class.is_external()) {

@@ -19,7 +19,7 @@ use std::rc::Rc;
 pub(super) type Case = usize;
 pub(super) const SAME_CVLAN: Case = 1;
 pub(super) const SAME_OWNER: Case = 2;
-const CASES: usize = 4;
+pub(super) const CASES: usize = 4;
 
 /// The classes that match one end of an entry.
 #[derive(PartialEq)]

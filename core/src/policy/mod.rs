@@ -40,6 +40,7 @@ mod matrix;
 mod memo;
 pub mod names;
 mod owned_names;
+mod pair_counter;
 mod port_line;
 pub mod preview;
 pub mod reach;

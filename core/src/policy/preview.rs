@@ -32,6 +32,25 @@ pub struct Preview {
     pub pairs_gaining: u64,
     /// Number of pairs that lose access, counted likewise.
     pub pairs_losing: u64,
+    /// Whether the two numbers include pairs with external addresses.
+    pub(super) counts_external: bool,
+}
+
+impl Preview {
+    /// A warning for each list that is incomplete.
+    pub fn omissions(&self) -> Vec<String> {
+        let is_counted =
+            |it: &&Difference| self.counts_external || !(it.from.is_external || it.to.is_external);
+        let lists =
+            [("gain", &self.gains, self.pairs_gaining), ("lose", &self.losses, self.pairs_losing)];
+        let warnings = lists.into_iter().filter_map(|(verb, differences, total)| {
+            let listed: u64 = differences.iter().filter(is_counted).map(|it| it.pairs).sum();
+            (listed != total).then(|| format!(
+                "only {listed} of the {total} pairs that {verb} access are listed; compare a smaller change to see the others"
+            ))
+        });
+        warnings.collect()
+    }
 }
 
 /// The rules of both policies. A rule is listed once if it has the same number and the same meaning in both.
@@ -105,7 +124,7 @@ pub fn preview_with(
 
     let (gains, pairs_gaining) = find(true);
     let (losses, pairs_losing) = find(false);
-    Preview { gains, losses, pairs_gaining, pairs_losing }
+    Preview { gains, losses, pairs_gaining, pairs_losing, counts_external }
 }
 
 #[cfg(test)]

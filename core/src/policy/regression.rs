@@ -17,6 +17,9 @@ use cvlan_base::policy::port::Ports;
 use foldhash::HashMap;
 use std::collections::BTreeMap;
 
+/// Maximum number of affected destinations whose sources are searched again after each failure.
+const RESCANNED_MAX: usize = 16;
+
 /// The first test with an added failure, and the reason. `before` runs only if single rules do not prove every test.
 pub(super) fn first_added_failure<'s>(
     after: &TestRun<'s>,
@@ -31,29 +34,39 @@ pub(super) fn first_added_failure<'s>(
     let partners = Partners::new(&change.parts.all);
     let mut caches = [Memo::new(), Memo::new()];
     // The first pair of a source with an added failure in a test before `end`.
-    let mut first_in_row = |sweep: &mut Sweep<'_>, from: usize, end: usize| {
-        sweep.hits(from, &partners.of(from)).iter().find_map(|to| {
+    let mut first_in_row = |search: &mut Search<'_>, from: usize, end: usize| {
+        search.hits(from, &partners).iter().find_map(|to| {
             yield_point();
             change.added(from, to, &mut caches).filter(|failure| failure.test < end)
         })
     };
 
-    let (mut sweep, sources) = change.sweep(unproven.iter().map(|probe| probe.id));
+    let mut search = change.search(unproven.iter().map(|probe| probe.id));
+    let sources = search.sources();
     let mut first: Option<AddedFailure> = None;
+    let mut remaining = sources.clone();
     for from in sources.iter() {
+        if !remaining.contains(from) {
+            continue;
+        }
         while let Some(found) =
-            first_in_row(&mut sweep, from, first.as_ref().map_or(usize::MAX, |it| it.test))
+            first_in_row(&mut search, from, first.as_ref().map_or(usize::MAX, |it| it.test))
         {
-            sweep.retain_probes(|test| test < found.test);
+            search.sweep.retain_probes(|test| test < found.test);
             first = Some(found);
+            // One new node can fail a test with every source. Only those that fail an earlier test still matter.
+            if search.affected.destinations.iter().nth(RESCANNED_MAX).is_none() {
+                remaining = search.sources();
+            }
         }
     }
 
     // Another part of the same class may fail towards an earlier class.
     let first = first?;
-    let (mut sweep, _) = change.sweep(std::iter::once(first.test));
+    let mut search = change.search(std::iter::once(first.test));
     let siblings = sources.iter().filter(|part| change.class_of(*part) == first.classes.0);
-    let earliest = siblings.filter_map(|from| first_in_row(&mut sweep, from, first.test + 1)).min();
+    let earliest =
+        siblings.filter_map(|from| first_in_row(&mut search, from, first.test + 1)).min();
     let reported = earliest.unwrap_or(first);
     Some((reported.test, change.reason(&reported).unwrap_or_default()))
 }
@@ -122,6 +135,33 @@ impl Affected {
     }
 }
 
+/// Finds the added failures of some tests.
+struct Search<'m> {
+    sweep: Sweep<'m>,
+    affected: Affected,
+}
+
+impl Search<'_> {
+    /// The sources that can have an added failure.
+    fn sources(&self) -> ClassSet {
+        let mut reversed = self.sweep.reversed();
+        let probed = self.sweep.sources();
+        let mut sources = self.affected.sources.and(&probed);
+        for to in self.affected.destinations.and(&reversed.sources()).iter() {
+            sources.add(&reversed.hits(to, &probed.without(&sources)));
+        }
+        sources
+    }
+
+    fn hits(&mut self, from: usize, partners: &Partners<'_>) -> ClassSet {
+        let mut candidates = partners.of(from);
+        if !self.affected.sources.contains(from) {
+            candidates = candidates.and(&self.affected.destinations);
+        }
+        self.sweep.hits(from, &candidates)
+    }
+}
+
 struct Change<'c> {
     before: &'c TestRun<'c>,
     after: &'c TestRun<'c>,
@@ -151,8 +191,7 @@ impl<'c> Change<'c> {
         self.origins.get(part).map_or(part, |origin| origin.after)
     }
 
-    /// A sweep that hits the added failures of these tests, and the sources that can have one.
-    fn sweep(&self, tests: impl Iterator<Item = usize>) -> (Sweep<'_>, ClassSet) {
+    fn search(&self, tests: impl Iterator<Item = usize>) -> Search<'_> {
         let (moved, _) = self.later.moved(&self.earlier);
         let mut affected = Affected { sources: moved.clone(), destinations: moved };
         let probes: Vec<_> = tests.filter_map(|test| self.after.probe(&self.later, test)).collect();
@@ -161,15 +200,7 @@ impl<'c> Change<'c> {
             shapes.extend(self.without_earlier_failures(probe, &mut affected));
         }
 
-        let states = [&self.later, &self.earlier];
-        let mut reversed = Sweep::new(&states, shapes.clone()).reversed();
-        let sweep = Sweep::new(&states, shapes);
-        let probed = sweep.sources();
-        let mut sources = affected.sources.and(&probed);
-        for to in affected.destinations.and(&reversed.sources()).iter() {
-            sources.add(&reversed.hits(to, &probed.without(&sources)));
-        }
-        (sweep, sources)
+        Search { sweep: Sweep::new(&[&self.later, &self.earlier], shapes), affected }
     }
 
     /// The rules of both states that can affect a probe.

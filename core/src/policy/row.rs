@@ -2,10 +2,13 @@
 //!
 //! A *probe* asks about some destinations and ports. It *hits* a destination if the answer is yes for one of the ports.
 
-use crate::policy::class_set::{ClassSet, WORD_BITS};
+use crate::policy::class_set::{ClassSet, SparseSet, WORD_BITS, Word};
 use crate::policy::interrupt::yield_point;
 use std::ops::Range;
 use std::rc::Rc;
+
+/// The work of moving one group across an edge, in operations on words.
+const GROUP_STEPS: usize = 4;
 
 /// The role of a rule or a probe. The *other* state is the one that the evaluated state is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +44,7 @@ pub(super) struct Stripe {
 pub(super) struct Cell {
     /// Identifies those ports: the positions on the port line where their ranges start and end.
     pub(super) edges: Rc<[u32]>,
-    pub(super) destinations: Vec<u32>,
+    pub(super) destinations: SparseSet,
 }
 
 pub(super) struct Row {
@@ -69,7 +72,7 @@ impl Row {
         let mut steps = (stripes.len() + edges.len()) * class_count.div_ceil(WORD_BITS);
         let mut cells = Vec::new();
         if let Some(mut partition) = evaluation.partition {
-            cells = partition.cells(&evaluation.hits);
+            cells = partition.cells();
             steps += partition.steps;
         }
         Self { hits: evaluation.hits, cells, steps }
@@ -166,14 +169,34 @@ struct Prefix {
     /// The last edge that extended it, and the resulting node.
     newest_child: Option<(u32, usize)>,
     /// Filled at the end.
-    destinations: Vec<u32>,
+    destinations: SparseSet,
+}
+
+/// The destinations of one word that are at the same node of the trie.
+#[derive(Clone, Copy)]
+struct Group {
+    bits: u64,
+    prefix: usize,
+}
+
+/// Returns the node that extends `parent` by an edge. Edges arrive in ascending order.
+fn extend_prefix(trie: &mut Vec<Prefix>, parent: usize, edge: u32) -> usize {
+    let unused = trie.len();
+    let Some(prefix) = trie.get_mut(parent) else { return parent };
+    if let Some((_, child)) = prefix.newest_child.filter(|(at, _)| *at == edge) {
+        return child;
+    }
+
+    prefix.newest_child = Some((edge, unused));
+    trie.push(Prefix { parent, edge, ..Prefix::default() });
+    unused
 }
 
 /// Groups destinations by the edges at which they start and stop being hit.
 struct Partition {
     trie: Vec<Prefix>,
-    /// Each destination's node in the trie.
-    prefixes: Vec<usize>,
+    /// By word. A destination without a group is at the root.
+    groups: Vec<Vec<Group>>,
     last_hits: ClassSet,
     last_end: u32,
     steps: usize,
@@ -183,7 +206,7 @@ impl Partition {
     fn new(class_count: usize) -> Self {
         Self {
             trie: vec![Prefix::default()],
-            prefixes: vec![0; class_count],
+            groups: vec![Vec::new(); class_count.div_ceil(WORD_BITS)],
             last_hits: ClassSet::empty(class_count),
             last_end: 0,
             steps: 0,
@@ -199,42 +222,57 @@ impl Partition {
     }
 
     fn close_range(&mut self) {
-        self.cross_edge(self.last_end, ClassSet::empty(self.prefixes.len()));
+        self.cross_edge(self.last_end, ClassSet::empty(self.groups.len() * WORD_BITS));
     }
 
     fn cross_edge(&mut self, edge: u32, hits: ClassSet) {
-        for destination in hits.xor(&self.last_hits).iter() {
-            let unused = self.trie.len();
-            let Some(node) = self.prefixes.get_mut(destination) else { continue };
-            let Some(prefix) = self.trie.get_mut(*node) else { continue };
-            *node = match prefix.newest_child {
-                Some((at, child)) if at == edge => child,
-                _ => {
-                    prefix.newest_child = Some((edge, unused));
-                    self.trie.push(Prefix { parent: *node, edge, ..Prefix::default() });
-                    unused
-                }
-            };
-            self.steps += 1;
+        for word in hits.xor(&self.last_hits).words() {
+            self.move_groups(word, edge);
         }
         self.last_hits = hits;
     }
 
-    fn cells(&mut self, hits: &ClassSet) -> Vec<Cell> {
+    /// Adds the edge to the destinations in `word`, which may split their groups.
+    fn move_groups(&mut self, word: Word, edge: u32) {
+        let Some(groups) = self.groups.get_mut(word.first / WORD_BITS) else { return };
+        let mut at_root = word.bits;
+        for at in 0..groups.len() {
+            let Some(group) = groups.get_mut(at).filter(|it| it.bits & word.bits != 0) else {
+                continue;
+            };
+            let prefix = extend_prefix(&mut self.trie, group.prefix, edge);
+            let moved = Group { bits: group.bits & word.bits, prefix };
+            at_root &= !moved.bits;
+            if moved.bits == group.bits {
+                *group = moved;
+            } else {
+                group.bits &= !moved.bits;
+                groups.push(moved);
+            }
+        }
+
+        if at_root != 0 {
+            groups.push(Group { bits: at_root, prefix: extend_prefix(&mut self.trie, 0, edge) });
+        }
+        self.steps += GROUP_STEPS * groups.len();
+    }
+
+    fn cells(&mut self) -> Vec<Cell> {
         self.close_range();
-        for destination in hits.iter() {
-            if let Some(prefix) =
-                self.prefixes.get(destination).and_then(|at| self.trie.get_mut(*at))
-            {
-                prefix.destinations.push(destination as u32);
+        for (at, groups) in self.groups.iter().enumerate() {
+            for group in groups {
+                if let Some(prefix) = self.trie.get_mut(group.prefix) {
+                    prefix.destinations.push(Word { first: at * WORD_BITS, bits: group.bits });
+                }
             }
         }
 
         let parent = |prefix: &&Prefix| self.trie.get(prefix.parent).filter(|_| prefix.parent > 0);
-        let cells = self.trie.iter().filter(|it| !it.destinations.is_empty()).map(|prefix| Cell {
-            edges: std::iter::successors(Some(prefix), parent).map(|it| it.edge).collect(),
-            destinations: prefix.destinations.clone(),
-        });
+        let cells =
+            self.trie.iter().filter(|it| !it.destinations.words().is_empty()).map(|prefix| Cell {
+                edges: std::iter::successors(Some(prefix), parent).map(|it| it.edge).collect(),
+                destinations: prefix.destinations.clone(),
+            });
         cells.collect()
     }
 }

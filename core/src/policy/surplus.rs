@@ -2,9 +2,7 @@
 //!
 //! Such access lies in an allow that the other state lacks, or in a deny that only the other state has. These are the probes.
 
-use crate::id::NodeId;
-use crate::policy::class_set::ClassSet;
-use crate::policy::classes::Class;
+use crate::policy::class_set::{ClassSet, SparseSet};
 use crate::policy::differences::{
     Compared, Destinations, Difference, DifferenceCollector, Summary,
 };
@@ -18,8 +16,9 @@ use std::rc::Rc;
 
 /// Maximum work for listing differences, in operations on words. Later sources only count in the totals.
 const LISTING_STEPS_MAX: usize = 150_000_000;
-/// The work of filing one group of destinations, besides that for each of them.
-const CELL_STEPS: usize = 100;
+/// The work of filing one group of destinations, and that for each of its words.
+const CELL_STEPS: usize = 300;
+const WORD_STEPS: usize = 6;
 /// The work of evaluating one pair, for each range edge of its result.
 const EDGE_STEPS: usize = 500;
 /// A probe is broad if it matches more than one source in this many.
@@ -61,11 +60,15 @@ impl<'s> Surplus<'s> {
         let [mut broad, mut narrow] = [broad, narrow].map(sweep);
 
         let partners = Partners::new(classes);
-        let counter = PairCounter::new(classes);
+        let counter = &self.summary.counter;
         let [Matrix { externals, .. }, _] = self.states;
         let mut total = 0;
         for source in listing.sweep.sources().iter() {
-            let candidates = (self.restrict)(source, partners.of(source));
+            let mut candidates = partners.of(source);
+            // This adds no pair. The collector needs it to merge sources that are among their own destinations.
+            candidates.insert(source);
+            let candidates = (self.restrict)(source, candidates);
+
             let mut hits = broad.hits(source, &candidates);
             hits.add(&narrow.hits(source, &candidates.without(&hits)));
             for to in
@@ -75,9 +78,9 @@ impl<'s> Surplus<'s> {
             }
 
             if self.summary.counts_external {
-                total += counter.count(source, &hits);
+                total += counter.count_row(source, &hits);
             } else if !externals.contains(source) {
-                total += counter.count(source, &hits.without(externals));
+                total += counter.count_row(source, &hits.without(externals));
             }
             if !listing.is_full() {
                 listing.add(self, source, &hits);
@@ -145,79 +148,31 @@ impl<'s> Listing<'s> {
     fn add(&mut self, surplus: &Surplus<'_>, source: usize, hits: &ClassSet) {
         let [Matrix { externals, .. }, _] = surplus.states;
         let mut found = Destinations::new();
-        let mut file = |ports: Rc<Ports>, destinations: &[usize]| {
-            // Machines come first.
-            let (machines, addresses) =
-                destinations.split_at(destinations.partition_point(|to| !externals.contains(*to)));
-            for (is_external, list) in [(false, machines), (true, addresses)] {
-                if !list.is_empty() {
-                    let kind = (ports.clone(), (externals.contains(source), is_external));
-                    found.entry(kind).or_default().extend(list);
-                }
-            }
+        let mut file = |ports: Rc<Ports>, destinations: SparseSet, is_external: bool| {
+            let kind = (ports, (externals.contains(source), is_external));
+            found.entry(kind).or_default().add(destinations);
         };
 
         self.sweep.each_row(source, &hits.without(&surplus.ambiguous), |row, valid| {
-            for cell in &row.cells {
-                self.steps += CELL_STEPS + cell.destinations.len();
-                let all = cell.destinations.iter().map(|to| *to as usize);
-                let destinations: Vec<usize> = all.filter(|to| valid.contains(*to)).collect();
-                let Some(first) = destinations.first() else { continue };
-                let ports = self.ports_by_edges.entry(cell.edges.clone()).or_insert_with(|| {
-                    self.steps += EDGE_STEPS * cell.edges.len();
-                    Rc::new((surplus.ports)(source, *first))
-                });
-                file(ports.clone(), &destinations);
+            let kinds = [(false, valid.without(externals)), (true, valid.and(externals))];
+            for (is_external, valid) in kinds.iter().filter(|(_, valid)| !valid.is_empty()) {
+                for cell in &row.cells {
+                    self.steps += CELL_STEPS + WORD_STEPS * cell.destinations.words().len();
+                    let destinations = cell.destinations.and(valid);
+                    let Some(first) = destinations.iter().next() else { continue };
+                    let ports =
+                        self.ports_by_edges.entry(cell.edges.clone()).or_insert_with(|| {
+                            self.steps += EDGE_STEPS * cell.edges.len();
+                            Rc::new((surplus.ports)(source, first))
+                        });
+                    file(ports.clone(), destinations, *is_external);
+                }
             }
         });
         for to in hits.and(&surplus.ambiguous).iter() {
-            file(Rc::new((surplus.ports)(source, to)), &[to]);
+            file(Rc::new((surplus.ports)(source, to)), SparseSet::of(to), externals.contains(to));
         }
 
-        found.values_mut().for_each(|destinations| destinations.sort());
-        self.collector.add(source, found);
+        self.collector.add(surplus.summary, source, found);
     }
-}
-
-/// Counts the pairs of endpoints between a class and a set of classes.
-struct PairCounter<'c> {
-    classes: &'c [Class],
-    /// For each binary digit, the classes whose size has it.
-    size_digits: Vec<ClassSet>,
-    /// The destination classes that have a node, each with the number of its members at that node.
-    by_node: HashMap<NodeId, Vec<(usize, u64)>>,
-}
-
-impl<'c> PairCounter<'c> {
-    fn new(classes: &'c [Class]) -> Self {
-        let sizes = || classes.iter().map(|class| class.members.len());
-        let size_digits = (0..=sizes().max().unwrap_or(1).ilog2()).map(|digit| {
-            let with_digit = sizes().enumerate().filter(|(_, size)| (size >> digit) & 1 == 1);
-            ClassSet::of(classes.len(), with_digit.map(|(at, _)| at))
-        });
-
-        let mut by_node: HashMap<NodeId, Vec<(usize, u64)>> = HashMap::default();
-        for (at, class) in classes.iter().enumerate().filter(|(_, class)| class.has_role(false)) {
-            members_by_node(class)
-                .for_each(|(node, count)| by_node.entry(node).or_default().push((at, count)));
-        }
-        Self { classes, size_digits: size_digits.collect(), by_node }
-    }
-
-    fn count(&self, source: usize, destinations: &ClassSet) -> u64 {
-        let digits = self.size_digits.iter().enumerate();
-        let size: u64 = digits.map(|(digit, set)| set.count_common(destinations) << digit).sum();
-        let pairs = |(node, count): (NodeId, u64)| {
-            let at_node = self.by_node.get(&node).into_iter().flatten();
-            let own: u64 =
-                at_node.filter(|(at, _)| destinations.contains(*at)).map(|it| it.1).sum();
-            count * (size - own)
-        };
-        self.classes.get(source).into_iter().flat_map(members_by_node).map(pairs).sum()
-    }
-}
-
-fn members_by_node(class: &Class) -> impl Iterator<Item = (NodeId, u64)> {
-    let runs = class.members.chunk_by(|one, other| one.node == other.node);
-    runs.filter_map(|run| Some((run.first()?.node, run.len() as u64)))
 }

@@ -5,9 +5,9 @@
 //!                                                                    └─ sources that match the same ones share a row
 //! ```
 
-use crate::policy::class_set::{ClassSet, WORD_BITS};
+use crate::policy::class_set::{ClassSet, Word};
 use crate::policy::interrupt::yield_point;
-use crate::policy::matrix::{Area, Case, Column, Matrix, Profile, SAME_CVLAN, SAME_OWNER};
+use crate::policy::matrix::{Area, CASES, Case, Column, Matrix, Profile, SAME_CVLAN, SAME_OWNER};
 use crate::policy::port_line::PortLine;
 use crate::policy::row::{Cell, Layer, Row, Stripe};
 use crate::policy::rule::Effect;
@@ -19,6 +19,8 @@ use std::rc::Rc;
 const CACHE_BYTES_MAX: usize = 32 << 20;
 /// Maximum product of probes and rules for which a search for irrelevant rules pays off.
 const INTERSECTIONS_MAX: usize = 4_000_000;
+/// Maximum number of destinations for which a row omits the shapes that match none of them.
+const FEW_DESTINATIONS_MAX: usize = 8;
 
 /// A rule or a probe: sources × destinations × ports.
 #[derive(Clone)]
@@ -106,8 +108,17 @@ type Zones = Vec<(Cases, ClassSet)>;
 #[derive(PartialEq, Eq, Hash)]
 struct Signature {
     cases: Cases,
-    /// The shapes that match the source, each with whether its exception does too.
-    shapes: Vec<(u32, bool)>,
+    /// The shapes that match the source.
+    shapes: Vec<u32>,
+    /// Those whose exception matches it too.
+    excepted: Vec<u32>,
+}
+
+/// The sources of a shape within one word, by case. Copied, because the shape's own sets are scattered in memory.
+struct NearbyShape {
+    at: u32,
+    sources: [u64; CASES],
+    excepted: [u64; CASES],
 }
 
 pub(super) struct Sweep<'m> {
@@ -122,7 +133,7 @@ pub(super) struct Sweep<'m> {
     /// The zones of the last source's profiles. Classes are sorted by CVLAN and owner.
     zones: Option<(Vec<Option<Profile>>, Rc<Zones>)>,
     /// The word of the last source, and the shapes with a source in that word.
-    nearby: Option<(usize, Vec<usize>)>,
+    nearby: Option<(usize, Vec<NearbyShape>)>,
     rows: HashMap<Signature, Rc<Row>>,
     cached_bytes: usize,
     /// The work of all rows so far.
@@ -154,8 +165,8 @@ impl<'m> Sweep<'m> {
     }
 
     /// Swaps the ends of all shapes, so that a row has the sources of one destination.
-    pub(super) fn reversed(self) -> Self {
-        Self { is_reversed: true, ..self }
+    pub(super) fn reversed(&self) -> Self {
+        Self { is_reversed: true, ..Self::new(&self.states, self.shapes.clone()) }
     }
 
     /// The sources that a probe can match.
@@ -189,11 +200,10 @@ impl<'m> Sweep<'m> {
         mut visit: impl FnMut(&Row, &ClassSet),
     ) {
         yield_point();
-        for (cases, zone) in self.zones(source).iter() {
-            if zone.intersects(candidates)
-                && let Some(signature) = self.signature(source, *cases)
-            {
-                visit(&self.row(signature), &zone.and(candidates));
+        for (cases, zone) in self.zones(source).iter().filter(|it| it.1.intersects(candidates)) {
+            let valid = zone.and(candidates);
+            if let Some(signature) = self.signature(source, *cases, &valid) {
+                visit(&self.row(signature), &valid);
             }
         }
     }
@@ -253,42 +263,65 @@ impl<'m> Sweep<'m> {
         parts
     }
 
-    /// `None` if no probe matches the source.
-    fn signature(&mut self, source: usize, cases: Cases) -> Option<Signature> {
-        let word = source / WORD_BITS;
-        if self.nearby.as_ref().is_none_or(|(last, _)| *last != word) {
-            let shapes = self.shapes.iter().enumerate();
-            let nearby =
-                shapes.filter(|(_, it)| self.ends(it.area).0.sometimes.word_of(source) != 0);
-            self.nearby = Some((word, nearby.map(|(at, _)| at).collect()));
-        }
-
-        let matches = |area: &'m Area, case: Option<Case>| {
-            case.is_some_and(|case| self.ends(area).0.in_case(case).contains(source))
+    fn nearby_shapes(&self, source: usize) -> Vec<NearbyShape> {
+        let words = |area: &'m Area| -> [u64; CASES] {
+            std::array::from_fn(|case| self.ends(area).0.in_case(case).word_of(source))
         };
-        let mut shapes = Vec::new();
+        let shapes = self.shapes.iter().zip(0..);
+        let nearby = shapes.filter(|(it, _)| self.ends(it.area).0.sometimes.word_of(source) != 0);
+        let copies = nearby.map(|(shape, at)| NearbyShape {
+            at,
+            sources: words(shape.area),
+            excepted: shape.except.map(words).unwrap_or_default(),
+        });
+        copies.collect()
+    }
+
+    /// Its row is exact for `destinations`. `None` if no probe matches.
+    fn signature(
+        &mut self,
+        source: usize,
+        cases: Cases,
+        destinations: &ClassSet,
+    ) -> Option<Signature> {
+        let word = Word::of(source);
+        if self.nearby.as_ref().is_none_or(|(last, _)| *last != word.first) {
+            self.nearby = Some((word.first, self.nearby_shapes(source)));
+        }
+        let has_source = |words: &[u64; CASES], case: Case| {
+            words.get(case).is_some_and(|bits| bits & word.bits != 0)
+        };
+        let first = Vec::from_iter(destinations.iter().take(FEW_DESTINATIONS_MAX + 1));
+        let may_have_destination = |area: &'m Area, case: Case| {
+            first.len() > FEW_DESTINATIONS_MAX
+                || first.iter().any(|to| self.ends(area).1.in_case(case).contains(*to))
+        };
+
+        let mut signature = Signature { cases, shapes: Vec::new(), excepted: Vec::new() };
         let mut has_probe = false;
-        for at in &self.nearby.as_ref()?.1 {
-            let shape = self.shapes.get(*at)?;
-            let [case, except_case] = shape.cases(cases);
-            if matches(shape.area, case) {
+        for nearby in &self.nearby.as_ref()?.1 {
+            let shape = self.shapes.get(nearby.at as usize)?;
+            let [Some(case), except_case] = shape.cases(cases) else { continue };
+            if has_source(&nearby.sources, case) && may_have_destination(shape.area, case) {
                 has_probe |= shape.layer.is_probe();
-                shapes.push((
-                    *at as u32,
-                    shape.except.is_some_and(|area| matches(area, except_case)),
-                ));
+                signature.shapes.push(nearby.at);
+                if except_case.is_some_and(|case| has_source(&nearby.excepted, case)) {
+                    signature.excepted.push(nearby.at);
+                }
             }
         }
-        has_probe.then_some(Signature { cases, shapes })
+        has_probe.then_some(signature)
     }
 
     fn stripes(&self, signature: &Signature) -> Vec<Stripe> {
         let mut stripes = Vec::with_capacity(signature.shapes.len());
-        for (at, is_excepted) in &signature.shapes {
+        for at in &signature.shapes {
             let Some(shape) = self.shapes.get(*at as usize) else { continue };
             let [Some(case), except_case] = shape.cases(signature.cases) else { continue };
             let mut destinations = self.ends(shape.area).1.in_case(case).clone();
-            if *is_excepted && let Some((area, case)) = shape.except.zip(except_case) {
+            if signature.excepted.binary_search(at).is_ok()
+                && let Some((area, case)) = shape.except.zip(except_case)
+            {
                 destinations = Rc::new(destinations.without(self.ends(area).1.in_case(case)));
             }
             stripes.extend(shape.ports.0.iter().map(|ports| Stripe {
@@ -312,10 +345,12 @@ impl<'m> Sweep<'m> {
             self.clear_rows();
         }
         let cell_bytes = |it: &Cell| {
-            size_of::<Cell>() + size_of_val(&*it.edges) + size_of_val(&*it.destinations)
+            size_of::<Cell>() + size_of_val(&*it.edges) + size_of_val(it.destinations.words())
         };
         self.cached_bytes += row.cells.iter().map(cell_bytes).sum::<usize>();
-        self.cached_bytes += self.class_count() / 8 + size_of_val(&*signature.shapes);
+        self.cached_bytes += self.class_count() / 8
+            + size_of_val(&*signature.shapes)
+            + size_of_val(&*signature.excepted);
         self.rows.insert(signature, row.clone());
         row
     }

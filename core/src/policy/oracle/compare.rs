@@ -1,5 +1,6 @@
 //! Previews and compares by visiting every pair of classes.
 
+use crate::policy::class_set::SparseSet;
 use crate::policy::classes::{Classes, Failover, Member, Scope, first_pair};
 use crate::policy::compare::{Comparison, Side, TenantAt, compare_with};
 use crate::policy::conditions::{Entry, named_prefixes};
@@ -39,7 +40,7 @@ pub fn preview_with(
             open_in(&rules, &matching, is_gain).without(&open_in(&rules, &matching, !is_gain))
         })
     });
-    Preview { gains, losses, pairs_gaining, pairs_losing }
+    Preview { gains, losses, pairs_gaining, pairs_losing, counts_external }
 }
 
 pub fn compare_states(before: TenantAt<'_>, after: TenantAt<'_>) -> Result<Preview, Rejection> {
@@ -93,11 +94,12 @@ fn visit_pairs(
         let mut found = Destinations::new();
         for (to, destination) in summary.classes.all.iter().enumerate() {
             let ports = ports(from, to);
-            if ports.is_empty() || first_pair(&source.members, &destination.members).is_none() {
+            let is_pair = first_pair(&source.members, &destination.members).is_some();
+            if ports.is_empty() || !is_pair && from != to {
                 continue;
             }
             let is_external = (source.is_external(), destination.is_external());
-            found.entry((Rc::new(ports), is_external)).or_default().push(to);
+            found.entry((Rc::new(ports), is_external)).or_default().add(SparseSet::of(to));
             if summary.counts_external || is_external == (false, false) {
                 let partners = |from: &Member| {
                     destination.members.iter().filter(|to| to.node != from.node).count()
@@ -105,7 +107,7 @@ fn visit_pairs(
                 total += source.members.iter().map(partners).sum::<usize>() as u64;
             }
         }
-        collector.add(from, found);
+        collector.add(summary, from, found);
     }
     (summary.largest(collector), total)
 }

@@ -8,11 +8,12 @@ use crate::policy::Failover;
 use crate::policy::check::{PolicySnapshot, check, check_change};
 use crate::policy::compare::compare_states;
 use crate::policy::compiled::Compiled;
+use crate::policy::differences::REPORTED_MAX;
 use crate::policy::external_tests::{
     ROUTES, add_route, base, copy, pick, random_request, random_world, stored, tenant_state,
 };
 use crate::policy::interrupt::{Stopped, supervise};
-use crate::policy::preview::preview_with;
+use crate::policy::preview::{Preview, preview, preview_with};
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::selector::{End, Pairs, Selector};
 use crate::policy::visibility::{PeerVisibility, Viewer};
@@ -183,6 +184,12 @@ struct Outcomes {
     comparisons: u64,
 }
 
+/// The oracle groups pairs with the same code, but counts them by itself.
+fn check_pairs_add_up(seed: u64, found: &Preview) {
+    let is_truncated = found.gains.len().max(found.losses.len()) == REPORTED_MAX;
+    assert!(is_truncated || found.omissions().is_empty(), "seed {seed}: {found:?}");
+}
+
 fn check_agreement(
     seed: u64,
     before: PolicySnapshot<'_>,
@@ -204,11 +211,13 @@ fn check_agreement(
     let failover = if seed.is_multiple_of(2) { Failover::Included } else { Failover::Ignored };
     let found = preview_with(after.tenant, policies, failover, 0);
     assert_eq!(found, compare::preview_with(after.tenant, policies, failover, 0), "seed {seed}");
+    check_pairs_add_up(seed, &found);
     outcomes.previews += u64::from(found.pairs_gaining + found.pairs_losing > 0);
 
     let later = (after.tenant, seed % 3);
     let found = compare_states((before.tenant, 0), later).unwrap();
     assert_eq!(found, compare::compare_states((before.tenant, 0), later).unwrap(), "seed {seed}");
+    check_pairs_add_up(seed, &found);
     outcomes.comparisons += u64::from(found.pairs_gaining + found.pairs_losing > 0);
 }
 
@@ -230,6 +239,44 @@ fn every_analysis_agrees_with_a_visit_of_all_pairs_at_scale() {
     let Outcomes { expiring, rejected, accepted_with_failures, previews, comparisons } = outcomes;
     let counts = [expiring, rejected, accepted_with_failures, previews, comparisons];
     assert!(counts.iter().all(|count| *count > rounds / 50), "hardly tried: {outcomes:?}");
+}
+
+#[test]
+fn a_broad_rule_is_one_difference_and_a_truncated_list_has_a_warning() {
+    let add_allow = |policy: &mut Policy, from: &str, port: u64| {
+        let [from, to] =
+            [from, "any"].map(|it| End { any_of: vec![Selector::of(it)], except: Vec::new() });
+        let rule = Rule {
+            name: format!("r{port}").into(),
+            effect: Effect::Allow,
+            ports: vec![format!("tcp/{port}")],
+            pairs: Pairs { from, to },
+            until_ms: None,
+        };
+        policy.rules.insert(port as u32, Arc::new(rule));
+    };
+    let mut generator = Generator { rng: Rng(1), size: 150 };
+    let mut tenant = tenant_state(&base()).clone();
+    let mut distinct = Policy::empty();
+    for n in FIRST_ADDED..FIRST_ADDED + generator.size {
+        generator.set_node(&mut tenant, node(n.into()));
+        add_allow(&mut distinct, &format!("node:{}", node(n.into())), n);
+    }
+    let count = tenant.nodes.len();
+
+    let mut broad = distinct.clone();
+    add_allow(&mut broad, "any", 22);
+    let found = preview(&tenant, &distinct, &broad, 0);
+    let sizes =
+        |found: &Preview| Vec::from_iter(found.gains.iter().map(|it| (it.from.count, it.to.count)));
+    assert_eq!(sizes(&found), [(count, count)]);
+    assert!(found.omissions().is_empty());
+
+    let found = preview(&tenant, &Policy::empty(), &distinct, 0);
+    assert_eq!(sizes(&found), [(1, count - 1); REPORTED_MAX]);
+    let expected =
+        format!("only {} of the {} pairs that gain", 100 * (count - 1), 150 * (count - 1));
+    assert!(found.omissions()[0].starts_with(&expected), "{:?}", found.omissions());
 }
 
 #[test]

@@ -60,6 +60,7 @@ pub(super) fn compare(
         gaps.retain(|gap| !known.contains(gap) && !gap.contains(ONLY_NEW_CONNECTIONS));
     }
     warnings.extend(gaps);
+    warnings.extend(found.omissions());
 
     Ok(v1::PolicyPreview {
         gains: found.gains.iter().map(|gain| difference_proto(&names, gain)).collect(),
