@@ -6,7 +6,9 @@ use crate::policy::rule::Policy;
 use crate::settings::fields::{Action, Fields, ResourceKind};
 use crate::settings::policy_parts::{PolicyParts, policy_parts};
 use crate::settings::resource::{Lookup, Record, Sides};
-use crate::settings::resources::node::node_record;
+use crate::settings::resources::node::{
+    has_obvious_change, has_only_reported_changes, node_record,
+};
 use crate::state::{Node, Reached, State, TenantState};
 use cvlan_proto::v1::{Event, ResourceChange, event::Body};
 use std::collections::BTreeSet;
@@ -31,6 +33,53 @@ pub fn diff_events(
         ResourceKind::Node => nodes.iter().copied().cloned().collect(),
         _ => (kind.resource().candidates)(&sides),
     })
+}
+
+/// Like [`diff`], for one page. Formatting every changed node would take most of its time.
+///
+/// It skips the nodes that are unwanted in both states. Revertible changes of nodes after the first `count` may be
+/// left out, and their number is returned too.
+pub fn diff_first_nodes(
+    before: &State,
+    after: &State,
+    tenant: TenantId,
+    is_wanted: impl Fn(&Node) -> bool,
+    count: usize,
+) -> (Vec<ResourceChange>, usize) {
+    let sides = Sides::new(before, after, tenant);
+    let mut compared = Vec::new();
+    let mut changed = Vec::new();
+    for text in (ResourceKind::Node.resource().candidates)(&sides) {
+        let id = NodeId::of(&text);
+        let [old, new] = sides.tenants().map(|tenant| tenant.zip(tenant?.nodes.get(&id)));
+        let Some((tenant, node)) = new.or(old) else { continue };
+        if !old.iter().chain(&new).any(|(_, node)| is_wanted(node)) {
+            continue;
+        }
+
+        let is_changed = match old.zip(new) {
+            Some((old, new)) if has_only_reported_changes(old, new) => continue,
+            Some(((_, old), (_, new))) => has_obvious_change(old, new),
+            None => node.reached != Reached::AsGateway,
+        };
+        if is_changed {
+            let cvlan = tenant.cvlans.get(&node.cvlan).map(|cvlan| &*cvlan.record.name);
+            changed.push((cvlan, &*node.name, text));
+        } else {
+            compared.push(text);
+        }
+    }
+
+    let omitted = changed.len().saturating_sub(count);
+    if omitted > 0 {
+        changed.select_nth_unstable(count);
+    }
+    compared.extend(changed.into_iter().take(count).map(|(_, _, id)| id));
+    let changes = sides.changes(|kind| match kind {
+        ResourceKind::Node => compared.clone(),
+        _ => (kind.resource().candidates)(&sides),
+    });
+    (changes, omitted)
 }
 
 fn node_of(event: &Event) -> Option<&String> {

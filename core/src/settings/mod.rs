@@ -27,7 +27,7 @@ mod step;
 mod tests;
 mod write;
 
-pub use diff::{diff, diff_events};
+pub use diff::{diff, diff_events, diff_first_nodes};
 pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};
 pub use names::SettingNames;

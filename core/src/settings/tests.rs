@@ -321,10 +321,26 @@ fn a_change_set_needs_the_right_to_make_each_change() {
     assert_eq!(kinds, [Some(Forbidden), Some(NotFound), None]);
 }
 
+/// Returns the number of changes that the page did not format.
+fn check_first_page(before: &State, after: &State, tenant: TenantId) -> usize {
+    let all = diff(before, after, tenant);
+    let (page, omitted) = diff_first_nodes(before, after, tenant, |_| true, 2);
+    assert_eq!(page.len() + omitted, all.len());
+
+    let [page, all] = [page, all].map(|changes| {
+        Vec::from_iter(
+            changes.into_iter().filter(|it| it.kind == "node" && !is_read_only(it)).take(2),
+        )
+    });
+    assert_eq!(page, all);
+    omitted
+}
+
 /// After a revert to a moment, every remaining difference from that moment is named in a note.
 #[test]
 fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
     let mut restored = BTreeSet::new();
+    let mut omitted = 0;
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 40 };
     for seed in 0..seeds {
         let mut w = World {
@@ -351,6 +367,7 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
         advance(&mut w, 20 + seed % 5 * 40);
         let tenants = then.tenants.keys().filter(|id| w.state.tenants.contains_key(*id));
         for id in tenants.copied().collect::<Vec<_>>() {
+            omitted += check_first_page(&then, &w.state, id);
             let (now, scope) = (w.state.clone(), RevertScope::Tenant { prune: true });
             let plan = plan_revert(
                 &now,
@@ -381,6 +398,7 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
             assert!(restored.contains(&format!("{action} {kind}")), "only {restored:?}");
         }
     }
+    assert!(omitted > 0);
 }
 
 /// Accounts, ephemeral nodes, and routes that await approval.

@@ -105,6 +105,38 @@ fn node_fields(node: &Node) -> Fields {
         .with_list("exit", node.details.exit())
 }
 
+/// Returns true only if a revertible setting differs. It covers those that often change in many nodes.
+pub(in crate::settings) fn has_obvious_change(old: &Node, new: &Node) -> bool {
+    let has_more_tags =
+        |one: &Node, other: &Node| one.tags.iter().any(|tag| !other.tags.contains(tag));
+    old.name != new.name
+        || old.owner != new.owner
+        || old.status.setting() != new.status.setting()
+        || old.details.description() != new.details.description()
+        || has_more_tags(old, new)
+        || has_more_tags(new, old)
+        || old.is_device() && new.is_device() && old.endpoints != new.endpoints
+}
+
+/// Returns true only if all settings are equal. It covers a machine that has reported new endpoints.
+pub(in crate::settings) fn has_only_reported_changes(
+    (old_tenant, old): (&TenantState, &Arc<Node>),
+    (new_tenant, new): (&TenantState, &Arc<Node>),
+) -> bool {
+    let after_report = || Node {
+        endpoints: new.endpoints.clone(),
+        updated_ms: new.updated_ms,
+        revision: new.revision,
+        peer_revision: new.peer_revision,
+        described_revision: new.described_revision,
+        full_map_before: new.full_map_before,
+        ..Node::clone(old)
+    };
+    !new.is_device()
+        && old_tenant.replacements.get(&old.id) == new_tenant.replacements.get(&new.id)
+        && after_report() == **new
+}
+
 /// The parts of a node that a restore needs besides its settings.
 pub(in crate::settings) fn node_record(node: &Node) -> v1::NodeRecord {
     let [hostname, os, agent_version] = node.about().map(str::to_owned);

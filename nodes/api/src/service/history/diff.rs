@@ -9,8 +9,9 @@ use crate::service::past::{head_at, resolve_moment};
 use crate::service::{App, Caller, Output};
 use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
+use cvlan_core::node::Node;
 use cvlan_core::rules::timestamp;
-use cvlan_core::settings::{ResourceKind, SettingNames, diff, is_read_only};
+use cvlan_core::settings::{ResourceKind, SettingNames, diff_first_nodes, is_read_only};
 use cvlan_proto::v1::{self, ResourceChange};
 use cvlan_raft::Head;
 use std::sync::Arc;
@@ -42,6 +43,15 @@ impl DiffFilter {
             Some(ResourceKind::Policy) => kind.is_some_and(ResourceKind::is_policy),
             wanted => kind == wanted,
         }
+    }
+
+    /// Exact unless there is a target.
+    fn may_match_node(&self, node: &Node) -> bool {
+        self.kind.is_none_or(|kind| kind == ResourceKind::Node)
+            && self
+                .target
+                .as_ref()
+                .is_none_or(|it| it.ends_with(&*node.name) || *it == node.id.text())
     }
 
     /// `shown` is the change with names.
@@ -130,14 +140,16 @@ fn compare_states(
     limit: usize,
 ) -> (Vec<ResourceChange>, Vec<ResourceChange>, u32) {
     let names = SettingNames { states: &[after, before], tenant, shows_users: true };
-    let mut changes = diff(before, after, tenant);
+    let count = if filter.target.is_some() { usize::MAX } else { limit };
+    let (mut changes, further) =
+        diff_first_nodes(before, after, tenant, |node| filter.may_match_node(node), count);
     changes.retain(|change| {
         filter.matches_kind(change)
             && (filter.target.is_none() || filter.matches_target(&names.display(change)))
     });
     // What a revert can restore comes first.
     changes.sort_by_key(is_read_only);
-    let omitted = changes.len().saturating_sub(limit) as u32;
+    let omitted = (changes.len().saturating_sub(limit) + further) as u32;
     changes.truncate(limit);
     let shown = changes.iter().map(|change| names.display(change)).collect();
     (changes, shown, omitted)
