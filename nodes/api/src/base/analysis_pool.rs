@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum number of requests in one lane of a tenant.
+/// Maximum number of requests in one queue of a tenant.
 const QUEUED_MAX: usize = 1_024;
 /// Maximum number of started analyses, for each kind of lane.
 const STARTED_MAX: usize = 8;
@@ -29,8 +29,12 @@ const TIME_SLICE: Duration = Duration::from_millis(10);
 /// Each tenant has all lanes, so that no query delays an emergency deny.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Reads, previews and dry runs.
+    /// Questions about one state: `who`, `explain`, `why` and `check`.
     Query,
+    /// Previews of a policy, and the access reports of diffs.
+    Preview,
+    /// An apply or a revert begins with its plan.
+    DryRun,
     /// The cached test results that a read of the policy shows. Edits begin with that read.
     Findings,
     Write,
@@ -38,16 +42,21 @@ pub enum Lane {
 
 impl Lane {
     pub fn of_change(is_dry_run: bool) -> Self {
-        if is_dry_run { Self::Query } else { Self::Write }
+        if is_dry_run { Self::DryRun } else { Self::Write }
     }
 }
 
+/// A tenant's requests pass each of its queues one at a time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Queue {
+    Analyses(Lane),
+    Edits,
+}
+
 pub struct AnalysisPool {
-    /// Each request in a lane holds one reference to its semaphore.
-    lanes: Mutex<BTreeMap<(TenantId, Lane), Weak<Semaphore>>>,
-    started_queries: Arc<Semaphore>,
-    started_findings: Arc<Semaphore>,
-    started_writes: Arc<Semaphore>,
+    /// Each request in a queue holds one reference to its semaphore.
+    queues: Mutex<BTreeMap<(TenantId, Queue), Weak<Semaphore>>>,
+    started: Mutex<BTreeMap<Lane, Arc<Semaphore>>>,
     cores: Arc<Semaphore>,
 }
 
@@ -61,10 +70,8 @@ impl Default for AnalysisPool {
 impl AnalysisPool {
     fn new(cores: usize) -> Self {
         Self {
-            lanes: Mutex::default(),
-            started_queries: Arc::new(Semaphore::new(STARTED_MAX)),
-            started_findings: Arc::new(Semaphore::new(STARTED_MAX)),
-            started_writes: Arc::new(Semaphore::new(STARTED_MAX)),
+            queues: Mutex::default(),
+            started: Mutex::default(),
             cores: Arc::new(Semaphore::new(cores)),
         }
     }
@@ -76,11 +83,7 @@ impl AnalysisPool {
         lane: Lane,
         analysis: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        if self.lanes.lock().get(&(tenant, lane)).map_or(0, Weak::strong_count) >= QUEUED_MAX {
-            let detail =
-                "too many of this tenant's requests are waiting for a policy analysis; try again";
-            return Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1));
-        }
+        self.check_capacity(tenant, Queue::Analyses(lane))?;
         self.run_admitted(tenant, lane, analysis).await
     }
 
@@ -91,13 +94,12 @@ impl AnalysisPool {
         lane: Lane,
         analysis: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        let started = match lane {
-            Lane::Query => &self.started_queries,
-            Lane::Findings => &self.started_findings,
-            Lane::Write => &self.started_writes,
-        };
-        let turn = self.queue(tenant, lane).acquire_owned().await.map_err(Problem::internal)?;
-        let started = started.clone().acquire_owned().await.map_err(Problem::internal)?;
+        let turn = self
+            .queue(tenant, Queue::Analyses(lane))
+            .acquire_owned()
+            .await
+            .map_err(Problem::internal)?;
+        let started = self.started_in(lane).acquire_owned().await.map_err(Problem::internal)?;
 
         let caller = Arc::new(());
         let mut share = CpuShare {
@@ -116,15 +118,40 @@ impl AnalysisPool {
         result.ok_or_else(|| Problem::internal("a policy analysis was stopped"))
     }
 
-    fn queue(&self, tenant: TenantId, lane: Lane) -> Arc<Semaphore> {
-        let mut lanes = self.lanes.lock();
-        if let Some(queue) = lanes.get(&(tenant, lane)).and_then(Weak::upgrade) {
-            return queue;
+    /// Waits for the tenant's earlier edits. Hold the permit from reading the state until the edit is written.
+    ///
+    /// An edit invalidates the test runs of all concurrent ones. Without turns, a stream of new nodes could starve a deny rule.
+    pub async fn begin_edit(&self, tenant: TenantId) -> Result<OwnedSemaphorePermit, Problem> {
+        self.check_capacity(tenant, Queue::Edits)?;
+        self.queue(tenant, Queue::Edits).acquire_owned().await.map_err(Problem::internal)
+    }
+
+    fn check_capacity(&self, tenant: TenantId, queue: Queue) -> Result<(), Problem> {
+        if self.queues.lock().get(&(tenant, queue)).map_or(0, Weak::strong_count) < QUEUED_MAX {
+            return Ok(());
         }
-        let queue = Arc::new(Semaphore::new(1));
-        lanes.retain(|_, queue| queue.strong_count() > 0);
-        lanes.insert((tenant, lane), Arc::downgrade(&queue));
-        queue
+        let detail =
+            "too many of this tenant's requests are waiting for a policy analysis; try again";
+        Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 1))
+    }
+
+    fn started_in(&self, lane: Lane) -> Arc<Semaphore> {
+        self.started
+            .lock()
+            .entry(lane)
+            .or_insert_with(|| Arc::new(Semaphore::new(STARTED_MAX)))
+            .clone()
+    }
+
+    fn queue(&self, tenant: TenantId, queue: Queue) -> Arc<Semaphore> {
+        let mut queues = self.queues.lock();
+        if let Some(semaphore) = queues.get(&(tenant, queue)).and_then(Weak::upgrade) {
+            return semaphore;
+        }
+        let semaphore = Arc::new(Semaphore::new(1));
+        queues.retain(|_, semaphore| semaphore.strong_count() > 0);
+        queues.insert((tenant, queue), Arc::downgrade(&semaphore));
+        semaphore
     }
 }
 
@@ -163,7 +190,7 @@ mod tests {
     use uuid::Uuid;
 
     #[tokio::test]
-    async fn a_flood_of_long_queries_blocks_only_its_own_lane_and_ends_with_its_callers() {
+    async fn a_flood_of_long_previews_blocks_only_its_own_lane_and_ends_with_its_callers() {
         let pool = AnalysisPool::new(1);
         let [flooding, other] = [1, 2].map(|n| TenantId(Uuid::from_u128(n)));
         let (sender, mut progress) = unbounded_channel();
@@ -176,19 +203,20 @@ mod tests {
             sender.send("finished").unwrap();
         };
         let mut flood: Vec<_> = std::iter::repeat_n(long, QUEUED_MAX)
-            .map(|long| Box::pin(pool.run(flooding, Lane::Query, long)))
+            .map(|long| Box::pin(pool.run(flooding, Lane::Preview, long)))
             .collect();
         assert!(flood.iter_mut().all(|request| request.now_or_never().is_none()));
         assert_eq!(progress.recv().await, Some("started"));
 
-        assert_eq!(pool.run(flooding, Lane::Query, || 1).await.unwrap_err().code, "busy");
-        assert_eq!(pool.run(flooding, Lane::Write, || 2).await, Ok(2));
-        assert_eq!(pool.run(flooding, Lane::Findings, || 2).await, Ok(2));
-        assert_eq!(pool.run(other, Lane::Query, || 3).await, Ok(3));
+        assert_eq!(pool.run(flooding, Lane::Preview, || 1).await.unwrap_err().code, "busy");
+        for lane in [Lane::Query, Lane::of_change(true), Lane::Findings, Lane::Write] {
+            assert_eq!(pool.run(flooding, lane, || 2).await, Ok(2));
+        }
+        assert_eq!(pool.run(other, Lane::Preview, || 3).await, Ok(3));
 
         drop(flood);
         assert_eq!(progress.recv().await, None, "none finishes, and no other one starts");
-        assert_eq!(pool.run(flooding, Lane::Query, || 4).await, Ok(4));
+        assert_eq!(pool.run(flooding, Lane::Preview, || 4).await, Ok(4));
     }
 
     #[tokio::test]

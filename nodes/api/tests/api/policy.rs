@@ -399,3 +399,27 @@ async fn one_of_concurrent_requests_adds_a_rule() {
     assert_eq!(policy["rules"][1]["allow"], json!([format!("tcp/{port}")]));
     assert_eq!(add(port).await.expect(200).header("idempotency-replayed"), "true");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_edits_do_not_invalidate_each_others_test_runs() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    devices(&admin, &["ci", "db"]).await;
+    admin.post("/tenants/acme/groups", json!({"name": "dba"})).await.expect(201);
+    admin.put(POLICY, closed()).await.expect(200);
+
+    let create = |n: usize| {
+        let body = json!({"cvlan": "prod", "name": format!("n{n}"), "wgPublicKey": wg_key()});
+        admin.post("/tenants/acme/nodes", body)
+    };
+    let rule = json!({"name": "stolen", "deny": ["all"], "from": ["tag:ci"], "to": ["any"]});
+    let (created, denied) = tokio::join!(
+        futures_util::future::join_all((0..48).map(create)),
+        admin.patch(POLICY, json!({"addRules": [rule]})),
+    );
+
+    denied.expect(200);
+    for response in created {
+        response.expect(201);
+    }
+}

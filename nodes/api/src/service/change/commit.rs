@@ -242,7 +242,7 @@ pub async fn compare_access(
     tenant: TenantId,
 ) -> Result<v1::PolicyPreview, Problem> {
     let shows_users = caller.has_permission(Permission::UsersRead, tenant);
-    let compared = app.analyses.run(tenant, Lane::Query, move || {
+    let compared = app.analyses.run(tenant, Lane::Preview, move || {
         compare((&before.state, before.time_ms), (&after.state, after.time_ms), tenant, shows_users)
     });
     compared.await?

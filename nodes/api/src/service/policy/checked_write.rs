@@ -91,7 +91,7 @@ pub async fn check_dry_run(
     after: State,
     tenant: TenantId,
 ) -> Result<(), Problem> {
-    Ok(app.analyses.run(tenant, Lane::Query, move || check(&before, &after, tenant)).await??)
+    Ok(app.analyses.run(tenant, Lane::DryRun, move || check(&before, &after, tenant)).await??)
 }
 
 /// Rejects an edit of the rules that would fail a test after the rollback of another resource.
@@ -115,7 +115,6 @@ pub(super) async fn check_against_rollbacks(
         move |before, after| check_rollbacks(before, after, tenant),
     )
     .await
-    .map(drop)
 }
 
 /// Rejects a confirmation after which the remaining timers would add a test failure. Each edit was tested with the rollbacks
@@ -145,11 +144,11 @@ async fn check_confirmation(
             });
         checked.map_err(after_rollback)
     };
-    check_command(app, tenant, head, caller, command, check).await.map(drop)
+    check_command(app, tenant, head, caller, command, check).await
 }
 
-/// Checks a command's result in the analysis pool. Returns false if the command itself is rejected,
-/// which the log then reports.
+/// Checks a command's result in the analysis pool. A rejection of the command itself is final, because
+/// the log might accept it in a later state, untested.
 async fn check_command(
     app: &App,
     tenant: TenantId,
@@ -157,15 +156,19 @@ async fn check_command(
     caller: &Caller,
     command: Command,
     check: impl FnOnce(&Head<State>, &State) -> Result<(), Rejection> + Send + 'static,
-) -> Result<bool, Problem> {
+) -> Result<(), Problem> {
     let caller = caller.clone();
     let checked = app.analyses.run(tenant, Lane::Write, move || {
-        match App::dry_run_head(&head, &caller, command) {
-            Ok(after) => check(&head, &after.state).map(|()| true),
-            Err(_) => Ok(false),
-        }
+        let after = App::dry_run_head(&head, &caller, command)?;
+        check(&head, &after.state).map_err(Problem::from)
     });
-    Ok(checked.await??)
+    checked.await?
+}
+
+/// A command for several tenants waits in the cluster's lane.
+fn lane_owner(state: &State, command: &Command) -> TenantId {
+    let tenants = tenants_to_test(state, command.access_effect(state));
+    if let [tenant] = *tenants { tenant } else { TenantId::default() }
 }
 
 async fn test_and_submit(
@@ -173,6 +176,9 @@ async fn test_and_submit(
     caller: &Caller,
     mut command: Command,
 ) -> Result<CommandResponse<Rules>, Problem> {
+    let lane_owner = lane_owner(&app.log.head().state, &command);
+    let _turn = app.analyses.begin_edit(lane_owner).await?;
+
     let head = app.newest_head().await?;
     let tested = head.seq;
     let tenants = tenants_to_test(&head.state, command.access_effect(&head.state));
@@ -186,16 +192,11 @@ async fn test_and_submit(
             result => result,
         })
     };
-    // A command for several tenants waits in the cluster's lane.
-    let lane_owner = if let [tenant] = *tenants { tenant } else { TenantId::default() };
-    if check_command(app, lane_owner, head, caller, command.clone(), check_all).await? {
-        for tenant in tenants.into_iter().take(NESTED_TENANTS_MAX) {
-            command = Command::Policy(PolicyCommand::Tested {
-                tenant,
-                tested,
-                command: Box::new(command),
-            });
-        }
+    check_command(app, lane_owner, head, caller, command.clone(), check_all).await?;
+
+    for tenant in tenants.into_iter().take(NESTED_TENANTS_MAX) {
+        command =
+            Command::Policy(PolicyCommand::Tested { tenant, tested, command: Box::new(command) });
     }
     submit(app, caller, command).await
 }

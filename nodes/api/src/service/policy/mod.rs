@@ -232,6 +232,7 @@ pub async fn change(
     request: PolicyRequest,
 ) -> Result<Output<v1::Policy>, Problem> {
     app.require_level(LEVEL_7)?;
+    let _turn = app.analyses.begin_edit(tenant).await?;
     let (request, mut runs) = (Arc::new(request), 1);
     loop {
         match try_change(app, caller, tenant, request.clone()).await {

@@ -578,7 +578,7 @@ pub async fn preview(
 ) -> Result<Output<v1::PolicyPreview>, Problem> {
     let view = View::new(caller, head.clone(), tenant)?;
     let level = head.feature_level;
-    let found = view.compute(app, Lane::Query, move |view| {
+    let found = view.compute(app, Lane::Preview, move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
         view.names().check_owned_names(&request.rules)?;
         let change = draft.change(&view.policy).unwrap_or_default();
@@ -620,6 +620,7 @@ pub(crate) fn preview_proto(
     let snapshot = PolicySnapshot { tenant: &view.tenant, policy: &view.policy };
     let baseline = Baseline { snapshot, now_ms: view.now_ms };
     let (tests, more) = test_results(&names, Some(baseline), view.now_ms);
+    warnings.extend(found.omissions());
     warnings.extend(more.into_iter().chain(names.unenforced()));
     v1::PolicyPreview {
         gains: found.gains.iter().map(difference).collect(),

@@ -31,6 +31,7 @@ pub async fn separate(
     request: v1::PolicySeparateRoutersRequest,
 ) -> Result<Output<v1::PolicySeparation>, Problem> {
     app.require_level(LEVEL_8)?;
+    let _turn = if request.dry_run { None } else { Some(app.analyses.begin_edit(tenant).await?) };
     let mut runs = 1;
     loop {
         match attempt(app, caller, tenant, &request).await {
