@@ -11,8 +11,9 @@ use cvlan_core::rng::Rng;
 use cvlan_testkit::{program, wg_key};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,8 @@ const CONCURRENT_REQUESTS: usize = 32;
 const NODES_PER_APPLY: usize = 2_000;
 /// The resolution of a process's CPU time.
 const TICK: Duration = Duration::from_millis(10);
+/// A smaller cost counts as this, so that only a command of over 0.1 s can have a ratio above 20.
+const COST_MIN: Duration = Duration::from_millis(5);
 /// The controller is idle if it uses at most one tick in this time.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -50,7 +53,7 @@ fn compare_sizes(bench: &Bench, default_nodes: usize) -> anyhow::Result<Sample> 
     let mut sample = Sample::new(0.0, vec![("nodes", format!("{}/{nodes}", nodes / FACTOR))]);
     for ((name, small), (_, large)) in small.into_iter().zip(large) {
         sample.keys.push((name, format!("{}/{}", small.as_millis(), large.as_millis())));
-        let ratio = large.div_duration_f64(small.max(TICK));
+        let ratio = large.div_duration_f64(small.max(COST_MIN));
         if ratio > sample.value {
             sample.value = ratio;
             sample.label = Some(name.to_owned());
@@ -70,6 +73,8 @@ fn measure_tenant(bench: &Bench, nodes: usize) -> anyhow::Result<Costs> {
         admin.fill(&tenant)?;
         assign_owners(&controller, nodes).await?;
         admin.run_everyday_commands(&tenant)?;
+        admin.load_web_ui().await?;
+        admin.run_with_wide_ranges(&tenant)?;
         Ok(admin.costs)
     })
 }
@@ -180,6 +185,28 @@ impl VariedTenant {
         let tests: Value = (0..self.nodes / 50).map(|n| self.test(n)).collect();
         json!({"routers": "separate", "rules": rules, "tests": tests})
     }
+
+    /// A hard case. All port ranges overlap, every test covers all pairs, and no single rule proves a test.
+    fn wide_policy(&self) -> Value {
+        let rule = |n: usize| {
+            let team = format!("tag:team{}", n % self.teams());
+            let role = format!("tag:role{}", n % 19);
+            let (effect, ports, from, to) = match n {
+                0..3 => ("deny", "tcp/60000-65535".to_owned(), "any", format!("tag:env{n}")),
+                3 => ("allow", "all".to_owned(), "any", "same-user".to_owned()),
+                _ if n.is_multiple_of(5) => {
+                    ("deny", format!("tcp/{}-{}", 20 * n, 20 * n + 5_000), "any", team)
+                }
+                _ => ("allow", format!("tcp/{}-{}", 10 * n, 65_535 - n), team.as_str(), role),
+            };
+            json!({"name": format!("w{n}"), effect: ports, "from": from, "to": to})
+        };
+        let test = |n: usize| json!({"from": "any", "to": "any", "port": format!("tcp/{}", 60_000 + 2 * n), "expect": "deny"});
+
+        let rules: Value = (0..self.nodes / 10).map(rule).collect();
+        let tests: Value = (0..self.nodes / 50).map(test).collect();
+        json!({"routers": "separate", "rules": rules, "tests": tests})
+    }
 }
 
 fn route_prefix(n: usize) -> String {
@@ -230,6 +257,8 @@ impl Admin<'_> {
         let moment =
             policy.get("revision").and_then(Value::as_str).context("the policy has no revision")?;
 
+        let change = json!({"nodes": {"net/machine-97": {"tags": ["team2", "role2", "env2"]}}});
+        self.write("change.yaml", &change.to_string())?;
         let tags = "--tag team1 --tag role1 --tag env1";
         for (name, arguments) in [
             ("new_rule", "policy allow tag:team1 tag:role1 tcp/22"),
@@ -241,22 +270,79 @@ impl Admin<'_> {
             ("new_record", "name add wiki --to new"),
             ("new_owner", "node update new --owner u1"),
             ("node_delete", "node delete machine-98 --yes"),
+            ("node_disable", "node disable machine-96"),
+            ("group_remove", "group remove g0 --node new"),
+            ("route_delete", "route delete 172.17.0.0/24 --yes"),
+            ("rule_delete", "policy delete r6 --yes"),
+            ("settings_apply", "apply change.yaml --yes"),
+            ("user_sync", "user sync users.csv --provider corp --yes"),
+            ("user_disable", "user disable u2"),
+            ("user_delete", "user delete u3 --yes"),
+        ] {
+            self.measure(name, arguments)?;
+        }
+
+        self.run_queries(moment)?;
+        self.measure("revert", &format!("revert --to {moment} --yes"))
+    }
+
+    fn run_queries(&mut self, moment: &str) -> anyhow::Result<()> {
+        for (name, arguments) in [
+            ("idle", "--version"),
             ("node_list", "node list"),
+            ("past_node_list", &format!("node list --at {moment}")),
+            ("user_list", "user list"),
+            ("group_list", "group list"),
+            ("route_list", "route list"),
+            ("record_list", "name list"),
             ("status", "status"),
             ("policy_check", "policy check"),
             ("policy_who", "policy who machine-3"),
             ("policy_explain", "policy explain machine-1 machine-3"),
-            ("user_sync", "user sync users.csv --provider corp --yes"),
-            ("user_disable", "user disable u2"),
+            ("edit_preview", "policy preview -f policy.json"),
             ("history", "history"),
             ("plan", "plan settings/"),
             ("diff", &format!("diff --from {moment}")),
-            ("revert", &format!("revert --to {moment} --yes")),
+            ("diff_access", &format!("diff --from {moment} --access")),
             ("login", "login --password-stdin"),
         ] {
             self.measure(name, arguments)?;
         }
         Ok(())
+    }
+
+    /// The requests of the web UI's node list and access page, and that of `why`, whose exit status depends on its result.
+    async fn load_web_ui(&mut self) -> anyhow::Result<()> {
+        let target = self.controller.target()?;
+        let bearer = self.controller.login(&target).await?;
+        for (name, path) in [
+            ("ui_nodes", "nodes:columns"),
+            ("ui_rules", "policy"),
+            ("ui_deleted_names", "policy/deleted"),
+            ("ui_reach", "policy/who?from=machine-3"),
+            ("why", "chain?from=machine-1&to=machine-3"),
+        ] {
+            let before = self.cpu_when_idle()?;
+            target.read_whole(&format!("/api/v1/tenants/acme/{path}"), &headers(&bearer)).await?;
+            self.record(name, &before)?;
+        }
+        Ok(())
+    }
+
+    fn run_with_wide_ranges(&mut self, tenant: &VariedTenant) -> anyhow::Result<()> {
+        self.write("wide.json", &tenant.wide_policy().to_string())?;
+        let create = format!("node create wide --wg-public-key {} --tag role4", wg_key());
+        self.measure("wide_preview", "policy preview -f wide.json")?;
+        self.measure("wide_apply", "policy apply -f wide.json")?;
+
+        let before = self.cpu_when_idle()?;
+        let refusal = self.run(&create).err().context("a node that fails the tests was created")?;
+        ensure!(refusal.to_string().contains("policy_test_fails"), refusal);
+        self.record("wide_refused_node", &before)?;
+
+        self.measure("wide_new_node", &format!("{create} --tag env0"))?;
+        self.measure("wide_new_deny", "policy deny any tag:role5 tcp/1-30000")?;
+        self.measure("wide_check", "policy check")
     }
 
     fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
@@ -280,21 +366,52 @@ impl Admin<'_> {
     fn measure(&mut self, name: &'static str, arguments: &str) -> anyhow::Result<()> {
         let before = self.cpu_when_idle()?;
         self.run(arguments)?;
-        self.costs.push((name, self.cpu_when_idle()? - before));
+        self.record(name, &before)
+    }
+
+    fn record(&mut self, name: &'static str, before: &CpuTime) -> anyhow::Result<()> {
+        self.costs.push((name, self.cpu_when_idle()?.since(before)));
         Ok(())
     }
 
-    fn cpu_when_idle(&self) -> anyhow::Result<Duration> {
+    fn cpu_when_idle(&self) -> anyhow::Result<CpuTime> {
         let deadline = Instant::now() + IDLE_TIMEOUT;
         while Instant::now() < deadline {
             let before = self.controller.process.cpu()?;
             std::thread::sleep(IDLE_INTERVAL);
             let after = self.controller.process.cpu()?;
             if after - before <= TICK {
-                return Ok(after);
+                return CpuTime::read(self.controller);
             }
         }
         bail!("the controller is still busy after {IDLE_TIMEOUT:?}")
+    }
+}
+
+/// The CPU time that a controller has used.
+struct CpuTime {
+    /// User and system time, each in whole ticks.
+    process: Duration,
+    /// Exact, but without the threads that have ended.
+    threads_ns: BTreeMap<PathBuf, u64>,
+}
+
+impl CpuTime {
+    fn read(controller: &Controller) -> anyhow::Result<Self> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", controller.process.0.id()))?;
+        let threads_ns = threads.flatten().filter_map(|thread| {
+            let counters = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            Some((thread.path(), counters.split(' ').next()?.parse().ok()?))
+        });
+        Ok(Self { process: controller.process.cpu()?, threads_ns: threads_ns.collect() })
+    }
+
+    fn since(&self, earlier: &Self) -> Duration {
+        let used_ns = self.threads_ns.iter().map(|(thread, ns)| {
+            ns.saturating_sub(earlier.threads_ns.get(thread).copied().unwrap_or(0))
+        });
+        let lower_bound = self.process.saturating_sub(earlier.process + 2 * TICK);
+        Duration::from_nanos(used_ns.sum()).max(lower_bound)
     }
 }
 
