@@ -145,7 +145,10 @@ impl Evaluation {
                 false => partial.push(*stripe),
             }
         }
-        if !partial.is_empty() {
+        if self.partition.is_none() && partial.iter().all(|it| it.layer.is_probe()) {
+            // The rules treat all of these ports alike, so one evaluation serves every probe.
+            partial.iter().for_each(|probe| layers.add(probe));
+        } else if !partial.is_empty() {
             let middle = edges.len() / 2;
             self.descend(edges.get(..=middle).unwrap_or_default(), &partial, layers.clone());
             self.descend(edges.get(middle..).unwrap_or_default(), &partial, layers);
