@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use vpp_api_client::interface::{
-    CreateLoopbackInstance, IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceDetails,
-    SwInterfaceSetFlags, SwInterfaceSetTable,
+    CreateLoopbackInstance, DeleteLoopback, IfStatusFlags, SwInterfaceAddDelAddress,
+    SwInterfaceDetails, SwInterfaceSetFlags, SwInterfaceSetTable,
 };
 use vpp_api_client::ip::FibPath;
 use vpp_api_client::ip_neighbor::{IpNeighbor, IpNeighborAddDel, IpNeighborFlags};
-use vpp_api_client::{Client, Error, Prefix};
+use vpp_api_client::{Client, Code, Error, Prefix};
 
 use crate::{Dumps, Indexes, Number, State, Table};
 
@@ -120,4 +120,22 @@ pub(crate) async fn create(
 
     vpp.call(SwInterfaceSetFlags { sw_if_index, flags: IfStatusFlags::ADMIN_UP }).await?;
     Ok(sw_if_index)
+}
+
+/// Deletes a loopback, even an incomplete one. VPP 24.10 crashes if it still has a neighbour.
+pub(crate) async fn delete(vpp: &Client, sw_if_index: u32) -> Result<(), Error> {
+    vpp.call(SwInterfaceSetFlags { sw_if_index, flags: IfStatusFlags::default() }).await?;
+    for family in [Prefix::default(), Prefix::host(Ipv6Addr::UNSPECIFIED.into())] {
+        let neighbor = IpNeighbor {
+            sw_if_index,
+            flags: IpNeighborFlags::STATIC,
+            mac_address: [0; 6],
+            ip_address: next_hop(family),
+        };
+        match vpp.call(IpNeighborAddDel { is_add: false, neighbor }).await {
+            Ok(_) | Err(Error::Refused { code: Code::NO_SUCH_ENTRY, .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    vpp.call(DeleteLoopback { sw_if_index }).await.map(drop)
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use vpp_api_client::fib::{FibSource, FibSourceAdd};
 use vpp_api_client::interface::{
-    DeleteLoopback, IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags,
-    SwInterfaceSetMtu, SwInterfaceSetTable,
+    IfStatusFlags, SwInterfaceAddDelAddress, SwInterfaceSetFlags, SwInterfaceSetMtu,
+    SwInterfaceSetTable,
 };
 use vpp_api_client::ip::{
     FibPath, IpRoute, IpRouteAddDel, IpRouteAddDelV2, IpRouteV2, IpTable, IpTableAddDel,
@@ -116,7 +116,7 @@ impl Run<'_> {
             Step::DeleteLoopback { number, loopback } => {
                 let sw_if_index =
                     require_index(self.indexes.loopbacks.remove(&(number, loopback)).as_ref())?;
-                self.send_pipelined(DeleteLoopback { sw_if_index }).await
+                loopback::delete(self.vpp, sw_if_index).await.and(no_reply())
             }
             Step::SetAcls { number, attachment: Attachment::Site(remote), .. }
                 if self.is_refused(number, remote) =>

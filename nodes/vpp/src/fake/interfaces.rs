@@ -59,7 +59,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         model.interface(request.sw_if_index).map(|_| ())
     });
     handlers.call::<IpNeighborAddDel>(|model, request| IpNeighborAddDelReply {
-        retval: retval(&model.interface(request.neighbor.sw_if_index)),
+        retval: retval(&add_del_neighbor(model, request)),
         stats_index: 0,
     });
     handlers.act::<SwInterfaceAddDelAddress>(add_del_address);
@@ -161,6 +161,15 @@ fn set_table(model: &mut Model, request: SwInterfaceSetTable) -> Result<(), Code
     *(if is_ip6 { ip6 } else { ip4 }) = request.vrf_id;
     model.forget_unused_tables();
     Ok(())
+}
+
+fn add_del_neighbor(model: &mut Model, request: IpNeighborAddDel) -> Result<(), Code> {
+    let neighbors = &mut model.interface(request.neighbor.sw_if_index)?.static_neighbors;
+    if request.is_add {
+        neighbors.insert(request.neighbor.ip_address);
+        return Ok(());
+    }
+    neighbors.remove(&request.neighbor.ip_address).then_some(()).ok_or(Code::NO_SUCH_ENTRY)
 }
 
 fn add_del_address(model: &mut Model, request: SwInterfaceAddDelAddress) -> Result<(), Code> {

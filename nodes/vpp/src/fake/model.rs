@@ -74,6 +74,7 @@ pub(super) struct Interface {
     pub addresses: Vec<Prefix>,
     pub mac_address: [u8; 6],
     pub acls: BoundAcls,
+    pub static_neighbors: BTreeSet<IpAddr>,
 }
 
 pub(super) enum InterfaceKind {
@@ -95,6 +96,7 @@ impl Interface {
             addresses: Vec::new(),
             mac_address: [0; 6],
             acls: BoundAcls::default(),
+            static_neighbors: BTreeSet::new(),
         }
     }
 
@@ -161,6 +163,9 @@ impl Model {
         if dangling > 0 {
             self.mistakes
                 .push(format!("{} was deleted while {dangling} routes used it", interface.name));
+        }
+        if !interface.static_neighbors.is_empty() {
+            self.mistakes.push(format!("{} was deleted with static neighbours", interface.name));
         }
         if self.clamps.contains_key(&index) {
             let name = &interface.name;

@@ -29,7 +29,7 @@ api! {
     /// VPP's core: neighbours.
     "ip_neighbor"
 
-    /// Adds or removes an entry. VPP deletes it with its interface.
+    /// Adds or removes an entry. Remove it before deleting its interface, or VPP 24.10 may crash.
     #[derive(Copy, Eq)]
     call IpNeighborAddDel = ip_neighbor_add_del "0607c257" {
         is_add: bool,

@@ -13,7 +13,7 @@ use cvlan_core::policy::topology::Topology;
 use cvlan_core::route::RouteCommand;
 use cvlan_core::state::TenantState;
 use cvlan_core::sync::{COALESCE_MS, Output, Session, View};
-use cvlan_core::testing::policy::{policy_of, request};
+use cvlan_core::testing::policy::{changed, request};
 use cvlan_core::testing::{
     World, cvlan, cvlan_create, given, machine, node, node_create, tenant, user, vrouter,
     vrouter_joined,
@@ -133,7 +133,7 @@ fn set_tags(w: &mut World, n: u128, tags: &[u64], owner: u128) {
 }
 
 fn set_policy(w: &mut World, wanted: &v1::PolicySetRequest) {
-    let mut policy = policy_of(w, wanted).unwrap();
+    let mut policy = changed(w, &Default::default(), wanted).unwrap();
     policy.revision = Seq(w.seq);
     tenant_mut(w).policy = Some(Arc::new(policy));
 }
