@@ -83,7 +83,7 @@ fn the_suggested_rule_opens_a_blocked_dns_server() {
     shell.run("policy delete within-cvlan --yes").ok();
     assert_eq!(warnings(&shell, "domain add . --servers 203.0.113.53"), [""; 0]);
 
-    for server in ["192.168.1.77", "10.20.0.1"] {
+    for server in ["192.168.1.77", "10.20.0.2"] {
         let update = format!("domain update . --servers {server}");
         let warning = warnings(&shell, &update).concat();
         assert!(warning.contains(&format!("block DNS to {server} for web;")), "{warning}");
