@@ -2,12 +2,12 @@
 //!
 //! Each key has a number of requests and their seconds. `CVLAN_LIMITS_PERCENT` scales all numbers.
 
-use super::process::{Controller, headers};
+use super::process::{Controller, headers, post};
 use super::wire::Target;
 use super::{Bench, Sample, on_tokio};
 use anyhow::{Context, ensure};
 use cvlan_proto::v1;
-use cvlan_testkit::{poll, wg_key_of};
+use cvlan_testkit::{Machine, poll, wg_key_of};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -24,7 +24,8 @@ type Collection = (&'static str, usize, fn(usize) -> Value);
 
 const COLLECTIONS: [Collection; 8] = [
     ("cvlans", 10_000, cvlan),
-    ("tokens", 100_000, |_| json!({"cvlan": "net0", "expiresInSeconds": "3600", "maxUses": 1})),
+    // The router has one more.
+    ("tokens", 99_999, |_| json!({"cvlan": "net0", "expiresInSeconds": "3600", "maxUses": 1})),
     ("api-keys", 1_000, |n| json!({"name": format!("key{n}"), "role": "readonly"})),
     ("groups", 1_000, |n| json!({"name": format!("group{n}")})),
     (
@@ -41,7 +42,7 @@ const COLLECTIONS: [Collection; 8] = [
     (
         "routes",
         1_000,
-        |n| json!({"prefix": format!("172.{}.{}.0/24", 16 + n / 256, n % 256), "via": format!("n{n}")}),
+        |n| json!({"prefix": format!("172.{}.{}.0/24", 16 + n / 256, n % 256), "via": "router"}),
     ),
 ];
 
@@ -53,10 +54,11 @@ fn cvlan(n: usize) -> Value {
     json!({"name": format!("net{n}"), "ipv4Cidr": range})
 }
 
+/// The router takes the place of the first node.
 fn nodes(request: usize) -> Value {
     let cvlan = format!("net{}", request % FULL_CVLANS);
     let node = |n: usize| json!({"cvlan": cvlan, "name": format!("n{n}"), "wgPublicKey": wg_key_of(n as u64)});
-    json!({"items": Value::from_iter((request * NODES_PER_REQUEST..).take(NODES_PER_REQUEST).map(node))})
+    json!({"items": Value::from_iter((request * NODES_PER_REQUEST..).take(NODES_PER_REQUEST).filter(|n| *n > 0).map(node))})
 }
 
 pub(super) fn limits(bench: &Bench) -> anyhow::Result<Sample> {
@@ -78,6 +80,9 @@ pub(super) fn limits(bench: &Bench) -> anyhow::Result<Sample> {
             let result = format!("{requests}/{:.1}", started.elapsed().as_secs_f64());
             eprintln!("limits: {name}={result}");
             keys.push((name, result));
+            if name == "cvlans" {
+                register_router(&controller, &bearer).await?;
+            }
         }
         keys.push(("mib", format!("{:.0}", controller.process.resident_mib()?)));
 
@@ -95,6 +100,14 @@ pub(super) fn limits(bench: &Bench) -> anyhow::Result<Sample> {
         );
         Ok(Sample::new(restart.as_secs_f64(), keys))
     })
+}
+
+async fn register_router(controller: &Controller, bearer: &str) -> anyhow::Result<()> {
+    let request = r#"{"cvlan":"net0","expiresInSeconds":"3600","maxUses":1}"#;
+    let token = post(&controller.target()?, "/tenants/acme/tokens", bearer, request).await?;
+    let token: v1::TokenCreateResponse = serde_json::from_slice(&token)?;
+    Machine::new("router").register(controller, &token.secret).await;
+    Ok(())
 }
 
 async fn fill(
