@@ -91,6 +91,8 @@ def change_nodes(resources: Resources) -> None:
     api.call("groupUpdate", {"description": "all printers"})
     api.call("routeUpdate", {"masquerade": False})
     api.call("nameUpdate", {"to": ["192.168.7.40"]})
+    api.call("webhookUpdate", {"rotateSecret": True})
+    api.call("webhookTest")
     api.call("domainUpdate", {"servers": ["192.168.7.54"]})
     api.call("vrouterUpdate", {"draining": True})
 
@@ -178,7 +180,7 @@ def delete_all(resources: Resources) -> None:
     api = resources.tenant
     api.call("policySet", {"rules": [], "routers": "separate"})
     resources.owner.call("ownNodeDelete")
-    for noun in ("name", "domain", "route", "node", "group", "token", "trust", "gateway", "vrouter"):
+    for noun in ("name", "domain", "route", "node", "group", "token", "trust", "webhook", "gateway", "vrouter"):
         api.call(f"{noun}Delete")
     api.with_path(node=resources.machine).call("nodeDelete")
     api.call("cvlanDelete")

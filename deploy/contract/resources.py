@@ -108,6 +108,7 @@ def create_resources(admin: Client, programs: Programs, name: str) -> Resources:
         domain=api.call("domainCreate", {"cvlan": "office", "name": "corp.example", "servers": ["192.168.7.53"]})["id"],
         rollout=api.call("rolloutCreate", {"nodes": [machine]})["id"],
         trust=api.call("trustCreate", trust)["id"],
+        webhook=api.call("webhookCreate", {"name": "chat", "url": "https://localhost/hook", "types": ["node.faulty"]})["id"],
         vrouter=api.call("vrouterCreate", {"name": name})["vrouter"]["id"],
         member="1",
         level="0",

@@ -6,7 +6,7 @@ programs=$(realpath "${1:?name the directory of the programs, such as target/deb
 cd "$(dirname "$0")"
 . ../test/lib.sh
 
-# Generated requests name identity providers, which the controller must not be able to reach.
+# Generated requests name identity providers and webhooks, which the controller must not be able to reach.
 unshare --net true 2>/dev/null || { skip "the contract test needs the privilege to create a network namespace"; exit 77; }
 ../test/install.sh schemathesis
 document=$(realpath ../../docs/openapi.json)

@@ -13,7 +13,7 @@ use cvlan_core::Rules;
 use cvlan_core::id::{Checkpoint, Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::rules::{Key, kind_of, tenant_of};
-use cvlan_proto::v1::{Event, event::Body, node_event};
+use cvlan_proto::v1::{Event, event::Body, node_event, webhook_event};
 use std::sync::OnceLock;
 use uuid::Uuid;
 
@@ -100,9 +100,17 @@ pub(crate) fn insert(
     tables.put(&TABLE, &row)
 }
 
+/// The URL of a webhook counts as its key.
 fn replaces_key(event: &Event) -> bool {
-    let Some(Body::Node(node)) = &event.body else { return false };
-    matches!(&node.kind, Some(node_event::Kind::ConfigIssued(e)) if e.wg_public_key.is_some())
+    match &event.body {
+        Some(Body::Node(node)) => {
+            matches!(&node.kind, Some(node_event::Kind::ConfigIssued(e)) if e.wg_public_key.is_some())
+        }
+        Some(Body::Webhook(webhook)) => {
+            matches!(&webhook.kind, Some(webhook_event::Kind::Updated(e)) if e.url.is_some())
+        }
+        _ => false,
+    }
 }
 
 pub(crate) fn page(db: &(impl SqlReader + ?Sized), query: &AuditQuery) -> Result<AuditPage, Error> {
@@ -163,7 +171,7 @@ pub struct Grant {
 }
 
 const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS NOT NULL \
-    AND noun IN ('provider', 'user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member') \
+    AND noun IN ('provider', 'user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member', 'webhook') \
     AND (kind IN ('created', 'admitted', 'linked') OR (noun = 'provider' AND kind = 'updated') \
     OR (kind IN ('password_changed', 'role_changed', 'key_replaced') \
     AND NOT EXISTS (SELECT 1 FROM audit later \

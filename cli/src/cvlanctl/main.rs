@@ -119,6 +119,9 @@ enum Command {
     /// Manage identity providers for single sign-on
     #[command(subcommand)]
     Provider(commands::provider::Verb),
+    /// Send changes and alerts to a chat channel or a script
+    #[command(subcommand)]
+    Webhook(commands::webhook::Verb),
     /// Manage API keys for scripts and automation
     #[command(subcommand)]
     ApiKey(commands::api_key::Verb),
@@ -213,6 +216,7 @@ impl Command {
             | Self::Route(route::Verb::List { .. } | route::Verb::Get(_))
             | Self::Name(name::Verb::List(_) | name::Verb::Get(_))
             | Self::Domain(domain::Verb::List(_) | domain::Verb::Get(_))
+            | Self::Webhook(commands::webhook::Verb::List | commands::webhook::Verb::Get(_))
             | Self::Site(site::Verb::List | site::Verb::Get(_) | site::Verb::Config { .. })
             | Self::Gateway(gateway::Verb::List | gateway::Verb::Get(_))
             | Self::Vrouter(vrouter::Verb::List | vrouter::Verb::Get(_))
@@ -316,6 +320,7 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::User(verb) => verb.run(global).await,
         Command::Provider(verb) => verb.run(global).await,
         Command::ApiKey(verb) => verb.run(global).await,
+        Command::Webhook(verb) => verb.run(global).await,
         Command::Trust(verb) => verb.run(global).await,
         Command::Totp(verb) => verb.run(global).await,
         Command::Group(verb) => verb.run(global).await,

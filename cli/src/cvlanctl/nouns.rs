@@ -2,12 +2,12 @@
 
 use crate::commands::cluster::member;
 use crate::commands::{
-    api_key, cvlan, dns, group, node, provider, route, site, tenant, token, user, vrouter,
+    api_key, cvlan, dns, group, node, provider, route, site, tenant, token, user, vrouter, webhook,
 };
 use crate::output::print::Noun;
 
 /// Resource types that have names, events and a history.
-pub const NOUNS: [&Noun; 14] = [
+pub const NOUNS: [&Noun; 15] = [
     &tenant::NOUN,
     &cvlan::NOUN,
     &node::NOUN,
@@ -22,4 +22,5 @@ pub const NOUNS: [&Noun; 14] = [
     &site::NOUN,
     &dns::name::NOUN,
     &dns::domain::NOUN,
+    &webhook::NOUN,
 ];

@@ -35,3 +35,4 @@ mod support_bundle;
 mod takeover;
 mod timeline;
 mod user;
+mod webhook;

@@ -4,7 +4,7 @@ use crate::id::{Seq, TenantId, WebhookId};
 use cvlan_proto::v1::{Sealed, WebhookSettings};
 use uuid::Uuid;
 
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Webhook {
     pub id: WebhookId,
     pub tenant: TenantId,

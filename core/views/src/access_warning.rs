@@ -5,6 +5,7 @@ use cvlan_core::policy::selector::Term;
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::state::{Group, Role, State, TenantState, User};
 use cvlan_core::trust::check_customer_claim;
+use cvlan_core::webhook::Webhook;
 use cvlan_proto::v1;
 
 /// The limits on keys, users and groups bound the result.
@@ -12,6 +13,7 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
     let keys = state.api_keys.of(tenant.record.id).filter(|key| !key.has_expired(now_ms));
     let mut warnings: Vec<_> = keys.filter_map(|key| of_key(state, key)).collect();
     warnings.extend(tenant.groups.values().filter_map(|group| of_group(tenant, group)));
+    warnings.extend(state.webhooks_of(tenant.record.id).filter_map(|it| of_webhook(state, it)));
 
     let is_known = |user: &User| {
         user.identity.as_ref().is_some_and(|it| it.is_provisioned() || !it.external_id.is_empty())
@@ -73,6 +75,16 @@ fn of_key(state: &State, key: &ApiKey) -> Option<v1::AccessWarning> {
         &key.name,
         format!("{noun} {} {finding}", key.name),
     ))
+}
+
+fn of_webhook(state: &State, webhook: &Webhook) -> Option<v1::AccessWarning> {
+    let v1::WebhookSettings { name, origin, url_set_by, .. } = &webhook.settings;
+    let detail = format!(
+        "webhook {name} sends events to {origin}, and outlives the access of {url_set_by}, who set its URL; set the URL again, or delete it"
+    );
+    webhook
+        .is_author_offboarded(state)
+        .then(|| warning("creator_offboarded", "webhook", webhook.id.text(), name, detail))
 }
 
 fn of_group(tenant: &TenantState, group: &Group) -> Option<v1::AccessWarning> {

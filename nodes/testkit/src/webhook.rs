@@ -82,6 +82,23 @@ impl WebhookReceiver {
         format!("webhook+https://127.0.0.1:{port}/{WEBHOOK_PATH}#{files}&{options}")
     }
 
+    /// The body of a superadmin's request for a tenant's webhook with this receiver.
+    pub fn resource(&self, name: &str, types: &[&str]) -> Value {
+        let read = |file| std::fs::read_to_string(self.dir.join(file)).unwrap();
+        serde_json::json!({
+            "name": name,
+            "url": format!("https://127.0.0.1:{}/{WEBHOOK_PATH}", self.port),
+            "types": types,
+            "secret": read("secret"),
+            "caCertificate": read("ca.pem"),
+            "allowsPrivateAddresses": true,
+        })
+    }
+
+    pub fn request_count(&self) -> usize {
+        self.requests.lock().unwrap().len()
+    }
+
     /// `None` delays all responses until a status is set.
     pub fn respond_with(&self, status: Option<u16>) {
         self.status.send_replace(status);

@@ -15,6 +15,7 @@ import {
   ROUTE_ROLLOUTS,
   ROUTE_USERS,
   ROUTE_VROUTERS,
+  ROUTE_WEBHOOKS,
   type Route,
   routeHref,
 } from "../lib/route";
@@ -33,6 +34,7 @@ export type PageName =
   | "machines"
   | "networks"
   | "dns"
+  | "webhooks"
   | "access"
   | "rollouts"
   | "users"
@@ -47,6 +49,7 @@ export function pageOf({ tenant, cvlan, node }: Route): PageName {
     ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_USERS]: "users" },
     ...{ [ROUTE_EVENTS]: "events", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
     [ROUTE_DNS]: "dns",
+    [ROUTE_WEBHOOKS]: "webhooks",
     [ROUTE_API_KEYS]: "api-keys",
     [ROUTE_ROLLOUTS]: "rollouts",
   };
@@ -124,11 +127,13 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
   const pageHref = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));
   const users: Item = { name: "users", title: "Users", icon: "users", href: pageHref(ROUTE_USERS) };
   const apiKeys: Item = { name: "api-keys", title: "API keys", icon: "key", href: pageHref(ROUTE_API_KEYS) };
+  const webhooks: Item = { name: "webhooks", title: "Webhooks", icon: "bell", href: pageHref(ROUTE_WEBHOOKS) };
   const events: Item = { name: "events", title: "Events", icon: "changes", href: pageHref(ROUTE_EVENTS) };
   return [
     ...(tenant ? ofTenant : []),
     ...(mayReadUsers(user, tenant?.id ?? "") ? [users, apiKeys] : []),
     ...(mayReadLog(user) ? [events] : []),
+    ...(tenant && mayReadLog(user) ? [webhooks] : []),
   ];
 }
 

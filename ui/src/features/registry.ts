@@ -23,6 +23,7 @@ import { TokenSection } from "./token/section";
 import { trustFold } from "./trust/model";
 import { totpRequirementFold, userFold } from "./user/model";
 import { vrouterFold, vrouterGatewayFold } from "./vrouter/model";
+import { webhookFold } from "./webhook/model";
 
 const NOUNS = {
   system: {},
@@ -42,6 +43,7 @@ const NOUNS = {
   provider: { folds: { providers: providerFold } },
   totp: { folds: { "totp-requirements": totpRequirementFold } },
   apiKey: { folds: { "api-keys": apiKeyFold, trusts: trustFold } },
+  webhook: { folds: { webhooks: webhookFold } },
   member: {},
   vrouter: { folds: { vrouters: vrouterFold, "vrouter-gateways": vrouterGatewayFold } },
   gateway: { folds: { gateway: gatewayFold, gateways: gatewaysFold } },

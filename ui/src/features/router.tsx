@@ -16,6 +16,7 @@ import {
   ROUTE_ROLLOUTS,
   ROUTE_USERS,
   ROUTE_VROUTERS,
+  ROUTE_WEBHOOKS,
   type Route,
   routeGo,
   routeHref,
@@ -38,12 +39,14 @@ import { SectionsView } from "./tenant/view";
 import { NoPast } from "./time/unavailable";
 import { UsersView } from "./user/view";
 import { VRoutersView } from "./vrouter/view";
+import { WebhooksView } from "./webhook/view";
 
 const TITLES: Readonly<Record<string, string>> = {
   [ROUTE_CLUSTER]: "Controllers",
   [ROUTE_VROUTERS]: "Vrouters",
   [ROUTE_NETWORKS]: "Networks",
   [ROUTE_DNS]: "DNS",
+  [ROUTE_WEBHOOKS]: "Webhooks",
   [ROUTE_ACCESS]: "Access rules",
   [ROUTE_ROLLOUTS]: "Rollouts",
   [ROUTE_USERS]: "Users",
@@ -94,6 +97,8 @@ function TenantRouter({ user, tenant, route }: RouterProps & { tenant: Tenant })
       return <MachinesView {...{ user, tenant, route }} />;
     case ROUTE_NETWORKS:
       return <SectionsView {...{ user, tenant }} />;
+    case ROUTE_WEBHOOKS:
+      return <WebhooksView {...{ user, tenant }} />;
     case ROUTE_DNS:
       return <DnsView {...{ user, tenant, route }} />;
     case ROUTE_ACCESS:

@@ -23,6 +23,7 @@ export const ROUTE_NETWORKS = "~networks";
 export const ROUTE_DNS = "~dns";
 export const ROUTE_ACCESS = "~access";
 export const ROUTE_ROLLOUTS = "~rollouts";
+export const ROUTE_WEBHOOKS = "~webhooks";
 export const ROUTE_USERS = "~users";
 export const ROUTE_API_KEYS = "~api-keys";
 export const ROUTE_EVENTS = "~events";

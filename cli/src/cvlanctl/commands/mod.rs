@@ -36,4 +36,5 @@ pub mod trust;
 pub mod user;
 pub mod user_sync;
 pub mod vrouter;
+pub mod webhook;
 pub mod why;

@@ -175,7 +175,7 @@ fn parse_max_age(text: &str) -> Result<u32, String> {
 }
 
 /// A flag that is absent leaves its list unchanged.
-fn list_of(mut values: Vec<String>) -> Option<StringList> {
+pub(super) fn list_of(mut values: Vec<String>) -> Option<StringList> {
     let is_given = !values.is_empty();
     values.retain(|value| !value.is_empty());
     is_given.then(|| values.into())

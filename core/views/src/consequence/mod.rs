@@ -104,6 +104,15 @@ impl<'s> Consequences<'s> {
             Key::Provider(_, id) => {
                 Some(item(tenant, "provider", id.text(), &state.providers.get(&id)?.name))
             }
+            Key::Webhook(owner, id) => {
+                let settings = &state.webhooks.get(&(owner, id))?.settings;
+                let found = item(tenant, "webhook", id.text(), &settings.name);
+                Some(revocable(
+                    Consequence { cause: settings.origin.clone(), ..found },
+                    "delete",
+                    "webhooks",
+                ))
+            }
             Key::Token(_, id) => self.active_token(tenant?, id),
             Key::Node(_, id) => {
                 let node = tenant?.nodes.get(&id).filter(|node| node.status != Status::Disabled)?;

@@ -75,6 +75,9 @@ pub fn name_in(event: &Event) -> Option<(Uuid, &str)> {
         Body::Provider(v1::ProviderEvent { kind: Some(v1::provider_event::Kind::Created(e)) }) => {
             (&e.provider_id, &e.name)
         }
+        Body::Webhook(v1::WebhookEvent { kind: Some(v1::webhook_event::Kind::Created(e)) }) => {
+            e.settings.as_ref().map(|it| (&it.webhook_id, &it.name))?
+        }
         Body::ApiKey(v1::ApiKeyEvent { kind: Some(api_key_event::Kind::Created(e)) }) => {
             (&e.api_key_id, &e.name)
         }

@@ -110,6 +110,10 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
             Change,
             "the key of ",
             subject(&e.node_id),
+            match e.owner_id.as_str() {
+                "" => Parts::new(),
+                owner => parts![" of user ", resource("user", owner)],
+            },
             " expires at ",
             time(e.key_expires_at)
         ),

@@ -3,7 +3,7 @@
 
 use crate::base::counters::Metrics;
 use crate::base::problem::Problem;
-use cvlan_core::id::UserId;
+use cvlan_core::id::{TenantId, UserId};
 use governor::clock::{Clock, DefaultClock};
 use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
 use http::StatusCode;
@@ -35,6 +35,8 @@ pub struct Limits {
     pub unauthenticated: Limit,
     /// Changes of a user's own nodes: 12/min. Each is logged and sent to peers, and a deletion quarantines an address.
     pub self_service: Limit<UserId>,
+    /// Test messages of a tenant's webhooks: 12/min.
+    pub webhook_test: Limit<TenantId>,
 }
 
 impl Default for Limits {
@@ -54,6 +56,7 @@ impl Default for Limits {
             self_service: Limit {
                 buckets: Some(RateLimiter::keyed(Quota::per_minute(n(12)).allow_burst(n(60)))),
             },
+            webhook_test: Limit { buckets: Some(RateLimiter::keyed(Quota::per_minute(n(12)))) },
         }
     }
 }
@@ -69,6 +72,7 @@ impl Limits {
             login: limit(),
             unauthenticated: limit(),
             self_service: Limit { buckets: None },
+            webhook_test: Limit { buckets: None },
         }
     }
 }
@@ -90,6 +94,13 @@ impl Limit {
     pub fn check(&self, address: IpAddr, metrics: &Metrics) -> Result<(), Problem> {
         let detail = "too many requests from this address; wait and try again";
         self.check_key(&address_key(address), metrics, detail)
+    }
+}
+
+impl Limit<TenantId> {
+    /// Returns 429 if the tenant exceeds the limit.
+    pub fn check_tenant(&self, tenant: TenantId, metrics: &Metrics) -> Result<(), Problem> {
+        self.check_key(&tenant, metrics, "too many test messages; wait and try again")
     }
 }
 

@@ -166,7 +166,7 @@ impl VoterClient {
         self.poll_member(member, kind).await
     }
 
-    /// Like [`Self::request_member`], for a long poll. It takes no permit: the caller has one poll for each member.
+    /// Like [`Self::request_member`], for a long poll. It takes no permit: the caller limits its own requests.
     pub async fn poll_member(&self, member: MemberId, kind: Kind) -> Option<VoterAnswer> {
         let address = self.log.head().members.addresses.get(&member.0)?.clone();
         let request = VoterQuestion { kind: Some(kind) };

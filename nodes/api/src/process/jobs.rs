@@ -63,6 +63,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),
         tokio::spawn(disk::watch(app.clone())),
         tokio::spawn(warnings::watch(app.clone())),
+        tokio::spawn(sinks::webhook::tenants::run(app.clone())),
     ];
     for sink in &app.copies.sinks {
         let (ca, certificate) = (options.sink_ca.clone(), options.sink_certificate.clone());

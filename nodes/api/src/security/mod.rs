@@ -2,6 +2,7 @@
 //! of the cluster.
 
 pub mod acme;
+pub mod address_guard;
 pub mod auth;
 pub mod ca;
 pub mod cluster_keys;
@@ -9,4 +10,5 @@ pub mod identity;
 pub mod key_files;
 pub mod oidc;
 pub mod pin;
+mod public_address;
 pub mod tickets;

@@ -12,7 +12,7 @@ use crate::service::{App, Caller, Output, creator};
 use cvlan_core::State;
 use cvlan_core::auth::access::Role;
 use cvlan_core::id::{
-    ApiKeyId, Key, MemberId, NodeId, ProviderId, SiteId, TokenId, UserId, VRouterId,
+    ApiKeyId, Key, MemberId, NodeId, ProviderId, SiteId, TokenId, UserId, VRouterId, WebhookId,
 };
 use cvlan_projections::{AuditQuery, Creation, Error, Grant, Views};
 use cvlan_proto::v1;
@@ -30,6 +30,15 @@ struct Lineage {
     /// The first creator, and every user and API key below it.
     creators: BTreeSet<Uuid>,
     incomplete: bool,
+}
+
+impl Lineage {
+    /// Returns true for a webhook whose current URL another administrator has set.
+    fn has_lost_webhook(&self, state: &State, key: Key) -> bool {
+        let Key::Webhook(tenant, id) = key else { return false };
+        let url_seq = state.webhooks.get(&(tenant, id)).map(|it| it.url_seq);
+        self.grants.iter().all(|(grant, _)| Some(grant.creation.seq) != url_seq)
+    }
 }
 
 /// Returns `key` if the audit log has events about it, in its own tenant.
@@ -78,12 +87,14 @@ pub(super) async fn list(
             }
             "updated" | "linked" if !listed.insert(key) => continue,
             "updated" | "linked" => "identity_set",
+            "key_replaced" if matches!(key, Key::Webhook(..)) => "outlives",
             "key_replaced" => "key_set",
             "password_changed" => "password_set",
             _ => "role_set",
         };
         let Some(mut item) = found.access(key) else { continue };
         if matches!(effect, "password_set" | "role_set" | "identity_set")
+            || lineage.has_lost_webhook(&head.state, key)
             || is_spared(&head.state, creator.uuid(), own_id, key.uuid())
         {
             (item.remedy, item.path) = Default::default();
@@ -179,6 +190,7 @@ fn key_of(grant: &Grant) -> Option<Key> {
         "api_key" => Key::ApiKey(tenant, ApiKeyId(id)),
         "token" => Key::Token(tenant, TokenId(id)),
         "node" => Key::Node(tenant, NodeId(id)),
+        "webhook" => Key::Webhook(tenant, WebhookId(id)),
         "site" => Key::Site(tenant, SiteId(id)),
         "vrouter" => Key::Vrouter(VRouterId(id)),
         "member" => Key::Member(MemberId(u64::try_from(id.as_u128()).ok()?)),

@@ -17,6 +17,7 @@ use crate::security::key_files::Keys;
 use crate::security::oidc::Issuers;
 use crate::service::certificates::step_ca::StepCa;
 use crate::service::sinks::Sink;
+use crate::service::sinks::webhook::RequestSlots;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -103,6 +104,7 @@ pub struct Lifecycle {
 pub struct Copies {
     /// Destinations of event streams.
     pub sinks: Vec<Arc<Sink>>,
+    pub webhook_slots: RequestSlots,
     /// This member's latest backup.
     pub backups: LastBackup,
     /// Seconds between two backups for `--backup-dir`; `None` without that setting.

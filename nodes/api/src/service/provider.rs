@@ -3,6 +3,7 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
+use crate::security::address_guard::check_certificates;
 use crate::security::cluster_keys::purpose;
 use crate::service::list::Params;
 use crate::service::provisioning;
@@ -16,7 +17,6 @@ use cvlan_core::rules::kind_of;
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 pub fn list(
     head: &Head<State>,
@@ -94,7 +94,8 @@ async fn write(
     command: fn(Box<ProviderChange>) -> ProviderCommand,
 ) -> Result<Output<v1::Provider>, Problem> {
     app.require_level(LEVEL_8)?;
-    check_certificates(request.ca_certificate())?;
+    check_certificates(request.ca_certificate())
+        .map_err(|detail| Problem::invalid("provider_invalid", detail))?;
     let seal = |secret: String| -> Result<v1::Sealed, Problem> {
         client_secret_check(&secret)?;
         let cluster = &app.security.cluster_keys.require()?.cluster;
@@ -109,15 +110,4 @@ async fn write(
         provisioning::delete_tokens(app, &caller.actor(), tenant).await?;
     }
     Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
-}
-
-/// A damaged certificate would otherwise fail only at the first login.
-fn check_certificates(pem: &str) -> Result<(), Problem> {
-    let mut roots = rustls::RootCertStore::empty();
-    let mut certificates = CertificateDer::pem_slice_iter(pem.as_bytes());
-    if certificates.all(|certificate| certificate.is_ok_and(|der| roots.add(der).is_ok())) {
-        return Ok(());
-    }
-    let detail = "the CA certificate is damaged; give the whole PEM file";
-    Err(Problem::invalid("provider_invalid", detail))
 }

@@ -1,10 +1,82 @@
-//! The API form of a tenant's webhooks.
+//! Lists, creates, updates, tests and deletes a tenant's webhooks. `sinks/webhook` delivers their messages.
 
+use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::base::random::{bytes, uuid_sorted};
+use crate::security::address_guard::{check_certificates, check_literal_address};
+use crate::security::cluster_keys::purpose;
+use crate::service::list::Params;
+use crate::service::read_time::ReadTime;
 use crate::service::render::{Rendered, Source};
+use crate::service::sinks::webhook::settings::check_tenant_type;
+use crate::service::sinks::webhook::signature::{Secrets, generate_secret};
+use crate::service::sinks::webhook::{last_delivery, tenants};
+use crate::service::{App, Caller, Output};
 use cvlan_core::id::{TenantId, WebhookId};
-use cvlan_core::webhook::webhook_unknown;
+use cvlan_core::rules::LEVEL_9;
+use cvlan_core::webhook::request::invalid;
+use cvlan_core::webhook::{SealedUrl, Webhook, WebhookChange, WebhookCommand, webhook_unknown};
+use cvlan_core::{Command, Rejection, State};
 use cvlan_proto::v1;
+use cvlan_raft::Head;
+use url::Url;
+
+const URL_BYTES_MAX: usize = 2048;
+const SECRET_BYTES_MAX: usize = 1024;
+
+pub async fn list(
+    app: &App,
+    head: &Head<State>,
+    time: ReadTime,
+    tenant: TenantId,
+    params: &Params,
+) -> Result<Output<v1::WebhookList>, Problem> {
+    let q = params.get("q").unwrap_or_default();
+    let mut webhooks: Vec<&Webhook> = head.state.webhooks_of(tenant).map(|it| &**it).collect();
+    webhooks.retain(|it| it.settings.name.contains(q));
+    webhooks.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));
+
+    let total = Some(webhooks.len() as u64);
+    webhooks.truncate(params.limit()?);
+    let items = with_deliveries(app, time, &webhooks).await;
+    Ok(Output { total, ..Output::read(head, v1::WebhookList { items }) })
+}
+
+/// Gets a webhook by id or exact name.
+pub async fn get(
+    app: &App,
+    head: &Head<State>,
+    time: ReadTime,
+    tenant: TenantId,
+    name: &str,
+) -> Result<Output<v1::Webhook>, Problem> {
+    let webhook = find(head, tenant, name)?;
+    let body = with_deliveries(app, time, &[webhook]).await.pop().ok_or_else(webhook_unknown)?;
+    Ok(Output::read(head, body).revision(webhook.revision.0))
+}
+
+async fn with_deliveries(app: &App, time: ReadTime, webhooks: &[&Webhook]) -> Vec<v1::Webhook> {
+    if !time.is_present() || webhooks.is_empty() {
+        return webhooks.iter().map(|it| it.to_proto()).collect();
+    }
+
+    let deliveries = last_delivery::read(app, webhooks).await;
+    let convert = |webhook: &&Webhook| {
+        let last_delivery = deliveries.as_ref().and_then(|all| all.get(&webhook.id)).cloned();
+        let state = match &last_delivery {
+            None if deliveries.is_none() => "unknown",
+            None => "unused",
+            Some(delivery) if delivery.error.is_empty() => "ok",
+            Some(_) => "failing",
+        };
+        v1::Webhook { state: state.to_owned(), last_delivery, ..webhook.to_proto() }
+    };
+    webhooks.iter().map(convert).collect()
+}
+
+fn find<'s>(head: &'s Head<State>, tenant: TenantId, name: &str) -> Result<&'s Webhook, Problem> {
+    Ok(head.state.webhook_find(tenant, name).ok_or_else(webhook_unknown)?)
+}
 
 pub fn render(
     source: Source<'_>,
@@ -13,4 +85,122 @@ pub fn render(
 ) -> Result<Rendered<v1::Webhook>, Problem> {
     let webhook = source.state.webhooks.get(&(tenant, id)).ok_or_else(webhook_unknown)?;
     Ok(Rendered { body: webhook.to_proto(), revision: webhook.revision.0 })
+}
+
+/// The receiver is not contacted, because it may need the secret first.
+pub async fn create(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    mut request: v1::WebhookRequest,
+) -> Result<Output<v1::Webhook>, Problem> {
+    if request.secret.is_none() {
+        request.rotate_secret = Some(true);
+    }
+    let new = Webhook { tenant, id: WebhookId(uuid_sorted(now_ms())), ..Webhook::default() };
+    write(app, caller, &new, request, WebhookCommand::Create).await
+}
+
+pub async fn update(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+    request: v1::WebhookRequest,
+) -> Result<Output<v1::Webhook>, Problem> {
+    write(app, caller, find(head, tenant, name)?, request, WebhookCommand::Update).await
+}
+
+pub async fn delete(
+    app: &App,
+    caller: &Caller,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+) -> Result<Output<()>, Problem> {
+    let delete = WebhookCommand::Delete { tenant, id: find(head, tenant, name)?.id };
+    let response = app.write(caller, Command::Webhook(delete)).await?;
+    Ok(app.written(&response, ()))
+}
+
+/// A failed attempt is a successful response, which describes the failure.
+pub async fn test(
+    app: &App,
+    head: &Head<State>,
+    tenant: TenantId,
+    name: &str,
+) -> Result<Output<v1::WebhookDelivery>, Problem> {
+    let webhook = find(head, tenant, name)?;
+    app.quotas.rate.webhook_test.check_tenant(tenant, &app.metrics)?;
+    Ok(Output::read(head, tenants::send_test(app, webhook).await?))
+}
+
+async fn write(
+    app: &App,
+    caller: &Caller,
+    old: &Webhook,
+    mut request: v1::WebhookRequest,
+    command: fn(Box<WebhookChange>) -> WebhookCommand,
+) -> Result<Output<v1::Webhook>, Problem> {
+    app.require_level(LEVEL_9)?;
+    check_request(&request)?;
+
+    let allows_private =
+        request.allows_private_addresses.unwrap_or(old.settings.allows_private_addresses);
+    let url = request.url.take().map(|text| seal_url(app, &text, allows_private)).transpose()?;
+    let generated = request.rotate_secret().then(generate_secret);
+    let secret = request.secret.take().or_else(|| generated.clone());
+    let secret = secret.map(|text| seal(app, &text)).transpose()?;
+
+    let change = WebhookChange { tenant: old.tenant, id: old.id, request, url, secret };
+    let response = app.write(caller, Command::Webhook(command(Box::new(change)))).await?;
+    let rendered = render(Source::of(&app.log.head()), old.tenant, old.id)?;
+    Ok(rendered.map(|body| v1::Webhook { secret: generated, ..body }).written(app, &response))
+}
+
+/// Checks the fields that the rules cannot read.
+fn check_request(request: &v1::WebhookRequest) -> Result<(), Rejection> {
+    check_certificates(request.ca_certificate()).map_err(|why| invalid("caCertificate", why))?;
+    for text in request.types.clone().map(Vec::<String>::from).unwrap_or_default() {
+        check_tenant_type(&text).map_err(|why| invalid("types", why))?;
+    }
+
+    let Some(secret) = &request.secret else { return Ok(()) };
+    let checked = if request.rotate_secret() {
+        Err("rotateSecret generates another one; omit one of the two fields".to_owned())
+    } else if secret.len() > SECRET_BYTES_MAX {
+        Err(format!("it exceeds {SECRET_BYTES_MAX} bytes"))
+    } else {
+        Secrets::parse(secret).map(drop)
+    };
+    checked.map_err(|why| invalid("secret", format!("invalid signing secret: {why}")))
+}
+
+/// No error repeats the text, which is a secret.
+fn parse_url(text: &str) -> Result<Url, String> {
+    if text.len() > URL_BYTES_MAX {
+        return Err(format!("the URL exceeds {URL_BYTES_MAX} bytes"));
+    }
+    if text.contains(char::is_whitespace) {
+        return Err("the URL contains a space or a line break; give one URL".to_owned());
+    }
+
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
+    let url = url.ok_or("the URL must have the form https://HOST/PATH")?;
+    if url.fragment().is_some() {
+        return Err("the URL must not contain #; types and tags are separate settings".to_owned());
+    }
+    Ok(url)
+}
+
+fn seal_url(app: &App, text: &str, allows_private: bool) -> Result<SealedUrl, Problem> {
+    let url = parse_url(text.trim()).map_err(|why| invalid("url", why))?;
+    check_literal_address(&url, allows_private).map_err(|why| invalid("url", why.to_string()))?;
+    Ok(SealedUrl { origin: url.origin().ascii_serialization(), sealed: seal(app, url.as_str())? })
+}
+
+fn seal(app: &App, text: &str) -> Result<v1::Sealed, Problem> {
+    let cluster = &app.security.cluster_keys.require()?.cluster;
+    cluster.seal(purpose::WEBHOOK_SECRET, bytes(), text.as_bytes()).map_err(Problem::internal)
 }

@@ -16,7 +16,7 @@ pub fn path(route: &Route, tenant: &str) -> String {
         route.path.replace("{t}", tenant).replace("{level}", "0").replace("{*tile}", "000.p/1");
     for name in [
         "trust", "cvlan", "node", "token", "user", "member", "group", "vrouter", "route", "site",
-        "api_key", "rollout", "change", "provider", "name", "domain", "ticket",
+        "api_key", "rollout", "change", "provider", "name", "domain", "ticket", "webhook",
     ] {
         path = path.replace(&format!("{{{name}}}"), "00000000-0000-4000-8000-000000000000");
     }
@@ -274,6 +274,8 @@ fn sample(method: &Method, path: &str) -> Value {
         ("POST", "/tenants/{t}/users/{user}/link" | "/users/{user}/link") => {
             json!({"provider": "corp", "subject": "s"})
         }
+        ("POST", "/tenants/{t}/webhooks") => crate::tenant_webhook::idle_webhook("w"),
+        ("PATCH", "/tenants/{t}/webhooks/{webhook}") => json!({"rotateSecret": true}),
         ("POST", "/tenants/{t}/groups") => json!({"name": "g"}),
         ("PATCH", "/tenants/{t}/groups/{group}") => json!({"description": "all"}),
         ("PUT", "/tenants/{t}/policy") => crate::policy::rules(&["a"]),
@@ -358,7 +360,7 @@ async fn every_write_emits_its_declared_event() {
         };
         let mut path = route.path.replace("{cvlan}", cvlan).replace("{vrouter}", "v");
         path = path.replace("{user}/link", "sso/link").replace("{provider}/sync", "corp/sync");
-        path = path.replace("{provider}", "p");
+        path = path.replace("{provider}", "p").replace("{webhook}", "w");
         path = path.replace("{node}", "n").replace("{user}", "u").replace("{member}", "m2");
         path = path
             .replace("{group}", "g")

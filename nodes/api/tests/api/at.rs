@@ -54,8 +54,11 @@ fn logged_part(route: &Route, response: &Response) -> (u16, String, Vec<Value>) 
             _ => {}
         }
     }
-    let is_vrouter = route.response.starts_with("VRouter");
-    let live: &[&str] = if is_vrouter { &["lastSeenAt", "online"] } else { &["lastSeenAt"] };
+    let live: &[&str] = match route.response {
+        name if name.starts_with("VRouter") => &["lastSeenAt", "online"],
+        name if name.starts_with("Webhook") => &["state", "lastDelivery"],
+        _ => &["lastSeenAt"],
+    };
     let mut lines: Vec<Value> =
         response.text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     lines.iter_mut().for_each(|line| strip(line, live));
@@ -91,6 +94,7 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
         admin.api_key(scope.trim_start_matches("/tenants/"), "ci", "auditor").await;
     }
     create(&admin, &format!("{ACME}/trusts"), crate::trust::trust("job")).await;
+    create(&admin, &format!("{ACME}/webhooks"), crate::tenant_webhook::idle_webhook("chat")).await;
     let secret = controller.session("acme", "ann", PASSWORD).await.token(2).await;
     let token = admin.get(&format!("{ACME}/tokens")).await.json()["items"][0]["id"].clone();
     let machine = Machine::new("web");
@@ -125,6 +129,7 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
             ("api_key", "ci"),
             ("trust", "job"),
             ("provider", "corp"),
+            ("webhook", "chat"),
             ("group", "dba"),
             ("route", &route),
             ("name", "wiki"),

@@ -49,6 +49,7 @@ mod site;
 mod sso;
 mod step_ca;
 mod sync;
+mod tenant_webhook;
 mod totp;
 mod trust;
 mod warnings;

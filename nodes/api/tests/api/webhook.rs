@@ -153,7 +153,7 @@ async fn a_node_that_awaits_approval_has_a_type_of_its_own() {
     assert_eq!(types(&events), ["node.created", "node.created", "node.deleted"]);
     let requests = pending.until_accepted("awaiting approval").await;
     assert_eq!(types(&requests), ["node.pending_approval"]);
-    assert_eq!(requests[0].text(), events[1].text());
+    assert_eq!(requests[0].body["data"]["node"], events[1].body["data"]["node"]);
     assert_ne!(requests[0].id, events[1].id);
 }
 
@@ -272,7 +272,7 @@ async fn trimmed_events_are_counted_and_later_ones_are_sent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_receiver_in_the_manual_accepts_only_signed_messages() {
-    let manual = include_str!("../../../../docs/webhooks.md");
+    let manual = include_str!("../../../../docs/reference/webhooks.md");
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let block = |start: &str| {
         let found = manual.split("```").find(|block| block.starts_with(start)).unwrap();

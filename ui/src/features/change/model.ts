@@ -15,6 +15,7 @@ const KINDS: Readonly<Record<string, string>> = {
   domain: "split DNS domain",
   api_key: "API key",
   provider: "Identity provider",
+  webhook: "Webhook",
   totp: "TOTP requirement",
   policy: "access rules",
 };
@@ -47,7 +48,7 @@ export const fieldsShown = ({ action, fields }: ResourceChange): FieldChange[] =
 
 /** The verb of the button that undoes a difference. A deleted resource with a secret cannot be restored. */
 export function undoOf({ kind, action }: ResourceChange): "Restore" | "Revert" | undefined {
-  if (["provider", "totp"].includes(kind)) return undefined;
+  if (["provider", "totp", "webhook"].includes(kind)) return undefined;
   if (action !== "delete") return "Revert";
   return ["site", "user", "token", "api_key"].includes(kind) ? undefined : "Restore";
 }

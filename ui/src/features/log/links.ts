@@ -7,6 +7,7 @@ import {
   ROUTE_NETWORKS,
   ROUTE_USERS,
   ROUTE_VROUTERS,
+  ROUTE_WEBHOOKS,
   routeHref,
 } from "../../lib/route";
 import { nameOf, nounOf } from "../../live/directory";
@@ -23,6 +24,7 @@ export function thingHref(
   const tenant = nounOf(tenantId) && nameOf(tenantId);
   if (noun === "user") return tenant ? routeHref(tenant, ROUTE_USERS) : routeHref(ROUTE_USERS);
   if (!tenant) return undefined;
+  if (kind === "webhook") return routeHref(tenant, ROUTE_WEBHOOKS);
   if (kind === "name" || kind === "domain") return routeHref(tenant, ROUTE_DNS);
   if (noun === "node") return routeHref(tenant, ROUTE_ANY, id);
   if (noun === "cvlan") return routeHref(tenant, nameOf(id));

@@ -26,6 +26,7 @@ const KINDS: Partial<Record<PageName, readonly string[]>> = {
   machines: ["node"],
   networks: ["tenant", "cvlan", "gateway", "route", "site", "token"],
   dns: ["name", "domain"],
+  webhooks: ["webhook"],
   access: [...POLICY_KINDS, "group"],
   users: ["user", "provider", "totp"],
   "api-keys": ["api_key"],

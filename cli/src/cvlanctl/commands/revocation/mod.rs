@@ -408,7 +408,7 @@ fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'
         ["outlives", "key_set", "password_set", "role_set", "identity_set"]
             .contains(&item.effect.as_str())
             && (scope == Scope::All
-                || ["api_key", "user", "provider"].contains(&item.kind.as_str()))
+                || ["api_key", "user", "provider", "webhook"].contains(&item.kind.as_str()))
             && tiers.contains(&Tier::of(item))
     };
     list.items.iter().filter(is_wanted).collect()
@@ -419,6 +419,7 @@ fn plural_noun(item: &Consequence) -> &'static str {
         "api_key" => "API keys",
         "user" => "users",
         "node" => "nodes",
+        "webhook" => "webhooks",
         _ => "tokens",
     }
 }
@@ -437,6 +438,7 @@ fn describe(item: &Consequence) -> String {
             let left = plural(item.uses_left as usize, "more machine");
             format!("a token for {left} in {cvlan} until {until}")
         }
+        (_, "webhook") => format!("webhook {name}, which sends events to {}", item.cause),
         (_, "node" | "site") => format!("{kind} {name} in {cvlan}"),
         (_, "pending_change") => {
             format!("change {name}, whose rollback at {until} may restore access")

@@ -18,6 +18,8 @@ pub const REFRESH: &str = "/auth/refresh";
 const MEMBER: &str = "/cluster/members/{member}";
 /// Opens a checkpoint of the log, or reads the latest.
 const CHECKPOINT: &str = "/log/checkpoint";
+/// Sends a test message, which must take the same network path as all others.
+const WEBHOOK_TEST: &str = "/tenants/{t}/webhooks/{webhook}/test";
 /// Replays the log of the receiving controller.
 const VERIFY: &str = "/log/verify";
 
@@ -150,9 +152,9 @@ impl Route {
         self.path.starts_with("/auth/callback")
     }
 
-    /// Returns true if only the leader can record the caller, so the request is forwarded to it.
+    /// Returns true if only the leader can execute the request, so it is forwarded there.
     pub fn needs_leader(&self) -> bool {
-        self.method == Method::POST && self.path == CHECKPOINT
+        self.method == Method::POST && [CHECKPOINT, WEBHOOK_TEST].contains(&self.path)
     }
 
     /// Returns true if the route responds with 201.

@@ -3,15 +3,13 @@
 use crate::base::causes::request_causes;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::base::proxy;
-use crate::security::oidc::public_address::is_public;
+use crate::security::address_guard::{AddressGuard, GuardError};
 use http::{StatusCode, header};
-use reqwest::{Certificate, Client, RequestBuilder};
-use std::net::SocketAddr;
+use reqwest::{Client, RequestBuilder};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Semaphore;
-use url::{Host, Url};
+use url::Url;
 
 /// Maximum size of a response body, in bytes.
 const RESPONSE_MAX: usize = 1 << 20;
@@ -93,62 +91,18 @@ impl Fetcher {
         tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.map_err(timed_out)?
     }
 
-    /// Builds a client that connects only to the checked addresses, so a second DNS response cannot redirect it.
     async fn guarded_client(&self, url: &Url) -> Result<Client, Problem> {
-        let allows_private = self.config.allows_private_addresses;
-        let mut builder = proxy::client_builder().map_err(Problem::internal)?;
-        // An unrestricted HTTPS request may use a proxy for names that this host cannot resolve.
-        if !allows_private || url.scheme() != "https" {
-            let addresses = resolve(url).await?;
-            check_destination(url, &addresses, allows_private)?;
-            if let Some(domain) = url.domain() {
-                builder = builder.resolve_to_addrs(domain, &addresses);
+        let guard = AddressGuard {
+            ca_certificate: &self.config.ca_certificate,
+            allows_private_addresses: self.config.allows_private_addresses,
+        };
+        guard.build_client(url).await.map_err(|error| match error {
+            GuardError::Refused { .. } => {
+                Problem::new(StatusCode::BAD_GATEWAY, "issuer_address_refused", error.to_string())
             }
-        }
-        let pem = self.config.ca_certificate.as_bytes();
-        if !pem.is_empty() || url.scheme() != "https" {
-            let trusted = Certificate::from_pem_bundle(pem);
-            builder =
-                builder.tls_certs_only(trusted.map_err(|e| unreachable(url, request_causes(e)))?);
-        }
-        let builder = builder.redirect(reqwest::redirect::Policy::none()).user_agent("cvlan-api");
-        // This reads the system's trusted CAs from disk.
-        let client = tokio::task::spawn_blocking(|| builder.build()).await;
-        client.map_err(Problem::internal)?.map_err(|e| unreachable(url, request_causes(e)))
+            GuardError::Unreachable(cause) => unreachable(url, cause),
+        })
     }
-}
-
-async fn resolve(url: &Url) -> Result<Vec<SocketAddr>, Problem> {
-    let port = url.port_or_known_default().unwrap_or_default();
-    Ok(match url.host() {
-        Some(Host::Ipv4(address)) => vec![(address, port).into()],
-        Some(Host::Ipv6(address)) => vec![(address, port).into()],
-        Some(Host::Domain(name)) => {
-            tokio::net::lookup_host((name, port)).await.map_err(|e| unreachable(url, e))?.collect()
-        }
-        None => Vec::new(),
-    })
-}
-
-/// The address guard. Plain HTTP is allowed only to private addresses.
-fn check_destination(
-    url: &Url,
-    addresses: &[SocketAddr],
-    allows_private: bool,
-) -> Result<(), Problem> {
-    let is_private = !addresses.iter().any(|address| is_public(address.ip()));
-    let cause = if addresses.is_empty() {
-        "it has no address"
-    } else if !allows_private && !addresses.iter().all(|address| is_public(address.ip())) {
-        "its address is not public; a superadmin can allow private addresses for this issuer"
-    } else if url.scheme() != "https" && !(url.scheme() == "http" && is_private) {
-        "it does not use HTTPS"
-    } else {
-        return Ok(());
-    };
-    let origin = url.origin().ascii_serialization();
-    let detail = format!("the controller does not connect to {origin}, because {cause}");
-    Err(Problem::new(StatusCode::BAD_GATEWAY, "issuer_address_refused", detail))
 }
 
 async fn read_response(url: &Url, request: RequestBuilder) -> Result<Fetched, Problem> {
@@ -198,25 +152,6 @@ mod tests {
         let response = format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\n\r\n");
         stream.write_all(response.as_bytes()).await.unwrap();
         stream.flush().await.unwrap();
-    }
-
-    #[test]
-    fn every_address_must_be_public_and_http_stays_private() {
-        let (public, private) = ("11.0.0.1:443", "10.0.0.1:443");
-        for (scheme, addresses, allows_private, is_allowed) in [
-            ("https", &[public][..], false, true),
-            ("https", &[public, private], false, false),
-            ("https", &[], false, false),
-            ("http", &[public], false, false),
-            ("http", &[private], false, false),
-            ("http", &[private, public], true, false),
-            ("http", &[private], true, true),
-        ] {
-            let url = Url::parse(&format!("{scheme}://id.example")).unwrap();
-            let addresses: Vec<_> = addresses.iter().map(|it| it.parse().unwrap()).collect();
-            let result = check_destination(&url, &addresses, allows_private);
-            assert_eq!(result.is_ok(), is_allowed, "{url} {addresses:?} {allows_private}");
-        }
     }
 
     #[tokio::test]

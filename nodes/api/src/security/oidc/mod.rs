@@ -8,7 +8,6 @@
 mod cached;
 pub mod fetch;
 pub mod issuer;
-mod public_address;
 
 pub use fetch::IssuerConfig;
 pub use issuer::{Issuer, Issuers, TokenSource, VerifyFailure};

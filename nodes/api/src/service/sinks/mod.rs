@@ -188,6 +188,8 @@ struct StoredPosition {
 /// Stores a sink's position in a file named after its target.
 struct SinkCursor {
     data: PathBuf,
+    /// Relative to `data`.
+    dir: &'static str,
     name: String,
     sink: String,
 }
@@ -195,7 +197,7 @@ struct SinkCursor {
 impl SinkCursor {
     fn new(data: &Path, target: &Target) -> Self {
         let name = hex::encode(Sha256::digest(target.destination())).chars().take(16).collect();
-        Self { data: data.to_owned(), name, sink: target.redacted() }
+        Self { data: data.to_owned(), dir: DIR, name, sink: target.redacted() }
     }
 
     /// An unreadable position restarts the sink from the beginning, which keeps delivery at least
@@ -205,7 +207,7 @@ impl SinkCursor {
     }
 
     fn path(&self) -> PathBuf {
-        self.data.join(DIR).join(&self.name)
+        self.data.join(self.dir).join(&self.name)
     }
 
     fn summary(&self, at: Checkpoint) -> StoredPosition {
@@ -217,7 +219,7 @@ impl SinkCursor {
     }
 
     fn write_json(&self, stored: &impl Serialize) -> io::Result<()> {
-        let dir = self.data.join(DIR);
+        let dir = self.data.join(self.dir);
         if !dir.is_dir() {
             // Another sink may be doing the same concurrently.
             std::fs::create_dir_all(&dir)?;

@@ -12,6 +12,7 @@ mod network;
 mod nodes;
 mod policy;
 mod users;
+mod webhooks;
 
 pub use crate::http::admin::route::{Access, Area, PermissionScope, Route, Timeline};
 use std::sync::LazyLock;
@@ -26,6 +27,7 @@ pub static AREAS: &[Area] = &[
     policy::AREA,
     changes::AREA,
     users::AREA,
+    webhooks::AREA,
     global_users::AREA,
     cluster::AREA,
     log::AREA,

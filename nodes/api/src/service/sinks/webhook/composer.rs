@@ -3,13 +3,14 @@
 //! It replays the state along with the events. Names, tags and timers are therefore those of the event's moment,
 //! however late the message is sent.
 
-use super::message::{Message, NodeData, event_type};
+use super::message::{EventSource, Message, NodeData, event_type};
 use super::node_watch::{Alert, Change, NodeStatus};
 use super::position::Position;
 use super::settings::{Filter, PENDING_APPROVAL, WebhookSettings};
 use cvlan_core::id::{Key, NodeId, Seq};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::presence::{fault_changes, transitions};
+use cvlan_core::rules::tenant_of;
 use cvlan_core::state::Status;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, event::Body, node_event};
@@ -30,11 +31,22 @@ pub(super) struct Composer<'a> {
 }
 
 impl<'a> Composer<'a> {
-    pub fn new(settings: &'a WebhookSettings, state: State, mut position: Position) -> Self {
-        let nodes = state.tenants.values().flat_map(|tenant| tenant.nodes.keys());
+    /// Call [`Self::resume`] before any other method.
+    pub fn new(settings: &'a WebhookSettings, position: Position) -> Self {
+        Self { settings, state: State::default(), position }
+    }
+
+    /// Sets the state after `position.read`, and rebuilds the timers from it.
+    pub fn resume(&mut self, state: State) {
+        let settings = self.settings;
+        let tenants = state.tenants.values().filter(|tenant| settings.may_see(tenant.record.id));
+        let nodes = tenants.flat_map(|tenant| tenant.nodes.keys());
         let status = |id: &NodeId| Some((*id, node_status(&state, &settings.filter, *id)?));
-        position.watch.resume(nodes.filter_map(status));
-        Self { settings, state, position }
+        self.position.watch.resume(nodes.filter_map(status));
+
+        let own = settings.record().and_then(|it| state.tenants.get(&it.tenant));
+        self.position.tenant_events = own.map_or(0, |tenant| tenant.events);
+        self.state = state;
     }
 
     pub fn is_full(&self) -> bool {
@@ -65,9 +77,20 @@ impl<'a> Composer<'a> {
         if self.is_full() {
             return false;
         }
+
+        self.position.read.seq = Seq(event.seq);
+        let tenant = tenant_of(event);
+        if !self.settings.may_see(tenant) {
+            // A tenant's messages need the cluster's names, such as those of vrouters.
+            if tenant.is_nil() {
+                Rules::apply(&mut self.state, event);
+            }
+            return true;
+        }
+
         let before = self.state.clone();
         Rules::apply(&mut self.state, event);
-        self.position.read.seq = Seq(event.seq);
+        self.position.tenant_events = event.tenant_seq;
         let (nodes, filter) = (affected_nodes(event), &self.settings.filter);
         for node in &nodes {
             let earlier = node_status(&before, filter, *node).unwrap_or_default();
@@ -91,14 +114,20 @@ impl<'a> Composer<'a> {
         }
 
         let epoch = self.position.read.epoch;
+        let was_pending = earlier.as_ref().is_some_and(|it| it.is_pending);
         let node = later.or(earlier);
-        let message = |kind| Message::of_event(epoch, kind, event, &sentence, node.as_ref());
+        let source = EventSource { epoch, event, sentence: &sentence, node: node.as_ref() };
         if filter.accepts_type(&kind, sentence.tone == "quiet") {
-            self.position.outbox.push_back(message(&kind));
+            self.position.outbox.push_back(source.to_message());
         }
-        // It repeats the event's message, so only its full name selects it.
-        if requests_approval(event) && filter.accepts_type(PENDING_APPROVAL, true) {
-            self.position.outbox.push_back(message(PENDING_APPROVAL));
+
+        // It is the event's second message, which the receivers of the released setting get only by its full name.
+        if let Some(node) = node.as_ref().filter(|it| it.is_pending)
+            && (!was_pending || is_replacement(event))
+            && filter.accepts_type(PENDING_APPROVAL, self.settings.resource.is_none())
+        {
+            let link = node.link(&self.state, tenant_of(event));
+            self.position.outbox.push_back(source.to_approval_request(node, link));
         }
     }
 
@@ -117,15 +146,9 @@ impl<'a> Composer<'a> {
     }
 }
 
-fn requests_approval(event: &Event) -> bool {
+fn is_replacement(event: &Event) -> bool {
     let Some(Body::Node(node)) = &event.body else { return false };
-    match &node.kind {
-        Some(node_event::Kind::Created(e)) => {
-            e.authorization.as_ref().is_some_and(|it| it.awaits_approval)
-        }
-        Some(node_event::Kind::Replaced(e)) => e.awaits_approval,
-        _ => false,
-    }
+    matches!(node.kind, Some(node_event::Kind::Replaced(_)))
 }
 
 fn affected_nodes(event: &Event) -> BTreeSet<NodeId> {

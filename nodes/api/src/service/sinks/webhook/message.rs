@@ -1,13 +1,14 @@
 //! The bodies of webhook messages.
 
 use super::node_watch::{Alert, Change};
-use super::settings::{FAULTY, OFFLINE, ONLINE, RECOVERED};
+use super::settings::{FAULTY, OFFLINE, ONLINE, PENDING_APPROVAL, RECOVERED};
 use crate::base::clock::rfc3339;
-use cvlan_core::id::{Checkpoint, Epoch, NodeId, Seq};
+use cvlan_core::id::{Checkpoint, Epoch, NodeId, Seq, TenantId};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::name::sanitize_text;
 use cvlan_core::redact::prepare_for_output;
 use cvlan_core::rules::kind_of;
+use cvlan_core::state::Status;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, Fault, Sentence};
 use cvlan_views::sentence::plain_text;
@@ -49,6 +50,8 @@ pub(super) struct NodeData {
     owner: Option<String>,
     /// Only critical faults.
     faults: Vec<Fault>,
+    #[serde(skip)]
+    pub is_pending: bool,
 }
 
 impl NodeData {
@@ -65,7 +68,15 @@ impl NodeData {
             ephemeral: tenant.ephemeral_nodes.contains(&id),
             owner: node.owner.and_then(|id| state.users.get(&id)).map(|it| it.name.to_string()),
             faults: faults.map(|fault| fault.to_response()).collect(),
+            is_pending: node.status == Status::PendingApproval,
         })
+    }
+
+    /// The node's page in the web UI. It has the id, because the name may pass to another node.
+    pub fn link(&self, state: &State, tenant: TenantId) -> Option<String> {
+        let of_provider = state.providers_of(tenant).next().map(|it| it.web_url.to_string());
+        let origin = of_provider.or_else(|| state.api_urls().into_iter().next())?;
+        Some(format!("{}/#/{}/~/{}", origin.trim_end_matches('/'), self.tenant, self.id))
     }
 }
 
@@ -97,9 +108,12 @@ pub(super) fn event_type(event: &Event) -> String {
 
 impl Message {
     fn new(id: String, kind: &str, time_ms: u64, data: &Value, text: &str) -> Self {
-        let body = json!({
-            "type": kind, "timestamp": rfc3339(time_ms), "data": data, "text": escape_markup(text),
-        });
+        // Only the controller's own link is exempt from escaping.
+        let text = match data.get("url").and_then(Value::as_str) {
+            Some(url) => format!("{}: {url}", escape_markup(text)),
+            None => escape_markup(text),
+        };
+        let body = json!({"type": kind, "timestamp": rfc3339(time_ms), "data": data, "text": text});
         Self { id, body: body.to_string() }
     }
 
@@ -108,38 +122,9 @@ impl Message {
         Self::new(id, "webhook.test", time_ms, &json!({}), "This is a test message from CVLAN.")
     }
 
-    /// `node` is the subject of a node's event.
-    pub fn of_event(
-        epoch: Epoch,
-        kind: &str,
-        event: &Event,
-        sentence: &Sentence,
-        node: Option<&NodeData>,
-    ) -> Self {
-        let resources = sentence.parts.iter().filter(|part| !part.id.is_empty());
-        let resources = resources.map(|it| json!({"kind": it.kind, "id": it.id, "name": it.text}));
-        let data = json!({
-            "checkpoint": Checkpoint { epoch, seq: Seq(event.seq) }.to_string(),
-            "tenant": sentence.tenant,
-            "actor": event.actor,
-            "reason": event.reason,
-            "resources": Vec::from_iter(resources.take(RESOURCES_MAX)),
-            "node": node,
-            "details": redacted_details(event),
-        });
-        let mut text = plain_text(sentence);
-        if !sentence.tenant.is_empty() {
-            text = format!("{}: {text}", sentence.tenant);
-        }
-        if let Some(actor) = sentence.actor.as_ref().filter(|actor| actor.kind != "system") {
-            text = format!("{text} (by {})", actor.text);
-        }
-        let mut id = format!("{epoch}_{}", event.seq);
-        // Receivers drop a repeated id, so an event's second message needs its own.
-        if kind != event_type(event) {
-            id = format!("{id}_{}", kind.replace('.', "_"));
-        }
-        Self::new(id, kind, Rules::time_ms(event), &data, &text)
+    pub fn message_type(&self) -> String {
+        let body: Value = serde_json::from_str(&self.body).unwrap_or_default();
+        body.get("type").and_then(Value::as_str).unwrap_or_default().to_owned()
     }
 
     /// One message for changes of the same kind; `None` if there are none.
@@ -161,6 +146,61 @@ impl Message {
         let name = kind.replace('.', "_");
         let id = format!("{epoch}_{name}_{}_{}", first.time_ms, first.node.0.simple());
         Some(Self::new(id, kind, first.time_ms, &data, &text))
+    }
+}
+
+/// An event, with the names that its messages show.
+pub(super) struct EventSource<'a> {
+    pub epoch: Epoch,
+    pub event: &'a Event,
+    pub sentence: &'a Sentence,
+    /// The subject of a node's event.
+    pub node: Option<&'a NodeData>,
+}
+
+impl EventSource<'_> {
+    pub fn to_message(&self) -> Message {
+        let Self { epoch, event, sentence, .. } = *self;
+        let mut text = plain_text(sentence);
+        if !sentence.tenant.is_empty() {
+            text = format!("{}: {text}", sentence.tenant);
+        }
+        if let Some(actor) = sentence.actor.as_ref().filter(|actor| actor.kind != "system") {
+            text = format!("{text} (by {})", actor.text);
+        }
+
+        let id = format!("{epoch}_{}", event.seq);
+        Message::new(id, &event_type(event), Rules::time_ms(event), &self.data(), &text)
+    }
+
+    pub fn to_approval_request(&self, node: &NodeData, link: Option<String>) -> Message {
+        let NodeData { tenant, name, cvlan, owner, .. } = node;
+        let owner = owner.as_ref().map(|it| format!(" of user {it}")).unwrap_or_default();
+        let text = format!("{tenant}: node {name}{owner} is awaiting approval in {cvlan}");
+
+        let mut data = self.data();
+        if let Some(fields) = data.as_object_mut() {
+            fields.insert("url".to_owned(), link.into());
+        }
+
+        // Receivers drop a repeated id, so an event's second message needs its own.
+        let id = format!("{}_{}_node_pending_approval", self.epoch, self.event.seq);
+        Message::new(id, PENDING_APPROVAL, Rules::time_ms(self.event), &data, &text)
+    }
+
+    fn data(&self) -> Value {
+        let Self { epoch, event, sentence, node } = *self;
+        let resources = sentence.parts.iter().filter(|part| !part.id.is_empty());
+        let resources = resources.map(|it| json!({"kind": it.kind, "id": it.id, "name": it.text}));
+        json!({
+            "checkpoint": Checkpoint { epoch, seq: Seq(event.seq) }.to_string(),
+            "tenant": sentence.tenant,
+            "actor": event.actor,
+            "reason": event.reason,
+            "resources": Vec::from_iter(resources.take(RESOURCES_MAX)),
+            "node": node,
+            "details": redacted_details(event),
+        })
     }
 }
 

@@ -6,18 +6,23 @@
 //! ```
 //! The log is the queue. The outbox holds only the next few messages, and is part of the position. A message is therefore
 //! durable on a majority before its first attempt, and the next leader repeats it with the same id and body. Start
-//! reading at `sender.rs`.
+//! reading at `sender.rs`. It runs the webhooks of the setting `sink`, and those that `tenants.rs` finds in the state.
 
 mod composer;
+pub mod last_delivery;
+mod majority;
 mod message;
 mod node_watch;
 mod position;
 mod receiver;
 mod replication;
 mod sender;
-pub(super) mod settings;
-mod signature;
+pub(crate) mod settings;
+pub(crate) mod signature;
+mod storage;
+pub mod tenants;
 
+pub use majority::RequestSlots;
 pub use receiver::{check_files, send_test};
 pub use replication::respond;
 pub use sender::run;

@@ -1,17 +1,22 @@
-//! A webhook's position, and its file in DATA/sinks.
+//! A webhook's position, and its file in DATA/sinks or DATA/webhooks.
 
 use super::message::Message;
 use super::node_watch::NodeWatch;
+use super::storage;
 use crate::base::blocking::blocking;
 use crate::service::sinks::{SinkCursor, StoredPosition, Target};
 use cvlan_core::State;
 use cvlan_core::id::{Checkpoint, Epoch, Seq};
+use cvlan_core::webhook::Webhook;
 use cvlan_raft::Head;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
+
+/// A tenant's webhook of this age has lost its position, as in a restore, if it has none. It must not repeat its history.
+const NEW_WEBHOOK_AGE_MAX_MS: u64 = 600_000;
 
 /// Everything that a leader needs to continue a webhook.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -22,6 +27,9 @@ pub(super) struct Position {
     pub saved_ms: u64,
     /// The last event that was turned into messages.
     pub read: Checkpoint,
+    /// For a tenant's webhook, the number of that tenant's events up to `read`; 0 if unknown.
+    #[serde(default)]
+    pub tenant_events: u64,
     /// The receiver has the messages of all events up to here.
     pub delivered: Seq,
     pub outbox: VecDeque<Message>,
@@ -29,15 +37,19 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// The position of a new webhook.
-    pub fn at(head: &Head<State>) -> Self {
+    /// The position of a new webhook: its creation if a tenant has just added it, and otherwise the present.
+    pub fn initial(head: &Head<State>, record: Option<&Webhook>) -> Self {
+        let new = record.filter(|it| head.time_ms < it.created_ms + NEW_WEBHOOK_AGE_MAX_MS);
+        let seq = new.map_or(head.seq, |it| it.created_seq);
+        let time_ms = new.map_or(head.time_ms, |it| it.created_ms);
         Self {
             version: (0, 0),
-            saved_ms: head.time_ms,
-            read: head.checkpoint(),
-            delivered: head.seq,
+            saved_ms: time_ms,
+            read: Checkpoint { epoch: head.epoch, seq },
+            tenant_events: 0,
+            delivered: seq,
             outbox: VecDeque::new(),
-            watch: NodeWatch::new(head.time_ms + 1),
+            watch: NodeWatch::new(time_ms + 1),
         }
     }
 }
@@ -56,6 +68,10 @@ pub(super) struct PositionFile(Arc<SinkCursor>);
 impl PositionFile {
     pub fn new(data: &Path, target: &Target) -> Self {
         Self(Arc::new(SinkCursor::new(data, target)))
+    }
+
+    pub fn of_tenant_webhook(data: &Path, created: Seq) -> Self {
+        Self(Arc::new(storage::file_of(data, created, "position")))
     }
 
     /// Identifies the webhook among cluster members without revealing its URL.

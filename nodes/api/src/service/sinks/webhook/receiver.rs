@@ -7,13 +7,22 @@ use crate::base::blocking::blocking;
 use crate::base::causes::request_causes;
 use crate::base::clock::now_ms;
 use crate::base::proxy;
+use crate::security::address_guard::AddressGuard;
 use crate::security::ca::certificates_read;
+use cvlan_core::name::sanitize_text;
+use cvlan_core::rules::timestamp;
+use cvlan_proto::v1::WebhookDelivery;
 use http::StatusCode;
 use reqwest::{Certificate, Client, header, redirect};
 use std::time::{Duration, SystemTime};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// The upper end of the range that Standard Webhooks recommends.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A guarded client knows only the addresses that were checked, so it must be replaced to follow a change in DNS.
+const CLIENT_AGE_MAX: Duration = Duration::from_secs(60);
+/// A TLS error can quote the receiver's certificate.
+const ERROR_CHARS_MAX: usize = 500;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 /// A longer response body is not read, and its connection is not reused.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -47,12 +56,14 @@ pub(super) struct Failure {
     pub why: String,
     /// From `Retry-After`; otherwise zero.
     pub retry_after: Duration,
+    /// `None` without a response.
+    status: Option<StatusCode>,
     retry: Retry,
 }
 
 impl From<String> for Failure {
     fn from(why: String) -> Self {
-        Self { why, retry_after: Duration::ZERO, retry: Retry::Always }
+        Self { why, retry_after: Duration::ZERO, status: None, retry: Retry::Always }
     }
 }
 
@@ -71,25 +82,87 @@ impl Failure {
     }
 }
 
+pub(super) struct Attempt {
+    pub result: Result<StatusCode, Failure>,
+    started_ms: u64,
+    duration: Duration,
+}
+
+impl Attempt {
+    pub fn to_proto(&self, message: &Message, is_retried: bool) -> WebhookDelivery {
+        let (result, status, error) = match &self.result {
+            Ok(status) => ("delivered", Some(*status), ""),
+            Err(failure) if is_retried => ("retrying", failure.status, &*failure.why),
+            Err(failure) => ("failed", failure.status, &*failure.why),
+        };
+        WebhookDelivery {
+            time: Some(timestamp(self.started_ms)),
+            message_id: message.id.clone(),
+            message_type: message.message_type(),
+            result: result.to_owned(),
+            status: status.map_or(0, |it| it.as_u16().into()),
+            error: sanitize_text(error).chars().take(ERROR_CHARS_MAX).collect(),
+            duration_ms: self.duration.as_millis() as u32,
+        }
+    }
+}
+
 pub(super) struct Receiver<'a> {
     settings: &'a WebhookSettings,
     /// Dropped after a failed connection, so that the next attempt reads the CA certificates again.
     client: Option<Client>,
+    client_built_at: Instant,
 }
 
 impl<'a> Receiver<'a> {
     pub fn new(settings: &'a WebhookSettings) -> Self {
-        Self { settings, client: None }
+        Self { settings, client: None, client_built_at: Instant::now() }
     }
 
     /// Makes one attempt, with the current time and the current content of the secret file.
-    pub async fn send(&mut self, message: &Message) -> Result<(), Failure> {
-        let (settings, client) = (self.settings.clone(), self.client.take());
-        let read_files = move || -> Result<_, String> {
-            let secrets = settings.secret_file.as_deref().map(Secrets::read).transpose()?;
-            Ok((secrets, client.map_or_else(|| build_client(&settings), Ok)?))
+    pub async fn send(&mut self, message: &Message, limit: Duration) -> Attempt {
+        let started_ms = now_ms();
+        let started = Instant::now();
+        let result = match timeout(limit, self.post(message)).await {
+            Ok(Ok(response)) => read_response(response, started + limit).await,
+            Ok(Err(why)) => Err(why.into()),
+            Err(_) => Err(format!("no response within {} s", limit.as_secs()).into()),
         };
-        let (secrets, client) = blocking(move || Ok(read_files())).await??;
+        Attempt { result, started_ms, duration: started.elapsed() }
+    }
+
+    async fn read_secrets(&self) -> Result<Option<Secrets>, String> {
+        if let Some(resource) = &self.settings.resource {
+            return Secrets::parse(&resource.secret).map(Some);
+        }
+        let file = self.settings.secret_file.clone();
+        blocking(move || Ok(file.as_deref().map(Secrets::read).transpose())).await?
+    }
+
+    /// Every request of a tenant's webhook passes the address guard here.
+    async fn take_client(&mut self) -> Result<Client, String> {
+        if let Some(client) = self.client.take()
+            && self.client_built_at.elapsed() < CLIENT_AGE_MAX
+        {
+            return Ok(client);
+        }
+        self.client_built_at = Instant::now();
+
+        let Some(record) = self.settings.record() else {
+            let settings = self.settings.clone();
+            return blocking(move || Ok(build_client(&settings))).await?;
+        };
+        let guard = AddressGuard {
+            ca_certificate: &record.settings.ca_certificate,
+            allows_private_addresses: record.settings.allows_private_addresses,
+        };
+        guard.build_client(&self.settings.url).await.map_err(|error| error.to_string())
+    }
+
+    async fn post(&mut self, message: &Message) -> Result<reqwest::Response, String> {
+        let secrets = self.read_secrets().await?;
+        let client = self.take_client().await?;
+
         let timestamp = now_ms() / 1000;
         let mut request = client
             .post(self.settings.url.clone())
@@ -100,32 +173,40 @@ impl<'a> Receiver<'a> {
             let signature = secrets.sign(&message.id, timestamp, &message.body);
             request = request.header("webhook-signature", signature);
         }
-        let mut response =
-            request.body(message.body.clone()).send().await.map_err(request_causes)?;
+        let response = request.body(message.body.clone()).send().await.map_err(request_causes)?;
         self.client = Some(client);
-        let mut bytes_read = 0;
-        while bytes_read < RESPONSE_BYTES_MAX
-            && let Ok(Some(chunk)) = response.chunk().await
-        {
-            bytes_read += chunk.len();
-        }
-        let status = response.status();
-        if status.is_success() {
-            return Ok(());
-        }
-        let retry_after = response.headers().get(header::RETRY_AFTER);
-        let retry_after = retry_after.and_then(|it| it.to_str().ok()).unwrap_or_default();
-        let hint = if status.is_redirection() { "; redirects are not followed" } else { "" };
-        Err(Failure {
-            why: format!("the receiver returned {status}{hint}"),
-            retry_after: parse_retry_after(retry_after, SystemTime::now()),
-            retry: Retry::of(status),
-        })
+        Ok(response)
     }
 }
 
+/// The status counts even if the body does not end by the deadline.
+async fn read_response(
+    mut response: reqwest::Response,
+    deadline: Instant,
+) -> Result<StatusCode, Failure> {
+    let mut bytes_read = 0;
+    while bytes_read < RESPONSE_BYTES_MAX
+        && let Ok(Ok(Some(chunk))) = timeout_at(deadline, response.chunk()).await
+    {
+        bytes_read += chunk.len();
+    }
+    let status = response.status();
+    if status.is_success() {
+        return Ok(status);
+    }
+    let retry_after = response.headers().get(header::RETRY_AFTER);
+    let retry_after = retry_after.and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let hint = if status.is_redirection() { "; redirects are not followed" } else { "" };
+    Err(Failure {
+        why: format!("the receiver returned {status}{hint}"),
+        retry_after: parse_retry_after(retry_after, SystemTime::now()),
+        status: Some(status),
+        retry: Retry::of(status),
+    })
+}
+
 fn build_client(settings: &WebhookSettings) -> Result<Client, String> {
-    let mut builder = proxy::client_builder()?.timeout(REQUEST_TIMEOUT).user_agent("cvlan-api");
+    let mut builder = proxy::client_builder()?.user_agent("cvlan-api");
     // Plain HTTP must also work on a system without CA certificates.
     if settings.ca_file.is_some() || settings.url.scheme() == "http" {
         builder = builder.tls_certs_only(read_ca_file(settings)?);
@@ -156,7 +237,8 @@ pub fn check_files(settings: &WebhookSettings) -> Result<(), String> {
 pub async fn send_test(settings: &WebhookSettings) -> Result<(), String> {
     // A provider that is already installed stays.
     let _ = crate::base::tls::crypto_provider().install_default();
-    Receiver::new(settings).send(&Message::test(now_ms())).await.map_err(|failure| failure.why)
+    let attempt = Receiver::new(settings).send(&Message::test(now_ms()), REQUEST_TIMEOUT).await;
+    attempt.result.map(drop).map_err(|failure| failure.why)
 }
 
 #[cfg(test)]

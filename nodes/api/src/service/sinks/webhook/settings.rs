@@ -1,11 +1,13 @@
 //! A webhook's URL and options. The options are in the URL's fragment, because the query belongs to the receiver.
 
+use cvlan_core::id::TenantId;
 use cvlan_core::name::{name_check, path_mistake, tags_check};
 use cvlan_core::rules::{NOUNS, kind_of};
+use cvlan_core::webhook::Webhook;
+use cvlan_core::webhook::request::{OFFLINE_AFTER_DEFAULT_S, OFFLINE_AFTER_RANGE_S};
 use cvlan_proto::v1::Event;
 use reqwest::Url;
 use serde_json::json;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 /// Types of messages that are not events of the log.
@@ -15,10 +17,10 @@ pub(super) const FAULTY: &str = "node.faulty";
 pub(super) const RECOVERED: &str = "node.recovered";
 pub(super) const PENDING_APPROVAL: &str = "node.pending_approval";
 
+/// Their events belong to no tenant.
+const CLUSTER_NOUNS: [&str; 3] = ["system.", "member.", "vrouter."];
 const OWN_OPTIONS: [&str; 3] = ["secret-file", "ca-file", "offline-after"];
 const FILTER_OPTIONS: [&str; 3] = ["type", "tenant", "tag"];
-const OFFLINE_AFTER_DEFAULT_S: u64 = 120;
-const OFFLINE_AFTER_RANGE_S: RangeInclusive<u64> = 1..=7 * 24 * 3600;
 
 /// Has no `Debug`, because the URL may contain a secret.
 #[derive(Clone, PartialEq, Eq)]
@@ -31,6 +33,15 @@ pub struct WebhookSettings {
     pub ca_file: Option<PathBuf>,
     pub offline_after_ms: u64,
     pub filter: Filter,
+    /// `None` for a webhook of the setting `sink`.
+    pub resource: Option<OpenedWebhook>,
+}
+
+/// A tenant's webhook, with its secret in plain text.
+#[derive(Clone, PartialEq, Eq)]
+pub struct OpenedWebhook {
+    pub record: Webhook,
+    pub secret: String,
 }
 
 /// A message must match one value of each list that is not empty.
@@ -44,6 +55,27 @@ pub struct Filter {
 }
 
 impl WebhookSettings {
+    pub(super) fn of_tenant(webhook: &Webhook, url: Url, secret: String) -> Self {
+        let settings = webhook.settings.clone();
+        Self {
+            url,
+            secret_file: None,
+            ca_file: None,
+            offline_after_ms: u64::from(settings.offline_after_seconds) * 1000,
+            filter: Filter { types: settings.types, tenants: Vec::new(), tags: settings.tags },
+            resource: Some(OpenedWebhook { record: webhook.clone(), secret }),
+        }
+    }
+
+    pub(super) fn record(&self) -> Option<&Webhook> {
+        self.resource.as_ref().map(|it| &it.record)
+    }
+
+    /// A tenant's webhook sees neither other tenants nor the cluster, whose id is nil.
+    pub(super) fn may_see(&self, tenant: TenantId) -> bool {
+        self.record().is_none_or(|it| it.tenant == tenant)
+    }
+
     pub fn parse(mut url: Url) -> Result<Self, String> {
         let options = url.fragment().unwrap_or_default().to_owned();
         url.set_fragment(None);
@@ -55,8 +87,9 @@ impl WebhookSettings {
             url,
             secret_file: None,
             ca_file: None,
-            offline_after_ms: OFFLINE_AFTER_DEFAULT_S * 1000,
+            offline_after_ms: u64::from(OFFLINE_AFTER_DEFAULT_S) * 1000,
             filter: Filter::default(),
+            resource: None,
         };
         for (name, value) in form_urlencoded::parse(options.as_bytes()) {
             settings.set_option(&name, &value)?;
@@ -83,18 +116,13 @@ impl WebhookSettings {
             "ca-file" => self.ca_file = Some(parse_path(name, value)?),
             "offline-after" => {
                 let seconds =
-                    value.parse::<u64>().ok().filter(|s| OFFLINE_AFTER_RANGE_S.contains(s));
+                    value.parse::<u32>().ok().filter(|s| OFFLINE_AFTER_RANGE_S.contains(s));
                 let (min, max) = OFFLINE_AFTER_RANGE_S.into_inner();
                 let invalid = || format!("offline-after must be {min} to {max} seconds");
-                self.offline_after_ms = seconds.ok_or_else(invalid)? * 1000;
+                self.offline_after_ms = u64::from(seconds.ok_or_else(invalid)?) * 1000;
             }
             "type" => {
-                if let Some(unknown) = values.clone().find(|it| !is_type(it)) {
-                    return Err(format!(
-                        "{unknown:?} is not a message type; use a name such as node.offline, \
-                         token.created or user.*"
-                    ));
-                }
+                values.clone().try_for_each(check_type)?;
                 types.extend(values.map(str::to_owned));
             }
             "tenant" => {
@@ -128,6 +156,25 @@ fn parse_path(option: &str, value: &str) -> Result<PathBuf, String> {
         Some(mistake) => Err(format!("{option}: {mistake}")),
         None => Ok(value.into()),
     }
+}
+
+fn check_type(text: &str) -> Result<(), String> {
+    if is_type(text) {
+        return Ok(());
+    }
+    Err(format!(
+        "{text:?} is not a message type; use a name such as node.offline, token.created or user.*"
+    ))
+}
+
+pub fn check_tenant_type(text: &str) -> Result<(), String> {
+    check_type(text)?;
+    if CLUSTER_NOUNS.iter().any(|noun| text.starts_with(noun)) {
+        return Err(format!(
+            "{text} concerns the cluster; only a webhook in the controllers' settings receives it"
+        ));
+    }
+    Ok(())
 }
 
 fn is_type(text: &str) -> bool {

@@ -15,7 +15,7 @@ const SECRETS_MAX: usize = 4;
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// The signing keys. There are several during a key rotation.
-pub(super) struct Secrets(Vec<hmac::Key>);
+pub struct Secrets(Vec<hmac::Key>);
 
 impl Secrets {
     pub(super) fn read(path: &Path) -> Result<Self, String> {
@@ -30,7 +30,7 @@ impl Secrets {
         secrets.map_err(|why| format!("secret-file {}: {why}", path.display()))
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let parse_key = |(secret, number): (&str, usize)| {
             let bytes = secret.strip_prefix(SECRET_PREFIX).and_then(|it| STANDARD.decode(it).ok());
             let bytes = bytes.filter(|bytes| SECRET_BYTES.contains(&bytes.len()));
@@ -43,7 +43,7 @@ impl Secrets {
         let keys: Vec<_> = lines.map(parse_key).collect::<Result<_, _>>()?;
         match keys.len() {
             1..=SECRETS_MAX => Ok(Self(keys)),
-            count => Err(format!("the file has {count} secrets, but needs 1 to {SECRETS_MAX}")),
+            count => Err(format!("it has {count} secrets, but needs 1 to {SECRETS_MAX}")),
         }
     }
 
@@ -53,6 +53,10 @@ impl Secrets {
         let sign = |key| format!("v1,{}", STANDARD.encode(hmac::sign(key, content.as_bytes())));
         self.0.iter().map(sign).collect::<Vec<_>>().join(" ")
     }
+}
+
+pub fn generate_secret() -> String {
+    format!("{SECRET_PREFIX}{}", STANDARD.encode(crate::base::random::bytes::<32>()))
 }
 
 #[cfg(test)]

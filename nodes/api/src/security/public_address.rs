@@ -51,7 +51,7 @@ pub(super) fn is_public(address: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::security::oidc::public_address::*;
+    use crate::security::public_address::*;
 
     #[test]
     fn only_global_unicast_addresses_are_public() {

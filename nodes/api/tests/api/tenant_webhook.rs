@@ -1,0 +1,292 @@
+//! Tests the webhooks of tenants: isolation, secrecy, the address guard, reverts and offboarding.
+
+use crate::common::{Controller, Machine, PASSWORD, Session, wg_key};
+use cvlan_core::id::Seq;
+use cvlan_core::webhook::WEBHOOKS_MAX;
+use cvlan_testkit::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest, until, until_true};
+use serde_json::{Value, json};
+
+const WEBHOOKS: &str = "/tenants/acme/webhooks";
+const CHAT: &str = "/tenants/acme/webhooks/chat";
+
+/// No test causes its type of message.
+pub fn idle_webhook(name: &str) -> Value {
+    json!({"name": name, "url": "https://localhost/hush", "types": ["node.recovered"]})
+}
+
+async fn start_receiver(controller: &Controller, name: &str) -> WebhookReceiver {
+    WebhookReceiver::start(&controller.dir.path().join(name)).await
+}
+
+async fn add_webhook(admin: &Session<'_>, name: &str, types: &[&str]) -> WebhookReceiver {
+    let receiver = start_receiver(admin.controller, name).await;
+    admin.post(WEBHOOKS, receiver.resource(name, types)).await.expect(201);
+    receiver
+}
+
+async fn add_group(admin: &Session<'_>, tenant: &str, name: &str) {
+    admin.post(&format!("/tenants/{tenant}/groups"), json!({"name": name})).await.expect(201);
+}
+
+async fn add_user<'a>(admin: &Session<'a>, name: &str, role: &str) -> Session<'a> {
+    let user = json!({"name": name, "role": role, "password": PASSWORD});
+    admin.post("/tenants/acme/users", user).await.expect(201);
+    admin.controller.session("acme", name, PASSWORD).await
+}
+
+async fn send_test(session: &Session<'_>) -> Value {
+    session.post(&format!("{CHAT}/test"), json!({})).await.expect(200).json()
+}
+
+async fn until_state(session: &Session<'_>, state: &str) -> Value {
+    until("the webhook has the state", async || {
+        let webhook = session.get(CHAT).await.json();
+        (webhook["state"] == state)
+            .then(|| webhook["lastDelivery"].clone())
+            .ok_or(webhook.to_string())
+    })
+    .await
+}
+
+fn subjects(messages: &[WebhookRequest]) -> Vec<&Value> {
+    messages.iter().map(|it| &it.body["data"]["resources"][0]["name"]).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receiver_gets_only_its_tenants_events_between_creation_and_deletion() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.post("/tenants", json!({"slug": "acme"})).await.expect(201);
+    let slow = add_webhook(&admin, "slow", &["group.*"]).await;
+    slow.respond_with(None);
+    add_group(&admin, "acme", "before").await;
+
+    let chat = add_webhook(&admin, "chat", &[]).await;
+    add_group(&admin, "acme", "first").await;
+    admin.post("/tenants", json!({"slug": "other"})).await.expect(201);
+    add_group(&admin, "other", "foreign").await;
+    admin.api_key("", "global", "auditor").await;
+    add_group(&admin, "acme", "second").await;
+    assert_eq!(subjects(&chat.until_accepted("second").await), ["first", "second"]);
+    assert_eq!(until_state(&admin, "ok").await["messageType"], "group.created");
+    let id = admin.get(CHAT).await.json()["id"].clone();
+    let foreign = format!("/tenants/other/webhooks/{}", id.as_str().unwrap());
+    admin.get(&foreign).await.problem(404, "webhook_not_found");
+
+    admin.delete(CHAT).await.expect(204);
+    add_group(&admin, "acme", "after").await;
+    slow.respond_with(Some(204));
+    assert_eq!(
+        subjects(&slow.until_accepted("after").await),
+        ["before", "first", "second", "after"]
+    );
+    assert_eq!(chat.request_count(), 2);
+
+    admin.delete("/tenants/acme").await.expect(204);
+    assert!(controller.running.app().log.head().state.webhooks.is_empty());
+    let files = controller.dir.path().join("webhooks");
+    until_true("the files are removed", || files.read_dir().unwrap().count() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_messages_survive_a_key_rotation_a_restart_a_new_url_and_a_revert() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let old = add_webhook(&admin, "chat", &["group.created"]).await;
+    admin.post(WEBHOOKS, idle_webhook("deleted")).await.expect(201);
+    let before = controller.seq();
+    old.respond_with(Some(503));
+    add_group(&admin, "acme", "waiting").await;
+    assert_eq!(until_state(&admin, "failing").await["result"], "retrying");
+
+    admin.post("/cluster/key", json!({})).await.expect(204);
+    let controller = controller.restart().await;
+    let admin = controller.admin().await;
+    let state = controller.running.app().log.head().state.clone();
+    assert!(state.tenant_secrets().all(|(.., it)| it.key_id == state.system.challenge_key.key_id));
+    assert_eq!(send_test(&admin).await["status"], 503, "the signature is still valid");
+
+    let new = start_receiver(&controller, "new").await;
+    let request = new.resource("chat", &["group.created"]);
+    admin.patch(CHAT, request.clone()).await.expect(200);
+    admin.delete(&format!("{WEBHOOKS}/deleted")).await.expect(204);
+    let plan =
+        admin.post("/tenants/acme/revert", json!({"to": before.to_string()})).await.expect(200);
+    assert_eq!(plan.text.matches("a webhook is not restored").count(), 2, "{}", plan.text);
+    admin.get(&format!("{WEBHOOKS}/deleted")).await.expect(404);
+    add_group(&admin, "acme", "later").await;
+    assert_eq!(subjects(&new.until_accepted("later").await), ["waiting", "later"]);
+
+    let events = controller.running.app().log.history(Seq(1), 512).await.unwrap();
+    let mut texts =
+        Vec::from_iter(events.iter().map(|(_, it)| String::from_utf8_lossy(it).into_owned()));
+    for path in [WEBHOOKS, "/log/events?display=true", "/log/stats"] {
+        texts.push(admin.get(path).await.expect(200).text);
+    }
+    for text in texts.iter().chain([&plan.text, &controller.metrics()]) {
+        assert!(!text.contains(&format!("/{WEBHOOK_PATH}")) && !text.contains("whsec_"), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_superadmin_opens_private_addresses_and_no_redirect_is_followed() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let ann = add_user(&admin, "ann", "tenantadmin").await;
+    let receiver = start_receiver(&controller, "chat").await;
+    let private = receiver.resource("chat", &["node.recovered"]);
+    let url = private["url"].as_str().unwrap();
+    ann.post(WEBHOOKS, private.clone()).await.problem(403, "forbidden");
+    ann.post(WEBHOOKS, json!({"name": "chat", "url": url})).await.problem(400, "webhook_invalid");
+
+    let by_name = json!({"name": "chat", "url": url.replace("127.0.0.1", "localhost")});
+    ann.post(WEBHOOKS, by_name).await.expect(201);
+    add_group(&admin, "acme", "ops").await;
+    for delivery in [until_state(&ann, "failing").await, send_test(&ann).await] {
+        assert!(delivery["error"].as_str().unwrap().contains("is not public"), "{delivery}");
+    }
+    ann.delete(CHAT).await.expect(204);
+
+    admin.post(WEBHOOKS, private.clone()).await.expect(201);
+    ann.patch(CHAT, json!({"url": format!("{url}/other")})).await.problem(403, "forbidden");
+    ann.patch(CHAT, json!({"tags": ["db"]})).await.expect(200);
+    receiver.respond_with(Some(307));
+    assert_eq!(send_test(&ann).await["status"], 307);
+    assert_eq!(receiver.request_count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_names_its_cause_and_no_secret() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    for (field, value, cause) in [
+        ("url", Value::Null, "needs a URL"),
+        ("url", json!("localhost/hush"), "must have the form"),
+        ("url", json!("http://localhost/hush"), "must use https"),
+        ("url", json!("https://localhost/hush#type=node.*"), "must not contain #"),
+        ("url", json!("https://localhost/hush\nhttps://localhost"), "one URL"),
+        ("url", json!("hush".repeat(600)), "exceeds"),
+        ("secret", json!("hush"), "24 to 64 bytes"),
+        ("types", json!(["node.ofline"]), "not a message type"),
+        ("types", json!(["member.*"]), "concerns the cluster"),
+        ("types", json!(vec!["node.*"; 65]), "at most 64"),
+        ("offlineAfterSeconds", json!(0), "between 1 second"),
+        ("caCertificate", json!("text"), "must be PEM"),
+    ] {
+        let mut request = idle_webhook("chat");
+        request[field] = value;
+        let text = admin.post(WEBHOOKS, request).await.problem(400, "webhook_invalid").text;
+        assert!(text.contains(cause) && !text.contains("hush"), "{text}");
+    }
+
+    for number in 0..WEBHOOKS_MAX {
+        admin.post(WEBHOOKS, idle_webhook(&format!("w{number}"))).await.expect(201);
+    }
+    admin.post(WEBHOOKS, idle_webhook("w0")).await.problem(409, "webhook_exists");
+    admin.post(WEBHOOKS, idle_webhook("more")).await.problem(409, "limit_reached");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offboarding_names_the_webhooks_of_a_user_and_of_that_users_keys() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let ann = add_user(&admin, "ann", "tenantadmin").await;
+    let mut key = ann.clone();
+    for (scopes, status) in
+        [(&["network"][..], 403), (&["users"], 403), (&["network", "users"], 201)]
+    {
+        let request = json!({"name": scopes.concat(), "role": "tenantadmin", "scopes": scopes});
+        let created = ann.post("/tenants/acme/api-keys", request).await.expect(201).json();
+        key.token = created["secret"].as_str().unwrap().to_owned();
+        key.post(WEBHOOKS, idle_webhook("by-key")).await.expect(status);
+    }
+    for (name, creator, editor) in [("moved", &admin, &ann), ("taken-over", &ann, &admin)] {
+        creator.post(WEBHOOKS, idle_webhook(name)).await.expect(201);
+        editor.patch(&format!("{WEBHOOKS}/{name}"), idle_webhook(name)).await.expect(200);
+    }
+
+    let webhooks_in = async |path: &str, field: &str| -> Value {
+        let list = admin.get(path).await.expect(200).json();
+        let items = list["items"].as_array().unwrap().iter().filter(|it| it["kind"] == "webhook");
+        items.map(|it| (it["name"].as_str().unwrap(), it[field].clone())).collect()
+    };
+    assert_eq!(
+        webhooks_in("/tenants/acme/users/ann/consequences", "remedy").await,
+        json!({"by-key": "delete", "moved": "delete", "taken-over": ""})
+    );
+
+    admin.delete("/tenants/acme/users/ann").await.expect(204);
+    key.post(WEBHOOKS, idle_webhook("late")).await.problem(403, "creator_offboarded");
+    assert_eq!(
+        webhooks_in("/tenants/acme/access-warnings", "code").await,
+        json!({"by-key": "creator_offboarded", "moved": "creator_offboarded"})
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_wait_for_approval_is_reported_with_the_owner_and_a_link() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let chat = add_webhook(&admin, "chat", &["node.pending_approval"]).await;
+    let approval = json!({"approval": "all", "selfService": true});
+    admin.patch("/tenants/acme/cvlans/prod", approval).await.expect(200);
+
+    Machine::new("guest").register(&controller, &admin.token(1).await).await;
+    for change in [
+        json!({"description": "no message"}),
+        json!({"status": "disabled"}),
+        json!({"status": "active"}),
+    ] {
+        admin.patch("/tenants/acme/nodes/guest", change).await.expect(200);
+    }
+    let token = json!({"cvlan": "prod", "expiresInSeconds": "600", "node": "guest"});
+    let token = admin.post("/tenants/acme/tokens", token).await.expect(201).json();
+    Machine::new("rebuilt").register(&controller, token["secret"].as_str().unwrap()).await;
+
+    crate::site::gateway(&admin, "edge", "office").await;
+    let approval = json!({"approval": "users", "selfService": true});
+    admin.patch("/tenants/acme/cvlans/office", approval).await.expect(200);
+    let ann = add_user(&admin, "ann", "basic").await;
+    let phone = json!({"name": "phone", "cvlan": "office", "wgPublicKey": wg_key()});
+    ann.post("/me/nodes", phone).await.expect(201);
+
+    let messages = chat.until_accepted("phone").await;
+    assert_eq!(subjects(&messages), ["guest", "guest", "guest", "phone"]);
+    let id = messages[3].body["data"]["node"]["id"].as_str().unwrap();
+    let text = "acme: node phone of user ann is awaiting approval in office";
+    assert_eq!(messages[3].text(), format!("{text}: https://127.0.0.1:8443/#/acme/~/{id}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offline_machine_is_reported_only_to_its_tenant() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    admin.post("/tenants", json!({"slug": "other"})).await.expect(201);
+    let own = start_receiver(&controller, "own").await;
+    let other = start_receiver(&controller, "other").await;
+    for (tenant, receiver, delay_s) in [("other", &other, 1), ("acme", &own, 2)] {
+        let mut request = receiver.resource("chat", &[]);
+        request["offlineAfterSeconds"] = delay_s.into();
+        admin.post(&format!("/tenants/{tenant}/webhooks"), request).await.expect(201);
+    }
+
+    let machine = Machine::new("web");
+    let given = machine.register(&controller, &admin.token(1).await).await;
+    let mut stream = machine.sync(&controller, &given.certificate).await.unwrap();
+    stream.hello("").await;
+    until_true("web is online", || controller.online(&given.node_id)).await;
+    drop(stream);
+    until_true("web is offline", || !controller.online(&given.node_id)).await;
+
+    // The timers are rebuilt from a state with both tenants.
+    let controller = controller.restart().await;
+    own.until_accepted("web in prod is offline").await;
+    add_group(&controller.admin().await, "other", "last").await;
+    assert_eq!(subjects(&other.until_accepted("last").await), ["last"]);
+}
