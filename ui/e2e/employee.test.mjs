@@ -9,7 +9,7 @@ import { freePort } from "./controller.mjs";
 import { phoneImport, phoneMissing } from "./phone.mjs";
 import { startProvider } from "./provider.mjs";
 import { api, contextNew, controller, fitsWidth, origin, page, shot, step, title } from "./stage.mjs";
-import { vrouterStart } from "./vrouter.mjs";
+import { endpointRouteAdd, vrouterStart } from "./vrouter.mjs";
 import { until } from "./wait.mjs";
 
 const tenant = "/tenants/acme";
@@ -35,7 +35,7 @@ let serverAddress;
 const running = [];
 
 after(async () => {
-  for (const each of running) await each.stop();
+  for (const each of running) await each?.stop();
 });
 
 function stopLater(started) {
@@ -74,13 +74,15 @@ step("the bare URL offers the provider of the only tenant", async () => {
   await api("PATCH", `${tenant}/cvlans/office`, { selfService: true, approval: "users" });
 
   const { joinToken } = await api("POST", "/vrouters", { name: "edge" });
-  stopLater(vrouterStart(joinToken, `127.0.0.1:${await freePort()}`));
+  const endpoint = phoneMissing() ? undefined : stopLater(endpointRouteAdd());
+  if (!endpoint) console.log("SKIPPED: a phone reaches a machine only as root in an empty network namespace");
+  stopLater(vrouterStart(joinToken, `${endpoint?.address ?? "127.0.0.1"}:${await freePort()}`));
   const { secret } = await api("POST", `${tenant}/tokens`, { cvlan: "office", tags: ["db"], expiresInSeconds: "600" });
   stopLater(await agentStart("db", secret));
   await until(async () => assert.equal((await api("GET", "/vrouters/edge")).state, "joined"));
   await api("PUT", `${tenant}/cvlans/office/gateway`, { vrouters: ["edge"] });
   await until(async () => assert((await api("GET", `${tenant}/gateways`)).items[0].wgPublicKey));
-  serverAddress = (await until(() => api("GET", `${tenant}/nodes/db`))).ipv4;
+  serverAddress = (await until(() => api("GET", `${tenant}/nodes/${endpoint ? "db" : "gateway"}`))).ipv4;
 
   ada = await (await contextNew(ANDROID)).newPage();
   await ada.goto(controller.url);
@@ -142,7 +144,8 @@ step(
     await until(() => assert.match(laptop.log(), /key expires at .*renew it at https:/));
 
     await ada.goto(controller.url);
-    await ada.getByText("The keys of pixel, laptop expire within 3 days.").waitFor();
+    await ada.getByText("The keys of pixel and laptop expire within 3 days.").waitFor();
+    if (phone) await row("pixel").getByText("Online").waitFor();
     await phoneShot("4-working");
   },
 );
@@ -211,6 +214,7 @@ step("the owners of a tag are edited in place", async () => {
   await page.getByLabel("Roll back after").uncheck();
   await button("Save").click();
   await page.getByText("may be used by group ops and user ada").waitFor();
+  await page.getByRole("form").waitFor({ state: "detached" });
 
   await button("Delete the owners of dev").click();
   await page.getByLabel("Roll back after").uncheck();

@@ -1,8 +1,8 @@
 /** vrouterd for a test, on loopback and in a temporary directory. */
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { networkInterfaces, tmpdir } from "node:os";
 import { join } from "node:path";
 import { programPath } from "./controller.mjs";
 
@@ -29,4 +29,17 @@ export function vrouterStart(joinToken, endpoint) {
       rmSync(directory, { recursive: true, force: true });
     },
   };
+}
+
+/**
+ * Machines accept no endpoint in 127.0.0.0/8. Routes another address to loopback, but only in an empty network namespace,
+ * as under `make test`. Unlike a new address, a route does not make Chromium abort its requests.
+ */
+export function endpointRouteAdd() {
+  if (Object.keys(networkInterfaces()).join() !== "lo") return undefined;
+
+  const address = "192.0.2.73";
+  const route = (verb) => execFileSync("ip", ["route", verb, "local", address, "dev", "lo"]);
+  route("replace");
+  return { address, stop: () => route("delete") };
 }

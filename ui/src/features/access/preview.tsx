@@ -97,7 +97,7 @@ export function EditBox(props: EditBoxProps) {
       className="grid gap-3 border-y border-l-3 border-y-edge/60 border-l-solid bg-panel px-4 py-3"
     >
       {children((field) => (fault?.field === field ? fault.text : undefined))}
-      {isStale && (
+      {isStale && !busy && (
         <div className="grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5">
           <p role="status" className="wrap-anywhere">
             <strong className="font-semibold">Another user changed this while you were editing.</strong>{" "}

@@ -114,7 +114,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
       />
       <nav
         aria-label="Policy sections"
-        className="flex shrink-0 flex-wrap gap-x-5 border-b px-4 phone:gap-x-1.5 phone:px-3"
+        className="flex shrink-0 flex-wrap gap-x-5 border-b px-4 phone:justify-between phone:gap-x-0 phone:px-2 phone:text-xs"
       >
         {tabs.map((name) => (
           <SectionTab

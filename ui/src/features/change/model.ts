@@ -5,7 +5,7 @@ import type { Change, PendingChange } from "../../gen/cvlan/v1/history";
 import type { Fold } from "../../live/fold";
 
 /** The parts of the access rules. */
-export const POLICY_KINDS = ["rule", "service", "subnet", "test", "policy"];
+export const POLICY_KINDS = ["rule", "service", "subnet", "test", "tag_owners", "policy"];
 
 const KINDS: Readonly<Record<string, string>> = {
   node: "machine",
@@ -17,6 +17,7 @@ const KINDS: Readonly<Record<string, string>> = {
   provider: "Identity provider",
   webhook: "Webhook",
   totp: "TOTP requirement",
+  tag_owners: "tag",
   policy: "access rules",
 };
 

@@ -67,7 +67,8 @@ export function OwnKeyDialog({ node, onClose }: { node: OwnNode; onClose: () => 
       }}
     >
       <p>
-        You get a current configuration for the WireGuard app. {node.name} keeps its address, and needs no new approval.
+        You get a current configuration for the WireGuard app. {node.name} keeps its address, and needs no new approval.{" "}
+        Its expiry date also stays; “Renew” extends that.
       </p>
       <p>The old configuration stops working immediately. If you are on that device, turn its tunnel off first.</p>
     </FormDialog>

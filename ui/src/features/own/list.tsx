@@ -92,8 +92,9 @@ export function OwnSummary({ node }: { node: OwnNode }) {
           )}
         </p>
         <p className={expiresSoon(node, now) && node.state !== "expired" ? "text-warn" : "text-muted"}>
-          {expiryText(node)}. {remedy}
+          {expiryText(node)}.
         </p>
+        {remedy && <p>{remedy}</p>}
       </div>
     </div>
   );

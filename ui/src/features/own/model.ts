@@ -82,7 +82,10 @@ export function expiryWarning(nodes: readonly OwnNode[], now: number): string {
   const names = nodes.filter((node) => node.status === "active" && expiresSoon(node, now)).map(({ name }) => name);
   if (names.length === 0) return "";
 
-  const subject = names.length === 1 ? `The key of ${names[0]} expires` : `The keys of ${names.join(", ")} expire`;
+  const subject =
+    names.length === 1
+      ? `The key of ${names[0]} expires`
+      : `The keys of ${new Intl.ListFormat("en-GB").format(names)} expire`;
   return `${subject} within 3 days. Choose “Renew” to stay connected.`;
 }
 
