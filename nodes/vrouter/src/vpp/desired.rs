@@ -53,6 +53,15 @@ impl DesiredState {
         let all = others.flat_map(|(_, gateway)| &gateway.rules).chain(&rules);
         let fits = all.map(CompiledRules::entry_count).sum::<usize>() <= TOTAL_ENTRIES_MAX;
         if let Some(gateway) = self.gateways.get_mut(&number) {
+            let is_compact = |rules: &Result<CompiledRules, RulesError>| {
+                rules.as_ref().is_ok_and(|rules| rules.is_compact)
+            };
+            if is_compact(&rules) && !is_compact(&gateway.rules) {
+                tracing::warn!(
+                    port = gateway.listen_port,
+                    "the access rules need compact ACLs; ping may fail between large groups"
+                );
+            }
             gateway.rules = if fits { rules } else { Err(RulesError::NoCapacity) };
         }
     }

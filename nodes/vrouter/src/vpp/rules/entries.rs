@@ -14,6 +14,7 @@ use cvlan_vpp_plan::Acls;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::rc::Rc;
 use vpp_api_client::acl::AclAction::{self, Deny, Permit, PermitReflect};
 use vpp_api_client::acl::{AclRule, IpProto};
 
@@ -24,6 +25,19 @@ const SERVICE_PORTS: PortRange = (0, 32_767);
 const EPHEMERAL_PORTS: PortRange = (32_768, u16::MAX);
 pub(super) const SYN: u8 = 0x02;
 pub(super) const ACK: u8 = 0x10;
+
+/// A compact list has exact replies for grants with up to this many pairs of prefixes.
+const EXACT_PAIRS_MAX: usize = 64;
+
+/// Both forms open the same ports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// About four entries for each pair of prefixes.
+    Exact,
+    /// About one. The stateless replies of large grants may go to any address, and ICMP gets only
+    /// the remaining capacity, small grants first.
+    Compact,
+}
 
 /// The parts of the output list, then those of the input list, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,13 +164,40 @@ fn between(rule: AclRule, from: IpNet, to: IpNet) -> AclRule {
     AclRule { src_prefix: prefix(from), dst_prefix: prefix(to), ..rule }
 }
 
-#[derive(Default)]
 struct Lists {
     sections: BTreeMap<Section, Vec<AclRule>>,
-    entry_count: usize,
+    /// The number of entries that may still be added.
+    capacity: usize,
 }
 
 impl Lists {
+    fn new(capacity: usize) -> Self {
+        Self { sections: BTreeMap::new(), capacity }
+    }
+
+    fn append_grant(
+        &mut self,
+        service: Service,
+        sources: &[IpNet],
+        destinations: &[IpNet],
+        form: Form,
+    ) -> Result<(), RulesError> {
+        for family in Family::both() {
+            let mut sources = family.select(sources);
+            let destinations = family.select(destinations);
+            self.append(family.requests(service), &sources, &destinations)?;
+
+            if form == Form::Compact
+                && sources.len() > 1
+                && sources.len() * destinations.len() > EXACT_PAIRS_MAX
+            {
+                sources = vec![family.everything];
+            }
+            self.append(family.reply(service), &destinations, &sources)?;
+        }
+        Ok(())
+    }
+
     /// Appends each entry for every pair of prefixes.
     fn append(
         &mut self,
@@ -165,10 +206,8 @@ impl Lists {
         destinations: &[IpNet],
     ) -> Result<(), RulesError> {
         for (section, rule) in entries {
-            self.entry_count += sources.len() * destinations.len();
-            if self.entry_count > ENTRIES_MAX {
-                return Err(RulesError::TooLarge);
-            }
+            let pairs = sources.len() * destinations.len();
+            self.capacity = self.capacity.checked_sub(pairs).ok_or(RulesError::TooLarge)?;
             let section = self.sections.entry(section).or_default();
             for from in sources {
                 section.extend(destinations.iter().map(|to| between(rule, *from, *to)));
@@ -179,8 +218,13 @@ impl Lists {
 }
 
 /// Returns the lists of the policy loopback.
-pub(super) fn policy(plan: &AddressPlan, grants: &[Grant]) -> Result<Acls, RulesError> {
-    let mut lists = Lists::default();
+pub(super) fn policy(
+    plan: &AddressPlan,
+    grants: &[Grant],
+    form: Form,
+    capacity: usize,
+) -> Result<Acls, RulesError> {
+    let mut lists = Lists::new(capacity);
     let permit = entry(Permit, IpProto::ANY, ANY, ANY);
     let exemption = [(Section::Allowed, permit), (Section::Sessions, permit)];
     for family in Family::both() {
@@ -192,15 +236,20 @@ pub(super) fn policy(plan: &AddressPlan, grants: &[Grant]) -> Result<Acls, Rules
     }
 
     let mut covers = BTreeMap::new();
-    for grant in grants {
-        for family in Family::both() {
-            let [sources, destinations] = [&grant.sources, &grant.destinations].map(|classes| {
-                let cover: &Vec<IpNet> =
-                    covers.entry(classes).or_insert_with(|| plan.cover(classes));
-                family.select(cover)
-            });
-            lists.append(family.requests(grant.service), &sources, &destinations)?;
-            lists.append(family.reply(grant.service), &destinations, &sources)?;
+    let mut cover =
+        |classes| Rc::clone(covers.entry(classes).or_insert_with(|| Rc::new(plan.cover(classes))));
+    let covered = grants
+        .iter()
+        .map(|grant| (grant.service, cover(&grant.sources), cover(&grant.destinations)));
+    let mut covered: Vec<_> = covered.collect();
+    covered.sort_by_key(|(service, from, to)| {
+        (*service == Service::Icmp).then(|| from.len() * to.len())
+    });
+
+    for (service, sources, destinations) in covered {
+        let appended = lists.append_grant(service, &sources, &destinations, form);
+        if (form, service) != (Form::Compact, Service::Icmp) {
+            appended?;
         }
     }
 
@@ -212,7 +261,7 @@ pub(super) fn policy(plan: &AddressPlan, grants: &[Grant]) -> Result<Acls, Rules
 pub(super) fn isolation(plan: &AddressPlan, hosts: &[IpAddr]) -> Result<Acls, RulesError> {
     let hosts: Vec<IpNet> = hosts.iter().copied().map(IpNet::from).collect();
     let all_traffic = |action| [(Section::Allowed, entry(action, IpProto::ANY, ANY, ANY))];
-    let mut lists = Lists::default();
+    let mut lists = Lists::new(ENTRIES_MAX);
     for family in Family::both() {
         let everything = [family.everything];
         for (action, prefixes) in

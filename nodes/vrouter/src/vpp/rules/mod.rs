@@ -17,11 +17,12 @@ use cvlan_base::policy::access::Access;
 use cvlan_link::network_map::{MapPeer, NetworkMap};
 use cvlan_proto::v1;
 use cvlan_vpp_plan::{Acls, Attachment, PublicKey};
+use entries::Form;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Maximum number of ACL entries of one gateway. A list must fit into one API message.
+/// Maximum number of ACL entries of one gateway. VPP aborts when it dumps a list of 16 MB.
 const ENTRIES_MAX: usize = 200_000;
 /// The same for all gateways together. VPP aborts if its heap is exhausted.
 pub(super) const TOTAL_ENTRIES_MAX: usize = 500_000;
@@ -56,6 +57,8 @@ pub(super) struct CompiledRules {
     /// Each subnet router's prefixes, without the addresses of others. VPP accepts any source in a
     /// peer's allowed IPs, even if another peer has a longer match.
     pub subnets: BTreeMap<PublicKey, Vec<IpNet>>,
+    /// The exact ACLs would be too large.
+    pub is_compact: bool,
 }
 
 impl CompiledRules {
@@ -106,13 +109,8 @@ impl RulesInput {
             });
         }
 
-        let grants = grants::evaluate(&access, &plan.classes)?;
-        let policy = entries::policy(&plan, &grants)
-            .or_else(|_| entries::policy(&plan, &grants::without_direct(&grants, &plan.direct)))?;
-
         let mut rules = CompiledRules::default();
-        rules.acls.insert(Attachment::POLICY, policy);
-        for (router, prefixes) in plan.routed {
+        for (router, prefixes) in plan.routed.clone() {
             match router {
                 Router::Peer(_) if prefixes.len() > PEER_PREFIXES_MAX => {
                     return Err(RulesError::TooManyPrefixes);
@@ -123,6 +121,17 @@ impl RulesInput {
                 }
             }
         }
-        (rules.entry_count() <= ENTRIES_MAX).then_some(rules).ok_or(RulesError::TooLarge)
+
+        let capacity = ENTRIES_MAX.saturating_sub(rules.entry_count());
+        let all = grants::evaluate(&access, &plan.classes)?;
+        let policy = entries::policy(&plan, &all, Form::Exact, capacity).or_else(|_| {
+            let needed = grants::without_direct(&all, &plan.direct);
+            entries::policy(&plan, &needed, Form::Exact, capacity).or_else(|_| {
+                rules.is_compact = true;
+                entries::policy(&plan, &needed, Form::Compact, capacity)
+            })
+        })?;
+        rules.acls.insert(Attachment::POLICY, policy);
+        Ok(rules)
     }
 }

@@ -377,18 +377,23 @@ fn dns_only_device_reaches_only_the_gateway_with_and_without_rules() {
 }
 
 #[test]
-fn interleaved_groups_fit_only_if_most_peers_are_machines() {
-    for (machines, error) in [(0, Some(RulesError::TooLarge)), (398, None)] {
-        let mut w = world(machines, 400);
-        (1..=400).for_each(|n| set_tags(&mut w, n, &[n as u64 % 2], 0));
+fn large_interleaved_groups_open_the_same_ports_until_they_do_not_fit() {
+    for (machines, nodes, is_compact) in
+        [(398, 400, Ok(false)), (0, 500, Ok(true)), (0, 700, Err(RulesError::TooLarge))]
+    {
+        let mut w = world(machines, nodes);
+        (1..=nodes).for_each(|n| set_tags(&mut w, n, &[n as u64 % 2], 0));
         assert!(compile(&mut w, &["a allow tcp from any to any"]).unwrap().entry_count() < 100);
 
         let rules = compile(&mut w, &["a allow tcp/22 from tag:t0 to tag:t1"]);
-        assert_eq!(rules.as_ref().err(), error.as_ref());
+        assert_eq!(rules.clone().map(|rules| rules.is_compact), is_compact);
         let Ok(rules) = rules else { continue };
         for (from, to, passes) in [(400, 1, true), (2, 399, true), (399, 1, false)] {
+            let acls = &rules.acls[&Attachment::POLICY];
             let packet = Packet::new(ipv4(&w, from), ipv4(&w, to), IpProto::TCP, (40_000, 22));
-            assert_eq!(packet.passes(&rules.acls[&Attachment::POLICY]), passes, "{from} to {to}");
+            assert_eq!(packet.passes(acls), passes, "{from} to {to}");
+            assert!(!passes || packet.is_answered(acls));
+            assert!(!Packet { flags: SYN, ..packet.reply() }.passes(acls));
         }
     }
 }
