@@ -531,7 +531,8 @@ fn change_of_the_rules_sends_the_smallest_update() {
     for (added, reconnects, has_snapshot, expected) in [
         ("b allow all from node:n4 to node:n5", false, false, "delta +0 -0"),
         ("b allow all from node:n4 to node:n1", false, false, "delta +1 -0 rules"),
-        ("b deny all from any to node:n2", true, false, "delta +0 -1 rules"),
+        // A new stream also removes the sink of blocked routes.
+        ("b deny all from any to node:n2", true, false, "delta +0 -2 rules"),
         ("b deny all from any to node:n2", true, true, "map of 0"),
         ("b allow all from any to any", false, false, "map of 155"),
     ] {
