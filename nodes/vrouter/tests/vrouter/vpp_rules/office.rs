@@ -215,22 +215,27 @@ impl<'a> Office<'a> {
         self.ctl(&format!("policy apply --yes -f {}", file.display()));
     }
 
-    /// The outcome that `policy explain` predicts. A ping needs any open port.
-    fn explain(&self, flow: &Flow<'_>) -> Outcome {
-        let port = match flow.service {
-            Service::Tcp(port) | Service::TcpFrom { port, .. } => format!("tcp/{port}"),
-            Service::Udp(port) | Service::FragmentedUdp(port) => format!("udp/{port}"),
-            Service::Ping => "all".to_owned(),
-        };
-        let query =
-            format!("policy explain {} {} {port} -o json", flow.from.address, flow.to.address);
+    /// The outcome that `policy explain` predicts, or `None` if it differs between the ports.
+    fn explain(&self, from: End<'_>, to: End<'_>, ports: &str) -> Option<Outcome> {
+        let query = format!("policy explain {} {} {ports} -o json", from.address, to.address);
         let output = self.controller.command(&query).output().unwrap();
         let explanation: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         match explanation["verdict"].as_str() {
-            Some("allow" | "partly") => Outcome::Replied,
-            Some("deny") => Outcome::Dropped,
+            Some("allow") => Some(Outcome::Replied),
+            Some("deny") => Some(Outcome::Dropped),
+            Some("partly") => None,
             _ => panic!("{query}: {output:?}"),
         }
+    }
+
+    /// The predicted outcome of a flow between hosts that have some open ports, and so may ping.
+    fn explain_service(&self, flow: Flow<'_>) -> Outcome {
+        let port = match flow.service {
+            Service::Tcp(port) | Service::TcpFrom { port, .. } => format!("tcp/{port}"),
+            Service::Udp(port) | Service::FragmentedUdp(port) => format!("udp/{port}"),
+            Service::Ping => return Outcome::Replied,
+        };
+        self.explain(flow.from, flow.to, &port).unwrap()
     }
 
     /// Waits until every flow from one host behaves as `policy explain` predicts. Returns the number of allowed flows.
@@ -239,8 +244,12 @@ impl<'a> Office<'a> {
         let mut expected = Vec::new();
         for &from in from {
             for &to in to.iter().filter(|to| to.address.is_ipv4() == from.address.is_ipv4()) {
-                let flows = services.iter().map(|&service| Flow { from, to, service });
-                expected.extend(flows.map(|flow| (flow, self.explain(&flow))));
+                let for_all_ports = self.explain(from, to, "all");
+                for &service in services {
+                    let flow = Flow { from, to, service };
+                    expected
+                        .push((flow, for_all_ports.unwrap_or_else(|| self.explain_service(flow))));
+                }
             }
         }
 
