@@ -229,13 +229,13 @@ async fn queries_accept_a_dns_record_with_one_target() {
     for (name, to) in
         [("wiki", &["gw"][..]), ("*.lan", &["192.168.1.7"]), ("files", &["nas", "nas-2"])]
     {
-        let record = json!({"cvlan": "office", "name": name, "to": to});
+        let record = json!({"cvlan": "prod", "name": name, "to": to});
         admin.post("/tenants/acme/names", record).await.expect(201);
     }
 
     for (to, status, expected) in [
         ("wiki", 200, "reach gw"),
-        ("tv.lan.office.internal", 200, "reach 192.168.1.7"),
+        ("tv.lan.prod.internal", 200, "reach 192.168.1.7"),
         ("files", 409, "nas-2"),
         ("user:admin", 404, "node_not_found"),
     ] {
