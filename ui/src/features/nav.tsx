@@ -126,8 +126,20 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
   ];
   const pageHref = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));
   const users: Item = { name: "users", title: "Users", icon: "users", href: pageHref(ROUTE_USERS) };
-  const apiKeys: Item = { name: "api-keys", title: "API keys", icon: "key", href: pageHref(ROUTE_API_KEYS) };
-  const webhooks: Item = { name: "webhooks", title: "Webhooks", icon: "bell", href: pageHref(ROUTE_WEBHOOKS) };
+  const apiKeys: Item = {
+    name: "api-keys",
+    title: "API keys",
+    shortTitle: "Keys",
+    icon: "key",
+    href: pageHref(ROUTE_API_KEYS),
+  };
+  const webhooks: Item = {
+    name: "webhooks",
+    title: "Webhooks",
+    shortTitle: "Hooks",
+    icon: "bell",
+    href: pageHref(ROUTE_WEBHOOKS),
+  };
   const events: Item = { name: "events", title: "Events", icon: "changes", href: pageHref(ROUTE_EVENTS) };
   return [
     ...(tenant ? ofTenant : []),
