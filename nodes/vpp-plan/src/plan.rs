@@ -156,13 +156,14 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
 
     kept.loopbacks.retain(|loopback, addresses| wanted.loopbacks.get(loopback) == Some(addresses));
 
-    remove_routes(number, wanted, &mut kept, steps);
+    let moving = remove_routes(number, wanted, &mut kept, steps);
     for public_key in found.peers.keys().filter(|key| !kept.peers.contains_key(*key)) {
         steps.push(Step::RemovePeer { number, public_key: *public_key });
     }
     for remote in found.sites.keys().filter(|remote| !kept.sites.contains_key(*remote)) {
         steps.push(Step::RemoveSite { number, remote: *remote });
     }
+    move_routes(number, wanted, &moving, &mut kept, steps);
     remove_filter(number, wanted, found, &mut kept, steps);
 
     if let Some(interface) = &mut kept.interface {
@@ -189,8 +190,13 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
 }
 
 /// Removes unwanted routes, and those whose next hop is not kept. Otherwise VPP would keep sending
-/// to a peer's old index.
-fn remove_routes(number: Number, wanted: &Parts, kept: &mut Parts, steps: &mut Vec<Step>) {
+/// to a peer's old index. Returns the routes to peers that belong in the other table, which it leaves to [`move_routes`].
+fn remove_routes(
+    number: Number,
+    wanted: &Parts,
+    kept: &mut Parts,
+    steps: &mut Vec<Step>,
+) -> Vec<MovingRoute> {
     let hosts = kept.peers.values().flat_map(|peer| &peer.allowed_ips);
     let hosts: BTreeSet<IpAddr> = hosts.map(|prefix| prefix.address).collect();
     let exists = |next_hop| match next_hop {
@@ -199,15 +205,24 @@ fn remove_routes(number: Number, wanted: &Parts, kept: &mut Parts, steps: &mut V
         NextHop::Policy => kept.loopbacks.contains_key(&Loopback::Policy),
         NextHop::Main => true,
     };
-    let mut prune = |table, routes: &mut Routes, wanted: &Routes| {
+    let mut moving = Vec::new();
+    let mut prune = |table, routes: &mut Routes, wanted: &Routes, other: &Routes| {
         routes.retain(|prefix, next_hop| {
             let stays = next_hop.is_some_and(exists) && wanted.get(prefix) == Some(next_hop);
-            steps.extend((!stays).then_some(Step::RemoveRoute { number, table, prefix: *prefix }));
+            match *next_hop {
+                _ if stays => {}
+                Some(peer @ NextHop::Peer(_))
+                    if exists(peer) && other.get(prefix) == Some(next_hop) =>
+                {
+                    moving.push(MovingRoute { from: table, prefix: *prefix, next_hop: peer });
+                }
+                _ => steps.push(Step::RemoveRoute { number, table, prefix: *prefix }),
+            }
             stays
         });
     };
-    prune(Table::Ingress, &mut kept.routes, &wanted.routes);
-    prune(Table::Egress, &mut kept.egress_routes, &wanted.egress_routes);
+    prune(Table::Ingress, &mut kept.routes, &wanted.routes, &wanted.egress_routes);
+    prune(Table::Egress, &mut kept.egress_routes, &wanted.egress_routes, &wanted.routes);
 
     kept.ranges.retain(|prefix, is_filtered| {
         let has_path = !*is_filtered || kept.loopbacks.contains_key(&Loopback::Lan);
@@ -215,6 +230,44 @@ fn remove_routes(number: Number, wanted: &Parts, kept: &mut Parts, steps: &mut V
         steps.extend((!stays).then_some(Step::RemoveRange { number, prefix: *prefix }));
         stays
     });
+    moving
+}
+
+/// A route to a peer that changes its table, because the gateway starts or stops filtering.
+struct MovingRoute {
+    from: Table,
+    prefix: Prefix,
+    next_hop: NextHop,
+}
+
+/// Adds each route to its new table before it leaves the old one, which keeps its adjacency alive.
+/// VPP's peer would keep the index of a freed adjacency, and later break the peer that reuses it.
+fn move_routes(
+    number: Number,
+    wanted: &Parts,
+    moving: &[MovingRoute],
+    kept: &mut Parts,
+    steps: &mut Vec<Step>,
+) {
+    if moving.is_empty() {
+        return;
+    }
+
+    let missing = extra_tables(wanted, kept);
+    steps.extend(missing.map(|(table, is_ip6)| Step::CreateTable { number, table, is_ip6 }));
+    kept.tables = wanted.tables;
+    kept.egress_tables = wanted.egress_tables;
+
+    for &MovingRoute { from, prefix, next_hop } in moving {
+        let (table, routes) = match from {
+            Table::Ingress => (Table::Egress, &mut kept.egress_routes),
+            Table::Egress => (Table::Ingress, &mut kept.routes),
+        };
+        if routes.insert(prefix, Some(next_hop)).is_none() {
+            steps.push(Step::AddRoute { number, table, prefix, next_hop });
+        }
+        steps.push(Step::RemoveRoute { number, table: from, prefix });
+    }
 }
 
 /// Removes ACLs and loopbacks, after the routes through them.
