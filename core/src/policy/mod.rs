@@ -19,6 +19,7 @@
 //! CVLAN, whatever the rules allow.
 
 pub mod access;
+mod affected;
 pub mod allow_list;
 pub mod app_limits;
 pub mod budget;

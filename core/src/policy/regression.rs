@@ -5,10 +5,11 @@
 //! ```
 
 use crate::id::NodeId;
+use crate::policy::affected::Affected;
 use crate::policy::class_set::ClassSet;
 use crate::policy::classes::{Class, Classes, first_pair};
 use crate::policy::interrupt::yield_point;
-use crate::policy::matrix::{Matrix, Partners};
+use crate::policy::matrix::{Area, Matrix, Partners};
 use crate::policy::memo::Memo;
 use crate::policy::row::Layer;
 use crate::policy::sweep::{Shape, Sweep, relevant};
@@ -116,23 +117,9 @@ fn split<'s>(before: &Classes<'s>, after: &Classes<'s>) -> (Classes<'s>, Vec<Ori
     })
 }
 
-/// An added failure has one of these sources, or one of these destinations.
-struct Affected {
-    sources: ClassSet,
-    destinations: ClassSet,
-}
-
-impl Affected {
-    /// Adds the differences between a rule or a test and its version in the other state.
-    fn add(&mut self, shape: &Shape<'_>, other: Option<&Shape<'_>>) {
-        match other.filter(|other| other.layer == shape.layer && other.ports == shape.ports) {
-            Some(other) => {
-                shape.area.from.add_differences(&other.area.from, &mut self.sources);
-                shape.area.to.add_differences(&other.area.to, &mut self.destinations);
-            }
-            None => self.sources.add(&shape.area.from.sometimes),
-        }
-    }
+/// The area of a shape's version in the other state, if nothing else differs.
+fn counterpart<'m>(shape: &Shape<'_>, other: Option<&Shape<'m>>) -> Option<&'m Area> {
+    other.filter(|it| it.layer == shape.layer && it.ports == shape.ports).map(|it| it.area)
 }
 
 /// Finds the added failures of some tests.
@@ -144,21 +131,11 @@ struct Search<'m> {
 impl Search<'_> {
     /// The sources that can have an added failure.
     fn sources(&self) -> ClassSet {
-        let mut reversed = self.sweep.reversed();
-        let probed = self.sweep.sources();
-        let mut sources = self.affected.sources.and(&probed);
-        for to in self.affected.destinations.and(&reversed.sources()).iter() {
-            sources.add(&reversed.hits(to, &probed.without(&sources)));
-        }
-        sources
+        self.affected.sources_in(&self.sweep)
     }
 
     fn hits(&mut self, from: usize, partners: &Partners<'_>) -> ClassSet {
-        let mut candidates = partners.of(from);
-        if !self.affected.sources.contains(from) {
-            candidates = candidates.and(&self.affected.destinations);
-        }
-        self.sweep.hits(from, &candidates)
+        self.sweep.hits(from, &self.affected.narrow(from, partners.of(from)))
     }
 }
 
@@ -192,8 +169,7 @@ impl<'c> Change<'c> {
     }
 
     fn search(&self, tests: impl Iterator<Item = usize>) -> Search<'_> {
-        let (moved, _) = self.later.moved(&self.earlier);
-        let mut affected = Affected { sources: moved.clone(), destinations: moved };
+        let mut affected = Affected::new([&self.later, &self.earlier]);
         let probes: Vec<_> = tests.filter_map(|test| self.after.probe(&self.later, test)).collect();
         let mut shapes = self.rules(&probes, &mut affected);
         for probe in probes {
@@ -215,7 +191,7 @@ impl<'c> Change<'c> {
             let shapes = relevant(shapes, probes);
             for shape in &shapes {
                 let other = run.rules.get(shape.id).and_then(|(rule, _)| by_name.get(&*rule.name));
-                affected.add(shape, other.copied());
+                affected.add(shape.area, counterpart(shape, other.copied()));
             }
             shapes
         });
@@ -229,7 +205,7 @@ impl<'c> Change<'c> {
         affected: &mut Affected,
     ) -> Vec<Shape<'m>> {
         let old = self.tests.get(probe.id).and_then(|at| self.before.probe(&self.earlier, (*at)?));
-        affected.add(&probe, old.as_ref());
+        affected.add(probe.area, counterpart(&probe, old.as_ref()));
         let Some(old) = old else { return vec![probe] };
 
         let ports = self.after.tests.get(probe.id).zip(self.before.tests.get(old.id));

@@ -2,6 +2,7 @@
 //!
 //! Such access lies in an allow that the other state lacks, or in a deny that only the other state has. These are the probes.
 
+use crate::policy::affected::Affected;
 use crate::policy::class_set::{ClassSet, SparseSet};
 use crate::policy::differences::{
     Compared, Destinations, Difference, DifferenceCollector, Summary,
@@ -47,6 +48,9 @@ impl<'s> Surplus<'s> {
         if probes.is_empty() {
             return (Vec::new(), 0);
         }
+        let mut affected = Affected::new(self.states);
+        probes.iter().for_each(|probe| affected.add(probe.area, probe.except));
+
         let classes = &self.summary.classes.all;
         let sweep = |probes: Vec<Shape<'s>>| {
             Sweep::new(&self.states, [relevant(&rules, &probes), probes].concat())
@@ -63,11 +67,11 @@ impl<'s> Surplus<'s> {
         let counter = &self.summary.counter;
         let [Matrix { externals, .. }, _] = self.states;
         let mut total = 0;
-        for source in listing.sweep.sources().iter() {
+        for source in affected.sources_in(&listing.sweep).iter() {
             let mut candidates = partners.of(source);
             // This adds no pair. The collector needs it to merge sources that are among their own destinations.
             candidates.insert(source);
-            let candidates = (self.restrict)(source, candidates);
+            let candidates = (self.restrict)(source, affected.narrow(source, candidates));
 
             let mut hits = broad.hits(source, &candidates);
             hits.add(&narrow.hits(source, &candidates.without(&hits)));
