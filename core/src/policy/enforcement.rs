@@ -18,7 +18,8 @@ const VERSION_WITHOUT_ACLS: &str = "0.2.";
 const VPP_DIFFERENCES: &str = "unsolicited TCP replies, UDP fragments and ICMP errors pass from \
     allowed destinations; a revoked flow can continue if the opposite direction is allowed; changes \
     can interrupt UDP replies, and TCP from low to high ports; TCP fragments are dropped, as are \
-    other IPv6 protocols unless all ports are open";
+    other IPv6 protocols unless all ports are open; with very large groups, ping can fail and \
+    unsolicited replies reach any host";
 /// Maximum number of gateways with a warning each, and of sites in one warning.
 const LISTED_MAX: usize = 10;
 
