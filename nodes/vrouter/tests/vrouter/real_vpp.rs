@@ -49,7 +49,8 @@ pub fn start_without(
 
 /// Gives VPP a device of its namespace, with this address.
 pub fn interface(dir: &Path, device: &str, address: &str) {
-    let made = format!("create host-interface name {device}");
+    // Version 3 reads one millisecond of packets per poll, and so falls behind on a busy host.
+    let made = format!("create host-interface v2 name {device}");
     let address = format!("set interface ip address host-{device} {address}");
     commands(dir, &[&made, &address, &format!("set interface state host-{device} up")]);
 }
