@@ -187,3 +187,14 @@ fn a_command_is_one_sentence() {
         assert_eq!(plain_text(&describe_command(&events, &changes, &[])), expected);
     }
 }
+
+#[test]
+fn an_expiring_key_names_its_owner() {
+    let owner = testing::user(1).text();
+    let mut names = Names::default();
+    names.learn(&event(json!({"user": {"created": {"userId": owner, "name": "ann"}}})));
+
+    let expiring = event(json!({"node": {"keyExpiring": {"nodeId": "phone", "ownerId": owner}}}));
+    let text = plain_text(&names.describe(&expiring));
+    assert!(text.starts_with("the key of node phone of user ann expires at "), "{text}");
+}
