@@ -442,6 +442,7 @@ fn every_route_entry_is_complete() {
             || ["/auth/exchange", "/me/totp/secret"].contains(&route.path);
         let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)
             || ["/tenants/{t}/plan", "/tenants/{t}/policy/convert"].contains(&route.path)
+            || route.path.ends_with("{webhook}/test")
             || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;
         assert_eq!(
