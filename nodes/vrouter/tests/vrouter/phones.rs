@@ -73,7 +73,8 @@ pub fn net() -> Option<Netns> {
         skip("no network namespaces here");
         return None;
     };
-    ip(&format!("-n {} link add br0 type bridge", net.0));
+    // Without its own MAC address, a bridge changes it when hosts are added, and their neighbours lose it for seconds.
+    ip(&format!("-n {} link add br0 address 02:00:00:00:00:01 type bridge", net.0));
     ip(&format!("-n {} addr add 192.0.2.1/24 dev br0", net.0));
     ip(&format!("-n {} link set br0 up", net.0));
     Some(net)

@@ -172,6 +172,6 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
         let tunnels = vrouterctl_json(dir, "show tunnels");
         tunnels.as_array().unwrap().is_empty()
     });
-    assert!(!phone.pings("10.77.0.1"));
+    wait_for("the site is unreachable", || !phone.pings("10.77.0.1"));
     assert_eq!(real_vpp::foreign(&vpp_dir), foreign);
 }

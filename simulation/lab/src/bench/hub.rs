@@ -66,6 +66,8 @@ pub(super) fn bridge() -> anyhow::Result<Namespace> {
     for command in ["link set lo up", "link add br0 type bridge", "link set br0 up"] {
         hub.ip(command)?;
     }
+    // Without its own MAC address, a bridge changes it when hosts are added, and their neighbours lose it for seconds.
+    hub.ip("link set br0 address 02:00:00:00:00:01")?;
     hub.ip(&format!("address add {HUB}/24 dev br0"))?;
     Ok(hub)
 }
