@@ -27,6 +27,7 @@ const BATCH: u32 = 100;
 const INTERNET_NAME: &str = "bank.example";
 pub(super) const UPSTREAM: &str = ADDRESSES[0];
 pub(super) const LOCAL_DNSMASQ: &str = "127.0.0.1";
+const WARM_UP_QUERIES: u32 = 10_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The value is the median latency for a node's name. `added_us`: what a forwarder adds to a query
@@ -67,6 +68,7 @@ pub(super) fn latency(bench: &Bench) -> anyhow::Result<Sample> {
     }
     let launch = Launch { resolv_conf: Some(&resolv_conf), ..Launch::default() };
     let mut machine = Machine::start_with(bench, &b, &token, launch)?;
+    b.run_inside(|| warm_up(UPSTREAM, &last_node))?;
     let own = measure(UPSTREAM, &last_node)?;
     let added = measure(UPSTREAM, INTERNET_NAME)? - direct;
 
@@ -134,6 +136,11 @@ pub(super) fn wait_for_name(server: &str, name: &str) -> anyhow::Result<()> {
             result => return result.map(drop),
         }
     }
+}
+
+/// `cvland` takes this rate for a flood and moves the queries to another device. One of the first can be lost.
+fn warm_up(server: &str, name: &str) -> anyhow::Result<()> {
+    (0..WARM_UP_QUERIES).try_for_each(|_| wait_for_name(server, name))
 }
 
 fn median_us(server: &str, name: &str, length: Duration) -> anyhow::Result<f64> {
