@@ -16,6 +16,7 @@ use cvlan_core::policy::{EDITED, PolicyCommand};
 use cvlan_core::{Command, Rejection, Rules, State};
 use cvlan_raft::{CommandResponse, Head};
 use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum number of test runs for one request while rules, groups and tags are edited
 /// concurrently.
@@ -125,7 +126,8 @@ async fn check_confirmation(
     tenant: TenantId,
     command: Command,
 ) -> Result<(), Problem> {
-    let head = app.log.head();
+    // A lagging follower may not know the change yet, and a rejection here is final.
+    let head = app.newest_head().await?;
     let count = head.state.tenants.get(&tenant).map_or(0, |it| it.pending_changes.len());
     if count < 3 || !has_tests(&head.state, tenant) {
         return Ok(());
@@ -165,6 +167,15 @@ async fn check_command(
     checked.await?
 }
 
+/// Waits for the tenant's turn to edit. Checks the quorum first, or queued edits would time out one after another.
+pub(super) async fn begin_edit(
+    app: &App,
+    tenant: TenantId,
+) -> Result<OwnedSemaphorePermit, Problem> {
+    app.newest_head().await?;
+    app.analyses.begin_edit(tenant).await
+}
+
 /// A command for several tenants waits in the cluster's lane.
 fn lane_owner(state: &State, command: &Command) -> TenantId {
     let tenants = tenants_to_test(state, command.access_effect(state));
@@ -177,7 +188,7 @@ async fn test_and_submit(
     mut command: Command,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let lane_owner = lane_owner(&app.log.head().state, &command);
-    let _turn = app.analyses.begin_edit(lane_owner).await?;
+    let _turn = begin_edit(app, lane_owner).await?;
 
     let head = app.newest_head().await?;
     let tested = head.seq;

@@ -12,7 +12,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::change::pending::NOT_CONFIRMED;
 use crate::service::list::Params;
-use crate::service::policy::checked_write::{RUNS_MAX, check_against_rollbacks};
+use crate::service::policy::checked_write::{RUNS_MAX, begin_edit, check_against_rollbacks};
 use crate::service::policy::findings::{Findings, changed_policy};
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
@@ -232,7 +232,7 @@ pub async fn change(
     request: PolicyRequest,
 ) -> Result<Output<v1::Policy>, Problem> {
     app.require_level(LEVEL_7)?;
-    let _turn = app.analyses.begin_edit(tenant).await?;
+    let _turn = begin_edit(app, tenant).await?;
     let (request, mut runs) = (Arc::new(request), 1);
     loop {
         match try_change(app, caller, tenant, request.clone()).await {

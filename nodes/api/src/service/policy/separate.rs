@@ -3,7 +3,7 @@
 
 use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
-use crate::service::policy::checked_write::{RUNS_MAX, check_against_rollbacks};
+use crate::service::policy::checked_write::{RUNS_MAX, begin_edit, check_against_rollbacks};
 use crate::service::policy::query::preview_proto;
 use crate::service::policy::{View, confirm_by_ms, policy_response_off_thread};
 use crate::service::{App, Caller, Output};
@@ -31,7 +31,7 @@ pub async fn separate(
     request: v1::PolicySeparateRoutersRequest,
 ) -> Result<Output<v1::PolicySeparation>, Problem> {
     app.require_level(LEVEL_8)?;
-    let _turn = if request.dry_run { None } else { Some(app.analyses.begin_edit(tenant).await?) };
+    let _turn = if request.dry_run { None } else { Some(begin_edit(app, tenant).await?) };
     let mut runs = 1;
     loop {
         match attempt(app, caller, tenant, &request).await {
