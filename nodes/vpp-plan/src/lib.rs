@@ -122,7 +122,12 @@ impl Parts {
             _ => self.acls.get(attachment) == Some(acls),
         };
         let has_bypass = self.routes.values().any(|next_hop| *next_hop != Some(NextHop::Policy));
-        wanted.acls.is_empty() || (!has_bypass && wanted.acls.iter().all(is_installed))
+        // The ACLs' prefixes span unassigned addresses, so a leftover peer could gain access.
+        let has_only_wanted_peers = self.peers.iter().all(|(key, peer)| {
+            wanted.peers.get(key).is_some_and(|other| other.allowed_ips == peer.allowed_ips)
+        });
+        wanted.acls.is_empty()
+            || (!has_bypass && has_only_wanted_peers && wanted.acls.iter().all(is_installed))
     }
 }
 
