@@ -3,11 +3,12 @@
 use crate::gateway::Gateway;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::status::GatewayStatus;
+use crate::vpp::compile_error;
 use cvlan_dataplane::access::AccessTable;
 use cvlan_dataplane::connections::ConnectionFile;
 use cvlan_dataplane::report::{connection_counts, drop_counters, dropped};
 use cvlan_link::feed::{Change, DataPlane, FeedError};
-use cvlan_link::network_map::{MapPeer, SharedMap};
+use cvlan_link::network_map::{MapPeer, NetworkMap, SharedMap};
 use cvlan_link::networks;
 use cvlan_link::store::{Position, StoreError};
 use cvlan_proto::v1;
@@ -134,8 +135,9 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
 
     async fn down(&mut self) -> Result<(), FeedError> {
         self.gateway.set_active(self.gateway.should_forward());
-        // The fault may no longer apply when this vrouter becomes active again.
-        self.gateway.set_fault(None);
+        // Other faults may no longer apply when this vrouter becomes active again.
+        let detail = self.recheck_rules().await?;
+        self.gateway.set_rules_fault(detail);
         // VPP forwards across a restart of vrouterd, so it is left unchanged until the role is known.
         if self.is_up || !self.gateway.is_role_unconfirmed() {
             self.stop().await;
@@ -216,6 +218,20 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             detail: error.to_string(),
             retry_after: RETRY_DELAY,
         })
+    }
+
+    /// Returns why rules that failed to install still do not compile. A standby keeps reporting
+    /// that, or the gateway would fail back to it.
+    async fn recheck_rules(&self) -> Result<Option<String>, StoreError> {
+        if !self.gateway.has_rules_fault() {
+            return Ok(None);
+        }
+
+        let position = self.gateway.store.borrow().position()?;
+        let peers = self.gateway.store.borrow().peers()?;
+        let map = NetworkMap::new(position.own.as_ref(), &peers);
+        let external = self.external_networks(&position);
+        Ok(compile_error(&map, &external).await)
     }
 
     /// Returns the peers with a known endpoint.

@@ -334,6 +334,17 @@ impl Gateway {
         }));
     }
 
+    /// Replaces the data plane's fault with one about its access rules, or clears it.
+    pub fn set_rules_fault(&self, detail: Option<String>) {
+        self.fault.replace(detail.map(|detail| GatewayFault { code: RULES_NOT_INSTALLED, detail }));
+    }
+
+    /// Returns true if VPP cannot install the gateway's access rules.
+    pub fn has_rules_fault(&self) -> bool {
+        self.common.vpp.is_some()
+            && self.fault().is_some_and(|fault| fault.code == RULES_NOT_INSTALLED)
+    }
+
     /// Returns a fault if the controllers list a different public key, as after a restore. No
     /// machine can complete a handshake then.
     fn key_fault(&self) -> Option<GatewayFault> {

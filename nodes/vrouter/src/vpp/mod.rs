@@ -24,7 +24,7 @@ use crate::dns_only::with_dns_only_devices;
 use crate::endpoint::Endpoint;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::show::GatewayView;
-use cvlan_link::network_map::SharedMap;
+use cvlan_link::network_map::{NetworkMap, SharedMap};
 use cvlan_tunnel::{Config, Filter, Patch, PeerStats, PublicKey, TunnelError};
 use cvlan_vpp_plan::{Number, Step};
 use driver::{Driver, Request};
@@ -101,6 +101,19 @@ impl VppStatus {
 
 fn rules_detail(cause: impl Display) -> String {
     format!("the gateway forwards nothing, because its access rules cannot be installed: {cause}")
+}
+
+/// Compiles on another thread, because a large policy must not delay heartbeats.
+async fn compile(input: RulesInput) -> Result<CompiledRules, RulesError> {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    spawn_blocking(move || input.compile(now.as_millis() as u64))
+        .await
+        .unwrap_or(Err(RulesError::Aborted))
+}
+
+/// Returns why this map's rules do not compile, or `None` if they do. It does not use VPP.
+pub(crate) async fn compile_error(map: &NetworkMap, external: &ExternalNetworks) -> Option<String> {
+    compile(RulesInput::new(map, external)?).await.err().map(rules_detail)
 }
 
 impl Vpp {
@@ -233,13 +246,9 @@ impl VppGateway {
             return self.rules.insert(rules).clone();
         }
 
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let input = RulesInput::new(&map.read(), &self.external);
         let rules = match input.filter(|input| self.has_acl_plugin || input.has_rules()) {
-            // A large policy must not delay heartbeats.
-            Some(input) => spawn_blocking(move || input.compile(now.as_millis() as u64))
-                .await
-                .unwrap_or(Err(RulesError::Aborted)),
+            Some(input) => compile(input).await,
             None => Ok(CompiledRules::default()),
         };
         self.rules.insert(rules).clone()
