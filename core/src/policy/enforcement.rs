@@ -19,7 +19,7 @@ const VPP_DIFFERENCES: &str = "unsolicited TCP replies, UDP fragments and ICMP e
     allowed destinations; a revoked flow can continue if the opposite direction is allowed; changes \
     can interrupt UDP replies, and TCP from low to high ports; TCP fragments are dropped, as are \
     other IPv6 protocols unless all ports are open; with very large groups, ping can fail and \
-    unsolicited replies reach any host";
+    unsolicited replies reach any host; receivers must discard malformed IPv6 fragments";
 /// Maximum number of gateways with a warning each, and of sites in one warning.
 const LISTED_MAX: usize = 10;
 
