@@ -76,6 +76,7 @@ pub(crate) fn histogram(
     sql.push(
         " AND kind <> 'session_ended' AND (kind <> 'updated' OR actor IS NULL OR actor <> id)",
     );
+    sql.push(" AND (noun <> 'user' OR kind <> 'logged_in')");
     let span_ms = times_ms.end().saturating_sub(*times_ms.start()) + 1;
     let mut counts = vec![0_u32; buckets];
     db.for_each_row(&sql, &mut |row| {

@@ -145,7 +145,7 @@ impl Views {
         self.read(|db| changes::newest(db, filter, seqs, limit))
     }
 
-    /// Counts the selected events in equal intervals of `times_ms`. Logouts and the reports of machines do not count.
+    /// Counts the selected events in equal intervals of `times_ms`. Users' logins and logouts and machines' reports do not count.
     pub fn change_histogram(
         &self,
         filter: &ChangeFilter,

@@ -80,7 +80,7 @@ fn of_key(state: &State, key: &ApiKey) -> Option<v1::AccessWarning> {
 fn of_webhook(state: &State, webhook: &Webhook) -> Option<v1::AccessWarning> {
     let v1::WebhookSettings { name, origin, url_set_by, .. } = &webhook.settings;
     let detail = format!(
-        "webhook {name} sends events to {origin}, and outlives the access of {url_set_by}, who set its URL; set the URL again, or delete it"
+        "webhook {name} to {origin} is paused, because {url_set_by} set its URL and has lost access; set the URL again, or delete it"
     );
     webhook
         .is_author_offboarded(state)

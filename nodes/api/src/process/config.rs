@@ -298,6 +298,8 @@ pub struct Options {
     pub presence_expiry: Duration,
     /// An ephemeral node is removed once it has been offline for this long.
     pub ephemeral_timeout: Duration,
+    /// Interval for writing logins to the log; `None` in tests, which count events.
+    pub login_report_interval: Option<Duration>,
     /// Proxies that may supply a client's address.
     pub trusted_proxies: TrustedProxies,
     /// The HSTS max-age; `None` disables HSTS.
@@ -477,6 +479,7 @@ impl Settings {
             log_limits,
             presence_expiry: seconds(set.presence_expiry).unwrap_or(presence::EXPIRY),
             ephemeral_timeout: seconds(set.ephemeral_timeout).unwrap_or(ephemeral::TIMEOUT),
+            login_report_interval: Some(crate::service::user_details::REPORT_INTERVAL),
             trusted_proxies: parse_proxies(&set.trusted_proxies.unwrap_or_default())?,
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),

@@ -12,7 +12,7 @@ use crate::service::gateway::failover;
 use crate::service::node::expiry;
 use crate::service::{
     App, api_key, archive, backup, disk, ephemeral, partition, policy, presence, rollout, sinks,
-    token, warnings,
+    token, user_details, warnings,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,6 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(token::run_sweeper(app.clone())),
         tokio::spawn(expiry::run_expiry(app.clone())),
         tokio::spawn(api_key::run_maintenance(app.clone())),
-        tokio::spawn(crate::service::user_details::run_login_reports(app.clone())),
         tokio::spawn(crate::service::totp::run_recorder(app.clone())),
         tokio::spawn(ca::run_retirement(app.clone())),
         tokio::spawn(step_ca::run_refresh(app.clone())),
@@ -69,6 +68,9 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         let (ca, certificate) = (options.sink_ca.clone(), options.sink_certificate.clone());
         let (data, tls) = (options.data_dir.clone(), sinks::TlsFiles { ca, certificate });
         jobs.push(tokio::spawn(sinks::feed(app.clone(), sink.clone(), data, tls)));
+    }
+    if let Some(interval) = options.login_report_interval {
+        jobs.push(tokio::spawn(user_details::run_login_reports(app.clone(), interval)));
     }
     if let Some(dir) = options.history_export.clone() {
         let every = Duration::from_millis(options.log_limits.history_check_ms);

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) fn add_groups(tenant: &TenantState, users: &mut [v1::User]) {
     let mut by_user: BTreeMap<UserId, Vec<String>> =
@@ -64,9 +64,9 @@ pub async fn report_logins(app: &App) -> Result<usize, Problem> {
 }
 
 /// Runs until dropped.
-pub async fn run_login_reports(app: Arc<App>) {
+pub async fn run_login_reports(app: Arc<App>, interval: Duration) {
     loop {
-        tokio::time::sleep(REPORT_INTERVAL).await;
+        tokio::time::sleep(interval).await;
         if let Err(problem) = report_logins(&app).await {
             tracing::debug!(code = problem.code, detail = %problem.detail, "cannot record logins; will retry");
         }

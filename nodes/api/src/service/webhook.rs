@@ -13,7 +13,7 @@ use crate::service::sinks::webhook::signature::{Secrets, generate_secret};
 use crate::service::sinks::webhook::{last_delivery, tenants};
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::{TenantId, WebhookId};
-use cvlan_core::rules::LEVEL_9;
+use cvlan_core::rules::{LEVEL_9, timestamp};
 use cvlan_core::webhook::request::invalid;
 use cvlan_core::webhook::{SealedUrl, Webhook, WebhookChange, WebhookCommand, webhook_unknown};
 use cvlan_core::{Command, Rejection, State};
@@ -38,7 +38,7 @@ pub async fn list(
 
     let total = Some(webhooks.len() as u64);
     webhooks.truncate(params.limit()?);
-    let items = with_deliveries(app, time, &webhooks).await;
+    let items = with_deliveries(app, head, time, &webhooks).await;
     Ok(Output { total, ..Output::read(head, v1::WebhookList { items }) })
 }
 
@@ -51,11 +51,17 @@ pub async fn get(
     name: &str,
 ) -> Result<Output<v1::Webhook>, Problem> {
     let webhook = find(head, tenant, name)?;
-    let body = with_deliveries(app, time, &[webhook]).await.pop().ok_or_else(webhook_unknown)?;
+    let body =
+        with_deliveries(app, head, time, &[webhook]).await.pop().ok_or_else(webhook_unknown)?;
     Ok(Output::read(head, body).revision(webhook.revision.0))
 }
 
-async fn with_deliveries(app: &App, time: ReadTime, webhooks: &[&Webhook]) -> Vec<v1::Webhook> {
+async fn with_deliveries(
+    app: &App,
+    head: &Head<State>,
+    time: ReadTime,
+    webhooks: &[&Webhook],
+) -> Vec<v1::Webhook> {
     if !time.is_present() || webhooks.is_empty() {
         return webhooks.iter().map(|it| it.to_proto()).collect();
     }
@@ -64,6 +70,7 @@ async fn with_deliveries(app: &App, time: ReadTime, webhooks: &[&Webhook]) -> Ve
     let convert = |webhook: &&Webhook| {
         let last_delivery = deliveries.as_ref().and_then(|all| all.get(&webhook.id)).cloned();
         let state = match &last_delivery {
+            _ if webhook.is_author_offboarded(&head.state) => "paused",
             None if deliveries.is_none() => "unknown",
             None => "unused",
             Some(delivery) if delivery.error.is_empty() => "ok",
@@ -132,8 +139,25 @@ pub async fn test(
     name: &str,
 ) -> Result<Output<v1::WebhookDelivery>, Problem> {
     let webhook = find(head, tenant, name)?;
+    if webhook.is_author_offboarded(&head.state) {
+        return Ok(Output::read(head, paused_test(webhook)));
+    }
+
     app.quotas.rate.webhook_test.check_tenant(tenant, &app.metrics)?;
     Ok(Output::read(head, tenants::send_test(app, webhook).await?))
+}
+
+fn paused_test(webhook: &Webhook) -> v1::WebhookDelivery {
+    let author = &webhook.settings.url_set_by;
+    v1::WebhookDelivery {
+        time: Some(timestamp(now_ms())),
+        message_type: "webhook.test".to_owned(),
+        result: "failed".to_owned(),
+        error: format!(
+            "the webhook is paused, because {author} set its URL and has lost access; set the URL again"
+        ),
+        ..v1::WebhookDelivery::default()
+    }
 }
 
 async fn write(

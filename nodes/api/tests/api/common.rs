@@ -28,7 +28,8 @@ pub fn options(dir: &Path) -> Options {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let settings = Settings { data_dir: Some(dir.to_path_buf()), ..Settings::default() };
     let mut defaults = settings.options().unwrap();
-    // Tests count events, and a periodic checkpoint would add some.
+    // Tests count events, and a periodic checkpoint or report of logins would add some.
+    defaults.login_report_interval = None;
     defaults.log_limits.checkpoint_ms = 0;
     // A restart reads the unused rest of the last segment.
     defaults.log_limits.segment_bytes = 4 << 20;

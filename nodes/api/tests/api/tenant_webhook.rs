@@ -228,6 +228,32 @@ async fn offboarding_names_the_webhooks_of_a_user_and_of_that_users_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leavers_webhook_is_paused_until_it_gets_a_url_again() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let user = json!({"name": "ann", "role": "superadmin", "password": PASSWORD});
+    admin.post("/users", user).await.expect(201);
+    let ann = controller.session("", "ann", PASSWORD).await;
+    let old = add_webhook(&ann, "chat", &["group.created"]).await;
+    add_group(&admin, "acme", "before").await;
+    old.until_accepted("before").await;
+
+    let witness = add_webhook(&admin, "witness", &["group.created"]).await;
+    admin.delete("/users/ann").await.expect(204);
+    add_group(&admin, "acme", "waiting").await;
+    admin.patch(CHAT, json!({"offlineAfterSeconds": 60})).await.expect(200);
+    witness.until_accepted("waiting").await;
+    assert_eq!(admin.get(CHAT).await.json()["state"], "paused");
+    assert!(send_test(&admin).await["error"].as_str().unwrap().contains("is paused"));
+
+    let new = start_receiver(&controller, "new").await;
+    admin.patch(CHAT, new.resource("chat", &["group.created"])).await.expect(200);
+    new.until_accepted("waiting").await;
+    assert_eq!(old.request_count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_wait_for_approval_is_reported_with_the_owner_and_a_link() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

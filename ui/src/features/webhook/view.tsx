@@ -15,7 +15,7 @@ import { useWebhooks, useWebhooksRefresh, webhookPath } from "./api";
 import { WebhookCreateDialog, WebhookDeleteDialog, WebhookEditDialog } from "./dialogs";
 import { deliveryText } from "./model";
 
-const TONES: Readonly<Record<string, Tone>> = { ok: "ok", failing: "bad", unused: "off" };
+const TONES: Readonly<Record<string, Tone>> = { ok: "ok", failing: "bad", paused: "bad", unused: "off" };
 
 export function WebhooksView({ user, tenant }: { user: User; tenant: Tenant }) {
   const { data, error, refetch } = useWebhooks(tenant.id);
@@ -95,7 +95,8 @@ function WebhookLine({ user, webhook }: { user: User; webhook: Webhook }) {
   );
 }
 
-function LastDelivery({ state, lastDelivery }: Webhook) {
+function LastDelivery({ state, lastDelivery, urlSetBy }: Webhook) {
+  if (state === "paused") return `Paused, because ${urlSetBy} has lost access. Set the URL again to resume it.`;
   if (!lastDelivery) return state === "unused" ? "None yet" : "Unknown, because too few controllers respond";
   return (
     <>

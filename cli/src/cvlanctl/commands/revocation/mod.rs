@@ -438,7 +438,7 @@ fn describe(item: &Consequence) -> String {
             let left = plural(item.uses_left as usize, "more machine");
             format!("a token for {left} in {cvlan} until {until}")
         }
-        (_, "webhook") => format!("webhook {name}, which sends events to {}", item.cause),
+        (_, "webhook") => format!("webhook {name} to {}", item.cause),
         (_, "node" | "site") => format!("{kind} {name} in {cvlan}"),
         (_, "pending_change") => {
             format!("change {name}, whose rollback at {until} may restore access")

@@ -291,14 +291,20 @@ impl Sender<'_> {
         self.recorded_at = Instant::now();
     }
 
-    /// Never returns once a tenant has changed or deleted the webhook. No later event may reach the former receiver,
-    /// or pass the former filter, before this task is aborted.
+    /// Waits while a tenant's webhook is paused, and for ever once it was changed or deleted. No later event may reach
+    /// the former receiver, or pass the former filter, before this task is aborted.
     async fn halt_if_outdated(&self) {
-        let Some(record) = self.settings.record() else { return };
-        let revision = self.app.log.head().state.revision(&Key::Webhook(record.tenant, record.id));
-        if revision != Some(record.revision) {
-            std::future::pending::<()>().await;
+        // A short pause can end before the task is aborted.
+        while self.is_outdated() {
+            sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn is_outdated(&self) -> bool {
+        let Some(record) = self.settings.record() else { return false };
+        let head = self.app.log.head();
+        let revision = head.state.revision(&Key::Webhook(record.tenant, record.id));
+        revision != Some(record.revision) || record.is_author_offboarded(&head.state)
     }
 
     async fn save(&mut self) -> Result<(), String> {

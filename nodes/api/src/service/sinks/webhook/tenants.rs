@@ -1,4 +1,5 @@
 //! Runs the webhooks of tenants. The leader has one task for each, and replaces that task when its webhook changes.
+//! A paused webhook has no task, and keeps its position.
 
 use super::message::Message;
 use super::position::PositionFile;
@@ -57,7 +58,8 @@ impl Senders {
         let head = app.log.head();
         let is_leader = leading_term(app).is_some();
         let mut obsolete = std::mem::take(&mut self.by_revision);
-        for webhook in head.state.webhooks.values().filter(|_| is_leader) {
+        let webhooks = head.state.webhooks.values();
+        for webhook in webhooks.filter(|it| is_leader && !it.is_author_offboarded(&head.state)) {
             let running = obsolete.remove(&webhook.revision).filter(|task| !task.is_finished());
             let task = running.unwrap_or_else(|| {
                 let span = tracing::warn_span!("webhook", tenant = %webhook.tenant, name = %webhook.settings.name);
