@@ -7,6 +7,7 @@ import { Button } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox, TextArea } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
+import { textDecode } from "../../lib/text";
 import { changeSend } from "../change/api";
 import { Plan } from "../change/revert";
 import { policyConvert, usePolicyRefresh } from "./api";
@@ -69,7 +70,10 @@ function FileField({ onRead }: { onRead: (text: string) => void }) {
     if (file.size > FILE_BYTES_MAX) return setError(`${file.name} is larger than 1 MiB. Use cvlanctl policy import.`);
 
     setError("");
-    file.text().then(onRead, () => setError(`${file.name} cannot be read.`));
+    file.arrayBuffer().then(
+      (buffer) => onRead(textDecode(new Uint8Array(buffer))),
+      () => setError(`${file.name} cannot be read.`),
+    );
   };
   return (
     <label className="grid grid-cols-1 gap-1">
