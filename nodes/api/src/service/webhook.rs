@@ -209,6 +209,9 @@ fn parse_url(text: &str) -> Result<Url, String> {
     if text.contains(char::is_whitespace) {
         return Err("the URL contains a space or a line break; give one URL".to_owned());
     }
+    if cvlan_core::name::hidden_characters(text).next().is_some() {
+        return Err("the URL contains an invisible character; copy it again".to_owned());
+    }
 
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
     let url = url.ok_or("the URL must have the form https://HOST/PATH")?;

@@ -168,6 +168,7 @@ async fn an_error_names_its_cause_and_no_secret() {
         ("url", json!("http://localhost/hush"), "must use https"),
         ("url", json!("https://localhost/hush#type=node.*"), "must not contain #"),
         ("url", json!("https://localhost/hush\nhttps://localhost"), "one URL"),
+        ("url", json!("https://localhost/hush\u{200b}"), "invisible"),
         ("url", json!("hush".repeat(600)), "exceeds"),
         ("secret", json!("hush"), "24 to 64 bytes"),
         ("types", json!(["node.ofline"]), "not a message type"),
