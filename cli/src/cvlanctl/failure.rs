@@ -154,6 +154,7 @@ impl Failure {
             "inbound_invalid" => "omit --inbound",
             "masquerade_invalid" => "omit --masquerade",
             "vrouter_draining" => "cvlanctl vrouter drain VROUTER --off",
+            "webhook_invalid" => "`cvlanctl webhook create --help` has examples and message types",
             _ => failure.hint.as_str(),
         }
         .to_owned();

@@ -130,7 +130,7 @@ fn queries_accept_users_and_dns_records() {
 
     shell.run("node remove web --yes").ok();
     shell.run("why phone wiki").fails(1, "has no targets");
-    shell.run("why phone nothing").fails(1, "(node_not_found)");
+    shell.run("why phone nothing").fails(1, "(node_not_found)").fails(1, "`name list`");
 }
 
 #[test]

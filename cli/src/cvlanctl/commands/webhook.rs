@@ -27,6 +27,18 @@ In an update, a list flag replaces the whole list, and an empty value clears it:
   cvlanctl webhook update chat --tag ''")]
 pub enum Verb {
     /// Send the tenant's changes and alerts to a URL; prints the signing secret once
+    #[command(after_help = "\
+The URL is a secret, so it comes from a prompt or a file:
+  cvlanctl webhook create chat --type node.pending_approval,node.key_expiring
+For a receiver in your own network, as a superadmin:
+  cvlanctl webhook create script --url-file url.txt --allow-private-addresses
+
+Message types:
+  node.pending_approval        a node awaits approval
+  node.key_expiring            a node's key expires soon
+  node.offline, node.online    a machine disconnects, or returns
+  node.faulty, node.recovered  a critical fault begins, or ends
+  policy.changed, user.*, …    changes, as named in `cvlanctl events`")]
     Create {
         /// Name of the webhook: a-z, 0-9 and -
         name: String,

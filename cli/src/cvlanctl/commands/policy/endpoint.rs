@@ -59,7 +59,15 @@ impl Endpoints {
                 }
             }
         }
-        Ok(Self { values: vec![found?], names: Vec::new() })
+
+        match found {
+            Ok(value) => Ok(Self { values: vec![value], names: Vec::new() }),
+            Err(failure) if failure.code == "node_not_found" => {
+                Err(failure
+                    .hint("`cvlanctl node list`, `name list` and `user list` show the names"))
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     async fn of_user(
@@ -71,7 +79,8 @@ impl Endpoints {
         let path = format!("{tenant_path}/nodes?owner={}", text(user, "id"));
         let nodes = client.list(&path, LIST_MAX).await?;
         if nodes.is_empty() {
-            return Err(Failure::new("node_not_found", format!("user {name} owns no node")));
+            return Err(Failure::new("node_not_found", format!("user {name} owns no node"))
+                .hint(format!("assign one with `cvlanctl node update NODE --owner {name}`")));
         }
 
         let names: Vec<String> = nodes.iter().map(|node| text(node, "name")).collect();
