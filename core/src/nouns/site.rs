@@ -666,6 +666,8 @@ mod tests {
         {
             w.ok(create(1, "berlin", "203.0.113.9", LAN));
             assert_eq!(gateway_routes(&w), ["10.0.0.0/24", "fd00::/64", LAN]);
+            let own = node_view(&w.state, node(900)).unwrap().self_entry(true);
+            assert_eq!((own.networks, own.networks_plain), (None, None), "a site is not a LAN");
             let sent = w.state.tenants[&tenant(1)].sites[&site(1)].to_vrouter(&w.state, "s".into());
             assert_eq!((&*sent.network, &*sent.gateway_network), (LAN, "10.0.0.0/24"));
             let route = RouteCommand::Delete { tenant: tenant(1), id: RouteId(site(1).0) };

@@ -106,10 +106,13 @@ impl NodeView {
         if let (Some(address), Some(net)) = (node.ipv6, net.ipv6) {
             addresses.push(format!("{address}/{}", net.prefix_len()));
         }
+        // A vrouter gets its sites on another stream, and routes the networks listed here unencrypted.
+        let is_site = |r: &route::Route| self.tenant.sites.values().any(|site| site.route == r.id);
         let networks = |masquerade: bool| {
             let networks = gateways.then(|| {
-                self.tenant
-                    .networks_behind(node.id, |r| !r.is_translated() && r.masquerade == masquerade)
+                self.tenant.networks_behind(node.id, |r| {
+                    !r.is_translated() && r.masquerade == masquerade && !is_site(r)
+                })
             });
             networks.flatten()
         };

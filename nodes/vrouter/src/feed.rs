@@ -239,7 +239,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
         self.endpoints.keys().copied().collect()
     }
 
-    /// Splits the networks that controllers list behind the gateway into sites and its own subnets.
+    /// Returns the gateway's sites and own subnets. Controllers before 0.3 list sites as subnets too.
     fn external_networks(&self, position: &Position) -> ExternalNetworks {
         let sites = self.gateway.desired_sites();
         let is_site = |network: &IpNet| {
