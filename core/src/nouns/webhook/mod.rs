@@ -16,6 +16,7 @@ use crate::rng::Rng;
 use crate::state::saved_row::{Rows, corrupt, raw_tenant, tenant_id};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, Event, Sealed, event::Body, saved_row::Row, webhook_event::Kind};
+use request::invalid;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -148,7 +149,7 @@ fn check_change(
 fn create(state: &State, meta: &Meta, change: &WebhookChange) -> Result<Kind, Rejection> {
     let WebhookChange { tenant, id, .. } = *change;
     if change.url.is_none() || change.secret.is_none() {
-        return Err(request::invalid("url", "a webhook needs a URL"));
+        return Err(invalid("url", "a webhook needs a URL"));
     }
     let set = check_change(state, meta, &request::defaults(id), change)?;
 
@@ -169,7 +170,7 @@ fn update(
     change: &WebhookChange,
 ) -> Result<Option<Kind>, Rejection> {
     if change.request.name.as_ref().is_some_and(|name| *name != old.name) {
-        return Err(request::invalid("name", "a webhook cannot be renamed; create another one"));
+        return Err(invalid("name", "a webhook cannot be renamed; create another one"));
     }
 
     let set = check_change(state, meta, old, change)?;
