@@ -21,7 +21,7 @@ const URL_HINT: &str = "pass --url-file FILE, or pipe the URL to --url-file -";
 #[derive(Subcommand)]
 #[command(after_help = "\
 Report machines that await approval or go offline; it prompts for the URL, which is a secret:
-  cvlanctl webhook create chat --type node.pending_approval,node.offline,node.online
+  cvlanctl webhook create chat --type node.pending_approval,node.offline
   cvlanctl webhook test chat
 In an update, a list flag replaces the whole list, and an empty value clears it:
   cvlanctl webhook update chat --tag ''")]
