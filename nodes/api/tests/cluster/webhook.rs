@@ -75,6 +75,12 @@ async fn a_tenants_webhook_and_its_last_delivery_survive_a_failover() {
         cluster.post(lost, "/tenants/acme/groups", json!({"name": name})).await.expect(201);
     }
     let attempt = until_result(&cluster, survivors[0], "retrying").await;
+    // A read can see an attempt that only the leader has stored yet. The next begins once a majority has it.
+    until("the second attempt", async || {
+        let last = cluster.get(survivors[0], CHAT).await.body["lastDelivery"].clone();
+        (last["result"] == "retrying" && last != attempt).then_some(()).ok_or(last.to_string())
+    })
+    .await;
     cluster.members[lost].kill();
     assert_eq!(cluster.get(survivors[1], CHAT).await.body["lastDelivery"]["status"], 503);
 
