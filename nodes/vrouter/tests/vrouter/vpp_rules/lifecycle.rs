@@ -155,6 +155,7 @@ fn a_waiting_or_expired_device_only_resolves_public_names_in_soak() {
     office.ctl(&format!("node approve {}", node["id"].as_str().unwrap()));
     check("active");
 
+    // Real time: the key stays expired after any longer pause.
     std::thread::sleep(expiry.duration_since(SystemTime::now()).unwrap_or_default());
     check("expired");
 

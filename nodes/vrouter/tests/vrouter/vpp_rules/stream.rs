@@ -49,6 +49,7 @@ impl Stream {
                         count.fetch_add(1, Relaxed);
                     }
                 }
+                // Real time: it only paces the stream, and tests wait for its counts.
                 thread::sleep(SEND_INTERVAL);
             }
         });
