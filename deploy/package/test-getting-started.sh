@@ -45,11 +45,15 @@ type_command() { # HOST COMMAND
   on "$1" "cd /shared && runuser -u ann -- bash -c $(printf %q "$2")" </dev/null >"$work/output" 2>&1
 }
 
-# Masks what differs between runs: the random IPv6 prefix, and with it the width of columns.
-normalize() { sed -E 's/fd[0-9a-f:]+::/PREFIX::/g; s/ +/ /g; s/ $//; s/time [0-9]+ms/time/'; }
+# Masks what differs between runs: the random IPv6 prefix, and with it the width of columns. The revert's number
+# depends on the checkpoints and presence events before it.
+normalize() {
+  sed -E -e 's/fd[0-9a-f:]+::/PREFIX::/g; s/ +/ /g; s/ $//; s/time [0-9]+ms/time/' \
+    -e 's/as change ([0-9]+); `cvlanctl revert \1`/as change N; `cvlanctl revert N`/'
+}
 renumber() {
   [ "$printed_seq" != 0 ] || { cat; return; }
-  OLD=$printed_seq NEW=$actual_seq perl -pe 's/\b\d+\b/$& == $ENV{OLD} || $& == $ENV{OLD} + 1 ? $& - $ENV{OLD} + $ENV{NEW} : $&/ge'
+  OLD=$printed_seq NEW=$actual_seq perl -pe 's/\b$ENV{OLD}\b/$ENV{NEW}/g'
 }
 
 # A line with only … stands for any lines. A command without printed output has only to succeed.
