@@ -159,6 +159,13 @@ $internet_answers"
   echo "$1: short names resolve after the search domains, also with ndots:5"
 }
 
+# After the capture has ended, a port of a captured query still has its conntrack entry, which lacks the masquerade.
+first_port=10000
+use_fresh_ports() { # CONTAINER
+  on "$1" sh -c "echo $first_port $((first_port + 3999)) >/proc/sys/net/ipv4/ip_local_port_range"
+  first_port=$((first_port + 4000))
+}
+
 check_stalled_thread() {
   local thread started_ms
   thread=$(grep -lx dns "/proc/${cvland_pid[server]}"/task/*/comm | cut -d/ -f5)
@@ -166,6 +173,7 @@ check_stalled_thread() {
   timeout $WAIT_TIMEOUT "$work/stall" "$thread" || fail "cvland has not exited with a stalled DNS thread"
   await server "$internet_answers"
   echo "server: without systemd, internet names resolve $(($(date +%s%3N) - started_ms)) ms after the DNS thread stalls"
+  use_fresh_ports box
   expect box "$internet_answers"
   grep -q 'the DNS thread has made no progress' "$work/server.log"
   cvland_start server
@@ -221,8 +229,7 @@ check_search_modes() {
   await laptop "wiki $edge"$'\n''mail 203.0.113.10'
   on laptop resolvectl domain eth0 ''
   cvland_kill laptop KILL
-  # A port that a captured query has used still has its conntrack entry, which lacks the masquerade.
-  on pod sh -c 'echo 20000 29999 >/proc/sys/net/ipv4/ip_local_port_range'
+  use_fresh_ports pod
   expect laptop "$internet_answers"$'\n''edge.office.internal NXDOMAIN'
   expect pod "$internet_answers"
   cvland_start laptop CVLAN_SEARCH=no
