@@ -212,9 +212,9 @@ fn changed(
 ) -> Option<v1::NodeFaults> {
     // Only the cluster member with the node's stream is authoritative.
     tenant.presence.get(&node).filter(|last| last.online && last.member == member)?;
-    let mut faults = faults_read(raw_faults);
     // An old agent is a fault only once a feature that it lacks is in use.
     let (needs_routes, has_rules) = (tenant.needs_routes(node), tenant.rules().is_some());
+    let mut faults = raw_faults.to_vec();
     faults.retain(|fault| match fault.code.as_str() {
         AGENT_OLD => needs_routes,
         TRANSLATION_UNSUPPORTED => tenant.has_translated_route(node),
@@ -225,6 +225,7 @@ fn changed(
         IPV6_OFF => tenant.nodes.get(&node).is_some_and(|node| node.ipv6.is_some()),
         _ => true,
     });
+    let faults = faults_read(&faults);
     let is_new = !faults.iter().map(Fault::of).eq(tenant.faults(node).iter().cloned());
     is_new.then(|| v1::NodeFaults { node_id: node.text(), faults, peer_changed: None })
 }

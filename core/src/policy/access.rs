@@ -28,16 +28,27 @@ pub(crate) fn owner_label(owner: UserId) -> Label {
 /// The labels of a machine: those of its tags, its owner, and the groups of both.
 pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     let groups = tenant.groups.values().filter(|group| group.contains(node));
-    labels_with_groups(node, groups.map(|group| group_label(group)))
+    labels_with(
+        node,
+        node.tags.iter().map(|tag| tag_label(tag)),
+        groups.map(|group| group_label(group)),
+    )
 }
 
 pub(super) fn group_label(group: &Group) -> Label {
     label(&Term::Group(group.id).to_string())
 }
 
-/// Like [`labels`], for a caller that knows the machine's groups.
-pub(super) fn labels_with_groups(node: &Node, groups: impl Iterator<Item = Label>) -> Vec<u8> {
-    let tags = node.tags.iter().map(|tag| label(&format!("tag:{tag}")));
+pub(super) fn tag_label(tag: &str) -> Label {
+    label(&format!("tag:{tag}"))
+}
+
+/// Like [`labels`], for a caller that knows the labels of the machine's tags and groups.
+pub(super) fn labels_with(
+    node: &Node,
+    tags: impl Iterator<Item = Label>,
+    groups: impl Iterator<Item = Label>,
+) -> Vec<u8> {
     let owner = node.owner.map(|id| [label(&Term::User(id).to_string()), owner_label(id)]);
     let personal = node.is_personal().then(|| label(&Term::Personal.to_string()));
     pack_labels(tags.chain(groups).chain(owner.into_iter().flatten()).chain(personal))

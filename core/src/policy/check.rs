@@ -6,6 +6,7 @@
 
 use crate::policy::conditions::named_prefixes;
 use crate::policy::matrix::ConditionIndex;
+use crate::policy::proof::proves_all_tests;
 use crate::policy::regression::first_added_failure;
 use crate::policy::rule::{Policy, Rule};
 use crate::policy::segments::{Space, routed, topologies};
@@ -87,7 +88,7 @@ pub fn check_change(
     after: PolicySnapshot<'_>,
     now_ms: u64,
 ) -> Result<(), Rejection> {
-    if after.policy.tests.is_empty() {
+    if after.policy.tests.is_empty() || proves_all_tests(after.policy, now_ms) {
         return Ok(());
     }
     // Both runs share one space, so that a block is the same addresses in both.

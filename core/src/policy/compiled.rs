@@ -67,9 +67,13 @@ impl RuleSet {
     }
 
     pub(crate) fn class(&self, tenant: &TenantState, node: &Node) -> Class {
+        self.class_with_labels(node, &labels(tenant, node))
+    }
+
+    pub(super) fn class_with_labels(&self, node: &Node, labels: &[u8]) -> Class {
         let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
         let addresses: Vec<IpAddr> = addresses.into_iter().flatten().collect();
-        self.access.class(node.id, &addresses, &labels(tenant, node))
+        self.access.class(node.id, &addresses, labels)
     }
 
     /// The class of an owned machine towards its owner's other machines.
@@ -79,13 +83,8 @@ impl RuleSet {
 
     /// The rules that match a machine or the addresses that it forwards to. A gateway needs all
     /// rules, for its devices.
-    fn relevant_to(
-        &self,
-        tenant: &TenantState,
-        node: &Node,
-        carried: &[Sides],
-    ) -> Vec<v1::AccessRule> {
-        let (class, owner) = (self.class(tenant, node), node.owner.map(owner_label));
+    fn relevant_to(&self, node: &Node, labels: &[u8], carried: &[Sides]) -> Vec<v1::AccessRule> {
+        let (class, owner) = (self.class_with_labels(node, labels), node.owner.map(owner_label));
         let class = if owner.is_some() { Self::class_with_common_owner(&class) } else { class };
         let own = self.access.sides(&class);
         let is_relevant = |index: usize| {
@@ -217,19 +216,20 @@ impl Compiled {
         let is_router = self.carried(node.id).is_some() && node.reached != Reached::AsGateway;
         let fallback =
             self.router_fallback.as_ref().filter(|_| is_router).unwrap_or(&self.fallback);
+        let labels = labels(tenant, node);
         v1::AccessRules {
-            labels: labels(tenant, node),
-            rules: fallback.relevant_to(tenant, node, &[]),
-            subnets: exact.map(|exact| exact.subnets(tenant, node)),
+            rules: fallback.relevant_to(node, &labels, &[]),
+            subnets: exact.map(|exact| exact.subnets(node, &labels)),
+            labels,
         }
     }
 }
 
 impl Exact {
     /// A node gets all routes, but only the `subnet:` prefixes of its own rules.
-    fn subnets(&self, tenant: &TenantState, node: &Node) -> v1::AccessSubnets {
+    fn subnets(&self, node: &Node, labels: &[u8]) -> v1::AccessSubnets {
         let carried = self.carried.get(&node.id).map_or(&[][..], |carried| carried);
-        let rules = self.rules.relevant_to(tenant, node, carried);
+        let rules = self.rules.relevant_to(node, labels, carried);
         let ends = rules.iter().flat_map(|rule| rule.from.iter().chain(&rule.to));
         let selectors = ends.flat_map(|end| end.any_of.iter().chain(&end.except));
         let named: BTreeSet<Label> = selectors.flat_map(|labels| unpack_labels(labels)).collect();

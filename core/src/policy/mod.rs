@@ -44,6 +44,7 @@ mod owned_names;
 mod pair_counter;
 mod port_line;
 pub mod preview;
+pub mod proof;
 pub mod reach;
 mod regression;
 pub mod replace;

@@ -11,6 +11,7 @@ mod cache;
 mod classifier;
 mod difference;
 mod peer_set;
+mod update;
 
 pub(crate) use cache::VisibilityCache;
 pub(crate) use peer_set::PeerSet;
@@ -25,7 +26,6 @@ use difference::PartitionCache;
 use foldhash::{HashMap, HashMapExt};
 use imbl::OrdMap;
 use peer_set::RuleIndex;
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -125,32 +125,19 @@ impl Members {
         self.list.len() - 1
     }
 
-    fn reuse(&mut self, member: &Arc<Member>) -> usize {
-        self.find(member.fingerprint, &member.class, member.router)
-            .unwrap_or_else(|| self.push(member.clone()))
-    }
-
-    /// Adds the members that a machine has in `earlier`.
-    fn copy_machine(&mut self, earlier: &PeerVisibility, node: NodeId) -> Option<Membership> {
-        let known = earlier.nodes.get(&node)?;
-        let owned = match known.owned {
-            Some((owner, index)) => Some((owner, self.reuse(earlier.members.get(index)?))),
-            None => None,
-        };
-        Some(Membership { index: self.reuse(earlier.members.get(known.index)?), owned })
-    }
-
-    fn classify(
+    /// Adds the members of a machine of this class.
+    fn add_machine(
         &mut self,
         node: &Node,
-        classifier: &Classifier,
+        class: Class,
+        sides: impl Fn(&Class) -> Sides,
         compiled: &Compiled,
     ) -> Membership {
         let carried = compiled.carried(node.id);
         let router = carried.map(|_| node.id);
         let mut index_of = |class: Class| {
             self.find(fingerprint(&class, router), &class, router).unwrap_or_else(|| {
-                let own = classifier.sides(&class);
+                let own = sides(&class);
                 self.push(Arc::new(Member::new(
                     class,
                     router,
@@ -160,7 +147,6 @@ impl Members {
             })
         };
 
-        let class = classifier.class(node);
         let owner = node.owner.filter(|_| compiled.compares_owners());
         let owned = owner.map(|owner| (owner, index_of(RuleSet::class_with_common_owner(&class))));
         Membership { index: index_of(class), owned }
@@ -189,7 +175,9 @@ pub struct PeerVisibility {
     pub(crate) compiled: Arc<Compiled>,
     viewer: Viewer,
     nodes: HashMap<NodeId, Membership>,
+    /// After an update, some may have no machine.
     members: Vec<Arc<Member>>,
+    by_fingerprint: HashMap<u64, usize>,
     /// Built for the first [`PeerSet`].
     rule_index: OnceLock<RuleIndex>,
     partition: PartitionCache,
@@ -200,45 +188,44 @@ pub struct PeerVisibility {
 impl PeerVisibility {
     /// Computes the visibility of the CVLAN's current machines under these rules.
     pub(crate) fn of(
-        scope: (&TenantState, &CvlanState),
-        compiled: Arc<Compiled>,
-        viewer: Viewer,
-    ) -> Self {
-        Self::updated(None, scope, compiled, viewer)
-    }
-
-    /// Like [`Self::of`]. If `earlier` has the same rules and groups, it classifies only the machines that differ.
-    pub(super) fn updated(
-        earlier: Option<&Self>,
         (tenant, cvlan): (&TenantState, &CvlanState),
         compiled: Arc<Compiled>,
         viewer: Viewer,
     ) -> Self {
-        let earlier = earlier.filter(|it| {
-            Arc::ptr_eq(&it.compiled, &compiled) && it.classified.1.ptr_eq(&tenant.groups)
-        });
-        let classifier = LazyCell::new(|| Classifier::new(tenant, compiled.exact()));
+        let mut classifier = Classifier::new(tenant, compiled.exact());
         let mut members = Members::default();
         let mut nodes = HashMap::with_capacity(cvlan.names.len());
-
         for node in cvlan.scope.nodes().filter_map(|id| tenant.nodes.get(&id)) {
-            let membership = earlier
-                .filter(|it| it.classified.0.get(&node.id).is_some_and(|it| Arc::ptr_eq(it, node)))
-                .and_then(|earlier| members.copy_machine(earlier, node.id))
-                .unwrap_or_else(|| members.classify(node, &classifier, &compiled));
-            nodes.insert(node.id, membership);
+            let class = classifier.class(node);
+            let sides = |class: &Class| classifier.sides(class);
+            nodes.insert(node.id, members.add_machine(node, class, sides, &compiled));
         }
 
-        let classified = (tenant.nodes.clone(), tenant.groups.clone());
+        Self::from_members(tenant, compiled.clone(), viewer, nodes, members)
+    }
+
+    fn from_members(
+        tenant: &TenantState,
+        compiled: Arc<Compiled>,
+        viewer: Viewer,
+        nodes: HashMap<NodeId, Membership>,
+        members: Members,
+    ) -> Self {
         Self {
-            compiled: compiled.clone(),
+            compiled,
             viewer,
             nodes,
             members: members.list,
+            by_fingerprint: members.by_fingerprint,
             rule_index: OnceLock::new(),
             partition: PartitionCache::default(),
-            classified,
+            classified: (tenant.nodes.clone(), tenant.groups.clone()),
         }
+    }
+
+    /// The number of machines and rules.
+    pub(crate) fn size(&self) -> usize {
+        self.nodes.len() + self.compiled.exact().rules.len()
     }
 
     fn member(&self, node: NodeId) -> Option<&Arc<Member>> {

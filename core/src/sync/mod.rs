@@ -10,11 +10,13 @@
 //! most [`PART_BYTES`], one per poll, all from one O(1) copy of the state. The listener's write
 //! thus provides back-pressure, and memory is bounded by the part size. Wake-ups are coalesced for
 //! [`COALESCE_MS`], and longer if many streams are woken repeatedly. A controller's streams share
-//! the encoded peers of full maps: [`Session::poll_shared`].
+//! the encoded peers of full maps: [`Session::poll_shared`]. In a large CVLAN, a machine that a change
+//! does not affect gets no delta: `deferral.rs`.
 //!
 //! A [`MapTracker`] decides what has changed for the agent. The session frames it as `cvlan-sync/1`.
 
 mod capabilities;
+mod deferral;
 mod dns_only;
 mod error;
 pub(crate) mod ipv6_off;
@@ -22,6 +24,7 @@ mod names;
 pub mod network_map;
 mod own_parts;
 mod past_rules;
+mod preparation;
 mod routes;
 mod shared_peers;
 mod tracker;
@@ -30,6 +33,7 @@ mod transfer;
 pub use capabilities::Capabilities;
 pub use cvlan_base::sync::*;
 pub use error::SyncError;
+pub use preparation::Preparation;
 pub use shared_peers::SharedPeers;
 pub use tracker::{MapTracker, MapUpdate};
 
@@ -43,6 +47,7 @@ use crate::state::change_index::{FIRST_ROW, Row};
 use crate::sync::network_map::{NodeView, node_view};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
+use deferral::Deferral;
 use names::NameParts;
 use own_parts::OwnParts;
 use routes::RouteSync;
@@ -144,8 +149,10 @@ impl Transfer {
 pub struct Session {
     node: NodeId,
     opened_ms: u64,
-    /// The checkpoint sent to the agent; `None` before hello.
+    /// The checkpoint up to which the agent has every change of its map; `None` before hello. Its own checkpoint is older
+    /// while one is deferred.
     sent: Option<Checkpoint>,
+    deferral: Deferral,
     tracker: MapTracker,
     /// Boxed, because most sessions are idle.
     transfer: Option<Box<Transfer>>,
@@ -176,6 +183,7 @@ impl Session {
             node,
             opened_ms: now_ms,
             sent: None,
+            deferral: Deferral::default(),
             tracker: MapTracker::new(Capabilities::default()),
             transfer: None,
             blocks: None,
@@ -210,6 +218,11 @@ impl Session {
         self.endpoints_after_ms = self.endpoints_after_ms.saturating_add(wait_ms);
     }
 
+    /// Gives the agent this much longer to send a frame, because the listener was not reading.
+    pub fn extend_dead_timeout(&mut self, unread_ms: u64) {
+        self.last_received_ms += unread_ms;
+    }
+
     /// Handles one frame from the agent.
     pub fn handle(&mut self, now_ms: u64, frame: SyncFrame) -> Result<AgentAction, SyncError> {
         self.last_received_ms = now_ms;
@@ -228,6 +241,7 @@ impl Session {
                 self.relays = hello.features.iter().any(|name| name == FEATURE).then_some(0);
                 self.tracker = MapTracker::of_hello(&hello);
                 self.routes = RouteSync::new(&hello);
+                self.deferral = Deferral::new(&hello);
                 self.queue_endpoints(hello.endpoints);
                 Ok(AgentAction::Nothing)
             }
@@ -358,7 +372,12 @@ impl Session {
         if self.transfer.is_none() && self.due_ms.is_some_and(|due| due <= now_ms) {
             self.due_ms = None;
             self.was_due_ms = now_ms;
-            self.transfer = self.begin_with_routes(current, sent, view, shared).map(Box::new);
+            match self.begin_with_routes(current, sent, view, shared) {
+                Some(transfer) if self.deferral.defers(&transfer, sent.seq, shared) => {
+                    self.sent = Some(transfer.to);
+                }
+                transfer => self.transfer = transfer.map(Box::new),
+            }
         }
         if self.transfer.is_some() {
             return Some(Due::Part);
@@ -366,7 +385,7 @@ impl Session {
         if is_heartbeat_due {
             self.last_heartbeat_ms = now_ms;
             self.blocks = None;
-            return Some(Due::Output(Output::Send(self.heartbeat(sent, view))));
+            return Some(Due::Output(Output::Send(self.keepalive(view))));
         }
         None
     }
@@ -379,6 +398,11 @@ impl Session {
     /// Returns true if the next poll may send a map or delta.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.transfer.is_some() || self.due_ms.is_some_and(|due| due <= now_ms)
+    }
+
+    /// Returns true if a poll may return a frame although the state has not changed.
+    pub fn has_output(&self, now_ms: u64) -> bool {
+        self.transfer.is_some() || self.deadline() <= now_ms || self.relays == Some(0)
     }
 
     /// Returns true if no map or delta is pending, so that a heartbeat can advance the agent's checkpoint.
@@ -528,6 +552,7 @@ impl Session {
                 .is_ok_and(|p| !self.tracker.has_changed(&p, sent.seq));
         let to = if is_unchanged { Checkpoint { epoch: view.epoch, seq: view.seq } } else { sent };
         self.sent = Some(to);
+        self.deferral.clear();
         let pins = view.state.system.ca.pins().filter(|_| self.tracker.capabilities.ca);
         let heartbeat = v1::Heartbeat {
             checkpoint: to.to_string(),
@@ -621,6 +646,16 @@ mod tests {
         let Some(Output::Send(f)) = s.poll(now + COALESCE_MS, view(&w)) else { panic!("no delta") };
         let Some(Frame::Delta(delta)) = f.frame else { panic!("not a delta") };
         assert_eq!(delta.removed.len(), parts);
+    }
+
+    #[test]
+    fn time_in_the_controllers_queue_does_not_count_as_silence() {
+        let w = crowd(1);
+        let mut s = Session::new(node(200), 0);
+        s.handle(0, hello("")).unwrap();
+        s.extend_dead_timeout(DEAD_TIMEOUT_MS);
+        assert!(matches!(s.poll(DEAD_TIMEOUT_MS, view(&w)), Some(Output::Send(_))));
+        assert!(matches!(s.poll(2 * DEAD_TIMEOUT_MS, view(&w)), Some(Output::Close(_))));
     }
 
     #[test]

@@ -343,6 +343,15 @@ impl NodeView {
         changes
     }
 
+    /// Omits the removals of active nodes that the rules already hid under the visibility `before`. A revoked or deleted node
+    /// is always removed, whatever the agent is believed to have.
+    pub(super) fn omit_hidden_peers(&self, before: &PeerVisibility, changes: &mut Changes) {
+        changes.removed.retain(|id| {
+            let is_active = self.tenant.nodes.get(id).is_some_and(|it| it.status == Status::Active);
+            !is_active || before.sees(self.node.id, *id)
+        });
+    }
+
     /// Removes and returns the peers in `changes` whose only change after `from` is to their
     /// labels. `before` is the visibility at `from`. Newly visible peers stay, because the machine
     /// needs their full entries.

@@ -72,6 +72,18 @@ impl PastRules {
         }
     }
 
+    /// Returns true if the rules after the event `seq` are within the newest quarter of both limits. They then outlast the
+    /// changes during a failover.
+    pub(super) fn is_recent(&self, tenant: TenantId, seq: Seq) -> bool {
+        let Some(known) = self.0.as_ref().and_then(|all| all.get(&tenant)) else { return false };
+        let mut rules = 0;
+        let mut recent = known.replaced.iter().take(REPLACED_MAX / 4).take_while(|(policy, _)| {
+            rules += policy.rules.len();
+            rules <= REPLACED_RULES_MAX / 4
+        });
+        recent.any(|(policy, end)| (policy.revision..*end).contains(&seq))
+    }
+
     /// The tenant's rules after the event `seq`, if they have been replaced since and are still known.
     pub(super) fn at(&self, tenant: TenantId, seq: Seq) -> Option<Arc<Policy>> {
         let replaced = &self.0.as_ref()?.get(&tenant)?.replaced;

@@ -45,7 +45,7 @@ pub struct MapTracker {
     is_resumed: bool,
     /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
     /// `rules`.
-    visibility: Option<Arc<PeerVisibility>>,
+    pub(super) visibility: Option<Arc<PeerVisibility>>,
     /// The access rules by which the agent's peers were selected. `None` until this tracker has
     /// sent a map or delta, and while the tenant has the default rules.
     rules: Option<Arc<Policy>>,
@@ -174,6 +174,9 @@ impl MapTracker {
         is_rerouted: bool,
     ) -> MapUpdate {
         let mut changes = current.node_changes(from, self.capabilities.gateways);
+        if let Some(previous) = previous.filter(|_| self.is_agent) {
+            current.omit_hidden_peers(previous, &mut changes);
+        }
         current.add_visibility_changes(difference, from, &mut changes);
 
         let comparable = previous.filter(|_| self.is_agent && self.has_sent_rules && !is_rerouted);

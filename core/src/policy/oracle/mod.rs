@@ -317,9 +317,8 @@ fn incremental_peer_visibility_equals_a_fresh_one() {
         let (tenant, cvlan) = scopes[1];
         let later_rules = Arc::new(Compiled::of(scopes[0].0, scopes[0].1, &tenant.policy()));
         let reruled = Arc::new(PeerVisibility::of((scopes[0].0, scopes[0].1), later_rules, viewer));
-        let [updated, fresh] = [Some(&*old), None].map(|earlier| {
-            PeerVisibility::updated(earlier, (tenant, cvlan), old.compiled.clone(), viewer)
-        });
+        let updated = old.updated((tenant, cvlan), viewer);
+        let fresh = PeerVisibility::of((tenant, cvlan), old.compiled.clone(), viewer);
 
         for one in (1..=5).map(node) {
             let others = || (1..=5).map(node).filter(|other| *other != one);

@@ -10,9 +10,13 @@ use crate::state::{CvlanState, TenantState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// Number of the newest entries that stay without a stream, for polling and reconnecting agents.
 const RETAINED_MAX: usize = 16;
+
+/// A CVLAN's lock is held for longer only while an entry is computed.
+const LOOKUP_TIMEOUT: Duration = Duration::from_micros(100);
 
 /// The inputs of [`Compiled`]: the log, and the revisions of the CVLAN's rules and routes.
 type RulesKey = (Epoch, Seq, Seq);
@@ -49,7 +53,38 @@ impl Cvlans {
     }
 }
 
+fn key_of(
+    epoch: Epoch,
+    (tenant, cvlan): (&TenantState, &CvlanState),
+    policy: &Policy,
+    viewer: Viewer,
+) -> Key {
+    let edited = tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
+    (
+        (epoch, policy.revision, cvlan.routes_revision),
+        edited,
+        cvlan.scope.membership_version(),
+        viewer,
+    )
+}
+
 impl VisibilityCache {
+    /// Returns true if [`Self::get`] would neither compute nor wait.
+    pub(crate) fn has(
+        &self,
+        epoch: Epoch,
+        (tenant, cvlan): (&TenantState, &CvlanState),
+        policy: &Policy,
+        viewer: Viewer,
+    ) -> bool {
+        let key = key_of(epoch, (tenant, cvlan), policy, viewer);
+        let entries = self.cvlans.lock().entries_of(cvlan.record.id);
+        let entries = entries.try_lock_for(LOOKUP_TIMEOUT);
+        entries.is_some_and(|all| {
+            all.iter().any(|(cached, it)| *cached == key && it.strong_count() > 0)
+        })
+    }
+
     /// The visibility of the current machines and routes under `policy`, which may be an earlier
     /// one.
     pub(crate) fn get(
@@ -59,10 +94,7 @@ impl VisibilityCache {
         policy: &Policy,
         viewer: Viewer,
     ) -> Arc<PeerVisibility> {
-        let edited = tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
-        let rules_key = (epoch, policy.revision, cvlan.routes_revision);
-        let key = (rules_key, edited, cvlan.scope.membership_version(), viewer);
-
+        let key = key_of(epoch, (tenant, cvlan), policy, viewer);
         let entries = self.cvlans.lock().entries_of(cvlan.record.id);
         // The lock is held while computing, so that concurrent callers share the result.
         let mut entries = entries.lock();
@@ -73,17 +105,13 @@ impl VisibilityCache {
             return visibility;
         }
 
-        let earlier = newest(&|cached| cached.0 == rules_key);
-        let compiled = match &earlier {
-            Some(visibility) => visibility.compiled.clone(),
-            None => Arc::new(Compiled::of(tenant, cvlan, policy)),
-        };
-        let visibility = Arc::new(PeerVisibility::updated(
-            earlier.as_deref(),
-            (tenant, cvlan),
-            compiled,
-            viewer,
-        ));
+        let visibility = Arc::new(match newest(&|cached| cached.0 == key.0) {
+            Some(earlier) => earlier.updated((tenant, cvlan), viewer),
+            None => {
+                let compiled = Arc::new(Compiled::of(tenant, cvlan, policy));
+                PeerVisibility::of((tenant, cvlan), compiled, viewer)
+            }
+        });
         entries.retain(|(_, it)| it.strong_count() > 0);
         entries.push((key, Arc::downgrade(&visibility)));
         drop(entries);

@@ -1,18 +1,21 @@
 //! Classifies all machines of a CVLAN without scanning every group and every rule for each of them.
 
 use crate::id::{NodeId, UserId};
-use crate::policy::access::{Class, Label, Sides, group_label, labels_with_groups, unpack_labels};
+use crate::policy::access::{
+    Class, Label, Sides, group_label, labels_with, tag_label, unpack_labels,
+};
 use crate::policy::classes::Bits;
 use crate::policy::compiled::RuleSet;
 use crate::state::{Node, TenantState};
 use foldhash::HashMap;
-use std::net::IpAddr;
 
 /// The rules that have one selector, in `from`, `to`, `except` and `toExcept`.
 type Uses = [Vec<usize>; 4];
 
 pub(super) struct Classifier<'r> {
     rules: &'r RuleSet,
+    /// Those seen so far. Many machines share a tag, and a label is a hash.
+    tag_labels: HashMap<&'r str, Label>,
     groups_of_nodes: HashMap<NodeId, Vec<Label>>,
     groups_of_users: HashMap<UserId, Vec<Label>>,
     /// The distinct selectors, by their first label.
@@ -51,16 +54,26 @@ impl<'r> Classifier<'r> {
         for uses in selectors.remove(&None).unwrap_or_default().values() {
             insert_uses(&mut universal, uses);
         }
-        Self { rules, groups_of_nodes, groups_of_users, selectors, universal }
+        Self {
+            rules,
+            tag_labels: HashMap::default(),
+            groups_of_nodes,
+            groups_of_users,
+            selectors,
+            universal,
+        }
     }
 
     /// Equals [`RuleSet::class`].
-    pub(super) fn class(&self, node: &Node) -> Class {
+    pub(super) fn class(&mut self, node: &'r Node) -> Class {
         let of_owner = node.owner.and_then(|owner| self.groups_of_users.get(&owner));
         let groups = self.groups_of_nodes.get(&node.id).into_iter().chain(of_owner).flatten();
-        let addresses = [IpAddr::V4(node.ipv4)].into_iter().chain(node.ipv6.map(IpAddr::V6));
-        let labels = labels_with_groups(node, groups.copied());
-        self.rules.access.class(node.id, &Vec::from_iter(addresses), &labels)
+        let tag_labels = &mut self.tag_labels;
+        let tags = node
+            .tags
+            .iter()
+            .map(|tag| *tag_labels.entry(tag.as_str()).or_insert_with(|| tag_label(tag)));
+        self.rules.class_with_labels(node, &labels_with(node, tags, groups.copied()))
     }
 
     /// Equals `Access::sides`.

@@ -169,6 +169,13 @@ impl PeerVisibility {
         differs
     }
 
+    /// Does the work that all calls of [`Self::difference`] share, if the rules or routes differ.
+    pub(crate) fn prepare_difference(self: &Arc<Self>, previous: &Self) {
+        if !Arc::ptr_eq(&self.compiled, &previous.compiled) {
+            previous.partition(self);
+        }
+    }
+
     /// Returns a test of whether `own` sees the member at an index.
     fn member_filter(&self, own: Option<&Arc<Member>>, uses_index: bool) -> impl Fn(usize) -> bool {
         let visible = own.filter(|_| uses_index).map(|own| self.visible_members(own));

@@ -46,11 +46,28 @@ impl Lane {
     }
 }
 
+/// Edits of the rules overtake the others, so that an emergency deny waits for at most one of those.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edit {
+    /// A change of the policy, an apply or a revert.
+    Rules,
+    /// A change of nodes, groups or routes.
+    Resources,
+}
+
+/// The right to edit a tenant, until it is dropped.
+pub struct EditTurn {
+    _edits: OwnedSemaphorePermit,
+    _resource_edits: Option<OwnedSemaphorePermit>,
+}
+
 /// A tenant's requests pass each of its queues one at a time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
     Analyses(Lane),
     Edits,
+    /// Precedes `Edits`.
+    ResourceEdits,
 }
 
 pub struct AnalysisPool {
@@ -118,12 +135,21 @@ impl AnalysisPool {
         result.ok_or_else(|| Problem::internal("a policy analysis was stopped"))
     }
 
-    /// Waits for the tenant's earlier edits. Hold the permit from reading the state until the edit is written.
+    /// Waits for the tenant's earlier edits. Hold the turn from reading the state until the edit is written.
     ///
     /// An edit invalidates the test runs of all concurrent ones. Without turns, a stream of new nodes could starve a deny rule.
-    pub async fn begin_edit(&self, tenant: TenantId) -> Result<OwnedSemaphorePermit, Problem> {
-        self.check_capacity(tenant, Queue::Edits)?;
-        self.queue(tenant, Queue::Edits).acquire_owned().await.map_err(Problem::internal)
+    pub async fn begin_edit(&self, tenant: TenantId, edit: Edit) -> Result<EditTurn, Problem> {
+        let resource_edits = match edit {
+            Edit::Rules => None,
+            Edit::Resources => Some(self.enter(tenant, Queue::ResourceEdits).await?),
+        };
+        let edits = self.enter(tenant, Queue::Edits).await?;
+        Ok(EditTurn { _edits: edits, _resource_edits: resource_edits })
+    }
+
+    async fn enter(&self, tenant: TenantId, queue: Queue) -> Result<OwnedSemaphorePermit, Problem> {
+        self.check_capacity(tenant, queue)?;
+        self.queue(tenant, queue).acquire_owned().await.map_err(Problem::internal)
     }
 
     fn check_capacity(&self, tenant: TenantId, queue: Queue) -> Result<(), Problem> {
@@ -217,6 +243,24 @@ mod tests {
         drop(flood);
         assert_eq!(progress.recv().await, None, "none finishes, and no other one starts");
         assert_eq!(pool.run(flooding, Lane::Preview, || 4).await, Ok(4));
+    }
+
+    #[tokio::test]
+    async fn an_edit_of_the_rules_overtakes_a_full_queue_of_other_edits() {
+        let pool = AnalysisPool::new(1);
+        let begin =
+            |edit| Box::pin(tokio::task::unconstrained(pool.begin_edit(TenantId::default(), edit)));
+        let running = begin(Edit::Resources).await.unwrap();
+        let mut flood = Vec::from_iter((1..QUEUED_MAX).map(|_| begin(Edit::Resources)));
+        assert!(flood.iter_mut().all(|edit| edit.now_or_never().is_none()));
+        assert_eq!(begin(Edit::Resources).await.err().unwrap().code, "busy");
+
+        let mut deny = begin(Edit::Rules);
+        assert!((&mut deny).now_or_never().is_none());
+        drop(running);
+        assert!(flood.iter_mut().all(|edit| edit.now_or_never().is_none()));
+        drop(deny.now_or_never().unwrap().unwrap());
+        assert!(flood.remove(0).now_or_never().unwrap().is_ok());
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use std::num::NonZero;
 use std::sync::LazyLock;
 use tokio::sync::Semaphore;
 
-static CORES: LazyLock<usize> =
+pub(super) static CORES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
 /// A first-in, first-out queue. No turn is held during I/O, so a slow client delays no other.
@@ -26,9 +26,11 @@ impl Pacer {
     }
 
     /// Waits for a turn of `shared`. The tasks of this pacer occupy only a few slots of that queue.
-    pub async fn wait_turn_in(&self, shared: &Self) {
+    /// `prepare` runs last. It holds up only the tasks of this pacer.
+    pub async fn wait_turn_in(&self, shared: &Self, prepare: impl Future<Output = ()>) {
         let _turn = self.0.acquire().await;
         shared.wait_turn().await;
+        prepare.await;
     }
 }
 
@@ -45,7 +47,7 @@ mod tests {
         let spawn = |group: &Arc<Pacer>| {
             let (group, shared, finished) = (group.clone(), shared.clone(), finished.clone());
             tokio::spawn(async move {
-                group.wait_turn_in(&shared).await;
+                group.wait_turn_in(&shared, async {}).await;
                 finished.fetch_add(1, Relaxed)
             })
         };

@@ -4,9 +4,9 @@
 //! client with another key share. Clients send a share for their most preferred groups (RFC 8446, section 4.2.8), so each
 //! ClientHello gets a configuration with only the first of its groups that the provider has.
 
-use crate::base::pacer::Pacer;
+use crate::base::handshake_queue::HandshakeQueue;
+use crate::base::pacer::CORES;
 use crate::base::tls::crypto_provider;
-use futures_util::FutureExt;
 use rustls::crypto::CryptoProvider;
 use rustls::{NamedGroup, ServerConfig};
 use std::io;
@@ -24,7 +24,7 @@ pub struct TlsAcceptor {
     by_group: Vec<(NamedGroup, Arc<ServerConfig>)>,
     /// Has all groups, for a client that names none of them.
     fallback: Arc<ServerConfig>,
-    pacer: Pacer,
+    queue: HandshakeQueue,
 }
 
 impl TlsAcceptor {
@@ -39,21 +39,30 @@ impl TlsAcceptor {
         }
 
         let fallback = Arc::new(configure(Arc::new(crypto_provider()))?);
-        Ok(Self { by_group, fallback, pacer: Pacer::new(HANDSHAKE_TURNS) })
+        Ok(Self { by_group, fallback, queue: HandshakeQueue::new(HANDSHAKE_TURNS * *CORES) })
     }
 
     /// Completes the handshake. The caller applies a timeout.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        self.wait_turn(&tcp).await?;
+        // Boxed, so that a waiting connection has no memory for TLS yet.
+        Box::pin(self.handshake(tcp)).await
+    }
+
+    /// Fails if the client closes the connection first. A client that has sent nothing takes no turn.
+    async fn wait_turn(&self, tcp: &TcpStream) -> io::Result<()> {
+        tcp.readable().await?;
+        tokio::select! {
+            biased;
+            // The socket is not registered for urgent data, so only its end makes this ready, even with an unread ClientHello.
+            _ = tcp.ready(Interest::PRIORITY) => Err(io::ErrorKind::UnexpectedEof.into()),
+            () = self.queue.wait_turn() => Ok(()),
+        }
+    }
+
+    async fn handshake(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let handshake = {
             let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
-            self.pacer.wait_turn().await;
-
-            // Under overload, work for clients that have given up would make the next ones time out too.
-            let readiness = start.io.ready(Interest::READABLE).now_or_never().transpose()?;
-            if readiness.is_some_and(|it| it.is_read_closed()) {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-
             let config = self.config_for(start.client_hello().named_groups().unwrap_or_default());
             start.into_stream(config)
         };
@@ -70,12 +79,39 @@ impl TlsAcceptor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cvlan_testkit::TEST_TIMEOUT;
+    use futures_util::FutureExt as _;
     use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
     use rustls::pki_types::PrivateKeyDer;
+    use rustls::server::ResolvesServerCertUsingSni;
     use rustls::version::{TLS12, TLS13};
     use rustls::{ClientConfig, HandshakeKind, RootCertStore};
+    use std::pin::pin;
+    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
+    use tokio::time::timeout;
     use tokio_rustls::TlsConnector;
+
+    #[tokio::test]
+    async fn a_client_that_gives_up_frees_its_descriptor_without_a_turn() {
+        let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
+        let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let fallback =
+            Arc::new(config.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new())));
+        let acceptor =
+            TlsAcceptor { by_group: Vec::new(), fallback, queue: HandshakeQueue::new(0) };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        client.write_all(b"unread").await.unwrap();
+        let (tcp, _) = listener.accept().await.unwrap();
+        tcp.readable().await.unwrap();
+
+        let mut accepting = pin!(acceptor.accept(tcp));
+        assert!(accepting.as_mut().now_or_never().is_none());
+        drop(client);
+        let error = timeout(TEST_TIMEOUT, accepting).await.unwrap().err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+    }
 
     #[tokio::test]
     async fn every_client_gets_its_first_group_without_a_retry() {

@@ -11,6 +11,7 @@
 //! to a clone.
 
 use crate::base::pacer::Pacer;
+use crate::base::shared_job::SharedJob;
 use crate::cluster::agent_health::AgentHealth;
 use crate::cluster::agent_liveness::Liveness;
 use crate::cluster::vrouters::Vrouters;
@@ -19,7 +20,7 @@ use cvlan_core::machine::StateMachine;
 use cvlan_core::presence;
 use cvlan_core::rules::Key;
 use cvlan_core::sync::network_map::scopes;
-use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
+use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, Preparation, SharedPeers};
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, Fault, Health, event::Body};
 use parking_lot::{Mutex, MutexGuard};
@@ -36,9 +37,23 @@ const RELAY_LOSS_NUMBERS: usize = 8;
 /// Maps and deltas that a core starts in one round of the scheduler, and how many of them one CVLAN gets.
 const UPDATE_TURNS: usize = 16;
 const SCOPE_UPDATE_TURNS: usize = 8;
+/// Maximum number of preparations that one update waits for, while further changes outdate them.
+const PREPARATIONS_MAX: usize = 2;
 
 /// The tenant and CVLAN of a stream's node.
 pub type Scope = (TenantId, CvlanId);
+
+/// What the streams of one scope share.
+struct ScopeWork {
+    pacer: Pacer,
+    preparation: SharedJob,
+}
+
+impl Default for ScopeWork {
+    fn default() -> Self {
+        Self { pacer: Pacer::new(SCOPE_UPDATE_TURNS), preparation: SharedJob::default() }
+    }
+}
 
 /// One open stream.
 pub struct Stream {
@@ -48,8 +63,7 @@ pub struct Stream {
     scope: Scope,
     /// Notified when its scope changes or it is superseded.
     pub wake: Notify,
-    /// Shared by the streams of its scope.
-    pacer: Arc<Pacer>,
+    work: Arc<ScopeWork>,
     /// Number of streams woken together with it.
     streams: AtomicUsize,
     superseded: AtomicBool,
@@ -183,10 +197,8 @@ impl Streams {
         let session =
             inner.by_node.get(&node).map_or(self.base.wrapping_add(n), |older| older.session);
         let sibling = inner.by_scope.get(&scope).and_then(|streams| streams.values().next());
-        let pacer =
-            sibling.map_or_else(|| Arc::new(Pacer::new(SCOPE_UPDATE_TURNS)), |it| it.pacer.clone());
         let stream = Arc::new(Stream {
-            pacer,
+            work: sibling.map(|it| it.work.clone()).unwrap_or_default(),
             n,
             session,
             node,
@@ -516,8 +528,23 @@ pub struct StreamGuard {
 
 impl StreamGuard {
     /// Waits until the stream may build a map or delta. A large CVLAN delays neither the log nor other CVLANs.
-    pub async fn wait_turn(&self) {
-        self.stream.pacer.wait_turn_in(&self.streams.pacer).await;
+    ///
+    /// What `find` returns runs first, on a blocking thread. On the runtime's threads it would delay Raft's heartbeats.
+    pub async fn wait_turn(&self, find: impl Fn(&SharedPeers) -> Option<Preparation>) {
+        let find_job = || {
+            let preparation = find(&self.streams.peers)?;
+            let streams = self.streams.clone();
+            Some(move || preparation.run(&streams.peers))
+        };
+        let ScopeWork { pacer, preparation } = &*self.stream.work;
+        let prepare = async {
+            for _ in 0..PREPARATIONS_MAX {
+                if !preparation.run(&find_job).await {
+                    break;
+                }
+            }
+        };
+        pacer.wait_turn_in(&self.streams.pacer, prepare).await;
     }
 }
 

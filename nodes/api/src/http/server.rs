@@ -109,6 +109,7 @@ pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiv
     // They are aborted together with this task.
     let mut connections = JoinSet::new();
     let mut has_warned = false;
+    // The listen backlog is first in, first out, so a burst must not wait there: see `handshake_queue.rs`.
     loop {
         let accepted = async {
             let permit = permits.clone().acquire_owned().await.ok()?;
@@ -144,8 +145,6 @@ pub async fn serve(config: Listener, router: Router, mut draining: watch::Receiv
                     draining.clone(),
                     permit,
                 ));
-                // A burst waits in the listen backlog, where it takes none of the process's memory.
-                tokio::task::yield_now().await;
             }
             Err(error) => {
                 tracing::warn!(%error, "accept failed");

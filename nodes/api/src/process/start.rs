@@ -356,6 +356,7 @@ async fn application(
         request_ids: RequestIds::default(),
         refusals: Refusals::default(),
         policy_findings: Arc::default(),
+        policy_reach: Arc::default(),
         analyses: Arc::default(),
         security: Security {
             auth: Auth::new(cluster_keys.clone()).await?,

@@ -14,6 +14,7 @@ use cvlan_core::State;
 use cvlan_core::gateway::may_act_for;
 use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::node::Node;
+use cvlan_core::sync::{Session, SharedPeers, View};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +116,16 @@ impl AgentConnection {
     /// Returns true if the node is enrolled with another key than the one that authenticated the connection.
     pub fn is_replaced(&self, state: &State) -> bool {
         state.node_find(self.node()).is_some_and(|(_, node)| enrolled_key(node) != self.key)
+    }
+
+    /// Waits until the session may build its map or delta.
+    pub async fn wait_turn(&self, session: &Session) {
+        let find = |peers: &SharedPeers| {
+            let head = self.app.log.head();
+            session
+                .preparation(View { epoch: head.epoch, seq: head.seq, state: &head.state }, peers)
+        };
+        self.stream.wait_turn(find).await;
     }
 
     /// Waits for the next signal. Cancelling it loses none.

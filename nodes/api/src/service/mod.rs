@@ -115,6 +115,7 @@ pub struct App {
     pub refusals: Refusals,
     /// The results of each tenant's policy tests.
     pub policy_findings: Arc<FindingsCache>,
+    pub policy_reach: Arc<policy::reach_cache::ReachCache>,
     /// Runs the policy analyses of all tenants.
     pub analyses: Arc<AnalysisPool>,
     /// Authenticates users and machines.
@@ -218,7 +219,7 @@ impl App {
             self.require_level(LEVEL_8)?;
         }
         // Boxed, or the future of every handler would contain that of the tests.
-        Box::pin(policy::checked_write::write(self, caller, command)).await
+        Box::pin(policy::checked_write::write(self, caller, command, None)).await
     }
 
     /// Returns the state that a caller's command would produce, without writing.

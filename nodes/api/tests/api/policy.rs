@@ -190,6 +190,11 @@ async fn queries_are_evaluated_against_the_rules() {
     let next = page["nextCursor"].as_str().unwrap();
     let page = get(&format!("who?to=db&limit=1&cursor={next}")).await;
     assert_eq!((names(&page), &page["nextCursor"]), (vec!["web".to_owned()], &json!("")));
+    // A revocation between two pages is not hidden by the first page's result.
+    assert_eq!(get("who?to=db&limit=1").await["nextCursor"], next);
+    admin.patch("/tenants/acme/nodes/web", json!({"status": "disabled"})).await.expect(200);
+    assert_eq!(names(&get(&format!("who?to=db&limit=1&cursor={next}")).await), [""; 0]);
+    admin.patch("/tenants/acme/nodes/web", json!({"status": "active"})).await.expect(200);
 
     for (question, status, code) in [
         ("explain?from=ci&to=none", 404, "node_not_found"),

@@ -47,6 +47,30 @@ async fn max_gained_limits_revert_and_apply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn concurrent_applies_cannot_exceed_max_gained_together() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    devices(&admin, &["tv", "db"]).await;
+    let rule = json!({"name": "db", "allow": ["all"], "from": ["tag:tv"], "to": ["tag:db"]});
+    admin.put("/tenants/acme/policy", json!({"rules": [rule]})).await.expect(200);
+    // Neither tag opens a connection alone.
+    let add_tag = |name: &str| {
+        let nodes = json!({format!("prod/{name}"): {"tags": [name]}});
+        admin.post("/tenants/acme/apply", json!({"settings": {"nodes": nodes}, "maxGained": 0}))
+    };
+
+    for _ in 0..10 {
+        for node in [TV, "/tenants/acme/nodes/db"] {
+            admin.patch(node, json!({"tags": []})).await.expect(200);
+        }
+        let (one, other) = tokio::join!(add_tag("tv"), add_tag("db"));
+        let [applied, refused] = if one.status == 200 { [one, other] } else { [other, one] };
+        applied.expect(200);
+        refused.problem(409, "max_gained_exceeded");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_diff_shows_providers_and_the_totp_requirement_which_no_revert_changes() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

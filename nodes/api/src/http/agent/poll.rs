@@ -167,6 +167,7 @@ impl Poll {
             let head = app.log.head();
             let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
             if building.is_none() && self.session.is_due(self.now()) {
+                connection.wait_turn(&self.session).await;
                 // The semaphore is never closed.
                 building = app.quotas.polls.responses.acquire().await.ok();
                 continue;

@@ -249,6 +249,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             .delay_endpoints(self.app.streams.endpoints_wait_ms(self.connection.node(), now_ms()));
         self.read.reserve(READ_BUFFER);
 
+        let mut has_only_read = false;
         loop {
             if self.connection.update_role() {
                 sync.wake(&self.connection);
@@ -259,16 +260,19 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
             self.handle_frames(&mut sync, first.take().map(|hello| *hello))?;
             self.run_due_checks(&mut sync);
-            if sync.session.is_due(sync.now()) {
-                self.connection.stream.wait_turn().await;
-            }
-            if Box::pin(self.write_pending(&mut sync)).await?.is_break() {
+            // An acknowledgement or a heartbeat of the agent needs no look at the state.
+            let is_idle =
+                std::mem::take(&mut has_only_read) && !sync.session.has_output(sync.now());
+            if !is_idle && Box::pin(self.write_pending(&mut sync)).await?.is_break() {
                 return Ok(());
             }
 
             let deadline = sync.started + Duration::from_millis(sync.session.deadline());
             tokio::select! {
-                read = self.io.read_buf(&mut self.read) => if read? == 0 { return Ok(()) },
+                read = self.io.read_buf(&mut self.read) => match read? {
+                    0 => return Ok(()),
+                    _ => has_only_read = true,
+                },
                 () = tokio::time::sleep_until(deadline) => {}
                 signal = self.connection.next_signal() => match signal {
                     Signal::Changed => sync.wake(&self.connection),
@@ -281,6 +285,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
     /// Writes the due frames and a probe's heartbeat. Breaks if the stream has ended.
     async fn write_pending(&mut self, sync: &mut SyncProgress) -> io::Result<ControlFlow<()>> {
+        if sync.session.is_due(sync.now()) {
+            let queued_ms = sync.now();
+            self.connection.wait_turn(&sync.session).await;
+            sync.session.extend_dead_timeout(sync.now() - queued_ms);
+        }
+
         if let Some(bye) = self.write_due_frames(sync).await? {
             return self.send(bye).await.map(ControlFlow::Break);
         }

@@ -1,10 +1,14 @@
 //! Reports who gains and who loses access between two states of a tenant.
 
+use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::policy::checked_write::Guard;
+use crate::service::policy::findings::has_same_inputs;
 use crate::service::policy::query::{difference_proto, optional_list, test_results};
 use cvlan_core::State;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::TenantId;
+use cvlan_core::machine::present_ms;
 use cvlan_core::policy::app_limits::ONLY_NEW_CONNECTIONS;
 use cvlan_core::policy::check::PolicySnapshot;
 use cvlan_core::policy::compare::compare_states;
@@ -12,7 +16,9 @@ use cvlan_core::policy::names::Names;
 use cvlan_core::policy::warnings::Baseline;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
+use cvlan_raft::Head;
 use http::StatusCode;
+use std::sync::Arc;
 
 /// Maximum number of gains or losses that a rejection describes.
 const SHOWN_MAX: usize = 3;
@@ -73,8 +79,36 @@ pub(super) fn compare(
     })
 }
 
-/// Rejects a change that removes access for more than `max_lost` pairs, or whose effect is unknown.
-pub(super) fn check_max_lost(access: &v1::PolicyPreview, max_lost: u64) -> Result<(), Problem> {
+/// The numbers of pairs that a request allows to lose and to gain access.
+#[derive(Clone, Copy)]
+pub(super) struct AccessLimits {
+    pub(super) max_lost: Option<u64>,
+    pub(super) max_gained: Option<u64>,
+}
+
+impl AccessLimits {
+    /// Rejects a change that exceeds a limit, or whose effect is unknown although there is one.
+    pub(super) fn check(self, access: &v1::PolicyPreview) -> Result<(), Problem> {
+        self.max_lost.map_or(Ok(()), |max| check_max_lost(access, max))?;
+        self.max_gained.map_or(Ok(()), |max| check_max_gained(access, max))
+    }
+
+    /// Checks the limits again if the tenant has changed since the state `checked`, while the change waited for its turn.
+    pub(super) fn guard(self, tenant: TenantId, checked: &State) -> Option<Guard> {
+        self.max_lost.or(self.max_gained)?;
+        let checked = checked.tenants.get(&tenant).cloned();
+        Some(Arc::new(move |before: &Head<State>, after: &State| {
+            let both = before.state.tenants.get(&tenant).zip(checked.as_ref());
+            if both.is_some_and(|(now, checked)| has_same_inputs(now, checked)) {
+                return Ok(());
+            }
+            let now_ms = present_ms(before.time_ms, now_ms());
+            self.check(&compare((&before.state, now_ms), (after, now_ms), tenant, false)?)
+        }))
+    }
+}
+
+fn check_max_lost(access: &v1::PolicyPreview, max_lost: u64) -> Result<(), Problem> {
     check_known(access)?;
     if access.pairs_losing <= max_lost {
         return Ok(());
@@ -87,7 +121,7 @@ pub(super) fn check_max_lost(access: &v1::PolicyPreview, max_lost: u64) -> Resul
     Err(Problem::new(StatusCode::CONFLICT, "max_lost_exceeded", detail))
 }
 
-pub(super) fn check_max_gained(access: &v1::PolicyPreview, max_gained: u64) -> Result<(), Problem> {
+fn check_max_gained(access: &v1::PolicyPreview, max_gained: u64) -> Result<(), Problem> {
     check_known(access)?;
     if access.pairs_gaining <= max_gained {
         return Ok(());

@@ -3,7 +3,7 @@
 use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::service::change::access::{check_max_gained, check_max_lost, compare};
+use crate::service::change::access::{AccessLimits, compare};
 use crate::service::past::head_at;
 use crate::service::policy::checked_write;
 use crate::service::rollback_timer::RollbackTimer;
@@ -143,18 +143,17 @@ pub async fn commit(
     if body.changes.is_empty() && (dry_run || !acknowledges) {
         return Ok(Output::read(&head, body));
     }
-    if let Some((access, max_lost)) = body.access.as_ref().zip(max_lost) {
-        check_max_lost(access, max_lost)?;
-    }
-    if let Some((access, max_gained)) = body.access.as_ref().zip(max_gained) {
-        check_max_gained(access, max_gained)?;
+    let limits = AccessLimits { max_lost, max_gained };
+    if let Some(access) = &body.access {
+        limits.check(access)?;
     }
     if dry_run {
         checked_write::check_dry_run(app, head.clone(), after, tenant).await?;
         return Ok(Output::read(&head, body));
     }
     app.require_level(LEVEL_8)?;
-    let response = app.write(caller, command).await?;
+    let guard = limits.guard(tenant, &head.state);
+    let response = Box::pin(checked_write::write(app, caller, command, guard)).await?;
     body.first_seq = response.events.first().map_or(0, |event| event.seq);
     body.last_seq = response.events.last().map_or(0, |event| event.seq);
     Ok(app.written(&response, body))

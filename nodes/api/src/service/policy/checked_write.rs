@@ -1,7 +1,7 @@
 //! Runs the policy's tests for [`App::write`], as each command's [`AccessEffect`] requires. An edit
 //! must not add a failure, neither at once nor after the rollback of a pending change.
 
-use crate::base::analysis_pool::Lane;
+use crate::base::analysis_pool::{Edit, EditTurn, Lane};
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::{App, Caller};
@@ -16,7 +16,6 @@ use cvlan_core::policy::{EDITED, PolicyCommand};
 use cvlan_core::{Command, Rejection, Rules, State};
 use cvlan_raft::{CommandResponse, Head};
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum number of test runs for one request while rules, groups and tags are edited
 /// concurrently.
@@ -25,11 +24,16 @@ pub const RUNS_MAX: usize = 20;
 /// level of nesting to the command. Further tenants are tested without that detection.
 const NESTED_TENANTS_MAX: usize = 16;
 
+/// A further check of a change set. It gets the state on which the tests run, and the result of the change.
+pub(in crate::service) type Guard =
+    Arc<dyn Fn(&Head<State>, &State) -> Result<(), Problem> + Send + Sync>;
+
 /// Writes a command, unless it adds a test failure or exceeds the analysis budget.
 pub(in crate::service) async fn write(
     app: &App,
     caller: &Caller,
     command: Command,
+    guard: Option<Guard>,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let mut runs = 1;
     loop {
@@ -42,7 +46,7 @@ pub(in crate::service) async fn write(
             return submit(app, caller, command).await;
         }
 
-        match Box::pin(test_and_submit(app, caller, command.clone())).await {
+        match Box::pin(test_and_submit(app, caller, command.clone(), guard.clone())).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
         }
@@ -151,18 +155,18 @@ async fn check_confirmation(
 
 /// Checks a command's result in the analysis pool. A rejection of the command itself is final, because
 /// the log might accept it in a later state, untested.
-async fn check_command(
+async fn check_command<E: Into<Problem>>(
     app: &App,
     tenant: TenantId,
     head: Arc<Head<State>>,
     caller: &Caller,
     command: Command,
-    check: impl FnOnce(&Head<State>, &State) -> Result<(), Rejection> + Send + 'static,
+    check: impl FnOnce(&Head<State>, &State) -> Result<(), E> + Send + 'static,
 ) -> Result<(), Problem> {
     let caller = caller.clone();
     let checked = app.analyses.run(tenant, Lane::Write, move || {
         let after = App::dry_run_head(&head, &caller, command)?;
-        check(&head, &after.state).map_err(Problem::from)
+        check(&head, &after.state).map_err(Into::<Problem>::into)
     });
     checked.await?
 }
@@ -171,9 +175,10 @@ async fn check_command(
 pub(super) async fn begin_edit(
     app: &App,
     tenant: TenantId,
-) -> Result<OwnedSemaphorePermit, Problem> {
+    edit: Edit,
+) -> Result<EditTurn, Problem> {
     app.newest_head().await?;
-    app.analyses.begin_edit(tenant).await
+    app.analyses.begin_edit(tenant, edit).await
 }
 
 /// A command for several tenants waits in the cluster's lane.
@@ -186,9 +191,14 @@ async fn test_and_submit(
     app: &App,
     caller: &Caller,
     mut command: Command,
+    guard: Option<Guard>,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let lane_owner = lane_owner(&app.log.head().state, &command);
-    let _turn = begin_edit(app, lane_owner).await?;
+    let edit = match command.access_effect(&app.log.head().state) {
+        AccessEffect::ChangeSet(_) => Edit::Rules,
+        _ => Edit::Resources,
+    };
+    let _turn = begin_edit(app, lane_owner, edit).await?;
 
     let head = app.newest_head().await?;
     let tested = head.seq;
@@ -201,7 +211,8 @@ async fn test_and_submit(
         checked_tenants.into_iter().try_for_each(|tenant| match check(before, after, tenant) {
             Err(rejection) if is_cluster_wide => Err(name_tenant(rejection, after, tenant)),
             result => result,
-        })
+        })?;
+        guard.map_or(Ok(()), |guard| guard(before, after))
     };
     check_command(app, lane_owner, head, caller, command.clone(), check_all).await?;
 

@@ -12,6 +12,7 @@ use cvlan_core::name::plural;
 use cvlan_core::policy::Policy;
 use cvlan_core::policy::check::{PolicySnapshot, check};
 use cvlan_core::policy::names::Names;
+use cvlan_core::policy::proof::proves_all_tests;
 use cvlan_core::policy::separate::routers_named;
 use cvlan_core::policy::warnings::{Baseline, report_warnings};
 use cvlan_core::state::TenantState;
@@ -45,7 +46,8 @@ impl Findings {
     /// Runs the tenant's tests, and so blocks.
     pub(crate) fn compute(tenant: &TenantState, now_ms: u64) -> Self {
         let policy = tenant.policy();
-        let failing = has_tests(tenant).then(|| check(tenant, &policy, now_ms).failing);
+        let may_fail = has_tests(tenant) && !proves_all_tests(&policy, now_ms);
+        let failing = may_fail.then(|| check(tenant, &policy, now_ms).failing);
         let routers_named = routers_named(tenant, &policy, now_ms);
         Self { failing: failing.unwrap_or_default(), routers_named }
     }
@@ -128,7 +130,7 @@ impl<S: Clone> Entry<S> {
 
 /// Returns true if two states agree on everything that findings depend on, which excludes presence
 /// and failovers.
-fn has_same_inputs(one: &TenantState, other: &TenantState) -> bool {
+pub(crate) fn has_same_inputs(one: &TenantState, other: &TenantState) -> bool {
     one.policy.as_ref().map(Arc::as_ptr) == other.policy.as_ref().map(Arc::as_ptr)
         && one.nodes.ptr_eq(&other.nodes)
         && one.groups.ptr_eq(&other.groups)

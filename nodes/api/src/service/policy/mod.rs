@@ -5,9 +5,10 @@ pub mod convert;
 pub mod findings;
 mod named_endpoint;
 pub(crate) mod query;
+pub mod reach_cache;
 pub mod separate;
 
-use crate::base::analysis_pool::Lane;
+use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::change::pending::NOT_CONFIRMED;
@@ -232,7 +233,7 @@ pub async fn change(
     request: PolicyRequest,
 ) -> Result<Output<v1::Policy>, Problem> {
     app.require_level(LEVEL_7)?;
-    let _turn = begin_edit(app, tenant).await?;
+    let _turn = begin_edit(app, tenant, Edit::Rules).await?;
     let (request, mut runs) = (Arc::new(request), 1);
     loop {
         match try_change(app, caller, tenant, request.clone()).await {

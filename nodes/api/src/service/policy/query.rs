@@ -5,6 +5,7 @@ use crate::base::problem::Problem;
 use crate::service::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::named_endpoint;
+use crate::service::policy::reach_cache::Reachable;
 use crate::service::{App, Caller, Output, node};
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, NodeId, TenantId};
@@ -21,7 +22,6 @@ use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::preview::{Difference, Machines, Preview, preview as compare};
 use cvlan_core::policy::reach::{
     Coverage, Direction, Endpoint, External, ExternalExplanation, OpenPorts, explain_external,
-    reach,
 };
 use cvlan_core::policy::rule::needs_level_8;
 use cvlan_core::policy::selector::{End, Selector, Term};
@@ -481,8 +481,16 @@ pub async fn who(
     let page = (params.limit()?, parse_cursor(params)?);
     let requested = requested_ports(&view.policy, params)?;
     let as_approved = params.flag("asApproved")?;
+    // A past state must not outlive its request, because it counts against a memory bound.
+    let cache =
+        if caller.read_time.is_present() { app.policy_reach.clone() } else { Arc::default() };
     let found = view.compute(app, Lane::Query, move |view| {
-        Ok(reach_page(view, (&subject, as_approved), direction, &requested, page))
+        let found = cache.take_or_compute(view, subject.endpoint(), direction);
+        let page = reach_page(view, &found, (&subject, as_approved), direction, &requested, page);
+        if page.as_ref().is_ok_and(|(_, list)| !list.next_cursor.is_empty()) {
+            cache.store(found);
+        }
+        Ok(page)
     });
     let found = found.await?;
     let (total, list) = found.body?;
@@ -492,13 +500,13 @@ pub async fn who(
 /// One page, and the number of machines on all pages. With `as_approved`, a subject that awaits approval counts as active.
 fn reach_page(
     view: &View,
+    found: &Reachable,
     (subject, as_approved): (&QueryEndpoint, bool),
     direction: Direction,
     requested: &Ports,
     (limit, cursor): (usize, Option<(String, NodeId)>),
 ) -> Result<(u64, v1::PolicyReachList), Problem> {
     let (tenant, endpoint) = (&view.tenant, subject.endpoint());
-    let mut found = reach(tenant, &view.policy, endpoint, direction, view.now_ms);
     let is_source = direction == Direction::From;
     let mut warnings = subject.coverage_warnings(tenant, &found.coverage, (is_source, None))?;
     // Rules do not connect CVLANs, nor disabled nodes.
@@ -509,26 +517,29 @@ fn reach_page(
         other.status == Status::Active && endpoint.node().is_none_or(|n| n.cvlan == other.cvlan)
     };
     let is_open = |open: &OpenPorts| is_enabled && open.some.overlaps(requested);
-    found.machines.retain(|(other, open)| is_peer(other) && is_open(open));
-    found.external.retain(|external| cursor.is_none() && is_open(&external.open));
-    let total = found.machines.len() as u64;
-    if let Some((name, id)) = cursor {
-        found.machines.retain(|(other, _)| (&*other.name, other.id) > (&*name, id));
-    }
-    let page = found.machines.iter().take(limit);
+    let machines = Vec::from_iter(
+        found.machines.iter().filter(|(other, open)| is_peer(other) && is_open(open)),
+    );
+    let external =
+        Vec::from_iter(found.external.iter().filter(|it| cursor.is_none() && is_open(&it.open)));
+    let total = machines.len() as u64;
+    let skipped = cursor.map_or(0, |(name, id)| {
+        machines.partition_point(|(other, _)| (&*other.name, other.id) <= (&*name, id))
+    });
+    let page = machines.iter().skip(skipped).take(limit);
     let items: Vec<_> =
         page.map(|(other, open)| reach_proto(node_proto(tenant, other), open, requested)).collect();
     let last = items.last().and_then(|item| item.node.as_ref());
-    let last = last.filter(|_| found.machines.len() > limit);
+    let last = last.filter(|_| machines.len() - skipped > limit);
     let next_cursor = last.map(|node| format!("{}.{}", node.name, node.id)).unwrap_or_default();
-    if found.external.len() > EXTERNAL_MAX {
-        let count = found.external.len();
+    if external.len() > EXTERNAL_MAX {
+        let count = external.len();
         warnings.push(format!(
             "{EXTERNAL_MAX} of {count} address ranges are listed; specify a port to narrow the \
              result"
         ));
     }
-    let external = found.external.iter().take(EXTERNAL_MAX);
+    let external = external.iter().take(EXTERNAL_MAX);
     let external: Vec<_> =
         external.map(|it| reach_proto(external_proto(tenant, it), &it.open, requested)).collect();
     let external = (!external.is_empty()).then_some(v1::PolicyExternalReach { items: external });

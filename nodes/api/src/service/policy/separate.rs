@@ -1,7 +1,7 @@
 //! `POST tenants/{t}/policy/separate-routers`: switches to `routers: separate` while preserving
 //! existing access.
 
-use crate::base::analysis_pool::Lane;
+use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::problem::Problem;
 use crate::service::policy::checked_write::{RUNS_MAX, begin_edit, check_against_rollbacks};
 use crate::service::policy::query::preview_proto;
@@ -31,7 +31,8 @@ pub async fn separate(
     request: v1::PolicySeparateRoutersRequest,
 ) -> Result<Output<v1::PolicySeparation>, Problem> {
     app.require_level(LEVEL_8)?;
-    let _turn = if request.dry_run { None } else { Some(begin_edit(app, tenant).await?) };
+    let _turn =
+        if request.dry_run { None } else { Some(begin_edit(app, tenant, Edit::Rules).await?) };
     let mut runs = 1;
     loop {
         match attempt(app, caller, tenant, &request).await {
