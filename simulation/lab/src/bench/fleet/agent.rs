@@ -1,6 +1,7 @@
 //! A simulated agent. It has a real one's certificate, features, acknowledgements, timeouts and backoff, but discards the
 //! content of its maps and has no relay connection.
 
+use super::frames::{Envelope, OwnHead, Subject};
 use super::generator::{Arrival, Progress, Setup};
 use crate::https::{Connection, connector};
 use crate::lock;
@@ -8,8 +9,8 @@ use anyhow::{Context, anyhow, bail, ensure};
 use cvlan_core::id::Checkpoint;
 use cvlan_core::sync::{SUPPORTED_FEATURES, prefixes_feature};
 use cvlan_link::backoff::Backoff;
+use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
-use cvlan_proto::{Message, StringList};
 use rustls::client::Resumption;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use std::collections::BTreeMap;
@@ -37,48 +38,26 @@ const SOURCE_PORTS: Range<u16> = 20_000..32_000;
 
 type Stream = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// The fields of a `SyncFrame` that the agent reads.
-#[derive(prost::Message)]
-struct Envelope {
-    #[prost(message, optional, tag = "1")]
-    map: Option<MapHead>,
-    #[prost(message, optional, tag = "2")]
-    delta: Option<DeltaHead>,
-    #[prost(message, optional, tag = "3")]
-    heartbeat: Option<v1::Heartbeat>,
-    #[prost(message, optional, tag = "5")]
-    bye: Option<v1::Bye>,
-}
-
-#[derive(prost::Message)]
-struct MapHead {
-    #[prost(string, tag = "1")]
-    checkpoint: String,
-    #[prost(message, optional, tag = "2")]
-    own: Option<OwnPrefixes>,
-    #[prost(bool, tag = "4")]
-    more: bool,
-}
-
-/// Omits the prefixes, because no change of the benchmark touches a route.
-#[derive(prost::Message)]
-struct DeltaHead {
-    #[prost(string, tag = "1")]
-    checkpoint: String,
-    #[prost(bool, tag = "5")]
-    more: bool,
-}
-
-#[derive(prost::Message)]
-struct OwnPrefixes {
-    #[prost(message, optional, tag = "13")]
-    prefixes: Option<StringList>,
-}
-
-/// One agent has received these events.
+/// One agent's checkpoint has passed these events.
 struct Receipt {
     events: Range<u64>,
     time: SystemTime,
+    content: Content,
+}
+
+enum Content {
+    Map,
+    /// A delta about these subjects, or a heartbeat without any.
+    Subjects(Box<[Subject]>),
+}
+
+impl Content {
+    fn has(&self, subject: Subject) -> bool {
+        match self {
+            Self::Map => true,
+            Self::Subjects(subjects) => subjects.contains(&subject),
+        }
+    }
 }
 
 /// What the agents of one generator share.
@@ -101,14 +80,15 @@ impl Fleet {
         lock(&self.progress).clone()
     }
 
-    pub(super) fn arrival(&self, tenant: usize, seq: u64) -> Arrival {
+    pub(super) fn arrival(&self, tenant: usize, seq: u64, subject: Subject) -> Arrival {
         let receipts = lock(&self.receipts);
         let receipts =
             receipts.get(&tenant).into_iter().flatten().filter(|it| it.events.contains(&seq));
-        receipts.fold(Arrival::default(), |sum, it| Arrival {
-            machines: sum.machines + 1,
-            last: sum.last.max(Some(it.time)),
-        })
+        let arrival = |receipt: &Receipt| {
+            let last = receipt.content.has(subject).then_some(receipt.time);
+            Arrival { machines: 1, affected: usize::from(last.is_some()), last }
+        };
+        receipts.map(arrival).fold(Arrival::default(), Arrival::with)
     }
 
     pub(super) async fn start_agents(self: Arc<Self>, agents: Vec<Agent>) -> anyhow::Result<()> {
@@ -160,6 +140,8 @@ pub(super) struct Agent {
     checkpoint: Option<Checkpoint>,
     /// The checksum of its prefixes, as a feature of its hello.
     prefixes: Option<String>,
+    /// Those of an incomplete delta.
+    subjects: Vec<Subject>,
     /// It counts in [`Progress::connected`].
     is_connected: bool,
     starting: Option<OwnedSemaphorePermit>,
@@ -173,6 +155,7 @@ impl Agent {
             identity: Arc::new(identity.into()),
             checkpoint: None,
             prefixes: None,
+            subjects: Vec::new(),
             is_connected: false,
             starting: None,
         }
@@ -247,6 +230,7 @@ impl Agent {
     ) -> anyhow::Result<Infallible> {
         let mut stream = Box::pin(self.open(fleet, controller)).await?;
         let mut buffer = Vec::new();
+        self.subjects.clear();
         loop {
             let received = stream.fill_buf().await?;
             let length = received.len();
@@ -268,17 +252,22 @@ impl Agent {
     fn handle(&mut self, fleet: &Fleet, frame: &[u8]) -> anyhow::Result<Option<Vec<u8>>> {
         let mut progress = lock(&fleet.progress);
         progress.bytes += frame.len();
-        let reached = match Envelope::decode(frame)? {
+        let envelope = Envelope::decode(frame)?;
+        let is_map = envelope.map.is_some();
+        let reached = match envelope {
             Envelope { bye: Some(bye), .. } => bail!("{}", bye.detail),
             Envelope { map: Some(map), .. } => {
-                if let Some(OwnPrefixes { prefixes: prefixes @ Some(_) }) = map.own {
+                if let Some(OwnHead { prefixes: prefixes @ Some(_) }) = map.own {
                     self.prefixes =
                         prefixes_feature(Some(&v1::Self_ { prefixes, ..v1::Self_::default() }));
                 }
                 progress.maps += usize::from(!map.more);
                 (!map.more).then_some(map.checkpoint)
             }
-            Envelope { delta: Some(delta), .. } => (!delta.more).then_some(delta.checkpoint),
+            Envelope { delta: Some(delta), .. } => {
+                self.subjects.extend(delta.subjects());
+                (!delta.more).then_some(delta.checkpoint)
+            }
             Envelope { heartbeat, .. } => heartbeat.map(|it| it.checkpoint),
         };
 
@@ -286,7 +275,10 @@ impl Agent {
             let checkpoint: Checkpoint =
                 text.parse().map_err(|_| anyhow!("invalid checkpoint {text}"))?;
             let first = self.checkpoint.replace(checkpoint).map_or(0, |it| it.seq.0 + 1);
-            let receipt = Receipt { events: first..checkpoint.seq.0 + 1, time: SystemTime::now() };
+            let subjects = std::mem::take(&mut self.subjects).into();
+            let content = if is_map { Content::Map } else { Content::Subjects(subjects) };
+            let receipt =
+                Receipt { events: first..checkpoint.seq.0 + 1, time: SystemTime::now(), content };
             lock(&fleet.receipts).entry(self.tenant).or_default().push(receipt);
         }
         if self.checkpoint.is_some() && !std::mem::replace(&mut self.is_connected, true) {

@@ -1,5 +1,7 @@
 //! The changes that administrators make while the fleet is connected. Every tenth is in the largest tenant.
 
+use super::frames::Subject;
+use super::generator::Arrival;
 use super::slug;
 use crate::bench::process::headers;
 use crate::bench::wire::Target;
@@ -12,9 +14,25 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Each tenant's device whose tags and endpoints change.
-pub(super) const DEVICE: &str = "printer";
 const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
+const DNS_RECORD: &str = "DNS record";
+/// One change in this many is in the largest tenant.
+const LARGEST_SHARE: usize = 10;
+
+/// The number of a tenant's devices whose tags and endpoints change. Where rules hide them, none changes twice between two
+/// heartbeats, so that a delta belongs to one change.
+pub(super) fn device_count(tenant: usize) -> usize {
+    if tenant == 0 { 64 } else { 1 }
+}
+
+pub(super) fn device(n: usize) -> Value {
+    json!({"cvlan": "net", "name": format!("printer-{n}"), "wgPublicKey": wg_key(), "tags": tags(n)})
+}
+
+/// Three tags, like those of the largest tenant's machines.
+fn tags(n: usize) -> Vec<String> {
+    vec![format!("team{}", n % 499), format!("role{}", n % 19), format!("env{}", n % 3)]
+}
 
 /// A committed change.
 pub(super) struct Change {
@@ -22,8 +40,21 @@ pub(super) struct Change {
     pub(super) tenant: usize,
     /// Its event.
     pub(super) seq: u64,
+    pub(super) subject: Subject,
     pub(super) sent: SystemTime,
     response_time: Duration,
+}
+
+impl Change {
+    /// The time until its last machine had it; `None` if the rules hide it from all.
+    pub(super) fn delay(&self, arrival: Arrival) -> Option<Duration> {
+        arrival.last?.duration_since(self.sent).ok()
+    }
+
+    /// Only the rules of the largest tenant hide anything, and they hide no DNS record.
+    pub(super) fn affects_all(&self) -> bool {
+        self.tenant != 0 || self.kind == DNS_RECORD
+    }
 }
 
 impl fmt::Display for Change {
@@ -57,9 +88,10 @@ impl Edit {
     }
 
     /// The five kinds take turns, also within the largest tenant.
-    fn nth(phase: &str, n: usize) -> Self {
+    fn nth(phase: &str, tenant: usize, n: usize) -> Self {
         let name = format!("{phase}-{n}");
-        let team = format!("team{}", n % 499);
+        let round = n / LARGEST_SHARE;
+        let device = format!("printer-{}", round % device_count(tenant));
         let create = |kind, resource: &str, body| Self {
             kind,
             method: "POST",
@@ -67,20 +99,22 @@ impl Edit {
             body,
         };
         let update =
-            |kind, body| Self { kind, method: "PATCH", resource: format!("nodes/{DEVICE}"), body };
-        match (n + n / 10) % 5 {
-            0 => Self::rule(
-                json!({"name": name, "allow": ["tcp/8080"], "from": [format!("tag:{team}")], "to": [format!("tag:role{}+tag:env{}", n % 19, n % 3)]}),
-            ),
+            |kind, body| Self { kind, method: "PATCH", resource: format!("nodes/{device}"), body };
+        match (n + round) % 5 {
+            0 => {
+                // The machines of the other tenants have no tags.
+                let from =
+                    if tenant == 0 { format!("tag:team{}", n % 499) } else { "any".to_owned() };
+                let to = format!("tag:role{}+tag:env{}", n % 19, n % 3);
+                Self::rule(json!({"name": name, "allow": ["tcp/8080"], "from": [from], "to": [to]}))
+            }
             1 => create(
                 "node",
                 "nodes",
-                json!({"cvlan": "net", "name": name, "wgPublicKey": wg_key(), "tags": [team]}),
+                json!({"cvlan": "net", "name": name, "wgPublicKey": wg_key(), "tags": tags(round)}),
             ),
-            2 => update("tag", json!({"tags": [team, name]})),
-            3 => {
-                create("DNS record", "names", json!({"cvlan": "net", "name": name, "to": [DEVICE]}))
-            }
+            2 => update("tag", json!({"tags": ([tags(round + 1), vec![name]].concat())})),
+            3 => create(DNS_RECORD, "names", json!({"cvlan": "net", "name": name, "to": [device]})),
             _ => update(
                 "endpoint",
                 json!({"endpoints": [format!("192.0.2.{}:{}", phase.len(), 1 + n % 65_535)]}),
@@ -91,6 +125,9 @@ impl Edit {
 
 #[derive(serde::Deserialize)]
 struct Written {
+    /// A policy has none.
+    #[serde(default)]
+    id: String,
     revision: String,
 }
 
@@ -115,7 +152,9 @@ impl Writer {
             .await;
         let written: Written =
             serde_json::from_slice(&response.context(path)?).context(edit.kind)?;
+        let rule = edit.body.pointer("/setRules/0/name").and_then(Value::as_str);
         Ok(Change {
+            subject: Subject::of(rule.unwrap_or(&written.id)),
             kind: edit.kind,
             tenant,
             seq: written.revision.parse()?,
@@ -143,8 +182,9 @@ impl Writer {
                     _ = &mut stopped => return writes.join_all().await,
                 }
                 let n = writes.len();
-                let tenant = if n.is_multiple_of(10) { 0 } else { 1 + n % (tenants - 1) };
-                writes.spawn(self.clone().write(tenant, Edit::nth(phase, n)));
+                let tenant =
+                    if n.is_multiple_of(LARGEST_SHARE) { 0 } else { 1 + n % (tenants - 1) };
+                writes.spawn(self.clone().write(tenant, Edit::nth(phase, tenant, n)));
             }
         });
         Load { stop, task }

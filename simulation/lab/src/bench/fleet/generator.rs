@@ -3,6 +3,7 @@
 
 use super::agent::{Agent, Fleet};
 use super::changes::Change;
+use super::frames::Subject;
 use super::registration::Registration;
 use crate::bench::process::{Cluster, Controller};
 use anyhow::Context;
@@ -37,7 +38,7 @@ pub(super) enum Request {
     Connect,
     Progress,
     /// Asks for the [`Arrival`] of each tenant's event.
-    Arrivals(Vec<(usize, u64)>),
+    Arrivals(Vec<(usize, u64, Subject)>),
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -66,11 +67,24 @@ impl fmt::Display for Progress {
     }
 }
 
-/// The machines whose checkpoint has passed an event, and when the last one did.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Arrival {
+    /// The machines whose checkpoint has passed an event.
     pub(super) machines: usize,
+    /// Those whose maps it changed.
+    pub(super) affected: usize,
+    /// When the last of those received it.
     pub(super) last: Option<SystemTime>,
+}
+
+impl Arrival {
+    pub(super) fn with(self, other: Self) -> Self {
+        Self {
+            machines: self.machines + other.machines,
+            affected: self.affected + other.affected,
+            last: self.last.max(other.last),
+        }
+    }
 }
 
 /// The main function of a generator.
@@ -94,9 +108,10 @@ pub fn run_generator() -> anyhow::Result<()> {
                 json!(null)
             }
             Request::Progress => json!(fleet.progress()),
-            Request::Arrivals(events) => {
-                events.into_iter().map(|(tenant, seq)| json!(fleet.arrival(tenant, seq))).collect()
-            }
+            Request::Arrivals(events) => events
+                .into_iter()
+                .map(|(tenant, seq, subject)| json!(fleet.arrival(tenant, seq, subject)))
+                .collect(),
         };
         println!("{response}");
     }
@@ -165,12 +180,12 @@ impl Generators {
     }
 
     pub(super) fn arrivals(&mut self, changes: &[Change]) -> anyhow::Result<Vec<Arrival>> {
-        let request = Request::Arrivals(changes.iter().map(|it| (it.tenant, it.seq)).collect());
+        let request =
+            Request::Arrivals(changes.iter().map(|it| (it.tenant, it.seq, it.subject)).collect());
         let mut sums = vec![Arrival::default(); changes.len()];
         for parts in self.request::<Vec<Arrival>>(&request)? {
             for (sum, part) in sums.iter_mut().zip(parts) {
-                sum.machines += part.machines;
-                sum.last = sum.last.max(part.last);
+                *sum = sum.with(part);
             }
         }
         Ok(sums)

@@ -8,6 +8,7 @@
 
 mod agent;
 mod changes;
+mod frames;
 mod generator;
 mod registration;
 
@@ -18,13 +19,13 @@ use super::machines::RULES;
 use super::process::{Cluster, Controller, headers, post};
 use super::{Bench, Sample, Skipped, on_tokio, once};
 use anyhow::{Context, bail, ensure};
-use changes::{Change, DEVICE, Writer};
+use changes::{Change, Writer, device, device_count};
 use cvlan_proto::v1;
-use cvlan_testkit::{Process, wg_key};
-use generator::{Generators, Progress, Request};
+use cvlan_testkit::Process;
+use generator::{Arrival, Generators, Progress, Request};
 use registration::Registration;
 use rustix::process::{Resource, Signal, getrlimit};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::time::sleep;
 
@@ -173,12 +174,8 @@ impl<'c> Run<'c> {
         send("POST", "cvlans", json!({"name": "net", "ipv4Cidr": "10.0.0.0/8"}).to_string())
             .await?;
         send("PUT", "policy", RULES.to_owned()).await?;
-        send(
-            "POST",
-            "nodes",
-            json!({"cvlan": "net", "name": DEVICE, "wgPublicKey": wg_key()}).to_string(),
-        )
-        .await?;
+        let devices: Value = (0..device_count(tenant)).map(device).collect();
+        send("POST", "nodes:bulk", json!({"items": devices}).to_string()).await?;
         let token = json!({"cvlan": "net", "expiresInSeconds": "3600", "maxUses": self.size.machines_of(tenant)});
         let token = send("POST", "tokens", token.to_string()).await?;
         Ok(serde_json::from_slice::<v1::TokenCreateResponse>(&token)?.secret)
@@ -232,7 +229,18 @@ impl<'c> Run<'c> {
             self.record(key, format!("{:.2}", (after - before).div_duration_f64(length)));
         }
 
-        let mut delays = Vec::from_iter(self.delays(&changes).await?.into_iter().zip(&changes));
+        let arrivals = self.arrivals(&changes).await?;
+        self.record("deliveries", arrivals.iter().map(|it| it.affected).sum::<usize>());
+        self.record("hidden_changes", arrivals.iter().filter(|it| it.affected == 0).count());
+        let both = || changes.iter().zip(arrivals.iter().copied());
+        let missed = both().filter(|(change, _)| change.affects_all());
+        self.record(
+            "missed_deliveries",
+            missed.map(|(_, it)| it.machines - it.affected).sum::<usize>(),
+        );
+
+        let mut delays =
+            Vec::from_iter(both().filter_map(|(change, it)| Some((change.delay(it)?, change))));
         delays.sort_by_key(|(delay, _)| *delay);
         for (delay, change) in delays.iter().rev().take(10) {
             self.log(&format!("slow: {} ms for {change}", delay.as_millis()));
@@ -250,8 +258,16 @@ impl<'c> Run<'c> {
     /// The worst case of one rule: every machine of the largest tenant needs its rules again.
     async fn measure_deny(&mut self) -> anyhow::Result<()> {
         let change = self.writer().await?.deny_all().await?;
-        let delay: Duration = self.delays(&[change]).await?.iter().sum();
-        self.record("deny_all_ms", delay.as_millis());
+        let arrival = self.arrivals(std::slice::from_ref(&change)).await?.pop().unwrap_or_default();
+        ensure!(
+            arrival.affected == self.size.largest,
+            "the deny has reached {} machines",
+            arrival.affected
+        );
+        self.record(
+            "deny_all_ms",
+            change.delay(arrival).context("the deny has no arrival")?.as_millis(),
+        );
         Ok(())
     }
 
@@ -269,10 +285,7 @@ impl<'c> Run<'c> {
         let reconnected = self.wait_until_connected(before.broken + orphans).await?.last_connected;
         self.log("all agents have reconnected");
         let (changes, failed) = load.finish().await?;
-        let arrivals = changes
-            .iter()
-            .zip(self.delays(&changes).await?)
-            .map(|(change, delay)| change.sent + delay);
+        let arrivals = self.arrivals(&changes).await?.into_iter().filter_map(|it| it.last);
         let caught_up = arrivals.chain(reconnected).max().context("no agent has reconnected")?;
 
         let after = self.generators.progress()?;
@@ -287,21 +300,17 @@ impl<'c> Run<'c> {
         Ok(())
     }
 
-    /// Waits until each change has reached every machine of its tenant, and returns how long that took.
-    async fn delays(&mut self, changes: &[Change]) -> anyhow::Result<Vec<Duration>> {
+    /// Waits until the checkpoint of every machine has passed the changes of its tenant. That may take until a heartbeat.
+    async fn arrivals(&mut self, changes: &[Change]) -> anyhow::Result<Vec<Arrival>> {
         let started = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
             let arrivals = self.generators.arrivals(changes)?;
-            let both = || changes.iter().zip(&arrivals);
+            let mut both = changes.iter().zip(&arrivals);
             let Some((change, arrival)) =
-                both().find(|(change, it)| it.machines != self.size.machines_of(change.tenant))
+                both.find(|(change, it)| it.machines != self.size.machines_of(change.tenant))
             else {
-                return both()
-                    .map(|(change, it)| {
-                        Ok(it.last.context("no arrival")?.duration_since(change.sent)?)
-                    })
-                    .collect();
+                return Ok(arrivals);
             };
             ensure!(
                 started.elapsed() < ARRIVAL_TIMEOUT,
@@ -370,6 +379,8 @@ mod tests {
             dir: std::env::temp_dir(),
         };
         let sample = measure(&Bench::new(&options), Size::from_env(140).unwrap()).unwrap();
-        assert!(sample.keys.contains(&("failover_maps", "0".to_owned())), "{sample:?}");
+        for key in ["failover_maps", "missed_deliveries"] {
+            assert!(sample.keys.contains(&(key, "0".to_owned())), "{key}: {sample:?}");
+        }
     }
 }
