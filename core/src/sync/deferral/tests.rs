@@ -1,3 +1,5 @@
+//! Tests which deltas wait for a heartbeat, and that agents still converge.
+
 use super::*;
 use crate::Command;
 use crate::id::{Checkpoint, Epoch};
