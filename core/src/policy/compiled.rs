@@ -14,10 +14,12 @@ use crate::policy::access::{
     unpack_labels,
 };
 use crate::policy::fallback::{Router, fallback_rules};
+use crate::policy::owned_routers::OwnedRouters;
 use crate::policy::rule::{Effect, Policy};
 use crate::policy::same_user::{
     COMMON_OWNER, COMMON_OWNER_LABEL, compared_owners, compile_rules, substitute_owner,
 };
+use crate::policy::selector_index::SelectorIndex;
 use crate::policy::subnet::Routers;
 use crate::policy::topology::Topology;
 use crate::state::{CvlanState, Node, Reached, TenantState};
@@ -26,7 +28,7 @@ use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 impl Policy {
     /// Whether the rules match external addresses differently from their router. An address has no owner to compare.
@@ -58,12 +60,18 @@ impl TenantState {
 pub(crate) struct RuleSet {
     pub(super) rules: Vec<v1::AccessRule>,
     pub(crate) access: Access,
+    selectors: OnceLock<SelectorIndex>,
 }
 
 impl RuleSet {
     /// Rules apply until an event removes them, regardless of the clock.
     pub(super) fn new(rules: Vec<v1::AccessRule>) -> Self {
-        Self { access: Access::read(&rules, 0), rules }
+        Self { access: Access::read(&rules, 0), rules, selectors: OnceLock::new() }
+    }
+
+    /// The rules that match the machines of a class.
+    pub(crate) fn sides(&self, class: &Class) -> Sides {
+        self.selectors.get_or_init(|| SelectorIndex::of(&self.rules)).sides(class)
     }
 
     pub(crate) fn class(&self, tenant: &TenantState, node: &Node) -> Class {
@@ -81,12 +89,19 @@ impl RuleSet {
         Class::of(class.labels().chain([*COMMON_OWNER_LABEL]))
     }
 
+    /// The rules that match a machine, including those that match it only towards its owner's machines.
+    fn widest_sides(&self, node: &Node, labels: &[u8]) -> Sides {
+        let class = self.class_with_labels(node, labels);
+        match node.owner {
+            Some(_) => self.sides(&Self::class_with_common_owner(&class)),
+            None => self.sides(&class),
+        }
+    }
+
     /// The rules that match a machine or the addresses that it forwards to. A gateway needs all
     /// rules, for its devices.
     fn relevant_to(&self, node: &Node, labels: &[u8], carried: &[Sides]) -> Vec<v1::AccessRule> {
-        let (class, owner) = (self.class_with_labels(node, labels), node.owner.map(owner_label));
-        let class = if owner.is_some() { Self::class_with_common_owner(&class) } else { class };
-        let own = self.access.sides(&class);
+        let own = self.widest_sides(node, labels);
         let is_relevant = |index: usize| {
             node.reached == Reached::AsGateway
                 || own.has(index)
@@ -94,7 +109,7 @@ impl RuleSet {
         };
         let rules = self.rules.iter().enumerate().filter(|(index, _)| is_relevant(*index));
         let mut rules: Vec<_> = rules.map(|(_, rule)| rule.clone()).collect();
-        if let Some(owner) = owner {
+        if let Some(owner) = node.owner.map(owner_label) {
             rules.iter_mut().for_each(|rule| substitute_owner(rule, owner));
         }
         rules
@@ -123,19 +138,25 @@ pub(crate) struct Compiled {
     router_fallback: Option<RuleSet>,
     /// `None` if the fallback rules are exact.
     exact: Option<Exact>,
-    /// The policy if it has `same-user`, and the owners of active routers and exit nodes. The fallback rules depend on
-    /// which routers match, so these owners' machines get their own compilation, as gateways do.
-    comparing: Option<(Policy, BTreeSet<UserId>)>,
+    /// `None` unless a rule has `same-user`.
+    comparing: Option<Box<Comparing>>,
+}
+
+/// The inputs of the rules that gateways and the owners of routers get on demand.
+#[derive(Debug)]
+struct Comparing {
+    policy: Policy,
+    /// The machine selectors of each exact rule.
+    machine_rules: Vec<v1::AccessRule>,
+    routers: OwnedRouters,
+    /// The inputs of `router_fallback`, if there is one.
+    nested_routers: Option<OwnedRouters>,
 }
 
 impl Compiled {
     /// In these rules `same-user` matches two machines that both have the label of [`COMMON_OWNER`].
     pub(crate) fn of(tenant: &TenantState, cvlan: &CvlanState, policy: &Policy) -> Self {
-        let common = Self::for_owners(tenant, cvlan, policy, &[COMMON_OWNER]);
-        let routers = common.exact.iter().flat_map(|exact| exact.carried.keys());
-        let router_owners = routers.filter_map(|id| tenant.nodes.get(id)?.owner).collect();
-        let comparing = policy.compares_owners().then(|| (policy.clone(), router_owners));
-        Self { comparing, ..common }
+        Self::for_owners(tenant, cvlan, policy, &[COMMON_OWNER])
     }
 
     fn for_owners(
@@ -151,6 +172,7 @@ impl Compiled {
                 RuleSet::new(compile(Endpoints::Machines).filter(has_both_ends).collect());
             return Self { fallback, router_fallback: None, exact: None, comparing: None };
         }
+
         let both = compile(Endpoints::All).zip(compile(Endpoints::Machines));
         let (rules, machine_rules): (Vec<_>, Vec<_>) =
             both.filter(|(rule, _)| has_both_ends(rule)).unzip();
@@ -159,15 +181,24 @@ impl Compiled {
         let (table, active) = source.table(cvlan);
         let addresses = AddressTable::read(&table);
         let [behind, nested] = [false, true].map(|nested| source.behind(&addresses, nested));
+
+        let is_comparing = owners == [COMMON_OWNER] && policy.compares_owners();
+        let routers = source.routers(&addresses, &behind, is_comparing);
         // A standby router alone must not change what a less specific route's router allows.
-        let router_fallback = (policy.matches_addresses() && nested != behind).then(|| {
-            RuleSet::new(fallback_rules(&machine_rules, &source.routers(&addresses, nested)))
-        });
-        let routers = source.routers(&addresses, behind);
-        let fallback = RuleSet::new(fallback_rules(&machine_rules, &routers));
-        let carried = routers.into_iter().map(|router| (router.node, router.carried)).collect();
-        let exact = Some(Exact { rules, table, active, carried });
-        Self { fallback, router_fallback, exact, comparing: None }
+        let nested_routers = (policy.matches_addresses() && nested != behind)
+            .then(|| source.routers(&addresses, &nested, is_comparing));
+        let fallback_for =
+            |routers: &OwnedRouters| RuleSet::new(fallback_rules(&machine_rules, &routers.all));
+        let carried = routers.all.iter().map(|it| (it.node, it.carried.clone())).collect();
+        Self {
+            fallback: fallback_for(&routers),
+            router_fallback: nested_routers.as_ref().map(fallback_for),
+            exact: Some(Exact { rules, table, active, carried }),
+            comparing: is_comparing.then(|| {
+                let policy = policy.clone();
+                Box::new(Comparing { policy, machine_rules, routers, nested_routers })
+            }),
+        }
     }
 
     pub(crate) fn compares_owners(&self) -> bool {
@@ -204,24 +235,41 @@ impl Compiled {
         node: &Node,
         supports_subnets: bool,
     ) -> v1::AccessRules {
-        if let Some((policy, router_owners)) = &self.comparing
-            && (node.reached == Reached::AsGateway
-                || node.owner.is_some_and(|owner| router_owners.contains(&owner)))
+        if let Some(comparing) = &self.comparing
+            && node.reached == Reached::AsGateway
             && let Some(cvlan) = tenant.cvlans.get(&node.cvlan)
         {
-            let own = Self::for_owners(tenant, cvlan, policy, &compared_owners(tenant, node));
+            let owners = compared_owners(tenant, node);
+            let own = Self::for_owners(tenant, cvlan, &comparing.policy, &owners);
             return own.access_rules(tenant, node, supports_subnets);
         }
+
         let exact = self.exact.as_ref().filter(|_| supports_subnets);
         let is_router = self.carried(node.id).is_some() && node.reached != Reached::AsGateway;
-        let fallback =
-            self.router_fallback.as_ref().filter(|_| is_router).unwrap_or(&self.fallback);
         let labels = labels(tenant, node);
+        let owned = self.fallback_of_router_owner(node, &labels, is_router);
+        let shared = self.router_fallback.as_ref().filter(|_| is_router).unwrap_or(&self.fallback);
+        let fallback = owned.as_ref().unwrap_or(shared);
         v1::AccessRules {
             rules: fallback.relevant_to(node, &labels, &[]),
             subnets: exact.map(|exact| exact.subnets(node, &labels)),
             labels,
         }
+    }
+
+    /// `None` unless the rules compare owners, and the node's owner has an active router or an exit node.
+    fn fallback_of_router_owner(
+        &self,
+        node: &Node,
+        labels: &[u8],
+        is_router: bool,
+    ) -> Option<RuleSet> {
+        let comparing = self.comparing.as_ref()?;
+        let owner = node.owner.filter(|owner| comparing.routers.has_owner(*owner))?;
+        let nested = comparing.nested_routers.as_ref().filter(|_| is_router);
+        let routers = nested.unwrap_or(&comparing.routers);
+        let own = self.exact().widest_sides(node, labels);
+        Some(RuleSet::new(routers.fallback_rules(&comparing.machine_rules, (owner, node.id), &own)))
     }
 }
 
@@ -314,32 +362,47 @@ impl Source<'_> {
     }
 
     /// Every active router and exit node, with the endpoints behind it.
-    fn routers(&self, table: &AddressTable, behind: BTreeMap<NodeId, Behind>) -> Vec<Router> {
-        let access = &self.rules.access;
-        let router = |(node, behind): (NodeId, Behind)| {
-            let class = self.class(node);
-            let own = access.sides(&class);
-            let (inherited, none) = (table.inherited_class(class), Class::default());
-            let sides = |index: &Option<usize>| {
-                let external = index.and_then(|index| table.externals.get(index));
-                let exit = |path| if path == Path::Internet { &inherited } else { &none };
-                let sides = external.map(|external| external.sides(access, exit(external.path)));
-                (*index, sides.unwrap_or_default())
-            };
-            let all: BTreeMap<Option<usize>, Sides> = behind.targets.iter().map(sides).collect();
-            let distinct = |indexes: &mut dyn Iterator<Item = Option<usize>>| -> Vec<Sides> {
-                let sides: BTreeSet<&Sides> = indexes.filter_map(|index| all.get(&index)).collect();
-                sides.into_iter().cloned().collect()
-            };
-            Router {
-                node,
-                own,
-                carried: distinct(&mut behind.carried.iter().copied().map(Some)).into(),
-                targets: distinct(&mut behind.targets.iter().copied()),
-                sources: distinct(&mut behind.sources.iter().copied()),
+    fn routers(
+        &self,
+        table: &AddressTable,
+        behind: &BTreeMap<NodeId, Behind>,
+        compares_owners: bool,
+    ) -> OwnedRouters {
+        let mut routers = OwnedRouters { all: Vec::new(), owned: BTreeMap::new() };
+        for (node, behind) in behind {
+            let class = self.class(*node);
+            let owner = self.tenant.nodes.get(node).and_then(|node| node.owner);
+            if let Some(owner) = owner.filter(|_| compares_owners) {
+                let class = RuleSet::class_with_common_owner(&class);
+                routers.owned.insert((owner, *node), self.router(table, *node, class, behind));
             }
+            routers.all.push(self.router(table, *node, class, behind));
+        }
+        routers
+    }
+
+    fn router(&self, table: &AddressTable, node: NodeId, class: Class, behind: &Behind) -> Router {
+        let own = self.rules.sides(&class);
+        let inherited = table.inherited_class(class);
+        let none = Class::default();
+        let sides = |index: &Option<usize>| {
+            let external = index.and_then(|index| table.externals.get(index));
+            let exit = |path| if path == Path::Internet { &inherited } else { &none };
+            let sides = external.map(|it| it.sides(&self.rules.access, exit(it.path)));
+            (*index, sides.unwrap_or_default())
         };
-        behind.into_iter().map(router).collect()
+        let all: BTreeMap<Option<usize>, Sides> = behind.targets.iter().map(sides).collect();
+        let distinct = |indexes: &mut dyn Iterator<Item = Option<usize>>| -> Vec<Sides> {
+            let sides: BTreeSet<&Sides> = indexes.filter_map(|index| all.get(&index)).collect();
+            sides.into_iter().cloned().collect()
+        };
+        Router {
+            node,
+            own,
+            carried: distinct(&mut behind.carried.iter().copied().map(Some)).into(),
+            targets: distinct(&mut behind.targets.iter().copied()),
+            sources: distinct(&mut behind.sources.iter().copied()),
+        }
     }
 
     /// With `counts_nested`, the addresses of a more specific route are also behind the router of a
@@ -378,5 +441,62 @@ impl Source<'_> {
     pub(super) fn is_inbound(&self, net: IpNet, node: NodeId) -> bool {
         self.tenant.nodes.get(&node).is_some_and(|node| node.reached == Reached::AsGateway)
             || self.tenant.routes_via(node).any(|(route, _)| route.prefix == net && route.inbound)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::external_tests::{base, random_request, random_world, stored, tenant_state};
+    use crate::rng::Rng;
+
+    /// Sorts the labels and selectors, whose order has no meaning.
+    fn normalized(mut rules: Vec<v1::AccessRule>) -> Vec<v1::AccessRule> {
+        for end in rules.iter_mut().flat_map(|rule| rule.from.iter_mut().chain(&mut rule.to)) {
+            for selectors in [&mut end.any_of, &mut end.except] {
+                let sorted =
+                    |labels: &Vec<u8>| pack_labels(Class::of(unpack_labels(labels)).labels());
+                *selectors =
+                    BTreeSet::from_iter(selectors.iter().map(sorted)).into_iter().collect();
+            }
+        }
+        rules
+    }
+
+    #[test]
+    fn the_owner_of_a_router_gets_the_rules_of_a_whole_compilation() {
+        let base = base();
+        let mut rng = Rng(71);
+        let mut differing = 0;
+        for round in 0..400 {
+            let w = random_world(&base, &mut rng);
+            let tenant = tenant_state(&w);
+            let policy = stored(&w, &random_request(&mut rng));
+            for node in tenant.nodes.values() {
+                let cvlan = &tenant.cvlans[&node.cvlan];
+                let shared = Compiled::of(tenant, cvlan, &policy);
+                let has_router = |owner: &UserId| {
+                    shared.comparing.as_ref().is_some_and(|it| it.routers.has_owner(*owner))
+                };
+                let Some(owner) = node.owner.filter(has_router) else { continue };
+
+                let whole = Compiled::for_owners(tenant, cvlan, &policy, &[owner]);
+                let expected = whole.access_rules(tenant, node, true);
+                let found = shared.access_rules(tenant, node, true);
+                let exact =
+                    [&expected, &found].map(|it| normalized(it.subnets.clone().unwrap().rules));
+                assert!(
+                    exact[0].iter().all(|rule| exact[1].contains(rule)),
+                    "round {round}: {policy:?}"
+                );
+
+                let expected = normalized(expected.rules);
+                assert_eq!(normalized(found.rules), expected, "round {round}: {policy:?}");
+                let unowned =
+                    Compiled { comparing: None, ..shared }.access_rules(tenant, node, true);
+                differing += usize::from(normalized(unowned.rules) != expected);
+            }
+        }
+        assert!(differing > 100, "{differing}: too few cases");
     }
 }

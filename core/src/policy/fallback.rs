@@ -92,14 +92,25 @@ impl Router {
 
 /// `rules` has the machine selectors of each exact rule, in the same order.
 pub(crate) fn fallback_rules(rules: &[AccessRule], routers: &[Router]) -> Vec<AccessRule> {
+    fallback_rules_among(rules, &Vec::from_iter(routers), |_| true)
+}
+
+/// The fallback rules that derive only from the rules whose index `is_needed` accepts.
+pub(super) fn fallback_rules_among(
+    rules: &[AccessRule],
+    routers: &[&Router],
+    is_needed: impl Fn(usize) -> bool,
+) -> Vec<AccessRule> {
     let differing = |role: Role, index: usize, own: bool| -> Vec<Vec<u8>> {
         let routers = routers.iter().filter(|router| router.differs(role, index, own));
-        routers.map(Router::selector).collect()
+        routers.map(|router| router.selector()).collect()
     };
     let (mut all, mut allows) = (Vec::new(), Vec::new());
     for (index, rule) in rules.iter().enumerate() {
         let with = |from, to| AccessRule { from: Some(from), to: Some(to), ..rule.clone() };
-        if rule.deny {
+        if !is_needed(index) {
+            allows.push(None);
+        } else if rule.deny {
             // The rule's exceptions must not apply to the added routers, so they get rules of their own.
             let [from, to] = [Role::Source, Role::Target].map(|role| {
                 let added = AccessEnd { any_of: differing(role, index, false), except: Vec::new() };

@@ -126,18 +126,12 @@ impl Members {
     }
 
     /// Adds the members of a machine of this class.
-    fn add_machine(
-        &mut self,
-        node: &Node,
-        class: Class,
-        sides: impl Fn(&Class) -> Sides,
-        compiled: &Compiled,
-    ) -> Membership {
+    fn add_machine(&mut self, node: &Node, class: Class, compiled: &Compiled) -> Membership {
         let carried = compiled.carried(node.id);
         let router = carried.map(|_| node.id);
         let mut index_of = |class: Class| {
             self.find(fingerprint(&class, router), &class, router).unwrap_or_else(|| {
-                let own = sides(&class);
+                let own = compiled.exact().sides(&class);
                 self.push(Arc::new(Member::new(
                     class,
                     router,
@@ -196,9 +190,7 @@ impl PeerVisibility {
         let mut members = Members::default();
         let mut nodes = HashMap::with_capacity(cvlan.names.len());
         for node in cvlan.scope.nodes().filter_map(|id| tenant.nodes.get(&id)) {
-            let class = classifier.class(node);
-            let sides = |class: &Class| classifier.sides(class);
-            nodes.insert(node.id, members.add_machine(node, class, sides, &compiled));
+            nodes.insert(node.id, members.add_machine(node, classifier.class(node), &compiled));
         }
 
         Self::from_members(tenant, compiled.clone(), viewer, nodes, members)

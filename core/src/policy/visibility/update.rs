@@ -2,12 +2,11 @@
 
 use super::{Members, PeerVisibility, Viewer};
 use crate::id::{CvlanId, NodeId};
-use crate::policy::access::Class;
 use crate::state::{CvlanState, Node, TenantState};
 use imbl::OrdMap;
 use std::sync::Arc;
 
-/// With more changed machines, indexing the rules and groups once is faster.
+/// With more changed machines, indexing the groups once is faster.
 const CHANGED_MAX: usize = 256;
 /// Comparing this many of a tenant's nodes takes about as long as classifying one.
 const COMPARISONS_PER_MACHINE: usize = 100;
@@ -41,10 +40,9 @@ impl PeerVisibility {
         for id in changed {
             nodes.remove(&id);
             if let Some(node) = tenant.nodes.get(&id).filter(|node| node.cvlan == cvlan.record.id) {
-                let sides = |class: &Class| rules.access.sides(class);
                 nodes.insert(
                     id,
-                    members.add_machine(node, rules.class(tenant, node), sides, &self.compiled),
+                    members.add_machine(node, rules.class(tenant, node), &self.compiled),
                 );
             }
         }
