@@ -8,10 +8,9 @@
 //! ```
 //! If a middlebox strips the upgrade, it falls back to polling (`poll.rs`) and periodically retries
 //! the stream. Tunnels are unaffected: a controller outage delays changes but never stops traffic.
-//! Controllers are discovered on each connection, once a day, and soon after a heartbeat reports a
-//! change.
 
 use super::codec::{self, Decoder};
+use super::discovery::Discovery;
 use super::poll::is_middlebox_error;
 use super::session::{Effect, Session};
 use crate::URLS_MAX;
@@ -20,15 +19,11 @@ use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPE
 use crate::store::StoreError;
 use cvlan_base::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_base::id::Checkpoint;
-use cvlan_base::sync::urls_checksum;
-use cvlan_base::sync::{CA_ROTATION, pins_checksum};
-use cvlan_base::sync::{DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
+use cvlan_base::sync::{CA_ROTATION, DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
-use serde::Deserialize;
-use std::cell::{Cell, RefCell};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
@@ -49,13 +44,6 @@ const TIMING: Timing = Timing {
 const DOUBLINGS_MAX: u32 = 5;
 /// A stream that lasts this long resets that backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(15 * 60);
-
-/// Interval between controller discoveries. The last quarter is jittered, so that a fleet does not
-/// ask at once.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// All machines learn of a controller change within one heartbeat. They spread their discovery
-/// requests over this period.
-const DISCOVERY_SPREAD: Duration = Duration::from_secs(20);
 
 /// Interval between checks whether an update of this machine has ended.
 const UPDATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -146,14 +134,6 @@ struct Timing {
     dead: Duration,
 }
 
-// Parsed leniently: a newer controller may send more fields.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Discovered {
-    controllers: Vec<String>,
-    ca: Option<v1::CaPins>,
-}
-
 /// Why a stream, or polling, ended.
 #[derive(Debug)]
 pub(super) enum StreamEnd {
@@ -185,12 +165,18 @@ impl Follow {
     async fn run(&mut self, sink: &impl Sink) -> Result<End, StoreError> {
         let mut backoff = Backoff::new(self.urls.len());
         let (mut at, mut doublings) = (0, 0);
+        let mut learned = Discovery::default();
         loop {
             let Some(url) = self.urls.get(at % self.urls.len().max(1)).cloned() else {
                 return Err(StoreError::Corrupt("no controller URL"));
             };
             let since = Instant::now();
-            let ended = self.stream(&url, sink).await?;
+            learned = learned.resumed(SystemTime::now());
+            let ended = self.stream(&url, sink, &learned).await?;
+            if !matches!(ended, StreamEnd::Broken { .. }) {
+                // A redirect may name new controllers, which only a discovery stores.
+                learned = Discovery::default();
+            }
             if since.elapsed() >= BACKOFF_RESET_AFTER {
                 doublings = 0;
             }
@@ -250,9 +236,9 @@ impl Follow {
         &mut self,
         url: &ControllerUrl,
         sink: &impl Sink,
+        learned: &Discovery,
     ) -> Result<StreamEnd, StoreError> {
-        let (controller, tenant, learned) =
-            (self.controller.clone(), self.tenant.clone(), Discovery::default());
+        let (controller, tenant) = (self.controller.clone(), self.tenant.clone());
         let stream = match controller
             .upgrade(url, &path_with_epoch(PATH, sink.checkpoint()?), PROTOCOL)
             .await
@@ -266,11 +252,13 @@ impl Follow {
                     return Ok(StreamEnd::Broken { error: error.to_string(), received: false });
                 }
                 tracing::info!(%url, "sync: upgrade failed, falling back to polling: {error}");
+                // Polls do not compare checksums.
+                let learned = Discovery::default();
                 let ended = tokio::select! {
                     ended = self.poll_loop(url, sink) => ended,
-                    failed = discover((&controller, &tenant), url, sink, &learned) => Err(failed),
+                    failed = learned.run((&controller, &tenant), url, sink) => Err(failed),
                 };
-                self.reorder_urls(url, learned.urls.into_inner());
+                self.reorder_urls(url, learned.take_urls());
                 return ended;
             }
         };
@@ -292,11 +280,11 @@ impl Follow {
         tracing::info!(%url, "sync: connected");
         self.set_status(url, true, None);
         let ended = tokio::select! {
-            ended = self.frames(session, wire, sink, TIMING, &learned) => ended,
+            ended = self.frames(session, wire, sink, TIMING, learned) => ended,
             () = update_ended => Ok(StreamEnd::RetryStream),
-            failed = discover((&controller, &tenant), url, sink, &learned) => Err(failed),
+            failed = learned.run((&controller, &tenant), url, sink) => Err(failed),
         };
-        self.reorder_urls(url, learned.urls.into_inner());
+        self.reorder_urls(url, learned.take_urls());
         ended
     }
 
@@ -410,71 +398,6 @@ pub(super) fn path_with_epoch(path: &str, have: Option<Checkpoint>) -> String {
     have.map_or_else(|| path.to_owned(), |have| format!("{path}?epoch={}", have.epoch))
 }
 
-/// Returns a random fraction of a duration.
-fn random_fraction_of(max: Duration) -> Duration {
-    max.mul_f64(f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX))
-}
-
-/// The controllers discovered on this connection.
-#[derive(Default)]
-struct Discovery {
-    urls: RefCell<Vec<ControllerUrl>>,
-    /// Their checksum; `None` before the first response.
-    checksum: Cell<Option<u32>>,
-    /// Signalled when the set of controllers has changed.
-    changed: Notify,
-}
-
-impl Discovery {
-    /// Compares with the checksum in a heartbeat. Older controllers send none.
-    fn compare(&self, reported: Option<u32>) {
-        let reported = reported.filter(|checksum| *checksum != 0);
-        // Trigger discovery only once, regardless of its result.
-        if reported.is_some() && self.checksum.get().is_some_and(|known| Some(known) != reported) {
-            self.checksum.set(reported);
-            self.changed.notify_one();
-        }
-    }
-}
-
-/// Discovers controllers immediately, on each change, and periodically. Returns only if the local
-/// state fails.
-async fn discover(
-    (controller, tenant): (&ControllerClient, &str),
-    url: &ControllerUrl,
-    sink: &impl Sink,
-    learned: &Discovery,
-) -> StoreError {
-    let path = format!("/client/discover?tenant={tenant}");
-    loop {
-        match controller.get::<Discovered>(url, &path).await {
-            Ok(found) => {
-                let urls: Vec<ControllerUrl> =
-                    found.controllers.iter().filter_map(|url| url.parse().ok()).collect();
-                let texts: Vec<String> = urls.iter().map(ToString::to_string).collect();
-                if !urls.is_empty()
-                    && let Err(error) = sink.controllers(&texts)
-                {
-                    return error;
-                }
-                if let Some(pins) = &found.ca
-                    && let Err(error) = sink.authorities(pins)
-                {
-                    return error;
-                }
-                let checksum = urls_checksum(&found.controllers) ^ pins_checksum(found.ca.as_ref());
-                learned.checksum.set(Some(checksum));
-                *learned.urls.borrow_mut() = urls;
-            }
-            Err(error) => tracing::debug!(%url, "discover: {error}"),
-        }
-        tokio::select! {
-            () = sleep(DISCOVERY_INTERVAL - random_fraction_of(DISCOVERY_INTERVAL / 4)) => {}
-            () = learned.changed.notified() => sleep(random_fraction_of(DISCOVERY_SPREAD)).await,
-        }
-    }
-}
-
 fn handle_frames(
     session: &mut Session,
     decoder: &mut Decoder,
@@ -582,6 +505,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
 mod tests {
     use super::*;
     use crate::tls;
+    use std::cell::{Cell, RefCell};
     use tokio::io::DuplexStream;
 
     const EPOCH: &str = "000102030405060708090a0b0c0d0e0f";

@@ -7,6 +7,7 @@
 //! between controllers.
 
 pub mod codec;
+mod discovery;
 pub mod follow;
 mod poll;
 pub mod session;

@@ -3,7 +3,7 @@
 
 use super::frames::{Envelope, OwnHead, Subject};
 use super::generator::{Arrival, Progress, Setup};
-use crate::https::{Connection, connector};
+use crate::https::connector;
 use crate::lock;
 use anyhow::{Context, anyhow, bail, ensure};
 use cvlan_core::id::Checkpoint;
@@ -25,7 +25,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-pub(super) const DISCOVER_PATH: &str = "/client/discover?tenant=acme";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of a generator's agents that wait for their first map. Reconnections have no such limit.
@@ -120,17 +119,6 @@ impl Fleet {
         };
         timeout(CONNECT_TIMEOUT, connecting).await?
     }
-
-    async fn discover(
-        self: Arc<Self>,
-        agent: usize,
-        controller: usize,
-        tls: TlsConnector,
-    ) -> anyhow::Result<usize> {
-        Connection::new(self.connect(agent, controller, &tls).await?)
-            .read_whole(DISCOVER_PATH, "")
-            .await
-    }
 }
 
 pub(super) struct Agent {
@@ -185,16 +173,11 @@ impl Agent {
         }
     }
 
-    async fn open(&self, fleet: &Arc<Fleet>, controller: usize) -> anyhow::Result<Stream> {
+    async fn open(&self, fleet: &Fleet, controller: usize) -> anyhow::Result<Stream> {
         let mut config = rustls::ClientConfig::clone(fleet.anonymous.config());
         config.client_auth_cert_resolver = self.identity.clone();
-        // Real controllers have distinct names, so a failover needs a full handshake. Only the discovery after it resumes.
-        let is_failover = self.checkpoint.is_some();
-        config.resumption = if is_failover {
-            Resumption::in_memory_sessions(cvlan_link::URLS_MAX)
-        } else {
-            Resumption::disabled()
-        };
+        // Real controllers have distinct names, so a failover needs a full handshake.
+        config.resumption = Resumption::disabled();
         let tls = TlsConnector::from(Arc::new(config));
 
         let stream = fleet.connect(self.number, controller, &tls).await?;
@@ -216,18 +199,10 @@ impl Agent {
         stream
             .write_all(&[Frame::Hello(hello), Frame::Heartbeat(health)].map(encode).concat())
             .await?;
-
-        if is_failover {
-            tokio::spawn(fleet.clone().discover(self.number, controller, tls));
-        }
         Ok(stream)
     }
 
-    async fn follow(
-        &mut self,
-        fleet: &Arc<Fleet>,
-        controller: usize,
-    ) -> anyhow::Result<Infallible> {
+    async fn follow(&mut self, fleet: &Fleet, controller: usize) -> anyhow::Result<Infallible> {
         let mut stream = Box::pin(self.open(fleet, controller)).await?;
         let mut buffer = Vec::new();
         self.subjects.clear();

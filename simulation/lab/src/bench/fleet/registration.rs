@@ -1,6 +1,6 @@
 //! Registers a generator's share of a tenant's machines. Several share a connection, because this phase is not measured.
 
-use super::agent::{Agent, DISCOVER_PATH, Fleet};
+use super::agent::{Agent, Fleet};
 use super::generator::GENERATORS;
 use crate::bench::machines::Registered;
 use crate::https::Connection;
@@ -59,7 +59,8 @@ impl Registration {
     ) -> anyhow::Result<()> {
         let Some((source, _)) = pending.last() else { return Ok(()) };
         let mut connection = Connection::new(fleet.connect(*source, 0, &fleet.anonymous).await?);
-        let discovered = connection.request("GET", DISCOVER_PATH, "", b"").await?.success()?;
+        let discovered =
+            connection.request("GET", "/client/discover?tenant=acme", "", b"").await?.success()?;
         let discovered: v1::DiscoverResponse = serde_json::from_slice(&discovered)?;
 
         while let Some((number, machine)) = pending.last() {
