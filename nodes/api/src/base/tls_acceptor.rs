@@ -7,6 +7,7 @@
 use crate::base::handshake_queue::HandshakeQueue;
 use crate::base::pacer::CORES;
 use crate::base::tls::crypto_provider;
+use futures_util::FutureExt as _;
 use rustls::crypto::CryptoProvider;
 use rustls::{NamedGroup, ServerConfig};
 use std::io;
@@ -62,7 +63,16 @@ impl TlsAcceptor {
 
     async fn handshake(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let handshake = {
-            let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
+            let mut hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp);
+            let start = match (&mut hello).now_or_never() {
+                Some(start) => start?,
+                // Otherwise clients could take their turns with one byte each, and send the rest together.
+                None => {
+                    let start = hello.await?;
+                    self.queue.wait_turn().await;
+                    start
+                }
+            };
             let config = self.config_for(start.client_hello().named_groups().unwrap_or_default());
             start.into_stream(config)
         };
@@ -80,7 +90,6 @@ impl TlsAcceptor {
 mod tests {
     use super::*;
     use cvlan_testkit::TEST_TIMEOUT;
-    use futures_util::FutureExt as _;
     use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
     use rustls::pki_types::PrivateKeyDer;
     use rustls::server::ResolvesServerCertUsingSni;
