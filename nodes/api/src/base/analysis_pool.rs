@@ -46,11 +46,13 @@ impl Lane {
     }
 }
 
-/// Edits of the rules overtake the others, so that an emergency deny waits for at most one of those.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Each kind waits in a queue of its own, so an emergency deny waits for at most one edit of each other kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Edit {
-    /// A change of the policy, an apply or a revert.
+    /// A change of the policy.
     Rules,
+    /// An apply or a revert.
+    ChangeSet,
     /// A change of nodes, groups or routes.
     Resources,
 }
@@ -58,7 +60,7 @@ pub enum Edit {
 /// The right to edit a tenant, until it is dropped.
 pub struct EditTurn {
     _edits: OwnedSemaphorePermit,
-    _resource_edits: Option<OwnedSemaphorePermit>,
+    _edits_of_kind: OwnedSemaphorePermit,
 }
 
 /// A tenant's requests pass each of its queues one at a time.
@@ -67,7 +69,7 @@ enum Queue {
     Analyses(Lane),
     Edits,
     /// Precedes `Edits`.
-    ResourceEdits,
+    EditsOf(Edit),
 }
 
 pub struct AnalysisPool {
@@ -139,12 +141,9 @@ impl AnalysisPool {
     ///
     /// An edit invalidates the test runs of all concurrent ones. Without turns, a stream of new nodes could starve a deny rule.
     pub async fn begin_edit(&self, tenant: TenantId, edit: Edit) -> Result<EditTurn, Problem> {
-        let resource_edits = match edit {
-            Edit::Rules => None,
-            Edit::Resources => Some(self.enter(tenant, Queue::ResourceEdits).await?),
-        };
+        let edits_of_kind = self.enter(tenant, Queue::EditsOf(edit)).await?;
         let edits = self.enter(tenant, Queue::Edits).await?;
-        Ok(EditTurn { _edits: edits, _resource_edits: resource_edits })
+        Ok(EditTurn { _edits: edits, _edits_of_kind: edits_of_kind })
     }
 
     async fn enter(&self, tenant: TenantId, queue: Queue) -> Result<OwnedSemaphorePermit, Problem> {
@@ -246,21 +245,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_edit_of_the_rules_overtakes_a_full_queue_of_other_edits() {
-        let pool = AnalysisPool::new(1);
-        let begin =
-            |edit| Box::pin(tokio::task::unconstrained(pool.begin_edit(TenantId::default(), edit)));
-        let running = begin(Edit::Resources).await.unwrap();
-        let mut flood = Vec::from_iter((1..QUEUED_MAX).map(|_| begin(Edit::Resources)));
-        assert!(flood.iter_mut().all(|edit| edit.now_or_never().is_none()));
-        assert_eq!(begin(Edit::Resources).await.err().unwrap().code, "busy");
+    async fn an_edit_overtakes_a_full_queue_of_another_kind() {
+        for (urgent, flooding) in [
+            (Edit::Rules, Edit::Resources),
+            (Edit::Rules, Edit::ChangeSet),
+            (Edit::ChangeSet, Edit::Resources),
+            (Edit::Resources, Edit::ChangeSet),
+        ] {
+            let pool = AnalysisPool::new(1);
+            let begin = |edit| {
+                Box::pin(tokio::task::unconstrained(pool.begin_edit(TenantId::default(), edit)))
+            };
+            let running = begin(flooding).await.unwrap();
+            let mut flood = Vec::from_iter((1..QUEUED_MAX).map(|_| begin(flooding)));
+            assert!(flood.iter_mut().all(|edit| edit.now_or_never().is_none()));
+            assert_eq!(begin(flooding).await.err().unwrap().code, "busy");
 
-        let mut deny = begin(Edit::Rules);
-        assert!((&mut deny).now_or_never().is_none());
-        drop(running);
-        assert!(flood.iter_mut().all(|edit| edit.now_or_never().is_none()));
-        drop(deny.now_or_never().unwrap().unwrap());
-        assert!(flood.remove(0).now_or_never().unwrap().is_ok());
+            let mut urgent = begin(urgent);
+            assert!((&mut urgent).now_or_never().is_none());
+            drop(running);
+            assert!(flood.iter_mut().all(|edit| edit.now_or_never().is_none()));
+            drop(urgent.now_or_never().unwrap().unwrap());
+            assert!(flood.remove(0).now_or_never().unwrap().is_ok());
+        }
     }
 
     #[tokio::test]

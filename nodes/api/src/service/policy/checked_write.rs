@@ -195,7 +195,7 @@ async fn test_and_submit(
 ) -> Result<CommandResponse<Rules>, Problem> {
     let lane_owner = lane_owner(&app.log.head().state, &command);
     let edit = match command.access_effect(&app.log.head().state) {
-        AccessEffect::ChangeSet(_) => Edit::Rules,
+        AccessEffect::ChangeSet(_) => Edit::ChangeSet,
         _ => Edit::Resources,
     };
     let _turn = begin_edit(app, lane_owner, edit).await?;
