@@ -257,7 +257,11 @@ impl Admin<'_> {
         let moment =
             policy.get("revision").and_then(Value::as_str).context("the policy has no revision")?;
 
-        let change = json!({"nodes": {"net/machine-97": {"tags": ["team2", "role2", "env2"]}}});
+        // At both sizes, the first machines are routers, and the last ones and their owners have none.
+        let machine = |from_end: usize| format!("machine-{}", tenant.agents - from_end);
+        let owner = |from_end: usize| format!("u{}", (tenant.agents - from_end) / 4);
+        let change =
+            json!({"nodes": {format!("net/{}", machine(8)): {"tags": ["team2", "role2", "env2"]}}});
         self.write("change.yaml", &change.to_string())?;
         let tags = "--tag team1 --tag role1 --tag env1";
         for (name, arguments) in [
@@ -269,15 +273,17 @@ impl Admin<'_> {
             ("new_route", "route add 172.17.0.0/24 --via machine-0"),
             ("new_record", "name add wiki --to new"),
             ("new_owner", "node update new --owner u1"),
-            ("node_delete", "node delete machine-98 --yes"),
-            ("node_disable", "node disable machine-96"),
+            ("node_delete", &format!("node delete {} --yes", machine(2))),
+            ("node_disable", &format!("node disable {}", machine(4))),
+            ("router_disable", "node disable machine-0"),
+            ("router_enable", "node enable machine-0"),
             ("group_remove", "group remove g0 --node new"),
             ("route_delete", "route delete 172.17.0.0/24 --yes"),
             ("rule_delete", "policy delete r6 --yes"),
             ("settings_apply", "apply change.yaml --yes"),
             ("user_sync", "user sync users.csv --provider corp --yes"),
-            ("user_disable", "user disable u2"),
-            ("user_delete", "user delete u3 --yes"),
+            ("user_disable", &format!("user disable {}", owner(1))),
+            ("user_delete", &format!("user delete {} --yes", owner(5))),
         ] {
             self.measure(name, arguments)?;
         }
