@@ -167,6 +167,16 @@ fn nodes(shell: &Shell) {
         shell.run("node tag printer floor-2 red- blue- -o json").json()["tags"],
         json!(["floor-2", "iot"])
     );
+    std::thread::scope(|scope| {
+        for tag in ["a", "b", "c", "d"] {
+            let shell = &shell;
+            scope.spawn(move || shell.run(&format!("node tag printer {tag}")).ok());
+        }
+    });
+    shell.run("node tag printer e --if-revision 1").fails(1, "(revision_mismatch)");
+    let tags = shell.run("node show printer -o json").json()["tags"].clone();
+    assert_eq!(tags, json!(["a", "b", "c", "d", "floor-2", "iot"]));
+    shell.run("node tag printer a- b- c- d-").ok();
     shell.run("node tag printer Floor").fails(1, "(name_invalid)");
     let reached = |at: &str| {
         shell.run(&format!("node endpoints printer {at} -o json")).json()["endpoints"].clone()

@@ -170,6 +170,10 @@ impl Client {
         self.if_revision.get_or_insert(revision);
     }
 
+    pub fn expects_revision(&self) -> bool {
+        self.if_revision.is_some()
+    }
+
     /// Clears the revision precondition, because subsequent writes target other resources.
     pub fn expect_any_revision(&mut self) {
         self.if_revision = None;

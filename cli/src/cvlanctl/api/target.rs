@@ -162,6 +162,9 @@ async fn resolve(
             Err(not_found_error(noun, tenant_path, wanted, None, failure).hint(&hint))
         }
         [one] => client.get(&format!("{base}/{}", segment(&text(one, "id"))?)).await,
+        matches if !allow_prefix && !has_exact => {
+            Err(ambiguous_error(noun, wanted, matches).hint("use the full name or the id"))
+        }
         matches => Err(ambiguous_error(noun, wanted, matches)),
     }
 }

@@ -527,7 +527,25 @@ async fn change(
     client.patch(&format!("{tenant_path}/nodes/{}", segment(&target)?), body).await
 }
 
+/// Starts again after a concurrent change of the node, unless the user has required a revision.
 async fn tag(
+    client: &mut Client,
+    tenant_path: &str,
+    target: &Target,
+    changes: Vec<String>,
+) -> Result<Value, Failure> {
+    const RETRIES_MAX: usize = 32;
+    let retries = if client.expects_revision() { 0 } else { RETRIES_MAX };
+    for _ in 0..retries {
+        match replace_tags(client, tenant_path, target, changes.clone()).await {
+            Err(failure) if failure.code == "revision_mismatch" => client.expect_any_revision(),
+            result => return result,
+        }
+    }
+    replace_tags(client, tenant_path, target, changes).await
+}
+
+async fn replace_tags(
     client: &mut Client,
     tenant_path: &str,
     target: &Target,
