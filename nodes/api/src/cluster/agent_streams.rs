@@ -10,7 +10,7 @@
 //! this controller. `service/duplicate_identity.rs` first decides whether the newer stream belongs
 //! to a clone.
 
-use crate::base::pacer::Pacer;
+use crate::base::pacer::{FairPacer, Pacer};
 use crate::base::shared_job::SharedJob;
 use crate::cluster::agent_health::AgentHealth;
 use crate::cluster::agent_liveness::Liveness;
@@ -37,6 +37,8 @@ const RELAY_LOSS_NUMBERS: usize = 8;
 /// Maps and deltas that a core starts in one round of the scheduler, and how many of them one CVLAN gets.
 const UPDATE_TURNS: usize = 16;
 const SCOPE_UPDATE_TURNS: usize = 8;
+/// Further ones, for the streams that have waited longest.
+const OLDEST_UPDATE_TURNS: usize = 8;
 /// Maximum number of preparations that one update waits for, while further changes outdate them.
 const PREPARATIONS_MAX: usize = 2;
 
@@ -133,7 +135,7 @@ pub struct Streams {
     pub dirty: Notify,
     /// Peer data shared between full network maps.
     pub peers: SharedPeers,
-    pacer: Pacer,
+    pacer: FairPacer,
     /// Vrouter state, used while this controller is the leader.
     pub vrouters: Vrouters,
 }
@@ -148,7 +150,7 @@ impl Default for Streams {
             base: u64::from_be_bytes(crate::base::random::bytes()),
             dirty: Notify::new(),
             peers: SharedPeers::default(),
-            pacer: Pacer::new(UPDATE_TURNS),
+            pacer: FairPacer::new(UPDATE_TURNS, OLDEST_UPDATE_TURNS),
             vrouters: Vrouters::default(),
         }
     }
@@ -544,7 +546,7 @@ impl StreamGuard {
                 }
             }
         };
-        pacer.wait_turn_in(&self.streams.pacer, prepare).await;
+        self.streams.pacer.wait_turn(pacer, prepare).await;
     }
 }
 
