@@ -11,7 +11,7 @@ use crate::error::{HistoryError, PastError};
 use crate::head::Head;
 use crate::member_state::MemberState;
 use crate::past_cache::{RESIDENT, ReplayStart, StretchId};
-use crate::replay::{Replay, Replayed, Step, with_decoded};
+use crate::replay::{Replay, Replayed, Step, decode_entry};
 use crate::store::snapshot::{self, Snapshot};
 use crate::sync::lock;
 use crate::types::{Cfg, Entry, LogId, index};
@@ -311,32 +311,23 @@ pub(crate) async fn fold_page<M: StateMachine, RT: AsyncRuntime, T: Send + 'stat
     }
 }
 
-/// Applies entries that this member has applied before, until the event `target`. `before` sees each entry's index, the state
-/// before it, and the number of its events.
-pub(crate) fn replay_entries<M: StateMachine>(
+/// Applies an entry that this member has applied before. `before` sees the state and the number of the entry's events.
+pub(crate) fn replay_entry<M: StateMachine>(
     replay: &mut Replay<M>,
-    entries: &[Entry],
-    target: Seq,
-    mut before: impl FnMut(u64, &Head<M::State>, u64),
+    entry: &Entry,
+    before: impl FnOnce(&Head<M::State>, u64),
 ) -> Result<(), HistoryError> {
-    with_decoded::<M, _>(entries, |steps| {
-        for (entry, step) in entries.iter().zip(steps) {
-            let damaged =
-                |why: String| HistoryError::Damaged(format!("entry {}: {why}", entry.log_id));
-            let step = step.map_err(|fault| damaged(fault.to_string()))?;
-            if let (_, Step::DecodedEntry(read)) = &step {
-                before(entry.log_id.index, &replay.head, read.events.len() as u64);
-            }
-            if let Replayed::Skipped = replay.step(&step) {
-                let last = replay.head.seq;
-                return Err(damaged(format!("it does not continue the state after event {last}")));
-            }
-            if replay.head.seq >= target {
-                break;
-            }
+    let damaged = |why: String| HistoryError::Damaged(format!("entry {}: {why}", entry.log_id));
+    let step = decode_entry::<M>(entry).map_err(|fault| damaged(fault.to_string()))?;
+    if let (_, Step::DecodedEntry(read)) = &step {
+        before(&replay.head, read.events.len() as u64);
+    }
+    match replay.step(&step) {
+        Replayed::Skipped => {
+            Err(damaged(format!("it does not continue the state after event {}", replay.head.seq)))
         }
-        Ok(())
-    })
+        Replayed::Nothing | Replayed::Folded { .. } => Ok(()),
+    }
 }
 
 /// A query's replay, which moves to the replay lane for each page.
@@ -359,17 +350,23 @@ impl<M: StateMachine> Rebuild<M> {
 
     /// Copies become denser towards the target, because callers often ask next for a moment just before it.
     fn fold(mut self, entries: &[Entry]) -> Result<Self, HistoryError> {
-        replay_entries(&mut self.replay, entries, self.target, |next_index, head, events| {
-            let (since, left) = (head.seq.0 - self.last_copy.0, self.target.0 - head.seq.0);
-            let distance = left.clamp(self.spacing.copy_min, self.spacing.copy_max);
-            if since >= distance || (since > 0 && events >= left) {
-                self.last_copy = head.seq;
-                let head = Arc::new(head.clone());
-                let (stretch, origin) = (self.stretch, self.origin);
-                self.copies.push(ReplayStart { head, next_index, stretch, origin });
+        for entry in entries {
+            let next_index = entry.log_id.index;
+            replay_entry(&mut self.replay, entry, |head, events| {
+                let (since, left) = (head.seq.0 - self.last_copy.0, self.target.0 - head.seq.0);
+                let distance = left.clamp(self.spacing.copy_min, self.spacing.copy_max);
+                if since >= distance || (since > 0 && events >= left) {
+                    self.last_copy = head.seq;
+                    let head = Arc::new(head.clone());
+                    let (stretch, origin) = (self.stretch, self.origin);
+                    self.copies.push(ReplayStart { head, next_index, stretch, origin });
+                }
+            })?;
+            self.next_index = next_index + 1;
+            if self.is_done() {
+                break;
             }
-        })?;
-        self.next_index = next_index(&self.replay.position.last);
+        }
         Ok(self)
     }
 }

@@ -10,12 +10,6 @@ use cvlan_base::machine::{StateMachine, SystemFact, Unreadable};
 use cvlan_base::released_text::FEATURE_LEVEL;
 use openraft::{BasicNode, EntryPayload, StoredMembership};
 use std::sync::Arc;
-use std::sync::mpsc::channel;
-
-/// Fewer bytes of entries are decoded faster than a thread starts.
-const DECODE_AHEAD_BYTES_MIN: usize = 128 << 10;
-/// Number of batches in which a thread passes on decoded entries. Each may cost a wake-up.
-const DECODE_BATCHES: usize = 8;
 
 /// The position of a head in the Raft log.
 #[derive(Clone, Debug, Default)]
@@ -131,35 +125,6 @@ pub(crate) fn decode_entry<M: StateMachine>(
         EntryPayload::Normal(frame) => Step::DecodedEntry(decode_frame::<M>(frame)?),
     };
     Ok((entry.log_id, step))
-}
-
-type Decoded<M> = Result<(LogId, Step<<M as StateMachine>::Event>), ReplayError>;
-
-/// Passes the decoded entries to `consume`. If they are large, another thread decodes and hashes them meanwhile.
-pub(crate) fn with_decoded<M: StateMachine, T>(
-    entries: &[Entry],
-    consume: impl FnOnce(&mut dyn Iterator<Item = Decoded<M>>) -> T,
-) -> T {
-    let bytes = entries.iter().map(|entry| match &entry.payload {
-        EntryPayload::Normal(frame) => frame.0.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    });
-    let is_large = bytes.sum::<usize>() >= DECODE_AHEAD_BYTES_MIN;
-
-    std::thread::scope(|scope| {
-        let (sender, decoded) = channel();
-        let decode = move || {
-            let mut batches = entries.chunks(entries.len().div_ceil(DECODE_BATCHES));
-            batches.all(|batch| {
-                sender.send(Vec::from_iter(batch.iter().map(decode_entry::<M>))).is_ok()
-            })
-        };
-        if is_large && std::thread::Builder::new().spawn_scoped(scope, decode).is_ok() {
-            consume(&mut decoded.into_iter().flatten())
-        } else {
-            consume(&mut entries.iter().map(decode_entry::<M>))
-        }
-    })
 }
 
 /// The effect of an entry on a head.

@@ -11,13 +11,12 @@ use crate::error::HistoryError;
 use crate::member_state::MemberState;
 use crate::past_state::{
     earliest_moment, fold_page, has_whole_history, list_snapshots, load_snapshot, next_index,
-    replay_entries, snapshots_error,
+    replay_entry, snapshots_error,
 };
 use crate::replay::Replay;
 use crate::store::snapshot::{self, Snapshot};
 use crate::sync::lock;
 use crate::types::{Cfg, Entry, SnapshotMeta};
-use cvlan_base::id::Seq;
 use cvlan_base::machine::StateMachine;
 use openraft::AsyncRuntime;
 use openraft::type_config::TypeConfigExt;
@@ -102,7 +101,11 @@ async fn split_gap<M: StateMachine, RT: AsyncRuntime>(
     while replay.head.seq.0 < target {
         let (began_us, next) = (shared.clock.monotonic_us(), next_index(&replay.position.last));
         let fold = move |entries: &[Entry]| {
-            replay_entries(&mut replay, entries, Seq(target), |_, _, _| ())?;
+            for entry in entries {
+                if replay.head.seq.0 < target {
+                    replay_entry(&mut replay, entry, |_, _| ())?;
+                }
+            }
             Ok(replay)
         };
         replay = fold_page(shared, next, fold).await?;
