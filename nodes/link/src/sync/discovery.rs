@@ -3,7 +3,6 @@
 //! Each discovery is a TLS connection of its own. An agent that fails over therefore omits it if heartbeats have just
 //! confirmed its list: the other controllers are busy enough with the streams of a whole fleet.
 
-use super::follow::Sink;
 use crate::controller::{ControllerClient, ControllerUrl};
 use crate::store::StoreError;
 use cvlan_base::sync::{DEAD_TIMEOUT_MS, HEARTBEAT_MS, pins_checksum, urls_checksum};
@@ -92,13 +91,18 @@ impl Discovery {
         &self,
         (controller, tenant): (&ControllerClient, &str),
         url: &ControllerUrl,
-        sink: &impl Sink,
+        persist: impl Fn(&[ControllerUrl], Option<&v1::CaPins>) -> Result<(), StoreError>,
     ) -> StoreError {
         let path = format!("/client/discover?tenant={tenant}");
         let discover = || async {
             let response = controller.get::<Discovered>(url, &path).await;
             let found = response.inspect_err(|error| tracing::debug!(%url, "discover: {error}"));
-            found.ok().map(|found| self.store(&found, sink)).transpose()
+            let Ok(found) = found else { return Ok(None) };
+
+            let urls = Vec::from_iter(found.controllers.iter().filter_map(|url| url.parse().ok()));
+            persist(&urls, found.ca.as_ref())?;
+            self.urls.replace(urls);
+            Ok(Some(urls_checksum(&found.controllers) ^ pins_checksum(found.ca.as_ref())))
         };
         self.repeat(discover).await
     }
@@ -134,21 +138,6 @@ impl Discovery {
             () = sleep_until(next_discovery) => {}
             () = self.changed.notified() => sleep(random_fraction_of(DISCOVERY_SPREAD)).await,
         }
-    }
-
-    /// Returns the checksum of the response.
-    fn store(&self, found: &Discovered, sink: &impl Sink) -> Result<u32, StoreError> {
-        let urls: Vec<ControllerUrl> =
-            found.controllers.iter().filter_map(|url| url.parse().ok()).collect();
-        if !urls.is_empty() {
-            sink.controllers(&Vec::from_iter(urls.iter().map(ToString::to_string)))?;
-        }
-        if let Some(pins) = &found.ca {
-            sink.authorities(pins)?;
-        }
-
-        self.urls.replace(urls);
-        Ok(urls_checksum(&found.controllers) ^ pins_checksum(found.ca.as_ref()))
     }
 
     /// Returns the time of the next discovery.

@@ -239,6 +239,12 @@ impl Follow {
         learned: &Discovery,
     ) -> Result<StreamEnd, StoreError> {
         let (controller, tenant) = (self.controller.clone(), self.tenant.clone());
+        let persist = |urls: &[ControllerUrl], pins: Option<&v1::CaPins>| {
+            if !urls.is_empty() {
+                sink.controllers(&Vec::from_iter(urls.iter().map(ToString::to_string)))?;
+            }
+            pins.map_or(Ok(()), |pins| sink.authorities(pins))
+        };
         let stream = match controller
             .upgrade(url, &path_with_epoch(PATH, sink.checkpoint()?), PROTOCOL)
             .await
@@ -256,7 +262,7 @@ impl Follow {
                 let learned = Discovery::default();
                 let ended = tokio::select! {
                     ended = self.poll_loop(url, sink) => ended,
-                    failed = learned.run((&controller, &tenant), url, sink) => Err(failed),
+                    failed = learned.run((&controller, &tenant), url, persist) => Err(failed),
                 };
                 self.reorder_urls(url, learned.take_urls());
                 return ended;
@@ -282,7 +288,7 @@ impl Follow {
         let ended = tokio::select! {
             ended = self.frames(session, wire, sink, TIMING, learned) => ended,
             () = update_ended => Ok(StreamEnd::RetryStream),
-            failed = learned.run((&controller, &tenant), url, sink) => Err(failed),
+            failed = learned.run((&controller, &tenant), url, persist) => Err(failed),
         };
         self.reorder_urls(url, learned.take_urls());
         ended

@@ -63,7 +63,7 @@ impl ReachCache {
                 && has_same_inputs(&it.tenant, &view.tenant)
                 && it.tenant.route_machines.ptr_eq(&view.tenant.route_machines)
         };
-        if let Some(cached) = self.0.take(view.tenant.record.id, is_reusable) {
+        if let Some(cached) = self.0.remove_result(view.tenant.record.id, is_reusable) {
             return cached;
         }
 
@@ -99,7 +99,7 @@ impl<T> Default for Results<T> {
 }
 
 impl<T: Send + 'static> Results<T> {
-    fn take(&self, tenant: TenantId, is_wanted: impl Fn(&T) -> bool) -> Option<T> {
+    fn remove_result(&self, tenant: TenantId, is_wanted: impl Fn(&T) -> bool) -> Option<T> {
         let mut entries = self.0.lock();
         let index = entries.iter().position(|it| it.tenant == tenant && is_wanted(&it.result))?;
         Some(entries.remove(index)?.result)
@@ -143,8 +143,8 @@ mod tests {
         let results = Arc::new(Results::default());
         results.store(quiet, 0);
         (1..=2 * RESULTS_MAX).for_each(|n| results.store(busy, n));
-        assert_eq!(results.take(busy, |n| *n == 0), None);
-        assert_eq!(results.take(quiet, |_| true), Some(0));
+        assert_eq!(results.remove_result(busy, |n| *n == 0), None);
+        assert_eq!(results.remove_result(quiet, |_| true), Some(0));
         assert_eq!(results.0.lock().len(), TENANT_RESULTS_MAX);
 
         tokio::time::sleep(2 * RESULT_TTL).await;
