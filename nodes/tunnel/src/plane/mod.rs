@@ -17,6 +17,7 @@ mod batch;
 mod control;
 mod dns_hook;
 mod exit_dns;
+mod gso_support;
 mod incoming;
 mod outgoing;
 mod peers;
@@ -396,11 +397,11 @@ impl Plane {
 
     fn send_to(&self, peer: &PeerState, at: SocketAddr, datagrams: &[u8], segment_size: usize) {
         let is_one = datagrams.len() <= segment_size;
-        if is_one || self.sends_segments.load(Relaxed) && !peer.is_gso_disabled.load(Relaxed) {
+        if is_one || self.sends_segments.load(Relaxed) && peer.gso.is_usable(at, self.now_ms()) {
             match self.socket.send(at, datagrams, segment_size) {
                 Err(error) if !is_one && is_gso_error(&error) => {
-                    tracing::debug!(%at, "UDP GSO failed; sending single datagrams from now on: {error}");
-                    peer.is_gso_disabled.store(true, Relaxed);
+                    tracing::debug!(%at, "UDP GSO failed; sending single datagrams: {error}");
+                    peer.gso.record_failure(at, self.now_ms());
                 }
                 Err(_) => {
                     return self.drops.add(

@@ -1,6 +1,7 @@
 //! Per-peer state shared by the data plane's threads. A change touches only one peer's entries, and
 //! sessions survive it.
 
+use super::gso_support::GsoSupport;
 use crate::datagram::Destination;
 use crate::noise::{Channel, Demand, PeerId, REKEY_ATTEMPT_TIME};
 use crate::packet::network;
@@ -36,9 +37,7 @@ pub(crate) struct PeerState {
     initiated_ms: AtomicU64,
     pub keepalive_ms: AtomicU64,
     pub is_searched: AtomicBool,
-    /// The path does not support UDP GSO, for example because datagrams exceed the first link's
-    /// MTU.
-    pub is_gso_disabled: AtomicBool,
+    pub gso: GsoSupport,
     /// The path is an MTU black hole.
     pub is_black_hole: AtomicBool,
 }
@@ -51,7 +50,6 @@ impl PeerState {
     pub fn destination_set(&self, destination: Destination) {
         if self.destination() != destination {
             *self.destination.write() = destination;
-            self.is_gso_disabled.store(false, Relaxed);
             self.is_black_hole.store(false, Relaxed);
         }
     }
