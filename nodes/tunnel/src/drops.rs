@@ -44,7 +44,7 @@ drop_reasons! {
     UnexpectedReply = "unexpected_reply": "A response or cookie reply matches no pending handshake.",
     UnknownSession = "unknown_session": "The session is unknown or has expired, as after a restart.",
     InvalidTag = "invalid_tag": "A transport message failed authentication.",
-    Replayed = "replayed": "A transport message is a duplicate, or is behind the replay window.",
+    Replayed = "replayed": "A transport message is a duplicate, or is behind the replay window. Peers send duplicates through the relay while they verify a direct path.",
     InvalidPacket = "invalid_packet": "The inner packet is not a valid IP packet.",
     SourceNotAllowed = "source_not_allowed": "The inner source address is not in the peer's allowed IPs.",
     Filtered = "filtered": "The access rules denied the packet.",
