@@ -19,6 +19,8 @@ const KEEPALIVE_COALESCE_WINDOW: Duration = Duration::from_secs(2);
 pub(crate) const PONG_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// Number of unanswered pings after which a path is lost.
 pub(crate) const MISSED_PONGS_MAX: u32 = 3;
+/// How long the lowest round-trip time of a path stays valid.
+const LOWEST_ROUND_TRIP_TTL: Duration = Duration::from_secs(60);
 /// Time allowed for WireGuard packets to arrive on a new path.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fewer packets prove nothing. The peer does not count one whose relayed copy arrives first.
@@ -34,6 +36,8 @@ pub(crate) fn within(now: Instant, at: Instant, limit: Duration) -> bool {
 pub(crate) struct DirectPath {
     pub endpoint: SocketAddr,
     pub round_trip: Duration,
+    /// The lowest recent round-trip time, and when it was measured.
+    lowest_round_trip: (Duration, Instant),
     pub last_received: Instant,
     /// Packets are sent both directly and through the relay until something is received.
     pub suspect: bool,
@@ -65,6 +69,7 @@ impl DirectPath {
         Self {
             endpoint,
             round_trip,
+            lowest_round_trip: (round_trip, now),
             last_received: now,
             suspect: false,
             probe_due: None,
@@ -80,6 +85,12 @@ impl DirectPath {
     /// Returns true if packets should also go through the relay.
     pub fn is_suspect(&self, now: Instant) -> bool {
         self.suspect || !self.verified || !within(now, self.last_received, STALE_AFTER)
+    }
+
+    /// Returns true if another path with this round-trip time is clearly faster, so that two similar paths do not flap.
+    /// It uses the lowest time of this path: its own traffic fills its queues, and would fill those of the other one too.
+    pub fn is_slower_than(&self, round_trip: Duration) -> bool {
+        round_trip + Duration::from_millis(5) < self.lowest_round_trip.0.mul_f64(0.8)
     }
 
     /// Records a ping from the peer. The ping and its pong keep the path open for both sides.
@@ -113,6 +124,11 @@ impl DirectPath {
         self.last_pong = self.probe_sent.map(|_| now).or(self.last_pong);
         self.confirm(now);
         self.round_trip = round_trip;
+        let (lowest, measured_at) = self.lowest_round_trip;
+        if round_trip <= lowest || !within(now, measured_at, LOWEST_ROUND_TRIP_TTL) {
+            self.lowest_round_trip = (round_trip, now);
+        }
+
         self.verified |= packets > 0;
         self.verified
             || self.sent_packets < VERIFY_PACKETS_MIN

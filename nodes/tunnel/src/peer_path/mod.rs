@@ -42,6 +42,8 @@ const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const PINGS_MAX: usize = 128;
 /// Minimum interval between pings to one address.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// A ping this soon after a pong from the same address is the peer's reaction to this machine's ping.
+const PING_BACK_WINDOW: Duration = Duration::from_millis(20);
 /// Packets are still relayed for this long after a peer has left the relay, because it may be
 /// changing networks.
 const RELAY_ABSENCE_GRACE: Duration = Duration::from_secs(10);
@@ -125,6 +127,8 @@ pub(crate) struct PeerPath {
     invited: Option<(u64, Instant)>,
     last_invite_response: Option<Instant>,
     pings: Vec<Ping>,
+    /// The source of the last pong, and when it arrived.
+    last_pong: Option<(SocketAddr, Instant)>,
     /// The path is in the set that is stepped.
     pub is_active: bool,
 }
@@ -157,6 +161,7 @@ impl PeerPath {
             invited: None,
             last_invite_response: None,
             pings: Vec::new(),
+            last_pong: None,
             is_active: false,
         }
     }
@@ -376,6 +381,7 @@ impl PeerPath {
                 let ping_index =
                     self.pings.iter().position(|ping| ping.id == id && ping.to == from);
                 let Some(ping) = ping_index.map(|at| self.pings.swap_remove(at)) else { return };
+                self.last_pong = Some((from, now));
                 if !ping.is_mtu_probe {
                     let round_trip = now.saturating_duration_since(ping.sent);
                     self.record_pong(from, round_trip, packets, now);
@@ -408,7 +414,11 @@ impl PeerPath {
             direct.mark_suspect(now);
         }
         let is_good = |direct: &DirectPath| direct.endpoint == from && !direct.suspect;
-        if !self.direct.as_ref().is_some_and(is_good) {
+        // On a path that neither side uses, they would otherwise ping each other forever.
+        let is_ping_back = self
+            .last_pong
+            .is_some_and(|(at, since)| at == from && within(now, since, PING_BACK_WINDOW));
+        if !is_ping_back && !self.direct.as_ref().is_some_and(is_good) {
             self.ping(from, context);
         }
     }
@@ -430,8 +440,7 @@ impl PeerPath {
                 }
             }
             Some(direct) if !direct.suspect => {
-                // Hysteresis: two similar paths must not flap.
-                let faster = round_trip + Duration::from_millis(5) < direct.round_trip.mul_f64(0.8);
+                let faster = direct.is_slower_than(round_trip);
                 let before = self.alternate.filter(|alternate| alternate.endpoint == at && faster);
                 let count =
                     before.map_or(0, |alternate| alternate.faster_count) + u32::from(faster);

@@ -135,6 +135,34 @@ fn a_clearly_faster_path_takes_over() {
 }
 
 #[test]
+fn a_second_working_path_falls_silent() {
+    let mut lab = Lab::new([FullCone; 2]);
+    lab.machines[0].local = at("10.0.9.2:51820");
+    lab.machines[1].local = at("10.0.9.3:51820");
+    lab.run(S);
+    lab.exchange_endpoints();
+    lab.run(5 * S);
+    assert_eq!(lab.send_via(0), SendVia::Direct(at("10.0.9.3:51820")));
+
+    lab.messages.clear();
+    lab.run(10 * S);
+    let public = ["192.0.2.10:51820", "192.0.2.20:51820"].map(|it| Some(at(it)));
+    assert_eq!(lab.messages.iter().filter(|message| public.contains(&message.to)).count(), 0);
+}
+
+#[test]
+fn a_loaded_path_is_compared_by_its_lowest_recent_round_trip() {
+    let start = Instant::now();
+    let mut path = DirectPath::new(at("192.0.2.20:51820"), MS, start);
+    path.record_pong(40 * MS, 1, start + S);
+    assert!(!path.is_slower_than(2 * MS));
+
+    path.record_pong(40 * MS, 1, start + 61 * S);
+    assert!(path.is_slower_than(2 * MS));
+    assert!(!path.is_slower_than(30 * MS));
+}
+
+#[test]
 fn mtu_black_hole_is_detected_and_cleared() {
     let mut lab = Lab::new([PortRestricted; 2]);
     let is_black_hole =
