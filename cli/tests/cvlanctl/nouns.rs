@@ -218,7 +218,7 @@ fn targets(shell: &Shell) {
         "{}",
         output.err
     );
-    shell.run("node delete web --yes").fails(1, "(name_ambiguous)");
+    shell.run("node delete web --yes").fails(1, "(name_ambiguous)").fails(1, "use the full name");
     // A name prefix is enough to show a node, but not for a script that changes it.
     for line in
         ["node delete pri --yes", "node disable pri", "token create --cvlan off --expires 1h"]

@@ -94,21 +94,59 @@ mod tests {
     use rustls::pki_types::PrivateKeyDer;
     use rustls::server::ResolvesServerCertUsingSni;
     use rustls::version::{TLS12, TLS13};
-    use rustls::{ClientConfig, HandshakeKind, RootCertStore};
+    use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore};
     use std::pin::pin;
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
     use tokio::time::timeout;
     use tokio_rustls::TlsConnector;
 
-    #[tokio::test]
-    async fn a_client_that_gives_up_frees_its_descriptor_without_a_turn() {
+    /// It has no certificate either, so every handshake that starts fails.
+    fn acceptor_without_turns() -> TlsAcceptor {
         let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let fallback =
             Arc::new(config.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new())));
-        let acceptor =
-            TlsAcceptor { by_group: Vec::new(), fallback, queue: HandshakeQueue::new(0) };
+        TlsAcceptor { by_group: Vec::new(), fallback, queue: HandshakeQueue::new(0) }
+    }
+
+    fn client_hello() -> Vec<u8> {
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        let config = config.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+        let mut client =
+            ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
+        hello
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_hello_in_two_parts_needs_another_turn() {
+        let acceptor = acceptor_without_turns();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let hello = client_hello();
+        let connect = async |first: &[u8]| {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            client.write_all(first).await.unwrap();
+            let (tcp, _) = listener.accept().await.unwrap();
+            tcp.readable().await.unwrap();
+            (client, tcp)
+        };
+
+        let (_client, tcp) = connect(&hello).await;
+        assert!(acceptor.handshake(tcp).now_or_never().is_some());
+
+        let (mut client, tcp) = connect(&hello[..1]).await;
+        let mut handshake = pin!(acceptor.handshake(tcp));
+        assert!(handshake.as_mut().now_or_never().is_none());
+        client.write_all(&hello[1..]).await.unwrap();
+        assert!(timeout(TEST_TIMEOUT, handshake).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_client_that_gives_up_frees_its_descriptor_without_a_turn() {
+        let acceptor = acceptor_without_turns();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         client.write_all(b"unread").await.unwrap();
