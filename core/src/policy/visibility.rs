@@ -14,7 +14,7 @@ mod peer_set;
 mod update;
 
 pub(crate) use cache::VisibilityCache;
-pub(crate) use peer_set::PeerSet;
+pub(crate) use peer_set::{MachineList, PeerSet};
 
 use crate::id::{GroupId, NodeId, UserId};
 use crate::policy::access::{Access, Class, Sides};

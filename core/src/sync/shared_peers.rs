@@ -13,9 +13,9 @@
 
 use crate::id::{Epoch, NodeId, Seq};
 use crate::node::Status;
-use crate::policy::visibility::{PeerSet, VisibilityCache};
+use crate::policy::visibility::{MachineList, PeerSet, VisibilityCache};
 use crate::state::change_index::{ChangedResource, Row};
-use crate::state::{Reached, State};
+use crate::state::{CvlanState, Reached, State};
 use crate::sync::capabilities::PeerFields;
 use crate::sync::network_map::NodeView;
 use crate::sync::past_rules::PastRules;
@@ -75,15 +75,27 @@ struct BlockCache {
 /// A range of a CVLAN's rows, encoded.
 #[derive(Debug, Default)]
 pub(super) struct Block {
-    /// Each row's byte range in `bytes`; empty if the row is not a peer.
-    rows: Vec<(Row, Range<usize>)>,
+    rows: Vec<Row>,
+    /// The active nodes among the rows.
+    peers: Vec<EncodedPeer>,
+    /// The ids of `peers`.
+    machines: MachineList,
     /// The peers, encoded as in a map.
     bytes: Vec<u8>,
-    /// The gateways among them, which every machine sees.
-    gateways: Vec<NodeId>,
     /// False for the last block of a CVLAN, which later rows extend.
     is_complete: bool,
     generation: Generation,
+    /// The last state of the CVLAN that was found to have these rows, and its row after them.
+    verified: Mutex<(Weak<CvlanState>, Option<Row>)>,
+}
+
+#[derive(Debug)]
+struct EncodedPeer {
+    id: NodeId,
+    /// Its position in [`Block::bytes`].
+    range: Range<usize>,
+    /// Every machine sees a gateway.
+    is_gateway: bool,
 }
 
 /// What encoded peers depend on beside their rows: the log, and the revisions of the CVLAN and of the rules.
@@ -98,19 +110,31 @@ impl Blocks {
         from: Row,
         features: PeerFields,
     ) -> (Arc<Block>, Option<Row>) {
+        let generation = (epoch, view.cvlan.record.revision, view.rules_revision());
+        let cache = || self.0.lock();
+        let cached = |first: Row| {
+            let block = cache().blocks.get(&(features, first)).cloned();
+            block.filter(|block| block.generation == generation)
+        };
+        if let Some(block) = cached(from) {
+            let verified = block.verified.lock();
+            if verified.0.as_ptr() == Arc::as_ptr(&view.cvlan) {
+                return (block.clone(), verified.1);
+            }
+        }
+
         let mut rows = view.cvlan.scope.rows_from(from).peekable();
         let Some(first) = rows.peek().copied() else { return Default::default() };
-        let cache = || self.0.lock();
-        let cached = cache().blocks.get(&(features, first)).cloned();
-        let generation = (epoch, view.cvlan.record.revision, view.rules_revision());
-        if let Some(block) = cached.filter(|block| block.generation == generation) {
+        if let Some(block) = cached(first) {
             let mut rows = view.cvlan.scope.rows_from(from);
-            let has_same_rows = block.rows.iter().all(|(row, _)| rows.next() == Some(*row));
+            let has_same_rows = block.rows.iter().all(|row| rows.next() == Some(*row));
             let rest = rows.next();
             if has_same_rows && (block.is_complete || rest.is_none()) {
+                *block.verified.lock() = (Arc::downgrade(&view.cvlan), rest);
                 return (block, rest);
             }
         }
+
         let block = Arc::new(Block { generation, ..Block::encode(view, &mut rows, features) });
         let mut cache = cache();
         if cache.bytes > BYTES_MAX {
@@ -137,9 +161,14 @@ impl Block {
                 let peers = vec![view.peer_for_features(node, features)];
                 let map = v1::Map { peers, ..v1::Map::default() };
                 block.bytes.extend(map.encode_to_vec());
-                block.gateways.extend((node.reached == Reached::AsGateway).then_some(node.id));
+                block.machines.push(node.id);
+                block.peers.push(EncodedPeer {
+                    id: node.id,
+                    range: start..block.bytes.len(),
+                    is_gateway: node.reached == Reached::AsGateway,
+                });
             }
-            block.rows.push((row, start..block.bytes.len()));
+            block.rows.push(row);
             let is_last =
                 node.is_some_and(|node| node.id.0.as_bytes()[15].is_multiple_of(BLOCK_NODES));
             if is_last || block.bytes.len() >= BLOCK_BYTES {
@@ -157,21 +186,22 @@ impl Block {
         peers: Option<&PeerSet>,
     ) -> Vec<Range<usize>> {
         if let Some(peers) = peers {
-            let is_visible = |resource: &ChangedResource| match resource {
-                ChangedResource::Node(id) => {
-                    *id != view.node.id && (peers.contains(*id) || self.gateways.contains(id))
+            let mut ranges = Vec::<Range<usize>>::with_capacity(self.peers.len());
+            for (peer, is_visible) in self.peers.iter().zip(peers.contains_each(&self.machines)) {
+                if peer.id == view.node.id || !is_visible && !peer.is_gateway {
+                    continue;
                 }
-                ChangedResource::Network => false,
-            };
-            let rows = self.rows.iter().filter(|((_, resource), _)| is_visible(resource));
-            return rows.map(|(_, range)| range.clone()).collect();
+                match ranges.last_mut() {
+                    Some(last) if last.end == peer.range.start => last.end = peer.range.end,
+                    _ => ranges.push(peer.range.clone()),
+                }
+            }
+            return ranges;
         }
+
         // All other nodes of the CVLAN: those before the machine and those after it.
-        let own = self
-            .rows
-            .iter()
-            .find(|((_, resource), _)| *resource == ChangedResource::Node(view.node.id));
-        let own = own.map_or(0..0, |(_, own)| own.clone());
+        let own = self.peers.iter().find(|peer| peer.id == view.node.id);
+        let own = own.map_or(0..0, |own| own.range.clone());
         vec![0..own.start, own.end..self.bytes.len()]
     }
 
@@ -236,6 +266,8 @@ mod tests {
         w.ok(Command::Node(NodeCommand::Endpoints { tenant, id, endpoints }));
         let after = blocks(&w, &all);
         assert!(same(&before, &after) >= before.len() - 2, "{}", same(&before, &after));
+        let has_endpoint = |it: &Arc<Block>| it.bytes.windows(11).any(|it| it == b"192.0.2.9:9");
+        assert!(after.iter().any(has_endpoint));
         drop(all);
         assert_eq!(same(&after, &blocks(&w, &shared.blocks())), 0, "no map uses them any more");
     }

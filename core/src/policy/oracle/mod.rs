@@ -16,7 +16,7 @@ use crate::policy::interrupt::{Stopped, supervise};
 use crate::policy::preview::{Preview, preview, preview_with};
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::selector::{End, Pairs, Selector};
-use crate::policy::visibility::{PeerVisibility, Viewer};
+use crate::policy::visibility::{MachineList, PeerVisibility, Viewer};
 use crate::rng::Rng;
 use crate::state::{Node, Status, TenantState};
 use crate::testing::policy::{DBA, tenant_state as with_group};
@@ -320,11 +320,16 @@ fn incremental_peer_visibility_equals_a_fresh_one() {
         let updated = old.updated((tenant, cvlan), viewer);
         let fresh = PeerVisibility::of((tenant, cvlan), old.compiled.clone(), viewer);
 
+        let mut list = MachineList::default();
+        (1..=5).map(node).for_each(|id| list.push(id));
+
         for one in (1..=5).map(node) {
             let others = || (1..=5).map(node).filter(|other| *other != one);
             assert!(others().all(|it| updated.sees(one, it) == fresh.sees(one, it)), "seed {seed}");
-            let peers = new.peer_set(one);
-            assert!(others().all(|it| peers.contains(it) == new.sees(one, it)), "seed {seed}");
+            for visibility in [&old, &new, &new] {
+                let expected = Vec::from_iter((1..=5).map(|it| visibility.sees(one, node(it))));
+                assert_eq!(visibility.peer_set(one).contains_each(&list), expected, "seed {seed}");
+            }
             if reruled.has_same_rules(&old, one) {
                 let tenant = scopes[0].0;
                 let rules = |it: &PeerVisibility| {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 /// Beyond this number of affected parts, one pass over the rule index is faster than evaluating each pair.
-const PAIRWISE_PARTS_MAX: usize = if cfg!(test) { 3 } else { 1_024 };
+const PAIRWISE_PARTS_MAX: usize = if cfg!(test) { 3 } else { 64 };
 
 /// Machines with their later and their earlier index in `members`.
 type Parts = Vec<((usize, usize), Vec<NodeId>)>;
@@ -173,17 +173,18 @@ impl PeerVisibility {
     pub(crate) fn prepare_difference(self: &Arc<Self>, previous: &Self) {
         if !Arc::ptr_eq(&self.compiled, &previous.compiled) {
             previous.partition(self);
+            previous.prepare_peer_sets();
+            self.prepare_peer_sets();
         }
     }
 
     /// Returns a test of whether `own` sees the member at an index.
     fn member_filter(&self, own: Option<&Arc<Member>>, uses_index: bool) -> impl Fn(usize) -> bool {
-        let visible = own.filter(|_| uses_index).map(|own| self.visible_members(own));
-        move |index| match &visible {
-            Some(visible) => visible.contains(index),
-            None => {
+        let candidates = own.filter(|_| uses_index).map(|own| self.candidates(own));
+        move |index| {
+            candidates.as_ref().and_then(|it| it.is_visible(index)).unwrap_or_else(|| {
                 own.zip(self.members.get(index)).is_some_and(|(own, other)| own.sees(other, self))
-            }
+            })
         }
     }
 
