@@ -3,8 +3,8 @@
 //! A poll does this work itself if it has to. A listener can run it earlier, on a thread that may block.
 
 use super::network_map::{NodeView, node_view};
-use super::{Session, SharedPeers, View};
-use crate::id::Epoch;
+use super::{MapTracker, Session, SharedPeers, View};
+use crate::id::{Epoch, NodeId, Seq};
 use crate::policy::rule::Policy;
 use crate::policy::visibility::{PeerVisibility, Viewer};
 use std::sync::Arc;
@@ -24,20 +24,35 @@ pub struct Preparation {
 impl Session {
     /// Returns the slow work that the next poll would do, if there is any. It does not wait for that work.
     pub fn preparation(&self, view: View<'_>, shared: &SharedPeers) -> Option<Preparation> {
-        let previous = self.tracker.visibility.as_ref();
-        if self.transfer.is_some() || previous.is_some_and(|it| it.size() <= QUICK_SIZE_MAX) {
+        let sent = self.sent.filter(|_| self.transfer.is_none())?;
+        self.tracker.preparation(self.node, sent.seq, view, shared)
+    }
+}
+
+impl MapTracker {
+    /// Returns the slow work that the node's next update after the event `sent` would do, if there is any.
+    pub fn preparation(
+        &self,
+        node: NodeId,
+        sent: Seq,
+        view: View<'_>,
+        shared: &SharedPeers,
+    ) -> Option<Preparation> {
+        let previous = self.visibility.as_ref();
+        if previous.is_some_and(|it| it.size() <= QUICK_SIZE_MAX) {
             return None;
         }
 
-        let current = node_view(view.state, self.node).ok().filter(|it| !it.is_cut_off())?;
+        let current = node_view(view.state, node).ok().filter(|it| !it.is_cut_off())?;
         let rules = current
             .rules()
             .filter(|it| it.rules.len() + current.cvlan.names.len() > QUICK_SIZE_MAX)?;
-        let viewer = self.tracker.viewer();
+        let viewer = self.viewer();
         // A resumed stream compares with the rules that the agent had.
-        let missed = self.sent.filter(|sent| previous.is_none() && rules.revision > sent.seq);
-        let past_rules =
-            missed.and_then(|sent| shared.past_rules.lock().at(current.node.tenant, sent.seq));
+        let has_missed_rules = previous.is_none() && rules.revision > sent;
+        let past_rules = has_missed_rules
+            .then(|| shared.past_rules.lock().at(current.node.tenant, sent))
+            .flatten();
 
         let scope = (&*current.tenant, &*current.cvlan);
         let is_cached = [rules]
@@ -62,8 +77,10 @@ impl Preparation {
 
         let scope = (&*current.tenant, &*current.cvlan);
         let past = past_rules.map(|rules| shared.visibilities.get(epoch, scope, &rules, viewer));
-        if let Some((current, previous)) = current.cached_visibility().zip(previous.or(past)) {
-            current.prepare_difference(&previous);
+        match (current.cached_visibility(), previous.or(past)) {
+            (Some(current), Some(previous)) => current.prepare_difference(&previous),
+            (Some(current), None) => current.prepare_peer_sets(),
+            (None, _) => {}
         }
     }
 }

@@ -19,7 +19,7 @@ use cvlan_core::id::{Checkpoint, NodeId};
 use cvlan_core::policy::allow_list::{AllowList, AllowListCache};
 use cvlan_core::state::{Node, Reached, Status, TenantState};
 use cvlan_core::sync::network_map::{NodeView, node_view};
-use cvlan_core::sync::{Capabilities, MapTracker, MapUpdate, SharedPeers, View};
+use cvlan_core::sync::{Capabilities, MapTracker, MapUpdate, Preparation, SharedPeers, View};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -133,6 +133,16 @@ impl MapSession {
         self.checkpoint = Checkpoint { epoch: sources.log.epoch, seq: sources.log.seq };
         self.status_version = sources.statuses.version();
         response
+    }
+
+    /// Returns the slow work that the next poll would do, if there is any.
+    pub fn preparation(
+        &self,
+        node: NodeId,
+        log: View<'_>,
+        shared: &SharedPeers,
+    ) -> Option<Preparation> {
+        self.tracker.preparation(node, self.checkpoint.seq, log, shared)
     }
 
     /// The last response, for keys that belong to no node. After an HTTP error the app would keep its peers.

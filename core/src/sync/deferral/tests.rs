@@ -7,7 +7,8 @@ use crate::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::rng::Rng;
 use crate::sync::{
-    COALESCE_MS, HEARTBEAT_MS, Output, SUPPORTED_FEATURES, Session, SharedPeers, View,
+    COALESCE_MS, Capabilities, HEARTBEAT_MS, MapTracker, Output, SUPPORTED_FEATURES, Session,
+    SharedPeers, View,
 };
 use crate::testing::fleet::{delete, update};
 use crate::testing::policy::{names, request};
@@ -177,6 +178,11 @@ fn only_a_large_cvlan_needs_a_preparation_and_only_once_for_a_change() {
         }
 
         let view = View { epoch: EPOCH, seq: Seq(network.w.seq), state: &network.w.state };
+        // An app's first map has no session, and may be the first of its controller.
+        let app = MapTracker::new(Capabilities::default());
+        let first = app.preparation(node(1), Seq::default(), view, &SharedPeers::default());
+        assert_eq!(first.is_some(), is_needed);
+
         let preparation = agent.session.preparation(view, &network.shared);
         assert_eq!(preparation.is_some(), is_needed);
         if let Some(preparation) = preparation {

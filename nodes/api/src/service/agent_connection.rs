@@ -14,7 +14,7 @@ use cvlan_core::State;
 use cvlan_core::gateway::may_act_for;
 use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::node::Node;
-use cvlan_core::sync::{Session, SharedPeers, View};
+use cvlan_core::sync::{Preparation, SharedPeers, View};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,12 +118,14 @@ impl AgentConnection {
         state.node_find(self.node()).is_some_and(|(_, node)| enrolled_key(node) != self.key)
     }
 
-    /// Waits until the session may build its map or delta.
-    pub async fn wait_turn(&self, session: &Session) {
+    /// Waits until a session may build its map or delta, and until its `preparation` has run.
+    pub async fn wait_turn(
+        &self,
+        preparation: impl Fn(View<'_>, &SharedPeers) -> Option<Preparation>,
+    ) {
         let find = |peers: &SharedPeers| {
             let head = self.app.log.head();
-            session
-                .preparation(View { epoch: head.epoch, seq: head.seq, state: &head.state }, peers)
+            preparation(View { epoch: head.epoch, seq: head.seq, state: &head.state }, peers)
         };
         self.stream.wait_turn(find).await;
     }

@@ -164,14 +164,15 @@ impl Poll {
             if connection.stream.is_superseded() {
                 return Err(Problem::new(StatusCode::CONFLICT, "superseded", SUPERSEDED));
             }
-            let head = app.log.head();
-            let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
             if building.is_none() && self.session.is_due(self.now()) {
-                connection.wait_turn(&self.session).await;
+                connection.wait_turn(|view, peers| self.session.preparation(view, peers)).await;
                 // The semaphore is never closed.
                 building = app.quotas.polls.responses.acquire().await.ok();
                 continue;
             }
+
+            let head = app.log.head();
+            let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
             let is_expired = self.started.elapsed() >= self.wait;
             let bye = connection.is_replaced(&head.state).then(bye_replaced);
             let output = match bye
@@ -190,6 +191,9 @@ impl Poll {
                 Some(Output::Close(frame)) => return Err(bye_to_problem(frame)),
                 None => building = None,
             }
+            // Each waiting poll would otherwise keep another old state in memory.
+            drop(head);
+
             let deadline = (self.started + Duration::from_millis(self.session.deadline()))
                 .min(self.started + self.wait);
             tokio::select! {

@@ -287,7 +287,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
     async fn write_pending(&mut self, sync: &mut SyncProgress) -> io::Result<ControlFlow<()>> {
         if sync.session.is_due(sync.now()) {
             let queued_ms = sync.now();
-            self.connection.wait_turn(&sync.session).await;
+            self.connection.wait_turn(|view, peers| sync.session.preparation(view, peers)).await;
             sync.session.extend_dead_timeout(sync.now() - queued_ms);
         }
 

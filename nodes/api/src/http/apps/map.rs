@@ -128,6 +128,16 @@ impl MapStream {
     }
 
     async fn send_one_map(&mut self, node: &Node) -> io::Result<()> {
+        let app = self.caller.app.clone();
+        let preparation = {
+            let head = app.log.head();
+            let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
+            self.session.preparation(node.id, view, &app.streams.peers)
+        };
+        if let Some(preparation) = preparation {
+            tokio::task::spawn_blocking(move || preparation.run(&app.streams.peers)).await?;
+        }
+
         let feed = self.caller.app.app_maps.feed(node.cvlan);
         let message = self.next_update(node, &feed)?.and_then(|update| update.message);
         self.send(message.unwrap_or_default()).await
@@ -143,7 +153,14 @@ impl MapStream {
         app.streams
             .set_features(&connection.stream, &[GATEWAYS, POLICY, SUBNETS].map(str::to_owned));
 
-        while !connection.stream.is_superseded() {
+        loop {
+            connection
+                .wait_turn(|view, peers| self.session.preparation(node.id, view, peers))
+                .await;
+            if connection.stream.is_superseded() {
+                break;
+            }
+
             let polled = Instant::now();
             statuses.mark_unchanged();
             let Some(update) = self.next_update(node, &feed)? else {
