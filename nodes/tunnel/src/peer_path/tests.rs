@@ -144,10 +144,15 @@ fn a_second_working_path_falls_silent() {
     lab.run(5 * S);
     assert_eq!(lab.send_via(0), SendVia::Direct(at("10.0.9.3:51820")));
 
-    lab.messages.clear();
-    lab.run(10 * S);
-    let public = ["192.0.2.10:51820", "192.0.2.20:51820"].map(|it| Some(at(it)));
-    assert_eq!(lab.messages.iter().filter(|message| public.contains(&message.to)).count(), 0);
+    let public = at("192.0.2.20:51820");
+    lab.machines[0].paths.upsert(key(1), vec![at("10.0.9.3:51820"), public], lab.now);
+    let mut has_public_messages = || {
+        lab.messages.clear();
+        lab.run(10 * S);
+        lab.messages.iter().any(|message| message.to == Some(public))
+    };
+    assert!(has_public_messages(), "a new endpoint is probed");
+    assert!(!has_public_messages());
 }
 
 #[test]
