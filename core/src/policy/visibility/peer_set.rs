@@ -163,12 +163,15 @@ pub(crate) struct PeerSet {
     members: Bits,
 }
 
+/// `None` for a machine that the visibility lacks.
+type Memberships = Arc<[Option<Membership>]>;
+
 /// A list of machines that many [`PeerSet`]s are asked about. It saves each of them a random memory access for every machine.
 #[derive(Debug, Default)]
 pub(crate) struct MachineList {
     nodes: Vec<NodeId>,
     /// Their memberships in the visibility that was last asked.
-    memberships: Mutex<(Weak<PeerVisibility>, Arc<[Option<Membership>]>)>,
+    memberships: Mutex<(Weak<PeerVisibility>, Memberships)>,
 }
 
 impl MachineList {
@@ -177,7 +180,7 @@ impl MachineList {
         self.memberships.get_mut().0 = Weak::new();
     }
 
-    fn memberships(&self, visibility: &Arc<PeerVisibility>) -> Arc<[Option<Membership>]> {
+    fn memberships(&self, visibility: &Arc<PeerVisibility>) -> Memberships {
         let mut cached = self.memberships.lock();
         if cached.0.as_ptr() != Arc::as_ptr(visibility) {
             let memberships = self.nodes.iter().map(|node| visibility.nodes.get(node).copied());
