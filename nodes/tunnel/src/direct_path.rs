@@ -1,5 +1,6 @@
 //! Liveness of a direct path to a peer: when to probe it, and when to suspect it. No I/O, no clock.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,12 @@ const KEEPALIVE_COALESCE_WINDOW: Duration = Duration::from_secs(2);
 pub(crate) const PONG_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// Number of unanswered pings after which a path is lost.
 pub(crate) const MISSED_PONGS_MAX: u32 = 3;
-/// How long the lowest round-trip time of a path stays valid.
-const LOWEST_ROUND_TRIP_TTL: Duration = Duration::from_secs(60);
+/// The lowest round-trip time is that of the last two windows of this length.
+const ROUND_TRIP_WINDOW: Duration = Duration::from_secs(60);
+/// Another path takes over after this many consecutive pongs that were clearly faster.
+const FASTER_PONGS_TO_SWITCH: u32 = 3;
+/// Maximum number of other paths whose pongs are counted.
+const FASTER_PATHS_MAX: usize = 32;
 /// Time allowed for WireGuard packets to arrive on a new path.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fewer packets prove nothing. The peer does not count one whose relayed copy arrives first.
@@ -31,13 +36,37 @@ pub(crate) fn within(now: Instant, at: Instant, limit: Duration) -> bool {
     now.saturating_duration_since(at) < limit
 }
 
+/// A path's recent round-trip time without load. Its own traffic fills its queues, and would fill those of another path too.
+#[derive(Clone, Debug)]
+struct LowestRoundTrip {
+    previous: Duration,
+    current: Duration,
+    /// When the current window began.
+    since: Instant,
+}
+
+impl LowestRoundTrip {
+    fn record(&mut self, round_trip: Duration, now: Instant) {
+        if within(now, self.since, ROUND_TRIP_WINDOW) {
+            self.current = self.current.min(round_trip);
+        } else {
+            *self = Self { previous: self.current, current: round_trip, since: now };
+        }
+    }
+
+    fn get(&self) -> Duration {
+        self.previous.min(self.current)
+    }
+}
+
 /// A path on which a ping was answered.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectPath {
     pub endpoint: SocketAddr,
     pub round_trip: Duration,
-    /// The lowest recent round-trip time, and when it was measured.
-    lowest_round_trip: (Duration, Instant),
+    lowest_round_trip: LowestRoundTrip,
+    /// The consecutive pongs of other paths that were clearly faster.
+    faster_pongs: BTreeMap<SocketAddr, u32>,
     pub last_received: Instant,
     /// Packets are sent both directly and through the relay until something is received.
     pub suspect: bool,
@@ -69,7 +98,12 @@ impl DirectPath {
         Self {
             endpoint,
             round_trip,
-            lowest_round_trip: (round_trip, now),
+            lowest_round_trip: LowestRoundTrip {
+                previous: round_trip,
+                current: round_trip,
+                since: now,
+            },
+            faster_pongs: BTreeMap::new(),
             last_received: now,
             suspect: false,
             probe_due: None,
@@ -87,10 +121,20 @@ impl DirectPath {
         self.suspect || !self.verified || !within(now, self.last_received, STALE_AFTER)
     }
 
-    /// Returns true if another path with this round-trip time is clearly faster, so that two similar paths do not flap.
-    /// It uses the lowest time of this path: its own traffic fills its queues, and would fill those of the other one too.
-    pub fn is_slower_than(&self, round_trip: Duration) -> bool {
-        round_trip + Duration::from_millis(5) < self.lowest_round_trip.0.mul_f64(0.8)
+    /// Records a pong on another path. Returns true if that path should take over.
+    pub fn record_other_pong(&mut self, at: SocketAddr, round_trip: Duration) -> bool {
+        // Hysteresis: two similar paths must not flap.
+        let limit = self.lowest_round_trip.get().mul_f64(0.8);
+        let count = self.faster_pongs.remove(&at).unwrap_or_default() + 1;
+        if round_trip + Duration::from_millis(5) >= limit {
+            return false;
+        }
+
+        if self.faster_pongs.len() >= FASTER_PATHS_MAX {
+            self.faster_pongs.pop_first();
+        }
+        self.faster_pongs.insert(at, count);
+        count >= FASTER_PONGS_TO_SWITCH
     }
 
     /// Records a ping from the peer. The ping and its pong keep the path open for both sides.
@@ -124,11 +168,7 @@ impl DirectPath {
         self.last_pong = self.probe_sent.map(|_| now).or(self.last_pong);
         self.confirm(now);
         self.round_trip = round_trip;
-        let (lowest, measured_at) = self.lowest_round_trip;
-        if round_trip <= lowest || !within(now, measured_at, LOWEST_ROUND_TRIP_TTL) {
-            self.lowest_round_trip = (round_trip, now);
-        }
-
+        self.lowest_round_trip.record(round_trip, now);
         self.verified |= packets > 0;
         self.verified
             || self.sent_packets < VERIFY_PACKETS_MIN

@@ -34,8 +34,6 @@ use std::time::{Duration, Instant};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The path roams to a peer's new address once the current one has been silent for this long.
 const ROAM_DELAY: Duration = Duration::from_millis(250);
-/// Another path takes over after this many consecutive pongs that were clearly faster.
-const FASTER_PONGS_TO_SWITCH: u32 = 3;
 /// A network that passes pings but drops WireGuard is retried after this time.
 const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of outstanding pings per peer.
@@ -65,7 +63,6 @@ struct AlternatePath {
     endpoint: SocketAddr,
     round_trip: Duration,
     last_received: Instant,
-    faster_count: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -440,17 +437,9 @@ impl PeerPath {
                 }
             }
             Some(direct) if !direct.suspect => {
-                let faster = direct.is_slower_than(round_trip);
-                let before = self.alternate.filter(|alternate| alternate.endpoint == at && faster);
-                let count =
-                    before.map_or(0, |alternate| alternate.faster_count) + u32::from(faster);
-                self.alternate = Some(AlternatePath {
-                    endpoint: at,
-                    round_trip,
-                    last_received: now,
-                    faster_count: count,
-                });
-                if count < FASTER_PONGS_TO_SWITCH {
+                self.alternate =
+                    Some(AlternatePath { endpoint: at, round_trip, last_received: now });
+                if !direct.record_other_pong(at, round_trip) {
                     return;
                 }
                 self.set_direct(at, round_trip, now);

@@ -156,15 +156,23 @@ fn a_second_working_path_falls_silent() {
 }
 
 #[test]
-fn a_loaded_path_is_compared_by_its_lowest_recent_round_trip() {
+fn a_path_is_not_left_because_of_a_short_load() {
     let start = Instant::now();
     let mut path = DirectPath::new(at("192.0.2.20:51820"), MS, start);
-    path.record_pong(40 * MS, 1, start + S);
-    assert!(!path.is_slower_than(2 * MS));
+    for (after, is_left) in [(S, false), (61 * S, false), (122 * S, true)] {
+        path.record_pong(40 * MS, 1, start + after);
+        let switches = [0; 3].map(|_| path.record_other_pong(at("10.0.9.3:51820"), 2 * MS));
+        assert_eq!(switches, [false, false, is_left], "{after:?}");
+    }
+}
 
-    path.record_pong(40 * MS, 1, start + 61 * S);
-    assert!(path.is_slower_than(2 * MS));
-    assert!(!path.is_slower_than(30 * MS));
+#[test]
+fn a_faster_path_takes_over_although_a_third_one_answers_in_between() {
+    let mut path = DirectPath::new(at("192.0.2.20:51820"), 60 * MS, Instant::now());
+    for is_left in [false, false, true] {
+        assert!(!path.record_other_pong(at("[2001:db8::1]:51820"), 55 * MS));
+        assert_eq!(path.record_other_pong(at("10.0.9.3:51820"), MS), is_left);
+    }
 }
 
 #[test]
