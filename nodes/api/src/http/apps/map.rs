@@ -23,7 +23,7 @@ use cvlan_apps::status::AppStatus;
 use cvlan_core::id::CvlanId;
 use cvlan_core::state::{Node, State, Status};
 use cvlan_core::sync::network_map::{GATEWAYS, POLICY, SUBNETS};
-use cvlan_core::sync::{COALESCE_MS, View};
+use cvlan_core::sync::{COALESCE_MS, SharedPeers, View};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,14 +129,14 @@ impl MapStream {
 
     async fn send_one_map(&mut self, node: &Node) -> io::Result<()> {
         let app = self.caller.app.clone();
-        let preparation = {
+        let stream = app.streams.open_as((node.tenant, node.cvlan), node.id, false);
+        let preparation = |peers: &SharedPeers| {
             let head = app.log.head();
             let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
-            self.session.preparation(node.id, view, &app.streams.peers)
+            self.session.preparation(node.id, view, peers)
         };
-        if let Some(preparation) = preparation {
-            tokio::task::spawn_blocking(move || preparation.run(&app.streams.peers)).await?;
-        }
+        stream.wait_turn(preparation).await;
+        drop(stream);
 
         let feed = self.caller.app.app_maps.feed(node.cvlan);
         let message = self.next_update(node, &feed)?.and_then(|update| update.message);
@@ -150,6 +150,9 @@ impl MapStream {
         let mut statuses = feed.statuses.subscribe();
         let mut controllers = app.app_maps.controllers.subscribe();
         let mut connection = AgentConnection::open(&app, node, None, self.caller.source);
+        if node.status == Status::Disabled {
+            connection.set_primary(false);
+        }
         app.streams
             .set_features(&connection.stream, &[GATEWAYS, POLICY, SUBNETS].map(str::to_owned));
 
