@@ -33,7 +33,7 @@ release: ui ## build dist/cvlan-VERSION-linux-ARCH.tar.gz for this host's archit
 	@$(CARGO) build --release --no-default-features $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
-dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; VERSION=0.3.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it
+dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; VERSION=0.4.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it
 	@$(if $(VERSION),env -u VERSION -u MAKEFLAGS -u ONLY deploy/test/soak.sh)
 	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx

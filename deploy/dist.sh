@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release files for each architecture that this host supports: deploy/dist.sh OUT
 # These are archives, packages, software bills of materials and checksums. The build is reproducible.
-# VERSION=0.3.1 names a release. Without it, the package version contains the date and the commit, and sorts before the release.
+# VERSION=0.4.1 names a release. Without it, the package version contains the date and the commit, and sorts before the release.
 # ARCH=x86_64 builds only the native architecture. RELEASE_KEY=FILE signs the files: see docs/install.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -19,7 +19,7 @@ for key in ${RELEASE_KEY:+"$RELEASE_KEY"} ${NEXT_KEY:+"$NEXT_KEY"}; do
     { echo "$key is not a private Ed25519 key in PEM format; generate one with: openssl genpkey -algorithm ed25519 -out release.pem" >&2; exit 2; }
 done
 
-[[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: use numbers separated by dots, such as 0.3.1" >&2; exit 2; }
+[[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: use numbers separated by dots, such as 0.4.1" >&2; exit 2; }
 export CVLAN_VERSION=${VERSION-}
 
 # Installs the cross toolchain: Rust's standard library, a C compiler, and an emulator to test the programs.

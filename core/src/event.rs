@@ -25,8 +25,10 @@ pub const GATEWAYS_LEVEL: u32 = 6;
 pub const LEVEL_7: u32 = 7;
 /// Feature level that added change sets, rollouts, single sign-on, owners and DNS records.
 pub const LEVEL_8: u32 = 8;
-/// Feature level that added the ledger of revocations, scopes, and the writers of groups. It is not released yet.
+/// Feature level that added the ledger of revocations, scopes, and the writers of groups.
 pub const LEVEL_9: u32 = 9;
+/// Feature level that added the last writer of each field to the ledger. It is not released yet.
+pub const LEVEL_10: u32 = 10;
 
 /// An event body without its envelope.
 #[derive(Clone, Debug, PartialEq)]

@@ -14,8 +14,8 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{Event, event::Body};
 
 pub use crate::event::{
-    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, SESSIONS_LEVEL,
-    tenant_of, timestamp, timestamp_ms,
+    DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10,
+    SESSIONS_LEVEL, tenant_of, timestamp, timestamp_ms,
 };
 pub use crate::event_level::event_level_min;
 pub use crate::fold::apply_with_ledger;
@@ -33,7 +33,7 @@ impl StateMachine for Rules {
     type Rejection = Rejection;
     type Key = Key;
 
-    const LEVEL: u32 = LEVEL_9;
+    const LEVEL: u32 = LEVEL_10;
 
     fn decide(
         state: &State,
