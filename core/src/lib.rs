@@ -21,6 +21,7 @@
 pub mod auth;
 pub mod change;
 pub mod crypto;
+mod effects;
 mod event;
 mod event_level;
 pub mod fault;
@@ -48,7 +49,8 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use cvlan_base::{id, machine, name, net, rejection, released_text, rng, version};
+pub use cvlan_base::{id, kind, machine, name, net, rejection, released_text, rng, version};
+pub use effects::Effects;
 pub use meta::{Actor, Meta};
 pub use nouns::*;
 pub use rejection::Rejection;

@@ -2,6 +2,8 @@
 //! them.
 
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp};
 use crate::id::{CvlanId, Key, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -40,6 +42,17 @@ pub(crate) trait Noun: Sized {
 
     /// The resources that the event affects, starting with its subject.
     fn touched(tenant: TenantId, event: &Self::Event) -> Vec<Key>;
+
+    /// What the event means for restores, rollback timers and offboarding. Use no wildcard arm, so that a new event does
+    /// not compile without a decision.
+    fn effects(origin: EventOrigin, event: &Self::Event) -> Effects;
+
+    /// The tenant of a command that succeeds without an event if its resource already has the requested settings. Such a
+    /// command is rejected if a rollback timer would then undo it.
+    fn updated_tenant(&self) -> Option<TenantId>;
+
+    /// The noun's secrets that are sealed under the cluster key. A key rotation seals them again.
+    fn secrets(state: &State) -> Vec<Secret<'_>>;
 
     /// Removes every secret and every brute-forceable hash from the event. Returns true if this
     /// kind of event has any.

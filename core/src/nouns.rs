@@ -36,6 +36,8 @@ pub mod webhook;
 // `crate::name` has the checks of all names, so the module of the noun `name` is `dns`.
 use self::dns as name;
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{
     DETAILS_LEVEL, FIRST_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, Stamp, tenant_of,
 };
@@ -58,6 +60,13 @@ pub struct CommandEnvelope {
     /// The caller and the reason.
     pub meta: Meta,
     pub command: Command,
+}
+
+/// What the event's noun declares about it.
+pub fn effects(event: &Event) -> Effects {
+    let is_system = event.actor.as_ref().is_none_or(|actor| actor.kind == "system");
+    let origin = EventOrigin { tenant: tenant_of(event), is_system };
+    event.body.as_ref().map_or(Effects::NONE, |body| effects_of(origin, body))
 }
 
 macro_rules! nouns {
@@ -96,6 +105,21 @@ macro_rules! nouns {
             pub(crate) fn forward_policy(&self) -> (TrustedSender, &'static str) {
                 match self {$( Self::$Noun(command) => command.forward_policy(), )*}
             }
+
+            pub(crate) fn updated_tenant(&self) -> Option<TenantId> {
+                match self {$( Self::$Noun(command) => command.updated_tenant(), )*}
+            }
+        }
+
+        impl State {
+            /// The sealed secrets of all nouns. The cluster's challenge, JWT and CA keys are not among them.
+            pub fn tenant_secrets(&self) -> impl Iterator<Item = Secret<'_>> {
+                [$( $noun::$Command::secrets(self) ),*].into_iter().flatten()
+            }
+        }
+
+        pub(crate) fn effects_of(origin: EventOrigin, body: &Body) -> Effects {
+            match body {$( Body::$Noun(e) => $noun::$Command::effects(origin, e), )*}
         }
 
         /// The feature level that introduced this event's noun.

@@ -1,5 +1,7 @@
 //! Property tests over random histories: invariants that hold for every possible log.
 
+mod effects;
+
 use crate::gateway::{GatewayCommand, GatewayMove, MoveReason, StandbyChange};
 use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys, check_timers};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};

@@ -11,9 +11,10 @@ use crate::sql::{Sql, SqlReader};
 use crate::table::{Cell, ColumnType, Table, Tables, Value, int, no_status};
 use cvlan_core::Rules;
 use cvlan_core::id::{Checkpoint, Seq, TenantId};
+use cvlan_core::kind::KeyKind;
 use cvlan_core::machine::StateMachine;
-use cvlan_core::rules::{Key, kind_of, tenant_of};
-use cvlan_proto::v1::{Event, event::Body, node_event, webhook_event};
+use cvlan_core::rules::{Key, effects, kind_of, tenant_of};
+use cvlan_proto::v1::{Event, event::Body};
 use std::sync::OnceLock;
 use uuid::Uuid;
 
@@ -86,7 +87,7 @@ pub(crate) fn insert(
     }
     let (noun, kind) = kind_of(event);
     // A new key grants access, and a new file alone does not. The row outlives the event's body.
-    let kind = if replaces_key(event) { "key_replaced" } else { kind };
+    let kind = if effects(event).replaces_key { "key_replaced" } else { kind };
     let actor = event.actor.as_ref().and_then(|a| Uuid::parse_str(&a.id).ok());
     let row: [Cell<'_>; 7] = [
         event.seq.into(),
@@ -98,19 +99,6 @@ pub(crate) fn insert(
         Rules::time_ms(event).into(),
     ];
     tables.put(&TABLE, &row)
-}
-
-/// The URL of a webhook counts as its key.
-fn replaces_key(event: &Event) -> bool {
-    match &event.body {
-        Some(Body::Node(node)) => {
-            matches!(&node.kind, Some(node_event::Kind::ConfigIssued(e)) if e.wg_public_key.is_some())
-        }
-        Some(Body::Webhook(webhook)) => {
-            matches!(&webhook.kind, Some(webhook_event::Kind::Updated(e)) if e.url.is_some())
-        }
-        _ => false,
-    }
 }
 
 pub(crate) fn page(db: &(impl SqlReader + ?Sized), query: &AuditQuery) -> Result<AuditPage, Error> {
@@ -162,16 +150,12 @@ pub(crate) fn creations(
 pub struct Grant {
     /// The resource, the event and the actor.
     pub creation: Creation,
-    /// The resource's tenant; nil for the cluster.
-    pub tenant: TenantId,
-    /// The resource's noun.
-    pub noun: String,
+    pub key: Key,
     /// The event's verb.
     pub verb: String,
 }
 
-const GRANTS: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS NOT NULL \
-    AND noun IN ('provider', 'user', 'api_key', 'token', 'node', 'site', 'vrouter', 'member', 'webhook') \
+const GRANTS_SQL: &str = "SELECT seq, id, tenant, noun, kind FROM audit WHERE id IS NOT NULL \
     AND (kind IN ('created', 'admitted', 'linked') OR (noun = 'provider' AND kind = 'updated') \
     OR (kind IN ('password_changed', 'role_changed', 'key_replaced') \
     AND NOT EXISTS (SELECT 1 FROM audit later \
@@ -184,16 +168,20 @@ pub(crate) fn grants(
     actor: Uuid,
     limit: usize,
 ) -> Result<Vec<Grant>, Error> {
-    let mut sql = Sql { text: GRANTS.to_owned(), args: Vec::new() };
+    let mut sql = Sql { text: GRANTS_SQL.to_owned(), args: Vec::new() };
     sql.arg(Value::Bytes(actor.as_bytes().to_vec()));
-    sql.push(" ORDER BY seq DESC LIMIT ");
+    let kinds = KeyKind::ALL.iter().filter(|kind| kind.grants_access());
+    let nouns: Vec<_> = kinds.map(|kind| format!("'{}'", kind.code())).collect();
+    sql.push(&format!(" AND noun IN ({}) ORDER BY seq DESC LIMIT ", nouns.join(", ")));
     sql.arg(Value::Int(int(limit as u64)));
     let mut found = Vec::new();
     db.for_each_row(&sql, &mut |row| {
         let (seq, id) = (Seq(row.number()?), Uuid::from_bytes(row.epoch()?));
         let tenant = TenantId(Uuid::from_bytes(row.epoch()?));
         let creation = Creation { id, seq, actor };
-        found.push(Grant { creation, tenant, noun: row.text()?, verb: row.text()? });
+        let key = KeyKind::parse(&row.text()?).and_then(|kind| kind.key(tenant, id));
+        let verb = row.text()?;
+        found.extend(key.map(|key| Grant { creation, key, verb }));
         Ok(true)
     })?;
     Ok(found)

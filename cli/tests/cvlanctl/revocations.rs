@@ -41,10 +41,13 @@ fn a_restore_lists_the_revocations_of_a_newer_log() {
     let controller = Controller::start();
     let (shell, data) = (set_up(&controller), controller.data());
     let run = |line: &str| run_line(line, data.parent().unwrap(), &shell, controller.ports);
+    std::fs::write(data.with_file_name("url"), "http://127.0.0.1:9/hook").unwrap();
+    run("cvlanctl webhook create vendor --url-file url --allow-private-addresses");
     run("cvlanctl log checkpoint");
     run("cvlanctl log keys -o name > voters");
     run("cvlanctl cluster backup --to old.cvbackup --keys voters");
     run("cvlanctl node delete laptop --stolen --yes --reason theft");
+    run("cvlanctl webhook delete vendor --yes");
     run("cvlanctl cvlan create lab");
     run("cvlanctl log export -A newer.ndjson");
 
@@ -54,7 +57,12 @@ fn a_restore_lists_the_revocations_of_a_newer_log() {
     {
         let output = run(&format!("{restore} {options}"));
         assert!(output.contains("revocations after event"), "{output}");
-        for words in ["node laptop deleted", "by admin, reason: theft", " 1 to repeat"] {
+        for words in [
+            "node laptop deleted",
+            "by admin, reason: theft",
+            "webhook vendor deleted",
+            " 2 to repeat",
+        ] {
             assert_eq!(output.contains(words), is_listed, "{words}: {output}");
         }
     }

@@ -5,6 +5,14 @@ use std::fmt;
 use std::str::FromStr;
 use uuid::Uuid;
 
+pub use crate::kind::Key;
+
+/// An ID in the form of the audit log, which stores the IDs of all nouns as UUIDs.
+pub(crate) trait AuditId: Sized {
+    fn to_uuid(self) -> Uuid;
+    fn from_uuid(id: Uuid) -> Option<Self>;
+}
+
 macro_rules! uuid_id {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(
         $(#[$doc])*
@@ -25,6 +33,16 @@ macro_rules! uuid_id {
 
             pub fn is_nil(&self) -> bool {
                 self.0.is_nil()
+            }
+        }
+
+        impl AuditId for $name {
+            fn to_uuid(self) -> Uuid {
+                self.0
+            }
+
+            fn from_uuid(id: Uuid) -> Option<Self> {
+                Some(Self(id))
             }
         }
 
@@ -102,6 +120,16 @@ impl MemberId {
     }
 }
 
+impl AuditId for MemberId {
+    fn to_uuid(self) -> Uuid {
+        self.uuid()
+    }
+
+    fn from_uuid(id: Uuid) -> Option<Self> {
+        u64::try_from(id.as_u128()).ok().map(Self)
+    }
+}
+
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -112,104 +140,6 @@ impl FromStr for MemberId {
     type Err = std::num::ParseIntError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.parse().map(Self)
-    }
-}
-
-/// Identifies a resource that events affect. Views and deltas are keyed by it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
-    Tenant(TenantId),
-    Cvlan(TenantId, CvlanId),
-    Node(TenantId, NodeId),
-    Token(TenantId, TokenId),
-    /// A user of a tenant; nil = global.
-    User(TenantId, UserId),
-    Group(TenantId, GroupId),
-    Member(MemberId),
-    Vrouter(VRouterId),
-    /// The gateway of a tenant's CVLAN.
-    Gateway(TenantId, CvlanId),
-    Route(TenantId, RouteId),
-    Site(TenantId, SiteId),
-    /// An API key of a tenant; nil = the cluster's.
-    ApiKey(TenantId, ApiKeyId),
-    /// An identity provider of a tenant; nil = a global one.
-    Provider(TenantId, ProviderId),
-    /// The access rules of a tenant.
-    Policy(TenantId),
-    /// A rollout of a tenant.
-    Rollout(TenantId, RolloutId),
-    /// A custom DNS record or a split DNS domain.
-    Name(TenantId, NameId),
-    Webhook(TenantId, WebhookId),
-}
-
-impl Key {
-    /// The resource's noun in the audit log.
-    pub fn noun(&self) -> &'static str {
-        match self {
-            Self::Tenant(_) => "tenant",
-            Self::Cvlan(..) => "cvlan",
-            Self::Node(..) => "node",
-            Self::Token(..) => "token",
-            Self::User(..) => "user",
-            Self::Provider(..) => "provider",
-            Self::Group(..) => "group",
-            Self::Member(_) => "member",
-            Self::Vrouter(_) => "vrouter",
-            Self::Gateway(..) => "gateway",
-            Self::Route(..) => "route",
-            Self::Site(..) => "site",
-            Self::ApiKey(..) => "api_key",
-            Self::Policy(_) => "policy",
-            Self::Rollout(..) => "rollout",
-            Self::Name(..) => "name",
-            Self::Webhook(..) => "webhook",
-        }
-    }
-
-    /// The resource's ID in the audit log.
-    pub fn uuid(&self) -> Uuid {
-        match self {
-            Self::Tenant(id) | Self::Policy(id) => id.0,
-            Self::Cvlan(_, id) => id.0,
-            Self::Node(_, id) => id.0,
-            Self::Token(_, id) => id.0,
-            Self::User(_, id) => id.0,
-            Self::Provider(_, id) => id.0,
-            Self::Group(_, id) => id.0,
-            Self::Member(id) => id.uuid(),
-            Self::Vrouter(id) => id.0,
-            Self::Gateway(_, id) => id.0,
-            Self::Route(_, id) => id.0,
-            Self::Site(_, id) => id.0,
-            Self::ApiKey(_, id) => id.0,
-            Self::Rollout(_, id) => id.0,
-            Self::Name(_, id) => id.0,
-            Self::Webhook(_, id) => id.0,
-        }
-    }
-
-    /// The resource's tenant; nil = the cluster.
-    pub fn tenant(&self) -> TenantId {
-        match self {
-            Self::Tenant(tenant)
-            | Self::Policy(tenant)
-            | Self::Cvlan(tenant, _)
-            | Self::Node(tenant, _)
-            | Self::Token(tenant, _)
-            | Self::User(tenant, _)
-            | Self::Provider(tenant, _)
-            | Self::Group(tenant, _)
-            | Self::Gateway(tenant, _)
-            | Self::Route(tenant, _)
-            | Self::Site(tenant, _)
-            | Self::Rollout(tenant, _)
-            | Self::Name(tenant, _)
-            | Self::Webhook(tenant, _)
-            | Self::ApiKey(tenant, _) => *tenant,
-            Self::Member(_) | Self::Vrouter(_) => TenantId::default(),
-        }
     }
 }
 

@@ -11,6 +11,7 @@
 pub mod fault;
 pub mod gateway;
 pub mod id;
+pub mod kind;
 pub mod log;
 pub mod machine;
 pub mod name;

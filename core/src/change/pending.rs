@@ -10,11 +10,13 @@
 
 use super::dependency::Footprint;
 use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::effects::{EventOrigin, TimerSupport};
 use crate::event::{Fact, LEVEL_9, timestamp};
 use crate::fold::envelopes;
 use crate::id::{ApiKeyId, Epoch, GroupId, NodeId, RouteId, Seq, TenantId, UserId};
 use crate::machine::Context;
 use crate::meta::Meta;
+use crate::nouns::effects_of;
 use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact, roll_back_rules};
 use crate::policy::rule::Policy;
 use crate::policy::selector::{Pairs, Term};
@@ -29,7 +31,7 @@ use crate::state::pending_change::{
 };
 use crate::state::{Reached, State, TenantState};
 use cvlan_proto::v1::{self, ResourceChange, change_event::Kind, event::Body};
-use cvlan_proto::v1::{group_event, node_event, policy_event, user_event};
+use cvlan_proto::v1::{group_event, policy_event};
 use std::sync::Arc;
 
 /// Maximum number of resources in one pending change. The rules do not count.
@@ -135,62 +137,14 @@ fn without_rules(mut items: Vec<ResourceChange>) -> Vec<ResourceChange> {
 
 /// Rejects events with an effect beyond the settings.
 fn check_events(facts: &[Fact]) -> Result<(), Rejection> {
-    // A revert that restores a device also restores the record of its file.
     let is_change_set = facts.first().is_some_and(|first| matches!(first.body, Body::Change(_)));
-    let cause = |fact: &Fact| match &fact.body {
-        Body::Tenant(v1::TenantEvent { kind: Some(v1::tenant_event::Kind::Deleted(_)) }) => {
-            Some("a rollback cannot restore a deleted tenant")
+    let cause = |fact: &Fact| {
+        let origin = EventOrigin { tenant: fact.tenant, is_system: false };
+        match effects_of(origin, &fact.body).timer {
+            TimerSupport::ByDiff => None,
+            TimerSupport::InChangeSet(cause) => (!is_change_set).then_some(cause),
+            TimerSupport::Never(cause) => Some(cause),
         }
-        Body::Node(v1::NodeEvent { kind: Some(kind) }) => match kind {
-            node_event::Kind::Updated(e) if e.upgrade_to.is_some() => {
-                Some("a rollback cannot undo an upgrade")
-            }
-            node_event::Kind::OwnerChanged(_) | node_event::Kind::Approved(_) => {
-                Some("a rollback never changes a node's owner or approval")
-            }
-            node_event::Kind::ConfigIssued(_) if !is_change_set => {
-                Some("a rollback cannot withdraw a WireGuard file")
-            }
-            _ => None,
-        },
-        Body::Totp(_) => Some("a rollback cannot undo a change of second factors"),
-        Body::Webhook(_) => Some("a rollback cannot undo a change of a webhook"),
-        Body::Provider(_) => Some("a rollback cannot restore an identity provider"),
-        Body::User(v1::UserEvent {
-            kind:
-                Some(
-                    user_event::Kind::Linked(_)
-                    | user_event::Kind::Provisioned(_)
-                    | user_event::Kind::Disabled(_)
-                    | user_event::Kind::Enabled(_),
-                ),
-        }) => Some("a rollback never links, enables or disables a user"),
-        Body::Group(v1::GroupEvent { kind: Some(group_event::Kind::Updated(e)) })
-            if e.source.is_some() =>
-        {
-            Some("a rollback cannot undo a change of a group's source")
-        }
-        Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) })
-            if e.self_service.is_some() || e.approval.is_some() =>
-        {
-            Some("a rollback never changes self-service or approval")
-        }
-        Body::User(v1::UserEvent { kind: Some(user_event::Kind::SessionEnded(_)) }) => {
-            Some("a rollback cannot restore a session")
-        }
-        Body::Rollout(_) => Some("a rollback cannot undo a rollout or its cancellation"),
-        Body::User(v1::UserEvent { kind: Some(user_event::Kind::PasswordChanged(_)) }) => {
-            Some("a rollback cannot restore a password")
-        }
-        Body::Change(v1::ChangeEvent { kind: Some(kind) }) => match kind {
-            Kind::Applied(_) | Kind::Reverted(_) => None,
-            Kind::Pending(_) => Some("the request already has a rollback timer"),
-            Kind::Confirmed(_) | Kind::RolledBack(_) => Some("a confirmation or rollback is final"),
-        },
-        Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(change)) }) => {
-            (!change.trial_end.is_empty()).then_some("a confirmation or rollback is final")
-        }
-        _ => None,
     };
     facts.iter().find_map(cause).map_or(Ok(()), |cause| Err(rollback_impossible(cause)))
 }

@@ -4,18 +4,12 @@
 //! The request runs again on the state after the rollback. What it would change there is what the timer takes from it.
 
 use super::pending::{scratch_context, state_after_timer};
-use crate::dns::NameCommand;
 use crate::event::Fact;
 use crate::id::TenantId;
 use crate::machine::Context;
 use crate::meta::{Actor, Meta};
 use crate::nouns::Command;
-use crate::nouns::cvlan::CvlanCommand;
-use crate::nouns::gateway::GatewayCommand;
-use crate::nouns::group::GroupCommand;
 use crate::nouns::policy::PolicyCommand;
-use crate::nouns::route::RouteCommand;
-use crate::nouns::tenant::TenantCommand;
 use crate::rejection::Rejection;
 use crate::settings::{ResourceKind, Scratch, diff_events};
 use crate::state::State;
@@ -36,7 +30,7 @@ pub(crate) fn check_command(
     let has_timers =
         |id: &TenantId| state.tenants.get(id).is_some_and(|it| !it.pending_changes.is_empty());
     let is_caller = matches!(meta.actor, Actor::User(..) | Actor::ApiKey(..));
-    let Some(tenant) = updated_tenant(command).filter(|id| is_caller && has_timers(id)) else {
+    let Some(tenant) = command.updated_tenant().filter(|id| is_caller && has_timers(id)) else {
         return Ok(());
     };
 
@@ -47,24 +41,6 @@ pub(crate) fn check_command(
         let events = again.record(again.decide(command).unwrap_or_default());
         diff_events(rolled_back, &again.state, tenant, &events)
     })
-}
-
-/// The tenant of a command that succeeds if its resource already has the requested settings.
-fn updated_tenant(command: &Command) -> Option<TenantId> {
-    match command {
-        Command::Node(command) => Some(command.tenant()),
-        Command::Group(GroupCommand::Update { tenant, .. })
-        | Command::Route(RouteCommand::Update { tenant, .. })
-        | Command::Gateway(GatewayCommand::Set { tenant, .. })
-        | Command::Tenant(TenantCommand::Update { id: tenant, .. })
-        | Command::Cvlan(
-            CvlanCommand::Update { tenant, .. } | CvlanCommand::Change { tenant, .. },
-        )
-        | Command::Name(
-            NameCommand::UpdateRecord { tenant, .. } | NameCommand::UpdateDomain { tenant, .. },
-        ) => Some(*tenant),
-        _ => None,
-    }
 }
 
 /// `repeat` returns what the request would change in another state. `is_idle` is true if it changes nothing in this one.

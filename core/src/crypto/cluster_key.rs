@@ -6,14 +6,12 @@
 //! Invariant: the state has no secret that only a former key can open. Older events in the log
 //! still contain such secrets.
 
-use crate::crypto::noise_key::secret_id;
-use crate::id::{TenantId, WebhookId};
+use crate::id::{Seq, TenantId};
 use crate::rejection::Rejection;
 use crate::state::State;
-use crate::state::webhook::complement;
 use cvlan_proto::v1::{self, Sealed, TenantSecret, system_event::Kind};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -36,46 +34,24 @@ pub enum SecretOf {
     Webhook,
 }
 
-impl State {
-    /// The sealed secrets of all tenants.
-    pub fn tenant_secrets(&self) -> impl Iterator<Item = (SecretOf, TenantId, Uuid, &Sealed)> {
-        let providers = self.providers.values();
-        let providers =
-            providers.map(|it| (SecretOf::Provider, it.tenant, it.id.0, &it.client_secret));
-        let of_tenants = self.tenants.iter().flat_map(|(tenant, tenant_state)| {
-            let keys = tenant_state.record.signing_keys.iter();
-            let seeds = keys.filter_map(|key| Some((key.id.0, key.seed.as_ref()?)));
-            let seeds = seeds.map(|(id, seed)| (SecretOf::SigningKey, *tenant, id, seed));
-            let sites = tenant_state.sites.values();
-            seeds.chain(sites.map(|site| (SecretOf::Site, *tenant, site.id.0, &site.secret)))
-        });
-        let factors = self.users.values().filter_map(|user| {
-            Some((SecretOf::Totp, user.tenant, user.id.0, &user.totp.as_ref()?.secret))
-        });
-        let noise_keys = self.system.noise_keys.iter().filter_map(|key| {
-            Some((
-                SecretOf::NoiseKey,
-                TenantId::default(),
-                secret_id(key),
-                key.private_key.as_ref()?,
-            ))
-        });
-        let webhooks = self.webhooks.values().flat_map(|it| {
-            [
-                (SecretOf::Webhook, it.tenant, it.id.0, &it.url),
-                (SecretOf::Webhook, it.tenant, complement(it.id.0), &it.secret),
-            ]
-        });
-        of_tenants.chain(providers).chain(factors).chain(noise_keys).chain(webhooks)
-    }
+/// A sealed secret in the state, as its noun declares it.
+#[derive(Clone, Copy, Debug)]
+pub struct Secret<'s> {
+    pub of: SecretOf,
+    pub tenant: TenantId,
+    /// Unique among the tenant's secrets.
+    pub id: Uuid,
+    pub sealed: &'s Sealed,
+    /// The last change of a secret that keeps its ID when it is replaced.
+    pub(crate) changed_seq: Option<Seq>,
+    /// Replaces the secret with this tenant and ID.
+    pub(crate) store: fn(&mut State, TenantId, Uuid, Option<&Sealed>),
+}
 
-    /// The last change of a secret that keeps its ID when it is replaced. A rotation that was
-    /// prepared before that change would restore the former secret.
+impl State {
+    /// A rotation that was prepared before this event would restore a former secret.
     pub fn newest_secret_seq(&self) -> Option<u64> {
-        let factors = self.users.values().filter_map(|user| Some(user.totp.as_ref()?.enabled_seq));
-        let providers = self.providers.values().map(|it| it.revision);
-        let webhooks = self.webhooks.values().map(|it| it.revision);
-        factors.chain(providers).chain(webhooks).max().map(|seq| seq.0)
+        self.tenant_secrets().filter_map(|it| it.changed_seq).max().map(|seq| seq.0)
     }
 }
 
@@ -101,7 +77,7 @@ pub(crate) fn replace(state: &State, event: &v1::ClusterKeyReplaced) -> Result<K
     let given: BTreeSet<(&str, &str)> =
         event.secrets.iter().map(|each| (&*each.tenant_id, &*each.id)).collect();
     let mut count = 0;
-    let has_all = state.tenant_secrets().all(|(_, tenant, id, _)| {
+    let has_all = state.tenant_secrets().all(|Secret { tenant, id, .. }| {
         count += 1;
         given.contains(&(&*tenant.text(), &*id.to_string()))
     });
@@ -125,40 +101,16 @@ pub(crate) fn apply_replaced(state: &mut State, event: &v1::ClusterKeyReplaced) 
     if let Some(key) = &event.ca_key {
         system.ca.key = key.clone();
     }
-    for key in &mut system.noise_keys {
-        let id = secret_id(key).to_string();
-        key.private_key =
-            event.secrets.iter().find(|it| it.id == id).and_then(|it| it.secret.clone());
-    }
-    for TenantSecret { tenant_id, id, secret } in &event.secrets {
-        if let Some(user) = state.users.get_mut(&crate::id::UserId::of(id))
-            && let Some(factor) = &mut Arc::make_mut(user).totp
-        {
-            Arc::make_mut(factor).secret = secret.clone().unwrap_or_default();
-        }
-        if let Some(provider) = state.providers.get_mut(&crate::id::ProviderId::of(id)) {
-            Arc::make_mut(provider).client_secret = secret.clone().unwrap_or_default();
-        }
-        reseal_webhook(state, TenantId::of(tenant_id), WebhookId::of(id), secret.as_ref());
-        let (Some(tenant), Ok(id)) =
-            (state.tenant_mut(TenantId::of(tenant_id)), Uuid::parse_str(id))
-        else {
-            continue;
-        };
-        if let Some(key) = tenant.record.signing_keys.iter_mut().find(|key| key.id.0 == id) {
-            key.seed = secret.clone();
-        } else if let Some(site) = tenant.sites.get_mut(&crate::id::SiteId(id)) {
-            Arc::make_mut(site).secret = secret.clone().unwrap_or_default();
-        }
-    }
-}
 
-fn reseal_webhook(state: &mut State, tenant: TenantId, id: WebhookId, sealed: Option<&Sealed>) {
-    if let Some(webhook) = state.webhooks.get_mut(&(tenant, id)) {
-        Arc::make_mut(webhook).url = sealed.cloned().unwrap_or_default();
-    }
-    if let Some(webhook) = state.webhooks.get_mut(&(tenant, WebhookId(complement(id.0)))) {
-        Arc::make_mut(webhook).secret = sealed.cloned().unwrap_or_default();
+    let stores: BTreeMap<_, _> =
+        state.tenant_secrets().map(|it| ((it.tenant, it.id), it.store)).collect();
+    for TenantSecret { tenant_id, id, secret } in &event.secrets {
+        let tenant = TenantId::of(tenant_id);
+        if let Ok(id) = Uuid::parse_str(id)
+            && let Some(store) = stores.get(&(tenant, id))
+        {
+            store(state, tenant, id, secret.as_ref());
+        }
     }
 }
 
@@ -177,7 +129,7 @@ mod tests {
 
     /// Reseals all secrets of this state under another key.
     fn replacement(w: &World, key: &str) -> v1::ClusterKeyReplaced {
-        let secret = |(_, tenant, id, _): (SecretOf, TenantId, Uuid, &Sealed)| TenantSecret {
+        let secret = |Secret { tenant, id, .. }: Secret<'_>| TenantSecret {
             tenant_id: tenant.text(),
             id: id.to_string(),
             secret: Some(sealed(key, 9)),
@@ -219,7 +171,7 @@ mod tests {
         let events = w.ok(command(good.clone()));
         let mut shown = events[0].clone();
         assert!(crate::nouns::redact(&mut shown) && !format!("{shown:?}").contains("[9, 9"));
-        assert!(w.state.tenant_secrets().all(|(.., sealed)| sealed.key_id == "k2"));
+        assert!(w.state.tenant_secrets().all(|it| it.sealed.key_id == "k2"));
         assert_eq!(w.state.system.jwt_keys.len(), 1);
         assert_eq!(w.code(command(good)), "cluster_key_changed", "it was made for the former key");
         let third = replacement(&w, "k3");

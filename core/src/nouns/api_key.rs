@@ -9,6 +9,8 @@
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::auth::scope::Scopes;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{ApiKeyId, Key, MemberId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
@@ -391,6 +393,27 @@ impl Noun for ApiKeyCommand {
             None => return Vec::new(),
         };
         ids.iter().map(|id| Key::ApiKey(tenant, ApiKeyId::of(id))).collect()
+    }
+
+    fn effects(_: EventOrigin, event: &v1::ApiKeyEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Deleted(_)) => Effects::FINAL,
+            Some(Kind::Created(_) | Kind::Used(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Create { .. }
+            | Self::CreateTrust { .. }
+            | Self::Scoped { .. }
+            | Self::Delete { .. }
+            | Self::ReportUse { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(event: &mut v1::ApiKeyEvent) -> bool {

@@ -2,6 +2,8 @@
 //! They run other commands, so [`crate::change`] decides them. This module folds their events.
 
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, timestamp_ms};
 use crate::id::{Key, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -134,6 +136,26 @@ impl Noun for ChangeCommand {
 
     fn touched(tenant: TenantId, _: &v1::ChangeEvent) -> Vec<Key> {
         vec![Key::Tenant(tenant)]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::ChangeEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Pending(_)) => {
+                Effects::NONE.without_rollback("the request already has a rollback timer")
+            }
+            Some(Kind::Confirmed(_) | Kind::RolledBack(_)) => {
+                Effects::NONE.without_rollback("a confirmation or rollback is final")
+            }
+            Some(Kind::Applied(_) | Kind::Reverted(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::ChangeEvent) -> bool {

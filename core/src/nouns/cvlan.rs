@@ -2,6 +2,8 @@
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -232,6 +234,26 @@ impl Noun for CvlanCommand {
         };
         // The tenant's count of CVLANs is part of its row.
         vec![Key::Cvlan(tenant, CvlanId::of(id)), Key::Tenant(tenant)]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::CvlanEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Updated(e)) if e.self_service.is_some() || e.approval.is_some() => {
+                Effects::NONE.without_rollback("a rollback never changes self-service or approval")
+            }
+            Some(Kind::Created(_) | Kind::Updated(_) | Kind::Deleted(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Update { tenant, .. } | Self::Change { tenant, .. } => Some(*tenant),
+            Self::Create { .. } | Self::CreateForApps { .. } | Self::Delete { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::CvlanEvent) -> bool {

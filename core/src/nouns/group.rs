@@ -6,6 +6,8 @@
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{GroupId, Key, NodeId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
@@ -475,6 +477,25 @@ impl Noun for GroupCommand {
             None => return Vec::new(),
         };
         vec![Key::Group(tenant, GroupId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::GroupEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Updated(e)) if e.source.is_some() => Effects::NONE
+                .without_rollback("a rollback cannot undo a change of a group's source"),
+            Some(Kind::Created(_) | Kind::Updated(_) | Kind::Deleted(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Update { tenant, .. } => Some(*tenant),
+            Self::Create { .. } | Self::Delete { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::GroupEvent) -> bool {

@@ -10,6 +10,8 @@
 
 use crate::auth::access::{Permission, permit};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{Key, MemberId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -297,6 +299,21 @@ impl Noun for MemberCommand {
             None => return Vec::new(),
         };
         vec![Key::Member(MemberId(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::MemberEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Removed(_)) => Effects::FINAL,
+            Some(Kind::Admitted(_) | Kind::Joined(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(event: &mut v1::MemberEvent) -> bool {

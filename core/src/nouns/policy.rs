@@ -13,6 +13,8 @@
 use crate::Command;
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -272,6 +274,29 @@ impl Noun for PolicyCommand {
 
     fn touched(tenant: TenantId, _: &v1::PolicyEvent) -> Vec<Key> {
         vec![Key::Policy(tenant)]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::PolicyEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Changed(e)) if !e.trial_end.is_empty() => {
+                Effects::NONE.without_rollback("a confirmation or rollback is final")
+            }
+            Some(Kind::Changed(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        // An edit of the rules joins their pending change, or is rejected.
+        match self {
+            Self::Change { .. }
+            | Self::Tested { .. }
+            | Self::Expire { .. }
+            | Self::Confirm { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::PolicyEvent) -> bool {

@@ -14,6 +14,8 @@
 
 use super::route::choice::record_peer_change;
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp};
 use crate::fault::{self, Fault};
 use crate::id::{ABSENT, CvlanId, Key, MemberId, NodeId, TenantId, VRouterId};
@@ -309,6 +311,26 @@ impl Noun for PresenceCommand {
 
     fn touched(_: TenantId, _: &v1::PresenceEvent) -> Vec<Key> {
         // Presence is in no view and no delta.
+        Vec::new()
+    }
+
+    fn effects(_: EventOrigin, event: &v1::PresenceEvent) -> Effects {
+        match &event.kind {
+            Some(
+                Kind::Changed(_)
+                | Kind::FaultsChanged(_)
+                | Kind::DevicesHeard(_)
+                | Kind::DnsChanged(_),
+            )
+            | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
         Vec::new()
     }
 

@@ -13,9 +13,10 @@ use super::route::offer::deleted as route_deleted;
 use super::route::prefix::{is_internet, prefix_check};
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::crypto::cluster_key::seal_check;
+use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal::clear;
 use crate::cvlan::cvlan_unknown;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::gateway::no_gateway;
 use crate::id::{CvlanId, Key, RouteId, Seq, SiteId, TenantId, VRouterId};
@@ -454,6 +455,40 @@ impl Noun for SiteCommand {
             None => return Vec::new(),
         };
         vec![Key::Site(tenant, SiteId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::SiteEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Deleted(_)) => Effects::FINAL,
+            Some(Kind::Created(_) | Kind::Connected(_) | Kind::Disconnected(_)) | None => {
+                Effects::NONE
+            }
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Create { .. } | Self::Delete { .. } | Self::Report { .. } => None,
+        }
+    }
+
+    fn secrets(state: &State) -> Vec<Secret<'_>> {
+        let sites =
+            state.tenants.iter().flat_map(|(id, it)| it.sites.values().map(|site| (*id, site)));
+        let secrets = sites.map(|(tenant, site)| Secret {
+            of: SecretOf::Site,
+            tenant,
+            id: site.id.0,
+            sealed: &site.secret,
+            changed_seq: None,
+            store: |state, tenant, id, sealed| {
+                let Some(tenant) = state.tenant_mut(tenant) else { return };
+                if let Some(site) = tenant.sites.get_mut(&SiteId(id)) {
+                    Arc::make_mut(site).secret = sealed.cloned().unwrap_or_default();
+                }
+            },
+        });
+        secrets.collect()
     }
 
     fn redact(event: &mut v1::SiteEvent) -> bool {

@@ -4,9 +4,10 @@
 use crate::auth::access::{Permission, permit};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::ca::{self, CaLearner, CaReplacement};
-use crate::crypto::cluster_key::{self, KeyReplacement};
+use crate::crypto::cluster_key::{self, KeyReplacement, Secret, SecretOf};
 use crate::crypto::noise_key;
 use crate::crypto::seal::clear;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, HISTORY_LEVEL, LEVEL_7, Stamp, timestamp, timestamp_ms};
 use crate::id::{Epoch, Key, MemberId, Seq, TenantId, UserId};
 use crate::log_time;
@@ -275,6 +276,49 @@ impl Noun for SystemCommand {
             )
             | None => Vec::new(),
         }
+    }
+
+    fn effects(_: EventOrigin, event: &v1::SystemEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::CaRetired(_) | Kind::ClusterKeyReplaced(_)) => Effects::FINAL,
+            Some(Kind::EpochBegun(e)) => Effects::final_if(!e.removed.is_empty()),
+            Some(
+                Kind::Bootstrapped(_)
+                | Kind::CheckpointOpened(_)
+                | Kind::Checkpointed(_)
+                | Kind::AdvertisementChanged(_)
+                | Kind::HistoryTrimmed(_)
+                | Kind::FeatureLevelRaised(_)
+                | Kind::TimeSetBack(_)
+                | Kind::CaReplaced(_)
+                | Kind::CaLearned(_)
+                | Kind::NoiseKeyImported(_),
+            )
+            | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(state: &State) -> Vec<Secret<'_>> {
+        let secrets = state.system.noise_keys.iter().filter_map(|key| {
+            Some(Secret {
+                of: SecretOf::NoiseKey,
+                tenant: TenantId::default(),
+                id: noise_key::secret_id(key),
+                sealed: key.private_key.as_ref()?,
+                changed_seq: None,
+                store: |state, _, id, sealed| {
+                    let keys = Arc::make_mut(&mut state.system).noise_keys.iter_mut();
+                    for key in keys.filter(|key| noise_key::secret_id(key) == id) {
+                        key.private_key = sealed.cloned();
+                    }
+                },
+            })
+        });
+        secrets.collect()
     }
 
     fn redact(event: &mut v1::SystemEvent) -> bool {

@@ -2,8 +2,9 @@
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::crypto::cluster_key::seal_check;
+use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal::clear;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{Key, KeyId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -190,6 +191,45 @@ impl Noun for TenantCommand {
             None => return Vec::new(),
         };
         vec![Key::Tenant(TenantId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::TenantEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Deleted(_)) => {
+                Effects::FINAL.without_rollback("a rollback cannot restore a deleted tenant")
+            }
+            Some(Kind::Created(_) | Kind::Updated(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Update { id: tenant, .. } => Some(*tenant),
+            Self::Create { .. } | Self::Delete { .. } => None,
+        }
+    }
+
+    fn secrets(state: &State) -> Vec<Secret<'_>> {
+        let tenants = state.tenants.values().map(|it| &it.record);
+        let keys = tenants.flat_map(|it| it.signing_keys.iter().map(|key| (it.id, key)));
+        let secrets = keys.filter_map(|(tenant, key)| {
+            Some(Secret {
+                of: SecretOf::SigningKey,
+                tenant,
+                id: key.id.0,
+                sealed: key.seed.as_ref()?,
+                changed_seq: None,
+                store: |state, tenant, id, sealed| {
+                    let Some(tenant) = state.tenant_mut(tenant) else { return };
+                    if let Some(key) =
+                        tenant.record.signing_keys.iter_mut().find(|it| it.id.0 == id)
+                    {
+                        key.seed = sealed.cloned();
+                    }
+                },
+            })
+        });
+        secrets.collect()
     }
 
     fn redact(event: &mut v1::TenantEvent) -> bool {

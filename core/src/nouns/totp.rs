@@ -5,8 +5,9 @@
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::crypto::cluster_key::seal_check;
+use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision};
 use crate::id::{Key, Seq, SessionId, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
@@ -262,6 +263,40 @@ impl Noun for TotpCommand {
         vec![Key::User(tenant, UserId::of(user_id))]
     }
 
+    fn effects(_: EventOrigin, event: &v1::TotpEvent) -> Effects {
+        let effects = match &event.kind {
+            // With a factor, the password alone gives no access.
+            Some(Kind::Enabled(_) | Kind::Disabled(_) | Kind::RequirementChanged(_)) => {
+                Effects::FINAL
+            }
+            Some(Kind::Used(e)) => Effects::final_if(e.recovery_code != 0),
+            None => Effects::NONE,
+        };
+        effects.without_rollback("a rollback cannot undo a change of second factors")
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(state: &State) -> Vec<Secret<'_>> {
+        let factors = state.users.values().filter_map(|user| Some((user, user.totp.as_ref()?)));
+        let secrets = factors.map(|(user, factor)| Secret {
+            of: SecretOf::Totp,
+            tenant: user.tenant,
+            id: user.id.0,
+            sealed: &factor.secret,
+            changed_seq: Some(factor.enabled_seq),
+            store: |state, _, id, sealed| {
+                let Some(user) = state.users.get_mut(&UserId(id)) else { return };
+                if let Some(factor) = &mut Arc::make_mut(user).totp {
+                    Arc::make_mut(factor).secret = sealed.cloned().unwrap_or_default();
+                }
+            },
+        });
+        secrets.collect()
+    }
+
     fn redact(event: &mut v1::TotpEvent) -> bool {
         let Some(Kind::Enabled(enabled)) = &mut event.kind else { return false };
         seal::clear(&mut enabled.secret);
@@ -420,9 +455,9 @@ mod tests {
         let mut w = world();
         let rotation = |w: &World| {
             let sealed = || Some(Sealed { key_id: "new".into(), ..Sealed::default() });
-            let secrets = w.state.tenant_secrets().map(|(_, tenant, id, _)| v1::TenantSecret {
-                tenant_id: tenant.text(),
-                id: id.to_string(),
+            let secrets = w.state.tenant_secrets().map(|it| v1::TenantSecret {
+                tenant_id: it.tenant.text(),
+                id: it.id.to_string(),
                 secret: sealed(),
             });
             let event = v1::ClusterKeyReplaced {

@@ -2,6 +2,8 @@
 
 use crate::auth::access::{Permission, permit, tenant_unknown, user_disabled};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{
     EDITS_LEVEL, Fact, SESSIONS_LEVEL, Stamp, check_revision, timestamp, timestamp_ms,
 };
@@ -520,6 +522,50 @@ impl Noun for UserCommand {
             None => return Vec::new(),
         };
         vec![Key::User(tenant, UserId::of(id))]
+    }
+
+    fn effects(origin: EventOrigin, event: &v1::UserEvent) -> Effects {
+        let account = "a rollback never links, enables or disables a user";
+        match &event.kind {
+            Some(Kind::Deleted(_)) => Effects::FINAL,
+            Some(Kind::PasswordChanged(_)) => {
+                Effects::FINAL.without_rollback("a rollback cannot restore a password")
+            }
+            Some(Kind::SessionEnded(_)) => {
+                Effects::FINAL.without_rollback("a rollback cannot restore a session")
+            }
+            Some(Kind::RoleChanged(_)) => Effects::final_if(origin.tenant.is_nil()),
+            Some(Kind::Disabled(_)) => {
+                Effects::final_if(origin.tenant.is_nil()).without_rollback(account)
+            }
+            // A caller's link ends the password or the former identity. A login only completes the identity.
+            Some(Kind::Linked(_)) => Effects::final_if(!origin.is_system).without_rollback(account),
+            Some(Kind::Provisioned(e)) => Effects::final_if(e.deleted).without_rollback(account),
+            Some(Kind::Enabled(_)) => Effects::NONE.without_rollback(account),
+            Some(Kind::Created(_) | Kind::LoggedIn(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Create { .. }
+            | Self::Password { .. }
+            | Self::Delete { .. }
+            | Self::EndSession { .. }
+            | Self::Role { .. }
+            | Self::Login { .. }
+            | Self::Link { .. }
+            | Self::Disable { .. }
+            | Self::Enable { .. }
+            | Self::Provision(_)
+            | Self::EndSessions { .. }
+            | Self::RefuseLogin { .. }
+            | Self::ReportLogins { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(event: &mut v1::UserEvent) -> bool {

@@ -4,7 +4,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use cvlan_core::log::export::{FORMAT, MAGIC};
 use cvlan_core::log::records::Splitter;
 use cvlan_core::machine::StateMachine as _;
-use cvlan_core::rules::{apply_with_ledger, kind_of, tenant_of};
+use cvlan_core::rules::{apply_with_ledger, effects, tenant_of};
 use cvlan_core::state::ledger::Class;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, ExportRecord, export_record::Kind};
@@ -41,8 +41,9 @@ pub fn list(path: &Path, mut state: State, mut last: u64) -> anyhow::Result<Vec<
         let ledger = |state: &State| {
             state.tenants.get(&tenant_of(&event)).map(|it| std::sync::Arc::as_ptr(&it.ledger))
         };
-        if is_final(&event) || ledger(&before) != ledger(&state) {
-            candidates.push((event.seq, is_final(&event), describe(&[&before, &state], &event)));
+        let is_final = effects(&event).is_final_revocation;
+        if is_final || ledger(&before) != ledger(&state) {
+            candidates.push((event.seq, is_final, describe(&[&before, &state], &event)));
         }
     })?;
 
@@ -59,20 +60,6 @@ pub fn list(path: &Path, mut state: State, mut last: u64) -> anyhow::Result<Vec<
         )
     }));
     Ok(lines)
-}
-
-/// Returns true for a revocation that no ledger records, because only a restore can undo it.
-fn is_final(event: &Event) -> bool {
-    match kind_of(event) {
-        ("tenant" | "user" | "api_key" | "token" | "site" | "provider", "deleted")
-        | ("vrouter" | "member", "removed")
-        | ("node", "replaced")
-        | ("user", "password_changed" | "session_ended")
-        | ("provider", "updated")
-        | ("totp", "disabled" | "requirement_changed") => true,
-        ("user", "disabled" | "role_changed") => tenant_of(event).is_nil(),
-        _ => false,
-    }
 }
 
 fn describe(states: &[&State], event: &Event) -> String {

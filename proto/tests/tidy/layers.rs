@@ -59,7 +59,7 @@ const CRATES: [Layers; 12] = [
     Layers {
         sources: "core/base/src",
         layers: &[
-            &["id", "released_text", "rng", "version"],
+            &["id", "kind", "released_text", "rng", "version"],
             &["log", "machine", "rejection"],
             &["name", "net"],
             &["fault", "gateway", "policy", "token"],
@@ -71,7 +71,7 @@ const CRATES: [Layers; 12] = [
         sources: "core/src",
         layers: &[
             &["install_command", "meta", "moment", "named_enum", "proto_serde"],
-            &["event"],
+            &["effects", "event"],
             // The state holds types of the nouns and of the policy, so they share a layer.
             &[
                 "auth",

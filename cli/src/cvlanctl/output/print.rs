@@ -6,6 +6,7 @@ use crate::Global;
 use crate::failure::Failure;
 pub use crate::global::Format;
 use comfy_table::{ContentArrangement, Table, presets};
+use cvlan_core::kind::KeyKind;
 use cvlan_core::name::{hidden_characters, sanitize_text};
 use cvlan_core::released_text::COLUMNS_FOLLOW;
 use rustix::termios::tcgetwinsize;
@@ -91,11 +92,7 @@ pub struct Noun {
 impl Noun {
     /// The name used in messages: node, CVLAN, API key.
     pub fn title(&self) -> &'static str {
-        match self.name {
-            "cvlan" => "CVLAN",
-            "api-key" => "API key",
-            name => name,
-        }
+        KeyKind::parse(&self.code()).map_or(self.name, KeyKind::title)
     }
 
     /// The plural used in messages: nodes, API keys.

@@ -23,7 +23,9 @@ pub use view::name_unknown;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
 use crate::cvlan::cvlan_unknown;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision};
 use crate::id::{CvlanId, Key, NameId, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -351,6 +353,26 @@ impl Noun for NameCommand {
             None => return Vec::new(),
         };
         vec![Key::Name(tenant, NameId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::NameEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Set(_) | Kind::Deleted(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::UpdateRecord { tenant, .. } | Self::UpdateDomain { tenant, .. } => Some(*tenant),
+            Self::CreateRecord { .. }
+            | Self::CreateDomain { .. }
+            | Self::Set { .. }
+            | Self::Delete { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::NameEvent) -> bool {

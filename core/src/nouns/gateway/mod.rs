@@ -21,7 +21,9 @@ pub(crate) mod vpp;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
 use crate::cvlan::cvlan_unknown;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
@@ -515,6 +517,37 @@ impl Noun for GatewayCommand {
             None => return Vec::new(),
         };
         vec![Key::Gateway(tenant, CvlanId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::GatewayEvent) -> Effects {
+        match &event.kind {
+            Some(
+                Kind::Set(_)
+                | Kind::Keyed(_)
+                | Kind::Unset(_)
+                | Kind::Sealed(_)
+                | Kind::Moved(_)
+                | Kind::StandbyChanged(_)
+                | Kind::BackupDnsReported(_),
+            )
+            | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Set { tenant, .. } => Some(*tenant),
+            Self::Key { .. }
+            | Self::Unset { .. }
+            | Self::Seal { .. }
+            | Self::Move { .. }
+            | Self::Standby(_)
+            | Self::ReportBackupDns { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(event: &mut v1::GatewayEvent) -> bool {

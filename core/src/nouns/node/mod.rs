@@ -25,6 +25,8 @@ pub mod state;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin, TimerSupport};
 use crate::event::{
     DETAILS_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, Stamp, check_revision, timestamp,
     timestamp_ms,
@@ -541,6 +543,45 @@ impl Noun for NodeCommand {
             Some(kind) => vec![Key::Node(tenant, NodeId::of(subject_of(kind)))],
             None => Vec::new(),
         }
+    }
+
+    fn effects(_: EventOrigin, event: &v1::NodeEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Replaced(_) | Kind::LoggedOut(_)) => Effects::FINAL,
+            Some(Kind::Updated(e)) if e.upgrade_to.is_some() => {
+                Effects::NONE.without_rollback("a rollback cannot undo an upgrade")
+            }
+            Some(Kind::OwnerChanged(_) | Kind::Approved(_)) => Effects::NONE
+                .without_rollback("a rollback never changes a node's owner or approval"),
+            Some(Kind::ConfigIssued(e)) => Effects {
+                replaces_key: e.wg_public_key.is_some(),
+                // A revert that restores a device also restores the record of its file.
+                timer: TimerSupport::InChangeSet("a rollback cannot withdraw a WireGuard file"),
+                ..Effects::NONE
+            },
+            // After a restore, the timer expires the key again.
+            Some(Kind::KeyExpired(_)) => Effects::NONE,
+            Some(
+                Kind::Created(_)
+                | Kind::Updated(_)
+                | Kind::Deleted(_)
+                | Kind::EndpointsChanged(_)
+                | Kind::TagsChanged(_)
+                | Kind::KeyRenewed(_)
+                | Kind::KeyExpiring(_)
+                | Kind::AddressChanged(_)
+                | Kind::LoggedIn(_),
+            )
+            | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        Some(self.tenant())
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::NodeEvent) -> bool {

@@ -13,7 +13,8 @@ pub(crate) mod tests;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::crypto::cluster_key::seal_check;
+use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{Key, ProviderId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -257,6 +258,34 @@ impl Noun for ProviderCommand {
 
     fn touched(tenant: TenantId, event: &v1::ProviderEvent) -> Vec<Key> {
         provider_id(event).map(|id| Key::Provider(tenant, id)).into_iter().collect()
+    }
+
+    fn effects(_: EventOrigin, event: &v1::ProviderEvent) -> Effects {
+        let effects = match &event.kind {
+            Some(Kind::Updated(_) | Kind::Deleted(_)) => Effects::FINAL,
+            Some(Kind::Created(_)) | None => Effects::NONE,
+        };
+        effects.without_rollback("a rollback cannot restore an identity provider")
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(state: &State) -> Vec<Secret<'_>> {
+        let secrets = state.providers.values().map(|it| Secret {
+            of: SecretOf::Provider,
+            tenant: it.tenant,
+            id: it.id.0,
+            sealed: &it.client_secret,
+            changed_seq: Some(it.revision),
+            store: |state, _, id, sealed| {
+                if let Some(provider) = state.providers.get_mut(&ProviderId(id)) {
+                    Arc::make_mut(provider).client_secret = sealed.cloned().unwrap_or_default();
+                }
+            },
+        });
+        secrets.collect()
     }
 
     fn redact(event: &mut v1::ProviderEvent) -> bool {

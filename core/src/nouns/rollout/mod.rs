@@ -5,6 +5,8 @@ pub(crate) mod plan;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{ApiKeyId, Key, NodeId, RolloutId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
@@ -361,6 +363,23 @@ impl Noun for RolloutCommand {
             None => return Vec::new(),
         };
         vec![Key::Rollout(tenant, RolloutId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::RolloutEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Created(_) | Kind::Progressed(_) | Kind::Finished(_)) | None => {
+                Effects::NONE
+                    .without_rollback("a rollback cannot undo a rollout or its cancellation")
+            }
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::RolloutEvent) -> bool {

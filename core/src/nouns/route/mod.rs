@@ -27,7 +27,9 @@ use super::route::offer::{deleted, offer};
 use super::route::prefix::is_internet;
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
 use crate::cvlan::range_overlapping;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{CvlanId, Key, NodeId, RouteId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
@@ -335,6 +337,23 @@ impl Noun for RouteCommand {
             None => return Vec::new(),
         };
         vec![Key::Route(tenant, RouteId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::RouteEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Created(_) | Kind::Updated(_) | Kind::Deleted(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Update { tenant, .. } => Some(*tenant),
+            Self::Create { .. } | Self::Delete { .. } | Self::Offer { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::RouteEvent) -> bool {

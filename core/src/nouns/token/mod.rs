@@ -6,7 +6,9 @@ mod lifecycle;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
 use crate::cvlan::cvlan_unknown;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, LEVEL_8, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{CvlanId, Key, KeyId, NodeId, Seq, TenantId, TokenId};
 use crate::machine::{Context, Unreadable};
@@ -310,6 +312,23 @@ impl Noun for TokenCommand {
             None => return Vec::new(),
         };
         vec![Key::Token(tenant, TokenId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::TokenEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Deleted(_)) => Effects::FINAL,
+            Some(Kind::Created(_)) | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Create { .. } | Self::Add { .. } | Self::Delete { .. } => None,
+        }
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(_: &mut v1::TokenEvent) -> bool {

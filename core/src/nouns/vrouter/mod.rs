@@ -11,7 +11,9 @@ pub mod memory;
 
 use crate::auth::access::{Permission, permit};
 use crate::auth::forward_policy::TrustedSender;
+use crate::crypto::cluster_key::Secret;
 use crate::crypto::public_key::is_weak_x25519;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{Key, Seq, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
@@ -278,6 +280,22 @@ impl Noun for VRouterCommand {
             None => return Vec::new(),
         };
         vec![Key::Vrouter(VRouterId::of(id))]
+    }
+
+    fn effects(_: EventOrigin, event: &v1::VRouterEvent) -> Effects {
+        match &event.kind {
+            Some(Kind::Removed(_)) => Effects::FINAL,
+            Some(Kind::Admitted(_) | Kind::Joined(_) | Kind::Updated(_) | Kind::Drained(_))
+            | None => Effects::NONE,
+        }
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(_: &State) -> Vec<Secret<'_>> {
+        Vec::new()
     }
 
     fn redact(event: &mut v1::VRouterEvent) -> bool {

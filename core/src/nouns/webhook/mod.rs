@@ -4,8 +4,9 @@ pub mod request;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
-use crate::crypto::cluster_key::seal_check;
+use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal;
+use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{Key, Seq, TenantId, UserId, WebhookId};
 use crate::machine::{Context, Unreadable};
@@ -14,6 +15,7 @@ use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::state::saved_row::{Rows, corrupt, raw_tenant, tenant_id};
+use crate::state::webhook::complement;
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, Event, Sealed, event::Body, saved_row::Row, webhook_event::Kind};
 use request::invalid;
@@ -268,6 +270,50 @@ impl Noun for WebhookCommand {
 
     fn touched(tenant: TenantId, event: &v1::WebhookEvent) -> Vec<Key> {
         webhook_id(event).map(|id| Key::Webhook(tenant, id)).into_iter().collect()
+    }
+
+    fn effects(_: EventOrigin, event: &v1::WebhookEvent) -> Effects {
+        let effects = match &event.kind {
+            // An update may replace the URL or the secret, or withhold events from the receiver.
+            Some(Kind::Updated(e)) => Effects { replaces_key: e.url.is_some(), ..Effects::FINAL },
+            Some(Kind::Deleted(_)) => Effects::FINAL,
+            Some(Kind::Created(_)) | None => Effects::NONE,
+        };
+        effects.without_rollback("a rollback cannot undo a change of a webhook")
+    }
+
+    fn updated_tenant(&self) -> Option<TenantId> {
+        None
+    }
+
+    fn secrets(state: &State) -> Vec<Secret<'_>> {
+        let secrets = state.webhooks.values().flat_map(|it| {
+            let url = Secret {
+                of: SecretOf::Webhook,
+                tenant: it.tenant,
+                id: it.id.0,
+                sealed: &it.url,
+                changed_seq: Some(it.revision),
+                store: |state, tenant, id, sealed| {
+                    if let Some(webhook) = state.webhooks.get_mut(&(tenant, WebhookId(id))) {
+                        Arc::make_mut(webhook).url = sealed.cloned().unwrap_or_default();
+                    }
+                },
+            };
+            let secret = Secret {
+                id: complement(it.id.0),
+                sealed: &it.secret,
+                store: |state, tenant, id, sealed| {
+                    let key = (tenant, WebhookId(complement(id)));
+                    if let Some(webhook) = state.webhooks.get_mut(&key) {
+                        Arc::make_mut(webhook).secret = sealed.cloned().unwrap_or_default();
+                    }
+                },
+                ..url
+            };
+            [url, secret]
+        });
+        secrets.collect()
     }
 
     fn redact(event: &mut v1::WebhookEvent) -> bool {

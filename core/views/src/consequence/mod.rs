@@ -85,21 +85,21 @@ impl<'s> Consequences<'s> {
 
     /// Describes a resource that grants access. Returns `None` if it is deleted, expired or disabled.
     pub fn access(&self, key: Key) -> Option<Consequence> {
-        let state = self.state;
+        let (state, path) = (self.state, key.kind().path());
         let tenant = state.tenants.get(&key.tenant()).map(|tenant| &**tenant);
         match key {
             Key::User(_, id) => {
                 let user = state.users.get(&id)?;
                 let found = item(tenant, "user", id.text(), &user.name);
                 let role = user.role.as_str().into();
-                Some(revocable(Consequence { role, ..found }, "delete", "users"))
+                Some(revocable(Consequence { role, ..found }, "delete", path))
             }
             Key::ApiKey(_, id) => {
                 let key = state.api_keys.get(id).filter(|key| !key.has_expired(self.now_ms))?;
                 let found = item(tenant, "api_key", id.text(), &key.name);
                 let (role, expires_at) =
                     (key.role.as_str().into(), Some(timestamp(key.expires_ms)));
-                Some(revocable(Consequence { role, expires_at, ..found }, "delete", "api-keys"))
+                Some(revocable(Consequence { role, expires_at, ..found }, "delete", path))
             }
             Key::Provider(_, id) => {
                 Some(item(tenant, "provider", id.text(), &state.providers.get(&id)?.name))
@@ -110,13 +110,13 @@ impl<'s> Consequences<'s> {
                 Some(revocable(
                     Consequence { cause: settings.origin.clone(), ..found },
                     "delete",
-                    "webhooks",
+                    path,
                 ))
             }
             Key::Token(_, id) => self.active_token(tenant?, id),
             Key::Node(_, id) => {
                 let node = tenant?.nodes.get(&id).filter(|node| node.status != Status::Disabled)?;
-                Some(revocable(node_item(tenant?, node), "disable", "nodes"))
+                Some(revocable(node_item(tenant?, node), "disable", path))
             }
             Key::Site(_, id) => {
                 let site = tenant?.sites.get(&id)?;
@@ -126,15 +126,22 @@ impl<'s> Consequences<'s> {
             Key::Vrouter(id) => {
                 let vrouter = state.vrouters.get(&id)?;
                 let unused = Some(&vrouter.admission).filter(|_| vrouter.joined.is_none());
-                self.joining(item(None, "vrouter", id.text(), &vrouter.name), unused, "vrouters")
+                self.joining(item(None, "vrouter", id.text(), &vrouter.name), unused, path)
             }
             Key::Member(id) => {
                 let member = state.members.get(&id)?;
                 let unused = member.admission.as_ref().filter(|_| !member.has_joined());
                 let found = item(None, "member", id.to_string(), &member.name);
-                self.joining(found, unused, "cluster/members")
+                self.joining(found, unused, path)
             }
-            _ => None,
+            Key::Tenant(_)
+            | Key::Cvlan(..)
+            | Key::Group(..)
+            | Key::Gateway(..)
+            | Key::Route(..)
+            | Key::Policy(_)
+            | Key::Rollout(..)
+            | Key::Name(..) => None,
         }
     }
 

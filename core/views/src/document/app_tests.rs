@@ -227,9 +227,9 @@ fn an_imported_noise_key_is_redacted_saved_and_resealed() {
     assert!(redact(&mut event) && w.ok(import).is_empty());
     assert_eq!(json!(event)["system"]["noiseKeyImported"]["privateKey"]["ciphertext"], "");
 
-    let secrets = w.state.tenant_secrets().map(|(_, tenant, id, _)| v1::TenantSecret {
-        tenant_id: tenant.text(),
-        id: id.to_string(),
+    let secrets = w.state.tenant_secrets().map(|it| v1::TenantSecret {
+        tenant_id: it.tenant.text(),
+        id: it.id.to_string(),
         secret: sealed("k2"),
     });
     let event = v1::ClusterKeyReplaced {

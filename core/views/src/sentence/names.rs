@@ -6,10 +6,8 @@
 use super::parts::{named, resource, short_id};
 use super::policy::{EarlierRules, ended_rules_shown};
 use super::{render, render_with};
-use cvlan_core::id::{
-    ApiKeyId, CvlanId, GroupId, MemberId, NameId, NodeId, ProviderId, RouteId, Seq, SiteId,
-    TenantId, UserId, VRouterId,
-};
+use cvlan_core::id::{Key, MemberId, NodeId, RouteId, Seq, TenantId};
+use cvlan_core::kind::KeyKind;
 use cvlan_core::rules::tenant_of;
 use cvlan_core::state::State;
 use cvlan_proto::v1::{self, Event, Sentence, SentencePart, event::Body};
@@ -96,7 +94,26 @@ pub fn name_in(event: &Event) -> Option<(Uuid, &str)> {
         Body::Member(v1::MemberEvent { kind: Some(member_event::Kind::Admitted(e)) }) => {
             return Some((MemberId(e.member_id).uuid(), &e.name));
         }
-        _ => return None,
+        // The other events of these nouns keep the name.
+        Body::Tenant(_)
+        | Body::User(_)
+        | Body::Provider(_)
+        | Body::Webhook(_)
+        | Body::ApiKey(_)
+        | Body::Route(_)
+        | Body::Site(_)
+        | Body::Name(_)
+        | Body::Vrouter(_)
+        | Body::Member(_) => return None,
+        // These have no name of their own.
+        Body::System(_)
+        | Body::Token(_)
+        | Body::Presence(_)
+        | Body::Gateway(_)
+        | Body::Policy(_)
+        | Body::Rollout(_)
+        | Body::Change(_)
+        | Body::Totp(_) => return None,
     };
     Some((parse_id(id)?, name))
 }
@@ -114,33 +131,39 @@ fn router_in(event: &Event) -> Option<(Uuid, NodeId)> {
 /// A resource in a state, with its revision if its name or router can change.
 fn find(state: &State, tenant: TenantId, id: Uuid) -> Option<(Entry, Option<Seq>)> {
     let found = |owner, name: &Arc<str>, revision| (Entry { owner, name: name.clone() }, revision);
-    let cluster = TenantId::default();
-    let in_tenant = state.tenants.get(&tenant).and_then(|it| {
-        let cvlan = it.cvlans.get(&CvlanId(id)).map(|cvlan| &cvlan.record);
-        let (group, route) = (it.groups.get(&GroupId(id)), it.routes.get(&RouteId(id)));
-        cvlan
-            .map(|it| found(tenant, &it.name, Some(it.revision)))
-            .or_else(|| group.map(|it| found(tenant, &it.name, Some(it.revision))))
-            .or_else(|| {
-                route.map(|it| found(tenant, &it.prefix.to_string().into(), Some(it.revision)))
-            })
-            .or_else(|| it.sites.get(&SiteId(id)).map(|it| found(tenant, &it.name, None)))
-            .or_else(|| {
-                it.names.get(NameId(id)).map(|it| found(tenant, &it.name.labels().into(), None))
-            })
-    });
-    let node = state.node_find(NodeId(id)).map(|(_, node)| node);
-    let member = u64::try_from(id.as_u128()).ok().and_then(|id| state.members.get(&MemberId(id)));
-    in_tenant
-        .or_else(|| node.map(|it| found(it.tenant, &it.name, Some(it.revision))))
-        .or_else(|| {
-            state.tenants.get(&TenantId(id)).map(|it| found(it.record.id, &it.record.slug, None))
-        })
-        .or_else(|| state.users.get(&UserId(id)).map(|it| found(it.tenant, &it.name, None)))
-        .or_else(|| state.providers.get(&ProviderId(id)).map(|it| found(it.tenant, &it.name, None)))
-        .or_else(|| state.api_keys.get(ApiKeyId(id)).map(|it| found(it.tenant, &it.name, None)))
-        .or_else(|| state.vrouters.get(&VRouterId(id)).map(|it| found(cluster, &it.name, None)))
-        .or_else(|| member.map(|it| found(cluster, &it.name, None)))
+    let (cluster, current) = (TenantId::default(), state.tenants.get(&tenant));
+    KeyKind::ALL.iter().find_map(|kind| match kind.key(tenant, id)? {
+        Key::Tenant(id) => state.tenants.get(&id).map(|it| found(id, &it.record.slug, None)),
+        Key::Cvlan(_, id) => {
+            let cvlan = &current?.cvlans.get(&id)?.record;
+            Some(found(tenant, &cvlan.name, Some(cvlan.revision)))
+        }
+        Key::Node(_, id) => {
+            state.node_find(id).map(|(_, it)| found(it.tenant, &it.name, Some(it.revision)))
+        }
+        Key::User(_, id) => state.users.get(&id).map(|it| found(it.tenant, &it.name, None)),
+        Key::Group(_, id) => {
+            current?.groups.get(&id).map(|it| found(tenant, &it.name, Some(it.revision)))
+        }
+        Key::Member(id) => state.members.get(&id).map(|it| found(cluster, &it.name, None)),
+        Key::Vrouter(id) => state.vrouters.get(&id).map(|it| found(cluster, &it.name, None)),
+        Key::Route(_, id) => {
+            let route = current?.routes.get(&id)?;
+            Some(found(tenant, &route.prefix.to_string().into(), Some(route.revision)))
+        }
+        Key::Site(_, id) => current?.sites.get(&id).map(|it| found(tenant, &it.name, None)),
+        Key::ApiKey(_, id) => state.api_keys.get(id).map(|it| found(it.tenant, &it.name, None)),
+        Key::Provider(_, id) => state.providers.get(&id).map(|it| found(it.tenant, &it.name, None)),
+        Key::Name(_, id) => {
+            current?.names.get(id).map(|it| found(tenant, &it.name.labels().into(), None))
+        }
+        Key::Webhook(_, id) => {
+            let webhook = state.webhooks.get(&(tenant, id))?;
+            Some(found(tenant, &webhook.settings.name.as_str().into(), None))
+        }
+        // These have no name of their own.
+        Key::Token(..) | Key::Gateway(..) | Key::Policy(_) | Key::Rollout(..) => None,
+    })
 }
 
 /// The name of a resource in a state.

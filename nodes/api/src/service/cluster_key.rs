@@ -11,7 +11,7 @@ use crate::security::cluster_keys::purpose;
 use crate::service::apps::retain_noise_key;
 use crate::service::{App, Caller, Output};
 use cvlan_core::crypto::ca::KEY_PURPOSE;
-use cvlan_core::crypto::cluster_key::{KeyReplacement, SecretOf};
+use cvlan_core::crypto::cluster_key::{KeyReplacement, Secret, SecretOf};
 use cvlan_core::crypto::seal::{ClusterKey, SealError};
 use cvlan_core::id::MemberId;
 use cvlan_core::rules::LEVEL_7;
@@ -66,7 +66,7 @@ fn reseal_secrets(
 ) -> Result<ClusterKeyReplaced, SealError> {
     let reseal =
         |purpose: &str, sealed: &Sealed| new.seal(purpose, bytes(), &former.open(purpose, sealed)?);
-    let secret = |(of, tenant, id, sealed): (SecretOf, _, uuid::Uuid, &Sealed)| {
+    let secret = |Secret { of, tenant, id, sealed, .. }: Secret<'_>| {
         let purpose = match of {
             SecretOf::SigningKey => purpose::SIGNING_SEED,
             SecretOf::Site => purpose::SITE_SECRET,
@@ -76,11 +76,7 @@ fn reseal_secrets(
             SecretOf::Webhook => purpose::WEBHOOK_SECRET,
         };
         let secret = Some(reseal(purpose, sealed)?);
-        Ok(TenantSecret {
-            tenant_id: cvlan_core::id::TenantId::text(&tenant),
-            id: id.to_string(),
-            secret,
-        })
+        Ok(TenantSecret { tenant_id: tenant.text(), id: id.to_string(), secret })
     };
     let system = &state.system;
     let has_ca_key = !system.ca.fingerprint.is_empty();

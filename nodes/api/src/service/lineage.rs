@@ -11,9 +11,7 @@ use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::State;
 use cvlan_core::auth::access::Role;
-use cvlan_core::id::{
-    ApiKeyId, Key, MemberId, NodeId, ProviderId, SiteId, TokenId, UserId, VRouterId, WebhookId,
-};
+use cvlan_core::id::{Key, UserId};
 use cvlan_projections::{AuditQuery, Creation, Error, Grant, Views};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -76,7 +74,7 @@ pub(super) async fn list(
     let created: BTreeSet<Uuid> = creations.map(|(grant, _)| grant.creation.id).collect();
     let mut listed = BTreeSet::new();
     for (grant, through_user) in &lineage.grants {
-        let Some(key) = key_of(grant) else { continue };
+        let key = grant.key;
         if let Key::Token(_, id) = key {
             tokens.insert(id, *through_user);
         }
@@ -102,7 +100,7 @@ pub(super) async fn list(
         let created_by = Some(creator_names.resolve(&grant.creation).await?);
         found.add(effect, v1::Consequence { created_by, through_user: *through_user, ..item });
     }
-    let tenants: BTreeSet<_> = lineage.grants.iter().map(|(grant, _)| grant.tenant).collect();
+    let tenants: BTreeSet<_> = lineage.grants.iter().map(|(grant, _)| grant.key.tenant()).collect();
     let tenants = tenants.iter().filter_map(|tenant| head.state.tenants.get(tenant));
     for node in tenants.flat_map(|tenant| tenant.nodes.values()) {
         if let Some(through_user) = node.token().and_then(|id| tokens.get(&id))
@@ -151,13 +149,14 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
         let mut found = views.grants(actor, GRANTS_MAX.saturating_sub(grants.len()))?;
         found.extend(known_keys.remove(&actor).unwrap_or_default());
         for grant in found {
-            if grant.verb == "created" && ["user", "api_key"].contains(&grant.noun.as_str()) {
+            if grant.verb == "created" && matches!(grant.key, Key::User(..) | Key::ApiKey(..)) {
                 if !creators.insert(grant.creation.id) {
                     continue;
                 }
                 // An account that is spared keeps everything that it created.
                 if !is_spared(state, first, caller, grant.creation.id) {
-                    queue.push_back((grant.creation.id, through_user || grant.noun == "user"));
+                    let is_user = matches!(grant.key, Key::User(..));
+                    queue.push_back((grant.creation.id, through_user || is_user));
                 }
             }
             grants.push((grant, through_user));
@@ -170,30 +169,10 @@ fn walk(views: &Views, state: &State, first: Uuid, caller: Uuid) -> Result<Linea
 fn api_keys_by_creator(state: &State) -> BTreeMap<Uuid, Vec<Grant>> {
     let mut found: BTreeMap<Uuid, Vec<Grant>> = BTreeMap::new();
     for key in state.api_keys.values() {
-        let making = Creation { id: key.id.0, seq: key.revision, actor: key.creator.0 };
-        let (noun, verb) = ("api_key".to_owned(), "created".to_owned());
-        found.entry(key.creator.0).or_default().push(Grant {
-            creation: making,
-            tenant: key.tenant,
-            noun,
-            verb,
-        });
+        let creation = Creation { id: key.id.0, seq: key.revision, actor: key.creator.0 };
+        let grant =
+            Grant { creation, key: Key::ApiKey(key.tenant, key.id), verb: "created".to_owned() };
+        found.entry(key.creator.0).or_default().push(grant);
     }
     found
-}
-
-fn key_of(grant: &Grant) -> Option<Key> {
-    let (tenant, id) = (grant.tenant, grant.creation.id);
-    Some(match grant.noun.as_str() {
-        "user" => Key::User(tenant, UserId(id)),
-        "provider" => Key::Provider(tenant, ProviderId(id)),
-        "api_key" => Key::ApiKey(tenant, ApiKeyId(id)),
-        "token" => Key::Token(tenant, TokenId(id)),
-        "node" => Key::Node(tenant, NodeId(id)),
-        "webhook" => Key::Webhook(tenant, WebhookId(id)),
-        "site" => Key::Site(tenant, SiteId(id)),
-        "vrouter" => Key::Vrouter(VRouterId(id)),
-        "member" => Key::Member(MemberId(u64::try_from(id.as_u128()).ok()?)),
-        _ => return None,
-    })
 }

@@ -104,7 +104,7 @@ async fn waiting_messages_survive_a_key_rotation_a_restart_a_new_url_and_a_rever
     let controller = controller.restart().await;
     let admin = controller.admin().await;
     let state = controller.running.app().log.head().state.clone();
-    assert!(state.tenant_secrets().all(|(.., it)| it.key_id == state.system.challenge_key.key_id));
+    assert!(state.tenant_secrets().all(|it| it.sealed.key_id == state.system.challenge_key.key_id));
     assert_eq!(send_test(&admin).await["status"], 503, "the signature is still valid");
 
     let new = start_receiver(&controller, "new").await;

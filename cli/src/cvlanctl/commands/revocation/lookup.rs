@@ -7,6 +7,7 @@ use crate::clock::time_text;
 use crate::commands::cvlan;
 use crate::failure::Failure;
 use crate::output::print::{number, text};
+use cvlan_core::kind::KeyKind;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::Value;
 
@@ -14,23 +15,17 @@ fn creator_id(item: &Value) -> String {
     item.get("createdBy").map(|by| text(by, "id")).unwrap_or_default()
 }
 
-/// `item` is an entry of the list at `home/collection`.
-fn credential(
-    kind: &str,
-    tenant_path: &str,
-    collection: &str,
-    item: &Value,
-) -> Result<Consequence, Failure> {
+fn credential(kind: KeyKind, tenant_path: &str, item: &Value) -> Result<Consequence, Failure> {
     let id = text(item, "id");
     Ok(Consequence {
         effect: "outlives".into(),
-        kind: kind.into(),
-        name: if kind == "token" { id.clone() } else { text(item, "name") },
+        kind: kind.code().into(),
+        name: if kind == KeyKind::Token { id.clone() } else { text(item, "name") },
         tenant: tenant_path.trim_start_matches("/tenants/").into(),
         role: text(item, "role"),
         expires_at: serde_json::from_value(text(item, "expiresAt").into()).ok(),
         remedy: "delete".into(),
-        path: format!("{tenant_path}/{collection}/{}", segment(&id)?),
+        path: format!("{tenant_path}/{}/{}", kind.path(), segment(&id)?),
         id,
         ..Consequence::default()
     })
@@ -64,7 +59,7 @@ pub async fn search(
         for key in keys.iter().filter(|key| creator_id(key) == creator) {
             creators.push(text(key, "id"));
             if text(key, "status") == "active" {
-                items.push(credential("api_key", tenant_path, "api-keys", key)?);
+                items.push(credential(KeyKind::ApiKey, tenant_path, key)?);
             }
         }
     }
@@ -82,18 +77,18 @@ pub async fn search(
             items.push(Consequence {
                 cvlan: names.name(&text(token, "cvlanId")),
                 uses_left: u32::try_from(uses_left).unwrap_or(u32::MAX),
-                ..credential("token", tenant_path, "tokens", token)?
+                ..credential(KeyKind::Token, tenant_path, token)?
             });
         }
     }
     if tenant_path.is_empty() {
-        for (kind, collection) in [("vrouter", "vrouters"), ("member", "cluster/members")] {
+        for kind in [KeyKind::Vrouter, KeyKind::Member] {
             let now = time_text(0);
-            for item in list(client, &format!("/{collection}")).await? {
+            for item in list(client, &format!("/{}", kind.path())).await? {
                 let is_unused =
                     text(&item, "joinedAt").is_empty() && text(&item, "expiresAt") > now;
                 if is_theirs(&item) && is_unused {
-                    items.push(credential(kind, "", collection, &item)?);
+                    items.push(credential(kind, "", &item)?);
                 }
             }
         }

@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::output::print::{is_interactive, print_message, text};
 use crate::output::prompt::{ask_yes_no, confirm};
 use clap::Args;
+use cvlan_core::kind::{Grants, KeyKind};
 use cvlan_core::name::plural;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ pub struct Revoke {
 /// The part of the list that applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// API keys and users: after a demotion the user may still create the rest.
+    /// The kinds that grant an account: after a demotion the user may still create the rest.
     Accounts,
     /// Everything that grants access.
     All,
@@ -241,13 +242,13 @@ impl Creator {
                 self.show(tier, &items, tier != Tier::Manual);
             }
             for item in items.into_iter().filter(|_| tier != Tier::Manual) {
-                *counts.entry((item.remedy.as_str(), plural_noun(item))).or_default() += 1;
+                *counts.entry((item.remedy.as_str(), counted_title(item))).or_default() += 1;
             }
         }
         self.warn_if_partial(list);
         let mut parts = vec![question.to_owned()];
-        for ((remedy, nouns), count) in counts {
-            parts.push(format!("{remedy} {}", plural(count, nouns.trim_end_matches('s'))));
+        for ((remedy, title), count) in counts {
+            parts.push(format!("{remedy} {}", plural(count, title)));
         }
         if list.omitted > 0 {
             parts.push(format!("revoke up to {} more", list.omitted));
@@ -366,7 +367,7 @@ impl Creator {
                     _ => client.delete(&item.path).await,
                 };
                 match result {
-                    Ok(()) => *counts.entry(plural_noun(item)).or_default() += 1,
+                    Ok(()) => *counts.entry(counted_title(item)).or_default() += 1,
                     Err(rejection) if rejection.code.ends_with("_not_found") => {}
                     // One rejected request, such as for the last superadmin, must not stop the
                     // other revocations.
@@ -388,9 +389,10 @@ impl Creator {
             }
             list = self.list(client, global).await?;
         }
-        for (noun, count) in counts {
-            let outcome = if noun == "nodes" { "were disabled" } else { "were revoked" };
-            print_message(&format!("{noun} of {} that {outcome}: {count}", self.name));
+        for (title, count) in counts {
+            let outcome =
+                if title == KeyKind::Node.title() { "were disabled" } else { "were revoked" };
+            print_message(&format!("{title}s of {} that {outcome}: {count}", self.name));
         }
         if failure.is_none() && !select(&list, scope, tiers).is_empty() {
             failure = Some(Failure::new("limit_reached", "new credentials keep appearing"));
@@ -408,19 +410,17 @@ fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'
         ["outlives", "key_set", "password_set", "role_set", "identity_set"]
             .contains(&item.effect.as_str())
             && (scope == Scope::All
-                || ["api_key", "user", "provider", "webhook"].contains(&item.kind.as_str()))
+                || KeyKind::parse(&item.kind).is_some_and(|it| it.grants() == Grants::Account))
             && tiers.contains(&Tier::of(item))
     };
     list.items.iter().filter(is_wanted).collect()
 }
 
-fn plural_noun(item: &Consequence) -> &'static str {
-    match item.kind.as_str() {
-        "api_key" => "API keys",
-        "user" => "users",
-        "node" => "nodes",
-        "webhook" => "webhooks",
-        _ => "tokens",
+/// The name under which an item is counted. Of a vrouter or a cluster member, only the join token is revoked.
+fn counted_title(item: &Consequence) -> &'static str {
+    match KeyKind::parse(&item.kind) {
+        Some(KeyKind::Vrouter | KeyKind::Member) | None => KeyKind::Token.title(),
+        Some(kind) => kind.title(),
     }
 }
 
