@@ -2,18 +2,19 @@
 import type { Wire } from "../../api/types";
 import type { ChangeNote, FieldChange, ResourceChange } from "../../gen/cvlan/v1/change";
 import type { Change, PendingChange } from "../../gen/cvlan/v1/history";
+import { kindOf } from "../../lib/kind";
 import type { Fold } from "../../live/fold";
 
 /** The parts of the access rules. */
 export const POLICY_KINDS = ["rule", "service", "subnet", "test", "tag_owners", "policy"];
 
-const KINDS: Readonly<Record<string, string>> = {
+/** The words that differ from a kind's title, and those of settings that have no kind of their own. */
+const WORDS: Readonly<Record<string, string>> = {
   node: "machine",
   cvlan: "network",
   gateway: "gateway of",
   name: "DNS record",
   domain: "split DNS domain",
-  api_key: "API key",
   provider: "Identity provider",
   webhook: "Webhook",
   totp: "TOTP requirement",
@@ -21,7 +22,7 @@ const KINDS: Readonly<Record<string, string>> = {
   policy: "access rules",
 };
 
-export const kindWord = (kind: string) => KINDS[kind] ?? kind;
+export const kindWord = (kind: string) => WORDS[kind] ?? kindOf(kind)?.title ?? kind;
 
 type Resource = Pick<ResourceChange, "kind" | "name">;
 
@@ -51,7 +52,8 @@ export const fieldsShown = ({ action, fields }: ResourceChange): FieldChange[] =
 export function undoOf({ kind, action }: ResourceChange): "Restore" | "Revert" | undefined {
   if (["provider", "totp", "webhook"].includes(kind)) return undefined;
   if (action !== "delete") return "Revert";
-  return ["site", "user", "token", "api_key"].includes(kind) ? undefined : "Restore";
+  const hasSecret = kind !== "node" && (kindOf(kind)?.grants ?? "Nothing") !== "Nothing";
+  return hasSecret ? undefined : "Restore";
 }
 
 /** A pending change is rolled back instead, and a tenant's creation is undone by deleting the tenant. */

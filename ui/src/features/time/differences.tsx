@@ -3,6 +3,7 @@ import { useState } from "react";
 import type { Past } from "../../api/past";
 import type { Tenant, User } from "../../api/types";
 import type { DiffItem } from "../../gen/cvlan/v1/history";
+import type { KeyKind } from "../../gen/kinds";
 import { Button } from "../../kit/button";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
@@ -21,22 +22,36 @@ import { differencesAreShown } from "./state";
 /** Rows that are shown at first, and that each "Show more" adds. */
 const SHOWN_STEP = 50;
 
-/** An empty list selects every kind. Other pages have no settings. */
-const KINDS: Partial<Record<PageName, readonly string[]>> = {
-  machines: ["node"],
-  networks: ["tenant", "cvlan", "gateway", "route", "site", "token"],
-  dns: ["name", "domain"],
-  webhooks: ["webhook"],
-  access: [...POLICY_KINDS, "group"],
-  users: ["user", "provider", "totp"],
-  "api-keys": ["api_key"],
-  events: [],
+/** The page that shows each kind's settings. */
+const PAGES: Record<KeyKind | "domain" | "totp", PageName | undefined> = {
+  tenant: "networks",
+  cvlan: "networks",
+  gateway: "networks",
+  route: "networks",
+  site: "networks",
+  token: "networks",
+  node: "machines",
+  name: "dns",
+  domain: "dns",
+  webhook: "webhooks",
+  policy: "access",
+  group: "access",
+  user: "users",
+  provider: "users",
+  totp: "users",
+  api_key: "api-keys",
+  member: undefined,
+  vrouter: undefined,
+  rollout: undefined,
 };
 
 function scopeOf(route: Route): DiffScope | undefined {
   const page = pageOf(route);
-  const kinds = KINDS[page];
-  if (!kinds || route.cvlan === ROUTE_ANY) return undefined;
+  const kinds = Object.entries(PAGES)
+    .filter(([, each]) => each === page)
+    .flatMap(([kind]) => (kind === "policy" ? POLICY_KINDS : [kind]));
+  // An empty list selects every kind.
+  if ((kinds.length === 0 && page !== "events") || route.cvlan === ROUTE_ANY) return undefined;
   return { kinds, id: page === "machines" ? route.node : "" };
 }
 
