@@ -61,30 +61,36 @@ fn granting_kinds() -> impl Iterator<Item = KeyKind> {
 
 #[test]
 fn the_deletion_of_a_resource_that_grants_access_is_final_or_a_revertible_setting() {
-    let mut deleted_kinds = BTreeSet::new();
-    for seed in 0..24 {
+    let (mut deleted_kinds, mut unreported) = (BTreeSet::new(), BTreeSet::new());
+    for seed in 0..40 {
         let (mut state, mut existing) = (State::default(), BTreeSet::new());
-        for event in &history(seed).events {
+        for events in history(seed).events.chunk_by(|a, b| a.command_id == b.command_id) {
             let before = state.clone();
-            Rules::apply(&mut state, event);
+            events.iter().for_each(|event| Rules::apply(&mut state, event));
             let remaining: BTreeSet<Key> =
                 granting_kinds().flat_map(|kind| keys(&state, kind)).collect();
-            // A resource may also go with the one that the event names, as a token does with its CVLAN.
+            // A resource may go with another one, as a token does with its CVLAN.
             let is_shown = || {
-                let changes = diff(&before, &state, tenant_of(event));
+                let changes = diff(&before, &state, tenant_of(&events[0]));
                 changes.iter().any(|it| it.action == Action::Delete.as_str() && is_revertible(it))
             };
             for key in existing.difference(&remaining) {
-                let is_reported = effects(event).is_final_revocation || is_shown();
-                assert!(is_reported, "seed {seed}: {:?} deletes {key:?} unnoticed", kind_of(event));
-                if key.noun() == kind_of(event).0 {
+                let kinds: BTreeSet<_> = events.iter().map(kind_of).collect();
+                if kinds.iter().any(|(noun, _)| *noun == key.noun()) {
                     deleted_kinds.insert(key.kind());
+                }
+                if !events.iter().any(|it| effects(it).is_final_revocation) && !is_shown() {
+                    unreported.insert((key.kind(), kinds, seed));
                 }
             }
             existing = remaining;
         }
     }
-    assert_eq!(deleted_kinds, granting_kinds().collect(), "the histories delete every kind");
+    let missed: Vec<_> = granting_kinds().filter(|it| !deleted_kinds.contains(it)).collect();
+    assert!(
+        unreported.is_empty() && missed.is_empty(),
+        "unreported: {unreported:?}; never deleted: {missed:?}"
+    );
 }
 
 /// Finds an undeclared secret by its key ID in the snapshot.

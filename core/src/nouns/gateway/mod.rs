@@ -521,10 +521,11 @@ impl Noun for GatewayCommand {
 
     fn effects(_: EventOrigin, event: &v1::GatewayEvent) -> Effects {
         match &event.kind {
+            // A revert restores the gateway, but neither its key nor its sites.
+            Some(Kind::Unset(_)) => Effects::FINAL,
             Some(
                 Kind::Set(_)
                 | Kind::Keyed(_)
-                | Kind::Unset(_)
                 | Kind::Sealed(_)
                 | Kind::Moved(_)
                 | Kind::StandbyChanged(_)
