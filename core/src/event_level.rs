@@ -7,7 +7,7 @@
 use crate::auth::role::Role;
 use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HISTORY_LEVEL, LEVEL_7, LEVEL_8,
-    LEVEL_9, SESSIONS_LEVEL,
+    LEVEL_9, LEVEL_10, SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
 use crate::policy::rule::needs_level_8;
@@ -17,10 +17,31 @@ use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, use
 
 /// The lowest log level that may contain this event.
 pub fn event_level_min(body: &Body) -> u32 {
+    if needs_level_10(body) {
+        return LEVEL_10;
+    }
     if needs_level_9(body) {
         return LEVEL_9;
     }
     noun_level(body).max(later_level(body))
+}
+
+fn needs_level_10(body: &Body) -> bool {
+    match body {
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::Disabled(e)) }) => {
+            e.unlisted.is_some()
+        }
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::Provisioned(e)) }) => {
+            e.role_groups.is_some()
+        }
+        Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) }) => {
+            e.unconfirmed_user_id.is_some()
+        }
+        Body::Webhook(v1::WebhookEvent {
+            kind: Some(v1::webhook_event::Kind::Created(e) | v1::webhook_event::Kind::Updated(e)),
+        }) => e.settings.as_ref().is_some_and(|it| it.url_set_with_id.is_some()),
+        _ => false,
+    }
 }
 
 fn needs_level_9(body: &Body) -> bool {

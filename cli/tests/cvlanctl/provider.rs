@@ -112,7 +112,12 @@ fn a_sync_reads_a_spreadsheet_and_stops_at_its_guards() {
     sync("email\nada@example.com", "--yes --max-disabled 1").ok();
     assert_eq!(states(), "provisioned\ndisabled\n");
 
-    assert!(sync(both, "--yes").ok().err.contains("disabled users stay disabled"));
+    sync(both, "--yes").ok();
+    assert_eq!(states(), "provisioned\nprovisioned\n", "a missing user returns");
+    sync("email\nada@example.com", "--yes --max-disabled 1").ok();
+    sync("email,active\nada@example.com,yes\nbob@example.com,no", "--yes").ok();
+    sync("email\nada@example.com", "--yes").ok();
+    assert!(sync(both, "--yes").ok().err.contains("suspended users stay disabled (bob)"));
     assert_eq!(states(), "provisioned\ndisabled\n");
     sync("email,active\nada@example.com,yes\nbob@example.com,yes", "--yes").ok();
     assert_eq!(states(), "provisioned\nprovisioned\n");

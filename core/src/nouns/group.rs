@@ -16,7 +16,7 @@ use crate::name::{description_check, name_check, text_check};
 use crate::noun::Noun;
 use crate::nouns::provider::account::provider_unknown;
 use crate::nouns::provider::standing::follow_deleted_group;
-use crate::policy::tenant::{check_group_unused, relabel, relabel_owned};
+use crate::policy::tenant::{check_group_unused, relabel, relabel_all, relabel_owned};
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::state::provider::GroupSource;
@@ -88,6 +88,16 @@ impl Group {
     /// Returns true if the node or its owner is a member.
     pub fn contains(&self, node: &Node) -> bool {
         self.nodes.contains(&node.id) || node.owner.is_some_and(|owner| self.users.contains(&owner))
+    }
+
+    /// Returns true if the denies and exceptions that name the group apply to the node.
+    pub(crate) fn restricts(&self, node: &Node) -> bool {
+        self.contains(node) || node.owner.is_some_and(|it| self.unconfirmed_users.contains(&it))
+    }
+
+    /// Returns true if the user is a member, confirmed or not.
+    pub(crate) fn may_have_user(&self, user: UserId) -> bool {
+        self.users.contains(&user) || self.unconfirmed_users.contains(&user)
     }
 
     /// Nodes first, then users, each sorted by name.
@@ -275,7 +285,7 @@ fn update(
         nodes.contains(&NodeId(id)) || !group.nodes.contains(&NodeId(id))
     });
     let mut removed_users = leaving(remove_users, &|id| {
-        users.contains(&UserId(id)) || !group.users.contains(&UserId(id))
+        users.contains(&UserId(id)) || !group.may_have_user(UserId(id))
     });
     if let Some(Some(source)) = &source {
         // No login would ever remove the users of no or another provider.
@@ -283,8 +293,11 @@ fn update(
             lookup.state.users.get(id).and_then(|user| user.provider()) != Some(source.provider)
         };
         users.retain(|id| !is_foreign(id));
-        removed_users.extend(group.users.iter().filter(|id| is_foreign(id)).map(|id| id.0));
+        let present = group.users.iter().chain(&group.unconfirmed_users);
+        removed_users.extend(present.filter(|id| is_foreign(id)).map(|id| id.0));
     }
+    // The provider may never send another claim for a user, so an administrator can end an unconfirmed membership.
+    let removes_member = removed_users.iter().any(|id| group.users.contains(&UserId(*id)));
     let texts = |ids: BTreeSet<Uuid>| ids.iter().map(Uuid::to_string).collect();
     let updated = v1::GroupUpdated {
         group_id: group.id.text(),
@@ -303,9 +316,10 @@ fn update(
             .collect(),
         removed_user_ids: texts(removed_users),
         source: source.map(|source| source.map(|it| it.to_proto()).unwrap_or_default()),
+        unconfirmed_user_id: None,
     };
     if let Some(source) = group.source_text(lookup.state).filter(|_| updated.source.is_none())
-        && updated.added_user_ids.len() + updated.removed_user_ids.len() > 0
+        && (removes_member || !updated.added_user_ids.is_empty())
     {
         let detail = format!(
             "the users of group {} come from {source}; change them at the provider",
@@ -377,7 +391,7 @@ impl Noun for GroupCommand {
             Some(Kind::Created(e)) => e.user_ids.iter().map(|id| UserId::of(id)).collect(),
             Some(Kind::Updated(e)) => {
                 let ids = e.added_user_ids.iter().chain(&e.removed_user_ids);
-                ids.map(|id| UserId::of(id)).collect()
+                ids.chain(&e.unconfirmed_user_id).map(|id| UserId::of(id)).collect()
             }
             Some(Kind::Deleted(e)) => {
                 let group = tenant_state.groups.get(&GroupId::of(&e.group_id));
@@ -385,6 +399,7 @@ impl Noun for GroupCommand {
             }
             None => BTreeSet::new(),
         };
+        let mut has_other_rules = false;
         let moved = match &event.kind {
             Some(Kind::Created(e)) => {
                 let id = GroupId::of(&e.group_id);
@@ -395,6 +410,7 @@ impl Noun for GroupCommand {
                     description: e.description.as_str().into(),
                     nodes: e.node_ids.iter().map(|id| NodeId::of(id)).collect(),
                     users: e.user_ids.iter().map(|id| UserId::of(id)).collect(),
+                    unconfirmed_users: OrdSet::new(),
                     source: None,
                     created_ms: stamp.time_ms,
                     updated_ms: stamp.time_ms,
@@ -424,6 +440,12 @@ impl Noun for GroupCommand {
                 }
                 group.nodes.extend(e.added_node_ids.iter().map(|id| NodeId::of(id)));
                 group.users.extend(e.added_user_ids.iter().map(|id| UserId::of(id)));
+                let was_confirmed = group.unconfirmed_users.is_empty();
+                for id in &users {
+                    group.unconfirmed_users.remove(id);
+                }
+                group.unconfirmed_users.extend(e.unconfirmed_user_id.as_deref().map(UserId::of));
+                has_other_rules = was_confirmed != group.unconfirmed_users.is_empty();
                 group.updated_ms = stamp.time_ms;
                 group.revision = stamp.seq;
                 [ids(&e.added_node_ids), ids(&e.removed_node_ids)].concat()
@@ -434,6 +456,9 @@ impl Noun for GroupCommand {
             }
             None => Vec::new(),
         };
+        if has_other_rules {
+            return relabel_all(tenant_state, stamp.seq);
+        }
         relabel(tenant_state, &moved, stamp.seq);
         relabel_owned(tenant_state, &users, stamp.seq);
     }
@@ -451,10 +476,11 @@ impl Noun for GroupCommand {
         let Some(tenant) = state.tenant_mut(tenant) else { return };
         let is_in = |group: &Group| {
             node.is_some_and(|id| group.nodes.contains(&id))
-                || user.is_some_and(|id| group.users.contains(&id))
+                || user.is_some_and(|id| group.may_have_user(id))
         };
         let left: Vec<_> =
             tenant.groups.values().filter(|group| is_in(group)).map(|group| group.id).collect();
+        let mut has_other_rules = false;
         for id in left {
             if let Some(group) = tenant.groups.get_mut(&id).map(Arc::make_mut) {
                 if let Some(id) = node {
@@ -462,8 +488,13 @@ impl Noun for GroupCommand {
                 }
                 if let Some(id) = user {
                     group.users.remove(&id);
+                    has_other_rules |= group.unconfirmed_users.remove(&id).is_some()
+                        && group.unconfirmed_users.is_empty();
                 }
             }
+        }
+        if has_other_rules {
+            return relabel_all(tenant, Seq(event.seq));
         }
         // A node that is cut off remains a standby router, whose denies apply.
         relabel_owned(tenant, &user.into_iter().collect(), Seq(event.seq));
@@ -510,6 +541,7 @@ impl Noun for GroupCommand {
                 description: group.description.to_string(),
                 node_ids: group.nodes.iter().map(|id| raw(id.0)).collect(),
                 user_ids: group.users.iter().map(|id| raw(id.0)).collect(),
+                unconfirmed_user_ids: group.unconfirmed_users.iter().map(|id| raw(id.0)).collect(),
                 created_ms: group.created_ms,
                 updated_ms: group.updated_ms,
                 revision: group.revision.0,
@@ -521,6 +553,7 @@ impl Noun for GroupCommand {
     fn load(state: &mut State, tenant: TenantId, r: v1::SavedGroup) -> Result<(), Unreadable> {
         let nodes = r.node_ids.iter().map(|node| Ok(NodeId(id(node)?)));
         let users = r.user_ids.iter().map(|user| Ok(UserId(id(user)?)));
+        let unconfirmed = r.unconfirmed_user_ids.iter().map(|user| Ok(UserId(id(user)?)));
         let group = Group {
             id: GroupId(id(&r.id)?),
             tenant,
@@ -528,6 +561,7 @@ impl Noun for GroupCommand {
             description: r.description.into(),
             nodes: nodes.collect::<Result<OrdSet<_>, Unreadable>>()?,
             users: users.collect::<Result<OrdSet<_>, Unreadable>>()?,
+            unconfirmed_users: unconfirmed.collect::<Result<OrdSet<_>, Unreadable>>()?,
             source: r.source.as_ref().and_then(GroupSource::from_proto),
             created_ms: r.created_ms,
             updated_ms: r.updated_ms,
@@ -593,7 +627,8 @@ impl Noun for GroupCommand {
             |id: &UserId| state.users.get(id).is_some_and(|user| user.tenant == tenant.record.id);
         let is_valid = |group: &Group| {
             group.nodes.iter().all(|id| tenant.nodes.contains_key(id))
-                && group.users.iter().all(is_tenant_user)
+                && group.users.iter().chain(&group.unconfirmed_users).all(is_tenant_user)
+                && group.unconfirmed_users.iter().all(|id| !group.users.contains(id))
                 && group.nodes.len() + group.users.len() <= MEMBERS_MAX
         };
         match tenant.groups.values().find(|group| !is_valid(group)) {

@@ -705,6 +705,7 @@ fn set_disabled(state: &mut State, stamp: Stamp, id: &str, disabled: Option<&v1:
             identity.is_disabled_by_provisioning = disabled.is_some_and(|e| e.by_provisioning());
             identity.is_not_admitted = disabled.is_some_and(|e| e.not_admitted());
             identity.is_active_removed = disabled.is_some_and(|e| e.active_removed());
+            identity.is_unlisted = disabled.is_some_and(|e| e.unlisted());
             identity.is_deleted &= user.disabled;
         }
         revoke_all_sessions(user, stamp);

@@ -2,7 +2,7 @@
 //! [`Access`] evaluates the result.
 
 use crate::id::{CvlanId, UserId};
-use crate::policy::rule::{Policy, Rule};
+use crate::policy::rule::{Policy, Rule, is_restricting};
 use crate::policy::selector::{End, Selector, Term};
 use crate::state::{Group, Node, TenantState};
 use cvlan_base::policy::port::Ports;
@@ -27,12 +27,17 @@ pub(crate) fn owner_label(owner: UserId) -> Label {
 
 /// The labels of a machine: those of its tags, its owner, and the groups of both.
 pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
-    let groups = tenant.groups.values().filter(|group| group.contains(node));
-    labels_with(
-        node,
-        node.tags.iter().map(|tag| tag_label(tag)),
-        groups.map(|group| group_label(group)),
-    )
+    let groups = tenant.groups.values().flat_map(|group| {
+        let restricted = restriction_label(group).filter(|_| group.restricts(node));
+        group.contains(node).then(|| group_label(group)).into_iter().chain(restricted)
+    });
+    labels_with(node, node.tags.iter().map(|tag| tag_label(tag)), groups)
+}
+
+/// The label that denies and exceptions require, if the group has unconfirmed users. Those have only this label, and
+/// its members have both.
+pub(super) fn restriction_label(group: &Group) -> Option<Label> {
+    (!group.unconfirmed_users.is_empty()).then(|| label(&format!("restricted:{}", group.id)))
 }
 
 pub(super) fn group_label(group: &Group) -> Label {
@@ -61,6 +66,7 @@ fn required_labels(
     cvlan: CvlanId,
     endpoints: Endpoints,
     is_same_user: bool,
+    label_of: impl Fn(&Term) -> Label,
 ) -> Option<Vec<u8>> {
     let (mut required_labels, is_external) = (Vec::new(), selector.is_external());
     if selector.0.is_empty() || is_external && endpoints == Endpoints::Machines {
@@ -73,7 +79,7 @@ fn required_labels(
             Term::SameUser if is_same_user && !is_external => {}
             Term::Cvlan(_) | Term::SameUser => return None,
             _ if term.is_external() != is_external => return None,
-            _ => required_labels.push(label(&term.to_string())),
+            _ => required_labels.push(label_of(term)),
         }
     }
     if endpoints == Endpoints::All && required_labels.is_empty() && !selector.is_any() {
@@ -89,19 +95,32 @@ pub(crate) fn port_texts(ports: &Ports) -> Vec<String> {
 
 /// Compiles a rule for one CVLAN, and for the pairs of endpoints that have a common owner or for those that have none.
 pub(crate) fn compile_rule(
+    tenant: &TenantState,
     policy: &Policy,
     cvlan: CvlanId,
     (number, rule): (u32, &Rule),
     endpoints: Endpoints,
     is_same_user: bool,
 ) -> v1::AccessRule {
-    let all = |selectors: &[Selector]| -> Vec<Vec<u8>> {
+    let all = |selectors: &[Selector], is_exception: bool| -> Vec<Vec<u8>> {
+        let label_of = |term: &Term| {
+            let group = match term {
+                Term::Group(id) if is_restricting(rule.effect, is_exception) => {
+                    tenant.groups.get(id)
+                }
+                _ => None,
+            };
+            group.and_then(|it| restriction_label(it)).unwrap_or_else(|| label(&term.to_string()))
+        };
         selectors
             .iter()
-            .filter_map(|selector| required_labels(selector, cvlan, endpoints, is_same_user))
+            .filter_map(|it| required_labels(it, cvlan, endpoints, is_same_user, label_of))
             .collect()
     };
-    let end = |end: &End| v1::AccessEnd { any_of: all(&end.any_of), except: all(&end.except) };
+    let end = |end: &End| v1::AccessEnd {
+        any_of: all(&end.any_of, false),
+        except: all(&end.except, true),
+    };
     let networks = rule.pairs.terms().filter_map(|term| match term {
         Term::Network(net) => Some(net.to_string()),
         _ => None,

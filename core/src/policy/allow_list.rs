@@ -83,7 +83,7 @@ impl Compiler {
         policy: &Policy,
         now_ms: u64,
     ) -> Self {
-        let mut live = compile_rules(policy, cvlan, &[COMMON_OWNER], Endpoints::All);
+        let mut live = compile_rules(tenant, policy, cvlan, &[COMMON_OWNER], Endpoints::All);
         live.retain(|rule| has_both_ends(rule) && (rule.until_ms == 0 || rule.until_ms > now_ms));
         let expires_ms = live.iter().map(|rule| rule.until_ms).filter(|ms| *ms != 0).min();
         let rules = RuleSet::new(live);

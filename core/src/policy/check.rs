@@ -46,8 +46,7 @@ pub fn check(tenant: &TenantState, policy: &Policy, now_ms: u64) -> Report {
 
     let index = ConditionIndex::new(&run.classes, (0..run.classes.all.len()).map(Some));
     let positions = run.classes.unmatched.iter().copied();
-    run.classes.unmatched =
-        positions.filter(|it| !index.matches_any_machine(it.selector)).collect();
+    run.classes.unmatched = positions.filter(|it| !index.matches_any_machine(it)).collect();
 
     let rules: Vec<&Arc<Rule>> = run.rules.iter().map(|(rule, _)| *rule).collect();
     let owner = |at: usize| match rules.get(at) {

@@ -166,7 +166,8 @@ impl Compiled {
         owners: &[UserId],
     ) -> Self {
         let topology = Topology::of(tenant, cvlan.record.id);
-        let compile = |endpoints| compile_rules(policy, cvlan, owners, endpoints).into_iter();
+        let compile =
+            |endpoints| compile_rules(tenant, policy, cvlan, owners, endpoints).into_iter();
         if !policy.distinguishes_subnets(&topology) {
             let fallback =
                 RuleSet::new(compile(Endpoints::Machines).filter(has_both_ends).collect());

@@ -3,7 +3,7 @@
 
 use crate::id::{CvlanId, NodeId, UserId};
 use crate::policy::classes::Bits;
-use crate::policy::rule::{Effect, Policy, Rule, Test};
+use crate::policy::rule::{Effect, Policy, Rule, Test, is_restricting};
 use crate::policy::selector::{Pairs, Selector, Term};
 use crate::state::{Group, Node, TenantState};
 use foldhash::HashMap;
@@ -14,7 +14,7 @@ use std::net::IpAddr;
 /// The index of a condition.
 pub(super) type ConditionId = u32;
 
-/// A term, and whether it is a named subnet as a draft defines it.
+/// A term, and whether it has its second meaning: a named subnet as a draft defines it, or a group with its unconfirmed users.
 pub(super) type Condition<'p> = (&'p Term, bool);
 
 /// A rule, a test or a query. A [`Bits`] holds entries by index.
@@ -54,12 +54,28 @@ impl<'p> Entry<'p> {
             (true, true, &to.except),
         ];
         lists.into_iter().flat_map(move |(is_to, is_exception, selectors)| {
-            selectors.iter().map(move |selector| Position { at, is_to, is_exception, selector })
+            let restricts = self.restricts(is_exception);
+            selectors.iter().map(move |selector| Position {
+                at,
+                is_to,
+                is_exception,
+                restricts,
+                selector,
+            })
         })
     }
 
-    fn condition(&self, term: &'p Term) -> Condition<'p> {
-        (term, self.is_draft && matches!(term, Term::Subnet(_)))
+    /// A test or a query names only the confirmed members of a group.
+    pub(super) fn restricts(&self, is_exception: bool) -> bool {
+        self.effect.is_some_and(|effect| is_restricting(effect, is_exception))
+    }
+
+    fn condition(&self, term: &'p Term, restricts: bool) -> Condition<'p> {
+        match term {
+            Term::Subnet(_) => (term, self.is_draft),
+            Term::Group(_) => (term, restricts),
+            _ => (term, false),
+        }
     }
 }
 
@@ -67,8 +83,11 @@ impl<'p> Entry<'p> {
 pub(super) fn conditions<'p>(entries: &[Entry<'p>]) -> BTreeMap<Condition<'p>, &'p [IpNet]> {
     let mut conditions = BTreeMap::new();
     for entry in entries {
-        for term in entry.pairs.terms() {
-            conditions.entry(entry.condition(term)).or_insert_with(|| entry.policy.prefixes(term));
+        for Position { selector, restricts, .. } in entry.positions(0) {
+            for term in &selector.0 {
+                let condition = entry.condition(term, restricts);
+                conditions.entry(condition).or_insert_with(|| entry.policy.prefixes(term));
+            }
         }
     }
     conditions
@@ -79,10 +98,20 @@ pub(crate) fn named_prefixes(entries: &[Entry<'_>]) -> Vec<IpNet> {
     conditions(entries).into_values().flatten().copied().collect()
 }
 
-/// The number of a term other than a named subnet. A term that no entry uses gets a number that no
+/// The number of a term other than a named subnet or a group. A term that no entry uses gets a number that no
 /// selector has.
 pub(super) fn number_of(conditions: &[Condition<'_>], term: &Term) -> ConditionId {
-    let found = conditions.binary_search_by(|(candidate, _)| (*candidate).cmp(term));
+    number_in_position(conditions, term, false)
+}
+
+/// Like [`number_of`], but also for a group. `restricts` is as in [`Position`].
+pub(super) fn number_in_position(
+    conditions: &[Condition<'_>],
+    term: &Term,
+    restricts: bool,
+) -> ConditionId {
+    let wanted = (term, restricts && matches!(term, Term::Group(_)));
+    let found = conditions.binary_search_by(|candidate| candidate.cmp(&wanted));
     found.map_or(ConditionId::MAX, |at| at as ConditionId)
 }
 
@@ -114,7 +143,7 @@ pub(super) struct TermIndex<'t> {
     /// The prefix lengths of those networks, as (is IPv6, length).
     lengths: BTreeSet<(bool, u8)>,
     /// Groups that are searched for each machine, instead of indexing their members.
-    groups: Vec<(&'t Group, ConditionId)>,
+    groups: Vec<(&'t Group, bool, ConditionId)>,
     /// The `subnet:` conditions that have a prefix.
     pub(super) subnets: BTreeMap<IpNet, Vec<ConditionId>>,
 }
@@ -128,7 +157,7 @@ impl<'t> TermIndex<'t> {
         is_for_few: bool,
     ) -> Self {
         let mut index = Self::default();
-        for (number, (&(term, _), prefixes)) in conditions.iter().enumerate() {
+        for (number, (&(term, restricts), prefixes)) in conditions.iter().enumerate() {
             let number = number as ConditionId;
             match term {
                 // These depend on the pair, on the routes, or on nothing.
@@ -154,13 +183,14 @@ impl<'t> TermIndex<'t> {
                 Term::Group(id) => {
                     let Some(group) = tenant.groups.get(id) else { continue };
                     if is_for_few {
-                        index.groups.push((&**group, number));
+                        index.groups.push((&**group, restricts, number));
                         continue;
                     }
                     for node in group.nodes.iter() {
                         index.nodes.entry(*node).or_default().push(number);
                     }
-                    for user in group.users.iter() {
+                    let unconfirmed = group.unconfirmed_users.iter().filter(|_| restricts);
+                    for user in group.users.iter().chain(unconfirmed) {
                         index.owners.entry(*user).or_default().push(number);
                     }
                 }
@@ -177,8 +207,10 @@ impl<'t> TermIndex<'t> {
         numbers.extend(self.nodes.get(&node.id).into_iter().flatten());
         numbers.extend(node.owner.and_then(|owner| self.owners.get(&owner)).into_iter().flatten());
         numbers.extend(self.personal.filter(|_| node.is_personal()));
-        let groups = self.groups.iter().filter(|(group, _)| group.contains(node));
-        numbers.extend(groups.map(|(_, number)| *number));
+        let groups = self.groups.iter().filter(|(group, restricts, _)| {
+            if *restricts { group.restricts(node) } else { group.contains(node) }
+        });
+        numbers.extend(groups.map(|(_, _, number)| *number));
         let addresses = [Some(IpAddr::V4(node.ipv4)), node.ipv6.map(IpAddr::V6)];
         for address in addresses.into_iter().flatten() {
             let lengths_of_family =
@@ -200,6 +232,8 @@ pub(crate) struct Position<'p> {
     pub(crate) at: usize,
     pub(crate) is_to: bool,
     pub(crate) is_exception: bool,
+    /// It takes access away, so a group includes its unconfirmed users.
+    pub(crate) restricts: bool,
     pub(crate) selector: &'p Selector,
 }
 
@@ -257,11 +291,12 @@ impl<'p> Selectors<'p> {
         let mut slots = Vec::new();
         let mut by_condition: Vec<Vec<usize>> = vec![Vec::new(); conditions.len()];
         for (at, entry) in entries.iter().enumerate() {
-            let number = |term: &'p Term| {
-                let found = conditions.binary_search(&entry.condition(term));
-                found.map_or(ConditionId::MAX, |at| at as ConditionId)
-            };
             for position in entry.positions(at) {
+                let number = |term: &'p Term| {
+                    let found =
+                        conditions.binary_search(&entry.condition(term, position.restricts));
+                    found.map_or(ConditionId::MAX, |at| at as ConditionId)
+                };
                 let conditions: Vec<ConditionId> = position.selector.0.iter().map(number).collect();
                 // A selector without a condition matches nothing.
                 let key = conditions.iter().max();

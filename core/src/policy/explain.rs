@@ -3,7 +3,7 @@
 //! that classes and packet filters are tested against.
 
 use crate::id::{CvlanId, GroupId, NodeId, UserId};
-use crate::policy::rule::{Effect, Policy, Rule};
+use crate::policy::rule::{Effect, Policy, Rule, is_restricting};
 use crate::policy::selector::{End, Selector, Term};
 use crate::policy::subnet::Routers;
 use crate::policy::topology::Topology;
@@ -25,6 +25,8 @@ struct Machine<'s> {
     node: &'s Node,
     /// Sorted.
     groups: Vec<GroupId>,
+    /// Sorted. Also has the groups in which the owner is unconfirmed.
+    restricting_groups: Vec<GroupId>,
 }
 
 struct External<'s> {
@@ -37,17 +39,26 @@ struct External<'s> {
 impl<'s> Machine<'s> {
     /// Includes the machine's groups and those of its owner.
     fn new(tenant: &TenantState, node: &'s Node) -> Self {
-        let is_in = |group: &&Arc<Group>| group.contains(node);
-        Self { node, groups: tenant.groups.values().filter(is_in).map(|group| group.id).collect() }
+        let ids = |is_in: fn(&Group, &Node) -> bool| {
+            tenant.groups.values().filter(|group| is_in(group, node)).map(|it| it.id).collect()
+        };
+        Self { node, groups: ids(Group::contains), restricting_groups: ids(Group::restricts) }
     }
 
-    fn matches(&self, term: &Term, other: &Subject<'_>, is_same_user: bool) -> bool {
+    fn matches(
+        &self,
+        term: &Term,
+        restricts: bool,
+        other: &Subject<'_>,
+        is_same_user: bool,
+    ) -> bool {
         let node = self.node;
         match term {
             Term::Any => true,
             Term::SameCvlan => node.cvlan == other.cvlan,
             Term::SameUser => is_same_user,
             Term::Cvlan(id) => node.cvlan == *id,
+            Term::Group(id) if restricts => self.restricting_groups.binary_search(id).is_ok(),
             Term::Group(id) => self.groups.binary_search(id).is_ok(),
             Term::Tag(tag) => node.tags.iter().any(|matches| **matches == **tag),
             Term::User(id) => node.owner == Some(*id),
@@ -93,8 +104,14 @@ impl<'s> Subject<'s> {
     }
 
     /// Whether the selector matches this machine, with another endpoint of its CVLAN at the other end.
-    pub(crate) fn is_selected(&self, policy: &Policy, selector: &Selector) -> bool {
-        self.matches(policy, selector, self.machine.as_ref(), &Self::unknown(self.cvlan))
+    /// `restricts` is as in [`is_restricting`].
+    pub(crate) fn is_selected(
+        &self,
+        policy: &Policy,
+        selector: &Selector,
+        restricts: bool,
+    ) -> bool {
+        self.matches(policy, selector, restricts, self.machine.as_ref(), &Self::unknown(self.cvlan))
     }
 
     /// The machine, or the carrier of the external address.
@@ -113,6 +130,7 @@ impl<'s> Subject<'s> {
         &self,
         policy: &Policy,
         selector: &Selector,
+        restricts: bool,
         machine: Option<&Machine<'_>>,
         other: &Subject<'_>,
     ) -> bool {
@@ -130,7 +148,9 @@ impl<'s> Subject<'s> {
             _ => machine.is_some_and(|machine| {
                 let is_same_user = self.owner().is_some() && self.owner() == other.owner();
                 !terms.is_empty()
-                    && terms.iter().all(|term| machine.matches(term, other, is_same_user))
+                    && terms
+                        .iter()
+                        .all(|term| machine.matches(term, restricts, other, is_same_user))
             }),
         }
     }
@@ -143,9 +163,11 @@ impl<'s> Subject<'s> {
         other: &Subject<'_>,
     ) -> Option<&'e Selector> {
         let with = |machine: Option<&Machine<'_>>| {
-            let matches = |selector: &Selector| self.matches(policy, selector, machine, other);
-            let found = end.any_of.iter().find(|selector| matches(selector))?;
-            (!end.except.iter().any(matches)).then_some(found)
+            let matches = |selector: &Selector, is_exception| {
+                self.matches(policy, selector, is_restricting(effect, is_exception), machine, other)
+            };
+            let found = end.any_of.iter().find(|selector| matches(selector, false))?;
+            (!end.except.iter().any(|selector| matches(selector, true))).then_some(found)
         };
         match (&self.external, policy.routers, effect) {
             (Some(_), Routers::Separate, _) => with(None),

@@ -8,7 +8,7 @@
 use crate::id::{CvlanId, NodeId, UserId};
 use crate::policy::class_set::{ClassSet, WORD_BITS};
 use crate::policy::classes::{Bits, Class, Classes, sole_node};
-use crate::policy::conditions::{Entry, number_of};
+use crate::policy::conditions::{Entry, Position, number_in_position};
 use crate::policy::interrupt::yield_point;
 use crate::policy::selector::{End, Selector, Term};
 use foldhash::HashMap;
@@ -126,17 +126,18 @@ impl Matrix {
         let externals: Vec<_> = present(&index.ordered).filter(|it| it.1.is_external()).collect();
 
         let certain = if by_cvlan.len() == 1 { SAME_CVLAN } else { 0 };
-        let column = |entry: usize, end: &End, is_source: bool| {
+        let column = |at: usize, entry: &Entry<'_>, is_source: bool| {
+            let end = if is_source { &entry.pairs.from } else { &entry.pairs.to };
             Column::new(index.relations(end), certain, |case| {
-                let mut set = index.match_end(end, case);
-                let matched = externals.iter().filter(|it| it.1.is_matched(entry, is_source));
+                let mut set = index.match_end(entry, end, case);
+                let matched = externals.iter().filter(|it| it.1.is_matched(at, is_source));
                 matched.for_each(|(at, _)| set.insert(*at));
                 set
             })
         };
-        let areas = entries.iter().enumerate().map(|(at, Entry { pairs, .. })| {
+        let areas = entries.iter().enumerate().map(|(at, entry)| {
             yield_point();
-            Area { from: column(at, &pairs.from, true), to: column(at, &pairs.to, false) }
+            Area { from: column(at, entry, true), to: column(at, entry, false) }
         });
 
         let profile = |class: &Class| Profile {
@@ -264,8 +265,9 @@ impl<'c> ConditionIndex<'c> {
         Self { classes, ordered, machines, holders }
     }
 
-    pub(super) fn matches_any_machine(&self, selector: &Selector) -> bool {
-        !self.match_list(std::slice::from_ref(selector), SAME_CVLAN | SAME_OWNER).is_empty()
+    pub(super) fn matches_any_machine(&self, position: &Position<'_>) -> bool {
+        let selectors = std::slice::from_ref(position.selector);
+        !self.match_list(selectors, position.restricts, SAME_CVLAN | SAME_OWNER).is_empty()
     }
 
     fn relations(&self, end: &End) -> Case {
@@ -277,19 +279,21 @@ impl<'c> ConditionIndex<'c> {
         })
     }
 
-    fn match_end(&self, end: &End, case: Case) -> ClassSet {
-        let matched = self.match_list(&end.any_of, case);
+    fn match_end(&self, entry: &Entry<'_>, end: &End, case: Case) -> ClassSet {
+        let matched = self.match_list(&end.any_of, entry.restricts(false), case);
         if end.except.is_empty() {
             matched
         } else {
-            matched.without(&self.match_list(&end.except, case))
+            matched.without(&self.match_list(&end.except, entry.restricts(true), case))
         }
     }
 
-    fn match_list(&self, selectors: &[Selector], case: Case) -> ClassSet {
+    fn match_list(&self, selectors: &[Selector], restricts: bool, case: Case) -> ClassSet {
         let len = self.ordered.len();
         let mut matched = ClassSet::empty(len);
-        for required in selectors.iter().filter_map(|selector| self.required(selector, case)) {
+        for required in
+            selectors.iter().filter_map(|selector| self.required(selector, restricts, case))
+        {
             if let Some(rare) = required.iter().find(|it| it.list.len() < len / WORD_BITS) {
                 let has_all =
                     |at: &&usize| required.iter().all(|it| it.list.binary_search(at).is_ok());
@@ -305,7 +309,7 @@ impl<'c> ConditionIndex<'c> {
     }
 
     /// The holders of each condition of a selector; `None` if it cannot match a machine in this case.
-    fn required(&self, selector: &Selector, case: Case) -> Option<Vec<&Holders>> {
+    fn required(&self, selector: &Selector, restricts: bool, case: Case) -> Option<Vec<&Holders>> {
         let mut required = Vec::new();
         for term in &selector.0 {
             match term {
@@ -313,8 +317,10 @@ impl<'c> ConditionIndex<'c> {
                 Term::SameCvlan if case & SAME_CVLAN != 0 => {}
                 Term::SameUser if case & SAME_OWNER != 0 && self.classes.compares_owners() => {}
                 Term::SameCvlan | Term::SameUser => return None,
-                _ => required
-                    .push(self.holders.get(number_of(&self.classes.conditions, term) as usize)?),
+                _ => {
+                    let number = number_in_position(&self.classes.conditions, term, restricts);
+                    required.push(self.holders.get(number as usize)?);
+                }
             }
         }
         (!selector.0.is_empty()).then_some(required)

@@ -67,6 +67,8 @@ pub mod tag_owners;
 pub(crate) mod tenant;
 mod test_run;
 pub mod topology;
+#[cfg(test)]
+mod unconfirmed_tests;
 pub mod unmatched;
 pub(crate) mod visibility;
 pub mod warnings;

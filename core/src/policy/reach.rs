@@ -313,7 +313,8 @@ pub fn explain_external<'p>(
     };
     let may_match = |machine: &Option<Subject<'_>>, end: &End| {
         end.any_of.iter().any(|selector| match machine {
-            Some(machine) => machine.is_selected(policy, selector),
+            // A deny matches more machines than an allow with the same selector.
+            Some(machine) => machine.is_selected(policy, selector, true),
             None => !selector.0.iter().any(is_far),
         })
     };

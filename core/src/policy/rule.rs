@@ -34,6 +34,11 @@ pub struct Rule {
     pub until_ms: Option<u64>,
 }
 
+/// Returns true if a selector in this position of a rule takes access away from the endpoints that it matches.
+pub(crate) fn is_restricting(effect: Effect, is_exception: bool) -> bool {
+    (effect == Effect::Deny) != is_exception
+}
+
 impl Rule {
     /// Returns true if the rule denies the group or tag, or excepts it from an allow.
     pub fn restricts(&self, term: &Term) -> bool {

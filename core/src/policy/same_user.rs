@@ -61,6 +61,7 @@ pub(crate) fn compared_owners(tenant: &TenantState, node: &Node) -> Vec<UserId> 
 /// Compiles all rules for one CVLAN. They are exact for connections with a machine of `owners`, or without a common owner.
 /// The result has the same rules in the same order for both kinds of `endpoints`, including those that match nothing.
 pub(crate) fn compile_rules(
+    tenant: &TenantState,
     policy: &Policy,
     cvlan: &CvlanState,
     owners: &[UserId],
@@ -70,7 +71,14 @@ pub(crate) fn compile_rules(
     let mut all = Vec::new();
     for (number, rule) in &policy.rules {
         let compile = |is_same_user| {
-            compile_rule(policy, cvlan.record.id, (*number, &**rule), endpoints, is_same_user)
+            compile_rule(
+                tenant,
+                policy,
+                cvlan.record.id,
+                (*number, &**rule),
+                endpoints,
+                is_same_user,
+            )
         };
         let different = compile(false);
         if owners.is_empty() || !rule.compares_owners() {

@@ -12,7 +12,7 @@ use crate::id::{CvlanId, NodeId};
 use crate::policy::check::check;
 use crate::policy::draft::{Draft, LIST_MAX};
 use crate::policy::explain::Subject;
-use crate::policy::rule::{Effect, Policy, Rule, Test};
+use crate::policy::rule::{Effect, Policy, Rule, Test, is_restricting};
 use crate::policy::segments::{DEFAULT_ROUTES, Space, routed, topologies};
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::size::Size;
@@ -91,18 +91,21 @@ impl<'s> Routes<'s> {
         &self,
         policy: &Policy,
         selectors: impl Iterator<Item = &'e Selector>,
+        restricts: bool,
     ) -> BTreeSet<NodeId> {
         let selectors: Vec<&Selector> = selectors.filter(|it| !it.is_external()).collect();
-        let is_selected =
-            |router: &Subject<'_>| selectors.iter().any(|it| router.is_selected(policy, it));
+        let is_selected = |router: &Subject<'_>| {
+            selectors.iter().any(|it| router.is_selected(policy, it, restricts))
+        };
         self.routers.iter().filter(|(_, router)| is_selected(router)).map(|(id, _)| *id).collect()
     }
 
     /// The routers that an end matches by a tag, a group, a name or an address.
-    fn named(&self, policy: &Policy, end: &End) -> BTreeSet<NodeId> {
-        let mut named = self.selected(policy, end.any_of.iter().filter(|it| !is_general(it)));
+    fn named(&self, policy: &Policy, end: &End, effect: Effect) -> BTreeSet<NodeId> {
+        let specific = end.any_of.iter().filter(|it| !is_general(it));
+        let mut named = self.selected(policy, specific, is_restricting(effect, false));
         if !named.is_empty() {
-            let excepted = self.selected(policy, end.except.iter());
+            let excepted = self.selected(policy, end.except.iter(), is_restricting(effect, true));
             named.retain(|id| !excepted.contains(id));
         }
         named
@@ -127,8 +130,8 @@ pub fn routers_named(tenant: &TenantState, policy: &Policy, now_ms: u64) -> Vec<
         carriers.filter(|(_, is_inbound)| *is_inbound).map(|(id, _)| *id).collect();
     let names_router = |rule: &&Arc<Rule>| {
         let Pairs { from, to } = &rule.pairs;
-        !routes.named(policy, to).is_empty()
-            || !inbound.is_empty() && !routes.named(policy, from).is_disjoint(&inbound)
+        !routes.named(policy, to, rule.effect).is_empty()
+            || !inbound.is_empty() && !routes.named(policy, from, rule.effect).is_disjoint(&inbound)
     };
     let allows = policy.live(now_ms).filter(|rule| rule.effect == Effect::Allow);
     allows.filter(names_router).map(|rule| rule.name.clone()).collect()
@@ -199,8 +202,9 @@ impl Translator<'_> {
         if has_addresses && !end.except.iter().any(Selector::is_any) {
             append(&mut after.except, wildcards(&end.except));
         }
-        let named = routes.named(policy, end);
-        let excepted = routes.selected(policy, end.except.iter().filter(|it| !is_general(it)));
+        let named = routes.named(policy, end, role.effect);
+        let exceptions = end.except.iter().filter(|it| !is_general(it));
+        let excepted = routes.selected(policy, exceptions, is_restricting(role.effect, true));
         let is_allowed = |id: &NodeId| role.also_allowed.unwrap_or(&named).contains(id);
         let is_deny = role.effect == Effect::Deny;
         let (mut included, mut excluded, mut inexact) = (Vec::new(), Vec::new(), None);
@@ -347,7 +351,11 @@ pub fn separate_routers(
     let mut grants: BTreeMap<Grant<'_>, BTreeSet<NodeId>> = BTreeMap::new();
     for rule in policy.live(now_ms) {
         if let Some(grant) = grant(policy, rule) {
-            grants.entry(grant).or_default().extend(routes.named(policy, &rule.pairs.to));
+            grants.entry(grant).or_default().extend(routes.named(
+                policy,
+                &rule.pairs.to,
+                rule.effect,
+            ));
         }
     }
     let mut after = Policy { routers: Routers::Separate, ..policy.clone() };

@@ -57,6 +57,16 @@ pub(crate) fn relabel_owned(tenant: &mut TenantState, users: &BTreeSet<UserId>, 
     relabel(tenant, &owned, now);
 }
 
+/// Handles a group's first or last unconfirmed user, which changes the label that its denies and exceptions require.
+pub(crate) fn relabel_all(tenant: &mut TenantState, now: Seq) {
+    // Compiled rules are cached by the revision of the routes.
+    for cvlan in Vec::from_iter(tenant.cvlans.keys().copied()) {
+        note_routes_changed(tenant, cvlan, now);
+    }
+    let nodes = Vec::from_iter(tenant.nodes.keys().copied());
+    relabel(tenant, &nodes, now);
+}
+
 /// The CVLANs whose agents may get different rules or peers from this event.
 pub(crate) fn scopes_affected_by_rules(tenant: &TenantState, event: &Event) -> Vec<CvlanId> {
     let is_about_rules = matches!(event.body, Some(Body::Policy(_) | Body::Group(_)));

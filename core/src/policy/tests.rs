@@ -59,18 +59,22 @@ pub(super) fn shuffle(state: &mut State, rng: &mut Rng) {
     tenant_state.groups = (0..3)
         .map(|n| {
             let id = GroupId(Uuid::from_u128(0x8000 + n));
-            let group = Group {
+            let mut group = Group {
                 id,
                 tenant: tenant(1),
                 name: format!("g{n}").into(),
                 description: "".into(),
                 nodes: ids.iter().filter(|_| rng.one_in(4)).copied().collect(),
                 users: (1..=3).filter(|_| rng.one_in(4)).map(user).collect(),
+                unconfirmed_users: imbl::OrdSet::new(),
                 source: None,
                 created_ms: 0,
                 updated_ms: 0,
                 revision: crate::id::Seq(1),
             };
+            group
+                .unconfirmed_users
+                .extend(Some(user(n)).filter(|it| n > 0 && !group.users.contains(it)));
             (id, Arc::new(group))
         })
         .collect();
@@ -356,7 +360,7 @@ impl Agent {
         self.apply_shared(session, now_ms, w, &SharedPeers::default())
     }
 
-    fn apply_shared(
+    pub(super) fn apply_shared(
         &mut self,
         session: &mut Session,
         now_ms: u64,

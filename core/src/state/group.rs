@@ -18,6 +18,9 @@ pub struct Group {
     pub nodes: OrdSet<NodeId>,
     /// Its users; all exist, in this tenant.
     pub users: OrdSet<UserId>,
+    /// Users who may be members, though the provider has not confirmed it. They count for denies and exceptions, never
+    /// for allows. All exist, and none is in `users`.
+    pub unconfirmed_users: OrdSet<UserId>,
     /// If set, only this provider changes `users`, and all of them are its users.
     pub source: Option<GroupSource>,
     /// Event time.

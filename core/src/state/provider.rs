@@ -72,6 +72,12 @@ impl Provider {
         mapped.map(|(role, _)| *role).max_by_key(|role| role.rank()).or(self.default_role)
     }
 
+    /// Returns true if a role mapping or an allowed group means this group.
+    pub(crate) fn depends_on(&self, source: &GroupSource) -> bool {
+        let mut values = self.roles.iter().map(|(_, value)| value).chain(&self.allowed_groups);
+        values.any(|value| source.is_named(value))
+    }
+
     /// Identifies a name claim without storing it. ASCII case is ignored.
     pub fn name_hash(&self, name: &str) -> String {
         let salted = Sha256::new().chain_update(self.id.0.as_bytes());
@@ -152,6 +158,10 @@ pub struct Identity {
     pub is_not_admitted: bool,
     /// SCIM disabled the user by removing the attribute `active`.
     pub is_active_removed: bool,
+    /// A sync disabled the user, who was missing from its list or from the allowed groups, and not suspended.
+    pub is_unlisted: bool,
+    /// The groups of [`Provider::roles`] in which the last sync listed the user. Sorted, in lower case.
+    pub role_groups: Vec<String>,
 }
 
 impl Identity {
@@ -171,6 +181,8 @@ impl Identity {
             is_deleted: identity.deleted(),
             is_not_admitted: identity.not_admitted(),
             is_active_removed: identity.active_removed(),
+            is_unlisted: identity.unlisted(),
+            role_groups: identity.role_groups.clone().map(Vec::from).unwrap_or_default(),
         }
     }
 
@@ -185,6 +197,8 @@ impl Identity {
             deleted: self.is_deleted.then_some(true),
             not_admitted: self.is_not_admitted.then_some(true),
             active_removed: self.is_active_removed.then_some(true),
+            unlisted: self.is_unlisted.then_some(true),
+            role_groups: (!self.role_groups.is_empty()).then(|| self.role_groups.clone().into()),
         }
     }
 }

@@ -1,19 +1,28 @@
 //! Finds the access that offboarding missed, or would miss.
 
+use cvlan_core::Actor;
 use cvlan_core::api_key::ApiKey;
+use cvlan_core::auth::access::{Permission, permit};
+use cvlan_core::id::{ApiKeyId, TenantId, UserId};
+use cvlan_core::name::plural;
 use cvlan_core::policy::selector::Term;
 use cvlan_core::state::ledger::EntryKind;
-use cvlan_core::state::{Group, Role, State, TenantState, User};
+use cvlan_core::state::{Group, Role, State, TenantState, Token, User};
 use cvlan_core::trust::check_customer_claim;
-use cvlan_core::webhook::Webhook;
 use cvlan_proto::v1;
 
-/// The limits on keys, users and groups bound the result.
+const DAY_MS: u64 = 24 * 3_600_000;
+/// How long before its expiry a provisioning key gets a warning.
+const EXPIRY_WARNING_MS: u64 = 14 * DAY_MS;
+
+/// The warnings that follow from the state alone. The limits on keys, users and groups bound the result.
 pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<v1::AccessWarning> {
     let keys = state.api_keys.of(tenant.record.id).filter(|key| !key.has_expired(now_ms));
     let mut warnings: Vec<_> = keys.filter_map(|key| of_key(state, key)).collect();
     warnings.extend(tenant.groups.values().filter_map(|group| of_group(tenant, group)));
-    warnings.extend(state.webhooks_of(tenant.record.id).filter_map(|it| of_webhook(state, it)));
+    warnings.extend(tenant.groups.values().filter_map(|group| of_unconfirmed_users(state, group)));
+    let expiring = expiring_provisioning_keys(state, tenant.record.id, now_ms);
+    warnings.extend(expiring.map(|key| of_expiring_key(key, now_ms)));
 
     let is_known = |user: &User| {
         user.identity.as_ref().is_some_and(|it| it.is_provisioned() || !it.external_id.is_empty())
@@ -77,14 +86,94 @@ fn of_key(state: &State, key: &ApiKey) -> Option<v1::AccessWarning> {
     ))
 }
 
-fn of_webhook(state: &State, webhook: &Webhook) -> Option<v1::AccessWarning> {
-    let v1::WebhookSettings { name, origin, url_set_by, .. } = &webhook.settings;
+/// The keys and trusts that can provision the tenant's users, and that expire soon. An expired key counts only if
+/// provisioning was its purpose.
+pub fn expiring_provisioning_keys(
+    state: &State,
+    tenant: TenantId,
+    now_ms: u64,
+) -> impl Iterator<Item = &ApiKey> {
+    let has_provider = state.providers_of(tenant).next().is_some();
+    state.api_keys.of(tenant).map(|key| &**key).filter(move |key| {
+        let actor = Actor::ApiKey(key.id, String::new());
+        has_provider
+            && key.expires_ms < now_ms + EXPIRY_WARNING_MS
+            && permit(state, &actor, Permission::Provision, tenant).is_ok()
+            && !(key.has_expired(now_ms) && key.scopes.allows(Permission::NetworkWrite))
+    })
+}
+
+fn of_expiring_key(key: &ApiKey, now_ms: u64) -> v1::AccessWarning {
+    let noun = if key.trust.is_some() { "trust" } else { "API key" };
+    let when = match key.expires_ms.saturating_sub(now_ms).div_ceil(DAY_MS) {
+        0 => "has expired".to_owned(),
+        days => format!("expires within {}", plural(days as usize, "day")),
+    };
     let detail = format!(
-        "webhook {name} to {origin} is paused, because {url_set_by} set its URL and has lost access; set the URL again, or delete it"
+        "{noun} {} {when}, which stops provisioning and offboarding through it; replace it, then delete it",
+        key.name
     );
-    webhook
-        .is_author_offboarded(state)
-        .then(|| warning("creator_offboarded", "webhook", webhook.id.text(), name, detail))
+    warning("key_expiring", "api_key", key.id.text(), &key.name, detail)
+}
+
+/// `webhook` has its state of delivery.
+pub fn of_webhook(webhook: &v1::Webhook) -> Option<v1::AccessWarning> {
+    let v1::Webhook { id, name, origin, .. } = webhook;
+    let delivery = webhook.last_delivery.clone().unwrap_or_default();
+    let (code, finding) = match &webhook.pause_reason {
+        Some(reason) if delivery.status == 410 => {
+            ("webhook_failing", format!("is paused, because {reason}"))
+        }
+        Some(reason) => ("creator_offboarded", format!("is paused, because {reason}")),
+        None if webhook.state == "failing" => (
+            "webhook_failing",
+            format!(
+                "is failing: {}; repair the receiver, then run `cvlanctl webhook test {name}`",
+                delivery.error
+            ),
+        ),
+        None => return None,
+    };
+    Some(warning(
+        code,
+        "webhook",
+        id.clone(),
+        name,
+        format!("webhook {name} to {origin} {finding}"),
+    ))
+}
+
+/// Warns if the creator of an active token could not create it today. That creator may still hold its secret.
+pub fn of_token(state: &State, token: &Token, creator: &v1::Maker) -> Option<v1::AccessWarning> {
+    let key = state.api_keys.get(ApiKeyId::of(&creator.id));
+    let user = Actor::User(UserId::of(&creator.id), String::new());
+    let has_access = key.map_or_else(
+        || permit(state, &user, Permission::NetworkWrite, token.tenant).is_ok(),
+        |key| !key.is_creator_offboarded(state),
+    );
+    let id = token.id.text();
+    let detail = format!(
+        "token {id} outlives the access of its creator {}, and admits {}; run `cvlanctl token delete {id}`",
+        creator.name,
+        plural(token.max_uses.saturating_sub(token.uses) as usize, "more machine")
+    );
+    (!has_access).then(|| warning("creator_offboarded", "token", id.clone(), &id, detail))
+}
+
+fn of_unconfirmed_users(state: &State, group: &Group) -> Option<v1::AccessWarning> {
+    const NAMED_MAX: usize = 10;
+    let users = group.unconfirmed_users.iter().filter_map(|id| state.users.get(id));
+    let mut names: Vec<_> = users.filter(|it| !it.disabled).map(|it| it.name.to_string()).collect();
+    names.sort();
+    let first = names.first()?.clone();
+    let more = names.drain(names.len().min(NAMED_MAX)..).count();
+    names.extend((more > 0).then(|| format!("{more} more")));
+    let detail = format!(
+        "the provider has not confirmed that group {0} has {1}, so only its denies and exceptions apply; if a user has left, run `cvlanctl group remove {0} --user {first}`",
+        group.name,
+        names.join(", ")
+    );
+    Some(warning("membership_unconfirmed", "group", group.id.text(), &group.name, detail))
 }
 
 fn of_group(tenant: &TenantState, group: &Group) -> Option<v1::AccessWarning> {

@@ -90,10 +90,12 @@ impl UserSync {
         };
         let mut plan = send(client, &path, &request).await?;
         if !file.has_state {
-            print_message(
-                "warning: no column shows who is suspended, so disabled users stay disabled; add a column `suspended` or `active`",
-            );
-            keep_disabled(&mut request, &plan);
+            let kept = keep_suspended(&mut request, &plan);
+            let names =
+                if kept.is_empty() { String::new() } else { format!(" ({})", kept.join(", ")) };
+            print_message(&sanitize(&format!(
+                "warning: no column shows who is suspended, so suspended users stay disabled{names}; add a column `suspended` or `active`"
+            )));
             plan = send(client, &path, &request).await?;
         }
         let is_refused = plan.disabled > plan.max_disabled;
@@ -132,12 +134,17 @@ impl UserSync {
             print_plan(global, &result)?;
         }
         print_message(&format!("applied {}", summary(&result)));
-        for warning in access_warning::fetch(client, base)
-            .await
-            .iter()
-            .filter(|it| it.code == "creator_offboarded")
-        {
-            print_message(&sanitize(&format!("warning: {}", warning.detail)));
+        let warnings = access_warning::fetch(client, base).await.map_or_else(
+            |failure| vec![failure],
+            |all| {
+                all.into_iter()
+                    .filter(|it| it.code == "creator_offboarded")
+                    .map(|it| it.detail)
+                    .collect()
+            },
+        );
+        for warning in warnings {
+            print_message(&sanitize(&format!("warning: {warning}")));
         }
         Ok(())
     }
@@ -150,19 +157,20 @@ fn warn_of_unlisted_roles(provider: &Provider, file: &user_file::Users) {
     for (role, group) in provider.roles.iter().filter_map(|it| it.split_once('=')) {
         if !listed.contains(&group.to_ascii_lowercase()) {
             print_message(&sanitize(&format!(
-                "warning: the file has no user in group {group:?}, so that group gives no user the role {role}"
+                "warning: the file has no user in group {group:?}, so only a login gives the role {role} by that group"
             )));
         }
     }
 }
 
-/// Marks the users that the plan would enable as suspended.
-fn keep_disabled(request: &mut UserSyncRequest, plan: &UserSyncPlan) {
-    let enabled = plan.changes.iter().filter(|change| change.action == "enable");
-    let names: BTreeSet<_> = enabled.map(|change| &change.external_name).collect();
+/// Keeps the suspensions that the plan would lift. Returns the names of those users.
+fn keep_suspended(request: &mut UserSyncRequest, plan: &UserSyncPlan) -> Vec<String> {
+    let lifted = plan.changes.iter().filter(|it| it.action == "enable" && !it.was_unlisted());
+    let names: BTreeSet<_> = lifted.clone().map(|change| &change.external_name).collect();
     for user in &mut request.users {
         user.suspended |= names.contains(&user.external_name);
     }
+    lifted.map(|change| change.user.clone()).collect()
 }
 
 /// Finds a plan that creates `ada-2` and disables `ada`, as a wrong name column does.

@@ -124,12 +124,36 @@ pub fn user_fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::User(v1::UserEvent { kind: Some(kind) }) }
 }
 
-/// The event that adds a user to a group, or removes the user from it.
-pub(crate) fn membership_fact(group: &Group, user_id: String, is_member: bool) -> Fact {
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Membership {
+    Confirmed,
+    /// See [`Group::unconfirmed_users`].
+    Unconfirmed,
+    Absent,
+}
+
+impl Membership {
+    pub(crate) fn of(group: &Group, user: UserId) -> Self {
+        if group.users.contains(&user) {
+            Self::Confirmed
+        } else if group.unconfirmed_users.contains(&user) {
+            Self::Unconfirmed
+        } else {
+            Self::Absent
+        }
+    }
+}
+
+/// The event that sets a user's membership of a group.
+pub(crate) fn membership_fact(group: &Group, user: UserId, membership: Membership) -> Fact {
     let mut updated = v1::GroupUpdated { group_id: group.id.text(), ..Default::default() };
-    match is_member {
-        true => updated.added_user_ids.push(user_id),
-        false => updated.removed_user_ids.push(user_id),
+    match membership {
+        Membership::Confirmed => updated.added_user_ids.push(user.text()),
+        Membership::Unconfirmed => {
+            updated.removed_user_ids.extend(group.users.contains(&user).then(|| user.text()));
+            updated.unconfirmed_user_id = Some(user.text());
+        }
+        Membership::Absent => updated.removed_user_ids.push(user.text()),
     }
     let kind = Some(group_event::Kind::Updated(updated));
     Fact { tenant: group.tenant, body: Body::Group(v1::GroupEvent { kind }) }
@@ -249,8 +273,8 @@ pub(crate) fn link(
     let mut facts = vec![user_fact(user.tenant, Kind::Linked(linked))];
     let former = user.provider().filter(|id| *id != provider.id);
     if let Some(former) = former.and_then(|id| state.providers.get(&id)) {
-        let left = state.provider_groups(former).filter(|(it, _)| it.users.contains(&user.id));
-        facts.extend(left.map(|(group, _)| membership_fact(group, user.id.text(), false)));
+        let left = state.provider_groups(former).filter(|(it, _)| it.may_have_user(user.id));
+        facts.extend(left.map(|(group, _)| membership_fact(group, user.id, Membership::Absent)));
     }
     Ok(facts)
 }

@@ -4,12 +4,12 @@
 
 use super::standing::{Memberships, RoleWriter, readmit};
 use crate::auth::access::user_disabled;
-use crate::event::Fact;
+use crate::event::{Fact, LEVEL_10};
 use crate::id::{ProviderId, UserId};
 use crate::name::text_check;
 use crate::nouns::group::MEMBERS_MAX;
 use crate::nouns::provider::account::{
-    check_user_limit, membership_fact, new_user_name, provider_unknown, user_fact,
+    Membership, check_user_limit, membership_fact, new_user_name, provider_unknown, user_fact,
 };
 use crate::nouns::provider::provisioning::is_prepared;
 use crate::policy::selector::Term;
@@ -186,19 +186,32 @@ pub(crate) fn decide(
         .and_then(|it| it.identity.as_ref())
         .is_some_and(|it| it.is_provisioned() || !it.external_id.is_empty());
     for (group, value) in state.provider_groups(provider) {
-        let is_member = groups.iter().any(|claimed| claimed == value);
-        if is_member == group.users.contains(&id) {
-            continue;
-        }
+        let is_claimed = groups.iter().any(|claimed| claimed == value);
+        let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);
+        let current = Membership::of(group, id);
         // A user escapes no deny, neither by a missing claim nor by logging in ahead of the directory.
-        let is_written = match group.source.as_ref().is_some_and(|it| it.is_provisioned) {
-            true => is_member && !is_in_directory && is_restricted(state, group),
-            false => groups != [CLAIM_ABSENT] || !is_restricted(state, group),
+        let may_be_member = match current {
+            Membership::Absent => is_claimed && !is_in_directory,
+            Membership::Confirmed | Membership::Unconfirmed => {
+                is_claimed || groups == [CLAIM_ABSENT]
+            }
         };
-        if is_written {
-            let members = group.nodes.len() + group.users.len() + usize::from(is_member);
-            check_limit("members", "group", members, MEMBERS_MAX)?;
-            facts.push(membership_fact(group, id.text(), is_member));
+        let new = match current {
+            Membership::Confirmed if is_provisioned => current,
+            _ if is_claimed && !is_provisioned => Membership::Confirmed,
+            _ if !may_be_member || !is_restricted(state, group) => Membership::Absent,
+            _ if level < LEVEL_10 => Membership::Confirmed,
+            _ => Membership::Unconfirmed,
+        };
+        if new != current {
+            let joins = usize::from(new == Membership::Confirmed);
+            check_limit(
+                "members",
+                "group",
+                group.nodes.len() + group.users.len() + joins,
+                MEMBERS_MAX,
+            )?;
+            facts.push(membership_fact(group, id, new));
         }
     }
     Ok(facts)

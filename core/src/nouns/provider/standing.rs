@@ -19,9 +19,7 @@ impl<'s> Memberships<'s> {
         let groups = state
             .provider_groups(provider)
             .filter_map(|(group, _)| Some((&**group, group.source.as_ref()?)));
-        let values =
-            || provider.roles.iter().map(|(_, value)| value).chain(&provider.allowed_groups);
-        Self(groups.filter(|(_, source)| values().any(|value| source.is_named(value))).collect())
+        Self(groups.filter(|(_, source)| provider.depends_on(source)).collect())
     }
 
     pub fn contains(&self, user: UserId, value: &str) -> bool {
@@ -41,8 +39,10 @@ impl<'s> Memberships<'s> {
             && provider.allowed_groups.iter().all(|it| self.provisioned(user, it) == Some(false))
     }
 
-    pub fn has_users(&self, value: &str) -> bool {
-        self.0.iter().any(|(group, source)| source.is_named(value) && !group.users.is_empty())
+    pub fn has_provisioned_users(&self, value: &str) -> bool {
+        self.0.iter().any(|(group, source)| {
+            source.is_provisioned && source.is_named(value) && !group.users.is_empty()
+        })
     }
 }
 

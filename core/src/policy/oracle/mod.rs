@@ -111,7 +111,9 @@ impl Generator {
     fn fill_group(&mut self, tenant: &mut TenantState, id: GroupId) {
         let group = Arc::make_mut(tenant.groups.get_mut(&id).unwrap());
         group.nodes = (0..3).map(|_| self.node_id()).collect();
-        group.users = imbl::OrdSet::unit(user(self.rng.below(4).into()));
+        let member = u128::from(self.rng.below(4));
+        group.users = imbl::OrdSet::unit(user(member));
+        group.unconfirmed_users = imbl::OrdSet::unit(user(member + 1));
     }
 
     fn world(&mut self, base: &World) -> World {

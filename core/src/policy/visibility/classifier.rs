@@ -1,7 +1,7 @@
 //! Classifies all machines of a CVLAN without scanning every group for each of them.
 
 use crate::id::{NodeId, UserId};
-use crate::policy::access::{Class, Label, group_label, labels_with, tag_label};
+use crate::policy::access::{Class, Label, group_label, labels_with, restriction_label, tag_label};
 use crate::policy::compiled::RuleSet;
 use crate::state::{Node, TenantState};
 use foldhash::HashMap;
@@ -19,9 +19,17 @@ impl<'r> Classifier<'r> {
         let mut groups_of_nodes: HashMap<NodeId, Vec<Label>> = HashMap::default();
         let mut groups_of_users: HashMap<UserId, Vec<Label>> = HashMap::default();
         for group in tenant.groups.values() {
-            let label = group_label(group);
-            group.nodes.iter().for_each(|id| groups_of_nodes.entry(*id).or_default().push(label));
-            group.users.iter().for_each(|id| groups_of_users.entry(*id).or_default().push(label));
+            let restricted = restriction_label(group);
+            let labels = [Some(group_label(group)), restricted].into_iter().flatten();
+            for id in &group.nodes {
+                groups_of_nodes.entry(*id).or_default().extend(labels.clone());
+            }
+            for id in &group.users {
+                groups_of_users.entry(*id).or_default().extend(labels.clone());
+            }
+            for id in &group.unconfirmed_users {
+                groups_of_users.entry(*id).or_default().extend(restricted);
+            }
         }
 
         Self { rules, tag_labels: HashMap::default(), groups_of_nodes, groups_of_users }

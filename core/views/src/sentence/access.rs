@@ -48,6 +48,9 @@ pub(super) fn user(kind: &user_event::Kind) -> Rendered {
         Kind::Provisioned(e) if e.deleted => {
             sentence!(Remove, subject(&e.user_id), " deleted at the identity provider")
         }
+        Kind::Provisioned(e) if e.role_groups.is_some() => {
+            sentence!(Quiet, subject(&e.user_id), " has other mapped groups in the directory")
+        }
         Kind::Provisioned(e) => {
             sentence!(Change, subject(&e.user_id), " updated by the identity provider")
         }
@@ -186,6 +189,7 @@ pub(super) fn group(kind: &group_event::Kind) -> Rendered {
                 }),
                 group_members("gained", &e.added_node_ids, &e.added_user_ids),
                 group_members("lost", &e.removed_node_ids, &e.removed_user_ids),
+                group_members("applies its denies to", &[], e.unconfirmed_user_id.as_slice()),
             ]);
             sentence!(Change, subject(&e.group_id), " ", changes)
         }

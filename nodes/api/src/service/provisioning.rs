@@ -205,6 +205,7 @@ pub async fn sync(
     Ok(events.map(|events| {
         let mut plan = sync::describe(&after, &events);
         plan.max_disabled = sync::max_disabled(&head.state, provider, &request);
+        sync::mark_unlisted(&mut plan, &head.state, provider);
         sync::add_ignored(&mut plan, &after, provider, &request);
         plan
     }))

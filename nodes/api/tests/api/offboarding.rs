@@ -37,7 +37,7 @@ async fn warnings(admin: &Session<'_>) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_key_of_an_offboarded_creator_only_takes_access_away() {
+async fn the_key_of_an_offboarded_creator_gives_no_more_than_a_login() {
     for change in [Some(json!({"disabled": true})), Some(json!({"role": "member"})), None] {
         let controller = Controller::new().await;
         set_up(&controller, provider("corp")).await;
@@ -57,7 +57,8 @@ async fn the_key_of_an_offboarded_creator_only_takes_access_away() {
             let operation = json!({"op": "replace", "path": "active", "value": active});
             patch(&key, &bob, operation).await.expect(status);
         }
-        let replaces_cyd = json!({"users": [{"externalName": "eve"}], "maxDisabled": 1});
+        let replaces_cyd =
+            json!({"users": [{"externalName": "eve"}, {"externalName": "bob"}], "maxDisabled": 1});
         for response in [
             key.post(USERS, administrator("eve")).await,
             key.patch(&format!("{USERS}/bob"), json!({"disabled": false})).await,
@@ -67,6 +68,14 @@ async fn the_key_of_an_offboarded_creator_only_takes_access_away() {
         }
         assert_eq!([standing(&admin, "bob").await, standing(&admin, "cyd").await], ["disabled"; 2]);
         admin.get(&format!("{USERS}/eve")).await.expect(404);
+
+        let dan = create(&key, "/Users", json!({"userName": "dan"})).await;
+        let rename = json!({"op": "replace", "path": "userName", "value": "boss"});
+        patch(&key, &format!("/Users/{dan}"), rename).await.expect(403);
+        assert_eq!(standing(&admin, "dan").await, "basic");
+        let closed = json!({"defaultRole": "none"});
+        admin.patch("/tenants/acme/providers/corp", closed).await.expect(200);
+        scim(&key, "POST /Users", json!({"userName": "eve"})).await.expect(403);
     }
 }
 
@@ -122,7 +131,7 @@ async fn a_refused_login_disables_the_user_until_an_admitted_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_without_the_groups_claim_escapes_no_deny() {
+async fn a_token_without_the_groups_claim_leaves_a_denied_group_unconfirmed() {
     let f = Fixture::new().await;
     let (admin, names) = (f.admin(), ["guests", "it"]);
     for name in names {
@@ -131,9 +140,13 @@ async fn a_token_without_the_groups_claim_escapes_no_deny() {
         admin.patch(&format!("/tenants/acme/groups/{name}"), source).await.expect(200);
     }
     deny_group(&admin, "guests").await;
-    for (groups, expected) in [(json!(names), [1, 1]), (Value::Null, [1, 0]), (json!([]), [0, 0])] {
+    let unconfirmed = ["membership_unconfirmed guests"];
+    for (groups, users, expected) in
+        [(json!(names), 1, &[][..]), (Value::Null, 0, &unconfirmed), (json!([]), 0, &[])]
+    {
         log_in(&f, groups.clone()).await.unwrap();
-        assert_eq!(names.map(|name| f.users_in_group(name)), expected, "{groups}");
+        assert_eq!(names.map(|name| f.users_in_group(name)), [users; 2], "{groups}");
+        assert_eq!(warnings(&admin).await, expected, "{groups}");
     }
 }
 
@@ -181,4 +194,39 @@ async fn an_administrator_ends_sessions_by_the_login_name_or_the_name_at_the_pro
         ada.post("/auth/refresh", json!({"refreshToken": ada.refresh})).await.expect(401);
     }
     f.admin().get(&format!("{USERS}/ada@example.org")).await.problem(404, "user_not_found");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn warnings_name_tokens_that_outlive_their_creator_and_expiring_provisioning_keys() {
+    let f = Fixture::new().await;
+    let admin = f.admin();
+    admin.post("/tenants/acme/cvlans", json!({"name": "tokens"})).await.expect(201);
+    let mut expected = Vec::new();
+    for name in ["demoted", "deleted", "staying"] {
+        let user = json!({"name": name, "role": "member", "password": PASSWORD});
+        admin.post(USERS, user).await.expect(201);
+        let member = admin.controller.session("acme", name, PASSWORD).await;
+        let token = json!({"cvlan": "tokens", "expiresInSeconds": 600});
+        let created = member.post("/tenants/acme/tokens", token).await.expect(201).json();
+        expected.push(format!("creator_offboarded {}", created["token"]["id"].as_str().unwrap()));
+    }
+    assert_eq!(warnings(&admin).await, [""; 0]);
+
+    admin.patch(&format!("{USERS}/demoted"), json!({"role": "basic"})).await.expect(200);
+    admin.delete(&format!("{USERS}/deleted")).await.expect(204);
+    expected[2] = "key_expiring soon".to_owned();
+    for (name, scope, days) in
+        [("soon", "provision:corp", 13), ("later", "provision:corp", 15), ("ci", "network", 1)]
+    {
+        let key = json!({"name": name, "role": "tenantadmin", "scopes": [scope], "expiresInSeconds": days * 86_400});
+        admin.post("/tenants/acme/api-keys", key).await.expect(201);
+    }
+
+    let mut found = warnings(&admin).await;
+    found.sort();
+    expected.sort();
+    assert_eq!(found, expected);
+    assert!(
+        admin.controller.metrics().contains("cvlan_provisioning_keys_expiring{tenant=\"acme\"} 1")
+    );
 }

@@ -41,13 +41,17 @@ fn group_fact(provider: &Provider, kind: Kind) -> Fact {
     Fact { tenant: provider.tenant, body: Body::Group(v1::GroupEvent { kind: Some(kind) }) }
 }
 
-/// The update that leaves exactly these users in the group; `None` if it has them.
+/// The update that leaves exactly these users in the group; `None` if it has them. `is_excluded` selects the unconfirmed
+/// users who leave it.
 fn set_users(
     group: &Group,
     users: &BTreeSet<UserId>,
+    is_excluded: impl Fn(&UserId) -> bool,
 ) -> Result<Option<v1::GroupUpdated>, Rejection> {
     let added: Vec<_> = users.iter().filter(|id| !group.users.contains(*id)).collect();
-    let removed: Vec<_> = group.users.iter().filter(|id| !users.contains(*id)).collect();
+    let excluded = group.unconfirmed_users.iter().filter(|id| is_excluded(id));
+    let removed: Vec<_> =
+        group.users.iter().chain(excluded).filter(|id| !users.contains(*id)).collect();
     if !added.is_empty() {
         check_limit("members", "group", group.nodes.len() + users.len(), MEMBERS_MAX)?;
     }
@@ -57,6 +61,12 @@ fn set_users(
         removed_user_ids: removed.into_iter().map(UserId::text).collect(),
         ..Default::default()
     }))
+}
+
+/// The event that empties a group which a file does not list. Logins remain its writer, and keep its unconfirmed users.
+pub(super) fn clear(provider: &Provider, group: &Group) -> Result<Option<Fact>, Rejection> {
+    let updated = set_users(group, &BTreeSet::new(), |_| false)?;
+    Ok(updated.map(|it| group_fact(provider, Kind::Updated(it))))
 }
 
 /// What the directory records in the source of each group that it writes.
@@ -84,8 +94,9 @@ impl Mark<'_> {
         group: &Group,
         name: &str,
         users: &BTreeSet<UserId>,
+        is_excluded: impl Fn(&UserId) -> bool,
     ) -> Result<Option<Fact>, Rejection> {
-        let mut updated = set_users(group, users)?;
+        let mut updated = set_users(group, users, is_excluded)?;
         let source =
             self.source(provider, name, group.source.as_ref().map_or("", |it| &it.external_id));
         if group.source.as_ref() != Some(&source) {
@@ -180,12 +191,14 @@ pub(super) fn update(
     }
     let (added, mut facts) = (added_users(state, provider, edit), Vec::new());
     for (group, _) in state.provider_groups(provider).filter(|(_, value)| *value == own) {
-        let kept = group.users.iter().filter(|id| !edit.clears && !edit.removed.contains(*id));
+        let is_excluded = |id: &UserId| edit.clears || edit.removed.contains(id);
+        let kept = group.users.iter().filter(|id| !is_excluded(id));
         facts.extend(mark.write(
             provider,
             group,
             name.unwrap_or(own),
             &kept.chain(&added).copied().collect(),
+            is_excluded,
         )?);
     }
     Ok(facts)
@@ -204,7 +217,12 @@ pub(super) fn delete(
             true => Kind::Deleted(v1::GroupDeleted { group_id: group.id.text() }),
             false => Kind::Updated(v1::GroupUpdated {
                 group_id: group.id.text(),
-                removed_user_ids: group.users.iter().map(UserId::text).collect(),
+                removed_user_ids: group
+                    .users
+                    .iter()
+                    .chain(&group.unconfirmed_users)
+                    .map(UserId::text)
+                    .collect(),
                 source: Some(v1::GroupSource::default()),
                 ..Default::default()
             }),

@@ -164,7 +164,7 @@ fn revoking_part(state: &State, mut fact: Fact) -> Option<Fact> {
     let user = |id: &str| state.users.get(&UserId::of(id));
     let revokes = match &mut fact.body {
         Body::User(v1::UserEvent { kind: Some(Kind::Disabled(e)) }) => {
-            user(&e.user_id).is_some_and(|it| !it.is_deactivated())
+            e.unlisted == Some(false) || user(&e.user_id).is_some_and(|it| !it.is_deactivated())
         }
         Body::User(v1::UserEvent { kind: Some(Kind::RoleChanged(e)) }) => {
             Role::of(&e.role)?.rank() < user(&e.user_id)?.role.rank()

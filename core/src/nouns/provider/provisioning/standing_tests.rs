@@ -2,9 +2,11 @@
 
 use super::tests::{IT, find, provision, synced};
 use super::{Action, GroupEdit};
+use crate::Command;
+use crate::group::GroupCommand;
 use crate::testing::provider::{create_in, login};
 use crate::testing::{World, given, tenant};
-use serde_json::json;
+use serde_json::{from_value, json};
 
 const NAMES: [&str; 2] = ["ada", "bob"];
 
@@ -66,11 +68,73 @@ fn a_sync_decides_admission_only_if_it_covers_the_allowed_groups() {
         (&["it"], "ada=ada+it bob=bob", 0, "member member"),
         (&["it"], "ada=ada bob=bob", 2, "member member"),
         (&["it", "ops"], "ada=ada+it bob=bob", 1, "member basic"),
+        (&["it"], "ada=ada+sales bob=bob+sales", 2, "member member"),
     ] {
         let mut w = world(allowed_groups);
         assert_eq!(synced(&mut w, entries, Some(limit)) == "too_many_disabled", limit == 0);
         assert_eq!(standings(&w), expected, "{allowed_groups:?}, {entries}");
         synced(&mut w, "ada=ada+it bob=bob+it", None);
         assert_eq!(standings(&w), "member member");
+    }
+}
+
+#[test]
+fn a_sync_changes_a_role_only_through_a_group_that_a_file_has_listed() {
+    for (is_mirrored, allowed_groups) in [(false, &[][..]), (true, &[]), (true, &["it"])] {
+        let mut w = world(allowed_groups);
+        if is_mirrored {
+            let (tenant, request) = (tenant(1), from_value(json!({"name": "it"})).unwrap());
+            w.ok(Command::Group(GroupCommand::Create { tenant, id: IT, request }));
+            let request = from_value(json!({"source": "p1:it"})).unwrap();
+            w.ok(Command::Group(GroupCommand::Update { tenant, id: IT, request }));
+        }
+        for _ in 0..2 {
+            w.ok(login(1, "ada", "ada", Some(&["it"])));
+            synced(&mut w, "ada+sales bob+sales", None);
+            assert_eq!(standings(&w), "member member");
+        }
+
+        synced(&mut w, "ada+it bob+IT", None);
+        w.restart();
+        synced(&mut w, "ada+sales bob+sales", Some(2));
+        assert_eq!(
+            NAMES.map(|name| find(&w, name).role.as_str()),
+            ["basic"; 2],
+            "the last users leave"
+        );
+    }
+}
+
+#[test]
+fn a_sync_keeps_a_role_that_another_group_may_give() {
+    for (settings, role) in [
+        (json!({"roles": ["member=it", "member=ops"]}), "member"),
+        (json!({"roles": ["readonly=it"], "defaultRole": "member"}), "readonly"),
+    ] {
+        let mut w = given();
+        w.ok(create_in(tenant(1), 1, settings));
+        w.ok(login(1, "ada", "ada", Some(&["it"])));
+        synced(&mut w, "ada+sales bob+ops", None);
+        assert_eq!(find(&w, "ada").role.as_str(), role);
+    }
+}
+
+#[test]
+fn a_sync_records_whether_a_user_was_unlisted_or_suspended() {
+    let mut w = world(&["it"]);
+    for (entries, is_disabled, is_unlisted) in [
+        ("ada", true, true),
+        ("ada bob", false, false),
+        ("ada+it bob", true, true),
+        ("ada bob!", true, false),
+        ("ada", true, false),
+    ] {
+        synced(&mut w, entries, Some(1));
+        let bob = find(&w, "bob");
+        assert_eq!(
+            (bob.disabled, bob.identity.unwrap().is_unlisted),
+            (is_disabled, is_unlisted),
+            "{entries}"
+        );
     }
 }

@@ -1,18 +1,18 @@
 //! Makes a provider's users equal to a complete export of its directory.
 
-use super::groups::Mark;
+use super::groups::{self, Mark};
 use crate::auth::role::Role;
 use crate::event::Fact;
-use crate::event::LEVEL_9;
+use crate::event::{LEVEL_9, LEVEL_10};
 use crate::id::{GroupId, TenantId, UserId};
 use crate::name::plural;
-use crate::nouns::provider::account::USERS_MAX;
+use crate::nouns::provider::account::{USERS_MAX, user_fact};
 use crate::nouns::provider::provisioning::users::{Account, Directory, UserEdit, name_taken};
 use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, readmit, suspend};
 use crate::rejection::{Rejection, check_limit};
-use crate::state::State;
 use crate::state::ledger::Source;
 use crate::state::provider::Provider;
+use crate::state::{State, User};
 use cvlan_proto::v1::{self, Event, event::Body, group_event, user_event::Kind};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,14 +101,17 @@ pub(super) fn decide(
     let allowed = &provider.allowed_groups;
     let decides_admission = !allowed.is_empty() && allowed.iter().all(|it| covered.contains(it));
     let mut admissions = Vec::new();
-    let (mut active, mut listed) = (BTreeSet::new(), BTreeSet::new());
-    let mut members: BTreeMap<String, BTreeSet<UserId>> = BTreeMap::new();
+    let (mut active, mut suspended) = (BTreeSet::new(), BTreeSet::new());
+    let mut members = Members::new();
     for ((entry, found), new_id) in request.users.iter().zip(matches).zip(new_ids) {
         let is_allowed = provider.allowed_groups.iter().any(|it| lists_group(entry, it));
         let is_excluded =
             decides_admission && !is_allowed && found.is_some_and(|(user, _)| has_logged_in(user));
         let is_active = !entry.suspended && !is_excluded;
-        let edit = UserEdit { active: Some(is_active), ..edit_of(entry) };
+        let edit = UserEdit {
+            active: (entry.suspended || is_active).then_some(is_active),
+            ..edit_of(entry)
+        };
         match found {
             Some(account) => directory.update(account, &edit)?,
             None => directory.create(*new_id, &edit)?,
@@ -117,7 +120,7 @@ pub(super) fn decide(
             // A group that the list does not cover may still admit the user, at the next login.
             let has_left = mark.level >= LEVEL_9
                 && has_logged_in(user)
-                && allowed.iter().any(|it| stored.contains(user.id, it));
+                && allowed.iter().any(|it| covered.contains(it) && stored.contains(user.id, it));
             admissions.extend(if is_allowed {
                 readmit(user)
             } else {
@@ -126,7 +129,7 @@ pub(super) fn decide(
         }
 
         let id = found.map_or(*new_id, |(user, _)| user.id);
-        listed.insert(id);
+        suspended.extend(entry.suspended.then_some(id));
         active.extend(is_active.then_some(id));
         for group in &entry.groups {
             members.entry(group.to_ascii_lowercase()).or_default().insert(id);
@@ -144,38 +147,94 @@ pub(super) fn decide(
         );
         return Err(Rejection::conflict("too_many_disabled", detail));
     }
-    leaving.into_iter().filter(|id| !listed.contains(id)).for_each(|id| directory.disable(id));
+    for id in leaving.into_iter().filter(|id| !suspended.contains(id)) {
+        directory.disable(id, (mark.level >= LEVEL_10).then_some(true));
+    }
     let (mut facts, none) = (directory.finish()?, BTreeSet::new());
-    for (group, value) in state.provider_groups(provider).filter(|_| request.sets_groups) {
-        facts.extend(mark.write(
-            provider,
-            group,
-            value,
-            members.get(&value.to_ascii_lowercase()).unwrap_or(&none),
-        )?);
+    if !request.sets_groups {
+        return Ok(facts);
+    }
+
+    for (group, value) in state.provider_groups(provider) {
+        let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);
+        let users = members.get(&value.to_ascii_lowercase()).or(is_provisioned.then_some(&none));
+        facts.extend(match users {
+            Some(users) => mark.write(provider, group, value, users, |_| true)?,
+            None => groups::clear(provider, group)?,
+        });
     }
     facts.extend(admissions);
-
-    let writer = RoleWriter { state, level: mark.level, source: Source::Directory };
-    for user in
-        state.provider_users(provider).filter(|_| request.sets_groups && !provider.roles.is_empty())
-    {
-        let is_member = |value: &str| {
-            members.get(&value.to_ascii_lowercase()).is_some_and(|users| users.contains(&user.id))
-        };
-        let role = provider.granted_role(is_member).unwrap_or(Role::Basic);
-        // A login may show that the user is in a group that the list does not cover.
-        let is_doubtful = role.rank() < user.role.rank()
-            && provider
-                .roles
-                .iter()
-                .any(|(it, value)| *it == user.role && !covered.contains(value));
+    let roles = ListedRoles { provider, members: &members, stored: &stored, covered: &covered };
+    for user in state.provider_users(provider) {
+        let change = roles.change(user);
+        facts.extend(change.and_then(|(role, source)| {
+            RoleWriter { state, level: mark.level, source }.set(user, role)
+        }));
+    }
+    if mark.level >= LEVEL_10 {
+        let existing = state.provider_users(provider).map(|user| user.id);
         facts.extend(
-            if is_doubtful { RoleWriter { source: Source::Login, ..writer } } else { writer }
-                .set(user, role),
+            existing.chain(new_ids.iter().copied()).filter_map(|id| roles.record(state, id)),
         );
     }
     Ok(facts)
+}
+
+/// The users of each group in a list, by the group's name in lower case.
+type Members = BTreeMap<String, BTreeSet<UserId>>;
+
+/// What a list shows about roles. It shows nothing about a group that only logins name.
+struct ListedRoles<'a> {
+    provider: &'a Provider,
+    members: &'a Members,
+    stored: &'a Memberships<'a>,
+    covered: &'a BTreeSet<&'a String>,
+}
+
+impl ListedRoles<'_> {
+    fn is_member(&self, user: UserId, value: &str) -> bool {
+        self.members.get(&value.to_ascii_lowercase()).is_some_and(|users| users.contains(&user))
+    }
+
+    /// The user's role by the list, and the source of that change; `None` if the list does not contradict the role.
+    fn change(&self, user: &User) -> Option<(Role, Source)> {
+        let is_member = |value: &str| self.is_member(user.id, value);
+        let was_member = |value: &str| {
+            let mut recorded = user.identity.iter().flat_map(|it| &it.role_groups);
+            self.stored.provisioned(user.id, value) == Some(true)
+                || recorded.any(|it| it.eq_ignore_ascii_case(value))
+        };
+        let mappings = &self.provider.roles;
+        let support: Vec<&String> =
+            mappings.iter().filter(|(role, _)| *role == user.role).map(|(_, it)| it).collect();
+        let is_covered = support.iter().all(|it| self.covered.contains(it) || was_member(it));
+        let has_left = support.iter().any(|it| was_member(it) && !is_member(it));
+        let is_overridden = mappings.iter().any(|(role, value)| {
+            is_member(value) && (support.is_empty() || role.rank() > user.role.rank())
+        });
+        if !(has_left || is_overridden || is_covered && !support.is_empty()) {
+            return None;
+        }
+
+        let role = self.provider.granted_role(is_member).unwrap_or(Role::Basic);
+        // A login may show that the user is in a group that the list does not cover.
+        let is_doubtful = role.rank() < user.role.rank() && !is_covered;
+        Some((role, if is_doubtful { Source::Login } else { Source::Directory }))
+    }
+
+    /// Records the user's mapped groups, because a later list does not name a group that has lost its last user.
+    fn record(&self, state: &State, id: UserId) -> Option<Fact> {
+        let listed = self.provider.roles.iter().filter(|(_, value)| self.is_member(id, value));
+        let listed: BTreeSet<_> = listed.map(|(_, value)| value.to_ascii_lowercase()).collect();
+        let identity = state.users.get(&id).and_then(|user| user.identity.as_ref());
+        if identity.iter().flat_map(|it| &it.role_groups).eq(&listed) {
+            return None;
+        }
+        let role_groups = Some(Vec::from_iter(listed).into());
+        let provisioned =
+            v1::UserProvisioned { user_id: id.text(), role_groups, ..Default::default() };
+        Some(user_fact(self.provider.tenant, Kind::Provisioned(provisioned)))
+    }
 }
 
 /// The request and ids for one of `count` steps of a large sync. `after` is the state after the whole sync.
@@ -216,6 +275,7 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
             user: user.map_or_else(|| user_id.to_owned(), |user| user.name.to_string()),
             external_name: identity.map(|it| it.external_name.to_string()).unwrap_or_default(),
             group: group.to_owned(),
+            was_unlisted: None,
         }
     };
     let (mut plan, mut last_created) = (v1::UserSyncPlan::default(), "");
@@ -229,6 +289,9 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                 Kind::Disabled(e) if e.user_id == last_created => {
                     plan.changes.pop();
                     plan.changes.push(change("create_disabled", &e.user_id, ""));
+                }
+                Kind::Disabled(e) if e.unlisted == Some(false) => {
+                    plan.changes.push(change("update", &e.user_id, ""));
                 }
                 Kind::Disabled(e) => {
                     plan.disabled += 1;
@@ -248,7 +311,9 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                     ));
                 }
                 Kind::Enabled(e) => plan.changes.push(change("enable", &e.user_id, "")),
-                Kind::Provisioned(e) => plan.changes.push(change("update", &e.user_id, "")),
+                Kind::Provisioned(e) if e.role_groups.is_none() => {
+                    plan.changes.push(change("update", &e.user_id, ""));
+                }
                 _ => {}
             },
             Some(Body::Group(v1::GroupEvent { kind: Some(group_event::Kind::Updated(e)) })) => {
@@ -265,6 +330,16 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
         }
     }
     plan
+}
+
+/// Marks the users whom the plan enables without lifting a suspension. `before` is the state without its events.
+pub fn mark_unlisted(plan: &mut v1::UserSyncPlan, before: &State, provider: &Provider) {
+    for change in plan.changes.iter_mut().filter(|it| it.action == "enable") {
+        let identity =
+            before.user_find(provider.tenant, &change.user).and_then(|it| it.identity.as_ref());
+        change.was_unlisted =
+            identity.is_some_and(|it| it.is_unlisted || it.is_not_admitted).then_some(true);
+    }
 }
 
 /// Adds the parts of the request that had no effect on `after`.
@@ -288,14 +363,14 @@ pub fn add_ignored(
     plan.ignored_groups = unknown.cloned().collect();
 }
 
-/// The mapped and allowed groups that the list covers. It may know the others under another name than the claim does.
+/// The mapped and allowed groups in which this list or the directory has users. Only logins may know the others.
 fn covered_groups<'p>(
     stored: &Memberships<'_>,
     provider: &'p Provider,
     request: &v1::UserSyncRequest,
 ) -> BTreeSet<&'p String> {
     let is_covered = |value: &&String| {
-        stored.has_users(value) || request.users.iter().any(|it| lists_group(it, value))
+        stored.has_provisioned_users(value) || request.users.iter().any(|it| lists_group(it, value))
     };
     let values = provider.roles.iter().map(|(_, value)| value).chain(&provider.allowed_groups);
     values.filter(|_| request.sets_groups).filter(is_covered).collect()

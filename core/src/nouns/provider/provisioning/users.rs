@@ -4,7 +4,7 @@ use crate::event::{Fact, Stamp};
 use crate::id::UserId;
 use crate::name::text_check;
 use crate::nouns::provider::account::{
-    check_user_limit, membership_fact, new_user_name, user_fact,
+    Membership, check_user_limit, membership_fact, new_user_name, user_fact,
 };
 use crate::nouns::provider::standing::{Memberships, has_logged_in, not_admitted};
 use crate::policy::selector::Term;
@@ -166,15 +166,17 @@ impl<'s> Directory<'s> {
         };
         self.push(Kind::Created(created.into()));
         if edit.active == Some(false) {
-            self.disable(id);
+            self.disable(id, None);
         }
         Ok(())
     }
 
-    pub fn disable(&mut self, id: UserId) {
+    /// `unlisted` is as in [`v1::UserDisabled`].
+    pub fn disable(&mut self, id: UserId, unlisted: Option<bool>) {
         let disabled = v1::UserDisabled {
             user_id: id.text(),
             by_provisioning: Some(true),
+            unlisted,
             ..Default::default()
         };
         self.push(Kind::Disabled(disabled));
@@ -192,8 +194,9 @@ impl<'s> Directory<'s> {
             self.push(provisioned(user, (name, id), false));
         }
         match edit.active {
+            Some(false) if identity.is_unlisted => self.disable(user.id, Some(false)),
             Some(false) if !user.is_deactivated() || identity.is_active_removed => {
-                self.disable(user.id)
+                self.disable(user.id, None)
             }
             Some(true) if user.disabled && identity.is_disabled_by_provisioning => {
                 let is_excluded = self
@@ -255,7 +258,13 @@ fn has_grants(tenant: &TenantState, user: UserId) -> bool {
 fn provisioned(user: &User, (name, id): (&str, &str), deleted: bool) -> Kind {
     let (external_name, external_id) = (name.to_owned(), id.to_owned());
     let user_id = user.id.text();
-    Kind::Provisioned(v1::UserProvisioned { user_id, external_name, external_id, deleted })
+    Kind::Provisioned(v1::UserProvisioned {
+        user_id,
+        external_name,
+        external_id,
+        deleted,
+        role_groups: None,
+    })
 }
 
 pub(super) fn name_taken(name: &str, holder: &User) -> Rejection {
@@ -343,8 +352,8 @@ pub(super) fn remove_active(
         let disabled = v1::UserDisabled {
             user_id: id.text(),
             by_provisioning: Some(true),
-            not_admitted: None,
             active_removed: Some(true),
+            ..Default::default()
         };
         facts.push(user_fact(user.tenant, Kind::Disabled(disabled)));
     }
@@ -376,13 +385,13 @@ pub(super) fn delete(
 ) -> Result<Vec<Fact>, Rejection> {
     let (user, identity) = find_user(state, provider, id)?;
     let mut directory = Directory::new(state, provider);
-    if !user.is_deactivated() {
-        directory.disable(id);
+    if !user.is_deactivated() || identity.is_unlisted {
+        directory.disable(id, identity.is_unlisted.then_some(false));
     }
     directory.push(provisioned(user, (&identity.external_name, &identity.external_id), true));
     let mut facts = directory.finish()?;
-    let groups = state.provider_groups(provider).filter(|(group, _)| group.users.contains(&id));
-    facts.extend(groups.map(|(group, _)| membership_fact(group, id.text(), false)));
+    let groups = state.provider_groups(provider).filter(|(group, _)| group.may_have_user(id));
+    facts.extend(groups.map(|(group, _)| membership_fact(group, id, Membership::Absent)));
     Ok(facts)
 }
 
@@ -390,6 +399,10 @@ pub(super) fn delete(
 pub(crate) fn apply(state: &mut State, stamp: Stamp, event: &v1::UserProvisioned) {
     let user = state.users.get_mut(&UserId::of(&event.user_id)).map(Arc::make_mut);
     let Some(User { identity: Some(identity), updated_ms, .. }) = user else { return };
+    if let Some(groups) = &event.role_groups {
+        identity.role_groups = groups.clone().into();
+        return;
+    }
     // The old name may pass to another user.
     if *identity.external_name != *event.external_name {
         identity.name_hash = "".into();

@@ -112,9 +112,9 @@ export interface DeletedName {
 
 /** AccessWarning is access that offboarding missed or would miss. */
 export interface AccessWarning {
-  /** creator_offboarded, scopes_missing, trust_too_wide, not_in_directory or source_lost. */
+  /** creator_offboarded, key_expiring, webhook_failing, scopes_missing, trust_too_wide, not_in_directory, membership_unconfirmed or source_lost. */
   code: string;
-  /** api_key, user, group or webhook. */
+  /** api_key, token, user, group or webhook. */
   kind: string;
   id: string;
   name: string;

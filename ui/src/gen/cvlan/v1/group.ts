@@ -106,7 +106,14 @@ export interface GroupUpdated {
   addedUserIds: string[];
   removedUserIds: string[];
   /** Since feature level 8. An empty provider_id removes the source. */
-  source?: GroupSource | undefined;
+  source?:
+    | GroupSource
+    | undefined;
+  /**
+   * This user's membership is unconfirmed: it counts for denies and exceptions only. It ends when an event adds or
+   * removes the user. Since feature level 10.
+   */
+  unconfirmedUserId?: string | undefined;
 }
 
 /** GroupSource is the group at an identity provider that a group mirrors. */

@@ -53,6 +53,8 @@ export interface UserSyncChange {
   externalName: string;
   /** The group of join and leave. */
   group: string;
+  /** True if enable lifts no suspension: the user was only missing from the list, or was not admitted. */
+  wasUnlisted?: boolean | undefined;
 }
 
 /** UserProvisioned sets what the directory knows a user by. Since feature level 8. */
@@ -62,4 +64,9 @@ export interface UserProvisioned {
   externalId: string;
   /** The directory deleted the user. SCIM no longer lists the user, who stays disabled. */
   deleted: boolean;
+  /**
+   * The groups of the provider's role mappings in which a sync listed the user, in lower case. If it is present, the
+   * event changes nothing else. Since feature level 10.
+   */
+  roleGroups?: Array<any> | undefined;
 }

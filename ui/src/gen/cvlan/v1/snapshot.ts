@@ -333,7 +333,11 @@ export interface SavedGroup {
   createdMs: string;
   updatedMs: string;
   revision: string;
-  source?: GroupSource | undefined;
+  source?:
+    | GroupSource
+    | undefined;
+  /** Sorted. */
+  unconfirmedUserIds: Uint8Array[];
 }
 
 /** SavedVRouter is a vrouter, which hosts gateways. */

@@ -79,7 +79,15 @@ export interface UserIdentity {
     | boolean
     | undefined;
   /** As in UserDisabled. */
-  activeRemoved?: boolean | undefined;
+  activeRemoved?:
+    | boolean
+    | undefined;
+  /** As in UserDisabled. */
+  unlisted?:
+    | boolean
+    | undefined;
+  /** As in UserProvisioned. */
+  roleGroups?: Array<any> | undefined;
 }
 
 /**
@@ -176,7 +184,14 @@ export interface UserDisabled {
     | boolean
     | undefined;
   /** SCIM removed the attribute `active`, so its responses omit it. Since feature level 9. */
-  activeRemoved?: boolean | undefined;
+  activeRemoved?:
+    | boolean
+    | undefined;
+  /**
+   * A sync's list lacks the user, or has the user in no allowed group. False: the directory now suspends such a
+   * user. Since feature level 10.
+   */
+  unlisted?: boolean | undefined;
 }
 
 /** UserEnabled allows a disabled user to log in again. Since feature level 8. */
