@@ -6,17 +6,19 @@
 use crate::auth::access::{Permission, permit, permit_event};
 use crate::auth::role::Role;
 use crate::event::tenant_of;
-use crate::id::{ApiKeyId, UserId};
+use crate::id::{ApiKeyId, ProviderId, UserId};
 use crate::id::{CvlanId, GroupId, NodeId};
 use crate::meta::Actor;
 use crate::nouns::kind_of;
 use crate::nouns::node::app::check_machine_key;
 use crate::rejection::Rejection;
 use crate::state::ledger::EntryKind;
-use crate::state::provider::GroupSource;
+use crate::state::provider::{GroupSource, Provider};
 use crate::state::{State, Status, TenantState};
 use cvlan_proto::v1::{Event, event::Body, group_event, node_event};
-use cvlan_proto::v1::{GroupUpdated, UserRoleChanged, api_key_event, user_event};
+use cvlan_proto::v1::{
+    GroupUpdated, UserCreated, UserProvisioned, UserRoleChanged, api_key_event, user_event,
+};
 use std::collections::BTreeSet;
 
 struct Authorizer<'a> {
@@ -110,8 +112,11 @@ impl Authorizer<'_> {
             }
             // Offboarding must go on after the administrator who set up the directory has left.
             Kind::Disabled(e) if e.by_provisioning() || e.not_admitted() => Ok(()),
-            Kind::Provisioned(e) if e.deleted => Ok(()),
+            Kind::Provisioned(e) if e.deleted || e.role_groups.is_some() => Ok(()),
             Kind::RoleChanged(e) if e.cause.is_some() && is_demotion(e) => Ok(()),
+            // So must hiring, where the user gets no more than a first login would give.
+            Kind::Created(e) if self.equals_first_login(e) => Ok(()),
+            Kind::Provisioned(e) if self.adopts_own_name(e) => Ok(()),
             Kind::Created(_)
             | Kind::Deleted(_)
             | Kind::RoleChanged(_)
@@ -120,6 +125,30 @@ impl Authorizer<'_> {
             | Kind::Provisioned(_) => self.require_active_creator(),
             Kind::LoggedIn(_) => Ok(()),
         }
+    }
+
+    /// Returns true if the user has no credential, and has the role with which the provider admits any of its accounts.
+    fn equals_first_login(&self, created: &UserCreated) -> bool {
+        let identity = created.identity.as_ref().filter(|it| it.subject.is_empty());
+        let role = identity
+            .and_then(|it| self.admitting_provider(ProviderId::of(&it.provider_id))?.default_role);
+        created.password_hash.is_empty() && role.is_some_and(|it| it.as_str() == created.role)
+    }
+
+    /// Returns true if a user who logged in before being provisioned gets the name of that login. Another name could
+    /// give the user the groups of a colleague.
+    fn adopts_own_name(&self, provisioned: &UserProvisioned) -> bool {
+        let user = self.state.users.get(&UserId::of(&provisioned.user_id));
+        let identity = user.and_then(|it| it.identity.as_ref());
+        identity.filter(|it| !it.is_provisioned() && !it.is_deleted).is_some_and(|identity| {
+            self.admitting_provider(identity.provider)
+                .is_some_and(|it| it.name_hash(&provisioned.external_name) == *identity.name_hash)
+        })
+    }
+
+    /// The provider, if it admits users who are not provisioned.
+    fn admitting_provider(&self, id: ProviderId) -> Option<&Provider> {
+        self.state.providers.get(&id).map(|it| &**it).filter(|it| it.default_role.is_some())
     }
 
     fn authorize_api_key(
@@ -275,15 +304,20 @@ impl Authorizer<'_> {
                     .is_none_or(|it| !it.is_same_group(&new) || it.external_id != new.external_id)
             })
         };
-        let has_source =
-            |id: &str| tenant.groups.get(&GroupId::of(id)).is_some_and(|it| it.source.is_some());
+        let source =
+            |id: &str| tenant.groups.get(&GroupId::of(id)).and_then(|it| it.source.as_ref());
+        let gives_standing = |source: &GroupSource| {
+            self.state.providers.get(&source.provider).is_some_and(|it| it.depends_on(source))
+        };
         match kind {
-            Kind::Deleted(deleted) if has_source(&deleted.group_id) => {
+            // Its deletion changes roles or admission.
+            Kind::Deleted(deleted) if source(&deleted.group_id).is_some_and(gives_standing) => {
                 permit(self.state, self.actor, Permission::Provision, tenant.record.id)
             }
             // A provider's groups give roles, by their users and by their names there.
             Kind::Updated(e)
-                if has_source(&e.group_id) && !e.added_user_ids.is_empty() || has_new_source(e) =>
+                if source(&e.group_id).is_some() && !e.added_user_ids.is_empty()
+                    || has_new_source(e) =>
             {
                 self.require_active_creator()
             }
@@ -330,24 +364,28 @@ mod tests {
     #[test]
     fn a_member_cannot_change_what_follows_from_users() {
         let expire = NodeCommand::Expire { tenant: tenant(1), ids: vec![node(LAPTOP)] };
-        let request = from_value(json!({"source": "p1:it"})).unwrap();
-        let set_source = GroupCommand::Update { tenant: tenant(1), id: GROUP, request };
+        let set_source = |source: &str| {
+            let request = from_value(json!({"source": source})).unwrap();
+            Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request })
+        };
         let delete_group = Command::Group(GroupCommand::Delete { tenant: tenant(1), id: GROUP });
         let set_owner = |name: &str| set_node(LAPTOP, json!({"owner": name}));
         for (before, command, member_may) in [
             (None, set_owner(""), true),
-            (None, set_owner("bob"), false),
+            (None, set_owner("bob"), true),
+            (Some(set_user(ANN, false)), set_owner("bob"), false),
             (Some(set_user(ANN, false)), set_owner(""), false),
             (Some(Command::Node(expire)), set_owner(""), false),
             (None, delete_group.clone(), true),
-            (Some(Command::Group(set_source)), delete_group, false),
+            (Some(set_source("p1:sales")), delete_group.clone(), true),
+            (Some(set_source("p1:it")), delete_group, false),
         ] {
             for (role, may) in [("member", member_may), ("tenantadmin", true)] {
                 let mut w = office("off");
                 join(&mut w, ANN, LAPTOP);
                 w.now_ms += DAY_MS;
                 let setup = [
-                    create_in(tenant(1), 1, json!({})),
+                    create_in(tenant(1), 1, json!({"roles": ["member=it"]})),
                     group_of(&[]),
                     user_create(Some(1), 9, role, role),
                 ];

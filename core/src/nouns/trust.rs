@@ -50,6 +50,8 @@ const SHARED_ISSUERS: [(&str, &[&str]); 2] = [
             "namespace_path",
             "job_project_path",
             "job_namespace_path",
+            // It has the project's path, and is null if the pipeline is defined in another project.
+            "ci_config_ref_uri",
         ],
     ),
 ];
@@ -270,6 +272,8 @@ mod tests {
             3,
             json!({"issuer": SHARED_ISSUERS[0].0, "claims": {"sub": "repo:a/b:ref:main"}}),
         ));
+        let claims = json!({"ci_config_ref_uri": "gitlab.com/a/b//.gitlab-ci.yml@refs/heads/main"});
+        w.ok(create(4, json!({"issuer": "https://gitlab.com", "claims": claims})));
         w.level = crate::event::LEVEL_7;
         assert_eq!(w.code(create(1, json!({}))), "feature_level");
     }

@@ -1,6 +1,5 @@
 //! Validates the deletion of a node, and each field of an update request. A request is applied atomically.
 
-use crate::auth::access::{Permission, permit};
 use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, check_revision};
 use crate::machine::Context;
 use crate::meta::{Actor, Meta};
@@ -72,10 +71,6 @@ pub(crate) fn decide_update(
         kinds.push(Kind::Updated(updated));
     }
     if let Some(owner) = owner {
-        // This precedes the lookup, whose rejection would reveal which users exist.
-        if !owner.is_empty() {
-            permit(state, &meta.actor, Permission::UsersRead, node.tenant)?;
-        }
         kinds.extend(change_owner(state, tenant, node, owner)?);
     }
     if let Some(address) = address {

@@ -42,6 +42,13 @@ async fn a_scope_allows_only_its_part_of_the_role() {
             ("nodes", None, "all job network users"),
             ("providers/other/scim/v2/Users", None, "all job network users"),
             ("cvlans", Some(json!({"name": format!("of-{name}")})), "all job network"),
+            (
+                "domains",
+                Some(
+                    json!({"cvlan": "of-all", "name": format!("{name}.example"), "servers": ["192.0.2.53"]}),
+                ),
+                "all job network",
+            ),
             ("users", Some(administrator(&format!("of-{name}"))), "all users"),
             ("providers/corp/scim/v2/Users", Some(json!({"userName": name})), "all users corp"),
             ("providers/other/scim/v2/Users", Some(json!({"userName": name})), "all users"),

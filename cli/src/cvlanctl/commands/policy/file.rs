@@ -22,47 +22,66 @@ const YAML_NODES_MAX: usize = 2_000_000;
 #[derive(Debug, Default, Serialize)]
 struct StringList(Vec<String>);
 
-impl StringList {
-    fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
+const BLANK_ITEM: &str = "has an item without a value; fill it in, or delete it";
 
 impl<'de> Deserialize<'de> for StringList {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let list = SparseList::deserialize(from)?;
+        if list.has_blank_item {
+            return Err(de::Error::custom(format!("this list {BLANK_ITEM}")));
+        }
+        Ok(Self(list.items))
+    }
+}
+
+/// A string or a list of strings, in which a template may have left values blank.
+#[derive(Debug, Default, Serialize)]
+#[serde(transparent)]
+struct SparseList {
+    items: Vec<String>,
+    /// The key has no value.
+    #[serde(skip)]
+    is_blank: bool,
+    #[serde(skip)]
+    has_blank_item: bool,
+}
+
+impl SparseList {
+    fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+}
+
+impl<'de> Deserialize<'de> for SparseList {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct OneOrMore;
         impl<'de> Visitor<'de> for OneOrMore {
-            type Value = StringList;
+            type Value = SparseList;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a string or a list of strings")
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<StringList, E> {
-                Ok(StringList(vec![text.to_owned()]))
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<SparseList, E> {
+                Ok(SparseList { items: vec![text.to_owned()], ..SparseList::default() })
             }
 
-            /// A key without a value.
-            fn visit_unit<E: de::Error>(self) -> Result<StringList, E> {
-                Ok(StringList::default())
+            fn visit_unit<E: de::Error>(self) -> Result<SparseList, E> {
+                Ok(SparseList { is_blank: true, ..SparseList::default() })
             }
 
             /// A bare port.
-            fn visit_u64<E: de::Error>(self, number: u64) -> Result<StringList, E> {
-                Ok(StringList(vec![number.to_string()]))
+            fn visit_u64<E: de::Error>(self, number: u64) -> Result<SparseList, E> {
+                self.visit_str(&number.to_string())
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<StringList, A::Error> {
-                let mut all = Vec::new();
-                while let Some(item) = items.next_element::<Option<StringList>>()? {
-                    let StringList(some) = item.ok_or_else(|| {
-                        de::Error::custom(
-                            "an item of this list has no value; fill it in, or delete it",
-                        )
-                    })?;
-                    all.extend(some);
+            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<SparseList, A::Error> {
+                let mut all = SparseList::default();
+                while let Some(item) = items.next_element::<SparseList>()? {
+                    all.has_blank_item |= item.is_blank || item.has_blank_item;
+                    all.items.extend(item.items);
                 }
-                Ok(StringList(all))
+                Ok(all)
             }
         }
         from.deserialize_any(OneOrMore)
@@ -73,29 +92,58 @@ impl<'de> Deserialize<'de> for StringList {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Rule {
     name: String,
-    #[serde(default, skip_serializing_if = "StringList::is_empty")]
-    allow: StringList,
-    #[serde(default, skip_serializing_if = "StringList::is_empty")]
-    deny: StringList,
-    #[serde(default, skip_serializing_if = "StringList::is_empty")]
-    from: StringList,
-    #[serde(default, skip_serializing_if = "StringList::is_empty")]
-    #[serde(deserialize_with = "restriction")]
-    except: StringList,
-    #[serde(default, skip_serializing_if = "StringList::is_empty")]
-    to: StringList,
-    #[serde(default, skip_serializing_if = "StringList::is_empty")]
-    #[serde(deserialize_with = "restriction")]
-    to_except: StringList,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "restriction")]
-    until: Option<String>,
+    #[serde(default, skip_serializing_if = "SparseList::is_empty")]
+    allow: SparseList,
+    #[serde(default, skip_serializing_if = "SparseList::is_empty")]
+    deny: SparseList,
+    #[serde(default, skip_serializing_if = "SparseList::is_empty")]
+    from: SparseList,
+    #[serde(default, skip_serializing_if = "SparseList::is_empty")]
+    except: SparseList,
+    #[serde(default, skip_serializing_if = "SparseList::is_empty")]
+    to: SparseList,
+    #[serde(default, skip_serializing_if = "SparseList::is_empty")]
+    to_except: SparseList,
+    /// `Some(None)` if the key has no value.
+    #[serde(default, deserialize_with = "until_present", skip_serializing_if = "is_unlimited")]
+    until: Option<Option<String>>,
 }
 
-/// A template that leaves such a key empty must not widen its rule.
-fn restriction<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
-    let detail = "`except`, `toExcept` and `until` need a value; fill it in, or delete the key";
-    Option::deserialize(from)?.ok_or_else(|| de::Error::custom(detail))
+fn until_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+fn is_unlimited(until: &Option<Option<String>>) -> bool {
+    !matches!(until, Some(Some(_)))
+}
+
+impl Rule {
+    /// Rejects a blank value whose omission would give access: a template must not widen an allow, or narrow a deny.
+    fn check(&self) -> Result<(), String> {
+        let is_allow = !self.allow.is_empty();
+        let restrictions: &[(&str, &SparseList)] = if is_allow {
+            &[("except", &self.except), ("toExcept", &self.to_except)]
+        } else {
+            &[("deny", &self.deny), ("from", &self.from), ("to", &self.to)]
+        };
+        let blank =
+            |key| format!("`{key}` of an allow needs a value; fill it in, or delete the key");
+        for (key, list) in restrictions {
+            if list.has_blank_item {
+                return Err(format!("`{key}` {BLANK_ITEM}"));
+            }
+            if list.is_blank && is_allow {
+                return Err(blank(*key));
+            }
+        }
+        match &self.until {
+            Some(None) if is_allow => Err(blank("until")),
+            Some(Some(until)) if !is_time(until) => Err(format!(
+                "until {until:?} is not a valid time; use the form 2027-01-31T18:00:00Z"
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -360,12 +408,8 @@ impl PolicyFile {
         let (rule_lines, rules) = unzip_spans(raw.rules.ok_or_else(no_rules)?);
         let (test_lines, tests) = unzip_spans(raw.tests.unwrap_or_default());
         for (rule, line) in rules.iter().zip(&rule_lines) {
-            if let Some(until) = rule.until.as_ref().filter(|until| !is_time(until)) {
-                return Err(Failure::usage(format!(
-                    "{name}, line {line}: until {until:?} is not a valid time; use the form \
-                     2027-01-31T18:00:00Z"
-                )));
-            }
+            rule.check()
+                .map_err(|error| Failure::usage(format!("{name}, line {line}: {error}")))?;
         }
         let (mut service_lines, mut subnet_lines) = (Vec::new(), Vec::new());
         let mut services = Vec::new();
@@ -644,9 +688,27 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
         let wanted =
             json!({"rules": [{"name": "no", "allow": ["on"]}], "services": [], "tests": []});
         assert_eq!(PolicyFile::parse("p", text).unwrap().body, wanted);
-        for key in ["except", "toExcept", "until"] {
-            let error = PolicyFile::parse("p", &format!("{text}  {key}:\n")).err().unwrap().detail;
-            assert!(error.contains("line") && error.contains("need a value"), "{error}");
+        for (fields, is_valid) in [
+            ("allow: all, except: ", false),
+            ("allow: all, toExcept: ", false),
+            ("allow: all, until: ", false),
+            ("allow: all, except: [a, ~]", false),
+            ("allow: all, from: [a, ~]", true),
+            ("deny: all, except: , toExcept: [~], until: ", true),
+            ("deny: all, from: [a, ~]", false),
+            ("deny: [22, ~]", false),
+        ] {
+            match PolicyFile::parse("p", &format!("rules:\n- {{name: a, {fields}}}")) {
+                Ok(file) => {
+                    assert!(is_valid && !file.body.to_string().contains("null"), "{fields}")
+                }
+                Err(error) => assert!(
+                    !is_valid
+                        && error.detail.contains("line 2")
+                        && error.detail.contains("a value"),
+                    "{fields}: {error}"
+                ),
+            }
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) const AREA: Area = area! {
             reply::ok(found)
         };
     /// Creates a split DNS domain.
-    domainCreate: POST "/tenants/{t}/domains" Requires(P::UsersWrite, Tenant), &[], "DnsDomainCreateRequest" => CREATED "DnsDomain" "name.set"
+    domainCreate: POST "/tenants/{t}/domains" Requires(P::DnsRedirect, Tenant), &[], "DnsDomainCreateRequest" => CREATED "DnsDomain" "name.set"
         c {
             let mut made = dns::create::<DnsDomain>(&c.app, c.caller()?, c.tenant()?, c.json()?).await?;
             check_rules(&c, from_mut(&mut made.body)).await?;
@@ -56,14 +56,14 @@ pub(super) const AREA: Area = area! {
             reply::ok(found)
         };
     /// Changes a split DNS domain.
-    domainUpdate: PATCH "/tenants/{t}/domains/{domain}" Requires(P::UsersWrite, Tenant), &[], "DnsDomainUpdateRequest" => OK "DnsDomain" "name.set"
+    domainUpdate: PATCH "/tenants/{t}/domains/{domain}" Requires(P::DnsRedirect, Tenant), &[], "DnsDomainUpdateRequest" => OK "DnsDomain" "name.set"
         c {
             let mut found = dns::update::<DnsDomain>(&c.app, c.caller()?, c.tenant()?, c.param("domain"), c.json()?).await?;
             check_rules(&c, from_mut(&mut found.body)).await?;
             reply::ok(found)
         };
     /// Deletes a split DNS domain.
-    domainDelete: DELETE "/tenants/{t}/domains/{domain}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "name.deleted"
+    domainDelete: DELETE "/tenants/{t}/domains/{domain}" Requires(P::DnsRedirect, Tenant), &[], "" => NO_CONTENT "" "name.deleted"
         c reply::no_content(dns::delete::<DnsDomain>(&c.app, c.caller()?, c.tenant()?, c.param("domain")).await?);
 };
 
