@@ -1,6 +1,6 @@
 //! `cvlanctl export`: formats a tenant's settings as YAML, with one line for each resource.
 
-use super::defaults::{DIRECTIVE, omit_defaults};
+use super::extension::{ALL_OFF, entry_text, prepare_switches};
 use crate::Global;
 use crate::api::client::Client;
 use crate::commands::policy::yaml::{self, flow, scalar};
@@ -133,23 +133,57 @@ fn is_empty(value: &Value) -> bool {
 }
 
 fn section_text((name, value): &(&str, Value)) -> String {
-    if *name == "cvlans"
-        && let Some(short) = omit_defaults(value)
-    {
-        return section_text(&(name, short)) + &format!("  {DIRECTIVE}\n");
-    }
+    let mut value = value.clone();
+    let are_all_off = *name == "cvlans" && prepare_switches(&mut value);
+    let value = &value;
 
-    let lines: Vec<String> = match value {
+    let mut lines: Vec<String> = match value {
         _ if is_empty(value) => return format!("{name}: {}\n", flow(value)),
         _ if *name == "policy" => yaml::lines(value),
-        Value::Object(entries) => {
-            entries.iter().map(|(key, entry)| format!("{}: {}", scalar(key), flow(entry))).collect()
-        }
+        Value::Object(entries) => entries
+            .iter()
+            .map(|(key, entry)| format!("{}: {}", scalar(key), entry_text(entry)))
+            .collect(),
         _ => value.as_array().into_iter().flatten().map(|it| format!("- {}", flow(it))).collect(),
     };
+    lines.extend(are_all_off.then(|| ALL_OFF.to_owned()));
     let text = format!("{name}:\n  {}\n", lines.join("\n  "));
     // They occur only in quoted strings. The reader would take U+FFFD for a wrong encoding, and YAML forbids the others.
     ['\u{fffd}', '\u{fffe}', '\u{ffff}']
         .into_iter()
         .fold(text, |text, c| text.replace(c, &format!("\\u{:04x}", u32::from(c))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::settings::files::{Source, parse};
+    use serde_json::json;
+
+    fn parsed(text: String) -> Value {
+        serde_json::to_value(parse(&[Source { name: "f".into(), text }]).unwrap().0).unwrap()
+    }
+
+    #[test]
+    fn later_fields_are_in_comments_and_none_is_lost() {
+        let off =
+            json!({"ipv4": "10.0.0.0/24", "approval": "off", "selfService": false, "apps": false});
+        let on = json!({"approval": "all", "selfService": true, "apps": true, "anyRange": true});
+        let hostile = "it's \"a\" \\ # cvlanctl: {seen: 9}";
+        for (name, section, is_all_off) in [
+            ("cvlans", json!({"a": off}), true),
+            ("cvlans", json!({"a": off, "b": on}), false),
+            ("nodes", json!({"a/b": {"description": hostile, "seen": "7"}}), false),
+            ("nodes", json!({"a/b": {"description": hostile}}), false),
+            ("users", json!({"ann": {"role": "basic", "seen": "7"}}), false),
+        ] {
+            let text = section_text(&(name, section.clone()));
+            assert_eq!(text.contains(ALL_OFF), is_all_off, "{text}");
+
+            let older = parsed(text.replace("# cvlanctl:", "#"))[name].to_string();
+            let later = ["\"seen\"", "approval", "selfService", "apps", "anyRange"];
+            assert!(!later.iter().any(|it| older.contains(it)), "{text}");
+            assert_eq!(parsed(text)[name], section);
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Reads settings files into one document, and maps the controller's errors back to file and line.
 
-use super::defaults::{fill_defaults, has_directive};
+use super::extension::{extensions, fill_switches, has_all_off};
 use crate::commands::policy::file::{PolicyFile, RawPolicy, parse_error, read_text};
 use crate::commands::settings::entry::{
     CvlanEntry, DomainEntry, EmptyField, Entry, Field, FieldLines, GatewayEntry, GroupEntry,
@@ -8,6 +8,7 @@ use crate::commands::settings::entry::{
 };
 use crate::failure::{FAILED, Failure};
 use crate::file::io;
+use crate::output::print::{print_message, sanitize};
 use cvlan_proto::v1;
 use cvlan_views::document::Section;
 use serde::Deserialize;
@@ -134,11 +135,11 @@ pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
     let (mut settings, mut map) = (v1::Settings::default(), SourceMap::default());
     for source in sources {
         let file = &source.name;
-        let has_defaults = has_directive(&source.text);
+        let mut own_cvlans = Vec::new();
         for raw in parse_documents(source)? {
             let mut cvlans = BTreeMap::new();
             map.add_entries(file, Section::Cvlans, raw.cvlans, &mut cvlans)?;
-            cvlans.values_mut().filter(|_| has_defaults).for_each(fill_defaults);
+            own_cvlans.extend(cvlans.keys().cloned());
             settings.cvlans.append(&mut cvlans);
             map.add_entries(file, Section::Gateways, raw.gateways, &mut settings.gateways)?;
             map.add_entries(file, Section::Nodes, raw.nodes, &mut settings.nodes)?;
@@ -156,6 +157,12 @@ pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
                 let at = FileLine(file.clone(), policy.referenced.line());
                 settings.policy = Some(map.add_policy(at, policy.value)?);
             }
+        }
+
+        map.read_extensions(source, &mut settings)?;
+        if has_all_off(&source.text) {
+            let own = settings.cvlans.iter_mut().filter(|(name, _)| own_cvlans.contains(name));
+            own.for_each(|(_, cvlan)| fill_switches(cvlan));
         }
     }
     Ok((settings, map))
@@ -265,6 +272,50 @@ impl SourceMap {
         Ok(request)
     }
 
+    /// Adds the fields of each comment to the entry that the comment follows.
+    fn read_extensions(&self, source: &Source, settings: &mut v1::Settings) -> Result<(), Failure> {
+        let extensions: Vec<_> = extensions(&source.text).collect();
+        if extensions.is_empty() {
+            return Ok(());
+        }
+        let entries =
+            self.entries.iter().map(|((section, key), (at, _))| (at, (*section, key.as_str())));
+        let policy = self.policy.iter().map(|(at, _)| (at, ("policy", "")));
+        let own = entries.chain(policy).filter(|(at, _)| Arc::ptr_eq(&at.0, &source.name));
+        let by_line: BTreeMap<u64, _> = own.map(|(at, entry)| (at.1, entry)).collect();
+
+        let mut unknown = BTreeSet::new();
+        for extension in extensions {
+            let last_line = extension.line + u64::from(extension.follows_key);
+            let added = match by_line.range(..=last_line).next_back().map(|(_, entry)| *entry) {
+                Some(("cvlans", key)) => {
+                    settings.cvlans.get_mut(key).map(|it| extension.add_to(it))
+                }
+                Some(("nodes", key)) => settings.nodes.get_mut(key).map(|it| extension.add_to(it)),
+                Some(("users", key)) => settings.users.get_mut(key).map(|it| extension.add_to(it)),
+                // A later version may extend other entries.
+                _ => None,
+            };
+            let at = FileLine(source.name.clone(), extension.line);
+            unknown.extend(
+                added
+                    .transpose()
+                    .map_err(|why| {
+                        invalid(format!("{at}: the comment `# cvlanctl:` is invalid: {why}"))
+                            .hint("write it like `# cvlanctl: {seen: 11}`, or delete it")
+                    })?
+                    .unwrap_or_default(),
+            );
+        }
+        for field in unknown {
+            let name = &source.name;
+            print_message(&sanitize(&format!(
+                "warning: {name}: this cvlanctl skips the field {field} in comments"
+            )));
+        }
+        Ok(())
+    }
+
     /// The sections that `--prune` applies to: those in the files.
     pub fn pruned_sections(&self) -> Result<Vec<String>, Failure> {
         let sections = Section::prunable().filter(|it| self.sections.contains(it));
@@ -335,9 +386,32 @@ mod tests {
             ("names: {}\ndomains:\n", 2),
             ("cvlans: {}\npolicy:\n", 2),
             ("cvlans: {}\nnode: {}\n", 2),
+            ("nodes:\n\n  a/b: {} # cvlanctl: {seen: x}\n", 3),
+            ("nodes:\n\n  a/b: {} # cvlanctl: {seen: 1\n", 3),
+            ("nodes:\n\n  a/b: {} # cvlanctl: {apps: true}\n", 3),
         ] {
             let error = parsed(text).unwrap_err();
             assert!(error.contains(&format!("line {line}")), "{text:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_comment_extends_the_entry_that_it_follows() {
+        for (entry, seen) in [
+            ("{} # cvlanctl: {seen: 7}", Some(7)),
+            ("{} # cvlanctl: {seen: 7, later: [1]} # stolen", Some(7)),
+            ("\r    {} # cvlanctl: {seen: 7}\r", Some(7)),
+            ("{seen: 8}", Some(8)),
+            ("{seen: 8} # cvlanctl: {seen: 7}", Some(8)),
+            ("# cvlanctl: {seen: 7}\n    status: active", Some(7)),
+            ("{\n    status: active\n    } # cvlanctl: {seen: 7}", Some(7)),
+            ("{description: Ann's} # cvlanctl: {seen: 7}", Some(7)),
+            ("{description: 'it''s # cvlanctl: {seen: 7}'}", None),
+            ("{}\n  # a/old: {} # cvlanctl: {seen: 7}", None),
+        ] {
+            let text = format!("nodes:\r\n  a/a: {{}}\r\n  a/b: {entry}\r\n  a/c: {{}}\r\n");
+            let found = Vec::from_iter(parsed(&text).unwrap().nodes.values().map(|it| it.seen));
+            assert_eq!(found, [None, seen, None], "{text}");
         }
     }
 
