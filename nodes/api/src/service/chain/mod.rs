@@ -17,7 +17,7 @@ use crate::service::chain::rules::Connection;
 use crate::service::device_config::{Finding, check_connection};
 use crate::service::list::Params;
 use crate::service::policy::View;
-use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, optional_list, requested_ports};
+use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, requested_ports};
 use crate::service::{App, Caller, Output, policy};
 use cvlan_core::State;
 use cvlan_core::fault::GATEWAY_UNREACHED;
@@ -113,7 +113,7 @@ pub fn get(
     };
     let v1::PolicyExplanation { from, to, asked: requested, mut warnings, .. } = explained;
     warnings.extend(warning.flatten());
-    let (links, warnings) = (links.collect(), optional_list(warnings));
+    let (links, warnings) = (links.collect(), Some(warnings.into()));
     Ok(Output::read(
         head,
         v1::Chain { from, to, asked: requested, passes, summary, links, warnings },

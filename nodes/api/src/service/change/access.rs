@@ -4,7 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::policy::checked_write::Guard;
 use crate::service::policy::findings::has_same_inputs;
-use crate::service::policy::query::{difference_proto, optional_list, test_results};
+use crate::service::policy::query::{difference_proto, test_results};
 use cvlan_core::State;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::TenantId;
@@ -47,7 +47,7 @@ pub(super) fn compare(
         Err(rejection) => {
             let warning = format!("the effect on access is unknown: {}", rejection.detail);
             return Ok(v1::PolicyPreview {
-                warnings: optional_list(vec![warning]),
+                warnings: Some(vec![warning].into()),
                 ..Default::default()
             });
         }
@@ -75,7 +75,7 @@ pub(super) fn compare(
         pairs_losing: found.pairs_losing,
         tests,
         enforced: true,
-        warnings: optional_list(warnings),
+        warnings: Some(warnings.into()),
     })
 }
 

@@ -124,7 +124,9 @@ pub async fn get(
     let (from, to) = (Some(moment(&before)), Some(moment(&after)));
     let exists = [&before, &after].iter().any(|head| head.state.tenants.contains_key(&tenant));
     let access = match has_access {
-        true if !exists => Some(v1::PolicyPreview::default()),
+        true if !exists => {
+            Some(v1::PolicyPreview { warnings: Some(Default::default()), ..Default::default() })
+        }
         true => Some(compare_access(app, caller, before, after, tenant).await?),
         false => None,
     };

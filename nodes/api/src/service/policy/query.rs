@@ -544,7 +544,7 @@ fn reach_page(
         external.map(|it| reach_proto(external_proto(tenant, it), &it.open, requested)).collect();
     let external = (!external.is_empty()).then_some(v1::PolicyExternalReach { items: external });
     warnings.extend(view.names().unenforced());
-    let warnings = optional_list(warnings);
+    let warnings = Some(warnings.into());
     Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings }))
 }
 
@@ -640,6 +640,6 @@ pub(crate) fn preview_proto(
         pairs_losing: found.pairs_losing,
         tests,
         enforced: true,
-        warnings: optional_list(warnings),
+        warnings: Some(warnings.into()),
     }
 }

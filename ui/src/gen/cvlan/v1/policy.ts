@@ -301,7 +301,7 @@ export interface Chain {
   summary: string;
   /** In the order in which a packet traverses them. */
   links: ChainLink[];
-  /** Strings: as in PolicyExplanation. Absent if there are none. */
+  /** Strings: as in PolicyExplanation. */
   warnings?: Array<any> | undefined;
 }
 
@@ -332,7 +332,7 @@ export interface PolicyReachList {
   external?:
     | PolicyExternalReach
     | undefined;
-  /** Strings: as in PolicyExplanation. Absent if there are none. */
+  /** Strings: as in PolicyExplanation. */
   warnings?: Array<any> | undefined;
 }
 
@@ -387,7 +387,7 @@ export interface PolicyPreview {
   tests: PolicyTestResult[];
   /** As in Policy. */
   enforced: boolean;
-  /** Strings: those warnings of PolicyCheck that the change causes. Absent if there are none. */
+  /** Strings: those warnings of PolicyCheck that the change causes. */
   warnings?: Array<any> | undefined;
 }
 
