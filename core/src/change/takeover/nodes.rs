@@ -5,11 +5,13 @@ use crate::event::timestamp_ms;
 use crate::id::{NodeId, RouteId};
 use crate::nouns::Command;
 use crate::nouns::device::DEVICES_MAX;
+use crate::nouns::node::app::check_machine_key;
 use crate::nouns::node::app_import::ImportedApp;
 use crate::nouns::node::{MachineInfo, NodeCommand};
 use crate::nouns::route::RouteCommand;
 use crate::rejection::Rejection;
 use crate::state::Node;
+use crate::state::ledger::{Entry, EntryKind};
 use cvlan_proto::v1;
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -97,11 +99,16 @@ impl Takeover<'_> {
             return Err(invalid("a repeated takeover adds no ephemeral node"));
         }
 
+        // The checks of the whole command would refuse every node for the sake of this one.
+        let machine_key = parse_key("machine key", &node.machine_key)?;
+        check_machine_key(&self.scratch.state, self.tenant_state()?, &machine_key, None)?;
+        self.check_name_is_free(node)?;
+
         Ok(ImportedApp {
             id: self.node_id(node),
             number: node.number,
             name: node.name.clone(),
-            machine_key: parse_key("machine key", &node.machine_key)?,
+            machine_key,
             node_key: parse_key("node key", &node.node_key)?,
             ipv4: parse_address(&node.ipv4)?,
             ipv6: parse_address(&node.ipv6)?,
@@ -116,6 +123,24 @@ impl Takeover<'_> {
                 endpoints: Vec::new(),
             },
         })
+    }
+
+    /// The machine chose its name at the other server. Only a rebuilt server with no new tag gets a deleted server's name.
+    fn check_name_is_free(&self, node: &v1::TakeoverNode) -> Result<(), Rejection> {
+        let tenant = self.tenant_state()?;
+        let now_ms = self.scratch.context.present_ms();
+        let is_rebuilt = |hold: &Entry| {
+            hold.key.kind == EntryKind::NameHeld
+                && node.owner.is_empty()
+                && node.tags.iter().all(|tag| hold.values.contains(tag))
+        };
+        let hold = tenant.ledger.hold_on(self.cvlan, &node.name, now_ms);
+        if hold.is_none_or(|it| is_rebuilt(it))
+            && tenant.reserving_token(self.cvlan, &node.name, now_ms).is_none()
+        {
+            return Ok(());
+        }
+        Err(invalid("its name is reserved for another node; rename it at the other server"))
     }
 
     /// Each command reads the whole CVLAN, so a refused batch is bisected to find its refused nodes.

@@ -1,12 +1,13 @@
 //! A takeover is atomic, gives no access by a name, and undoes nothing when it is repeated.
 
 use crate::change::{ChangeCommand, Origin};
+use crate::cvlan::CvlanCommand;
 use crate::id::{Epoch, Seq};
 use crate::node::NodeCommand;
 use crate::policy::allow_list::AllowListCache;
 use crate::policy::selector::Term;
 use crate::settings::{Intent, RevertScope, diff, plan_revert};
-use crate::state::TenantState;
+use crate::state::{Status, TenantState};
 use crate::testing::policy::{node_named, request};
 use crate::testing::provider::{create_in, login, provider};
 use crate::testing::{World, cvlan, given, node_create, tenant, user, user_create};
@@ -133,6 +134,58 @@ fn repeat_adds_new_nodes_and_restores_nothing() {
     assert_eq!(node_names(&w), "n0 n4");
     assert!(w.state.user_find(tenant(1), "u1").is_none());
     assert_eq!(tenant_state(&w).policy().rules.len(), 3);
+}
+
+fn change_nodes(w: &mut World, name: &str, request: serde_json::Value) {
+    let ids = vec![node_named(tenant_state(w), name).id];
+    let request = serde_json::from_value(request).unwrap();
+    w.ok(Command::Node(NodeCommand::BulkChange { tenant: tenant(1), ids, request }));
+}
+
+#[test]
+fn repeat_skips_revoked_machines_and_held_names() {
+    let mut w = given();
+    let mut later = network(11);
+    for server in [2, 3, 4, 8, 9] {
+        later.nodes[server].owner.clear();
+        later.nodes[server].tags = vec!["db".into()];
+    }
+    w.ok(take_over(v1::TakeoverNetwork { nodes: later.nodes[..5].to_vec(), ..later.clone() }));
+    change_nodes(&mut w, "n0", serde_json::json!({"delete": true, "lost": true}));
+    change_nodes(&mut w, "n1", serde_json::json!({"status": "disabled"}));
+    for name in ["n2", "n3", "n4"] {
+        change_nodes(&mut w, name, serde_json::json!({"delete": true}));
+    }
+
+    for (new, old) in [(5, 0), (6, 1)] {
+        later.nodes[new].machine_key = later.nodes[old].machine_key.clone();
+    }
+    for (new, name) in [(7, "n2"), (8, "n3"), (9, "n4")] {
+        later.nodes[new].name = name.into();
+    }
+    later.nodes[8].tags.push("web".into());
+    w.ok(take_over(later));
+    assert_eq!(node_names(&w), "n1 n10 n4");
+}
+
+#[test]
+fn repeat_follows_the_approval_setting() {
+    for (approval, pending) in
+        [("off", [false, false]), ("users", [true, false]), ("all", [true, true])]
+    {
+        let mut w = given();
+        w.ok(take_over(network(1)));
+        let id = node_named(tenant_state(&w), "n0").cvlan;
+        let request = serde_json::from_value(serde_json::json!({"approval": approval})).unwrap();
+        w.ok(Command::Cvlan(CvlanCommand::Change { tenant: tenant(1), id, request }));
+
+        let mut later = network(3);
+        later.nodes[2].owner.clear();
+        w.ok(take_over(later));
+        let is_pending =
+            |name| node_named(tenant_state(&w), name).status == Status::PendingApproval;
+        assert_eq!(["n1", "n2"].map(is_pending), pending, "{approval}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::nouns::node::app::{DERIVED_NUMBER_MIN, apps_off};
 use crate::nouns::node::authorization::OWNED_NODES_MAX;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::app::MachineKey;
-use crate::state::{CvlanState, Node, State, TenantState, WgKey};
+use crate::state::{Approval, CvlanState, Node, State, TenantState, WgKey};
 use cvlan_proto::v1;
 use cvlan_proto::v1::node_event::Kind;
 use serde::{Deserialize, Serialize};
@@ -176,7 +176,11 @@ impl<'a> Import<'a> {
             owner_id: app.owner.map(|it| it.text()).unwrap_or_default(),
             // A snapshot stores "never" as 0.
             key_expires_at: app.key_expires_ms.map(|ms| timestamp(ms.max(1))),
-            awaits_approval: false,
+            awaits_approval: match self.cvlan.record.approval {
+                Approval::Off => false,
+                Approval::Users => app.owner.is_some(),
+                Approval::All => true,
+            },
             expired: app.key_expires_ms.is_some_and(|ms| ms <= self.ctx.present_ms()),
         };
         let identity = v1::AppIdentity {
