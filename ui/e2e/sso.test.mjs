@@ -206,11 +206,13 @@ step("a renewal needs a new login at the provider, and extends the key", async (
   await admin.close();
 });
 
-step("a basic user removes a machine, and has made no forbidden request on any page", async () => {
+step("a basic user removes a lost machine, and has made no forbidden request on any page", async () => {
   await page.goto(`${controller.url}#/${slug}/~users?at=1m`);
   await button("Remove phone").click();
+  await page.getByRole("dialog").getByLabel("It was lost or stolen").check();
   await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
   await page.getByText("You have no machines yet.").waitFor();
+  assert(requests.some(({ url }) => url.searchParams.get("lost") === "true"));
   const others = requests.filter(
     ({ url }) => !/^\/api\/v1\/(me|auth)\//.test(url.pathname) || url.searchParams.has("at"),
   );

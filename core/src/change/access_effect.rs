@@ -153,6 +153,8 @@ impl AffectsAccess for OwnCommand {
             OwnAction::Delete { id } => deletion_effect(state, self.tenant, &[*id]),
             // These are a machine's login.
             OwnAction::Join { .. } | OwnAction::Renew { .. } => Exempt,
+            // A revocation is never refused.
+            OwnAction::DeleteLost { .. } => Exempt,
             OwnAction::ReplaceConfig { .. } => Unchanged,
         }
     }

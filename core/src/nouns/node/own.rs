@@ -73,6 +73,10 @@ pub enum OwnAction {
         id: NodeId,
         wg_key: WgKey,
     },
+    /// Deletes a lost or stolen node, and revokes its key. Requires feature level 9.
+    DeleteLost {
+        id: NodeId,
+    },
 }
 
 /// A user who may manage their own nodes.
@@ -347,6 +351,9 @@ impl OwnCommand {
             }
             OwnAction::Delete { id } => {
                 decide_delete(tenant, meta, owner.editable_node(*id)?, false)?
+            }
+            OwnAction::DeleteLost { id } => {
+                decide_delete(tenant, meta, owner.editable_node(*id)?, true)?
             }
             OwnAction::ReplaceConfig { id, wg_key } => {
                 level_needed(ctx.level, LEVEL_9)?;

@@ -534,3 +534,21 @@ fn a_gateway_lists_only_waiting_and_expired_devices_for_dns() {
         }
     }
 }
+
+#[test]
+fn an_owner_revokes_the_key_of_a_lost_phone() {
+    let id = node(20);
+    for (action, is_revoked) in
+        [(OwnAction::Delete { id }, false), (OwnAction::DeleteLost { id }, true)]
+    {
+        let mut w = office("off");
+        add_gateway(&mut w);
+        add_phone(&mut w, 20, "phone").unwrap();
+        let key = stored(&w, 20).wg_key;
+        assert_eq!(run_as(&mut w, BOB, action.clone()), Err("node_not_found"));
+        assert_eq!(run_as(&mut w, ANN, action), Ok(1));
+
+        let entry = w.state.tenants[&tenant(1)].ledger.of_wg_key(&key).unwrap();
+        assert_eq!(entry.is_revocation(), is_revoked);
+    }
+}

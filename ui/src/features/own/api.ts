@@ -53,8 +53,8 @@ export const useOwnCvlans = () =>
 
 const nodePath = ({ id }: OwnNode) => `/me/nodes/${segment(id)}`;
 
-export async function ownNodeDelete(node: OwnNode): Promise<void> {
-  await request("DELETE", nodePath(node));
+export async function ownNodeDelete(node: OwnNode, isLost: boolean): Promise<void> {
+  await request("DELETE", isLost ? `${nodePath(node)}?lost=true` : nodePath(node));
 }
 
 export async function ownNodeRenew(node: OwnNode): Promise<void> {

@@ -77,6 +77,7 @@ export function OwnKeyDialog({ node, onClose }: { node: OwnNode; onClose: () => 
 
 export function OwnRemoveDialog({ node, onClose }: { node: OwnNode; onClose: () => void }) {
   const refresh = useOwnNodesRefresh();
+  const [isLost, setLost] = useState(false);
   return (
     <FormDialog
       title={`Remove ${node.name}?`}
@@ -84,7 +85,7 @@ export function OwnRemoveDialog({ node, onClose }: { node: OwnNode; onClose: () 
       danger
       onClose={onClose}
       onSubmit={async () => {
-        await ownNodeDelete(node);
+        await ownNodeDelete(node, isLost);
         await refresh();
         onClose();
       }}
@@ -92,6 +93,12 @@ export function OwnRemoveDialog({ node, onClose }: { node: OwnNode; onClose: () 
       <p>
         It is disconnected from {node.cvlan} immediately, and its address is released. To reconnect it, add it again.
       </p>
+      <Checkbox
+        label="It was lost or stolen"
+        hint="Its key is revoked. Only an administrator can let it back in."
+        checked={isLost}
+        onChange={setLost}
+      />
     </FormDialog>
   );
 }

@@ -128,6 +128,10 @@ pub(super) const LIST_NODES: &[Parameter] = &[
 const NO_DNS: Parameter = flag("noDns", "Omits the DNS servers.");
 pub(super) const DEVICE_FILE: &[Parameter] = &[NO_DNS, flag("ipv4Only", "Omits IPv6.")];
 pub(super) const OWN_DEVICE: &[Parameter] = &[NO_DNS];
+pub(super) const OWN_DELETE: &[Parameter] = &[flag(
+    "lost",
+    "The node was lost or stolen. Its key is revoked, and a revert of the tenant leaves it deleted.",
+)];
 
 pub(super) const LOGIN_TENANT: Parameter = text("tenant", "The tenant; absent for global users.");
 pub(super) const LOGIN_START: &[Parameter] = &[

@@ -321,9 +321,20 @@ impl<'s> SelfService<'s> {
         self.respond_with_node(&self.app.write(caller, command).await?, id)
     }
 
-    pub async fn delete(&self, caller: &Caller, name: &str) -> Result<Output<()>, Problem> {
+    pub async fn delete(
+        &self,
+        caller: &Caller,
+        name: &str,
+        is_lost: bool,
+    ) -> Result<Output<()>, Problem> {
         let id = self.find(name)?.id;
-        let response = self.write(caller, OwnAction::Delete { id }).await?;
+        let action = if is_lost {
+            self.app.require_level(LEVEL_9)?;
+            OwnAction::DeleteLost { id }
+        } else {
+            OwnAction::Delete { id }
+        };
+        let response = self.write(caller, action).await?;
         Ok(self.app.written(&response, ()))
     }
 }

@@ -81,8 +81,8 @@ pub(super) const AREA: Area = area! {
         [replay: Replay::OwnConfig]
         c reply::ok(c.self_service()?.replace_config(c.caller()?, c.param("node"), c.json()?).await?);
     /// Deletes a node of the caller.
-    ownNodeDelete: DELETE "/me/nodes/{node}" Requires(P::OwnNodes, Own), &[], "" => NO_CONTENT "" "node.deleted"
-        c reply::no_content(c.self_service()?.delete(c.caller()?, c.param("node")).await?);
+    ownNodeDelete: DELETE "/me/nodes/{node}" Requires(P::OwnNodes, Own), query::OWN_DELETE, "" => NO_CONTENT "" "node.deleted"
+        c reply::no_content(c.self_service()?.delete(c.caller()?, c.param("node"), c.query.flag("lost")?).await?);
 };
 
 async fn password(c: &Call) -> Result<Response, Problem> {
