@@ -72,6 +72,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.AccessRule",
         ".cvlan.v1.AccessRules",
         ".cvlan.v1.AccessSubnets",
+        ".cvlan.v1.AccessWarning",
+        ".cvlan.v1.AccessWarningList",
         ".cvlan.v1.Activity",
         ".cvlan.v1.CaPins",
         ".cvlan.v1.Change",

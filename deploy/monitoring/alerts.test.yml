@@ -48,6 +48,9 @@ tests:
       - {series: 'cvlan_sink_skipped_events_total{job="c", instance="m1", number="1", sink="file:/x"}', values: '3x120'}
       - {series: 'cvlan_webhook_messages_total{job="c", instance="m1", number="3", sink="webhook+https://x/…", outcome="delivered"}', values: '0+1x120'}
       - {series: 'cvlan_webhook_messages_total{job="c", instance="m1", number="3", sink="webhook+https://x/…", outcome="refused"}', values: '2x120'}
+      - {series: 'cvlan_tenant_webhook_failing{job="c", instance="m1", tenant="acme", webhook="chat"}', values: '0x120'}
+      - {series: 'cvlan_tenant_webhook_paused{job="c", instance="m1", tenant="acme", webhook="chat"}', values: '0x120'}
+      - {series: 'cvlan_provisioning_keys_expiring{job="c", instance="m1", tenant="acme"}', values: '0x120'}
       - {series: 'cvlan_postgres_writer{job="c", instance="m1"}', values: '0x120'}
       - {series: 'cvlan_postgres_writer{job="c", instance="m2"}', values: '1x120'}
     promql_expr_test:
@@ -93,6 +96,9 @@ tests:
       - {series: 'cvlan_sink_failing{job="c", instance="m1", number="2", sink="file:/y"}', values: '0x120'}
       - {series: 'cvlan_sink_skipped_events_total{job="c", instance="m1", number="2", sink="file:/y"}', values: '0+1x120'}
       - {series: 'cvlan_webhook_messages_total{job="c", instance="m1", number="3", sink="webhook+https://x/…", outcome="refused"}', values: '0+1x120'}
+      - {series: 'cvlan_tenant_webhook_failing{job="c", instance="m1", tenant="acme", webhook="chat"}', values: '0x120'}
+      - {series: 'cvlan_tenant_webhook_paused{job="c", instance="m1", tenant="acme", webhook="chat"}', values: '1x120'}
+      - {series: 'cvlan_provisioning_keys_expiring{job="c", instance="m1", tenant="acme"}', values: '1x120'}
       - {series: 'cvlan_postgres_writer{job="c", instance="m1"}', values: '0x120'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -118,6 +124,8 @@ tests:
           - {labels: '{alertname="CvlanSinkLate"}', value: 2}
           - {labels: '{alertname="CvlanSinkLostEvents"}', value: 1}
           - {labels: '{alertname="CvlanWebhookRefused"}', value: 1}
+          - {labels: '{alertname="CvlanTenantWebhookStopped"}', value: 1}
+          - {labels: '{alertname="CvlanProvisioningKeyExpires"}', value: 1}
           - {labels: '{alertname="CvlanPostgresLate"}', value: 1}
     alert_rule_test:
       - alertname: CvlanGatewayDown

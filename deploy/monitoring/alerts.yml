@@ -182,6 +182,19 @@ groups:
           remedy: >-
             `cvlanctl log stats` at that controller shows the HTTP status, and its log has the message ids. Fix the receiver, and
             check it with `cvlan-api test-webhooks`.
+      - alert: CvlanTenantWebhookStopped
+        expr: max by (job, tenant, webhook) (cvlan_tenant_webhook_failing + cvlan_tenant_webhook_paused) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The webhook {{ $labels.webhook }} of {{ $labels.tenant }} is failing or paused'
+          remedy: '`cvlanctl webhook list` shows the cause. Its messages wait in the log.'
+      - alert: CvlanProvisioningKeyExpires
+        expr: max by (job, tenant) (cvlan_provisioning_keys_expiring) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A key that provisions the users of {{ $labels.tenant }} expires soon, or has expired'
+          remedy: '`cvlanctl status` names it. Give the directory a new key, and delete the old one.'
       - alert: CvlanPostgresLate
         expr: max by (job) (cvlan_postgres_writer) == 0
         for: 1m

@@ -102,7 +102,14 @@ pub const NOUN: Noun = Noun {
         Column { name: "receiver", wide: false, value: |i, _| text(i, "origin") },
         Column { name: "state", wide: false, value: |i, _| text(i, "state") },
         Column { name: "last-delivery", wide: false, value: |i, _| time(last_delivery(i), "time") },
-        Column { name: "result", wide: false, value: |i, _| describe_result(last_delivery(i)) },
+        Column {
+            name: "result",
+            wide: false,
+            value: |i, _| match text(i, "pauseReason") {
+                reason if reason.is_empty() => describe_result(last_delivery(i)),
+                reason => reason,
+            },
+        },
         Column {
             name: "last-type",
             wide: true,
@@ -128,6 +135,7 @@ pub const NOUN: Noun = Noun {
             },
         },
         Column { name: "url-set-by", wide: true, value: |i, _| text(i, "urlSetBy") },
+        Column { name: "url-set-with", wide: true, value: |i, _| text(i, "urlSetWith") },
         Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
         Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
         Column { name: "id", wide: true, value: |i, _| text(i, "id") },

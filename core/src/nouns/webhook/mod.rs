@@ -7,8 +7,8 @@ use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal;
 use crate::effects::{Effects, EventOrigin};
-use crate::event::{Fact, Stamp, check_revision, timestamp};
-use crate::id::{Key, Seq, TenantId, UserId, WebhookId};
+use crate::event::{Fact, LEVEL_10, Stamp, check_revision, timestamp};
+use crate::id::{ApiKeyId, Key, Seq, TenantId, UserId, WebhookId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
@@ -88,6 +88,7 @@ impl Webhook {
             ca_certificate: settings.ca_certificate,
             allows_private_addresses: settings.allows_private_addresses,
             url_set_by: settings.url_set_by,
+            url_set_with: settings.url_set_with,
             created_at: Some(timestamp(self.created_ms)),
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
@@ -95,11 +96,21 @@ impl Webhook {
         }
     }
 
-    /// Returns true if the user who set the URL may no longer read the events. That user may still control the receiver.
-    pub fn is_author_offboarded(&self, state: &State) -> bool {
-        let id = UserId::of(&self.settings.url_set_by_id);
+    /// Why the webhook is paused, if the user or key that set its URL has lost access. Either may still control the receiver.
+    pub fn lost_author(&self, state: &State) -> Option<String> {
+        let settings = &self.settings;
+        let key = settings.url_set_with_id.as_deref().map(ApiKeyId::of);
+        if key.is_some_and(|id| state.api_keys.get(id).is_none()) {
+            return Some(format!(
+                "API key {} set its URL and was deleted",
+                settings.url_set_with()
+            ));
+        }
+
+        let id = UserId::of(&settings.url_set_by_id);
         let author = Actor::User(id, String::new());
-        !id.is_nil() && permit(state, &author, Permission::AuditRead, self.tenant).is_err()
+        (!id.is_nil() && permit(state, &author, Permission::AuditRead, self.tenant).is_err())
+            .then(|| format!("{} set its URL and has lost access", settings.url_set_by))
     }
 }
 
@@ -117,6 +128,7 @@ fn responsible_user(state: &State, actor: &Actor) -> Option<(String, String)> {
 /// Validates a change, and returns the content of its event.
 fn check_change(
     state: &State,
+    ctx: &Context,
     meta: &Meta,
     old: &v1::WebhookSettings,
     change: &WebhookChange,
@@ -129,6 +141,12 @@ fn check_change(
         new.origin.clone_from(&url.origin);
         (new.url_set_by_id, new.url_set_by) =
             responsible_user(state, &meta.actor).unwrap_or_default();
+        (new.url_set_with_id, new.url_set_with) = match &meta.actor {
+            Actor::ApiKey(id, name) if ctx.level >= LEVEL_10 => {
+                (Some(id.text()), Some(name.clone()))
+            }
+            _ => (None, None),
+        };
     }
 
     // Otherwise a tenant could make the controllers post to any URL on their own network.
@@ -148,12 +166,17 @@ fn check_change(
     Ok(v1::WebhookSet { settings: Some(new), url, secret: change.secret.clone() })
 }
 
-fn create(state: &State, meta: &Meta, change: &WebhookChange) -> Result<Kind, Rejection> {
+fn create(
+    state: &State,
+    ctx: &Context,
+    meta: &Meta,
+    change: &WebhookChange,
+) -> Result<Kind, Rejection> {
     let WebhookChange { tenant, id, .. } = *change;
     if change.url.is_none() || change.secret.is_none() {
         return Err(invalid("url", "a webhook needs a URL"));
     }
-    let set = check_change(state, meta, &request::defaults(id), change)?;
+    let set = check_change(state, ctx, meta, &request::defaults(id), change)?;
 
     let name = change.request.name();
     if state.webhook_find(tenant, name).is_some() || state.webhooks.contains_key(&(tenant, id)) {
@@ -167,6 +190,7 @@ fn create(state: &State, meta: &Meta, change: &WebhookChange) -> Result<Kind, Re
 /// Returns `None` if nothing changes.
 fn update(
     state: &State,
+    ctx: &Context,
     meta: &Meta,
     old: &v1::WebhookSettings,
     change: &WebhookChange,
@@ -175,7 +199,7 @@ fn update(
         return Err(invalid("name", "a webhook cannot be renamed; create another one"));
     }
 
-    let set = check_change(state, meta, old, change)?;
+    let set = check_change(state, ctx, meta, old, change)?;
     let has_changed =
         set.settings.as_ref() != Some(old) || set.url.is_some() || set.secret.is_some();
     Ok(has_changed.then(|| Kind::Updated(Box::new(set))))
@@ -192,7 +216,7 @@ impl Noun for WebhookCommand {
     type Event = v1::WebhookEvent;
     type Row = v1::SavedWebhook;
 
-    fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+    fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (tenant, id) = match self {
             Self::Create(change) | Self::Update(change) => (change.tenant, change.id),
             Self::Delete { tenant, id } => (*tenant, *id),
@@ -207,8 +231,8 @@ impl Noun for WebhookCommand {
             check_revision(meta, webhook.revision).map(|()| &webhook.settings)
         };
         let kind = match self {
-            Self::Create(change) => Some(create(state, meta, change)?),
-            Self::Update(change) => update(state, meta, existing()?, change)?,
+            Self::Create(change) => Some(create(state, ctx, meta, change)?),
+            Self::Update(change) => update(state, ctx, meta, existing()?, change)?,
             Self::Delete { .. } => {
                 let name = existing()?.name.clone();
                 Some(Kind::Deleted(v1::WebhookDeleted { webhook_id: id.text(), name }))

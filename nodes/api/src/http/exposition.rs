@@ -5,9 +5,10 @@ use crate::base::counters::{CLASSES, Metrics, NON_API_ROUTES, OUTCOMES, Requests
 use crate::base::disk::DiskSpace;
 use crate::http::admin::routes::ROUTES;
 use crate::http::gateway_metrics::{GatewayMetrics, SiteMetric, gateways, sites};
-use crate::http::health_metrics::{health, policy_tests};
+use crate::http::health_metrics::{expiring_keys, health, policy_tests};
 use crate::http::metric_table::header;
 use crate::security::ca::Validity;
+use crate::service::sinks::webhook::tenants::{self, WebhookStatus};
 use crate::service::{App, warnings};
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
@@ -47,6 +48,7 @@ pub struct Snapshot {
     backup_age_s: u64,
     uptime_s: u64,
     sinks: Vec<SinkMetrics>,
+    webhooks: Vec<WebhookStatus>,
     gateways: Vec<GatewayMetrics>,
     sites: Vec<SiteMetric>,
     postgres: Option<Arc<PostgresStatus>>,
@@ -89,6 +91,7 @@ impl Snapshot {
                 / 1000,
             uptime_s: app.lifecycle.started.elapsed().as_secs(),
             sinks: app.copies.sinks.iter().map(sink).collect(),
+            webhooks: tenants::statuses(app),
             gateways: GatewayMetrics::collect(app),
             sites: SiteMetric::collect(app),
             postgres: app.views.postgres().map(|(_, status)| status),
@@ -161,7 +164,9 @@ pub fn render(snapshot: &Snapshot) -> String {
     certificates(&mut out, &snapshot.certificates);
     peers(&mut out, &snapshot.raft.peers);
     sinks(&mut out, &snapshot.sinks);
+    tenant_webhooks(&mut out, &snapshot.webhooks);
     health(&mut out, &snapshot.head.state);
+    expiring_keys(&mut out, &snapshot.head.state, now_ms());
     policy_tests(&mut out, &snapshot.failing_tests);
     gateways(&mut out, &snapshot.gateways);
     sites(&mut out, &snapshot.sites);
@@ -293,6 +298,28 @@ fn sinks(out: &mut String, sinks: &[SinkMetrics]) {
             let _ = writeln!(out, "{name}{{{labels},outcome=\"{outcome}\"}} {count}");
         }
     }
+}
+
+/// Writes the metrics of the tenants' webhooks. Names need no escapes.
+fn tenant_webhooks(out: &mut String, webhooks: &[WebhookStatus]) {
+    if webhooks.is_empty() {
+        return;
+    }
+    let labels = |it: &WebhookStatus| format!("tenant=\"{}\",webhook=\"{}\"", it.tenant, it.name);
+    let mut each = |name: &str, value: fn(&WebhookStatus) -> bool| {
+        header(out, name);
+        for webhook in webhooks {
+            let _ = writeln!(out, "{name}{{{}}} {}", labels(webhook), u8::from(value(webhook)));
+        }
+    };
+    each("cvlan_tenant_webhook_failing", |it| it.is_failing);
+    each("cvlan_tenant_webhook_paused", |it| it.is_paused);
+
+    let counts = webhooks.iter().flat_map(|it| {
+        [("delivered", it.messages.delivered), ("refused", it.messages.refused)]
+            .map(|(outcome, count)| (format!("{},outcome=\"{outcome}\"", labels(it)), count))
+    });
+    counters(out, "cvlan_tenant_webhook_messages_total", counts.collect());
 }
 
 /// Writes the metrics of the optional PostgreSQL view.

@@ -6,6 +6,7 @@ use cvlan_core::State;
 use cvlan_core::gateway::Gateway;
 use cvlan_core::rollout::RolloutState;
 use cvlan_core::state::TenantState;
+use cvlan_views::access_warning::expiring_provisioning_keys;
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -80,6 +81,21 @@ pub(super) fn health(out: &mut String, state: &State) {
         // Names need no escapes.
         let (tenant, count) = (&tenant.record.slug, tenant.networks_unreachable());
         let _ = writeln!(out, "cvlan_networks_unreachable{{tenant=\"{tenant}\"}} {count}");
+    }
+}
+
+/// Writes the number of expiring provisioning keys of each tenant that has an identity provider.
+pub(super) fn expiring_keys(out: &mut String, state: &State, now_ms: u64) {
+    let name = "cvlan_provisioning_keys_expiring";
+    let tenants = state.tenants.values().map(|it| &it.record);
+    for (index, tenant) in
+        tenants.filter(|it| state.providers_of(it.id).next().is_some()).enumerate()
+    {
+        if index == 0 {
+            header(out, name);
+        }
+        let count = expiring_provisioning_keys(state, tenant.id, now_ms).count();
+        let _ = writeln!(out, "{name}{{tenant=\"{}\"}} {count}", tenant.slug);
     }
 }
 

@@ -117,6 +117,8 @@ metrics! {
         "1 if this controller can reach PostgreSQL.";
     gauge "cvlan_postgres_writer" []
         "1 if this controller writes the PostgreSQL view.";
+    gauge "cvlan_provisioning_keys_expiring" ["tenant"]
+        "API keys and trusts that can provision users, and that expire within 14 days or have expired.";
     gauge "cvlan_raft_applied_index" []
         "Index of the last entry applied here.";
     gauge "cvlan_raft_committed_index" []
@@ -151,6 +153,12 @@ metrics! {
         "Sequence number of the last event in the newest snapshot.";
     counter "cvlan_sync_frames_total" ["kind"]
         "Frames sent to agents: `map`, `delta` or `heartbeat`.";
+    gauge "cvlan_tenant_webhook_failing" ["tenant" "webhook"]
+        "1 while a tenant's webhook retries a message. Only the leader reports it.";
+    counter "cvlan_tenant_webhook_messages_total" ["tenant" "webhook" "outcome"]
+        "Messages of a tenant's webhook: `delivered`, or `refused` by the receiver and skipped. Only the leader reports it.";
+    gauge "cvlan_tenant_webhook_paused" ["tenant" "webhook"]
+        "1 while a tenant's webhook is paused. Only the leader reports it.";
     counter "cvlan_tls_handshakes_failed_total" []
         "Failed TLS handshakes.";
     gauge "cvlan_uptime_seconds" []

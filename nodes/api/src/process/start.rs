@@ -400,6 +400,7 @@ async fn application(
         copies: Copies {
             sinks: sinks.map(|(n, target)| Arc::new(Sink::new(n, target))).collect(),
             webhook_slots: Default::default(),
+            tenant_sinks: Default::default(),
             backups: Default::default(),
             backup_interval_s: options.backup.as_ref().map(|backup| backup.interval.as_secs()),
             backup_current_ms: now_ms().into(),

@@ -7,6 +7,7 @@
 //! ```
 //! The listener has checked the route's permission; `decide` checks it again against the head.
 
+pub mod access_warning;
 pub mod agent_connection;
 pub mod api_key;
 pub mod app_maps;

@@ -18,6 +18,7 @@ use crate::security::oidc::Issuers;
 use crate::service::certificates::step_ca::StepCa;
 use crate::service::sinks::Sink;
 use crate::service::sinks::webhook::RequestSlots;
+use crate::service::sinks::webhook::tenants::TenantSinks;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -105,6 +106,7 @@ pub struct Copies {
     /// Destinations of event streams.
     pub sinks: Vec<Arc<Sink>>,
     pub webhook_slots: RequestSlots,
+    pub tenant_sinks: TenantSinks,
     /// This member's latest backup.
     pub backups: LastBackup,
     /// Seconds between two backups for `--backup-dir`; `None` without that setting.

@@ -13,14 +13,12 @@ use crate::service::{App, Caller, Output, creator, user_details};
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, SESSIONS_LEVEL};
-use cvlan_core::state::TenantState;
 use cvlan_core::user::{
     PASSWORD_MAX, REVOCATION_RETENTION_MS, User, UserCommand, check_local, password_check,
 };
 use cvlan_core::{Command, Rejection, State};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
-use cvlan_views::access_warning;
 use std::sync::Arc;
 
 /// Lists a page of a tenant's users; a nil tenant selects the global users.
@@ -210,11 +208,6 @@ pub async fn end_sessions(
     let response =
         app.write(caller, Command::User(UserCommand::EndSessions { tenant, id })).await?;
     Ok(app.written(&response, ()))
-}
-
-pub fn access_warnings(head: &Head<State>, tenant: &TenantState) -> Output<v1::AccessWarningList> {
-    let items = access_warning::access_warnings(&head.state, tenant, now_ms());
-    Output::read(head, v1::AccessWarningList { items })
 }
 
 /// Returns the caller. An API key is represented as a user.

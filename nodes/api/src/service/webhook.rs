@@ -23,6 +23,8 @@ use url::Url;
 
 const URL_BYTES_MAX: usize = 2048;
 const SECRET_BYTES_MAX: usize = 1024;
+const GONE_PAUSE: &str =
+    "its receiver returned 410 Gone; set the URL again, or test it once the receiver is back";
 
 pub async fn list(
     app: &App,
@@ -38,7 +40,7 @@ pub async fn list(
 
     let total = Some(webhooks.len() as u64);
     webhooks.truncate(params.limit()?);
-    let items = with_deliveries(app, head, time, &webhooks).await;
+    let items = read_at(app, head, time, &webhooks).await?;
     Ok(Output { total, ..Output::read(head, v1::WebhookList { items }) })
 }
 
@@ -51,34 +53,56 @@ pub async fn get(
     name: &str,
 ) -> Result<Output<v1::Webhook>, Problem> {
     let webhook = find(head, tenant, name)?;
-    let body =
-        with_deliveries(app, head, time, &[webhook]).await.pop().ok_or_else(webhook_unknown)?;
+    let body = read_at(app, head, time, &[webhook]).await?.pop().ok_or_else(webhook_unknown)?;
     Ok(Output::read(head, body).revision(webhook.revision.0))
 }
 
-async fn with_deliveries(
+async fn read_at(
     app: &App,
     head: &Head<State>,
     time: ReadTime,
     webhooks: &[&Webhook],
-) -> Vec<v1::Webhook> {
-    if !time.is_present() || webhooks.is_empty() {
-        return webhooks.iter().map(|it| it.to_proto()).collect();
+) -> Result<Vec<v1::Webhook>, Problem> {
+    if time.is_present() {
+        with_deliveries(app, head, webhooks).await
+    } else {
+        Ok(webhooks.iter().map(|it| it.to_proto()).collect())
+    }
+}
+
+/// Converts webhooks to the API form, with their present state of delivery.
+pub(super) async fn with_deliveries(
+    app: &App,
+    head: &Head<State>,
+    webhooks: &[&Webhook],
+) -> Result<Vec<v1::Webhook>, Problem> {
+    if webhooks.is_empty() {
+        return Ok(Vec::new());
     }
 
     let deliveries = last_delivery::read(app, webhooks).await;
-    let convert = |webhook: &&Webhook| {
+    let mut items = Vec::new();
+    for webhook in webhooks {
+        let webhook = tenants::with_api_key(app, webhook).await?;
         let last_delivery = deliveries.as_ref().and_then(|all| all.get(&webhook.id)).cloned();
+        let is_gone = last_delivery.as_ref().is_some_and(last_delivery::is_gone);
+        let pause_reason =
+            author_pause(&webhook, &head.state).or_else(|| is_gone.then(|| GONE_PAUSE.to_owned()));
         let state = match &last_delivery {
-            _ if webhook.is_author_offboarded(&head.state) => "paused",
+            _ if pause_reason.is_some() => "paused",
             None if deliveries.is_none() => "unknown",
             None => "unused",
             Some(delivery) if delivery.error.is_empty() => "ok",
             Some(_) => "failing",
         };
-        v1::Webhook { state: state.to_owned(), last_delivery, ..webhook.to_proto() }
-    };
-    webhooks.iter().map(convert).collect()
+        let state = state.to_owned();
+        items.push(v1::Webhook { state, last_delivery, pause_reason, ..webhook.to_proto() });
+    }
+    Ok(items)
+}
+
+fn author_pause(webhook: &Webhook, state: &State) -> Option<String> {
+    webhook.lost_author(state).map(|cause| format!("{cause}; set the URL again, or delete it"))
 }
 
 fn find<'s>(head: &'s Head<State>, tenant: TenantId, name: &str) -> Result<&'s Webhook, Problem> {
@@ -139,23 +163,20 @@ pub async fn test(
     name: &str,
 ) -> Result<Output<v1::WebhookDelivery>, Problem> {
     let webhook = find(head, tenant, name)?;
-    if webhook.is_author_offboarded(&head.state) {
-        return Ok(Output::read(head, paused_test(webhook)));
+    if let Some(reason) = author_pause(&tenants::with_api_key(app, webhook).await?, &head.state) {
+        return Ok(Output::read(head, paused_test(&reason)));
     }
 
     app.quotas.rate.webhook_test.check_tenant(tenant, &app.metrics)?;
     Ok(Output::read(head, tenants::send_test(app, webhook).await?))
 }
 
-fn paused_test(webhook: &Webhook) -> v1::WebhookDelivery {
-    let author = &webhook.settings.url_set_by;
+fn paused_test(reason: &str) -> v1::WebhookDelivery {
     v1::WebhookDelivery {
         time: Some(timestamp(now_ms())),
         message_type: "webhook.test".to_owned(),
         result: "failed".to_owned(),
-        error: format!(
-            "the webhook is paused, because {author} set its URL and has lost access; set the URL again"
-        ),
+        error: format!("the webhook is paused, because {reason}"),
         ..v1::WebhookDelivery::default()
     }
 }

@@ -1,6 +1,7 @@
 //! Tests the webhooks of tenants: isolation, secrecy, the address guard, reverts and offboarding.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, wg_key};
+use cvlan_api::service::sinks::webhook::tenants::with_api_key;
 use cvlan_core::id::Seq;
 use cvlan_core::webhook::WEBHOOKS_MAX;
 use cvlan_testkit::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest, until, until_true};
@@ -80,7 +81,7 @@ async fn a_receiver_gets_only_its_tenants_events_between_creation_and_deletion()
         subjects(&slow.until_accepted("after").await),
         ["before", "first", "second", "after"]
     );
-    assert_eq!(chat.request_count(), 2);
+    assert_eq!(chat.until_accepted("was deleted").await.len(), 3);
 
     admin.delete("/tenants/acme").await.expect(204);
     assert!(controller.running.app().log.head().state.webhooks.is_empty());
@@ -252,6 +253,91 @@ async fn a_leavers_webhook_is_paused_until_it_gets_a_url_again() {
     admin.patch(CHAT, new.resource("chat", &["group.created"])).await.expect(200);
     new.until_accepted("waiting").await;
     assert_eq!(old.request_count(), 1);
+}
+
+async fn until_metric(controller: &Controller, name: &str, value: u8) {
+    let line = format!("cvlan_tenant_webhook_{name}{{tenant=\"acme\",webhook=\"chat\"}} {value}");
+    until_true(&line, || controller.metrics().contains(&line)).await;
+}
+
+async fn warning_code(admin: &Session<'_>) -> Value {
+    admin.get("/tenants/acme/access-warnings").await.expect(200).json()["items"][0]["code"].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_webhook_of_a_deleted_key_is_paused_and_names_the_key() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let request = json!({"name": "leaked", "role": "tenantadmin"});
+    let created = admin.post("/tenants/acme/api-keys", request).await.expect(201).json();
+    let mut key = admin.clone();
+    key.token = created["secret"].as_str().unwrap().to_owned();
+    key.post(WEBHOOKS, idle_webhook("chat")).await.expect(201);
+    assert_eq!(admin.get(CHAT).await.json()["urlSetWith"], "leaked");
+
+    // The record of an earlier feature level lacks the key.
+    let app = controller.running.app();
+    let record = (**app.log.head().state.webhooks.values().next().unwrap()).clone();
+    let mut earlier = record.clone();
+    (earlier.settings.url_set_with, earlier.settings.url_set_with_id) = (None, None);
+    assert_ne!(earlier, record);
+    assert_eq!(with_api_key(app, &earlier).await.unwrap(), record);
+
+    admin.delete("/tenants/acme/api-keys/leaked").await.expect(204);
+    let webhook = admin.get(CHAT).await.json();
+    assert!(webhook["pauseReason"].as_str().unwrap().contains("API key leaked"), "{webhook}");
+    assert_eq!(warning_code(&admin).await, "creator_offboarded");
+    until_metric(&controller, "paused", 1).await;
+
+    admin.patch(CHAT, idle_webhook("chat")).await.expect(200);
+    assert_eq!(admin.get(CHAT).await.json()["state"], "unused");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failure_is_reported_and_410_pauses_until_a_test_succeeds() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let chat = add_webhook(&admin, "chat", &["group.created"]).await;
+    chat.respond_with(Some(503));
+    add_group(&admin, "acme", "waiting").await;
+    until_metric(&controller, "failing", 1).await;
+    assert_eq!(warning_code(&admin).await, "webhook_failing");
+
+    chat.respond_with(Some(410));
+    until_state(&admin, "paused").await;
+    let count = chat.request_count();
+    let controller = controller.restart().await;
+    let admin = controller.admin().await;
+    until_metric(&controller, "paused", 1).await;
+    assert_eq!(chat.request_count(), count);
+    assert_eq!(warning_code(&admin).await, "webhook_failing");
+
+    chat.respond_with(Some(204));
+    send_test(&admin).await;
+    chat.until_accepted("waiting").await;
+    until_metric(&controller, "paused", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receiver_learns_that_it_gets_fewer_messages() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let old = add_webhook(&admin, "chat", &["group.*"]).await;
+    add_group(&admin, "acme", "first").await;
+    old.until_accepted("first").await;
+    admin.patch(CHAT, json!({"types": ["group.created"]})).await.expect(200);
+    old.until_accepted("narrower filter").await;
+    add_group(&admin, "acme", "second").await;
+    old.until_accepted("second").await;
+
+    let new = start_receiver(&controller, "new").await;
+    admin.patch(CHAT, new.resource("chat", &["group.created"])).await.expect(200);
+    let messages = old.until_accepted("another URL").await;
+    let causes = Vec::from_iter(messages.iter().filter_map(|it| it.body["data"]["cause"].as_str()));
+    assert_eq!(causes, ["filter_narrowed", "url_changed"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

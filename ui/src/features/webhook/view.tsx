@@ -49,7 +49,8 @@ export function WebhooksView({ user, tenant }: { user: User; tenant: Tenant }) {
 }
 
 function WebhookLine({ user, webhook }: { user: User; webhook: Webhook }) {
-  const { name, tenantId, origin, types, tags, state, urlSetBy } = webhook;
+  const { name, tenantId, origin, types, tags, state, urlSetBy, urlSetWith } = webhook;
+  const author = urlSetWith ? `API key ${urlSetWith}` : urlSetBy;
   const test = useMutation({
     mutationFn: () => request("POST", `${webhookPath(webhook)}/test`),
     onSuccess: useWebhooksRefresh(tenantId),
@@ -78,7 +79,7 @@ function WebhookLine({ user, webhook }: { user: User; webhook: Webhook }) {
       </div>
       <dl>
         <Fact term="URL">
-          <span className="mono">{origin}/…</span> {urlSetBy && <span className="text-muted">set by {urlSetBy}</span>}
+          <span className="mono">{origin}/…</span> {author && <span className="text-muted">set by {author}</span>}
         </Fact>
         <Fact term="Sends">{types.join(", ") || "Every change and alert"}</Fact>
         {tags.length > 0 && <Fact term="Only tags">{tags.join(", ")}</Fact>}
@@ -95,8 +96,8 @@ function WebhookLine({ user, webhook }: { user: User; webhook: Webhook }) {
   );
 }
 
-function LastDelivery({ state, lastDelivery, urlSetBy }: Webhook) {
-  if (state === "paused") return `Paused, because ${urlSetBy} has lost access. Set the URL again to resume it.`;
+function LastDelivery({ state, lastDelivery, pauseReason }: Webhook) {
+  if (state === "paused") return `Paused, because ${pauseReason}.`;
   if (!lastDelivery) return state === "unused" ? "None yet" : "Unknown, because too few controllers respond";
   return (
     <>

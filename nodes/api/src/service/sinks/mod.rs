@@ -33,7 +33,7 @@ use sha2::{Digest, Sha256};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Maximum number of sinks per controller.
 pub const SINKS_MAX: usize = 16;
@@ -52,6 +52,8 @@ pub struct Sink {
     /// Why the last attempt failed, if it did.
     last_error: Mutex<Option<String>>,
     messages: Mutex<MessageCounts>,
+    /// A tenant's webhook is paused, because its receiver returned 410.
+    is_gone: AtomicBool,
 }
 
 /// A webhook's messages since this process started.
@@ -69,7 +71,16 @@ impl Sink {
     pub fn new(number: usize, target: Target) -> Self {
         let (seq, skipped, last_error) = (AtomicU64::new(0), AtomicU64::new(0), Mutex::new(None));
         let (display_name, messages) = (target.redacted(), Mutex::default());
-        Self { display_name, target, number, seq, skipped, last_error, messages }
+        Self {
+            display_name,
+            target,
+            number,
+            seq,
+            skipped,
+            last_error,
+            messages,
+            is_gone: AtomicBool::new(false),
+        }
     }
 
     /// The display name, with secrets redacted.

@@ -29,8 +29,8 @@ export interface Webhook {
     | string
     | undefined;
   /**
-   * unused: no attempt yet. ok, failing: the result of the last attempt. unknown: no majority of the controllers has
-   * responded. Empty in the response to a write, and for a past moment.
+   * unused: no attempt yet. ok, failing: the result of the last attempt. paused: nothing is sent; pauseReason has the cause.
+   * unknown: no majority of the controllers has responded. Empty in the response to a write, and for a past moment.
    */
   state: string;
   /** The last attempt to deliver a message, including test messages. */
@@ -38,6 +38,12 @@ export interface Webhook {
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
   revision: string;
+  /** The name of the API key or trust with which the URL was set. Absent if a user set it directly. */
+  urlSetWith?:
+    | string
+    | undefined;
+  /** The cause and the remedy, while the state is paused. */
+  pauseReason?: string | undefined;
 }
 
 /** WebhookDelivery is one attempt to deliver a message, and the response to POST tenants/{t}/webhooks/{webhook}/test. */
@@ -130,6 +136,9 @@ export interface WebhookSettings {
   urlSetBy: string;
   /** The id of that user; empty if there is none. */
   urlSetById: string;
+  /** As in Webhook, and the id of that key. Added in feature level 10. */
+  urlSetWith?: string | undefined;
+  urlSetWithId?: string | undefined;
 }
 
 export interface WebhookDeleted {

@@ -41,7 +41,7 @@ pub(super) const AREA: Area = area! {
         c reply::no_content(service::user::end_sessions(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);
     /// Lists the access that offboarding missed or would miss.
     accessWarningList: GET(Live) "/tenants/{t}/access-warnings" Requires(P::UsersRead, Tenant), &[], "" => OK "AccessWarningList" ""
-        c reply::ok(service::user::access_warnings(&c.head, c.tenant()?));
+        c reply::ok(service::access_warning::list(&c.app, &c.head, c.tenant()?).await?);
     /// Deletes a user.
     userDelete: DELETE "/tenants/{t}/users/{user}" Requires(P::UsersWrite, Tenant), &[], "" => NO_CONTENT "" "user.deleted"
         c reply::no_content(service::user::delete(&c.app, c.caller()?, &c.head, c.tenant()?.record.id, c.param("user")).await?);

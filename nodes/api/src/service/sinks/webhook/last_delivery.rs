@@ -45,6 +45,11 @@ pub(super) enum DeliveryRequest {
     Write(Box<StoredDelivery>),
 }
 
+/// Returns true if the receiver has asked for no more messages. The webhook is paused while this is its last delivery.
+pub fn is_gone(delivery: &WebhookDelivery) -> bool {
+    delivery.status == u32::from(http::StatusCode::GONE.as_u16())
+}
+
 /// A failure is only logged, because it must not stop deliveries.
 pub(super) async fn record(app: &App, webhook: &Webhook, delivery: WebhookDelivery) {
     let request = DeliveryRequest::Write(Box::new(StoredDelivery {

@@ -122,6 +122,19 @@ impl Message {
         Self::new(id, "webhook.test", time_ms, &json!({}), "This is a test message from CVLAN.")
     }
 
+    /// It names no actor, because the receiver may be the reason for the change.
+    pub fn reduced(time_ms: u64, tenant: &str, name: &str, (cause, text): (&str, &str)) -> Self {
+        let id = format!("reduced_{}", crate::base::random::uuid().simple());
+        let data = json!({"tenant": tenant, "webhook": name, "cause": cause});
+        Self::new(
+            id,
+            "webhook.reduced",
+            time_ms,
+            &data,
+            &format!("{tenant}: webhook {name} {text}"),
+        )
+    }
+
     pub fn message_type(&self) -> String {
         let body: Value = serde_json::from_str(&self.body).unwrap_or_default();
         body.get("type").and_then(Value::as_str).unwrap_or_default().to_owned()

@@ -10,6 +10,7 @@
 
 mod composer;
 pub mod last_delivery;
+mod last_message;
 mod majority;
 mod message;
 mod node_watch;

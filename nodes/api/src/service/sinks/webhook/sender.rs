@@ -19,6 +19,7 @@ use cvlan_raft::liveness::is_effective_leader;
 use cvlan_raft::{Head, PastError};
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -155,6 +156,7 @@ impl Sender<'_> {
         let idle_save_ms =
             if is_of_tenant { TENANT_IDLE_SAVE_INTERVAL_MS } else { IDLE_SAVE_INTERVAL_MS };
 
+        self.wait_while_gone().await;
         self.save().await?;
         loop {
             let has_sent = !self.composer.position.outbox.is_empty();
@@ -262,6 +264,17 @@ impl Sender<'_> {
                 return Ok(());
             };
 
+            let delivery = attempt.to_proto(message, true);
+            if self.settings.resource.is_some() && last_delivery::is_gone(&delivery) {
+                self.record(delivery).await;
+                self.save().await?;
+                // The delay also paces the attempts if the delivery could not be recorded.
+                sleep(*BACKOFF.start()).await;
+                self.wait_while_gone().await;
+                refused_since = None;
+                continue;
+            }
+
             refused_since =
                 failure.is_refusal().then(|| refused_since.unwrap_or_else(Instant::now));
             let is_final =
@@ -281,6 +294,25 @@ impl Sender<'_> {
             }
             sleep(backoff.max(failure.retry_after)).await;
             backoff = (backoff * 2).min(*BACKOFF.end());
+        }
+    }
+
+    /// Pauses a tenant's webhook until a test replaces a last delivery of 410. A new URL replaces this task.
+    async fn wait_while_gone(&mut self) {
+        let Some(webhook) = self.settings.record() else { return };
+        let mut delay = *BACKOFF.start();
+        loop {
+            let found = last_delivery::read(self.app, &[webhook]).await;
+            let is_gone = found.is_some_and(|all| all.values().any(last_delivery::is_gone));
+            self.sink.is_gone.store(is_gone, Relaxed);
+            if !is_gone {
+                return;
+            }
+
+            self.composer.state = State::default();
+            self.has_state = false;
+            sleep(delay).await;
+            delay = (delay * 2).min(*BACKOFF.end());
         }
     }
 
@@ -304,7 +336,7 @@ impl Sender<'_> {
         let Some(record) = self.settings.record() else { return false };
         let head = self.app.log.head();
         let revision = head.state.revision(&Key::Webhook(record.tenant, record.id));
-        revision != Some(record.revision) || record.is_author_offboarded(&head.state)
+        revision != Some(record.revision) || record.lost_author(&head.state).is_some()
     }
 
     async fn save(&mut self) -> Result<(), String> {

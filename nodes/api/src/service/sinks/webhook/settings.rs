@@ -188,6 +188,15 @@ fn is_type(text: &str) -> bool {
 }
 
 impl Filter {
+    /// Returns true if `earlier` passed a message that this filter does not.
+    pub(super) fn is_narrower_than(&self, earlier: &Self) -> bool {
+        let limits = |new: &[String], old: &[String]| old.is_empty() && !new.is_empty();
+        limits(&self.types, &earlier.types)
+            || limits(&self.tags, &earlier.tags)
+            || earlier.types.iter().any(|it| !self.accepts_type(it, false))
+            || earlier.tags.iter().any(|it| !self.accepts_tags(std::slice::from_ref(it)))
+    }
+
     /// A routine event, such as a checkpoint, matches only its full name.
     pub(super) fn accepts_type(&self, kind: &str, is_routine: bool) -> bool {
         let covers = |it: &String| it.strip_suffix('*').is_some_and(|noun| kind.starts_with(noun));
@@ -245,6 +254,23 @@ mod tests {
         ] {
             let error = parse(options).err().unwrap_or_default();
             assert!(error.contains(cause) && !error.contains("hush"), "{options}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_filter_is_narrower_if_it_drops_any_message() {
+        for (earlier, later, is_narrower) in [
+            ("", "type=node.*", true),
+            ("", "tag=db", true),
+            ("type=node.*", "type=node.offline", true),
+            ("type=node.offline", "type=user.*", true),
+            ("tag=db,web", "tag=db", true),
+            ("type=node.offline&tag=db", "type=node.*&tag=db,web", false),
+            ("type=node.*&tag=db", "", false),
+            ("type=node.*", "type=node.*", false),
+        ] {
+            let [old, new] = [earlier, later].map(|it| parse(it).unwrap().filter);
+            assert_eq!(new.is_narrower_than(&old), is_narrower, "{earlier} to {later}");
         }
     }
 

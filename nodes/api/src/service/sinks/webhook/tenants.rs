@@ -1,23 +1,26 @@
 //! Runs the webhooks of tenants. The leader has one task for each, and replaces that task when its webhook changes.
-//! A paused webhook has no task, and keeps its position.
+//! A paused webhook keeps its position.
 
 use super::message::Message;
 use super::position::PositionFile;
 use super::receiver::Receiver;
 use super::sender::{self, POLL_INTERVAL, RESTART_DELAY, leading_term};
 use super::settings::WebhookSettings;
-use super::{last_delivery, storage};
+use super::{last_delivery, last_message, storage};
 use crate::base::blocking::blocking;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::security::cluster_keys::purpose;
 use crate::service::App;
-use crate::service::sinks::{Sink, Target};
+use crate::service::sinks::{MessageCounts, Sink, Target};
+use cvlan_core::State;
 use cvlan_core::id::Seq;
-use cvlan_core::webhook::Webhook;
+use cvlan_core::webhook::{WEBHOOKS_MAX, Webhook};
 use cvlan_proto::v1::{Sealed, WebhookDelivery};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
@@ -27,6 +30,8 @@ use tracing::Instrument as _;
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A write that was in flight can recreate the file of a deleted webhook.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of last messages of one tenant that are being sent. Further ones are dropped.
+const LAST_MESSAGES_MAX: usize = 2 * WEBHOOKS_MAX;
 
 /// Runs until dropped, which also ends the webhooks' tasks.
 pub async fn run(app: Arc<App>) {
@@ -46,11 +51,47 @@ pub async fn run(app: Arc<App>) {
     }
 }
 
+/// The status of each running sender, by the revision of its webhook. Only the leader has any.
+#[derive(Default)]
+pub struct TenantSinks(Mutex<BTreeMap<Seq, Arc<Sink>>>);
+
+/// A tenant's webhook as the leader sees it.
+pub struct WebhookStatus {
+    pub tenant: Arc<str>,
+    pub name: String,
+    pub is_paused: bool,
+    pub is_failing: bool,
+    pub messages: MessageCounts,
+}
+
+/// Empty unless this cluster member is the leader.
+pub fn statuses(app: &App) -> Vec<WebhookStatus> {
+    let head = app.log.head();
+    let sinks = app.copies.tenant_sinks.0.lock().clone();
+    let status = |webhook: &Arc<Webhook>| {
+        let sink = sinks.get(&webhook.revision);
+        let record = sink.and_then(|it| it.target.webhook()?.record()).unwrap_or(webhook);
+        let is_paused = record.lost_author(&head.state).is_some()
+            || sink.is_some_and(|it| it.is_gone.load(Relaxed));
+        Some(WebhookStatus {
+            tenant: head.state.tenants.get(&webhook.tenant)?.record.slug.clone(),
+            name: webhook.settings.name.clone(),
+            is_paused,
+            is_failing: !is_paused && sink.is_some_and(|it| it.last_error().is_some()),
+            messages: sink.and_then(|it| it.messages()).unwrap_or_default(),
+        })
+    };
+    let is_leader = leading_term(app).is_some();
+    head.state.webhooks.values().filter(|_| is_leader).filter_map(status).collect()
+}
+
 #[derive(Default)]
 struct Senders {
     tasks: JoinSet<()>,
-    /// An event changes one webhook, so a revision identifies both the webhook and its settings.
-    by_revision: BTreeMap<Seq, AbortHandle>,
+    /// An event changes one webhook, so a revision identifies both the webhook and its settings. Each task has the slug of
+    /// its tenant, which may be deleted before the last message.
+    by_revision: BTreeMap<Seq, (Arc<str>, AbortHandle)>,
+    last_messages: Vec<(Arc<str>, AbortHandle)>,
 }
 
 impl Senders {
@@ -59,31 +100,79 @@ impl Senders {
         let is_leader = leading_term(app).is_some();
         let mut obsolete = std::mem::take(&mut self.by_revision);
         let webhooks = head.state.webhooks.values();
-        for webhook in webhooks.filter(|it| is_leader && !it.is_author_offboarded(&head.state)) {
-            let running = obsolete.remove(&webhook.revision).filter(|task| !task.is_finished());
-            let task = running.unwrap_or_else(|| {
-                let span = tracing::warn_span!("webhook", tenant = %webhook.tenant, name = %webhook.settings.name);
-                self.tasks.spawn(send_messages(app.clone(), webhook.clone()).instrument(span))
+        for webhook in webhooks.filter(|it| is_leader && it.lost_author(&head.state).is_none()) {
+            let Some(tenant) = head.state.tenants.get(&webhook.tenant) else { continue };
+            let running = obsolete.remove(&webhook.revision).map(|(_, task)| task);
+            let task = running.filter(|task| !task.is_finished()).unwrap_or_else(|| {
+                self.tasks
+                    .spawn(send_messages(app.clone(), webhook.clone()).instrument(span_of(webhook)))
             });
-            self.by_revision.insert(webhook.revision, task);
+            self.by_revision.insert(webhook.revision, (tenant.record.slug.clone(), task));
         }
 
-        obsolete.values().for_each(AbortHandle::abort);
+        let mut sinks = app.copies.tenant_sinks.0.lock();
+        for (revision, (tenant, task)) in obsolete {
+            task.abort();
+            if let Some(sink) = sinks.get(&revision).filter(|_| is_leader) {
+                self.send_last_message(app, &head.state, tenant, sink);
+            }
+        }
+        sinks.retain(|revision, _| self.by_revision.contains_key(revision));
         while self.tasks.try_join_next().is_some() {}
+    }
+
+    /// A paused webhook gets none.
+    fn send_last_message(&mut self, app: &App, state: &State, tenant: Arc<str>, sink: &Sink) {
+        let Some(old) = sink.target.webhook().cloned() else { return };
+        let Some(record) = old.record() else { return };
+        // The keys and users of a deleted tenant are deleted with it.
+        let has_lost_author =
+            state.tenants.contains_key(&record.tenant) && record.lost_author(state).is_some();
+        self.last_messages.retain(|(_, task)| !task.is_finished());
+        let count = self.last_messages.iter().filter(|(it, _)| *it == tenant).count();
+        if has_lost_author || sink.is_gone.load(Relaxed) || count >= LAST_MESSAGES_MAX {
+            return;
+        }
+
+        let new = state.webhooks.get(&(record.tenant, record.id));
+        let Ok(new) = new.map(|it| open_settings(app, it)).transpose() else { return };
+        let span = span_of(record);
+        let slug = tenant.clone();
+        let send = async move { last_message::send(&slug, &old, new.as_ref()).await };
+        self.last_messages.push((tenant, self.tasks.spawn(send.instrument(span))));
     }
 }
 
-/// Returns only if the secrets cannot be opened.
+fn span_of(webhook: &Webhook) -> tracing::Span {
+    tracing::warn_span!("webhook", tenant = %webhook.tenant, name = %webhook.settings.name)
+}
+
+/// Below feature level 10, only the event that set the URL names its API key.
+pub async fn with_api_key(app: &App, webhook: &Webhook) -> Result<Webhook, Problem> {
+    let mut webhook = webhook.clone();
+    if webhook.settings.url_set_with_id.is_none()
+        && let Some(event) = app.retained_event(webhook.url_seq).await?
+        && let Some(key) = event.actor.filter(|it| it.kind == "api_key")
+    {
+        webhook.settings.url_set_with_id = Some(key.id);
+        webhook.settings.url_set_with = Some(key.name);
+    }
+    Ok(webhook)
+}
+
+/// Returns only if the settings cannot be read.
 async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
-    let settings = match open_settings(&app, &webhook) {
+    let settings = match with_api_key(&app, &webhook).await.and_then(|it| open_settings(&app, &it))
+    {
         Ok(settings) => settings,
         Err(problem) => {
-            tracing::warn!(detail = %problem.detail, "cannot open the webhook's secrets");
+            tracing::warn!(detail = %problem.detail, "cannot read the webhook's settings");
             return sleep(RESTART_DELAY).await;
         }
     };
 
-    let sink = Sink::new(0, Target::Webhook(Box::new(settings.clone())));
+    let sink = Arc::new(Sink::new(0, Target::Webhook(Box::new(settings.clone()))));
+    app.copies.tenant_sinks.0.lock().insert(webhook.revision, sink.clone());
     let file = PositionFile::of_tenant_webhook(&app.site.data, webhook.created_seq);
     match sender::run_with(&app, &sink, &settings, &file).await {}
 }
