@@ -297,6 +297,36 @@ a_list_has_all_pages() {
   expect "the number of nodes" "$(output names)" 501
 }
 
+# The address guard refuses localhost, so nothing is sent.
+a_webhook_gets_its_url_back_and_stays_paused() {
+  configure() { printf '%s\n' 'resource "cvlan_webhook" "chat" {' 'name = "chat"' 'url = "https://localhost/hook"' "$@" '}' >main.tf; }
+  new_directory webhook
+  configure 'types = ["node.online", "node.offline"]' 'offline_after = "5m"'
+  apply "1 added, 0 changed, 0 destroyed"
+  expect "the webhook" "$(get /webhooks/chat '[(.types | sort), .offlineAfterSeconds]')" '[["node.offline","node.online"],300]'
+  expect "the secret's prefix" "$(state cvlan_webhook chat 'secret[:6]')" whsec_
+
+  api PATCH /webhooks/chat '{"url": "https://localhost:8/other"}'
+  apply "0 added, 1 changed, 0 destroyed"
+  expect "the receiver" "$(get /webhooks/chat .origin)" https://localhost
+
+  tofu_ok state rm cvlan_webhook.chat
+  tofu_ok import cvlan_webhook.chat chat
+  apply "0 added, 1 changed, 0 destroyed"
+
+  ctl -t "$tenant" api-key delete tenantadmin --yes >/dev/null 2>&1 || fail "api-key delete"
+  use_role tenantadmin
+  configure 'tags = ["server"]'
+  apply "0 added, 1 changed, 0 destroyed"
+  printed "webhook chat is paused"
+  expect "the webhook" "$(get /webhooks/chat '[.state, .types, .tags]')" '["paused",[],["server"]]'
+  apply "1 added, 0 changed, 1 destroyed" -replace cvlan_webhook.chat
+  expect "the pause" "$(get /webhooks/chat .pauseReason)" null
+
+  tofu_ok destroy -auto-approve
+  expect "the number of webhooks" "$(get /webhooks '.items | length')" 0
+}
+
 founder_start
 others_join
 ctl tenant create "$tenant" >/dev/null || fail "tenant create"
@@ -323,6 +353,7 @@ scenarios=(
   mistakes_are_refused
   destroy_leaves_nothing
   a_list_has_all_pages
+  a_webhook_gets_its_url_back_and_stays_paused
 )
 for scenario in "${scenarios[@]}"; do
   start=$SECONDS

@@ -68,6 +68,14 @@ type CreatedToken struct {
 	Warnings            []string
 }
 
+// Webhook has neither its URL nor its secret.
+type Webhook struct {
+	ID, Name, CACertificate, PauseReason, Revision string
+	Types, Tags                                    []string
+	OfflineAfterSeconds                            int64
+	AllowsPrivateAddresses                         bool
+}
+
 // Node is a machine, a device or a gateway.
 type Node struct {
 	ID, CvlanID, TokenID, ExitID, OwnerID                     string

@@ -43,6 +43,7 @@ func (cvlanProvider) Resources(context.Context) []func() resource.Resource {
 		newRoute,
 		newRule,
 		newToken,
+		newWebhook,
 	}
 }
 
