@@ -18,8 +18,9 @@ use crate::security::oidc::Issuers;
 use crate::service::certificates::step_ca::StepCa;
 use crate::service::sinks::Sink;
 use crate::service::sinks::webhook::RequestSlots;
-use crate::service::sinks::webhook::tenants::TenantSinks;
+use cvlan_core::id::Seq;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -106,7 +107,8 @@ pub struct Copies {
     /// Destinations of event streams.
     pub sinks: Vec<Arc<Sink>>,
     pub webhook_slots: RequestSlots,
-    pub tenant_sinks: TenantSinks,
+    /// The status of the running sender of each tenant's webhook, by the webhook's revision. Only the leader has any.
+    pub tenant_sinks: Mutex<BTreeMap<Seq, Arc<Sink>>>,
     /// This member's latest backup.
     pub backups: LastBackup,
     /// Seconds between two backups for `--backup-dir`; `None` without that setting.

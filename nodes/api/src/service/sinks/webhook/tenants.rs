@@ -17,7 +17,6 @@ use cvlan_core::State;
 use cvlan_core::id::Seq;
 use cvlan_core::webhook::{WEBHOOKS_MAX, Webhook};
 use cvlan_proto::v1::{Sealed, WebhookDelivery};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -51,10 +50,6 @@ pub async fn run(app: Arc<App>) {
     }
 }
 
-/// The status of each running sender, by the revision of its webhook. Only the leader has any.
-#[derive(Default)]
-pub struct TenantSinks(Mutex<BTreeMap<Seq, Arc<Sink>>>);
-
 /// A tenant's webhook as the leader sees it.
 pub struct WebhookStatus {
     pub tenant: Arc<str>,
@@ -67,7 +62,7 @@ pub struct WebhookStatus {
 /// Empty unless this cluster member is the leader.
 pub fn statuses(app: &App) -> Vec<WebhookStatus> {
     let head = app.log.head();
-    let sinks = app.copies.tenant_sinks.0.lock().clone();
+    let sinks = app.copies.tenant_sinks.lock().clone();
     let status = |webhook: &Arc<Webhook>| {
         let sink = sinks.get(&webhook.revision);
         let record = sink.and_then(|it| it.target.webhook()?.record()).unwrap_or(webhook);
@@ -110,7 +105,7 @@ impl Senders {
             self.by_revision.insert(webhook.revision, (tenant.record.slug.clone(), task));
         }
 
-        let mut sinks = app.copies.tenant_sinks.0.lock();
+        let mut sinks = app.copies.tenant_sinks.lock();
         for (revision, (tenant, task)) in obsolete {
             task.abort();
             if let Some(sink) = sinks.get(&revision).filter(|_| is_leader) {
@@ -172,7 +167,7 @@ async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
     };
 
     let sink = Arc::new(Sink::new(0, Target::Webhook(Box::new(settings.clone()))));
-    app.copies.tenant_sinks.0.lock().insert(webhook.revision, sink.clone());
+    app.copies.tenant_sinks.lock().insert(webhook.revision, sink.clone());
     let file = PositionFile::of_tenant_webhook(&app.site.data, webhook.created_seq);
     match sender::run_with(&app, &sink, &settings, &file).await {}
 }
