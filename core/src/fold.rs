@@ -9,9 +9,14 @@ use crate::{idempotency, ledger_fold, nouns};
 use cvlan_proto::v1::Event;
 
 pub(crate) fn apply(state: &mut State, event: &Event) {
-    // An older cluster member has no ledger, and must compute the same state.
-    if state.system.feature_level >= LEVEL_9 {
-        ledger_fold::observe(state, event);
+    apply_at_level(state, event, state.system.feature_level);
+}
+
+/// `level` decides what the ledger records. An older cluster member must compute the same state, so only a copy may use
+/// another level than the log's.
+pub(crate) fn apply_at_level(state: &mut State, event: &Event, level: u32) {
+    if level >= LEVEL_9 {
+        ledger_fold::observe(state, event, level);
     }
 
     let stamp = Stamp { seq: Seq(event.seq), time_ms: time_ms(event) };
@@ -69,13 +74,4 @@ pub(crate) fn envelopes(state: &State, ctx: &Context, meta: &Meta, facts: Vec<Fa
         });
     }
     events
-}
-
-/// Applies an event, and records it at any feature level. A controller uses this on a copy, to learn the revocations that
-/// precede a tenant's ledger.
-pub fn apply_with_ledger(state: &mut State, event: &Event) {
-    if state.system.feature_level < LEVEL_9 {
-        ledger_fold::observe(state, event);
-    }
-    apply(state, event);
 }

@@ -386,6 +386,7 @@ mod tests {
     #[test]
     fn a_command_of_two_events_has_its_key_on_the_first() {
         let mut w = World {
+            events: Default::default(),
             state: State::default(),
             seq: 0,
             now_ms: 1,

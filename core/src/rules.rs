@@ -13,12 +13,12 @@ use crate::{change, fold, idempotency, system};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{Event, event::Body};
 
+pub use crate::change::LedgerReplay;
 pub use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10,
     SESSIONS_LEVEL, tenant_of, timestamp, timestamp_ms,
 };
 pub use crate::event_level::event_level_min;
-pub use crate::fold::apply_with_ledger;
 pub use crate::id::Key;
 pub use crate::nouns::{NOUNS, effects, kind_of};
 
@@ -58,6 +58,7 @@ impl StateMachine for Rules {
         }
         let events = fold::envelopes(state, ctx, meta, facts);
         authorize_events(state, &meta.actor, ctx.present_ms(), &events)?;
+        change::check_revocations(state, &command.command, &events)?;
         Ok(events)
     }
 

@@ -10,37 +10,19 @@ use crate::id::{ApiKeyId, ProviderId, UserId};
 use crate::id::{CvlanId, GroupId, NodeId};
 use crate::meta::Actor;
 use crate::nouns::kind_of;
-use crate::nouns::node::app::check_machine_key;
 use crate::rejection::Rejection;
-use crate::state::ledger::EntryKind;
 use crate::state::provider::{GroupSource, Provider};
-use crate::state::{State, Status, TenantState};
+use crate::state::{State, TenantState};
 use cvlan_proto::v1::{Event, event::Body, group_event, node_event};
 use cvlan_proto::v1::{
     GroupUpdated, UserCreated, UserProvisioned, UserRoleChanged, api_key_event, user_event,
 };
-use std::collections::BTreeSet;
 
 struct Authorizer<'a> {
     /// The state before the command.
     state: &'a State,
     actor: &'a Actor,
     now_ms: u64,
-    /// The command applies a change set, which has listed the revocations that it undoes.
-    is_change_set: bool,
-    /// The ids of the nodes that the command disables.
-    disabled_nodes: BTreeSet<&'a str>,
-}
-
-/// The node that gets a WireGuard key.
-#[derive(Clone, Copy)]
-enum KeyHolder {
-    /// The same command disables it, so `node enable` has to name the revocation.
-    DisabledNode,
-    /// It has a credential with which it could enrol any new key.
-    Enrolled,
-    /// The key is its only credential.
-    Device,
 }
 
 /// `events` are the result of one command in this state.
@@ -50,19 +32,8 @@ pub(crate) fn authorize_events(
     now_ms: u64,
     events: &[Event],
 ) -> Result<(), Rejection> {
-    let is_change_set = events
-        .iter()
-        .any(|it| matches!(kind_of(it), ("change", "applied" | "reverted" | "rolled_back")));
-    let disabled_nodes = events.iter().filter_map(disabled_node).collect();
-
-    let authorizer = Authorizer { state, actor, now_ms, is_change_set, disabled_nodes };
+    let authorizer = Authorizer { state, actor, now_ms };
     events.iter().try_for_each(|event| authorizer.authorize(event))
-}
-
-fn disabled_node(event: &Event) -> Option<&str> {
-    let Some(Body::Node(body)) = &event.body else { return None };
-    let Some(node_event::Kind::Updated(updated)) = &body.kind else { return None };
-    (updated.status() == Status::Disabled.as_str()).then_some(&updated.node_id)
 }
 
 impl Authorizer<'_> {
@@ -135,14 +106,17 @@ impl Authorizer<'_> {
         created.password_hash.is_empty() && role.is_some_and(|it| it.as_str() == created.role)
     }
 
-    /// Returns true if a user who logged in before being provisioned gets the name of that login. Another name could
+    /// Returns true if a user who logged in before being provisioned gets the name of that login. Another name or id could
     /// give the user the groups of a colleague.
     fn adopts_own_name(&self, provisioned: &UserProvisioned) -> bool {
         let user = self.state.users.get(&UserId::of(&provisioned.user_id));
         let identity = user.and_then(|it| it.identity.as_ref());
         identity.filter(|it| !it.is_provisioned() && !it.is_deleted).is_some_and(|identity| {
-            self.admitting_provider(identity.provider)
-                .is_some_and(|it| it.name_hash(&provisioned.external_name) == *identity.name_hash)
+            let id = provisioned.external_id.as_str();
+            ["", &identity.subject, &identity.external_id].contains(&id)
+                && self.admitting_provider(identity.provider).is_some_and(|it| {
+                    it.name_hash(&provisioned.external_name) == *identity.name_hash
+                })
         })
     }
 
@@ -190,33 +164,6 @@ impl Authorizer<'_> {
         Err(Rejection::forbidden("creator_offboarded", detail))
     }
 
-    /// Every event that gives a node a WireGuard key passes here.
-    fn check_wg_key(
-        &self,
-        tenant: &TenantState,
-        wg_key: &[u8],
-        holder: KeyHolder,
-    ) -> Result<(), Rejection> {
-        let Some(entry) = tenant.ledger.of_wg_key(wg_key).filter(|_| !self.is_change_set) else {
-            return Ok(());
-        };
-        let cause = match (entry.key.kind, holder) {
-            (EntryKind::Lost, _) => "belongs to a node that was reported lost or stolen",
-            (_, KeyHolder::DisabledNode) => return Ok(()),
-            (EntryKind::KeyReplaced, _) => "was replaced",
-            (_, KeyHolder::Device) if tenant.ledger.is_revoked_wg_key(wg_key) => {
-                "belongs to a node that was disabled and then deleted"
-            }
-            _ => return Ok(()),
-        };
-
-        let detail = format!(
-            "this WireGuard key {cause}; use a new key, or have an administrator run `cvlanctl revert {}`",
-            entry.seq
-        );
-        Err(Rejection::conflict("wg_key_revoked", detail))
-    }
-
     fn authorize_node(
         &self,
         tenant: &TenantState,
@@ -225,34 +172,7 @@ impl Authorizer<'_> {
         use node_event::Kind;
         let find = |id: &str| tenant.nodes.get(&NodeId::of(id));
         match kind {
-            Kind::ConfigIssued(issued) => {
-                self.check_wg_key(tenant, issued.wg_public_key(), KeyHolder::Device)?;
-            }
-            Kind::Replaced(replaced) => {
-                self.check_wg_key(tenant, &replaced.wg_public_key, KeyHolder::Enrolled)?;
-            }
-            Kind::LoggedIn(login) => {
-                if let Some(app) = find(&login.node_id).and_then(|it| it.app()) {
-                    check_machine_key(self.state, tenant, &app.machine_key, None)?;
-                }
-                self.check_wg_key(tenant, &login.wg_public_key, KeyHolder::Device)?;
-            }
             Kind::Created(created) => {
-                // A revert restores the app of a revoked installation as logged out.
-                if let Some(app) = created.app.as_ref().filter(|_| created.restored.is_none()) {
-                    let machine_key = app.machine_key.as_slice().try_into().unwrap_or_default();
-                    check_machine_key(self.state, tenant, &machine_key, None)?;
-                }
-
-                let holder = if self.disabled_nodes.contains(created.node_id.as_str()) {
-                    KeyHolder::DisabledNode
-                } else if created.enrolment.is_some() {
-                    KeyHolder::Enrolled
-                } else {
-                    KeyHolder::Device
-                };
-                self.check_wg_key(tenant, &created.wg_public_key, holder)?;
-
                 let has_owner =
                     created.authorization.as_ref().is_some_and(|it| !it.owner_id.is_empty());
                 if has_owner && created.restored.is_none() {
@@ -275,6 +195,9 @@ impl Authorizer<'_> {
                 }
             }
             Kind::Deleted(_)
+            | Kind::ConfigIssued(_)
+            | Kind::Replaced(_)
+            | Kind::LoggedIn(_)
             | Kind::EndpointsChanged(_)
             | Kind::TagsChanged(_)
             | Kind::Approved(_)

@@ -383,7 +383,8 @@ impl AffectsAccess for SystemCommand {
             | Self::CaLearn { .. }
             | Self::CaRetire { .. }
             | Self::KeyReplace(_)
-            | Self::NoiseKeyImport(_) => Unchanged,
+            | Self::NoiseKeyImport(_)
+            | Self::CompleteLedger { .. } => Unchanged,
         }
     }
 }

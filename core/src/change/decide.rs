@@ -16,7 +16,7 @@ use crate::nouns::policy::{PolicyCommand, check_tested};
 use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact, roll_back_rules};
 use crate::policy::rule::Policy;
 use crate::rejection::{Rejection, level_needed};
-use crate::settings::{Lookup, OnConflict, Scratch, check_named, execute};
+use crate::settings::{Lookup, OnConflict, Scratch, execute};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::event::Body;
 use std::sync::Arc;
@@ -44,7 +44,6 @@ fn decide_change(
     match command {
         ChangeCommand::Apply { tenant, origin, set } => {
             permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
-            check_named(Lookup::new(state, *tenant)?, set)?;
             let acknowledged = set.basis.as_ref().and_then(|it| it.acknowledged.clone());
             if set.items.is_empty() && acknowledged.is_none() {
                 return Ok(Vec::new());

@@ -8,9 +8,11 @@
 pub mod access_effect;
 mod decide;
 mod dependency;
+mod ledger_replay;
 mod pending;
 pub(crate) mod provisional;
 mod random;
+mod revoked;
 pub mod takeover;
 #[cfg(test)]
 mod tests;
@@ -18,9 +20,11 @@ mod tests;
 pub use crate::nouns::change::{ChangeCommand, Origin};
 pub use crate::state::pending_change::{CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange};
 pub(crate) use decide::decide;
+pub use ledger_replay::LedgerReplay;
 pub use pending::{
     PENDING_ITEMS_MAX, changes_of, check_confirm_within, pending_change_unknown,
     rollback_impossible, states_after_rollback,
 };
 pub use provisional::check_outlasts_timers;
 pub(crate) use random::random_change;
+pub(crate) use revoked::check_revocations;

@@ -22,10 +22,10 @@ use crate::policy::rule::Policy;
 use crate::policy::selector::{Pairs, Term};
 use crate::rejection::Rejection;
 use crate::settings::{
-    Action, Lookup, OnConflict, Plan, ResourceKind, Scratch, Verdict, diff_events, execute,
-    redirects_traffic,
+    Action, Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Scratch, Verdict,
+    diff_events, execute, redirects_traffic,
 };
-use crate::state::ledger::Source;
+use crate::state::ledger::{Entry, Source};
 use crate::state::pending_change::{
     CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange, rules_marker,
 };
@@ -292,16 +292,18 @@ fn without_later_revocations(
     items: Vec<ResourceChange>,
 ) -> Plan {
     let Ok(lookup) = Lookup::new(state, tenant) else { return Plan::default() };
-    Plan::reviewed(lookup, items, |entry| {
-        // The rollback of a later change returns to this change's value. An entry without an author precedes the ledger.
-        let is_own =
-            entry.timer == change.id || entry.source == Source::Rollback || entry.author.is_empty();
-        if is_own || entry.seq.0 < change.id || !entry.is_revocation() {
-            Verdict::Named
-        } else {
-            Verdict::Keep
-        }
-    })
+    let verdict = |entry: &Entry| match is_named_by_timer(change.id, entry) {
+        true => Verdict::Named,
+        false => Verdict::Keep,
+    };
+    Review::of(lookup, items, Reviewer { verdict: &verdict, shows_authors: true }).plan
+}
+
+pub(super) fn is_named_by_timer(change_id: u64, entry: &Entry) -> bool {
+    // The rollback of a later change returns to this change's value. An entry without an author precedes the ledger.
+    let is_own =
+        entry.timer == change_id || entry.source == Source::Rollback || entry.author.is_empty();
+    is_own || entry.seq.0 < change_id || !entry.is_revocation()
 }
 
 /// The state after the timer of one change has expired.

@@ -59,6 +59,13 @@ pub enum SystemCommand {
     KeyReplace(Box<KeyReplacement>),
     /// Accepts the Noise key of another control server. Requires feature level 9.
     NoiseKeyImport(#[serde(with = "crate::proto_serde")] v1::NoiseKeyImported),
+    /// Adds what the leader found in a tenant's history to its ledger. Requires feature level 10.
+    CompleteLedger {
+        /// The number of the tenant's events that the leader has replayed.
+        tenant_events: u64,
+        #[serde(with = "crate::proto_serde")]
+        part: v1::LedgerCompleted,
+    },
 }
 
 /// Everything that a new log starts with.
@@ -185,6 +192,14 @@ impl Noun for SystemCommand {
                 cluster_key::seal_check(state, key.private_key.as_ref())?;
                 Kind::NoiseKeyImported(key.clone())
             }
+            Self::CompleteLedger { tenant_events, part } => {
+                // A later event may have lifted one of the entries. The leader then replays it, and tries again.
+                let tenant = state.tenants.get(&TenantId::of(&part.tenant_id));
+                if tenant.is_none_or(|it| it.events != *tenant_events) {
+                    return Ok(Vec::new());
+                }
+                Kind::LedgerCompleted(part.clone())
+            }
             Self::KeyReplace(new) => cluster_key::replace(state, &new.event)?,
             Self::CaLearn { learner } => match ca::learn(state, *learner) {
                 Some(learned) => learned,
@@ -209,6 +224,7 @@ impl Noun for SystemCommand {
             Self::CaRetire { .. } => (TrustedSender::User, "system.ca_retire"),
             Self::KeyReplace(_) => (TrustedSender::User, "system.key_replace"),
             Self::NoiseKeyImport(_) => (TrustedSender::User, "system.noise_key_import"),
+            Self::CompleteLedger { .. } => (TrustedSender::None, "system.complete_ledger"),
         }
     }
 
@@ -227,6 +243,8 @@ impl Noun for SystemCommand {
                 system.jwt_keys.extend(b.jwt_key.clone());
             }
             Some(Kind::CheckpointOpened(_) | Kind::FeatureLevelRaised(_)) | None => {}
+            // `ledger_fold` applies it.
+            Some(Kind::LedgerCompleted(_)) => {}
             Some(Kind::HistoryTrimmed(e)) => {
                 system.history_from = system.history_from.max(Seq(e.first_seq))
             }
@@ -272,7 +290,8 @@ impl Noun for SystemCommand {
                 | Kind::CaLearned(_)
                 | Kind::CaRetired(_)
                 | Kind::ClusterKeyReplaced(_)
-                | Kind::NoiseKeyImported(_),
+                | Kind::NoiseKeyImported(_)
+                | Kind::LedgerCompleted(_),
             )
             | None => Vec::new(),
         }
@@ -292,6 +311,7 @@ impl Noun for SystemCommand {
                 | Kind::TimeSetBack(_)
                 | Kind::CaReplaced(_)
                 | Kind::CaLearned(_)
+                | Kind::LedgerCompleted(_)
                 | Kind::NoiseKeyImported(_),
             )
             | None => Effects::NONE,
@@ -347,6 +367,7 @@ impl Noun for SystemCommand {
             }
             Some(
                 Kind::CheckpointOpened(_)
+                | Kind::LedgerCompleted(_)
                 | Kind::Checkpointed(_)
                 | Kind::AdvertisementChanged(_)
                 | Kind::EpochBegun(_)
@@ -434,6 +455,7 @@ pub(crate) fn fact_of(event: &v1::SystemEvent) -> Option<SystemFact> {
             | Kind::CaLearned(_)
             | Kind::CaRetired(_)
             | Kind::ClusterKeyReplaced(_)
+            | Kind::LedgerCompleted(_)
             | Kind::NoiseKeyImported(_),
         )
         | None => None,

@@ -63,7 +63,7 @@ pub(super) fn base() -> World {
 }
 
 pub(super) fn copy(w: &World) -> World {
-    World { state: w.state.clone(), ..*w }
+    World { state: w.state.clone(), events: w.events.clone(), ..*w }
 }
 
 pub(super) fn tenant_state(w: &World) -> &TenantState {

@@ -75,7 +75,7 @@ fn edit_rules(policy: &mut Policy, steps: &[Step<'_>], now_ms: u64, notes: &mut 
     }
 }
 
-fn rule_of(name: &str, fields: &Fields) -> Rule {
+pub(super) fn rule_of(name: &str, fields: &Fields) -> Rule {
     let list = |field| fields.list(field).to_vec();
     // A time that cannot be read has passed, so that the rule does not become permanent.
     let time = |text: &String| {

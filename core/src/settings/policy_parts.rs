@@ -37,7 +37,7 @@ pub(super) fn policy_parts(policy: &Policy, is_wanted: impl Fn(u32, &Rule) -> bo
     parts
 }
 
-fn rule_fields(rule: &Rule) -> Fields {
+pub(super) fn rule_fields(rule: &Rule) -> Fields {
     let v1::PolicyRule { name: _, allow, deny, from, except, to, to_except, until: _ } =
         rule.to_proto(Term::to_string);
     Fields::default()

@@ -1,4 +1,4 @@
-//! What a kind of resource declares about its settings. Diff, revert, rollback and the guard of revocations read only this.
+//! What a kind of resource declares about its settings. Diff, revert, rollback and the merge read only this.
 //!
 //! [`Resource`] has no defaults, so a new kind does not compile until it has decided each point.
 
@@ -9,9 +9,9 @@ use crate::nouns::Command;
 use crate::rejection::Rejection;
 use crate::settings::fields::subtract;
 use crate::settings::fields::{Fields, ResourceKind};
+use crate::settings::grants::{Grants, Outlook};
 use crate::settings::step::{Step, not_restorable};
 use crate::settings::write::Writer;
-use crate::state::ledger::{Entry, EntryKey};
 use crate::state::{Ambiguous, State, TenantState};
 use cvlan_proto::v1::ResourceChange;
 use imbl::OrdMap;
@@ -46,8 +46,8 @@ pub struct Resource {
     pub(super) delete: fn(&TenantState, &Step<'_>) -> Result<Command, Rejection>,
     /// Moves a name aside, so that two resources can swap theirs.
     pub(super) rename: Option<fn(TenantId, &str, String) -> Command>,
-    /// The entries of the ledger that a change would undo.
-    pub(super) undoes: fn(Lookup<'_>, &ResourceChange) -> Vec<Arc<Entry>>,
+    /// The parts of a change that give access.
+    pub(super) grants: fn(&Outlook<'_>, &ResourceChange) -> Grants,
 }
 
 /// What the revert of a whole tenant does with a kind.
@@ -144,10 +144,6 @@ impl<'s> Lookup<'s> {
     pub(super) fn cvlan_name(self, id: CvlanId) -> &'s str {
         self.tenant.cvlans.get(&id).map_or("", |cvlan| &cvlan.record.name)
     }
-
-    pub(super) fn entries(self, keys: impl IntoIterator<Item = EntryKey>) -> Vec<Arc<Entry>> {
-        keys.into_iter().filter_map(|key| self.tenant.ledger.get(&key).cloned()).collect()
-    }
 }
 
 /// One resource's settings, and the labels under which a change lists it.
@@ -233,11 +229,6 @@ pub(super) fn not_writable(_: &mut Writer, step: &Step<'_>) -> Result<(), Reject
 
 pub(super) fn not_deletable(_: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {
     Err(not_restorable(step.kind))
-}
-
-/// For a kind that gives no access by itself, or that is never restored.
-pub(super) fn no_restrictions(_: Lookup<'_>, _: &ResourceChange) -> Vec<Arc<Entry>> {
-    Vec::new()
 }
 
 /// The values that a change gives a field, or adds to a set.

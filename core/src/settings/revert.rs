@@ -6,7 +6,7 @@ use crate::rejection::Rejection;
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::plan::Plan;
 use crate::settings::resource::{Lookup, TenantRevert};
-use crate::settings::revocations::{Intent, note_kept, undone_by};
+use crate::settings::review::{Intent, Review, Reviewer, Verdict, describe, undone_revocations};
 use crate::settings::step::{OnConflict, note};
 use crate::state::State;
 use cvlan_proto::v1::{FieldChange, ResourceChange};
@@ -166,8 +166,9 @@ pub fn plan_revert(
         Inclusion::Include => true,
         Inclusion::Ignore => false,
         Inclusion::Keep(reason) => {
-            let revocations =
-                undone_by(lookup, change).into_iter().map(|it| note_kept(change, &it).detail);
+            let revocations = undone_revocations(lookup, change)
+                .into_iter()
+                .map(|it| describe(change, &it, Verdict::Keep, intent.shows_authors).detail);
             let details: Vec<_> = [reason.to_owned()].into_iter().chain(revocations).collect();
             kept.push(note(change, "", "kept", &details.join("; ")));
             false
@@ -175,7 +176,9 @@ pub fn plan_revert(
     });
     let forced = scope == RevertScope::Command { force: true };
     let on_conflict = if forced { OnConflict::Overwrite } else { OnConflict::Skip };
-    let mut plan = Plan::reviewed(lookup, wanted, |entry| intent.verdict(entry));
+    let reviewer =
+        Reviewer { verdict: &|it| intent.verdict(it), shows_authors: intent.shows_authors };
+    let mut plan = Review::of(lookup, wanted, reviewer).plan;
     let mut notes = plan.reduce(now, context, tenant, on_conflict)?;
     for item in &plan.items {
         match classify(item) {

@@ -344,11 +344,12 @@ fn a_revert_to_a_moment_restores_everything_that_it_does_not_name() {
     let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_000 } else { 40 };
     for seed in 0..seeds {
         let mut w = World {
+            events: Default::default(),
             state: State::default(),
             seq: 0,
             now_ms: 1 << 40,
             clock_ms: None,
-            level: crate::rules::LEVEL_9,
+            level: crate::rules::LEVEL_10,
         };
         let mut generator = Generator::new(seed);
         generator.weights[KINDS.len() - 1] = 60;

@@ -1,7 +1,7 @@
-//! A tenant's ledger: the changes that took access away and still stand, each with its author and reason.
+//! A tenant's ledger: its revocations, and the settings whose last writer is a command, each with its author and reason.
 //!
 //! Settings alone do not show that a deleted device was stolen, or that a role was once higher. The ledger does, also after
-//! the history is trimmed. `ledger_fold.rs` writes it, and `settings/revocations.rs` compares change sets with it.
+//! the history is trimmed. `ledger_fold/` writes it, and `settings/review.rs` compares change sets with it.
 
 use crate::auth::role::Role;
 use crate::id::{CommandId, CvlanId, Seq, UserId};
@@ -13,18 +13,22 @@ use cvlan_proto::v1;
 use cvlan_proto::v1::saved_row::Row;
 use imbl::{OrdMap, OrdSet};
 use sha2::{Digest as _, Sha256};
+use std::fmt::Display;
 use std::sync::Arc;
 use uuid::Uuid;
 
 /// Maximum number of pinned entries per tenant. The oldest is dropped first.
 pub const PINNED_MAX: usize = 1_000_000;
+/// The same for edits, of which a bulk change makes one for each node.
+pub const EDITS_MAX: usize = 200_000;
 /// The same for the other entries.
 pub const UNPINNED_MAX: usize = 50_000;
 /// How long a deleted server's name is withheld from users and from other kinds of machine.
 pub const NAME_HOLD_MS: u64 = 30 * 24 * 3_600_000;
 
 named_enum! {
-    /// What happened. Each comment names the entry's subject, and then its detail.
+    /// What happened. Each comment names the entry's subject, and then its detail. Snapshots have the entries in this order.
+    /// Only `ledger_fold/level_9.rs` knows the kinds without a comment.
     EntryKind {
         /// A node.
         Disabled = "disabled",
@@ -38,33 +42,21 @@ named_enum! {
         Owned = "owned",
         /// A user.
         UserDisabled = "user_disabled",
-        /// A provider, and the subject of a user who was disabled and then deleted.
+        /// A provider, and an identifier of a user who was disabled and then deleted: see `provider/revocation.rs`.
         UserDeleted = "user_deleted",
         /// A user, and the former role. The value is the highest role that was granted since.
         Demoted = "demoted",
-        /// A group's name, and the id of a node or user. A file recreates a group under another id.
         MemberRemoved = "member_removed",
-        /// The same for a new member of a group that a rule restricts.
         MemberRestricted = "member_restricted",
-        /// A node, and the tag.
         TagRemoved = "tag_removed",
-        /// A node, and its new tag that a rule restricts.
         TagRestricted = "tag_restricted",
-        /// A rule's name.
         AllowNarrowed = "allow_narrowed",
-        /// The router, and the prefix.
         RouteDeleted = "route_deleted",
-        /// A CVLAN, and the record's name.
         RecordDeleted = "record_deleted",
-        /// A CVLAN, and the domain.
         DomainDeleted = "domain_deleted",
-        /// A rule's name.
         AllowDeleted = "allow_deleted",
-        /// A rule's name.
         DenyAdded = "deny_added",
-        /// A CVLAN.
         ApprovalRequired = "approval_required",
-        /// A CVLAN.
         SelfServiceEnded = "self_service_ended",
         /// A CVLAN, and the name that a server had. The values are the server's tags.
         NameHeld = "name_held",
@@ -74,10 +66,12 @@ named_enum! {
         NameUnaccepted = "name_unaccepted",
         /// A group that its provider's directory deleted.
         SourceLost = "source_lost",
-        /// A CVLAN.
         AppsEnded = "apps_ended",
         /// The machine key of an app that was deleted with a revocation, and its node.
         AppMachine = "app_machine",
+        /// A setting whose last writer is a command: see [`Setting`]. The values are what commands have appended to it. It
+        /// has none once they have removed or replaced anything.
+        Edited = "edited",
     }
 }
 
@@ -93,46 +87,19 @@ named_enum! {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
-    /// Only a command that names it undoes it.
-    Revocation,
-    /// A file or a revert undoes it with a warning, unless the caller keeps it.
-    Restriction,
-    /// No change set undoes it.
-    Remark,
-}
-
 impl EntryKind {
-    pub fn class(self) -> Class {
-        match self {
+    /// Returns true if only a command that names it undoes it.
+    pub fn is_revocation(self) -> bool {
+        matches!(
+            self,
             Self::Disabled
-            | Self::KeyReplaced
-            | Self::Lost
-            | Self::Owned
-            | Self::UserDisabled
-            | Self::UserDeleted
-            | Self::Demoted => Class::Revocation,
-            Self::Deleted
-            | Self::MemberRemoved
-            | Self::MemberRestricted
-            | Self::TagRemoved
-            | Self::TagRestricted
-            | Self::AllowNarrowed
-            | Self::RouteDeleted
-            | Self::RecordDeleted
-            | Self::DomainDeleted
-            | Self::AllowDeleted
-            | Self::DenyAdded
-            | Self::ApprovalRequired
-            | Self::SelfServiceEnded
-            | Self::AppsEnded => Class::Restriction,
-            Self::NameHeld
-            | Self::NameAwaited
-            | Self::NameUnaccepted
-            | Self::SourceLost
-            | Self::AppMachine => Class::Remark,
-        }
+                | Self::KeyReplaced
+                | Self::Lost
+                | Self::Owned
+                | Self::UserDisabled
+                | Self::UserDeleted
+                | Self::Demoted
+        )
     }
 
     pub fn key(self, subject: impl ToString, detail: impl ToString) -> EntryKey {
@@ -162,6 +129,45 @@ impl EntryKey {
     }
 }
 
+/// A resource, identified as a file does. A file creates a deleted group or route under another id.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Setting(String);
+
+impl Setting {
+    /// `kind` is that of a change.
+    pub fn new(kind: &str, identity: impl Display) -> Self {
+        Self(format!("{kind}/{identity}"))
+    }
+
+    pub fn route(router: impl Display, subnet: impl Display) -> Self {
+        Self::new("route", format_args!("{router}/{subnet}"))
+    }
+
+    /// `name` is in its stored form.
+    pub fn dns_name(kind: &str, cvlan: impl Display, name: &str) -> Self {
+        Self::new(kind, format_args!("{cvlan}/{name}"))
+    }
+
+    /// The kind and the identity in the key of an edit.
+    pub fn parts_of(key: &EntryKey) -> Option<(&str, &str)> {
+        key.subject.split_once('/').filter(|_| key.kind == EntryKind::Edited)
+    }
+
+    /// The resource as a whole: a command has created or deleted it.
+    pub fn whole(&self) -> EntryKey {
+        self.field("")
+    }
+
+    pub fn field(&self, name: &str) -> EntryKey {
+        EntryKind::Edited.key(&self.0, name)
+    }
+
+    /// A tag, or the id of a group's node or user.
+    pub fn member(&self, member: &str) -> EntryKey {
+        self.field(&format!("/{member}"))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     pub key: EntryKey,
@@ -174,7 +180,7 @@ pub struct Entry {
     pub source: Source,
     /// The pending change of the command; 0 if it had no timer.
     pub timer: u64,
-    /// A file made this change, or was applied with it. An edit of the file may undo it.
+    /// A file made this change, was applied with it, or has overwritten this edit.
     pub is_acknowledged: bool,
     /// [`outline_of`] that file; 0 if it was applied below feature level 9.
     pub outline: u64,
@@ -190,8 +196,7 @@ impl Entry {
     /// An entry without an author.
     pub fn new(key: EntryKey, seq: Seq) -> Self {
         Self {
-            is_pinned: key.kind.class() == Class::Revocation
-                || key.kind == EntryKind::NameUnaccepted,
+            is_pinned: key.kind.is_revocation() || key.kind == EntryKind::NameUnaccepted,
             key,
             seq,
             time_ms: 0,
@@ -209,23 +214,24 @@ impl Entry {
 
     /// Returns true if a file, a login or a directory could lift it. An administrator who repeats it makes it firm.
     pub fn is_liftable(&self) -> bool {
-        self.is_acknowledged || matches!(self.source, Source::Login | Source::Directory)
+        matches!(self.source, Source::File | Source::Login | Source::Directory)
     }
 
     pub fn is_revocation(&self) -> bool {
-        self.key.kind.class() == Class::Revocation
+        self.key.kind.is_revocation()
     }
 
-    /// `event 12 by ann, reason: stolen`
-    pub fn origin(&self) -> String {
+    /// `event 12 by ann, reason: stolen`. Authors and reasons are for callers who may list users.
+    pub fn origin(&self, shows_author: bool) -> String {
         match (self.author.as_str(), self.reason.as_str()) {
             ("", _) => format!("event {} or earlier", self.seq),
+            _ if !shows_author => format!("event {}", self.seq),
             (author, "") => format!("event {} by {author}", self.seq),
             (author, reason) => format!("event {} by {author}, reason: {reason}", self.seq),
         }
     }
 
-    fn to_row(&self) -> Row {
+    pub(crate) fn to_row(&self) -> v1::SavedLedgerEntry {
         let Self {
             key,
             seq,
@@ -241,7 +247,7 @@ impl Entry {
             values,
             config,
         } = self.clone();
-        Row::LedgerEntry(v1::SavedLedgerEntry {
+        v1::SavedLedgerEntry {
             reference: Some(key.to_reference(seq)),
             time_ms,
             command: command.0.as_bytes().to_vec(),
@@ -254,10 +260,10 @@ impl Entry {
             pinned: is_pinned,
             values,
             config: config.map(|it| *it),
-        })
+        }
     }
 
-    fn from_row(row: v1::SavedLedgerEntry) -> Option<Self> {
+    pub(crate) fn from_row(row: v1::SavedLedgerEntry) -> Option<Self> {
         let reference = row.reference?;
         Some(Self {
             key: EntryKey::from_reference(&reference)?,
@@ -280,7 +286,9 @@ impl Entry {
 #[derive(Clone, Default)]
 pub struct Ledger {
     /// The ledger has seen all of the tenant's events after this one. `None` until feature level 9.
-    pub complete_after: Option<Seq>,
+    pub(crate) complete_after: Option<Seq>,
+    /// It is what feature level 10 makes of the whole retained history.
+    pub(crate) is_complete: bool,
     /// The last command that applied a change set.
     pub(crate) change_set: Option<(CommandId, Source)>,
     /// The outline of the last applied file.
@@ -289,6 +297,7 @@ pub struct Ledger {
     /// A WireGuard key is the detail of at most one entry.
     by_wg_key: OrdMap<String, EntryKey>,
     pinned: OrdSet<(Seq, EntryKey)>,
+    edits: OrdSet<(Seq, EntryKey)>,
     unpinned: OrdSet<(Seq, EntryKey)>,
 }
 
@@ -305,7 +314,7 @@ impl Ledger {
         self.entries.get(key)
     }
 
-    pub fn of_subject(&self, subject: String) -> impl Iterator<Item = &Arc<Entry>> {
+    pub fn of_subject(&self, subject: String) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
         let from = self.entries.range(EntryKind::Disabled.key(&subject, "")..);
         from.take_while(move |(key, _)| key.subject == subject).map(|(_, entry)| entry)
     }
@@ -318,11 +327,17 @@ impl Ledger {
         self.entries.get(self.by_wg_key.get(&BASE64.encode(key))?)
     }
 
-    /// Returns true if the key was replaced, or if its node was deleted with a revocation other than its owner.
-    pub fn is_revoked_wg_key(&self, key: &[u8]) -> bool {
-        self.of_wg_key(key).is_some_and(|it| {
-            it.is_revocation() || self.get(&EntryKind::Disabled.key(&it.key.subject, "")).is_some()
-        })
+    /// The edit of a setting, unless a file has overwritten it.
+    pub fn edit(&self, key: &EntryKey) -> Option<&Arc<Entry>> {
+        self.get(key).filter(|it| !it.is_acknowledged)
+    }
+
+    pub(crate) fn overwritten_edits(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.edits.iter().filter_map(|(_, key)| self.get(key)).filter(|it| it.is_acknowledged)
+    }
+
+    pub fn edits_of(&self, setting: &Setting) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        self.of_subject(setting.0.clone())
     }
 
     /// The demotions that this role would undo.
@@ -361,10 +376,7 @@ impl Ledger {
             self.by_wg_key.insert(key.detail.clone(), key.clone());
         }
 
-        let (by_age, limit) = match entry.is_pinned {
-            true => (&mut self.pinned, PINNED_MAX),
-            false => (&mut self.unpinned, UNPINNED_MAX),
-        };
+        let (by_age, limit) = self.pool_of(&entry);
         by_age.insert((entry.seq, key.clone()));
         let oldest = by_age.get_min().filter(|_| by_age.len() > limit).cloned();
         self.entries.insert(key, Arc::new(entry));
@@ -375,19 +387,19 @@ impl Ledger {
 
     pub(crate) fn remove(&mut self, key: &EntryKey) {
         let Some(entry) = self.entries.remove(key) else { return };
-        let by_age = if entry.is_pinned { &mut self.pinned } else { &mut self.unpinned };
+        let (by_age, _) = self.pool_of(&entry);
         by_age.remove(&(entry.seq, key.clone()));
         if key.kind.has_wg_key() {
             self.by_wg_key.remove(&key.detail);
         }
     }
 
-    /// Adds the entries that a replay of the events before this ledger has found.
-    pub fn add_earlier(&mut self, replayed: &Self) {
-        for entry in replayed.iter().filter(|it| it.key.kind.class() != Class::Remark) {
-            if self.get(&entry.key).is_none() {
-                self.insert(Entry::clone(entry));
-            }
+    /// The entries that count towards the same limit, by age, and that limit.
+    fn pool_of(&mut self, entry: &Entry) -> (&mut OrdSet<(Seq, EntryKey)>, usize) {
+        match entry.key.kind {
+            EntryKind::Edited => (&mut self.edits, EDITS_MAX),
+            _ if entry.is_pinned => (&mut self.pinned, PINNED_MAX),
+            _ => (&mut self.unpinned, UNPINNED_MAX),
         }
     }
 
@@ -396,6 +408,7 @@ impl Ledger {
             Row::Ledger(v1::SavedLedger {
                 complete_after: seq.0,
                 outline: self.outline,
+                complete: self.is_complete,
                 change_set_command: self
                     .change_set
                     .map(|(id, _)| id.0.as_bytes().to_vec())
@@ -406,11 +419,12 @@ impl Ledger {
                     .to_owned(),
             })
         });
-        header.into_iter().chain(self.iter().map(|entry| entry.to_row()))
+        header.into_iter().chain(self.iter().map(|entry| Row::LedgerEntry(entry.to_row())))
     }
 
     pub(crate) fn load_header(&mut self, row: &v1::SavedLedger) -> Result<(), Unreadable> {
         self.complete_after = Some(Seq(row.complete_after));
+        self.is_complete = row.complete;
         self.outline = row.outline;
         if !row.change_set_command.is_empty() {
             let command = Uuid::from_slice(&row.change_set_command).ok().map(CommandId);

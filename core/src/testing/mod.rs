@@ -13,8 +13,10 @@ pub mod provider;
 use crate::cvlan::CvlanCommand;
 use crate::generator::Generator;
 use crate::id::{CvlanId, Epoch, KeyId, NodeId, Seq, TenantId, TokenId, UserId, VRouterId};
-use crate::machine::{Context, StateMachine as _};
+use crate::machine::{Context, StateMachine as _, SystemFact};
 use crate::node::{Device, MachineInfo, NodeCommand, Register};
+use crate::rules::LedgerReplay;
+use crate::system::SystemCommand;
 use crate::tenant::{SigningKey, TenantCommand};
 use crate::token::TokenCommand;
 use crate::user::UserCommand;
@@ -66,11 +68,24 @@ pub struct World {
     pub clock_ms: Option<u64>,
     /// The log's feature level.
     pub level: u32,
+    /// The events of the commands that ran here.
+    pub events: imbl::Vector<Event>,
 }
 
 pub fn given() -> World {
-    let (state, now_ms) = (State::default(), 1_700_000_000_000);
-    let mut world = World { state, seq: 0, now_ms, clock_ms: None, level: Rules::LEVEL };
+    given_at(Rules::LEVEL)
+}
+
+/// The world of a version that supports only this feature level.
+pub fn given_at(level: u32) -> World {
+    let mut world = World {
+        state: State::default(),
+        seq: 0,
+        now_ms: 1_700_000_000_000,
+        clock_ms: None,
+        level,
+        events: imbl::Vector::new(),
+    };
     world.ok(Generator::new(1).bootstrap().command);
     for n in 1..=2 {
         let public_key = ed25519_dalek::SigningKey::from_bytes(&seed(n)).verifying_key().to_bytes();
@@ -101,7 +116,39 @@ impl World {
         let events = Rules::decide(&self.state, &ctx, &CommandEnvelope { meta, command })?;
         self.seq += events.len() as u64;
         events.iter().for_each(|e| Rules::apply(&mut self.state, e));
+        self.events.extend(events.iter().cloned());
         Ok(events)
+    }
+
+    /// Raises the log to this version's level. The ledgers stay incomplete.
+    pub fn raise_level(&mut self) {
+        let raised = SystemFact::LevelRaised { level: Rules::LEVEL };
+        self.ok(Command::System(SystemCommand::Fact(raised)));
+        self.level = Rules::LEVEL;
+    }
+
+    fn replay(&self) -> LedgerReplay {
+        let mut replay = LedgerReplay::new(State::default());
+        self.events.iter().for_each(|event| replay.apply(event));
+        replay
+    }
+
+    /// Does what the leader does after the level has risen.
+    pub fn complete_ledgers(&mut self) {
+        let replay = self.replay();
+        for id in Vec::from_iter(self.state.tenants.keys().copied()) {
+            while let Some(command) = replay.next_command(&self.state, id) {
+                assert_eq!(self.ok(command).len(), 1);
+            }
+        }
+    }
+
+    /// The state on which a controller plans a change set of the tenant.
+    pub fn planning_state(&self, tenant: TenantId) -> State {
+        match self.state.tenants[&tenant].has_complete_ledger() {
+            true => self.state.clone(),
+            false => self.replay().complete(&self.state, tenant),
+        }
     }
 
     /// The context of the next command.
@@ -112,7 +159,7 @@ impl World {
             time_ms: self.now_ms,
             clock_ms: self.clock_ms.unwrap_or(self.now_ms),
             level: self.level,
-            supported_level: Rules::LEVEL,
+            supported_level: if self.seq == 0 { self.level } else { Rules::LEVEL },
         }
     }
 

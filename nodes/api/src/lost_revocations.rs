@@ -4,8 +4,8 @@ use anyhow::{Context as _, anyhow, ensure};
 use cvlan_core::log::export::{FORMAT, MAGIC};
 use cvlan_core::log::records::Splitter;
 use cvlan_core::machine::StateMachine as _;
-use cvlan_core::rules::{apply_with_ledger, effects, tenant_of};
-use cvlan_core::state::ledger::Class;
+use cvlan_core::rules::{LedgerReplay, effects, tenant_of};
+use cvlan_core::settings::LostRestrictions;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{Event, ExportRecord, export_record::Kind};
 use cvlan_views::sentence::{Names, plain_text};
@@ -25,33 +25,31 @@ pub fn check_readable(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the lines to print. `state` is the one after event `last`.
-pub fn list(path: &Path, mut state: State, mut last: u64) -> anyhow::Result<Vec<String>> {
+/// Returns the lines to print. `backup` is the state after event `backup_seq`.
+pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<String>> {
+    let mut replay = LedgerReplay::new(backup.clone());
+    let Extent { last, missing } = read_later(path, backup_seq, &mut |event| replay.apply(event))?;
+    let newest = replay.state();
+    let entries = newest.tenants.values().flat_map(|tenant| tenant.ledger.iter());
+    let revocations: BTreeSet<u64> =
+        entries.filter(|it| it.is_revocation()).map(|it| it.seq.0).collect();
+    let mut restrictions = LostRestrictions::new(newest, &backup);
+
+    let mut state = backup;
     let mut candidates = Vec::new();
-    let mut missing = 0;
-    read_events(path, &mut |event| {
-        // A sink may repeat events.
-        if event.seq <= last {
-            return;
-        }
-        missing += event.seq - last - 1;
-        last = event.seq;
+    read_later(path, backup_seq, &mut |event| {
         let before = state.clone();
-        apply_with_ledger(&mut state, &event);
-        let ledger = |state: &State| {
-            state.tenants.get(&tenant_of(&event)).map(|it| std::sync::Arc::as_ptr(&it.ledger))
-        };
-        let is_final = effects(&event).is_final_revocation;
-        if is_final || ledger(&before) != ledger(&state) {
-            candidates.push((event.seq, is_final, describe(&[&before, &state], &event)));
+        Rules::apply(&mut state, event);
+        let is_revocation = effects(event).is_final_revocation || revocations.contains(&event.seq);
+        if restrictions.observe(&before, event, &state) || is_revocation {
+            candidates.push((event.seq, is_revocation, describe(&[&before, &state], event)));
         }
     })?;
 
-    let entries = state.tenants.values().flat_map(|tenant| tenant.ledger.iter());
-    let standing: BTreeSet<u64> =
-        entries.filter(|it| it.key.kind.class() != Class::Remark).map(|it| it.seq.0).collect();
-    let lost =
-        candidates.into_iter().filter(|(seq, is_final, _)| *is_final || standing.contains(seq));
+    let standing = restrictions.events();
+    let lost = candidates
+        .into_iter()
+        .filter(|(seq, is_revocation, _)| *is_revocation || standing.contains(seq));
     let mut lines: Vec<_> = lost.map(|(.., text)| format!("repeat      {text}")).collect();
     lines.push(format!("lost        {} to repeat, up to event {last}", lines.len()));
     lines.extend((missing > 0).then(|| {
@@ -60,6 +58,25 @@ pub fn list(path: &Path, mut state: State, mut last: u64) -> anyhow::Result<Vec<
         )
     }));
     Ok(lines)
+}
+
+struct Extent {
+    last: u64,
+    /// Number of events before it that the file lacks.
+    missing: u64,
+}
+
+/// Visits the events after `last` once each, because a sink may repeat them.
+fn read_later(path: &Path, last: u64, visit: &mut dyn FnMut(&Event)) -> anyhow::Result<Extent> {
+    let mut extent = Extent { last, missing: 0 };
+    read_events(path, &mut |event| {
+        if event.seq > extent.last {
+            extent.missing += event.seq - extent.last - 1;
+            extent.last = event.seq;
+            visit(&event);
+        }
+    })?;
+    Ok(extent)
 }
 
 fn describe(states: &[&State], event: &Event) -> String {

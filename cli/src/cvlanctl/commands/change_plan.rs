@@ -34,7 +34,7 @@ pub struct Safeguards {
     /// Also enable disabled nodes, restore lost nodes and replaced keys, and raise lowered roles
     #[arg(long)]
     undo_revocations: bool,
-    /// Also keep plain deletions, added denies, narrowed rules, and removed tags and group members
+    /// Leave a setting alone if a command changed it, and writing it would give access
     #[arg(long)]
     keep_restrictions: bool,
     /// Fail if more than N pairs of nodes gain access

@@ -202,7 +202,10 @@ fn print_plan(global: &Global, plan: &UserSyncPlan) -> Result<(), Failure> {
         table(Some(headers.into()), rows)?;
     }
     for (names, note) in [
-        (&plan.kept_disabled, "an administrator disabled these users, so they stay disabled"),
+        (
+            &plan.kept_disabled,
+            "an administrator disabled or deleted these users, so they stay disabled until `cvlanctl user enable`",
+        ),
         (
             &plan.ignored_groups,
             "ignoring these groups, which no group has as its source (`group update --from`)",

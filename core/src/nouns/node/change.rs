@@ -267,19 +267,3 @@ fn check_endpoints_editable(meta: &Meta, node: &Node) -> Result<(), Rejection> {
     let detail = "this machine runs cvlan-ctrl, which reports its own endpoints; to add one, start it with --endpoint";
     Err(Rejection::conflict("endpoints_reported", detail))
 }
-
-/// A device that is created with a revoked key, as by a stale import, begins disabled.
-pub(super) fn disable_revoked_keys(tenant: &TenantState, kinds: &[Kind]) -> Vec<Kind> {
-    let disable = |kind: &Kind| match kind {
-        Kind::Created(created) if tenant.ledger.is_revoked_wg_key(&created.wg_public_key) => {
-            let status = Some(Status::Disabled.as_str().to_owned());
-            Some(Kind::Updated(v1::NodeUpdated {
-                node_id: created.node_id.clone(),
-                status,
-                ..Default::default()
-            }))
-        }
-        _ => None,
-    };
-    kinds.iter().filter_map(disable).collect()
-}

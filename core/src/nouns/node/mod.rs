@@ -20,6 +20,7 @@ mod owned_name;
 pub(crate) mod random;
 pub(crate) mod registration;
 pub(crate) mod replacement;
+pub mod revocation;
 pub(crate) mod row;
 pub mod state;
 
@@ -385,7 +386,7 @@ impl Noun for NodeCommand {
         let disabled = if meta.actor == Actor::System {
             Vec::new()
         } else {
-            change::disable_revoked_keys(tenant_state, &kinds)
+            revocation::disable_revoked_keys(state, tenant_state, &kinds)
         };
         Ok(kinds.into_iter().chain(disabled).map(|kind| fact(tenant, kind)).collect())
     }

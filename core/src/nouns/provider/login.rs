@@ -15,7 +15,7 @@ use crate::nouns::provider::provisioning::is_prepared;
 use crate::policy::selector::Term;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::Group;
-use crate::state::ledger::{EntryKind, Source};
+use crate::state::ledger::Source;
 use crate::state::provider::{Identity, Provider};
 use crate::state::{Role, State, User};
 use cvlan_proto::v1::{self, user_event::Kind};
@@ -105,7 +105,8 @@ fn find_by_name<'s>(state: &'s State, provider: &Provider, name: &str) -> Option
     user.identity.as_ref()?.subject.is_empty().then_some(&**user)
 }
 
-/// The holder of a provisioning key can set any id. So an account that an administrator prepared also needs its name.
+/// The holder of a provisioning key can set any id. So an account also needs its name if an administrator prepared it,
+/// or if it was created with the hash of that name.
 fn check_claimable(
     state: &State,
     provider: &Provider,
@@ -117,7 +118,9 @@ fn check_claimable(
     };
     let has_name =
         !login.is_email_unverified && identity.external_name.eq_ignore_ascii_case(&login.name);
-    if has_name || !is_prepared(state, provider, user) {
+    let needs_name = is_prepared(state, provider, user)
+        || *identity.name_hash == provider.name_hash(&identity.external_name);
+    if has_name || !needs_name {
         return Ok(());
     }
     let detail = "your account was set up under another name; ask your administrator to run `cvlanctl user link` with your subject";
@@ -224,11 +227,6 @@ fn create_user(
     role: Role,
     login: &VerifiedLogin,
 ) -> Result<Kind, Rejection> {
-    let deleted = EntryKind::UserDeleted.key(provider.id, &login.subject);
-    if state.tenants.get(&provider.tenant).is_some_and(|it| it.ledger.get(&deleted).is_some()) {
-        let detail = "this user was disabled and deleted; an administrator can provision the user again, or run `cvlanctl user link`";
-        return Err(Rejection::unproven("user_disabled", detail));
-    }
     check_user_limit(state, provider.tenant, 1)?;
     if state.users.contains_key(&id) {
         return Err(Rejection::conflict("user_exists", "a user with this id already exists"));
@@ -264,7 +262,7 @@ fn update_identity(provider: &Provider, user: &User, login: &VerifiedLogin) -> O
     })
 }
 
-fn is_restricted(state: &State, group: &Group) -> bool {
+pub(super) fn is_restricted(state: &State, group: &Group) -> bool {
     state.tenants.get(&group.tenant).is_some_and(|it| {
         it.policy().rules.values().any(|rule| rule.restricts(&Term::Group(group.id)))
     })

@@ -7,6 +7,7 @@ pub mod account;
 pub mod login;
 pub mod provisioning;
 pub mod request;
+pub(crate) mod revocation;
 pub(crate) mod standing;
 #[cfg(test)]
 pub(crate) mod tests;

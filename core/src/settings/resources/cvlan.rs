@@ -6,15 +6,14 @@ use crate::nouns::Command;
 use crate::nouns::cvlan::CvlanCommand;
 use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::grants::{Grants, Outlook};
 use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert};
 use crate::settings::step::Step;
 use crate::settings::write::Writer;
 use crate::state::Approval;
 use crate::state::TenantState;
-use crate::state::ledger::{Entry, EntryKind};
 use cvlan_proto::v1;
 use cvlan_proto::v1::ResourceChange;
-use std::sync::Arc;
 
 pub(super) const RESOURCE: Resource = Resource {
     title: "CVLAN",
@@ -40,7 +39,7 @@ pub(super) const RESOURCE: Resource = Resource {
     rename: Some(|tenant, id, name| {
         Command::Cvlan(CvlanCommand::Update { tenant, id: CvlanId::of(id), name: Some(name) })
     }),
-    undoes,
+    grants,
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
@@ -88,18 +87,12 @@ fn delete(tenant: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {
     Ok(Command::Cvlan(CvlanCommand::Delete { tenant: tenant.record.id, id }))
 }
 
-fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
+fn grants(_: &Outlook<'_>, change: &ResourceChange) -> Grants {
     let approval = |values: &[String]| values.first().and_then(|it| Approval::of(it));
-    let loosened =
-        change.fields.iter().filter(|_| change.action == Action::Update.as_str()).filter_map(
-            |it| match it.field.as_str() {
-                "approval" if approval(&it.after) < approval(&it.before) => {
-                    Some(EntryKind::ApprovalRequired)
-                }
-                "selfService" if !it.after.is_empty() => Some(EntryKind::SelfServiceEnded),
-                "apps" if !it.after.is_empty() => Some(EntryKind::AppsEnded),
-                _ => None,
-            },
-        );
-    lookup.entries(loosened.map(|kind| kind.key(&change.id, "")))
+    Grants::fields(change, |it| match it.field.as_str() {
+        _ if change.action == Action::Delete.as_str() => false,
+        "name" | "ipv4" | "ipv6" => false,
+        "approval" => approval(&it.after) < approval(&it.before),
+        _ => !it.after.is_empty(),
+    })
 }

@@ -5,16 +5,16 @@ use crate::dns::{DnsName, NameCommand, NameData, NameEntry, NameKind};
 use crate::id::{CvlanId, Key, NameId, NodeId, TenantId};
 use crate::name::{DOMAIN, RESERVED_LABELS};
 use crate::nouns::Command;
-use crate::settings::fields::{Fields, ResourceKind};
+use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::grants::{Grants, Outlook};
 use crate::settings::resource::{
     Field, Lookup, Record, Reference, Resource, TenantRevert, new_value,
 };
 use crate::settings::step::Step;
-use crate::state::ledger::{Entry, EntryKind};
+use crate::state::ledger::Setting;
 use crate::state::{Ambiguous, TenantState};
 use cvlan_proto::v1::ResourceChange;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 pub(super) const RECORD: Resource = Resource {
     title: "DNS record",
@@ -42,7 +42,7 @@ pub(super) const RECORD: Resource = Resource {
         Ok(Command::Name(NameCommand::Delete { tenant: tenant.record.id, id }))
     },
     rename: None,
-    undoes: |lookup, change| undoes(lookup, EntryKind::RecordDeleted, change),
+    grants,
 };
 
 pub(super) const SPLIT_DOMAIN: Resource = Resource {
@@ -57,7 +57,6 @@ pub(super) const SPLIT_DOMAIN: Resource = Resource {
     permission: Permission::DnsRedirect,
     find: Some(|lookup, name| find(lookup, NameKind::Domain, name)),
     read: |lookup, id| read(lookup, NameKind::Domain, id),
-    undoes: |lookup, change| undoes(lookup, EntryKind::DomainDeleted, change),
     ..RECORD
 };
 
@@ -93,8 +92,12 @@ fn read(lookup: Lookup<'_>, kind: NameKind, id: &str) -> Option<Record> {
     Some(Record::new(name, name_fields(entry)).in_cvlan(lookup, entry.cvlan))
 }
 
-fn undoes(lookup: Lookup<'_>, kind: EntryKind, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    lookup.entries([kind.key(new_value(change, "cvlan"), new_value(change, "name"))])
+fn grants(_: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let cvlan = new_value(change, "cvlan");
+    Grants {
+        setting: Setting::dns_name(&change.kind, cvlan, new_value(change, "name")),
+        ..Grants::whole_if(change, change.action == Action::Create.as_str())
+    }
 }
 
 impl From<NameKind> for ResourceKind {

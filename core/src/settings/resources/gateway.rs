@@ -5,8 +5,8 @@ use crate::id::{CvlanId, Key};
 use crate::nouns::Command;
 use crate::nouns::gateway::GatewayCommand;
 use crate::rejection::Rejection;
-use crate::settings::fields::Fields;
-use crate::settings::resource::no_restrictions;
+use crate::settings::fields::{Action, Fields};
+use crate::settings::grants::Grants;
 use crate::settings::resource::{Field, Lookup, Record, Reference, Resource, TenantRevert};
 use crate::settings::step::Step;
 use crate::settings::write::Writer;
@@ -31,7 +31,7 @@ pub(super) const RESOURCE: Resource = Resource {
     write,
     delete,
     rename: None,
-    undoes: no_restrictions,
+    grants: |_, change| Grants::whole_if(change, change.action == Action::Create.as_str()),
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {

@@ -1,21 +1,20 @@
 //! The settings of groups.
 
 use crate::auth::access::Permission;
-use crate::id::{GroupId, Key};
+use crate::id::{GroupId, Key, NodeId};
 use crate::nouns::Command;
 use crate::nouns::group::GroupCommand;
 use crate::nouns::group::REQUEST_MEMBERS_MAX;
+use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
-use crate::settings::resource::{
-    Field, Lookup, Record, Reference, Resource, TenantRevert, new_values,
-};
+use crate::settings::grants::{Grants, Outlook, member_parts};
+use crate::settings::resource::{Field, Lookup, Record, Reference, Resource, TenantRevert};
 use crate::settings::step::{Step, note};
 use crate::settings::write::Writer;
-use crate::state::ledger::{Entry, EntryKind};
+use crate::state::ledger::Setting;
 use cvlan_proto::v1;
 use cvlan_proto::v1::ResourceChange;
-use std::sync::Arc;
 
 pub(super) const RESOURCE: Resource = Resource {
     title: "group",
@@ -45,7 +44,7 @@ pub(super) const RESOURCE: Resource = Resource {
         let request = v1::GroupUpdateRequest { name: Some(name), ..Default::default() };
         Command::Group(GroupCommand::Update { tenant, id: GroupId::of(id), request })
     }),
-    undoes,
+    grants,
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
@@ -125,18 +124,21 @@ fn added_members(
     Ok(added)
 }
 
-fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    let name = lookup
-        .tenant
-        .groups
-        .get(&GroupId::of(&change.id))
-        .map_or(change.name.as_str(), |it| &it.name);
-    let added = new_values(change, "nodes").iter().chain(new_values(change, "users"));
-    let removed = change
-        .fields
-        .iter()
-        .filter(|it| it.is_set && change.action == Action::Update.as_str())
-        .flat_map(|it| &it.before);
-    let released = removed.map(|id| EntryKind::MemberRestricted.key(name, id));
-    lookup.entries(added.map(|id| EntryKind::MemberRemoved.key(name, id)).chain(released))
+fn grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let id = GroupId::of(&change.id);
+    let usage = outlook.usage_of(&Term::Group(id));
+    // A node that the set creates or deletes takes its memberships along.
+    let nodes = &outlook.lookup.tenant.nodes;
+    let stays =
+        |id: &str| nodes.contains_key(&NodeId::of(id)) && !outlook.deleted_nodes.contains(id);
+    let mut parts = Grants::fields(change, |it| it.field == "source" && !it.after.is_empty()).parts;
+    for members in change.fields.iter().filter(|it| it.is_set) {
+        parts.extend(member_parts(members, |member, is_joining| {
+            usage.gives_access(is_joining) && (members.field == "users" || stays(member))
+        }));
+    }
+
+    let current = outlook.lookup.tenant.groups.get(&id);
+    let name = current.map_or(change.name.as_str(), |it| &it.name);
+    Grants { setting: Setting::new(&change.kind, name), parts }
 }

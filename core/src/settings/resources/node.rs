@@ -4,22 +4,21 @@ use crate::auth::access::Permission;
 use crate::event::timestamp;
 use crate::id::{Key, NodeId};
 use crate::nouns::Command;
-use crate::nouns::device::wg_key_parse;
 use crate::nouns::node::NodeCommand;
+use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::grants::{Grants, Outlook, member_parts};
 use crate::settings::node::{create_node, update_node};
-use crate::settings::resource::{
-    Field, Lookup, Record, Reference, Resource, TenantRevert, new_value, new_values,
-};
+use crate::settings::resource::{Field, Lookup, Record, Reference, Resource, TenantRevert};
 use crate::settings::step::Step;
 use crate::settings::write::Writer;
-use crate::state::ledger::{Entry, EntryKind};
 use crate::state::{Ambiguous, Node, Reached, Status, TenantState};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1;
 use cvlan_proto::v1::ResourceChange;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 pub(super) const RESOURCE: Resource = Resource {
@@ -63,7 +62,7 @@ pub(super) const RESOURCE: Resource = Resource {
             status: None,
         })
     }),
-    undoes,
+    grants,
 };
 
 fn find(lookup: Lookup<'_>, text: &str) -> Result<Option<String>, Ambiguous> {
@@ -176,62 +175,37 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
     Ok(())
 }
 
-impl TenantState {
-    /// The revocation of a disabled node, also of one that was disabled before the ledger began.
-    pub fn disabling_of(&self, node: &Node) -> Option<Arc<Entry>> {
-        (node.status == Status::Disabled).then(|| {
-            let key = EntryKind::Disabled.key(node.id, "");
-            self.ledger
-                .get(&key)
-                .cloned()
-                .unwrap_or_else(|| Arc::new(Entry::new(key, node.revision)))
-        })
-    }
-}
-
-fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    let ledger = &lookup.tenant.ledger;
-    let enables = new_value(change, "status") == Status::Active.as_str();
-    let by_key = match &change.record {
-        Some(record) => ledger.of_wg_key(&record.wg_public_key),
-        None => new_values(change, "key")
-            .first()
-            .and_then(|key| ledger.of_wg_key(&wg_key_parse(key).ok()?)),
+fn grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let node = outlook.lookup.tenant.nodes.get(&NodeId::of(&change.id));
+    let Some(node) = node.filter(|_| change.action == Action::Update.as_str()) else {
+        let is_permanent = change.fields.iter().all(|it| it.field != "ephemeral");
+        return Grants::whole_if(change, node.is_none() && is_permanent);
     };
-    let existing = lookup.tenant.nodes.get(&NodeId::of(&change.id));
-    let mut undone = Vec::from_iter(
-        existing.filter(|_| enables).and_then(|node| lookup.tenant.disabling_of(node)),
-    );
 
-    // A file creates a device under a new id, so the key leads to its earlier records.
-    let is_creation = existing.is_none() && change.action == Action::Create.as_str();
-    let subjects = by_key
-        .map(|it| &it.key.subject)
-        .filter(|it| **it != change.id)
-        .into_iter()
-        .chain(is_creation.then_some(&change.id));
-    let owner =
-        change.record.as_ref().and_then(|it| it.authorization.as_ref()).map(|it| &it.owner_id);
-    let is_undone = |entry: &&Arc<Entry>| match entry.key.kind {
-        EntryKind::Disabled => enables,
-        EntryKind::Owned => owner != Some(&entry.key.detail),
-        kind => matches!(kind, EntryKind::Lost | EntryKind::Deleted),
+    let is_selected = |address: &String| {
+        let contains = |term: &Term| match term {
+            Term::Network(network) => address.parse().is_ok_and(|it: IpAddr| network.contains(&it)),
+            _ => false,
+        };
+        outlook.terms().any(contains)
     };
-    undone.extend(subjects.flat_map(|id| ledger.of_subject(id.clone())).filter(is_undone).cloned());
-    for tags in change
-        .fields
-        .iter()
-        .filter(|it| it.field == "tags" && change.action == Action::Update.as_str())
-    {
-        undone.extend(
-            lookup.entries(tags.after.iter().map(|tag| EntryKind::TagRemoved.key(&change.id, tag))),
-        );
-        undone.extend(
-            lookup.entries(
-                tags.before.iter().map(|tag| EntryKind::TagRestricted.key(&change.id, tag)),
-            ),
-        );
+    let mut grants = Grants::fields(change, |it| match it.field.as_str() {
+        "name" | "description" | "endpoints" | "awaitsApproval" | "ephemeral" => false,
+        "ipv4" | "ipv6" => it.before.iter().chain(&it.after).any(is_selected),
+        "status" => it.after == [Status::Active.as_str()],
+        "throughGateway" => it.after == ["true"],
+        "exit" => !it.after.is_empty(),
+        _ => true,
+    });
+
+    // A user's node is personal while it has no tag.
+    let personal = node.owner.map(|_| outlook.usage_of(&Term::Personal)).unwrap_or_default();
+    let gives_access = |tag: &str, is_added: bool| {
+        outlook.usage_of(&Term::Tag(tag.into())).gives_access(is_added)
+            || if is_added { personal.restricts } else { personal.grants }
+    };
+    for tags in change.fields.iter().filter(|it| it.is_set) {
+        grants.parts.extend(member_parts(tags, gives_access));
     }
-    undone.extend(by_key.filter(|it| it.key.kind == EntryKind::KeyReplaced).cloned());
-    undone
+    grants
 }

@@ -2,14 +2,14 @@
 
 use crate::auth::access::Permission;
 use crate::id::Key;
-use crate::settings::fields::Action;
-use crate::settings::resource::no_restrictions;
+use crate::policy::selector::Term;
+use crate::settings::fields::{Action, subtract};
+use crate::settings::grants::{Grants, Outlook, Usage, no_grants};
 use crate::settings::resource::not_deletable;
 use crate::settings::resource::not_writable;
-use crate::settings::resource::{Field, Lookup, Reference, Resource, TenantRevert, new_values};
-use crate::state::ledger::{Entry, EntryKind};
-use cvlan_proto::v1::ResourceChange;
-use std::sync::Arc;
+use crate::settings::resource::{Field, Reference, Resource, TenantRevert};
+use cvlan_proto::v1::{FieldChange, ResourceChange};
+use ipnet::IpNet;
 
 pub(super) const POLICY: Resource = Resource {
     title: "policy",
@@ -26,7 +26,7 @@ pub(super) const POLICY: Resource = Resource {
     write: not_writable,
     delete: not_deletable,
     rename: None,
-    undoes: no_restrictions,
+    grants: |_, change| Grants::whole_if(change, true),
 };
 
 pub(super) const SERVICE: Resource = Resource {
@@ -35,6 +35,7 @@ pub(super) const SERVICE: Resource = Resource {
     find: Some(|lookup, name| {
         Ok(lookup.tenant.policy().services.contains_key(name).then(|| name.to_owned()))
     }),
+    grants: service_grants,
     ..POLICY
 };
 
@@ -44,6 +45,7 @@ pub(super) const SUBNET: Resource = Resource {
     find: Some(|lookup, name| {
         Ok(lookup.tenant.policy().subnets.contains_key(name).then(|| name.to_owned()))
     }),
+    grants: subnet_grants,
     ..POLICY
 };
 
@@ -53,6 +55,10 @@ pub(super) const TAG_OWNERS: Resource = Resource {
     find: Some(|lookup, name| {
         Ok(lookup.tenant.policy().tag_owners.contains_key(name).then(|| name.to_owned()))
     }),
+    grants: |_, change| {
+        let adds_owner = |it: &FieldChange| !subtract(&it.after, &it.before).is_empty();
+        Grants::whole_if(change, change.fields.iter().any(adds_owner))
+    },
     ..POLICY
 };
 
@@ -76,7 +82,7 @@ pub(super) const RULE: Resource = Resource {
             .any(|it| *it.name == *name)
             .then(|| name.to_owned()))
     }),
-    undoes,
+    grants: |outlook, change| Grants::whole_if(change, outlook.rule_gives_access(&change.id)),
     ..POLICY
 };
 
@@ -89,15 +95,37 @@ pub(super) const TEST: Resource = Resource {
         Field::value("to").referring_to(Reference::Selector),
     ],
     find: None,
+    grants: no_grants,
     ..POLICY
 };
 
-fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    let kinds: &[EntryKind] = match Action::parse(&change.action) {
-        Some(Action::Create) if new_values(change, "allow").is_empty() => &[],
-        Some(Action::Create) => &[EntryKind::AllowDeleted],
-        Some(Action::Update) => &[EntryKind::DenyAdded, EntryKind::AllowNarrowed],
-        Some(Action::Delete) | None => &[EntryKind::DenyAdded],
+fn service_grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let covers = |wide: &[String], narrow: &[String]| {
+        outlook.policy.ports(wide).covers(&outlook.policy.ports(narrow))
     };
-    lookup.entries(kinds.iter().map(|kind| kind.key(&change.id, "")))
+    definition_grants(change, outlook.usage_of_service(&change.id), covers)
+}
+
+fn subnet_grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let parse =
+        |texts: &[String]| Vec::<IpNet>::from_iter(texts.iter().filter_map(|it| it.parse().ok()));
+    let covers = |wide: &[String], narrow: &[String]| {
+        let wide = parse(wide);
+        parse(narrow).iter().all(|narrow| wide.iter().any(|wide| wide.contains(narrow)))
+    };
+    definition_grants(change, outlook.usage_of(&Term::Subnet(change.id.as_str().into())), covers)
+}
+
+/// A definition that is created or deleted has an effect only through the rules that change with it.
+fn definition_grants(
+    change: &ResourceChange,
+    usage: Usage,
+    covers: impl Fn(&[String], &[String]) -> bool,
+) -> Grants {
+    let gives_access = |FieldChange { before, after, .. }: &FieldChange| {
+        !covers(before, after) && usage.gives_access(true)
+            || !covers(after, before) && usage.gives_access(false)
+    };
+    let is_update = change.action == Action::Update.as_str();
+    Grants::whole_if(change, is_update && change.fields.iter().any(gives_access))
 }

@@ -3,7 +3,7 @@
 use crate::auth::access::Permission;
 use crate::id::{Key, ProviderId};
 use crate::settings::fields::{Fields, ResourceKind};
-use crate::settings::resource::no_restrictions;
+use crate::settings::grants::no_grants;
 use crate::settings::resource::not_deletable;
 use crate::settings::resource::not_writable;
 use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert};
@@ -49,7 +49,7 @@ pub(super) const RESOURCE: Resource = Resource {
     write: not_writable,
     delete: not_deletable,
     rename: None,
-    undoes: no_restrictions,
+    grants: no_grants,
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {

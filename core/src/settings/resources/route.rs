@@ -8,6 +8,7 @@ use crate::nouns::route::RouteCommand;
 use crate::nouns::route::change::{ROUTES_MAX, machine};
 use crate::rejection::{Rejection, check_limit};
 use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::grants::{Grants, Outlook};
 use crate::settings::resource::{
     Field, Lookup, Record, Reference, Resource, Sides, TenantRevert, new_value,
 };
@@ -15,12 +16,12 @@ use crate::settings::scratch::Scratch;
 use crate::settings::step::Step;
 use crate::settings::write::Writer;
 use crate::state::Route;
-use crate::state::ledger::{Entry, EntryKind};
+use crate::state::ledger::Setting;
 use cvlan_proto::v1;
 use cvlan_proto::v1::event::Body;
 use cvlan_proto::v1::{ResourceChange, route_event};
+use ipnet::IpNet;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 pub(super) const RESOURCE: Resource = Resource {
     title: "route",
@@ -48,7 +49,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Ok(Command::Route(RouteCommand::Delete { tenant: tenant.record.id, id }))
     },
     rename: None,
-    undoes,
+    grants,
 };
 
 fn candidates(sides: &Sides<'_>) -> Vec<String> {
@@ -153,11 +154,33 @@ fn restore_advertisement(
     Ok(())
 }
 
-fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    let offer = lookup.tenant.routes.get(&RouteId::of(&change.id)).filter(|_| {
-        new_value(change, "approved") == "true"
-            || new_value(change, "via").is_empty() && !new_value(change, "prefix").is_empty()
-    });
-    let via = offer.map_or_else(|| new_value(change, "via").to_owned(), |it| it.via.text());
-    lookup.entries([EntryKind::RouteDeleted.key(via, &change.name)])
+fn grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let routes = &outlook.lookup.tenant.routes;
+    let Some(route) = routes.get(&RouteId::of(&change.id)) else {
+        let mut fields = Fields::default();
+        change.fields.iter().for_each(|field| fields.apply(field));
+        return Grants {
+            setting: Setting::route(fields.text("via"), subnet_of(&fields)),
+            ..Grants::whole_if(change, new_value(change, "approved") != "false")
+        };
+    };
+
+    // Another router takes over its addresses, and the rules may treat that one differently.
+    let contains = |prefix: &IpNet| prefix.contains(&route.prefix);
+    let has_successor = || {
+        let others = routes.values().filter(|it| it.cvlan == route.cvlan && it.id != route.id);
+        others.map(|it| &it.prefix).chain(&outlook.new_prefixes).any(contains)
+    };
+    let gives_access = match Action::parse(&change.action) {
+        Some(Action::Delete) => !route.awaits_approval && has_successor(),
+        _ => change.fields.iter().any(|it| match it.field.as_str() {
+            "description" => false,
+            "inbound" | "approved" => it.after == ["true"],
+            _ => true,
+        }),
+    };
+    Grants {
+        setting: Setting::route(route.via, route.subnet()),
+        ..Grants::whole_if(change, gives_access)
+    }
 }

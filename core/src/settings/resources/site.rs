@@ -5,7 +5,7 @@ use crate::id::{Key, SiteId};
 use crate::nouns::Command;
 use crate::nouns::site::SiteCommand;
 use crate::settings::fields::{Fields, ResourceKind};
-use crate::settings::resource::no_restrictions;
+use crate::settings::grants::no_grants;
 use crate::settings::resource::not_writable;
 use crate::settings::resource::{Field, Lookup, Record, Reference, Resource, TenantRevert};
 
@@ -32,7 +32,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Ok(Command::Site(SiteCommand::Delete { tenant: tenant.record.id, id }))
     },
     rename: None,
-    undoes: no_restrictions,
+    grants: no_grants,
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {

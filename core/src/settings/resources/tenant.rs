@@ -6,7 +6,7 @@ use crate::nouns::Command;
 use crate::nouns::tenant::TenantCommand;
 use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
-use crate::settings::resource::no_restrictions;
+use crate::settings::grants::no_grants;
 use crate::settings::resource::not_deletable;
 use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert};
 use crate::settings::step::{Step, not_restorable};
@@ -29,7 +29,7 @@ pub(super) const RESOURCE: Resource = Resource {
     write,
     delete: not_deletable,
     rename: None,
-    undoes: no_restrictions,
+    grants: no_grants,
 };
 
 fn read(lookup: Lookup<'_>, _: &str) -> Option<Record> {

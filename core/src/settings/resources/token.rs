@@ -5,7 +5,7 @@ use crate::id::{Key, TokenId};
 use crate::nouns::Command;
 use crate::nouns::token::TokenCommand;
 use crate::settings::fields::Fields;
-use crate::settings::resource::no_restrictions;
+use crate::settings::grants::no_grants;
 use crate::settings::resource::not_writable;
 use crate::settings::resource::{
     Field, Lookup, Record, Reference, Resource, TenantRevert, time_text,
@@ -38,7 +38,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Ok(Command::Token(TokenCommand::Delete { tenant: tenant.record.id, id }))
     },
     rename: None,
-    undoes: no_restrictions,
+    grants: no_grants,
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {

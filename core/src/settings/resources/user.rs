@@ -6,13 +6,12 @@ use crate::nouns::Command;
 use crate::nouns::user::UserCommand;
 use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
-use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert, new_value};
+use crate::settings::grants::{Grants, Outlook};
+use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert};
 use crate::settings::step::{Step, not_restorable};
 use crate::settings::write::Writer;
-use crate::state::ledger::{Entry, EntryKind};
 use crate::state::{Role, TenantState};
 use cvlan_proto::v1::ResourceChange;
-use std::sync::Arc;
 
 pub(super) const RESOURCE: Resource = Resource {
     title: "user",
@@ -42,7 +41,7 @@ pub(super) const RESOURCE: Resource = Resource {
     write,
     delete,
     rename: None,
-    undoes,
+    grants,
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
@@ -93,12 +92,12 @@ fn delete(tenant: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {
     }))
 }
 
-fn undoes(lookup: Lookup<'_>, change: &ResourceChange) -> Vec<Arc<Entry>> {
-    let enables = change.action == Action::Update.as_str()
-        && change.fields.iter().any(|it| it.field == "disabled" && it.after.is_empty());
-    let mut undone = lookup.entries(enables.then(|| EntryKind::UserDisabled.key(&change.id, "")));
-    if let Some(role) = Role::of(new_value(change, "role")) {
-        undone.extend(lookup.tenant.ledger.demotions_undone(UserId::of(&change.id), role).cloned());
-    }
-    undone
+fn grants(_: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let rank = |values: &[String]| Some(Role::of(values.first()?)?.rank());
+    Grants::fields(change, |it| match it.field.as_str() {
+        _ if change.action != Action::Update.as_str() => false,
+        "role" => rank(&it.after) > rank(&it.before),
+        "disabled" | "totp" => it.after.is_empty(),
+        field => field != "name",
+    })
 }

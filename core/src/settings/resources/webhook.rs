@@ -3,8 +3,9 @@
 use crate::auth::access::Permission;
 use crate::id::{Key, WebhookId};
 use crate::settings::fields::{Fields, ResourceKind};
+use crate::settings::grants::no_grants;
 use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert};
-use crate::settings::resource::{no_restrictions, not_deletable, not_writable};
+use crate::settings::resource::{not_deletable, not_writable};
 use sha2::{Digest as _, Sha256};
 
 pub(super) const RESOURCE: Resource = Resource {
@@ -37,7 +38,7 @@ pub(super) const RESOURCE: Resource = Resource {
     write: not_writable,
     delete: not_deletable,
     rename: None,
-    undoes: no_restrictions,
+    grants: no_grants,
 };
 
 fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {

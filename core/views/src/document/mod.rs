@@ -56,6 +56,7 @@ pub fn plan(
     let mut planner = Planner::new(state, context, tenant, shows_users, first_id)?;
     planner.intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
         .map_err(path::invalid)?;
+    planner.intent.shows_authors = shows_users;
     planner.outline = outline_of(settings);
     planner.accepts_machines = request.accept_machines();
 

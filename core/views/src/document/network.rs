@@ -13,6 +13,7 @@ use cvlan_core::net::address::{
 };
 use cvlan_core::rejection::Rejection;
 use cvlan_core::route::RouteCommand;
+use cvlan_core::state::ledger::Setting;
 use cvlan_core::state::{Cvlan, Node, TenantState};
 use cvlan_proto::v1;
 use ipnet::IpNet;
@@ -214,6 +215,7 @@ fn plan_route(
     let v1::RouteSettings { prefix, local_prefix, via, masquerade, inbound, description, approved } =
         wanted.clone();
     let tenant = planner.tenant_id;
+    planner.listed_routes.insert(Setting::route(router.id, subnet));
     let current =
         planner.tenant().routes_via(router.id).find(|(route, _)| route.subnet() == subnet);
     let command = match current.map(|(route, _)| (route.id, route.awaits_approval)) {

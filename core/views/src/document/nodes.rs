@@ -12,15 +12,15 @@ use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::name::{name_check, tags_check};
 use cvlan_core::net::address::{Pool, ipv4_text, ipv6_text};
 use cvlan_core::node::address::{Pools, change_addresses};
+use cvlan_core::node::revocation::ResultingNode;
 use cvlan_core::node::{NewNode, NodeCommand, wg_key_parse};
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::Verdict;
-use cvlan_core::state::ledger::{Entry, EntryKind};
-use cvlan_core::state::{Node, Reached};
+use cvlan_core::state::ledger::Entry;
+use cvlan_core::state::{Node, Reached, Status};
 use cvlan_proto::v1::{self, event::Body, node_event::Kind};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
 
 /// Finds the nodes whose entry names their owner.
 pub(super) fn match_owners(planner: &mut Planner, settings: &v1::Settings) {
@@ -54,7 +54,7 @@ fn plan_revoked_key(planner: &mut Planner, node: &Node, key: WgKey, revoked: &En
     }
     let detail = format!(
         "the key in the file is revoked, and another device has this name; {}",
-        revoked.origin()
+        revoked.origin(planner.shows_users)
     );
     planner.note(Section::Nodes.entry(&node.name).field("key"), "revocation_kept", detail);
 }
@@ -62,18 +62,12 @@ fn plan_revoked_key(planner: &mut Planner, node: &Node, key: WgKey, revoked: &En
 /// The former id of a device that stays deleted. The plan creates it under that id, so that rules and records are unchanged,
 /// and the review then leaves it out.
 fn withheld_id(planner: &Planner, settings: &v1::NodeSettings) -> Option<NodeId> {
-    let ledger = &planner.original.ledger;
-    let by_key = ledger.of_wg_key(&wg_key_parse(settings.key()).ok()?)?;
-    let is_undone = |entry: &&Arc<Entry>| match entry.key.kind {
-        EntryKind::Disabled => settings.status() != "disabled",
-        EntryKind::KeyReplaced => entry.key == by_key.key,
-        kind => matches!(kind, EntryKind::Lost | EntryKind::Deleted | EntryKind::Owned),
-    };
-    let is_kept = ledger
-        .of_subject(by_key.key.subject.clone())
-        .filter(is_undone)
-        .any(|it| planner.verdict(it) == Verdict::Keep);
-    is_kept.then(|| NodeId::of(&by_key.key.subject))
+    let wg_key = wg_key_parse(settings.key()).ok()?;
+    let former = NodeId::of(&planner.original.ledger.of_wg_key(&wg_key)?.key.subject);
+    let is_enabled = settings.status() != Status::Disabled.as_str();
+    let result = ResultingNode { id: NodeId::default(), wg_key, is_enabled, owner: None };
+    let undone = planner.original.undone_by_node(&planner.scratch.state, result);
+    undone.iter().any(|it| planner.verdict(it) == Verdict::Keep).then_some(former)
 }
 
 /// Rejects a changed key, and a device under a new name without `was`, which a prune would delete and create again.

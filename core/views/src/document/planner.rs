@@ -10,7 +10,7 @@ use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::{CHANGES_MAX, ResourceKind, Scratch, diff};
 use cvlan_core::settings::{Intent, Verdict};
-use cvlan_core::state::ledger::Entry;
+use cvlan_core::state::ledger::{Entry, Setting, Source};
 use cvlan_core::state::{CvlanState, Node, State, TenantState};
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
@@ -38,6 +38,8 @@ pub(super) struct Planner {
     pub outline: u64,
     /// The valid values of `seen`, by the id of the node or user.
     pub seen: BTreeMap<String, u64>,
+    /// The routes that the document lists.
+    pub listed_routes: BTreeSet<Setting>,
     /// The tenant before the plan.
     pub original: Arc<TenantState>,
     pub notes: Vec<v1::ChangeNote>,
@@ -68,6 +70,7 @@ impl Planner {
             accepts_machines: false,
             outline: 0,
             seen: BTreeMap::new(),
+            listed_routes: BTreeSet::new(),
             next_id: first_id.as_u128(),
         })
     }
@@ -204,10 +207,11 @@ impl Planner {
         self.seen.get(&entry.key.subject).is_some_and(|seen| entry.seq.0 <= *seen)
     }
 
-    /// Listing a deleted device again changes the outline, so only a revocation needs the same one.
+    /// An older copy of a file cannot be told from an edit of it. So a file undoes only the revocations that it made itself.
+    /// Listing a deleted device again changes the outline, so a deletion does not need the same one.
     pub fn was_applied_with(&self, entry: &Entry) -> bool {
-        entry.is_acknowledged
-            && (!entry.is_revocation() || [0, self.outline].contains(&entry.outline))
+        let is_own = entry.source == Source::File && [0, self.outline].contains(&entry.outline);
+        entry.is_acknowledged && (is_own || !entry.is_revocation())
     }
 
     pub fn verdict(&self, entry: &Entry) -> Verdict {

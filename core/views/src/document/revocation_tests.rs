@@ -1,12 +1,16 @@
 //! Which files undo a revocation or a restriction, and what the others report.
 
 use super::tests::{Documents as _, key, office, request};
-use cvlan_core::Command;
 use cvlan_core::change::{ChangeCommand, Origin};
-use cvlan_core::node::{IssueConfig, NodeCommand};
-use cvlan_core::testing::fleet::{delete, group_of, update};
-use cvlan_core::testing::{given, machine, node, node_create, tenant, user};
+use cvlan_core::group::GroupCommand;
+use cvlan_core::node::{Device, IssueConfig, NodeCommand};
+use cvlan_core::rules::{LEVEL_8, LEVEL_9, LedgerReplay};
+use cvlan_core::testing::fleet::{GROUP, delete, group_of, update};
+use cvlan_core::testing::{
+    World, cvlan_create, device, given, given_at, machine, node, node_create, tenant, user,
+};
 use cvlan_core::user::UserCommand;
+use cvlan_core::{Actor, Command};
 use cvlan_proto::v1;
 use serde_json::json;
 
@@ -98,8 +102,10 @@ fn a_file_that_was_exported_with_a_revocation_undoes_only_that_one() {
 }
 
 #[test]
-fn a_file_that_was_applied_with_a_revocation_undoes_it() {
-    for is_made_by_hand in [false, true] {
+fn a_file_undoes_only_the_revocation_that_it_made() {
+    for (is_made_by_hand, expected) in
+        [(false, &ENABLED[..]), (true, &["revocation_kept node web"])]
+    {
         let mut w = office();
         let stale = w.exported();
         if is_made_by_hand {
@@ -108,8 +114,171 @@ fn a_file_that_was_applied_with_a_revocation_undoes_it() {
         w.apply_document(&status("disabled"));
         w.restart();
         assert_eq!(w.apply_document(&of(&stale)), ["revocation_kept node web"]);
-        assert_eq!(w.apply_document(&status("active")), ENABLED);
+        assert_eq!(w.apply_document(&status("active")), expected);
     }
+}
+
+#[test]
+fn a_note_has_the_line_to_add_and_shows_the_author_only_with_users() {
+    let mut w = office();
+    let ann = Actor::User(user(1), "ann".to_owned());
+    let event = w.when(ann, update(1, json!({"status": "disabled"}))).unwrap()[0].seq;
+    let hint = format!("to undo that, add `seen: {event}` to its entry");
+    for (shows_users, author) in [(true, " by ann"), (false, "")] {
+        let notes = w.plan(tenant(1), &status("active"), shows_users).unwrap().notes;
+        assert_eq!(notes[0].detail, format!("it stays disabled; event {event}{author}; {hint}"));
+    }
+    let edited = request(json!({"nodes": {"net/web": {"status": "active", "seen": event}}}), &[]);
+    assert_eq!(w.apply_document(&edited), ENABLED);
+}
+
+#[test]
+fn a_moved_device_stays_disabled_and_escapes_no_edit() {
+    let mut w = office();
+    w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));
+    let nodes = json!({"net/web": {}, "net/printer": {}, "lab/tv": {"key": w.exported().nodes["net/tv"].key, "status": "active", "tags": []}});
+    let moved = request(json!({"nodes": nodes}), &["nodes"]);
+    w.ok(update(3, json!({"status": "disabled", "tags": ["held"]})));
+
+    let keeping = v1::ApplyRequest { keep_restrictions: Some(true), ..moved.clone() };
+    assert_eq!(w.plan(tenant(1), &keeping, true).unwrap_err().code, "change_conflict");
+    let kept = "revocation_kept node tv";
+    assert_eq!(w.apply_document(&moved), ["create node tv", "delete node tv", kept]);
+    assert_eq!(w.apply_document(&moved), [kept]);
+}
+
+#[test]
+fn the_leader_refuses_a_set_that_does_not_list_the_revocation_of_a_key() {
+    let mut w = office();
+    w.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));
+    let nodes = json!({"net/printer": {}, "lab/tv": {"key": w.exported().nodes["net/tv"].key, "status": "disabled"}});
+    w.ok(update(3, json!({"status": "disabled"})));
+    let mut set =
+        w.plan(tenant(1), &request(json!({"nodes": nodes}), &["nodes"]), true).unwrap().to_set();
+    let created = set.items.iter_mut().find(|it| it.action == "create").unwrap();
+    created.fields.retain(|it| it.field != "status");
+    let apply = ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set };
+    assert_eq!(w.code(Command::Change(apply)), "change_conflict");
+}
+
+/// Sets one allow rule for each list of ports, as `policy allow` does.
+fn allow_by_hand(w: &mut World, edits: &[&[&str]]) {
+    for ports in edits {
+        let set = w.plan(tenant(1), &allowing(ports), true).unwrap().to_set();
+        let origin = Origin::RevertTo(Default::default());
+        w.ok(Command::Change(ChangeCommand::Apply {
+            tenant: tenant(1),
+            origin,
+            set: v1::ChangeSet { basis: None, ..set },
+        }));
+    }
+}
+
+/// No node has the tag, so only a later one could gain access.
+fn allowing(ports: &[&str]) -> v1::ApplyRequest {
+    let rule = json!({"name": "ci", "allow": ports, "from": ["tag:ci"], "to": ["any"]});
+    let rules = Vec::from_iter((!ports.is_empty()).then_some(rule));
+    request(json!({"policy": {"rules": rules}}), &[])
+}
+
+#[test]
+fn the_merge_writes_a_rule_unless_that_overwrites_an_edit_and_gives_access() {
+    const SSH: &str = "tcp/22";
+    const WEB: &str = "tcp/80";
+    const TLS: &str = "tcp/443";
+    let rows: [(&[&[&str]], &[&str], &str); 7] = [
+        (&[&[SSH]], &[SSH, WEB], "update"),
+        (&[&[SSH]], &[], "delete"),
+        (&[&[SSH], &[SSH, WEB]], &[SSH], "update"),
+        (&[&[SSH], &[SSH, WEB]], &[SSH, WEB, TLS], "update"),
+        (&[&[SSH, WEB], &[WEB]], &["all"], "restriction_kept"),
+        (&[&[SSH, WEB], &[WEB], &[WEB, TLS]], &[SSH, WEB], "restriction_kept"),
+        (&[&[SSH], &[], &[WEB]], &[SSH], "restriction_kept"),
+    ];
+    for (edits, ports, expected) in rows {
+        let mut w = office();
+        allow_by_hand(&mut w, edits);
+        let file = v1::ApplyRequest { keep_restrictions: Some(true), ..allowing(ports) };
+        assert_eq!(w.apply_document(&file), [format!("{expected} rule ci")], "{edits:?} {ports:?}");
+    }
+}
+
+#[test]
+fn the_rollback_of_a_file_restores_its_restrictions_and_adds_none() {
+    let mut w = office();
+    allow_by_hand(&mut w, &[&["tcp/22", "tcp/80"], &["tcp/80"]]);
+    let mut file = allowing(&["tcp/22", "tcp/80"]);
+    let tagged = request(json!({"nodes": {"net/tv": {"tags": ["ci"]}}}), &[]);
+    file.settings.as_mut().unwrap().nodes = tagged.settings.unwrap().nodes;
+
+    let set = w.plan(tenant(1), &file, true).unwrap().to_set();
+    let apply = ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set };
+    let id = w.seq + 1;
+    w.ok(Command::Change(ChangeCommand::Pending {
+        within_s: 10,
+        command: Command::Change(apply).into(),
+    }));
+    w.restart();
+    w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
+
+    file.keep_restrictions = Some(true);
+    assert_eq!(w.apply_document(&file), ["restriction_kept rule ci", "update node tv"]);
+}
+
+#[test]
+fn an_edit_outlasts_a_rename_and_a_deletion() {
+    let mut w = office();
+    w.ok(group_of(&[2, 3]));
+    w.ok(update(3, json!({"tags": ["ops"]})));
+    let keeping = |text: String| v1::ApplyRequest {
+        keep_restrictions: Some(true),
+        ..of(&serde_json::from_str(&text).unwrap())
+    };
+    let file = serde_json::to_string(&w.exported()).unwrap();
+    w.apply_document(&keeping(file.clone()));
+
+    for edit in [json!({"removeNodes": ["printer"]}), json!({"name": "sre"})] {
+        let request = serde_json::from_value(edit).unwrap();
+        w.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request }));
+    }
+    w.ok(delete(3));
+    let again = Device { id: node(30), ..device(1, 3, "tv") };
+    w.ok(Command::Node(NodeCommand::Create { tenant: tenant(1), devices: vec![again] }));
+
+    let lines = w.apply_document(&keeping(file.replace("jobs", "sre")));
+    assert!(lines.contains(&"restriction_kept node tv".to_owned()), "{lines:?}");
+    assert!(w.stored_node(30).tags.is_empty() && w.first_tenant().groups[&GROUP].nodes.is_empty());
+}
+
+#[test]
+fn the_leader_completes_the_ledger_after_the_level_has_risen() {
+    let mut w = given_at(LEVEL_8);
+    w.ok(node_create(1, 1, 3, "tv"));
+    w.ok(update(3, json!({"status": "disabled"})));
+    w.ok(delete(3));
+    allow_by_hand(&mut w, &[&["tcp/22"], &[]]);
+    w.raise_level();
+    w.complete_ledgers();
+    w.restart();
+    // As if the history were trimmed.
+    w.events.clear();
+
+    let file = v1::ApplyRequest { keep_restrictions: Some(true), ..allowing(&["tcp/22"]) };
+    assert_eq!(w.apply_document(&file), ["restriction_kept rule ci"]);
+    assert_eq!(w.code(node_create(1, 1, 3, "found")), "wg_key_revoked");
+}
+
+#[test]
+fn a_replay_from_level_9_converts_the_restrictions_of_trimmed_history() {
+    let mut w = given_at(LEVEL_9);
+    allow_by_hand(&mut w, &[&["tcp/22", "tcp/80"], &["tcp/80"]]);
+    let mut replay = LedgerReplay::new(w.state.clone());
+    w.raise_level();
+    replay.apply(w.events.last().unwrap());
+    w.ok(replay.next_command(&w.state, tenant(1)).unwrap());
+
+    let file = v1::ApplyRequest { keep_restrictions: Some(true), ..allowing(&["tcp/22"]) };
+    assert_eq!(w.apply_document(&file), ["restriction_kept rule ci"]);
 }
 
 #[test]
@@ -178,6 +347,15 @@ fn a_machine_that_takes_a_listed_name_needs_acceptance() {
 }
 
 #[test]
+fn a_machine_with_a_single_use_token_needs_no_acceptance() {
+    let mut w = given();
+    let file = request(json!({"nodes": {"net/web": {"tags": ["prod"]}}}), &[]);
+    w.apply_document(&file);
+    w.admit(5, json!({}));
+    assert_eq!(w.apply_document(&file), ["update node web"]);
+}
+
+#[test]
 fn a_device_of_a_deleted_gateway_is_created_with_a_note() {
     let file =
         request(json!({"nodes": {"net/phone": {"key": key(7), "throughGateway": true}}}), &[]);
@@ -206,8 +384,7 @@ fn a_quarantine_a_removed_tag_and_a_narrowed_rule_are_restrictions() {
         set,
     }));
 
-    let kept = ["group held", "node web", "node web", "rule in"]
-        .map(|it| format!("restriction_kept {it}"));
+    let kept = ["group held", "node web", "rule in"].map(|it| format!("restriction_kept {it}"));
     assert_eq!(
         w.apply_document(&v1::ApplyRequest { keep_restrictions: Some(true), ..stale }),
         kept

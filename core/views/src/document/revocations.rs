@@ -1,22 +1,23 @@
-//! Decides which revocations a document knows of. A document that knows of none is stale, and undoes none.
+//! Decides which entries of the ledger a document knows of. It undoes no other revocation.
 //!
-//! A document knows a revocation if its entry has `seen`, which the export writes, or if it was applied with it before.
+//! A document knows a revocation that it made, or whose event its entry has in `seen`. It knows an edit or a deletion once it
+//! was applied with it.
 
-use crate::document::export::node_name_by_id;
+use crate::document::export::{node_name, node_name_by_id};
 use crate::document::path::Section;
 use crate::document::planner::Planner;
 use cvlan_core::id::{NodeId, Seq, UserId};
 use cvlan_core::machine::Context;
 use cvlan_core::node::wg_key_parse;
+use cvlan_core::policy::selector::Term;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::LEVEL_9;
-use cvlan_core::settings::{Lookup, OnConflict, Plan, ResourceKind, Verdict, undone_by};
+use cvlan_core::settings::{Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Verdict};
 use cvlan_core::state::State;
-use cvlan_core::state::ledger::Class;
-use cvlan_core::state::ledger::{EntryKey, EntryKind};
+use cvlan_core::state::ledger::{Entry, EntryKey, EntryKind, Setting, Source};
 use cvlan_proto::v1;
 use cvlan_proto::v1::{ChangeNote, ResourceChange};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of entries that one apply acknowledges. The next one continues.
 const ACKNOWLEDGED_MAX: usize = 5_000;
@@ -27,10 +28,12 @@ pub(super) fn read_seen(planner: &mut Planner, settings: &v1::Settings) {
     let original = planner.original.clone();
     let nodes = settings.nodes.iter().filter_map(|(name, wanted)| {
         let seen = wanted.seen?;
-        let deleted = || {
-            Some(original.ledger.of_wg_key(&wg_key_parse(wanted.key()).ok()?)?.key.subject.clone())
+        let by_key = || {
+            let wg_key = wg_key_parse(wanted.key()).ok()?;
+            let holder = original.holder_of(&planner.scratch.state, &wg_key).map(|it| it.id.text());
+            holder.or_else(|| Some(original.ledger.of_wg_key(&wg_key)?.key.subject.clone()))
         };
-        Some((planner.any_node_named(name).map(|it| it.id.text()).or_else(deleted)?, seen))
+        Some((planner.any_node_named(name).map(|it| it.id.text()).or_else(by_key)?, seen))
     });
     let users = settings.users.iter().filter_map(|(name, wanted)| {
         Some((planner.scratch.state.user_find(planner.tenant_id, name)?.id.text(), wanted.seen?))
@@ -51,16 +54,21 @@ pub(super) fn review(
     items: Vec<ResourceChange>,
 ) -> Result<Plan, Rejection> {
     let lookup = Lookup::new(before, planner.tenant_id)?;
-    let undone: Vec<_> = items.iter().flat_map(|item| undone_by(lookup, item)).collect();
-    let mut plan = Plan::reviewed(lookup, items, |entry| planner.verdict(entry));
-    if undone.iter().any(|entry| planner.verdict(entry) == Verdict::Keep) {
+    let reviewer =
+        Reviewer { verdict: &|it| planner.verdict(it), shows_authors: planner.shows_users };
+    let Review { mut plan, contested } = Review::of(lookup, items, reviewer);
+    let kept = contested.iter().filter(|(verdict, _)| *verdict == Verdict::Keep);
+    let kept: Vec<&Entry> = kept.map(|(_, entry)| &**entry).collect();
+    check_moves(planner, &plan.items, &kept)?;
+    add_seen_hints(&mut plan.notes, &kept);
+    if !kept.is_empty() {
         let notes = plan.reduce(before, context, planner.tenant_id, OnConflict::Skip)?;
         check_rules_applied(&notes)?;
         plan.notes.extend(notes);
     }
 
     if before.system.feature_level >= LEVEL_9 {
-        let undone: BTreeSet<_> = undone.iter().map(|it| &it.key).collect();
+        let undone: BTreeSet<_> = contested.iter().map(|(_, it)| &it.key).collect();
         let mut items = acknowledged(planner, request, !plan.items.is_empty());
         items.retain(|(key, _)| !undone.contains(key));
         let items: Vec<_> =
@@ -69,6 +77,66 @@ pub(super) fn review(
             .then_some(v1::LedgerReferences { items, outline: planner.outline });
     }
     Ok(plan)
+}
+
+/// A device that moves to another CVLAN becomes a new node, which no edit of the former one would restrict.
+fn check_moves(
+    planner: &Planner,
+    items: &[ResourceChange],
+    kept: &[&Entry],
+) -> Result<(), Rejection> {
+    let original = &planner.original;
+    let deleted = items.iter().filter_map(|it| original.nodes.get(&NodeId::of(&it.id)));
+    for old in deleted.filter(|_| planner.intent.keeps_restrictions) {
+        let new = planner.tenant().holder_of(&planner.scratch.state, &old.wg_key);
+        let Some(new) = new.filter(|it| it.id != old.id) else { continue };
+
+        let setting = Setting::new(ResourceKind::Node.as_str(), old.id);
+        let tags = old
+            .tags
+            .iter()
+            .chain(&*new.tags)
+            .filter(|it| old.tags.contains(it) != new.tags.contains(it));
+        let groups = original.groups.values().filter(|group| {
+            let planned = planner.tenant().groups.get(&group.id);
+            group.nodes.contains(&old.id) != planned.is_some_and(|it| it.nodes.contains(&new.id))
+        });
+        let memberships = groups
+            .map(|it| Setting::new(ResourceKind::Group.as_str(), &it.name).member(&old.id.text()));
+        let mut edits = tags.map(|it| setting.member(it)).chain(memberships);
+
+        let policy = original.policy();
+        let rules =
+            policy.rules.values().filter(|it| it.pairs.terms().any(|it| *it == Term::Node(old.id)));
+        let mut rule_edits = rules.flat_map(|it| {
+            original.ledger.edits_of(&Setting::new(ResourceKind::Rule.as_str(), &it.name))
+        });
+        let lost = edits.find_map(|key| original.ledger.edit(&key));
+        if let Some(edit) = lost.or_else(|| rule_edits.find(|it| kept.contains(&&***it))) {
+            let detail = format!(
+                "{} would lose a command's edit by its move ({}); export the settings again, or omit --keep-restrictions",
+                node_name(original, old),
+                edit.origin(planner.shows_users)
+            );
+            return Err(Rejection::conflict("change_conflict", detail));
+        }
+    }
+    Ok(())
+}
+
+/// Names the line with which an entry may enable its node or raise its role.
+fn add_seen_hints(notes: &mut [ChangeNote], kept: &[&Entry]) {
+    let is_status = |it: &&&Entry| matches!(it.key.kind, EntryKind::Disabled | EntryKind::Demoted);
+    let mut events = BTreeMap::new();
+    for entry in kept.iter().filter(is_status) {
+        let event = events.entry(&entry.key.subject).or_insert(entry.seq);
+        *event = entry.seq.max(*event);
+    }
+    for note in notes.iter_mut().filter(|it| ["status", "role"].contains(&it.field.as_str())) {
+        if let Some(event) = events.get(&note.id) {
+            note.detail += &format!("; to undo that, add `seen: {event}` to its entry");
+        }
+    }
 }
 
 /// An apply must not succeed without its rules, which may have a new deny.
@@ -119,18 +187,13 @@ fn acknowledged(
                 .cloned(),
         );
     }
+    // A file that made a revocation may list other nodes later.
+    entries.retain(|it| it.source == Source::File);
 
     // Restrictions alone justify a write only for a caller who keeps them.
     if has_changes || planner.intent.keeps_restrictions {
-        entries.extend(
-            ledger
-                .iter()
-                .filter(|it| {
-                    it.key.kind.class() == Class::Restriction
-                        && covers(planner, request, settings, &it.key)
-                })
-                .cloned(),
-        );
+        let stated = ledger.iter().filter(|it| is_stated(planner, request, settings, &it.key));
+        entries.extend(stated.cloned());
     }
     // A file with `seen` needs no record, and older copies of it then stay stale.
     let unknown =
@@ -153,37 +216,57 @@ fn awaited_name(planner: &Planner, text: &str, wanted: &v1::NodeSettings) -> Opt
     (!is_recorded && !is_taken).then(|| EntryKind::NameAwaited.key(cvlan, name))
 }
 
-/// Returns true if the document has the complete list from which the entry removed something.
-fn covers(
+/// Returns true if the document has the setting of an edit, or the complete list from which a command deleted something.
+fn is_stated(
     planner: &Planner,
     request: &v1::ApplyRequest,
     settings: &v1::Settings,
     key: &EntryKey,
 ) -> bool {
-    let cvlan = || settings.cvlans.get(&*planner.tenant().cvlan_find(&key.subject)?.record.name);
     let prunes = |section: Section| request.prune.iter().any(|it| it == section.as_str());
-    match key.kind {
-        EntryKind::Deleted => prunes(Section::Nodes),
-        EntryKind::RouteDeleted => prunes(Section::Routes),
-        EntryKind::RecordDeleted => prunes(Section::Names),
-        EntryKind::DomainDeleted => prunes(Section::Domains),
-        EntryKind::AllowDeleted | EntryKind::AllowNarrowed | EntryKind::DenyAdded => {
-            settings.policy.is_some()
+    let Some((kind, identity)) = Setting::parts_of(key) else {
+        return key.kind == EntryKind::Deleted && prunes(Section::Nodes);
+    };
+    let field = key.detail.as_str();
+    let policy = settings.policy.as_ref();
+    match ResourceKind::parse(kind) {
+        Some(ResourceKind::Node) => {
+            let name = node_name_by_id(planner.tenant(), NodeId::of(identity)).unwrap_or_default();
+            let entry = settings.nodes.get(&name).filter(|_| planner.node_named(&name).is_some());
+            entry.is_some_and(|it| match field {
+                "exit" => it.exit.is_some(),
+                "throughGateway" => it.through_gateway.is_some(),
+                "ipv4" => it.ipv4.is_some(),
+                "ipv6" => it.ipv6.is_some(),
+                _ => it.tags.is_some(),
+            })
         }
-        EntryKind::TagRemoved | EntryKind::TagRestricted => {
-            let name =
-                node_name_by_id(planner.tenant(), NodeId::of(&key.subject)).unwrap_or_default();
-            settings.nodes.get(&name).is_some_and(|it| it.tags.is_some())
-        }
-        EntryKind::MemberRemoved | EntryKind::MemberRestricted => {
-            settings.groups.get(&key.subject).map_or(prunes(Section::Groups), |group| {
-                let is_user = planner.scratch.state.users.contains_key(&UserId::of(&key.detail));
+        Some(ResourceKind::Group) => {
+            settings.groups.get(identity).map_or(prunes(Section::Groups), |group| {
+                let Some(member) = field.strip_prefix('/') else { return false };
+                let is_user = planner.scratch.state.users.contains_key(&UserId::of(member));
                 if is_user { group.users.is_some() } else { group.nodes.is_some() }
             })
         }
-        EntryKind::ApprovalRequired => cvlan().is_some_and(|it| it.approval.is_some()),
-        EntryKind::AppsEnded => cvlan().is_some_and(|it| it.apps.is_some()),
-        EntryKind::SelfServiceEnded => cvlan().is_some_and(|it| it.self_service.is_some()),
+        Some(ResourceKind::Cvlan) => {
+            let cvlan = planner.tenant().cvlan_find(identity);
+            cvlan.and_then(|it| settings.cvlans.get(&*it.record.name)).is_some_and(|it| match field
+            {
+                "approval" => it.approval.is_some(),
+                "apps" => it.apps.is_some(),
+                _ => it.self_service.is_some(),
+            })
+        }
+        Some(ResourceKind::Route) => {
+            prunes(Section::Routes) || planner.listed_routes.contains(&Setting::new(kind, identity))
+        }
+        Some(ResourceKind::Gateway) => prunes(Section::Gateways),
+        Some(ResourceKind::Name) => prunes(Section::Names),
+        Some(ResourceKind::Domain) => prunes(Section::Domains),
+        Some(ResourceKind::Rule | ResourceKind::Service) => policy.is_some(),
+        Some(ResourceKind::Subnet) => policy.is_some_and(|it| it.subnets.is_some()),
+        Some(ResourceKind::TagOwners) => policy.is_some_and(|it| it.tag_owners.is_some()),
+        Some(ResourceKind::Policy) => policy.is_some_and(|it| it.routers.is_some()),
         _ => false,
     }
 }

@@ -56,7 +56,8 @@ impl Documents for World {
             level: Rules::LEVEL,
             supported_level: Rules::LEVEL,
         };
-        plan(&self.state, &context, tenant, request, shows_users, Rng(self.seq).uuid())
+        let state = self.planning_state(tenant);
+        plan(&state, &context, tenant, request, shows_users, Rng(self.seq).uuid())
     }
 
     /// Applies a document to tenant 1, and checks that a second plan is empty. Returns the changes and the notes, sorted.
@@ -262,11 +263,12 @@ fn an_export_applies_to_a_tenant_without_its_machines() {
 fn random_history(seed: u64) -> World {
     let now_ms = 1_700_000_000_000;
     let mut world = World {
+        events: Default::default(),
         state: State::default(),
         seq: 0,
         now_ms,
         clock_ms: None,
-        level: cvlan_core::rules::LEVEL_9,
+        level: Rules::LEVEL,
     };
     let (mut generator, mut rng) = (Generator::new(seed), Rng(!seed));
     world.ok(generator.bootstrap().command);

@@ -1,6 +1,7 @@
 //! Revocations of apps. The model follows installations, because a thief can log out and get a new node key.
 
 use super::history::{ADMIN, History, OWNER};
+use cvlan_core::change::ChangeCommand;
 use cvlan_core::id::{NodeId, WgKey};
 use cvlan_core::node::NodeCommand;
 use cvlan_core::node::own::{OwnAction, OwnCommand};
@@ -8,19 +9,22 @@ use cvlan_core::state::app::MachineKey;
 use cvlan_core::state::{Node, Status};
 use cvlan_core::testing::apps::{actor_of, app_login, app_logout, by_token, by_user, set_apps};
 use cvlan_core::testing::fleet::token_with;
+use cvlan_core::testing::policy::request;
 use cvlan_core::testing::{tenant, user};
 use cvlan_core::{Actor, Command};
 use cvlan_proto::v1;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 const TOKEN: u128 = 6;
+/// Both keys of the app by which a repeated takeover recognises its tenant.
+const ANCHOR: [u8; 32] = [60; 32];
 
 #[derive(Default)]
 pub struct Model {
     installations: BTreeMap<NodeId, MachineKey>,
-    /// Each with its event.
-    disabled: BTreeMap<NodeId, u64>,
+    disabled: BTreeSet<NodeId>,
     lost: BTreeSet<NodeId>,
     /// The node keys that a login or a logout has ended.
     discarded: BTreeSet<WgKey>,
@@ -29,13 +33,18 @@ pub struct Model {
     deleted: Vec<Node>,
     /// Number of logins that a revocation had to refuse.
     pub revoked_logins: usize,
+    /// Number of apps that takeovers created.
+    pub imported: usize,
 }
 
 impl Model {
+    /// A takeover needs a tenant without nodes.
     pub fn new(history: &mut History) -> Self {
         history.world.ok(set_apps(true));
         history.world.ok(token_with(TOKEN, json!({"maxUses": 1000})));
-        Self::default()
+        history.world.ok(takeover(vec![imported(1, ANCHOR, ANCHOR)]));
+        let (_, anchor) = history.world.state.node_by_key(&ANCHOR).unwrap();
+        Self { installations: [(anchor.id, ANCHOR)].into(), ..Self::default() }
     }
 
     pub fn step(&mut self, history: &mut History) {
@@ -46,7 +55,8 @@ impl Model {
                 let is_on = !history.rng.one_in(4);
                 history.run(set_apps(is_on));
             }
-            (None, _) | (_, 1..6) => self.log_in(history),
+            (_, 1) => self.take_over(history),
+            (None, _) | (_, 2..6) => self.log_in(history),
             (Some(app), 6) => {
                 assert!(history.run_as(Actor::Node(app.id, String::new()), app_logout(app)));
                 self.discarded.insert(app.wg_key);
@@ -58,7 +68,7 @@ impl Model {
     }
 
     fn is_revoked(&self, id: &NodeId) -> bool {
-        self.disabled.contains_key(id) || self.lost.contains(id)
+        self.disabled.contains(id) || self.lost.contains(id)
     }
 
     /// Some take the name `app`, which `names.rs` watches.
@@ -74,13 +84,7 @@ impl Model {
         login.machine.hostname =
             if history.rng.one_in(4) { "app".into() } else { format!("a{}", history.world.seq) };
 
-        let revoked = self
-            .installations
-            .iter()
-            .filter(|(id, key)| **key == login.machine_key && self.is_revoked(id));
-        let covered: Vec<_> = revoked.map(|(id, _)| (login.node_key, *id)).collect();
-        self.revoked_logins += usize::from(!covered.is_empty());
-        self.covered.extend(covered);
+        self.cover_new_key(&login.machine_key, login.node_key);
 
         let before = history.world.state.clone();
         if history
@@ -89,6 +93,31 @@ impl Model {
             let id = history.world.state.node_by_key(&login.node_key).unwrap().1.id;
             self.installations.insert(id, login.machine_key);
             self.discarded.extend(before.node_find(id).map(|(_, node)| node.wg_key));
+        }
+    }
+
+    fn cover_new_key(&mut self, machine_key: &MachineKey, node_key: WgKey) {
+        let revoked = self
+            .installations
+            .iter()
+            .filter(|(id, key)| *key == machine_key && self.is_revoked(id));
+        let covered: Vec<_> = revoked.map(|(id, _)| (node_key, *id)).collect();
+        self.revoked_logins += usize::from(!covered.is_empty());
+        self.covered.extend(covered);
+    }
+
+    /// The installation has registered at the former control server again.
+    fn take_over(&mut self, history: &mut History) {
+        let machine_key = [2 + history.rng.below(4) as u8; 32];
+        let mut node_key: WgKey = history.rng.bytes();
+        node_key[31] &= 0x3f;
+        self.cover_new_key(&machine_key, node_key);
+
+        let again = imported(history.world.seq, machine_key, node_key);
+        history.run_as(Actor::System, takeover(vec![imported(1, ANCHOR, ANCHOR), again]));
+        if let Some((_, app)) = history.world.state.node_by_key(&node_key) {
+            self.installations.insert(app.id, machine_key);
+            self.imported += 1;
         }
     }
 
@@ -107,7 +136,7 @@ impl Model {
             self.disabled.remove(&app.id);
         } else {
             self.cover_deleted(history, app);
-            self.disabled.insert(app.id, history.world.seq);
+            self.disabled.insert(app.id);
         }
     }
 
@@ -138,15 +167,6 @@ impl Model {
         self.covered.extend(earlier.map(|it| (it.wg_key, app.id)));
     }
 
-    /// An older file that happens to agree with a revocation was applied with it.
-    pub fn follow_file(&mut self, history: &History, settings: &v1::Settings, exported_at: u64) {
-        self.disabled.retain(|id, seq| {
-            let Some((_, app)) = history.world.state.node_find(*id) else { return true };
-            let entry = settings.nodes.get(&format!("net/{}", app.name));
-            !entry.is_some_and(|it| it.status() == "disabled" && exported_at < *seq)
-        });
-    }
-
     pub fn check(&self, history: &History) -> Result<(), String> {
         let tenant = history.world.first_tenant();
         for app in tenant.nodes.values().filter(|it| it.is_app() && it.status == Status::Active) {
@@ -169,6 +189,34 @@ impl Model {
         }
         Ok(())
     }
+}
+
+fn imported(number: u64, machine_key: MachineKey, node_key: WgKey) -> v1::TakeoverNode {
+    v1::TakeoverNode {
+        number,
+        name: format!("t{number}"),
+        machine_key: machine_key.to_vec(),
+        node_key: node_key.to_vec(),
+        ipv4: Ipv4Addr::from(0x6440_0001 + number as u32).to_string(),
+        tags: vec!["imported".to_owned()],
+        ..Default::default()
+    }
+}
+
+fn takeover(nodes: Vec<v1::TakeoverNode>) -> Command {
+    let network = v1::TakeoverNetwork {
+        cvlan: "tailnet".into(),
+        ipv4_cidr: "100.64.0.0/10".into(),
+        ipv6_cidr: "fd7a:115c:a1e0::/48".into(),
+        nodes,
+        policy: Some(request(&["web allow tcp/443 from any to any"])),
+        ..Default::default()
+    };
+    Command::Change(ChangeCommand::Takeover {
+        tenant: tenant(1),
+        network: network.into(),
+        password_hash: "hash".into(),
+    })
 }
 
 fn renew(history: &mut History, app: &Node) {

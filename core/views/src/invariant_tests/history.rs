@@ -3,11 +3,11 @@
 use crate::sentence::{Names, plain_text};
 use cvlan_core::api_key::ApiKeyCommand;
 use cvlan_core::id::ApiKeyId;
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rng::Rng;
-use cvlan_core::testing::{World, given, tenant, user, user_create};
+use cvlan_core::testing::{World, given_at, tenant, user, user_create};
 use cvlan_core::testing::{own, provider};
-use cvlan_core::{Actor, Command, State};
-use cvlan_proto::v1;
+use cvlan_core::{Actor, Command, Rules, State};
 use serde_json::json;
 use uuid::Uuid;
 
@@ -21,7 +21,7 @@ const LEAVER: u128 = 4;
 const FULL_KEY: u8 = 1;
 const NETWORK_KEY: u8 = 2;
 pub const SCIM_KEY: u8 = 3;
-const LEAVER_KEY: u8 = 4;
+pub const LEAVER_KEY: u8 = 4;
 
 pub fn session(n: u128) -> Actor {
     Actor::User(user(n), format!("u{n}"))
@@ -31,18 +31,23 @@ pub fn api_key(n: u8) -> Actor {
     Actor::ApiKey(ApiKeyId(Uuid::from_u128(n.into())), format!("k{n}"))
 }
 
+pub struct Violation {
+    pub text: String,
+    /// The events that led to it.
+    pub story: String,
+}
+
 pub struct History {
     pub world: World,
     pub rng: Rng,
     pub moments: Vec<State>,
     /// The actor of the last command.
     pub actor: Actor,
-    events: Vec<v1::Event>,
 }
 
 impl History {
-    pub fn new(seed: u64) -> Self {
-        let mut world = given();
+    pub fn new(seed: u64, level: u32) -> Self {
+        let mut world = given_at(level);
         world.ok(own::set_cvlan(json!({"selfService": true})));
         world.ok(provider::create_in(
             tenant(1),
@@ -75,12 +80,19 @@ impl History {
             world.when(session(creator), Command::ApiKey(create)).unwrap();
         }
         world.ok(own::set_user(LEAVER, false));
-        Self {
-            world,
-            rng: Rng(seed),
-            moments: Vec::new(),
-            actor: Actor::System,
-            events: Vec::new(),
+        Self::of(world, seed)
+    }
+
+    pub fn of(world: World, seed: u64) -> Self {
+        Self { world, rng: Rng(seed), moments: Vec::new(), actor: Actor::System }
+    }
+
+    /// Raises the level, or does what the leader does next.
+    pub fn upgrade(&mut self) {
+        if self.world.level < Rules::LEVEL {
+            self.world.raise_level();
+        } else {
+            self.world.complete_ledgers();
         }
     }
 
@@ -97,8 +109,9 @@ impl History {
 
     pub fn run_as(&mut self, actor: Actor, command: Command) -> bool {
         self.actor = actor.clone();
-        let Ok(events) = self.world.when(actor, command) else { return false };
-        self.events.extend(events);
+        if self.world.when(actor, command).is_err() {
+            return false;
+        }
         self.moments.push(self.world.state.clone());
         true
     }
@@ -108,12 +121,15 @@ impl History {
         [session(ADMIN), api_key(FULL_KEY)].contains(&self.actor)
     }
 
-    pub fn story(&self) -> String {
+    pub fn violation(&self, text: String) -> Violation {
         let states: Vec<_> = self.moments.iter().rev().collect();
         let lines = self
+            .world
             .events
             .iter()
             .map(|it| format!("{} {}", it.seq, plain_text(&Names::describe_in(&states, it))));
-        lines.collect::<Vec<_>>().join("\n")
+        let lines: Vec<_> = lines.collect();
+        let last = lines.last().cloned().unwrap_or_default();
+        Violation { text: format!("{text}, after event {last}"), story: lines.join("\n") }
     }
 }

@@ -1,35 +1,46 @@
-//! Random histories of all actors, checked after each step against a model that knows only what each command names.
+//! Random histories of all actors, checked after each step. The oracles read only results: which keys and identities are
+//! active, and which pairs can connect.
 //!
 //! 1. Only a command that names a revocation undoes it (`nodes.rs`, `apps.rs`, `users.rs`).
 //! 2. A user is one record, whose role and admission follow the stored groups (`users.rs`).
 //! 3. A name that a machine or a user chooses grants nothing (`names.rs`).
+//! 4. With `keepRestrictions`, an unedited file gives no pair access (`pairs.rs`).
+//! 5. A missing groups claim gives no pair access (`claims.rs`).
 
 mod apps;
+mod claims;
+mod files;
 mod history;
 mod names;
 mod nodes;
+mod pairs;
 mod users;
 
 use crate::document::tests::Documents as _;
-use cvlan_core::Command;
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::id::Seq;
+use cvlan_core::machine::StateMachine as _;
+use cvlan_core::rules::LEVEL_9;
 use cvlan_core::settings::{Intent, Plan, RevertScope, diff, plan_revert};
 use cvlan_core::state::State;
-use cvlan_core::testing::tenant;
+use cvlan_core::testing::{cvlan_create, tenant};
+use cvlan_core::{Command, Rules};
 use cvlan_proto::v1;
-use history::History;
+use history::{History, Violation};
 
-const SEEDS: u64 = 60;
 const STEPS: usize = 150;
+
+fn seeds() -> u64 {
+    if std::env::var_os("CVLAN_SOAK").is_some() { 90 } else { 15 }
+}
 
 struct Run {
     history: History,
     nodes: nodes::Model,
     apps: apps::Model,
     users: users::Model,
-    /// Each export, with the last event before it.
-    exports: Vec<(v1::Settings, u64)>,
+    /// Exports, and edits of them that name no revocation.
+    files: Vec<v1::Settings>,
     saved_revert: Option<Plan>,
     /// The target of the last step, if that was a revert.
     reverted_to: Option<State>,
@@ -38,32 +49,28 @@ struct Run {
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
-        let mut history = History::new(seed);
+    fn new(seed: u64, new_apps: fn(&mut History) -> apps::Model) -> Self {
+        let level = if seed.is_multiple_of(3) { LEVEL_9 } else { Rules::LEVEL };
+        let mut history = History::new(seed, level);
+        let apps = new_apps(&mut history);
+        history.world.ok(cvlan_create(1, 11, "lab", "10.1.0.0/24", ""));
         let nodes = nodes::Model::new(&mut history);
         let users = users::Model::new(&mut history);
         names::apply_listing(&mut history);
         history.moments.clear();
-        let exports = vec![(history.world.exported(), history.world.seq)];
-        Self {
-            history,
-            nodes,
-            apps: apps::Model::default(),
-            users,
-            exports,
-            saved_revert: None,
-            reverted_to: None,
-            kept: 0,
-        }
+        let files = vec![history.world.exported()];
+        Self { history, nodes, apps, users, files, saved_revert: None, reverted_to: None, kept: 0 }
     }
 
     fn step(&mut self) {
         self.reverted_to = None;
         let history = &mut self.history;
-        match history.rng.below(30) {
+        match history.rng.below(35) {
             0 => history.world.restart(),
-            1 => self.exports.push((history.world.exported(), history.world.seq)),
-            2 | 3 => self.apply_stale_export(),
+            1 => self.files.push(history.world.exported()),
+            2 | 3 | 30 => self.apply_older_file(),
+            31..34 => self.apply_edited_file(),
+            34 => history.upgrade(),
             4 | 5 => self.revert_tenant(),
             6 => {
                 history.world.now_ms += 11_000;
@@ -78,14 +85,28 @@ impl Run {
         }
     }
 
-    fn apply_stale_export(&mut self) {
-        let (settings, exported_at) = self.history.rng.pick(self.exports.iter()).unwrap().clone();
-        let request = v1::ApplyRequest { settings: Some(settings.clone()), ..Default::default() };
+    fn apply_older_file(&mut self) {
+        let settings = self.history.rng.pick(self.files.iter()).unwrap().clone();
+        self.apply_file(settings);
+    }
+
+    fn apply_edited_file(&mut self) {
+        let mut settings = self.history.rng.pick(self.files.iter()).unwrap().clone();
+        files::edit(&mut self.history, &mut settings);
+        self.files.push(settings.clone());
+        self.apply_file(settings);
+    }
+
+    fn apply_file(&mut self, settings: v1::Settings) {
+        let mut request = files::pipeline(settings);
+        request.keep_restrictions = Some(self.history.rng.one_in(2));
+        if self.history.rng.one_in(3) {
+            request.prune.clear();
+        }
         let Ok(plan) = self.history.world.plan(tenant(1), &request, true) else { return };
+        let before = self.history.world.state.clone();
         if self.apply(&plan, Origin::Apply) {
-            self.nodes.follow_file(&self.history, &settings, exported_at);
-            self.apps.follow_file(&self.history, &settings, exported_at);
-            self.users.follow_file(&settings, exported_at);
+            self.nodes.note_pruned(&self.history, &before);
         }
     }
 
@@ -96,7 +117,7 @@ impl Run {
         }
         let history = &mut self.history;
         let Some(then) = history.rng.pick(history.moments.iter()).cloned() else { return };
-        let now = &history.world.state;
+        let now = &history.world.planning_state(tenant(1));
         let scope = RevertScope::Tenant { prune: false };
         let plan = plan_revert(
             now,
@@ -135,42 +156,52 @@ impl Run {
     }
 }
 
-#[test]
-fn revoked_access_stays_revoked() {
-    let mut kept = 0;
-    let mut own_files = 0;
-    for seed in 0..SEEDS {
-        let mut run = Run::new(seed);
-        for _ in 0..STEPS {
-            run.step();
-            if let Err(violation) = run.check() {
-                panic!("seed {seed}: {violation}, after:\n{}", run.history.story());
-            }
-        }
-        kept += run.kept;
-        own_files += run.nodes.own_files;
+/// Runs every seed, so that a failure lists all violations, with the history of the first.
+#[track_caller]
+fn check_seeds(seeds: u64, mut run: impl FnMut(u64) -> Result<(), Violation>) {
+    let failures: Vec<_> = (0..seeds).filter_map(|seed| Some((seed, run(seed).err()?))).collect();
+    let lines: Vec<_> =
+        failures.iter().map(|(seed, it)| format!("seed {seed}: {}", it.text)).collect();
+    if let Some((seed, first)) = failures.first() {
+        panic!("{}\n\nseed {seed}:\n{}", lines.join("\n"), first.story);
     }
-    assert!(kept > SEEDS as usize, "only {kept} revocations were at stake");
-    assert!(own_files > SEEDS as usize / 2, "owners replaced only {own_files} files");
 }
 
 #[test]
-fn revoked_apps_stay_revoked() {
-    let mut revoked_logins = 0;
-    for seed in 0..SEEDS {
-        let mut run = Run::new(seed);
-        run.apps = apps::Model::new(&mut run.history);
+fn revoked_access_stays_revoked_at_scale() {
+    let mut kept = 0;
+    let mut own_files = 0;
+    check_seeds(seeds(), |seed| {
+        let mut run = Run::new(seed, |_| apps::Model::default());
         for _ in 0..STEPS {
+            run.step();
+            run.check().map_err(|text| run.history.violation(text))?;
+        }
+        kept += run.kept;
+        own_files += run.nodes.own_files;
+        Ok(())
+    });
+    assert!(kept > seeds() as usize, "only {kept} revocations were at stake");
+    assert!(own_files > seeds() as usize / 2, "owners replaced only {own_files} files");
+}
+
+#[test]
+fn revoked_apps_stay_revoked_at_scale() {
+    let mut revoked_logins = 0;
+    let mut imported = 0;
+    check_seeds(seeds() / 2, |seed| {
+        let mut run = Run::new(seed, apps::Model::new);
+        for _ in 0..STEPS * 2 / 3 {
             run.apps.step(&mut run.history);
             run.step();
-            if let Err(violation) =
-                run.apps.check(&run.history).and_then(|()| names::check(&run.history))
-            {
-                panic!("seed {seed}: {violation}, after:\n{}", run.history.story());
-            }
+            let checked = run.apps.check(&run.history).and_then(|()| names::check(&run.history));
+            checked.map_err(|text| run.history.violation(text))?;
         }
         cvlan_core::generator::check_invariants(&run.history.world.state).unwrap();
         revoked_logins += run.apps.revoked_logins;
-    }
-    assert!(revoked_logins > SEEDS as usize, "only {revoked_logins} logins met a revocation");
+        imported += run.apps.imported;
+        Ok(())
+    });
+    assert!(revoked_logins > seeds() as usize, "only {revoked_logins} logins met a revocation");
+    assert!(imported > seeds() as usize, "takeovers imported only {imported} apps");
 }

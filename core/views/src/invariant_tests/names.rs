@@ -52,7 +52,9 @@ pub fn step(history: &mut History) {
 
 fn enrol(history: &mut History, host_name: &str, is_ephemeral: bool) {
     let n = 10 + history.world.first_tenant().tokens.len() as u128;
-    history.world.ok(token_with(n, json!({"tags": ["ci"], "ephemeral": is_ephemeral})));
+    history
+        .world
+        .ok(token_with(n, json!({"tags": ["ci"], "ephemeral": is_ephemeral, "maxUses": 2})));
     let mut register = machine_with_token(n);
     register.machine.hostname = host_name.to_owned();
     assert!(history.run_as(

@@ -16,7 +16,7 @@ use cvlan_core::testing::{device, node, node_create, tenant, user};
 use cvlan_core::{Actor, Command};
 use cvlan_proto::v1;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The only machine of this model; `names.rs` has the others.
 const MACHINE: u128 = 5;
@@ -25,8 +25,7 @@ const OWN_PHONES: [u128; 2] = [41, 42];
 
 #[derive(Default)]
 pub struct Model {
-    /// Each with its event.
-    disabled: BTreeMap<WgKey, u64>,
+    disabled: BTreeSet<WgKey>,
     replaced: BTreeSet<WgKey>,
     lost: BTreeSet<WgKey>,
     owned: BTreeSet<WgKey>,
@@ -102,17 +101,17 @@ impl Model {
         if history
             .run(Command::Node(NodeCommand::Create { tenant: tenant(1), devices: vec![again] }))
         {
-            if self.replaced.remove(&wg_key) || self.disabled.contains_key(&wg_key) {
-                self.disabled.insert(wg_key, history.world.seq);
+            let is_cut_off = self.owned.remove(&wg_key) && self.is_owner_disabled;
+            if self.replaced.remove(&wg_key) || is_cut_off {
+                self.disabled.insert(wg_key);
             }
-            self.owned.remove(&wg_key);
         }
     }
 
     /// Offers a revoked key in a device's new file, or for a user's new device. Neither names the revocation.
     fn reuse_key(&self, history: &mut History, id: NodeId) {
         let revoked: Vec<WgKey> =
-            self.replaced.iter().chain(&self.lost).chain(self.disabled.keys()).copied().collect();
+            self.replaced.iter().chain(&self.lost).chain(&self.disabled).copied().collect();
         let Some(&wg_key) = history.rng.pick(revoked.iter()) else { return };
 
         if history.rng.one_in(2) {
@@ -139,7 +138,7 @@ impl Model {
         let mut new_key: WgKey = history.rng.bytes();
         new_key[31] &= 0x3f;
         let revoked: Vec<WgKey> =
-            self.replaced.iter().chain(&self.lost).chain(self.disabled.keys()).copied().collect();
+            self.replaced.iter().chain(&self.lost).chain(&self.disabled).copied().collect();
         let reused = history.rng.pick(revoked.iter()).copied();
         let wg_key = reused.filter(|_| history.rng.one_in(3)).unwrap_or(new_key);
 
@@ -150,7 +149,7 @@ impl Model {
         }
 
         let was_revoked = self.is_owner_disabled
-            || self.disabled.contains_key(&device.wg_key)
+            || self.disabled.contains(&device.wg_key)
             || self.rekeyed.contains(&device.id);
         self.own_files += 1;
         self.own_files_after_revocation += usize::from(was_revoked);
@@ -184,7 +183,7 @@ impl Model {
         match history.rng.below(16) {
             0..3 if device.status != Status::Disabled => {
                 if history.run(change(id, json!({"status": "disabled"}))) {
-                    self.disabled.insert(wg_key, history.world.seq);
+                    self.disabled.insert(wg_key);
                 }
             }
             0..3 => {
@@ -250,18 +249,10 @@ impl Model {
         }
     }
 
-    /// An older file that happens to agree with a revocation was applied with it. So was one that creates the device disabled.
-    pub fn follow_file(&mut self, history: &History, settings: &v1::Settings, exported_at: u64) {
-        self.disabled.retain(|key, seq| {
-            let Some((_, device)) = history.world.state.node_by_key(key) else { return true };
-            let entry = settings
-                .nodes
-                .get(&format!("net/{}", device.name))
-                .filter(|it| it.status() == "disabled");
-            !entry.is_some_and(|it| {
-                exported_at < *seq || it.key() == BASE64.encode(key) && device.revision.0 > *seq
-            })
-        });
+    pub fn note_pruned(&mut self, history: &History, before: &State) {
+        let former = before.tenants[&tenant(1)].nodes.values();
+        let pruned = former.filter(|it| history.world.state.node_find(it.id).is_none());
+        self.deleted.extend(pruned.map(|it| Node::clone(it)));
     }
 
     pub fn check(&self, history: &History) -> Result<(), String> {
@@ -270,7 +261,7 @@ impl Model {
         {
             let key = &device.wg_key;
             let causes = [
-                ("was disabled", self.disabled.contains_key(key)),
+                ("was disabled", self.disabled.contains(key)),
                 ("has a replaced key", self.replaced.contains(key)),
                 ("was lost", self.lost.contains(key)),
                 ("has a disabled owner", self.is_owner_disabled && self.owned.contains(key)),

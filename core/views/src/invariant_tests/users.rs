@@ -1,14 +1,15 @@
 //! Users who arrive by login, SCIM or a file in any order, and whom a directory or an administrator offboards.
 
-use super::history::{ADMIN, History, SCIM_KEY, api_key, session};
+use super::history::{ADMIN, History, LEAVER_KEY, SCIM_KEY, api_key, session};
 use cvlan_core::group::GroupCommand;
 use cvlan_core::id::{GroupId, UserId};
+use cvlan_core::machine::StateMachine as _;
 use cvlan_core::provider::provisioning::{Action, GroupEdit, Provision, UserEdit};
 use cvlan_core::state::{Role, User};
 use cvlan_core::testing::provider::{login, provider};
 use cvlan_core::testing::tenant;
 use cvlan_core::user::UserCommand;
-use cvlan_core::{Actor, Command};
+use cvlan_core::{Actor, Command, Rules};
 use cvlan_proto::v1;
 use uuid::Uuid;
 
@@ -19,8 +20,7 @@ const GROUPS: [&str; 2] = ["staff", "admins"];
 struct Expected {
     is_suspended: bool,
     is_disabled_by_admin: bool,
-    /// The event with which an administrator lowered the role.
-    demoted_at: Option<u64>,
+    is_demoted_by_admin: bool,
     /// `None` until the directory has written the group.
     groups: [Option<bool>; 2],
 }
@@ -92,18 +92,26 @@ impl Model {
                 ));
                 expected.is_suspended = !grants;
             }
+            // Below the current level, the ledger has only the subject of a deleted user.
+            (Some(User { id, tenant, .. }), 8..12)
+                if expected.is_disabled_by_admin && history.world.level == Rules::LEVEL =>
+            {
+                if history.run(Command::User(UserCommand::Delete { tenant, id })) {
+                    *expected = Expected { is_disabled_by_admin: true, ..Expected::default() };
+                }
+            }
             (Some(User { id, tenant, .. }), 7) if expected.is_disabled_by_admin => {
                 if history.run(Command::User(UserCommand::Enable { tenant, id }))
                     && history.may_manage_users()
                 {
                     *expected = Expected {
-                        demoted_at: expected.demoted_at,
+                        is_demoted_by_admin: expected.is_demoted_by_admin,
                         groups: [None, expected.groups[1]],
                         ..Expected::default()
                     };
                 }
             }
-            (Some(User { id, tenant, .. }), 7) if !grants => {
+            (Some(User { id, tenant, .. }), 7) if history.rng.one_in(2) => {
                 expected.is_disabled_by_admin = history.run(Command::User(UserCommand::Disable {
                     tenant,
                     id,
@@ -116,7 +124,7 @@ impl Model {
                     id,
                     role: "basic".to_owned(),
                 })) {
-                    expected.demoted_at = Some(history.world.seq);
+                    expected.is_demoted_by_admin = true;
                 }
             }
             (Some(record), _) => {
@@ -151,15 +159,6 @@ impl Model {
         assert!(provision(history, Action::Sync { request, new_ids }));
     }
 
-    /// An older file that happens to agree with a demotion was applied with it.
-    pub fn follow_file(&mut self, settings: &v1::Settings, exported_at: u64) {
-        for (n, expected) in self.0.iter_mut().enumerate() {
-            let agrees =
-                settings.users.get(&format!("p{n}")).is_some_and(|it| it.role() == "basic");
-            expected.demoted_at.take_if(|seq| agrees && exported_at < *seq);
-        }
-    }
-
     pub fn check(&self, history: &History) -> Result<(), String> {
         for (n, expected) in self.0.iter().enumerate() {
             let records = records(history, n);
@@ -183,7 +182,7 @@ impl Model {
                     "left the administrators, and has their role",
                     expected.groups[1] == Some(false) && is_admin,
                 ),
-                ("was demoted, and is an administrator", expected.demoted_at.is_some() && is_admin),
+                ("was demoted, and is an administrator", expected.is_demoted_by_admin && is_admin),
                 (
                     "has other groups than the directory wrote",
                     (0..2).any(|group| {
@@ -201,7 +200,7 @@ impl Model {
 
 #[test]
 fn deleting_a_provisioned_group_by_hand_ends_its_role() {
-    let mut history = History::new(0);
+    let mut history = History::new(0, Rules::LEVEL);
     history.world.ok(login(1, "id0", "p0@example.com", Some(&["staff"])));
     let added = [records(&history, 0)[0].id].into();
     let edit = GroupEdit { name: Some(GROUPS[1].to_owned()), added, ..GroupEdit::default() };
@@ -211,4 +210,43 @@ fn deleting_a_provisioned_group_by_hand_ends_its_role() {
     let delete = Command::Group(GroupCommand::Delete { tenant: tenant(1), id: group_id(1) });
     assert!(history.run_as(session(ADMIN), delete));
     assert_eq!(records(&history, 0)[0].role, Role::Basic);
+}
+
+#[test]
+fn enabling_a_user_who_was_deleted_twice_admits_the_login() {
+    let mut history = History::new(0, Rules::LEVEL);
+    let ann = || login(1, "subject", "ann@example.com", Some(&["staff"]));
+    history.world.ok(ann());
+    let mut id = history.world.state.user_by_identity(provider(1), "subject").unwrap().id;
+    let tenant = tenant(1);
+    for _ in 0..2 {
+        history.world.ok(Command::User(UserCommand::Disable { tenant, id, tokens: Vec::new() }));
+        history.world.ok(Command::User(UserCommand::Delete { tenant, id }));
+        id = UserId(history.rng.uuid());
+        let edit =
+            UserEdit { external_name: Some("ann@example.com".into()), ..UserEdit::default() };
+        assert!(provision(&mut history, Action::CreateUser(id, edit)));
+        assert_eq!(history.world.code(ann()), "user_disabled");
+    }
+    history.world.ok(Command::User(UserCommand::Enable { tenant, id }));
+    history.world.ok(ann());
+}
+
+#[test]
+fn the_key_of_an_offboarded_creator_gives_no_account_to_another_name() {
+    let mut history = History::new(0, Rules::LEVEL);
+    let edit = UserEdit {
+        external_name: Some("boss@example.com".into()),
+        external_id: Some("id0".into()),
+        active: None,
+    };
+    let action = Action::CreateUser(UserId(history.rng.uuid()), edit);
+    let create = Provision { tenant: tenant(1), provider: provider(1), action };
+    assert!(
+        history.run_as(api_key(LEAVER_KEY), Command::User(UserCommand::Provision(create.into())))
+    );
+
+    let with_name = |name| login(1, "id0", name, Some(&["staff"]));
+    assert_eq!(history.world.code(with_name("other@example.com")), "rename_needs_link");
+    history.world.ok(with_name("boss@example.com"));
 }

@@ -54,6 +54,12 @@ pub(super) fn system(kind: &system_event::Kind) -> Rendered {
             format!("former certificate authority retired, although {} still needed it", e.lost)
         ),
         Kind::NoiseKeyImported(_) => sentence!(Add, "earlier Noise key kept for running apps"),
+        Kind::LedgerCompleted(e) => sentence!(
+            Quiet,
+            "ledger of tenant ",
+            resource("tenant", &e.tenant_id),
+            " completed from the history"
+        ),
         Kind::ClusterKeyReplaced(_) => {
             sentence!(Change, "cluster key rotated; all users have to log in again")
         }

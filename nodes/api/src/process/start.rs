@@ -357,6 +357,7 @@ async fn application(
         refusals: Refusals::default(),
         policy_findings: Arc::default(),
         policy_reach: Arc::default(),
+        ledger_replay: Default::default(),
         analyses: Arc::default(),
         security: Security {
             auth: Auth::new(cluster_keys.clone()).await?,

@@ -117,6 +117,7 @@ pub struct App {
     /// The results of each tenant's policy tests.
     pub policy_findings: Arc<FindingsCache>,
     pub policy_reach: Arc<policy::reach_cache::ReachCache>,
+    pub ledger_replay: change::ledger::ReplayCache,
     /// Runs the policy analyses of all tenants.
     pub analyses: Arc<AnalysisPool>,
     /// Authenticates users and machines.

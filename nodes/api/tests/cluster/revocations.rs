@@ -1,4 +1,4 @@
-//! Tests revocations that precede the ledger, which begins with feature level 9.
+//! Tests revocations and restrictions that precede the ledger.
 
 use crate::common::Cluster;
 use crate::life::{node, prod};
@@ -8,6 +8,7 @@ use reqwest::Method;
 use serde_json::json;
 
 const ADA: &str = "/tenants/acme/users/ada";
+const POLICY: &str = "/tenants/acme/policy";
 const NODE: &str = "/tenants/acme/nodes/n1";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,6 +22,9 @@ async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_fa
     cluster.write(0, Method::PATCH, ADA, json!({"role": "readonly"})).await.expect(200);
     let key = json!({"wgPublicKey": wg_key_of(2)});
     cluster.write(0, Method::PUT, &format!("{NODE}/config"), key).await.expect(200);
+    let deny = json!({"name": "incident", "deny": ["all"], "from": ["any"], "to": ["any"]});
+    let policy = json!({"rules": [stale["policy"]["rules"][0], deny]});
+    cluster.write(0, Method::PUT, POLICY, policy).await.expect(200);
     assert_eq!(levels(&cluster).await[0], 8);
 
     for at in 0..3 {
@@ -29,7 +33,7 @@ async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_fa
     }
     until("the level rises", async || {
         let levels = levels(&cluster).await;
-        if levels.iter().all(|it| *it >= 9) { Ok(()) } else { Err(format!("{levels:?}")) }
+        if levels.iter().all(|it| *it >= 10) { Ok(()) } else { Err(format!("{levels:?}")) }
     })
     .await;
 
@@ -39,10 +43,30 @@ async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_fa
             cluster.members[leader].kill();
         }
         stale["nodes"]["prod/n1"]["description"] = json!(stage);
-        cluster.post(at, "/tenants/acme/apply", json!({"settings": stale})).await.expect(200);
+        let request = json!({"settings": stale, "keepRestrictions": true});
+        cluster.post(at, "/tenants/acme/apply", request).await.expect(200);
+        let rules = cluster.get(at, POLICY).await.expect(200).body["rules"].to_string();
+        assert!(rules.contains("incident"), "{stage}: {rules}");
         let node = cluster.get(at, NODE).await.expect(200).body;
         assert_eq!(node["description"], stage);
         assert_eq!(node["wgPublicKey"], wg_key_of(2), "{stage}");
         assert_eq!(cluster.get(at, ADA).await.body["role"], "readonly", "{stage}");
     }
+
+    // Only a complete ledger knows the replaced key.
+    let at = (leader + 1) % 3;
+    until("the ledger is complete", async || {
+        let events = cluster
+            .get(at, "/log/events?noun=system&limit=1000")
+            .await
+            .expect(200)
+            .body
+            .to_string();
+        if events.contains("ledgerCompleted") { Ok(()) } else { Err(events) }
+    })
+    .await;
+    let mut again = node(1);
+    again["name"] = json!("again");
+    let created = cluster.post(at, "/tenants/acme/nodes", again).await.expect(201).body;
+    assert_eq!(created["status"], "disabled");
 }

@@ -3,9 +3,12 @@
 
 use crate::event::Fact;
 use crate::event::LEVEL_9;
+use crate::event::LEVEL_10;
 use crate::id::{GroupId, UserId};
 use crate::name::NAME_MAX;
 use crate::nouns::group::{GROUPS_MAX, MEMBERS_MAX, group_unknown};
+use crate::nouns::provider::account::{Membership, membership_fact};
+use crate::nouns::provider::login::is_restricted;
 use crate::nouns::provider::provisioning::users::{external_name_check, find_user};
 use crate::policy::tenant::check_group_unused;
 use crate::rejection::{Rejection, check_limit};
@@ -63,10 +66,19 @@ fn set_users(
     }))
 }
 
-/// The event that empties a group which a file does not list. Logins remain its writer, and keep its unconfirmed users.
-pub(super) fn clear(provider: &Provider, group: &Group) -> Result<Option<Fact>, Rejection> {
+/// Empties a group which a file does not list. Logins remain its writer, so its users escape no deny until the next one.
+pub(super) fn clear(
+    state: &State,
+    level: u32,
+    provider: &Provider,
+    group: &Group,
+) -> Result<Vec<Fact>, Rejection> {
+    if level >= LEVEL_10 && is_restricted(state, group) {
+        let unconfirm = |id: &UserId| membership_fact(group, *id, Membership::Unconfirmed);
+        return Ok(group.users.iter().map(unconfirm).collect());
+    }
     let updated = set_users(group, &BTreeSet::new(), |_| false)?;
-    Ok(updated.map(|it| group_fact(provider, Kind::Updated(it))))
+    Ok(Vec::from_iter(updated.map(|it| group_fact(provider, Kind::Updated(it)))))
 }
 
 /// What the directory records in the source of each group that it writes.

@@ -24,6 +24,7 @@ use crate::noun::not_nestable;
 use crate::nouns::provider::account::provider_unknown;
 use crate::rejection::Rejection;
 use crate::state::State;
+use crate::state::provider::Provider;
 use cvlan_proto::v1;
 use cvlan_proto::v1::event::Body;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,25 @@ pub enum Action {
 
 impl Provision {
     pub(crate) fn decide(
+        &self,
+        state: &State,
+        ctx: &Context,
+        meta: &Meta,
+    ) -> Result<Vec<Fact>, Rejection> {
+        let mut facts = self.decide_action(state, ctx, meta)?;
+        let is_offboarded = match &meta.actor {
+            Actor::ApiKey(id, _) => {
+                state.api_keys.get(*id).is_some_and(|it| it.is_creator_offboarded(state))
+            }
+            _ => false,
+        };
+        if let Some(provider) = state.providers.get(&self.provider).filter(|_| is_offboarded) {
+            facts.iter_mut().for_each(|fact| require_name_at_first_login(provider, fact));
+        }
+        Ok(facts)
+    }
+
+    fn decide_action(
         &self,
         state: &State,
         ctx: &Context,
@@ -156,6 +176,16 @@ impl Provision {
             v1::UserSyncRequest { users, sets_groups: true, dry_run: false, max_disabled };
         let new_ids = (0..3).map(|_| UserId(rng.uuid())).collect();
         Self { tenant, provider, action: Action::Sync { request, new_ids } }
+    }
+}
+
+/// The key of an offboarded creator could pair a colleague's name with another account's id.
+fn require_name_at_first_login(provider: &Provider, fact: &mut Fact) {
+    if let Body::User(v1::UserEvent { kind: Some(v1::user_event::Kind::Created(e)) }) =
+        &mut fact.body
+        && let Some(identity) = &mut e.identity
+    {
+        identity.name_hash = Some(provider.name_hash(&identity.external_name));
     }
 }
 

@@ -158,10 +158,10 @@ pub(super) fn decide(
     for (group, value) in state.provider_groups(provider) {
         let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);
         let users = members.get(&value.to_ascii_lowercase()).or(is_provisioned.then_some(&none));
-        facts.extend(match users {
-            Some(users) => mark.write(provider, group, value, users, |_| true)?,
-            None => groups::clear(provider, group)?,
-        });
+        match users {
+            Some(users) => facts.extend(mark.write(provider, group, value, users, |_| true)?),
+            None => facts.extend(groups::clear(state, mark.level, provider, group)?),
+        }
     }
     facts.extend(admissions);
     let roles = ListedRoles { provider, members: &members, stored: &stored, covered: &covered };

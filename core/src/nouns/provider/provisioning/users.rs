@@ -6,6 +6,7 @@ use crate::name::text_check;
 use crate::nouns::provider::account::{
     Membership, check_user_limit, membership_fact, new_user_name, user_fact,
 };
+use crate::nouns::provider::revocation::revocation_of_identity;
 use crate::nouns::provider::standing::{Memberships, has_logged_in, not_admitted};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
@@ -165,7 +166,14 @@ impl<'s> Directory<'s> {
             identity: Some(identity.to_proto()),
         };
         self.push(Kind::Created(created.into()));
-        if edit.active == Some(false) {
+        let tenant = self.state.tenants.get(&self.provider.tenant);
+        if tenant.is_some_and(|it| revocation_of_identity(self.state, it, &identity).is_some()) {
+            // The administrator's revocation continues, so the directory cannot lift it.
+            self.push(Kind::Disabled(v1::UserDisabled {
+                user_id: id.text(),
+                ..Default::default()
+            }));
+        } else if edit.active == Some(false) {
             self.disable(id, None);
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Exports a tenant's settings as a document, and plans or applies such a document.
 
-use super::revocations::{may_undo_revocation, with_earlier_revocations};
+use super::ledger::with_complete_ledger;
 use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -25,7 +25,7 @@ use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
 /// Judged by the caller's current role, also for a past state.
-fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool {
+pub(super) fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool {
     permit(&app.log.head().state, &caller.actor(), Permission::UsersRead, tenant).is_ok()
 }
 
@@ -72,44 +72,22 @@ pub async fn apply(
     let v1::ApplyRequest { max_lost, max_gained, .. } = request;
     // The time is that of the base state, so that the end of a quarantine cannot change a planned address.
     let context = Context { time_ms: base.time_ms, ..planning_context(app, &base) };
-    let job = Arc::new(PlanJob {
+    let job = PlanJob {
         context,
         tenant,
         request,
         shows_users: shows_users(app, caller, tenant),
         first_id: uuid_sorted(now_ms()),
         is_permanent: !dry_run && caller.timer.within_s.is_none(),
-    });
-
-    let lane = Lane::of_change(dry_run);
-    let mut planned = job.clone().run(app, lane, base.state.clone()).await;
-    let depends_on_ledger = match &planned {
-        Ok(plan) => {
-            plan.items.iter().any(may_undo_revocation)
-                || plan.notes.iter().any(|it| it.code == "revocation_kept")
-        }
-        // The key may have been replaced.
-        Err(problem) => problem.code == "settings_immutable",
     };
-    if depends_on_ledger
-        && let Some(state) =
-            with_earlier_revocations(app, caller.session.tenant(), &base, tenant, Seq(0)).await?
-    {
-        planned = job.run(app, lane, state).await;
-    }
+
+    let state = with_complete_ledger(app, caller.session.tenant(), &base, tenant, Seq(0)).await?;
+    let plan = job.run(app, Lane::of_change(dry_run), state).await?;
 
     commit(
         app,
         caller,
-        Proposal {
-            tenant,
-            base,
-            plan: planned?,
-            origin: Origin::Apply,
-            dry_run,
-            max_lost,
-            max_gained,
-        },
+        Proposal { tenant, base, plan, origin: Origin::Apply, dry_run, max_lost, max_gained },
     )
     .await
 }
@@ -125,7 +103,7 @@ struct PlanJob {
 }
 
 impl PlanJob {
-    async fn run(self: Arc<Self>, app: &App, lane: Lane, state: State) -> Result<Plan, Problem> {
+    async fn run(self, app: &App, lane: Lane, state: State) -> Result<Plan, Problem> {
         let planned = app.analyses.run(self.tenant, lane, move || {
             let plan = self.plan(&state, &self.context)?;
             if self.is_permanent {

@@ -3,9 +3,9 @@
 mod access;
 pub mod commit;
 pub mod document;
+pub mod ledger;
 pub mod pending;
 pub mod repeat;
 pub mod revert;
 mod revert_target;
-mod revocations;
 pub mod takeover;

@@ -3,8 +3,9 @@
 use crate::base::problem::Problem;
 use crate::security::ca::NODE_LIFETIME_MS;
 use crate::service::change::commit::{Proposal, commit, planning_context, planning_head};
+use crate::service::change::document::shows_users;
+use crate::service::change::ledger::with_complete_ledger;
 use crate::service::change::revert_target::Target;
-use crate::service::change::revocations::with_earlier_revocations;
 use crate::service::past::{head_at, resolve_moment};
 use crate::service::rollback_timer::StartedTimer;
 use crate::service::{App, Caller, Output, replay};
@@ -62,10 +63,9 @@ pub async fn revert(
         };
 
     let context = planning_context(app, &base);
-    let intent = Intent { events: named, ..intent };
-    let completed =
-        with_earlier_revocations(app, caller.session.tenant(), &base, tenant, since).await?;
-    let now = completed.unwrap_or_else(|| base.state.clone());
+    let intent =
+        Intent { events: named, shows_authors: shows_users(app, caller, tenant), ..intent };
+    let now = with_complete_ledger(app, caller.session.tenant(), &base, tenant, since).await?;
     let planned =
         spawn_blocking(move || plan_revert(&now, &context, tenant, changes, scope, &intent));
     let mut plan = planned.await.map_err(Problem::internal)??;

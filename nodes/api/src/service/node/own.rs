@@ -18,7 +18,7 @@ use cvlan_core::node::own::{OwnAction, OwnCommand, Owner, not_a_tenant_user, own
 use cvlan_core::node::own_config::check_replaceable;
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{Node, NodeCommand, wg_key_parse};
-use cvlan_core::rules::{LEVEL_8, LEVEL_9, timestamp};
+use cvlan_core::rules::{LEVEL_8, LEVEL_9, LEVEL_10, timestamp};
 use cvlan_core::state::{Approval, TenantState};
 use cvlan_core::token::token_unknown;
 use cvlan_core::{Command, Rules, State};
@@ -329,7 +329,7 @@ impl<'s> SelfService<'s> {
     ) -> Result<Output<()>, Problem> {
         let id = self.find(name)?.id;
         let action = if is_lost {
-            self.app.require_level(LEVEL_9)?;
+            self.app.require_level(LEVEL_10)?;
             OwnAction::DeleteLost { id }
         } else {
             OwnAction::Delete { id }

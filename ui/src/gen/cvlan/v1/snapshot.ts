@@ -549,6 +549,8 @@ export interface SavedLedger {
   changeSetCommand: Uint8Array;
   changeSetSource: string;
   outline: string;
+  /** It has the edits of the whole retained history. Since feature level 10. */
+  complete: boolean;
 }
 
 export interface SavedLedgerEntry {

@@ -26,6 +26,7 @@ export interface SystemEvent {
   caRetired?: CaRetired | undefined;
   clusterKeyReplaced?: ClusterKeyReplaced | undefined;
   noiseKeyImported?: NoiseKeyImported | undefined;
+  ledgerCompleted?: LedgerCompleted | undefined;
 }
 
 /**
@@ -363,4 +364,13 @@ export interface CheckpointRecord {
 /** CheckpointList is the response to GET /api/v1/log/checkpoints, newest first. */
 export interface CheckpointList {
   items: CheckpointRecord[];
+}
+
+/** LedgerCompleted adds to a tenant's ledger what the leader found in the history from before feature level 10. */
+export interface LedgerCompleted {
+  tenantId: string;
+  /** Each is an encoded SavedLedgerEntry. */
+  entries: Uint8Array[];
+  /** False if another such event follows for this tenant. */
+  last: boolean;
 }

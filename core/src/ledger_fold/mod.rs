@@ -1,0 +1,227 @@
+//! Maintains each tenant's ledger. It reads events, so it sees every route that takes access away or gives it back.
+//!
+//! The matches are exhaustive: a new noun or event does not compile without a decision. The ledger is part of the state's
+//! digest, so what a released level records never changes.
+
+mod edits;
+mod level_9;
+mod nodes;
+mod replay;
+mod users;
+
+use crate::event::{LEVEL_10, tenant_of, timestamp_ms};
+use crate::id::{CommandId, GroupId, Seq};
+use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger, Source};
+use crate::state::{State, TenantState};
+use cvlan_proto::v1;
+use cvlan_proto::v1::event::Body;
+use cvlan_proto::v1::{Event, change_event, group_event};
+use std::sync::Arc;
+
+use replay::observe_completion;
+pub(crate) use replay::{complete_ledger, convert_ledgers, missing_entries};
+
+/// Records an event that is about to be applied to the state, as this feature level does.
+pub(crate) fn observe(state: &mut State, event: &Event, level: u32) {
+    observe_completion(state, event);
+    let id = tenant_of(event);
+    let Some(tenant) = state.tenants.get(&id) else { return };
+    let mut observer = Observer { state, tenant, event, level, ledger: tenant.ledger.clone() };
+    observer.observe_body();
+
+    let ledger = observer.ledger;
+    if !Arc::ptr_eq(&ledger, &tenant.ledger)
+        && let Some(tenant) = state.tenant_mut(id)
+    {
+        tenant.ledger = ledger;
+    }
+}
+
+impl TenantState {
+    /// Returns false for a tenant with events below feature level 10, until the leader has replayed them.
+    pub fn has_complete_ledger(&self) -> bool {
+        self.ledger.is_complete || self.events <= 1
+    }
+}
+
+struct Observer<'a> {
+    /// The state before the event.
+    state: &'a State,
+    tenant: &'a TenantState,
+    event: &'a Event,
+    level: u32,
+    ledger: Arc<Ledger>,
+}
+
+impl Observer<'_> {
+    fn observe_body(&mut self) {
+        if self.ledger.complete_after.is_none() {
+            let is_new = self.tenant.events <= 1;
+            let ledger = Arc::make_mut(&mut self.ledger);
+            ledger.complete_after =
+                Some(Seq(if is_new { 0 } else { self.event.seq.saturating_sub(1) }));
+            ledger.is_complete = is_new && self.level >= LEVEL_10;
+        }
+
+        let Some(body) = &self.event.body else { return };
+        if self.level >= LEVEL_10 {
+            self.observe_edits(body);
+        } else {
+            self.observe_level_9(body);
+        }
+        match body {
+            Body::Node(e) => e.kind.iter().for_each(|kind| self.observe_node(kind)),
+            Body::User(e) => e.kind.iter().for_each(|kind| self.observe_user(kind)),
+            Body::Group(e) => e.kind.iter().for_each(|kind| self.observe_group_source(kind)),
+            Body::Change(e) => e.kind.iter().for_each(|kind| self.observe_change(kind)),
+            // No change set restores these.
+            Body::Token(_)
+            | Body::ApiKey(_)
+            | Body::Site(_)
+            | Body::Provider(_)
+            | Body::Totp(_)
+            | Body::Webhook(_)
+            | Body::Member(_)
+            | Body::Vrouter(_) => {}
+            // These have no key and no identity.
+            Body::System(_)
+            | Body::Cvlan(_)
+            | Body::Route(_)
+            | Body::Name(_)
+            | Body::Policy(_)
+            | Body::Tenant(_)
+            | Body::Gateway(_)
+            | Body::Presence(_)
+            | Body::Rollout(_) => {}
+        }
+    }
+
+    fn source(&self) -> Source {
+        let own =
+            self.ledger.change_set.filter(|(id, _)| *id == CommandId::of(&self.event.command_id));
+        own.map_or(Source::Command, |(_, source)| source)
+    }
+
+    fn entry(&self, key: EntryKey) -> Entry {
+        let actor = self.event.actor.clone().unwrap_or_default();
+        let entry = Entry::new(key, Seq(self.event.seq));
+        let source = self.source();
+        let is_acknowledged = match source {
+            Source::File => entry.key.kind != EntryKind::KeyReplaced,
+            // The next attempt of the same change needs no option.
+            Source::Rollback => !entry.is_revocation(),
+            Source::Command | Source::Revert | Source::Directory | Source::Login => false,
+        };
+        Entry {
+            time_ms: self.event.time.as_ref().map_or(0, timestamp_ms),
+            command: CommandId::of(&self.event.command_id),
+            author: if actor.name.is_empty() { actor.kind } else { actor.name },
+            reason: self.event.reason.clone(),
+            source,
+            is_acknowledged,
+            outline: if is_acknowledged { self.ledger.outline } else { 0 },
+            ..entry
+        }
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        Arc::make_mut(&mut self.ledger).insert(entry);
+    }
+
+    fn record(&mut self, key: EntryKey) {
+        self.insert(self.entry(key));
+    }
+
+    /// Returns true if the ledger had the entry.
+    fn lift(&mut self, key: &EntryKey) -> bool {
+        let exists = self.ledger.get(key).is_some();
+        if exists {
+            Arc::make_mut(&mut self.ledger).remove(key);
+        }
+        exists
+    }
+
+    fn lift_all(&mut self, subject: &str, kinds: &[EntryKind]) {
+        for entry in self
+            .tenant
+            .ledger
+            .of_subject(subject.to_owned())
+            .filter(|it| kinds.contains(&it.key.kind))
+        {
+            self.lift(&entry.key);
+        }
+    }
+
+    fn observe_group_source(&mut self, kind: &group_event::Kind) {
+        let key_of = |id: &str| {
+            let group = self.tenant.groups.get(&GroupId::of(id))?;
+            Some(EntryKind::SourceLost.key(group.id, ""))
+        };
+        match kind {
+            group_event::Kind::Created(_) => {}
+            group_event::Kind::Updated(e) => {
+                let Some(lost) = key_of(&e.group_id) else { return };
+                if e.source.as_ref().is_some_and(|it| it.provider_id.is_empty()) {
+                    self.record(lost);
+                } else if e.source.is_some() || !e.added_user_ids.is_empty() {
+                    self.lift(&lost);
+                }
+            }
+            group_event::Kind::Deleted(e) => {
+                let Some(lost) = key_of(&e.group_id) else { return };
+                self.lift(&lost);
+            }
+        }
+    }
+
+    fn observe_change(&mut self, kind: &change_event::Kind) {
+        use change_event::Kind;
+        let command = CommandId::of(&self.event.command_id);
+        let source = match kind {
+            Kind::Applied(e) => {
+                Arc::make_mut(&mut self.ledger).outline =
+                    e.acknowledged.as_ref().map_or(0, |it| it.outline);
+                e.acknowledged.iter().flat_map(|it| &it.items).for_each(|it| self.acknowledge(it));
+                Source::File
+            }
+            Kind::Reverted(_) => Source::Revert,
+            Kind::RolledBack(_) => Source::Rollback,
+            Kind::Pending(e) => {
+                for entry in self.tenant.ledger.newest().take_while(|it| it.command == command) {
+                    self.insert(Entry { timer: e.change_id, ..Entry::clone(entry) });
+                }
+                return;
+            }
+            Kind::Confirmed(_) => return,
+        };
+        Arc::make_mut(&mut self.ledger).change_set = Some((command, source));
+    }
+
+    fn acknowledge(&mut self, reference: &v1::LedgerReference) {
+        let Some(key) = EntryKey::from_reference(reference) else { return };
+        let seq = Seq(reference.seq);
+        if self.level >= LEVEL_10 && self.acknowledge_edit(&key, seq) {
+            return;
+        }
+        match (key.kind, self.tenant.ledger.get(&key)) {
+            (EntryKind::NameAwaited, _) => self.record(key),
+            // A saved plan knows only the earlier entry.
+            (_, Some(entry)) if entry.seq != seq => {}
+            (EntryKind::NameUnaccepted, _) => {
+                self.lift(&key);
+            }
+            (_, Some(entry)) => self.insert(Entry {
+                is_acknowledged: true,
+                outline: self.ledger.outline,
+                ..Entry::clone(entry)
+            }),
+            // The node was disabled before the ledger began.
+            (EntryKind::Disabled, None) => self.insert(Entry {
+                is_acknowledged: true,
+                outline: self.ledger.outline,
+                ..Entry::new(key, seq)
+            }),
+            (_, None) => {}
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Records the revocations of nodes and their keys, and the names that are withheld from new machines.
+
+use super::Observer;
+use crate::event::LEVEL_10;
+use crate::id::{CvlanId, NodeId};
+use crate::nouns::node::app::{LOGGED_OUT, machine_entry};
+use crate::nouns::node::{subject_of, token_of};
+use crate::state::ledger::{Entry, EntryKind, Source};
+use crate::state::{Node, Reached, Status, Token};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_proto::v1::{self, node_event};
+
+impl Observer<'_> {
+    pub(super) fn observe_node(&mut self, kind: &node_event::Kind) {
+        use node_event::Kind;
+        if let Kind::Created(created) = kind {
+            return self.observe_new_node(created);
+        }
+        let Some(node) = self.tenant.nodes.get(&NodeId::of(subject_of(kind))) else { return };
+        match kind {
+            Kind::Updated(e) => {
+                if let Some(status) = &e.status {
+                    self.observe_status(node, status);
+                }
+                if let Some(name) = e.name.as_ref().filter(|_| is_server(node)) {
+                    self.hold_name(node);
+                    self.release_name(node.cvlan, name);
+                    self.accept_name(node);
+                }
+            }
+            Kind::ConfigIssued(e) => {
+                if let Some(key) = e.wg_public_key.as_ref().filter(|key| **key != node.wg_key) {
+                    self.lift_wg_key(key);
+                    self.record_replaced_key(node);
+                }
+            }
+            Kind::Deleted(e) => self.observe_deleted_node(node, e.lost()),
+            // `replacements` keeps the earlier machine out.
+            Kind::Replaced(_) | Kind::Approved(_) | Kind::OwnerChanged(_) => self.accept_name(node),
+            Kind::Created(_)
+            | Kind::TagsChanged(_)
+            | Kind::EndpointsChanged(_)
+            | Kind::KeyRenewed(_)
+            | Kind::KeyExpiring(_)
+            | Kind::KeyExpired(_)
+            | Kind::LoggedIn(_)
+            | Kind::LoggedOut(_)
+            | Kind::AddressChanged(_) => {}
+        }
+    }
+
+    fn record_replaced_key(&mut self, node: &Node) {
+        let is_actor = |owner: &String| self.event.actor.as_ref().is_some_and(|it| it.id == *owner);
+        let values = Vec::from_iter(node.owner.map(|it| it.text()).filter(is_actor));
+        let entry = self.entry(EntryKind::KeyReplaced.key(node.id, BASE64.encode(node.wg_key)));
+        self.insert(Entry { values, ..entry });
+    }
+
+    fn observe_new_node(&mut self, created: &v1::NodeCreated) {
+        if self.ledger.is_empty() {
+            return;
+        }
+        if self.level >= LEVEL_10 {
+            self.inherit_disabling(created);
+        }
+        self.lift_wg_key(&created.wg_public_key);
+        self.lift_all(&created.node_id, &[EntryKind::Lost, EntryKind::Deleted, EntryKind::Owned]);
+
+        let has_owner = created.authorization.as_ref().is_some_and(|it| !it.owner_id.is_empty());
+        if has_owner || created.ephemeral() {
+            return;
+        }
+        let was_known = self.release_name(CvlanId::of(&created.cvlan_id), &created.name);
+        let token = token_of(created).filter(|_| created.restored.is_none());
+        let token = token.and_then(|id| self.tenant.tokens.get(&id));
+        // An administrator made a single-use token for the one machine that has it.
+        let is_shared = |token: &Token| {
+            token.node_name().is_none() && (token.max_uses > 1 || self.level < LEVEL_10)
+        };
+        if was_known && token.is_some_and(|it| is_shared(it)) {
+            self.record(EntryKind::NameUnaccepted.key(&created.node_id, ""));
+        }
+    }
+
+    /// A file that creates a disabled device again does not become the author of its revocation.
+    fn inherit_disabling(&mut self, created: &v1::NodeCreated) {
+        let ledger = &self.tenant.ledger;
+        let former = ledger.of_wg_key(&created.wg_public_key).map(|it| &it.key.subject);
+        if let Some(entry) = former.and_then(|id| ledger.get(&EntryKind::Disabled.key(id, ""))) {
+            let key = EntryKind::Disabled.key(&created.node_id, "");
+            self.insert(Entry { key, ..Entry::clone(entry) });
+        }
+    }
+
+    fn observe_status(&mut self, node: &Node, status: &str) {
+        let key = EntryKind::Disabled.key(node.id, "");
+        // A disabled node is restored by two events. Its revocation is still the original one.
+        let is_restore = self.source() != Source::Command && node.revision.0 + 1 == self.event.seq;
+        if status == Status::Active.as_str() {
+            self.lift(&key);
+        } else if !is_restore || self.ledger.get(&key).is_none() {
+            self.record(key);
+        }
+    }
+
+    fn observe_deleted_node(&mut self, node: &Node, is_lost: bool) {
+        let disabled = EntryKind::Disabled.key(node.id, "");
+        if let Some(app) = node
+            .app()
+            .filter(|_| is_lost || node.status == Status::Disabled && !node.is_ephemeral())
+        {
+            self.insert(Entry {
+                is_pinned: true,
+                ..self.entry(machine_entry(&app.machine_key, node.id))
+            });
+        }
+        if node.status != Status::Disabled || node.is_ephemeral() {
+            self.lift(&disabled);
+        } else if self.ledger.get(&disabled).is_none() {
+            self.insert(Entry::new(disabled, node.revision));
+        }
+        if node.reached == Reached::AsGateway || node.is_ephemeral() && !is_lost {
+            return;
+        }
+
+        if let Some(owner) = node.owner {
+            self.record(EntryKind::Owned.key(node.id, owner));
+        }
+        if is_server(node) {
+            self.hold_name(node);
+        }
+
+        // This entry leads from the key to the node's revocations.
+        let is_pinned =
+            is_lost || self.ledger.of_subject(node.id.text()).any(|it| it.is_revocation());
+        let config =
+            node.details.config().filter(|_| is_pinned).map(|it| Box::new(it.config.clone()));
+        let kind = if is_lost { EntryKind::Lost } else { EntryKind::Deleted };
+        self.insert(Entry {
+            is_pinned,
+            config,
+            values: Vec::from_iter(node.is_logged_out().then(|| LOGGED_OUT.to_owned())),
+            ..self.entry(kind.key(node.id, BASE64.encode(node.wg_key)))
+        });
+    }
+
+    fn lift_wg_key(&mut self, key: &[u8]) {
+        if let Some(entry) = self.tenant.ledger.of_wg_key(key) {
+            self.lift(&entry.key);
+        }
+    }
+
+    fn hold_name(&mut self, node: &Node) {
+        self.insert(Entry {
+            values: node.tags.to_vec(),
+            ..self.entry(EntryKind::NameHeld.key(node.cvlan, &node.name))
+        });
+    }
+
+    /// Returns true if the name was held or awaited.
+    fn release_name(&mut self, cvlan: CvlanId, name: &str) -> bool {
+        let was_held = self.lift(&EntryKind::NameHeld.key(cvlan, name));
+        self.lift(&EntryKind::NameAwaited.key(cvlan, name)) || was_held
+    }
+
+    fn accept_name(&mut self, node: &Node) {
+        self.lift(&EntryKind::NameUnaccepted.key(node.id, ""));
+    }
+}
+
+fn is_server(node: &Node) -> bool {
+    node.owner.is_none() && !node.is_ephemeral()
+}

@@ -1,0 +1,142 @@
+//! The three-way merge of a change set with the edits that commands made since a file last stated those settings.
+//!
+//! A part of the set conflicts with an edit if it overwrites the edit, and gives access.
+
+use crate::settings::fields::Action;
+use crate::settings::grants::{Grants, Outlook, Part};
+use crate::state::ledger::{Entry, Setting};
+use cvlan_proto::v1::ResourceChange;
+use std::sync::Arc;
+
+/// An entry of the ledger, and the part of a change that would undo it.
+pub(super) struct Conflict {
+    pub entry: Arc<Entry>,
+    pub part: Part,
+}
+
+pub(super) fn conflicting_edits(outlook: &Outlook<'_>, item: &ResourceChange) -> Vec<Conflict> {
+    let ledger = &outlook.lookup.tenant.ledger;
+    let Grants { setting, parts } = outlook.grants_of(item);
+    let mut conflicts = Vec::new();
+    for part in parts {
+        let edits: Vec<&Arc<Entry>> = match &part {
+            Part::Whole => {
+                let edits = ledger.edits_of(&setting).filter(|it| !it.is_acknowledged);
+                edits.filter(|it| overwrites(item, it)).collect()
+            }
+            Part::Field(field) => Vec::from_iter(ledger.edit(&setting.field(field))),
+            Part::Member { field, member } => {
+                let node = if field == "tags" { &item.id } else { member };
+                let recreation = || ledger.edit(&Setting::new("node", node).whole());
+                Vec::from_iter(ledger.edit(&setting.member(member)).or_else(recreation))
+            }
+        };
+        conflicts
+            .extend(edits.into_iter().map(|it| Conflict { entry: it.clone(), part: part.clone() }));
+    }
+    conflicts
+}
+
+/// A file that has all that commands have appended, such as a new rule or a further port, was written after them.
+fn overwrites(item: &ResourceChange, edit: &Entry) -> bool {
+    let field = &edit.key.detail;
+    let written = item.fields.iter().find(|it| it.field == *field).map(|it| it.after.as_slice());
+    let lacks_edit = |values: &[String]| {
+        edit.values.is_empty() || edit.values.iter().any(|it| !values.contains(it))
+    };
+    match Action::parse(&item.action) {
+        Some(Action::Delete) | None => true,
+        Some(_) if field.is_empty() => edit.values.is_empty(),
+        Some(Action::Create) => lacks_edit(written.unwrap_or_default()),
+        Some(Action::Update) => written.is_some_and(lacks_edit),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::generator::{Generator, KINDS};
+    use crate::settings::review::undone_revocations;
+    use crate::settings::{Lookup, ResourceKind, diff};
+    use crate::testing::given;
+    use crate::{Command, State};
+    use std::collections::BTreeSet;
+
+    /// No file writes these.
+    const UNWRITTEN: [&str; 4] = ["owner", "replacedByToken", "provider", "totp"];
+
+    /// Checks the undoing of one command, and returns the kinds that would give access.
+    fn check_recorded(before: &State, lookup: Lookup<'_>) -> BTreeSet<String> {
+        let mut items = diff(lookup.state, before, lookup.tenant.record.id);
+        // A file restores a deleted node's routes and memberships, or a gateway's, only together with it.
+        let is_parent = |it: &ResourceChange| {
+            it.action == "create"
+                && ["cvlan", "gateway", "node", "user", "site"].contains(&&*it.kind)
+        };
+        if let Some(parent) = items.iter().find(|it| is_parent(it)).map(|it| it.kind.clone()) {
+            items.retain(|it| {
+                is_parent(it) && it.kind == parent && parent != ResourceKind::Cvlan.as_str()
+            });
+        }
+
+        let outlook = Outlook::new(lookup, &items);
+        let mut kinds = BTreeSet::new();
+        for item in &items {
+            let conflicts = conflicting_edits(&outlook, item);
+            let conflicts = conflicts.into_iter().chain(undone_revocations(lookup, item));
+            let recorded: BTreeSet<Part> = conflicts.map(|it| it.part).collect();
+            let has_source =
+                |id: &str| lookup.tenant.group_find(id).is_none_or(|group| group.source.is_some());
+            for part in outlook.grants_of(item).parts {
+                let is_exempt = match &part {
+                    Part::Field(field) => {
+                        UNWRITTEN.contains(&field.as_str()) || item.action == "create"
+                    }
+                    Part::Member { field, .. } if field == "users" => has_source(&item.id),
+                    _ => {
+                        item.kind == "node" && item.action == "update" && is_ephemeral(lookup, item)
+                    }
+                };
+                assert!(is_exempt || recorded.contains(&part), "{part:?} of {item:?}");
+                kinds.insert(item.kind.clone());
+            }
+        }
+        kinds
+    }
+
+    fn is_ephemeral(lookup: Lookup<'_>, item: &ResourceChange) -> bool {
+        lookup.tenant.nodes[&crate::id::NodeId::of(&item.id)].is_ephemeral()
+    }
+
+    /// A new field or event that takes access away fails here until `ledger_fold` records it.
+    #[test]
+    fn the_ledger_has_every_command_whose_undoing_gives_access() {
+        let mut kinds = BTreeSet::new();
+        for seed in 0..12 {
+            let mut w = given();
+            let mut generator = Generator::new(seed);
+            generator.weights[KINDS.len() - 1] = 120;
+            generator.set_weight("dns", 20);
+            for _ in 0..400 {
+                let before = w.state.clone();
+                let (_, envelope) = generator.next(&w.state);
+                // A file owns what it writes, and a rollback returns to the earlier writer.
+                let is_command = !matches!(envelope.command, Command::Change(_));
+                let Ok(events) = w.when_meta(envelope.meta, envelope.command) else { continue };
+                let is_rollback =
+                    events.iter().any(|it| crate::rules::kind_of(it).1 == "rolled_back");
+                let tenant = events.first().map(crate::rules::tenant_of);
+                let tenant = tenant.filter(|it| before.tenants.contains_key(it));
+                if let Some(Ok(lookup)) = tenant.map(|it| Lookup::new(&w.state, it))
+                    && is_command
+                    && !is_rollback
+                {
+                    kinds.extend(check_recorded(&before, lookup));
+                }
+            }
+        }
+        for kind in ["node", "group", "route", "rule", "name", "user"] {
+            assert!(kinds.contains(kind), "only {kinds:?}");
+        }
+    }
+}

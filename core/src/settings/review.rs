@@ -1,0 +1,374 @@
+//! Compares a change set with the ledger. Files, reverts and rollbacks all pass here, and differ only in what they name.
+//!
+//! ```text
+//!  change set ─► the revocations and edits that it would undo ─► kept? ─► yes ─► that part is left out, with a note
+//!                                                                      └─► no ─► a revocation is listed in the set
+//! ```
+
+use crate::id::{NodeId, UserId};
+use crate::nouns::device::wg_key_parse;
+use crate::nouns::node::revocation::ResultingNode;
+use crate::settings::fields::{Action, ResourceKind};
+use crate::settings::grants::{Outlook, Part};
+use crate::settings::merge::{Conflict, conflicting_edits};
+use crate::settings::plan::Plan;
+use crate::settings::resource::{Lookup, new_value};
+use crate::settings::step::note;
+use crate::state::ledger::{Entry, EntryKind};
+use crate::state::{Role, Status};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_proto::v1::{ChangeNote, ResourceChange};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Maximum number of notes about restrictions. Each revocation has its note.
+const RESTRICTION_NOTES_MAX: usize = 1_000;
+
+/// What a change set does about an entry that it would undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Keep,
+    /// The entry is undone, with a note.
+    Undo,
+    /// Undoing the entry is the purpose of the command, so it needs no note.
+    Named,
+}
+
+/// What the caller of `apply` or `revert` has asked for.
+#[derive(Clone, Debug, Default)]
+pub struct Intent {
+    /// The events that the command itself names.
+    pub events: Range<u64>,
+    pub undoes_all: bool,
+    /// The nodes and users whose revocations are undone.
+    pub subjects: BTreeSet<String>,
+    pub keeps_restrictions: bool,
+    /// The caller may list users.
+    pub shows_authors: bool,
+}
+
+/// Decides for one change set.
+#[derive(Clone, Copy)]
+pub struct Reviewer<'r> {
+    pub verdict: &'r dyn Fn(&Entry) -> Verdict,
+    pub shows_authors: bool,
+}
+
+impl Intent {
+    /// Reads the fields `undoRevocations` and `keepRestrictions`.
+    pub fn parse(
+        undone: Option<cvlan_proto::StringList>,
+        keeps_restrictions: bool,
+    ) -> Result<Self, &'static str> {
+        let mut intent = Self { keeps_restrictions, ..Self::default() };
+        for text in Vec::from(undone.unwrap_or_default()) {
+            match text.parse::<uuid::Uuid>() {
+                Ok(id) => intent.subjects.extend([id.to_string()]),
+                Err(_) if text == "all" => intent.undoes_all = true,
+                Err(_) => {
+                    return Err("`undoRevocations` takes the ids of nodes and users, or `all`");
+                }
+            }
+        }
+        Ok(intent)
+    }
+
+    pub fn naming_all() -> Self {
+        Self { events: 0..u64::MAX, ..Self::default() }
+    }
+
+    pub fn verdict(&self, entry: &Entry) -> Verdict {
+        let is_undone = match entry.is_revocation() {
+            true => self.undoes_all || self.subjects.contains(&entry.key.subject),
+            false => !self.keeps_restrictions,
+        };
+        match (self.events.contains(&entry.seq.0), is_undone) {
+            (true, _) => Verdict::Named,
+            (false, true) => Verdict::Undo,
+            (false, false) => Verdict::Keep,
+        }
+    }
+}
+
+/// The revocations and the deletions of nodes that a change would undo. `change/revoked.rs` checks the result again.
+pub(super) fn undone_revocations(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Conflict> {
+    let entries = match ResourceKind::parse(&item.kind) {
+        _ if item.action == Action::Delete.as_str() => Vec::new(),
+        Some(ResourceKind::Node) => resulting_node(lookup, item)
+            .map(|result| lookup.tenant.undone_by_node(lookup.state, result))
+            .unwrap_or_default(),
+        Some(ResourceKind::User) => undone_by_user(lookup, item),
+        _ => Vec::new(),
+    };
+    let conflict = |entry: Arc<Entry>| {
+        let part = match entry.key.kind {
+            EntryKind::Disabled => Part::Field("status".to_owned()),
+            EntryKind::KeyReplaced => Part::Field("key".to_owned()),
+            EntryKind::Demoted => Part::Field("role".to_owned()),
+            EntryKind::UserDisabled => Part::Field("disabled".to_owned()),
+            _ => Part::Whole,
+        };
+        Conflict { entry, part }
+    };
+    entries.into_iter().map(conflict).collect()
+}
+
+fn resulting_node(lookup: Lookup<'_>, item: &ResourceChange) -> Option<ResultingNode> {
+    let id = NodeId::of(&item.id);
+    let current = lookup.tenant.nodes.get(&id).map(|it| ResultingNode::from(&**it));
+    let record = item.record.as_ref();
+    let wg_key = record
+        .and_then(|it| it.wg_public_key.as_slice().try_into().ok())
+        .or_else(|| wg_key_parse(new_value(item, "key")).ok())
+        .or(current.map(|it| it.wg_key))?;
+    let is_enabled = Status::of(new_value(item, "status"))
+        .map_or(current.is_none_or(|it| it.is_enabled), |it| it == Status::Active);
+    let restored_owner = || record?.authorization.as_ref()?.owner_id.parse().ok();
+    let owner = current.map_or_else(restored_owner, |it| it.owner);
+    Some(ResultingNode { id, wg_key, is_enabled, owner })
+}
+
+fn undone_by_user(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Arc<Entry>> {
+    let ledger = &lookup.tenant.ledger;
+    let enables = item.action == Action::Update.as_str()
+        && item.fields.iter().any(|it| it.field == "disabled" && it.after.is_empty());
+    let disabling = ledger.get(&EntryKind::UserDisabled.key(&item.id, "")).filter(|_| enables);
+    let role = Role::of(new_value(item, "role"));
+    let demotions =
+        role.into_iter().flat_map(|it| ledger.demotions_undone(UserId::of(&item.id), it));
+    disabling.into_iter().chain(demotions).cloned().collect()
+}
+
+/// A plan, and what its review has found.
+pub struct Review {
+    pub plan: Plan,
+    /// The entries that the items would have undone, each with its verdict.
+    pub contested: Vec<(Verdict, Arc<Entry>)>,
+}
+
+impl Review {
+    /// Edits the items so that the entries stay which the reviewer keeps. Other items may depend on what is left out: see
+    /// [`Plan::reduce`].
+    pub fn of(lookup: Lookup<'_>, items: Vec<ResourceChange>, reviewer: Reviewer<'_>) -> Self {
+        let outlook = Outlook::new(lookup, &items);
+        let mut review = Self { plan: Plan::default(), contested: Vec::new() };
+        let mut absent = BTreeSet::new();
+        for mut item in items {
+            review.edit_item(&outlook, &mut item, reviewer);
+            if !item.fields.is_empty() {
+                review.plan.items.push(item);
+            } else if item.action == Action::Create.as_str()
+                && item.kind == ResourceKind::Node.as_str()
+            {
+                absent.insert(item.id);
+            }
+        }
+
+        let plan = &mut review.plan;
+        plan.items.retain_mut(|item| omit_absent_nodes(item, &absent));
+        let restrictions = plan.notes.extract_if(.., |it| it.code.starts_with("restriction"));
+        let restrictions = truncate(restrictions.collect());
+        plan.notes.extend(restrictions);
+        review
+    }
+
+    fn edit_item(
+        &mut self,
+        outlook: &Outlook<'_>,
+        item: &mut ResourceChange,
+        reviewer: Reviewer<'_>,
+    ) {
+        let lookup = outlook.lookup;
+        restore_last_owner(lookup, item);
+        let mut conflicts = undone_revocations(lookup, item);
+        conflicts.extend(conflicting_edits(outlook, item));
+        let is_kept = |it: &&Conflict| (reviewer.verdict)(&it.entry) == Verdict::Keep;
+        if conflicts.is_empty() {
+            return;
+        }
+        let original = item.clone();
+        withhold(lookup, item, conflicts.iter().filter(is_kept));
+
+        let mut noted = BTreeSet::new();
+        for conflict in &conflicts {
+            let entry = &conflict.entry;
+            let verdict = (reviewer.verdict)(entry);
+            self.contested.push((verdict, entry.clone()));
+            if verdict != Verdict::Keep && item.fields.is_empty() {
+                continue;
+            }
+            if verdict != Verdict::Keep && entry.is_revocation() {
+                self.plan.basis.undone.push(entry.seq.0);
+            }
+            if verdict != Verdict::Named && noted.insert((entry.seq, entry.key.kind)) {
+                let shown = if entry.key.kind == EntryKind::Edited { &original } else { &*item };
+                self.plan.notes.push(describe(shown, conflict, verdict, reviewer.shows_authors));
+            }
+        }
+    }
+}
+
+fn truncate(mut notes: Vec<ChangeNote>) -> Vec<ChangeNote> {
+    let omitted = notes.len().saturating_sub(RESTRICTION_NOTES_MAX);
+    notes.truncate(RESTRICTION_NOTES_MAX);
+    if let Some(last) = notes.last_mut().filter(|_| omitted > 0) {
+        last.detail += &format!("; {omitted} more restrictions are not shown");
+    }
+    notes
+}
+
+/// A restored node gets its last owner, and so stays cut off if that user is disabled. No option changes that.
+fn restore_last_owner(lookup: Lookup<'_>, item: &mut ResourceChange) {
+    if item.record.is_none() {
+        return;
+    }
+    let entries = undone_revocations(lookup, item).into_iter().map(|it| it.entry);
+    let owned = entries.filter(|it| it.key.kind == EntryKind::Owned).max_by_key(|it| it.seq);
+    if let Some((owned, record)) = owned.zip(item.record.as_mut()) {
+        record.authorization.get_or_insert_default().owner_id.clone_from(&owned.key.detail);
+    }
+}
+
+/// An item that ends without fields is left out.
+fn withhold<'c>(
+    lookup: Lookup<'_>,
+    item: &mut ResourceChange,
+    kept: impl Iterator<Item = &'c Conflict>,
+) {
+    let action = Action::parse(&item.action);
+    let is_restore = action == Some(Action::Create) && item.record.is_some();
+    // A move to another CVLAN deletes the node, and creates one with its key.
+    let is_move = |entry: &Entry| {
+        action == Some(Action::Create)
+            && lookup.tenant.nodes.contains_key(&NodeId::of(&entry.key.subject))
+    };
+    let mut members = BTreeSet::new();
+    for Conflict { entry, part } in kept {
+        match (entry.key.kind, part) {
+            (EntryKind::Disabled, _) if is_restore || is_move(entry) => {
+                set_value(item, "status", Status::Disabled.as_str())
+            }
+            (EntryKind::KeyReplaced, _) if is_restore => {
+                if restore_last_key(lookup, item).is_none() {
+                    item.fields.clear();
+                }
+            }
+            (_, Part::Member { member, .. }) if action != Some(Action::Delete) => {
+                members.insert(member.clone());
+            }
+            (kind, Part::Field(field))
+                if action == Some(Action::Update) || kind == EntryKind::Edited =>
+            {
+                item.fields.retain(|it| it.field != *field);
+                item.record.take_if(|_| kind == EntryKind::KeyReplaced);
+            }
+            _ => item.fields.clear(),
+        }
+    }
+    omit_members(item, &members);
+}
+
+fn set_value(item: &mut ResourceChange, field: &str, value: &str) {
+    if let Some(field) = item.fields.iter_mut().find(|it| it.field == field) {
+        field.after = vec![value.to_owned()];
+    }
+}
+
+/// Restores a device with the key that it had when it was deleted.
+fn restore_last_key(lookup: Lookup<'_>, item: &mut ResourceChange) -> Option<()> {
+    let deleted = lookup
+        .tenant
+        .ledger
+        .of_subject(item.id.clone())
+        .find(|it| matches!(it.key.kind, EntryKind::Deleted | EntryKind::Lost))?;
+    let record = item.record.as_mut()?;
+    record.wg_public_key = BASE64.decode(&deleted.key.detail).ok()?;
+    record.config = deleted.config.as_deref().cloned();
+    set_value(item, "key", &deleted.key.detail);
+    Some(())
+}
+
+fn omit_members(item: &mut ResourceChange, ids: &BTreeSet<String>) {
+    for field in item.fields.iter_mut().filter(|it| it.is_set) {
+        field.before.retain(|id| !ids.contains(id));
+        field.after.retain(|id| !ids.contains(id));
+    }
+    item.fields.retain(|it| !it.before.is_empty() || !it.after.is_empty());
+}
+
+/// A node that stays deleted joins no group, and gets no route. Returns false if nothing is left of the item.
+fn omit_absent_nodes(item: &mut ResourceChange, absent: &BTreeSet<String>) -> bool {
+    omit_members(item, absent);
+    !item.fields.is_empty() && !absent.contains(new_value(item, "via"))
+}
+
+pub(super) fn describe(
+    item: &ResourceChange,
+    Conflict { entry, part }: &Conflict,
+    verdict: Verdict,
+    shows_author: bool,
+) -> ChangeNote {
+    let is_absent = item.action == Action::Create.as_str() && item.fields.is_empty();
+    let (kept, undone) = match entry.key.kind {
+        EntryKind::Disabled if is_absent => ("it was disabled, so it stays deleted", ""),
+        EntryKind::KeyReplaced if is_absent => ("this key was replaced, so it stays deleted", ""),
+        EntryKind::Disabled | EntryKind::UserDisabled => {
+            ("it stays disabled", "it was disabled, and is enabled again")
+        }
+        EntryKind::KeyReplaced => ("it keeps its new key", "its replaced key works again"),
+        EntryKind::Lost => {
+            ("it was lost or stolen, so it stays deleted", "it was lost or stolen, and is restored")
+        }
+        EntryKind::Owned => {
+            ("it belonged to a user, so it stays deleted", "it is created without its last owner")
+        }
+        EntryKind::Demoted => ("it keeps its lower role", "its lowered role is raised again"),
+        _ => describe_edit(item, part),
+    };
+    let (code, text) = match (entry.is_revocation(), verdict == Verdict::Keep) {
+        (true, true) => ("revocation_kept", kept),
+        (true, false) => ("revocation_undone", undone),
+        (false, true) => ("restriction_kept", kept),
+        (false, false) => ("restriction_undone", undone),
+    };
+    let (field, text) = match part {
+        Part::Field(field) if !entry.is_revocation() => {
+            (field.as_str(), format!("`{field}` {text}"))
+        }
+        Part::Field(field) => (field.as_str(), text.to_owned()),
+        Part::Member { field, .. } => ("", text.replace("MEMBERS", field)),
+        Part::Whole => ("", text.to_owned()),
+    };
+    let mut note = note(item, field, code, &format!("{text}; {}", entry.origin(shows_author)));
+    // `undoRevocations` takes this id.
+    if entry.is_revocation() {
+        note.id.clone_from(&entry.key.subject);
+    }
+    note
+}
+
+/// The texts for a restriction that is kept, and for one that is undone.
+fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static str) {
+    let is_added = |member| item.fields.iter().any(|it| it.is_set && it.after.contains(member));
+    match (part, Action::parse(&item.action)) {
+        (Part::Member { member, .. }, _) if is_added(member) => {
+            ("removed MEMBERS stay out", "removed MEMBERS are added again")
+        }
+        (Part::Member { .. }, _) => (
+            "added MEMBERS stay, because removing them would give access",
+            "added MEMBERS are removed, which gives access",
+        ),
+        (Part::Field(_), _) => ("stays as a command set it", "is overwritten, which gives access"),
+        (Part::Whole, Some(Action::Create)) => {
+            ("it stays deleted", "it was deleted, and is created again")
+        }
+        (Part::Whole, Some(Action::Delete)) => {
+            ("it stays, because deleting it would give access", "it is deleted, which gives access")
+        }
+        (Part::Whole, _) => {
+            ("it stays as a command left it", "a command's edit is overwritten, which gives access")
+        }
+    }
+}
