@@ -183,12 +183,12 @@ groups:
             `cvlanctl log stats` at that controller shows the HTTP status, and its log has the message ids. Fix the receiver, and
             check it with `cvlan-api test-webhooks`.
       - alert: CvlanTenantWebhookStopped
-        expr: max by (job, tenant, webhook) (cvlan_tenant_webhook_failing + cvlan_tenant_webhook_paused) > 0
+        expr: max by (job, tenant, webhook) (cvlan_tenant_webhook_failing + cvlan_tenant_webhook_paused) > 0 or max by (job, tenant, webhook) (increase(cvlan_tenant_webhook_messages_total{outcome="refused"}[30m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: 'The webhook {{ $labels.webhook }} of {{ $labels.tenant }} is failing or paused'
-          remedy: '`cvlanctl webhook list` shows the cause. Its messages wait in the log.'
+          remedy: '`cvlanctl webhook list` shows the cause. Its messages wait in the log, except those that the receiver refused.'
       - alert: CvlanProvisioningKeyExpires
         expr: max by (job, tenant) (cvlan_provisioning_keys_expiring) > 0
         labels: {severity: warning}

@@ -202,7 +202,9 @@ impl Review {
             if verdict != Verdict::Keep && entry.is_revocation() {
                 self.plan.basis.undone.push(entry.seq.0);
             }
-            if verdict != Verdict::Named && noted.insert((entry.seq, entry.key.kind)) {
+            // The members that one command changed share a note.
+            let field = Some(&conflict.part).filter(|it| matches!(it, Part::Field(_)));
+            if verdict != Verdict::Named && noted.insert((entry.seq, entry.key.kind, field)) {
                 let shown = if entry.key.kind == EntryKind::Edited { &original } else { &*item };
                 self.plan.notes.push(describe(shown, conflict, verdict, reviewer.shows_authors));
             }

@@ -6,8 +6,11 @@ use cvlan_core::log::records::Splitter;
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::{LedgerReplay, effects, tenant_of};
 use cvlan_core::settings::LostRestrictions;
+use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Rules, State};
-use cvlan_proto::v1::{Event, ExportRecord, export_record::Kind};
+use cvlan_proto::v1::{
+    Event, ExportRecord, UserEvent, event::Body, export_record::Kind, user_event,
+};
 use cvlan_views::sentence::{Names, plain_text};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -28,11 +31,14 @@ pub fn check_readable(path: &Path) -> anyhow::Result<()> {
 /// Returns the lines to print. `backup` is the state after event `backup_seq`.
 pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<String>> {
     let mut replay = LedgerReplay::new(backup.clone());
-    let Extent { last, missing } = read_later(path, backup_seq, &mut |event| replay.apply(event))?;
+    let mut revocations = BTreeSet::new();
+    let Extent { last, missing } = read_later(path, backup_seq, &mut |event| {
+        revocations.extend(disabling_of_deleted_user(replay.state(), event));
+        replay.apply(event);
+    })?;
     let newest = replay.state();
     let entries = newest.tenants.values().flat_map(|tenant| tenant.ledger.iter());
-    let revocations: BTreeSet<u64> =
-        entries.filter(|it| it.is_revocation()).map(|it| it.seq.0).collect();
+    revocations.extend(entries.filter(|it| it.is_revocation()).map(|it| it.seq.0));
     let mut restrictions = LostRestrictions::new(newest, &backup);
 
     let mut state = backup;
@@ -58,6 +64,17 @@ pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<S
         )
     }));
     Ok(lines)
+}
+
+/// A deletion keeps a provider's user out only after a disabling, so both have to be repeated.
+fn disabling_of_deleted_user(before: &State, event: &Event) -> Option<u64> {
+    let Some(Body::User(UserEvent { kind: Some(user_event::Kind::Deleted(deleted)) })) =
+        &event.body
+    else {
+        return None;
+    };
+    let ledger = &before.tenants.get(&tenant_of(event))?.ledger;
+    Some(ledger.get(&EntryKind::UserDisabled.key(&deleted.user_id, ""))?.seq.0)
 }
 
 struct Extent {

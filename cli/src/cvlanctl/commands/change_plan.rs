@@ -97,6 +97,12 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
             plural(count, "restriction")
         ));
     }
+    if let count @ 1.. = count(RESTRICTION_KEPT) {
+        print_message(&format!(
+            "warning: {} kept; to overwrite on purpose, run once without --keep-restrictions",
+            plural(count, "restriction")
+        ));
+    }
     if let count @ 1.. = count(REVOCATION_UNDONE) {
         print_message(&format!("warning: this undoes {}", plural(count, "revocation")));
     }

@@ -380,7 +380,8 @@ impl Verb {
                 let command = format!("delete {target}");
                 let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
                 let name = NOUN.name_of(&item);
-                if item.get("identity").is_some() {
+                let stays_out = revoke.cascade || item.get("disabled") == Some(&true.into());
+                if item.get("identity").is_some() && !stays_out {
                     print_message(&format!(
                         "warning: a login at provider {} can create this user again; `cvlanctl \
                          user disable {name}` prevents that",

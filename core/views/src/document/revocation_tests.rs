@@ -247,7 +247,8 @@ fn an_edit_outlasts_a_rename_and_a_deletion() {
 
     let lines = w.apply_document(&keeping(file.replace("jobs", "sre")));
     assert!(lines.contains(&"restriction_kept node tv".to_owned()), "{lines:?}");
-    assert!(w.stored_node(30).tags.is_empty() && w.first_tenant().groups[&GROUP].nodes.is_empty());
+    assert!(w.stored_node(30).tags.is_empty(), "{lines:?}");
+    assert!(w.first_tenant().groups[&GROUP].nodes.is_empty(), "{lines:?}");
 }
 
 #[test]

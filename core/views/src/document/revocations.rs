@@ -103,7 +103,8 @@ fn check_moves(
         });
         let memberships = groups
             .map(|it| Setting::new(ResourceKind::Group.as_str(), &it.name).member(&old.id.text()));
-        let mut edits = tags.map(|it| setting.member(it)).chain(memberships);
+        let mut edits =
+            tags.map(|it| setting.member(it)).chain(memberships).chain([setting.whole()]);
 
         let policy = original.policy();
         let rules =

@@ -4,6 +4,7 @@ use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
+use crate::service::change::ledger;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::id::{TenantId, UserId};
 use cvlan_core::node::authorization::switched_user;
@@ -45,9 +46,21 @@ pub async fn write(
         | Action::DeleteGroup(_)
         | Action::IdentifiedGroup { .. } => false,
     };
-    let result = app.write(caller, command(provider, action.clone())).await;
+    let result = async {
+        let command = command(provider, action.clone());
+        if matches!(action, Action::CreateUser(..) | Action::Sync { .. }) {
+            Box::pin(ledger::await_if_needed(app, caller, provider.tenant, &command)).await?;
+        }
+        app.write(caller, command).await
+    };
+    let result = result.await;
+    let is_held_back = |problem: &Problem| {
+        problem.code == "feature_level"
+            && matches!(action, Action::Sync { .. })
+            && !app.log.level_is_held()
+    };
     // One new employee in the request must not keep a leaver's access.
-    if result.as_ref().is_err_and(|it| it.code == "creator_offboarded")
+    if result.as_ref().is_err_and(|it| it.code == "creator_offboarded" || is_held_back(it))
         && !matches!(action, Action::RevocationsOf(_))
     {
         app.require_level(LEVEL_9)?;

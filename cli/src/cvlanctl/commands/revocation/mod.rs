@@ -29,7 +29,7 @@ pub struct Revoke {
     /// Like --with-tokens; also delete the users that it created with their keys and tokens, and
     /// disable the nodes that any of them added or rekeyed
     #[arg(long)]
-    cascade: bool,
+    pub cascade: bool,
     /// The administrator has seen the list of `--cascade` and confirmed it.
     #[arg(skip)]
     is_confirmed: bool,

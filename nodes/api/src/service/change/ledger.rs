@@ -1,14 +1,17 @@
 //! Completes the ledgers of tenants with events below feature level 10, by a replay of the log.
 
 use crate::base::problem::Problem;
-use crate::service::App;
+use crate::service::change::commit::planning_context;
 use crate::service::history::audit_permit;
 use crate::service::past::{earliest_moment, head_at};
+use crate::service::{App, Caller};
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::{LEVEL_10, LedgerReplay, tenant_of};
-use cvlan_core::{Meta, Rules, State};
+use cvlan_core::settings::Scratch;
+use cvlan_core::{Command, Meta, Rules, State};
 use cvlan_raft::Head;
+use http::StatusCode;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +20,7 @@ use tokio::task::spawn_blocking;
 /// Number of events per read.
 const BATCH: usize = 4_096;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between attempts after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -49,6 +53,41 @@ pub(super) async fn with_complete_ledger(
     let state = replay.ledgers.complete(&base.state, tenant);
     *app.ledger_replay.0.lock() = Some(replay);
     Ok(state)
+}
+
+/// Holds back a command that the complete ledger would decide otherwise, such as the creation of a revoked user. It needs
+/// level 10, and waits for the leader to complete the ledger.
+pub async fn await_if_needed(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    command: &Command,
+) -> Result<(), Problem> {
+    let is_complete =
+        || app.log.head().state.tenants.get(&tenant).is_none_or(|it| it.has_complete_ledger());
+    if is_complete() {
+        return Ok(());
+    }
+    let head = app.log.head();
+    let completed =
+        with_complete_ledger(app, caller.session.tenant(), &head, tenant, Seq(0)).await?;
+    let context = planning_context(app, &head);
+    let meta = Meta { actor: caller.actor(), ..Meta::default() };
+    let decide = |state: &State| Scratch::new(state, &context, &meta).decide(command).ok();
+    if decide(&completed) == decide(&head.state) {
+        return Ok(());
+    }
+
+    app.require_level(LEVEL_10)?;
+    let completion = async {
+        while !is_complete() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(COMPLETION_TIMEOUT, completion).await.map_err(|_| {
+        let detail = "the leader is still reading this tenant's earlier revocations; nothing was done, so retry";
+        Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
+    })
 }
 
 /// Runs until it is dropped, and acts while this member is the leader.

@@ -8,6 +8,7 @@ pub mod state;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
+use crate::service::change::ledger;
 use crate::service::list::ListRequest;
 use crate::service::policy::checked_write;
 use crate::service::read_time::ReadTime;
@@ -23,6 +24,7 @@ use cvlan_core::node::{
     created_by, node_unknown, wg_key_parse,
 };
 use cvlan_core::rejection::locate_device;
+use cvlan_core::rules::LEVEL_10;
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, timestamp};
 use cvlan_core::rules::{Key, Rules, kind_of};
 use cvlan_core::state::{TenantState, WgKey};
@@ -210,8 +212,22 @@ pub async fn create(
 ) -> Result<Output<v1::Node>, Problem> {
     let item = new_node(body);
     let (tenant, id, level) = (tenant_state.record.id, item.id, app.log.head().feature_level);
-    write_and_read(app, caller, tenant, id, NodeCommand::add(tenant_state, level, vec![item])?)
-        .await
+    let command = NodeCommand::add(tenant_state, level, vec![item])?;
+    await_revocations(app, caller, tenant_state, &Command::Node(command.clone())).await?;
+    write_and_read(app, caller, tenant, id, command).await
+}
+
+/// Between the rise of the level and the completion of the ledger, a key's earlier revocation is still unknown.
+async fn await_revocations(
+    app: &App,
+    caller: &Caller,
+    tenant: &TenantState,
+    command: &Command,
+) -> Result<(), Problem> {
+    if app.log.head().feature_level < LEVEL_10 {
+        return Ok(());
+    }
+    Box::pin(ledger::await_if_needed(app, caller, tenant.record.id, command)).await
 }
 
 fn new_node(request: v1::NodeCreateRequest) -> NewNode {
@@ -231,6 +247,7 @@ pub async fn bulk(
         return bulk_dry_run(app, caller, tenant, items, body.in_batches == Some(true)).await;
     }
     let command = Command::Node(NodeCommand::add(tenant, app.log.head().feature_level, items)?);
+    await_revocations(app, caller, tenant, &command).await?;
     let response = app.write(caller, command).await?;
     Ok(app.written(&response, created_nodes(&response.events)))
 }
