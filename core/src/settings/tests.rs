@@ -479,3 +479,40 @@ fn a_revert_swaps_addresses_back() {
     assert_eq!(revert(&mut w, undo, COMMAND), [""; 0]);
     assert_eq!(lines(&before, &w.state), [""; 0]);
 }
+
+#[test]
+fn a_restore_loses_the_events_whose_undoing_gives_access_in_the_newest_state() {
+    let mut w = given();
+    w.ok(node_create(1, 1, 1, "laptop"));
+    w.ok(update(1, json!({"tags": ["ops"]})));
+    let backup = w.state.clone();
+    let first = w.events.len();
+
+    let set_rules = |w: &mut World, rules: &[&str]| {
+        let policy = w.first_tenant().policy();
+        let request = crate::testing::policy::request(rules);
+        let draft = Draft::of(&crate::testing::policy::names(w, &policy), &request, w.now_ms);
+        let change = draft.unwrap().change(&policy).unwrap();
+        let tested = policy.edited;
+        w.ok(Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested, change }))[0].seq
+    };
+    let within = "within-cvlan allow all from any to same-cvlan";
+    // The tag restricts nothing until the deny follows.
+    let quarantine = w.ok(update(1, json!({"tags": ["ops", "held"]})))[0].seq;
+    w.ok(update(1, json!({"tags": ["held"]})));
+    w.ok(update(1, json!({"tags": ["ops", "held", "new"]})));
+    let deny = set_rules(&mut w, &[within, "held deny all from tag:held to any"]);
+    set_rules(
+        &mut w,
+        &[within, "held deny all from tag:held to any", "web allow tcp/80 from any to any"],
+    );
+
+    let mut lost = LostRestrictions::new(&w.state, &backup);
+    let mut state = backup;
+    for event in w.events.iter().skip(first) {
+        let before = state.clone();
+        Rules::apply(&mut state, event);
+        lost.observe(&before, event, &state);
+    }
+    assert_eq!(lost.events(), [quarantine, deny].into());
+}

@@ -186,7 +186,8 @@ fn the_merge_writes_a_rule_unless_that_overwrites_an_edit_and_gives_access() {
     const SSH: &str = "tcp/22";
     const WEB: &str = "tcp/80";
     const TLS: &str = "tcp/443";
-    let rows: [(&[&[&str]], &[&str], &str); 7] = [
+    type Ports = &'static [&'static str];
+    let rows: [(&[Ports], Ports, &str); 7] = [
         (&[&[SSH]], &[SSH, WEB], "update"),
         (&[&[SSH]], &[], "delete"),
         (&[&[SSH], &[SSH, WEB]], &[SSH], "update"),
@@ -237,7 +238,7 @@ fn an_edit_outlasts_a_rename_and_a_deletion() {
     let file = serde_json::to_string(&w.exported()).unwrap();
     w.apply_document(&keeping(file.clone()));
 
-    for edit in [json!({"removeNodes": ["printer"]}), json!({"name": "sre"})] {
+    for edit in [json!({"removeNodes": [node(2).text()]}), json!({"name": "sre"})] {
         let request = serde_json::from_value(edit).unwrap();
         w.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request }));
     }
