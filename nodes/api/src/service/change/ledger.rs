@@ -1,12 +1,11 @@
 //! Completes the ledgers of tenants with events below feature level 10, by a replay of the log.
 
 use crate::base::problem::Problem;
-use crate::service::change::commit::planning_context;
 use crate::service::history::audit_permit;
 use crate::service::past::{earliest_moment, head_at};
 use crate::service::{App, Caller};
 use cvlan_core::id::{Seq, TenantId};
-use cvlan_core::machine::StateMachine as _;
+use cvlan_core::machine::{Context, StateMachine as _};
 use cvlan_core::rules::{LEVEL_10, LedgerReplay, tenant_of};
 use cvlan_core::settings::Scratch;
 use cvlan_core::{Command, Meta, Rules, State};
@@ -71,7 +70,14 @@ pub async fn await_if_needed(
     let head = app.log.head();
     let completed =
         with_complete_ledger(app, caller.session.tenant(), &head, tenant, Seq(0)).await?;
-    let context = planning_context(app, &head);
+    let context = Context {
+        epoch: head.epoch,
+        next_seq: Seq(head.seq.0 + 1),
+        time_ms: head.time_ms,
+        clock_ms: head.time_ms,
+        level: head.feature_level,
+        supported_level: Rules::LEVEL,
+    };
     let meta = Meta { actor: caller.actor(), ..Meta::default() };
     let decide = |state: &State| Scratch::new(state, &context, &meta).decide(command).ok();
     if decide(&completed) == decide(&head.state) {
