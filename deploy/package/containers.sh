@@ -30,12 +30,17 @@ container_add() { # NAME ADDRESS/LENGTH
 }
 
 container_start() { # NAME
-  local directory=$work/containers/$1 root end=$((SECONDS + WAIT_TIMEOUT))
+  local directory=$work/containers/$1 root end=$((SECONDS + WAIT_TIMEOUT)) tun=/dev/net/tun
+  # The agent's user needs udev's mode, which a machine without udev lacks.
+  if [ "$(stat -c %a $tun)" != 666 ]; then
+    tun=$directory/tun
+    [ -e "$tun" ] || mknod -m 666 "$tun" c 10 200
+  fi
   (
     for root in $(cgroup_roots); do mkdir -p "$root/$lan-$1" && echo $BASHPID >"$root/$lan-$1/cgroup.procs"; done
     SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network SYSTEMD_NSPAWN_LOCK=0 \
       exec systemd-nspawn --quiet --boot --directory "$directory/root" --machine "$lan-$1" --register=no --keep-unit \
-      --network-namespace-path "/run/netns/$lan-$1" --capability CAP_NET_ADMIN --bind /dev/net/tun \
+      --network-namespace-path "/run/netns/$lan-$1" --capability CAP_NET_ADMIN --bind "$tun:/dev/net/tun" \
       --bind "$work/shared:/shared" --console pipe --resolv-conf off --timezone off --link-journal no
   ) </dev/null >"$directory/console" 2>&1 &
   echo $! >"$directory/supervisor"

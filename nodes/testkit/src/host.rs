@@ -33,8 +33,10 @@ impl DebianHost {
     /// The host has the workspace's programs in `/usr/local/bin`, their units, and `/deploy`.
     pub fn boot(image: &Path, dir: &Path, netns: &str) -> Self {
         // runc needs bpf and the keyring calls. Docker's storage cannot be on an overlay.
+        // The host gets its own TUN node, because udev's mode 0666 may be missing on this machine.
         let script = format!(
-            r#"mkdir -p changes work root docker
+            r#"mkdir -p changes work root docker dev
+            mount -t tmpfs tmpfs dev; mknod -m 666 dev/tun c 10 200
             mount -t overlay overlay -o "lowerdir=$1,upperdir=$PWD/changes,workdir=$PWD/work" root
             [ -e changes/etc/machine-id ] || tr -d - </proc/sys/kernel/random/uuid >root/etc/machine-id
             cp "$3"/systemd/cvlan* root/etc/systemd/system
@@ -43,7 +45,7 @@ impl DebianHost {
             exec systemd-nspawn --quiet --boot --directory root --machine {netns} --register=no --keep-unit \
               --console pipe --resolv-conf off --timezone off --link-journal no --capability CAP_NET_ADMIN \
               --network-namespace-path /run/netns/{netns} --system-call-filter '@keyring bpf' \
-              --bind-ro "$3:/deploy" --bind /dev/net/tun --bind "$PWD/docker:/var/lib/docker" --bind-ro "$2:/usr/local/bin""#
+              --bind-ro "$3:/deploy" --bind "$PWD/dev/tun:/dev/net/tun" --bind "$PWD/docker:/var/lib/docker" --bind-ro "$2:/usr/local/bin""#
         );
         fs::create_dir_all(dir).unwrap();
         let console = File::create(dir.join("console")).unwrap();
