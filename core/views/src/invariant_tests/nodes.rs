@@ -80,6 +80,9 @@ impl Model {
         match (history.rng.pick(devices.iter()), history.rng.below(11)) {
             (_, 0) => self.switch_owner(history),
             (None, _) | (_, 1 | 2) => self.create_again(history),
+            (Some(device), 3..6) if device.owner.is_some() && self.is_owner_disabled => {
+                self.delete_and_import(history, device);
+            }
             (Some(device), 3) => self.reuse_key(history, device.id),
             (Some(device), 4 | 5) => self.replace_own_file(history, device),
             (Some(device), _) => self.edit(history, device),
@@ -90,6 +93,14 @@ impl Model {
         let enables = self.is_owner_disabled;
         if history.run(set_user(OWNER, enables)) && (!enables || history.may_manage_users()) {
             self.is_owner_disabled = !enables;
+        }
+    }
+
+    /// An offboarded user's device is deleted, and an inventory still lists it.
+    fn delete_and_import(&mut self, history: &mut History, device: &Node) {
+        if history.run(Command::Node(NodeCommand::Delete { tenant: tenant(1), id: device.id })) {
+            self.deleted.push(device.clone());
+            self.create_again(history);
         }
     }
 
