@@ -26,7 +26,10 @@ func TestEveryAttributeIsDescribedAndInTheManual(t *testing.T) {
 			if attribute.Description == "" || !strings.Contains(section, "`"+attribute.Name+"`") {
 				t.Errorf("%s: %s lacks a description, or is not in the manual", heading, attribute.Name)
 			}
-			if attribute.Sensitive != slices.Contains([]string{"api_key", "secret", "install_command"}, attribute.Name) {
+			// A webhook's URL often contains its receiver's token.
+			isSecret := slices.Contains([]string{"api_key", "secret", "install_command"}, attribute.Name) ||
+				heading == "`cvlan_webhook`" && attribute.Name == "url"
+			if attribute.Sensitive != isSecret {
 				t.Errorf("%s: %s has sensitive = %t", heading, attribute.Name, attribute.Sensitive)
 			}
 		}
