@@ -52,14 +52,21 @@ impl State {
     /// passes no traffic.
     pub fn machine_counts(&self) -> [(&'static str, usize); 3] {
         let known: usize = self.tenants.values().map(|tenant| tenant.presence.len()).sum();
-        let is_faulty = |tenant: &TenantState, node: &NodeId, faults: &[Fault]| {
-            is_online(tenant, *node) && faults.iter().any(Fault::is_critical)
+        let count_with = |matches: fn(&Fault) -> bool| {
+            let per_tenant = self.tenants.values().map(|tenant| {
+                let online = tenant.faults.iter().filter(|(node, _)| is_online(tenant, **node));
+                online.filter(|(_, faults)| faults.iter().any(matches)).count()
+            });
+            per_tenant.sum::<usize>()
         };
-        let faulty = self.tenants.values().map(|tenant| {
-            tenant.faults.iter().filter(|(node, faults)| is_faulty(tenant, node, faults)).count()
-        });
-        let (online, faulty) = (self.online.len(), faulty.sum::<usize>());
-        [("online", online - faulty), ("faulty", faulty), ("offline", known - online)]
+        let critical = count_with(Fault::is_critical);
+        let down = count_with(|fault| fault.is_critical() && *fault.code == *USER_DOWN);
+        let online = self.online.len();
+        [
+            ("online", online - critical),
+            ("faulty", critical - down),
+            ("offline", known - online + down),
+        ]
     }
 }
 

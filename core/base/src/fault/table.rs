@@ -23,6 +23,7 @@ pub const UPGRADE_FAILED: &str = "upgrade_failed";
 pub const UPGRADE_NOT_PACKAGED: &str = "not_packaged";
 /// Begins the code of a warning that accompanies [`UPGRADE_FAILED`] and names its cause.
 pub const UPGRADE_CAUSE_PREFIX: &str = "upgrade_";
+pub const USER_DOWN: &str = "user_down";
 pub const VROUTER_DRAINING: &str = "vrouter_draining";
 pub const VROUTER_FAILING: &str = "vrouter_failing";
 pub const VROUTER_OFFLINE: &str = "vrouter_offline";
@@ -83,6 +84,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Tunnel down",
         meaning: "The data plane is not running, or cannot bring up its tunnel.",
         remedy: "Restart `cvland` and read its log. On a gateway, run `vrouterctl status`.",
+    },
+    FaultKind {
+        code: USER_DOWN,
+        severity: Severity::Critical,
+        listed: Listed::Always,
+        title: "Down",
+        meaning: "A user has run `cvlancli down`. The machine counts as offline, and still receives updates.",
+        remedy: "Run `cvlancli up` on the machine.",
     },
     FaultKind {
         code: PORT_TAKEN,

@@ -40,5 +40,7 @@ pub const SUPPORTED_FEATURES: [&str; 14] = [
     TRANSLATION,
     DNS_ONLY,
 ];
+/// The query with which the agent of a disabled node asks the controller to hold its request until the node is enabled.
+pub const AWAIT_ENABLED: &str = "await=enabled";
 /// Maximum number of nodes in one online-status query from an agent.
 pub const ONLINE_MAX: usize = 64;

@@ -2,6 +2,7 @@
 
 use crate::id::NodeId;
 use crate::state::{Reached, Status, TenantState};
+use cvlan_base::fault::USER_DOWN;
 use cvlan_proto::v1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +73,9 @@ impl NodeFacts<'_> {
         let blocks_all = |fault: &v1::Fault| fault.networks.is_empty();
         match (self.status != Status::Active, self.is_online) {
             (true, _) => NodeState::Inactive(self.status),
+            (false, true) if self.faults.iter().any(|fault| fault.code == USER_DOWN) => {
+                NodeState::Offline
+            }
             (false, true) if self.faults.iter().any(blocks_all) => NodeState::Faulty,
             (false, true) => NodeState::Online,
             (false, false) if self.is_presence_known => NodeState::Offline,
@@ -154,6 +158,7 @@ mod tests {
                 ("pending_approval", "pending_approval"),
             ),
             (json!({"online": true, "faults": total}), true, ("faulty", "faulty")),
+            (json!({"online": true, "faults": [{"code": "user_down"}]}), false, ("offline", "")),
             (json!({"online": true, "faults": partial}), false, ("online", "degraded")),
             (json!({"online": true, "health": unreached}), false, ("online", "degraded")),
             (

@@ -15,6 +15,7 @@ const loss = { what: "192.168.1.0/24", remedy: "switch it on" };
 it.each<[string, string, string, string, Node]>([
   ["online", "", "ok: Online", "", online],
   ["faulty", "faulty", "bad: Online, but no packets pass", down.detail, { ...online, faults: [cut, down] }],
+  ["offline", "", "off: Down", down.detail, { ...online, faults: [{ ...down, code: "user_down" }] }],
   ["online", "degraded", "warn: Degraded", cut.detail, { ...online, faults: [cut] }],
   ["online", "degraded", "warn: Degraded", "reach db", { ...online, health: { unreached: ["db"] } as Node["health"] }],
   [

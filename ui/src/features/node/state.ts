@@ -99,6 +99,8 @@ function connectionCondition(node: Node, losses: readonly Loss[]): Condition {
       return { tone: "bad", text: "Online, but no packets pass", remedies: warningsOf(node) };
     case "offline": {
       if (node.attention !== "outage") {
+        const down = node.online && node.faults.find(({ code }) => code === "user_down");
+        if (down) return { tone: "off", text: "Down", remedies: [down.detail] };
         return { tone: "off", text: isDevice(node) && !node.lastSeenAt ? "Never connected" : OFFLINE, remedies: [] };
       }
       const unreachable = losses.map(({ what }) => what).join(", ");

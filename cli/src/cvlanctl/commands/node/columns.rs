@@ -122,6 +122,8 @@ fn presence(item: &Value, _: &Names) -> String {
     let state = text(&with_state(item, false), "state");
     match if Status::parse(&state).is_some() { "disabled" } else { &state } {
         "online" | "faulty" => with_fault("online", fault),
+        // A user has taken the tunnel down.
+        "offline" if is("online") => "down".to_owned(),
         // The column STATUS shows why it has no peers. This one shows whether it is still connected.
         "disabled" if is("online") => with_fault("online", fault),
         "disabled" if is("presenceKnown") || !text(item, "tokenId").is_empty() => {
@@ -184,6 +186,7 @@ mod tests {
             (json!({"online": false}), "not known"),
             (json!({"online": false, "cvlanName": "office", "tokenId": "t"}), "offline"),
             (json!({"state": "offline"}), "offline"),
+            (json!({"state": "offline", "online": true}), "down"),
             (json!({"online": false, "presenceKnown": true}), "offline"),
             (json!({"online": true, "presenceKnown": true}), "online"),
             (json!({"tokenId": "t", "online": true}), "online"),

@@ -28,10 +28,10 @@ use bytes::{Buf, BytesMut};
 use cvlan_core::fault::{DUPLICATE_IDENTITY, DUPLICATES};
 use cvlan_core::id::NodeId;
 use cvlan_core::node::NodeCommand;
-use cvlan_core::sync::network_map::{NodeView, Refusal};
+use cvlan_core::sync::network_map::{NodeView, Refusal, node_view};
 use cvlan_core::sync::{
-    AgentAction, ENDPOINTS_INTERVAL_MS, FRAME_MAX, HEARTBEAT_MS, HELLO_TIMEOUT_MS, Output, Session,
-    SharedOutput, View,
+    AWAIT_ENABLED, AgentAction, ENDPOINTS_INTERVAL_MS, FRAME_MAX, HEARTBEAT_MS, HELLO_TIMEOUT_MS,
+    Output, Session, SharedOutput, View,
 };
 use cvlan_core::{Actor, Command, Meta};
 use cvlan_proto::Message;
@@ -54,6 +54,9 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 const NODE_UNKNOWN_DETAIL: &str = "this controller was restored or forced into a new cluster from a state that predates this \
      node; the machine retries periodically. To reconnect it immediately, remove /var/lib/cvlan \
      and enrol with a new token";
+/// How long the request of a disabled node waits. An agent allows 15 seconds for a response.
+const DISABLED_HOLD: Duration = Duration::from_secs(10);
+const DISABLED_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Initial size of a stream's read buffer. Agents send little.
 const READ_BUFFER: usize = 512;
 /// A drained agent reconnects after this many milliseconds, plus up to as much jitter.
@@ -66,6 +69,9 @@ pub async fn upgrade(
     Extension(client): Extension<Arc<Client>>,
     mut request: Request,
 ) -> Result<Response, Problem> {
+    if request.uri().query() == Some(AWAIT_ENABLED) {
+        await_enabled(&app, &client).await;
+    }
     let view = authenticate_node(&app, &client, request.uri(), request.headers()).await?;
     require_upgrade(request.headers(), PROTOCOL)?;
     let upgrading = hyper::upgrade::on(&mut request);
@@ -86,6 +92,17 @@ pub async fn upgrade(
         let _ = tokio::time::timeout(WRITE_TIMEOUT, stream.io.shutdown()).await;
     });
     Ok(switching_protocols(PROTOCOL))
+}
+
+/// Returns once the client's node is not disabled, or the hold has ended.
+async fn await_enabled(app: &App, client: &Client) {
+    let Some(peer) = client.certificate.as_ref().and_then(|der| peer_read(der)) else { return };
+    let is_disabled =
+        || matches!(node_view(&app.log.head().state, peer.node), Err(Refusal::Disabled));
+    let deadline = Instant::now() + DISABLED_HOLD;
+    while is_disabled() && Instant::now() < deadline && !*app.lifecycle.draining.borrow() {
+        tokio::time::sleep(DISABLED_POLL_INTERVAL).await;
+    }
 }
 
 /// Fails with 426 if the request does not ask for an upgrade to `protocol`.
