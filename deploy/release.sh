@@ -40,6 +40,7 @@ for program in "$tree"/bin/*; do
   [ -n "$native_archive" ] || SOURCE_DATE_EPOCH=$commit_time deploy/package/man.sh "$program" "$tree/share/man/man1"
 done
 install -m 644 deploy/systemd/*.{service,path,socket} "$tree/lib/systemd/system"
+install -D -m 644 deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/cvlan.conf"
 for program in cvlanctl cvlancli vrouterctl; do
   [ -z "$native_archive" ] || continue
   # A completion script invokes the program as it is invoked here, so use the bare name.

@@ -41,6 +41,7 @@ build_tree() { # NAME UNITS PROGRAMS
     done
   done
   [ "$1" != cvlan-gateway ] || install -m 644 "$work/archive/lib/systemd/system/vrouterd-wg."* "$tree/usr/lib/systemd/system"
+  [ "$1" != cvlan ] || install -D -m 644 -t "$tree/usr/lib/sysusers.d" "$work/archive/lib/sysusers.d/cvlan.conf"
   for unit in $2 $([ "$1" != cvlan ] || echo "${helper_units[@]}"); do
     sed 's|/usr/local/bin|/usr/bin|' "$work/archive/lib/systemd/system/$unit" >"$tree/usr/lib/systemd/system/$unit"
   done
@@ -153,7 +154,7 @@ build_machine() {
   local machine=cvlan-machine-$version-linux-$rpm_arch program
   mkdir "$work/$machine"
   (cd "$work/archive" && cp -a --parents bin/{cvland,cvlan-ctrl,cvlancli} lib/systemd/system/{cvland,cvlan-ctrl}.service \
-    "${helper_units[@]/#/lib/systemd/system/}" \
+    "${helper_units[@]/#/lib/systemd/system/}" lib/sysusers.d/cvlan.conf \
     share/man/man1/{cvland,cvlan-ctrl}*.1.gz share/*/*/*cvlancli* share/doc/cvlan/LICENSE "$work/$machine")
   if [ -n "$static" ]; then
     if LC_ALL=C readelf -l "$static" | grep INTERP; then echo "$static is not static" >&2; exit 1; fi

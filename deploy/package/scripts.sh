@@ -77,6 +77,9 @@ case $units in *cvlan-ctrl*)
   cat >>"$out/postinst" <<'END'
 # The daemons' units make this directory read-only, if it exists when they start.
 install -d -m 755 /var/lib/cvlan-update
+# An image may boot with a read-only /etc. Without this user, the daemons run as root.
+id cvlan >/dev/null 2>&1 || systemd-sysusers /usr/lib/sysusers.d/cvlan.conf 2>/dev/null ||
+  useradd --system --user-group --home-dir / --shell /usr/sbin/nologin --comment "CVLAN agent" cvlan || true
 END
 esac
 case $units in *cvlan-api*)
@@ -138,6 +141,10 @@ if [ -d /run/systemd/system ]; then
   settings=$(grep -sE '^CVLAN_(IFNAME|LISTEN_PORT|CVLAND_STATE_DIR)=[^ ]*$' /etc/cvlan/machine.env | tr -d "\"'")
   env $settings cvland --clean-up || true
 fi
+for saved in /etc/nftables.conf /etc/sysconfig/nftables.conf; do
+  ! grep -qs '^table .* cvlan-' $saved ||
+    echo "cvlan: $saved still contains tables of cvland; remove them with: sed -i '/^table .* cvlan-/,/^}/d' $saved" >&2
+done
 update=/var/lib/cvlan-update
 # An interrupted rollback may have deleted the live state, and a removal keeps the machine's identity.
 if grep -qs '^back:' $update/trial && [ -d $update/state/cvlan ] && [ -d $update/state/cvland ]; then
@@ -171,8 +178,10 @@ END
 case $units in *cvlan-ctrl*)
   cat >>"$out/postrm" <<'END'
 for unit in $units cvlan-helper.socket; do
-  rm -f "/etc/systemd/system/$unit.d/10-root.conf" "/etc/systemd/system/$unit.d/10-rollback.conf"
-  rmdir "/etc/systemd/system/$unit.d" 2>/dev/null || true
+  for directory in "/etc/systemd/system/$unit.d" "/run/systemd/system/$unit.d"; do
+    rm -f "$directory/10-root.conf" "$directory/10-rollback.conf"
+    rmdir "$directory" 2>/dev/null || true
+  done
 done
 END
 esac

@@ -22,7 +22,10 @@ const COMMANDS: [(&str, &str); 12] = [
     ("routes", "ip route show table all"),
     ("name-servers", "cat /etc/resolv.conf"),
     ("services", "systemctl --no-pager status cvland cvlan-ctrl"),
-    ("log", "journalctl --no-pager --lines 200 --unit cvland --unit cvlan-ctrl --unit cvlan-user"),
+    (
+        "log",
+        "journalctl --no-pager --lines 200 --unit cvland --unit cvlan-ctrl --unit cvlan-user --unit cvlan-trial",
+    ),
     (
         "log-updates",
         "journalctl --no-pager --lines 100 --unit cvlan-update --unit cvlan-upgrade --unit cvlan-update-trial",

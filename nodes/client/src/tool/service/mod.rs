@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub enum ServiceStep {
-    /// Create the daemons' user, and prepare a rollback to a version that runs as root
+    /// Choose the daemons' user, and prepare a rollback to a version that runs as root
     User,
     /// Serve one request of a daemon on standard input, as root
     Helper,

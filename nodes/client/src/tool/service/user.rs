@@ -1,4 +1,4 @@
-//! Prepares the daemons' user before each start, so packages and archives need no step of their own.
+//! Decides before each start whether the daemons can run as their user. Packages create it, and this step does so for archives.
 //!
 //! systemd gives the state directories to that user. It does not give them back to a unit without `User=`.
 
@@ -18,6 +18,22 @@ use std::process::Command;
 const USER: &str = "cvlan";
 const SYSTEM_UID_MAX: u32 = 999;
 const CVLAND_STATE_DIR: &str = "/var/lib/cvland";
+const TUN: &str = "/dev/net/tun";
+/// A drop-in here works with a read-only `/etc`, and is decided again at each boot.
+const RUNTIME_UNITS: &str = "/run/systemd/system";
+const PERSISTENT_UNITS: &str = "/etc/systemd/system";
+/// Has the permissions of the TUN device with which a trial has passed since the boot.
+const TRIAL_MARK: &str = "/run/cvlan-user.passed";
+/// The settings of `cvland.service` that depend on its user.
+const TRIAL_PROPERTIES: [&str; 7] = [
+    "Type=oneshot",
+    "DefaultDependencies=no",
+    "User=cvlan",
+    "CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_BIND_SERVICE",
+    "AmbientCapabilities=CAP_NET_ADMIN CAP_NET_BIND_SERVICE",
+    "NoNewPrivileges=yes",
+    "SystemCallFilter=@system-service",
+];
 const ROOT_DROP_IN: &str = "10-root.conf";
 
 /// The settings that name a path, with the values that work in the units' sandbox.
@@ -42,8 +58,11 @@ const PATH_FLAGS: [&str; 7] = [
 ];
 
 pub(super) fn prepare() -> Result<()> {
-    let obstacle =
-        create_user().and_then(|()| check_host()).and_then(|()| adopt_root_state()).err();
+    let obstacle = create_user()
+        .and_then(|()| check_settings())
+        .and_then(|()| run_trial())
+        .and_then(|()| adopt_root_state())
+        .err();
     if let Some(reason) = &obstacle {
         tracing::warn!("cvland and cvlan-ctrl run as root: {reason:#}");
     }
@@ -53,14 +72,15 @@ pub(super) fn prepare() -> Result<()> {
     };
 
     let is_user_changed =
-        set_drop_in("cvlan-helper.socket", ROOT_DROP_IN, if_root("[Socket]\nSocketGroup=root"))?;
+        set_root_drop_in("cvlan-helper.socket", if_root("[Socket]\nSocketGroup=root"))?;
     let mut is_changed = is_user_changed;
     for (unit, state_dir) in
         [("cvland.service", CVLAND_STATE_DIR), ("cvlan-ctrl.service", SERVICE_STATE_DIR)]
     {
-        let as_root = if_root("[Service]\nUser=root\nProtectSystem=full\nProtectHome=no");
-        is_changed |= set_drop_in(unit, ROOT_DROP_IN, as_root)?;
-        is_changed |= set_drop_in(unit, "10-rollback.conf", Some(rollback_drop_in(state_dir)))?;
+        let as_root = if_root(&root_settings(state_dir));
+        is_changed |= set_root_drop_in(unit, as_root)?;
+        is_changed |=
+            set_persistent_drop_in(unit, "10-rollback.conf", Some(rollback_drop_in(state_dir)));
     }
     if is_changed {
         run("systemctl", &["daemon-reload"])?;
@@ -84,11 +104,30 @@ fn create_user() -> Result<()> {
     Ok(())
 }
 
-fn check_host() -> Result<()> {
-    let is_tun_closed = fs::metadata("/dev/net/tun").is_ok_and(|tun| tun.mode() & 0o006 != 0o006);
-    ensure!(!is_tun_closed, "only root may open /dev/net/tun; give it mode 0666");
+/// Starts a process as systemd would start the daemons. A compromised daemon could kill it to become root, so a trial that
+/// has passed is not repeated.
+fn run_trial() -> Result<()> {
+    let tun = fs::metadata(TUN).map(|tun| format!("{:o} {}:{}", tun.mode(), tun.uid(), tun.gid()));
+    let tun = tun.unwrap_or_default();
+    if fs::read_to_string(TRIAL_MARK).is_ok_and(|passed| passed == tun) {
+        return Ok(());
+    }
+    // Userspace mode works without the device.
+    let is_usable = fs::File::options().read(true).write(true).open(TUN).is_ok();
+    let script = if is_usable { format!(": <>{TUN}") } else { ":".to_owned() };
 
-    for unit in fs::read_dir("/etc/systemd/system")?.flatten().map(|entry| entry.path()) {
+    let mut arguments = vec!["--quiet", "--collect", "--unit=cvlan-trial"];
+    arguments.extend(TRIAL_PROPERTIES.iter().flat_map(|property| ["--property", property]));
+    arguments.extend(["/bin/sh", "-c", &script]);
+    run("systemd-run", &arguments).with_context(|| {
+        format!("{USER} cannot start a service that opens {TUN}; see `journalctl -u cvlan-trial`")
+    })?;
+    fs::write(TRIAL_MARK, tun).context(TRIAL_MARK)
+}
+
+/// Fails for settings that only work as root.
+fn check_settings() -> Result<()> {
+    for unit in fs::read_dir(PERSISTENT_UNITS)?.flatten().map(|entry| entry.path()) {
         let text = fs::read_to_string(&unit).unwrap_or_default();
         let has_line = |wanted: &str| text.lines().any(|line| line == wanted);
         ensure!(
@@ -139,6 +178,14 @@ fn adopt_root_state() -> Result<()> {
     Ok(())
 }
 
+/// Even `User=root` needs CAP_SYS_ADMIN, which a container may lack.
+fn root_settings(state_dir: &str) -> String {
+    format!(
+        "[Service]\nUser=\nProtectSystem=full\nProtectHome=no\n\
+         ExecStartPre=-+/bin/chown -hR 0:0 {state_dir}/ /run/cvlan"
+    )
+}
+
 /// It outlives this version, and acts only in an older unit, which lacks the helper's variable.
 fn rollback_drop_in(state_dir: &str) -> String {
     let port = "$${CVLAN_LISTEN_PORT:-51820}";
@@ -152,9 +199,22 @@ ExecStartPre=-+/bin/sh -c '[ -z "$${SOCKET_VARIABLE}" ] || exit 0; chown -hR 0:0
     )
 }
 
+/// Version 0.3 has written this drop-in to `/etc`. Returns true if either one has changed.
+fn set_root_drop_in(unit: &str, text: Option<String>) -> Result<bool> {
+    let is_changed = set_drop_in(RUNTIME_UNITS, unit, ROOT_DROP_IN, text)?;
+    Ok(set_persistent_drop_in(unit, ROOT_DROP_IN, None) || is_changed)
+}
+
+/// The daemons start without it.
+fn set_persistent_drop_in(unit: &str, name: &str, text: Option<String>) -> bool {
+    set_drop_in(PERSISTENT_UNITS, unit, name, text)
+        .inspect_err(|error| tracing::warn!("cannot update a drop-in: {error:#}"))
+        .unwrap_or_default()
+}
+
 /// Writes or removes a drop-in. Returns true if that has changed it.
-fn set_drop_in(unit: &str, name: &str, text: Option<String>) -> Result<bool> {
-    let directory = Path::new("/etc/systemd/system").join(format!("{unit}.d"));
+fn set_drop_in(units: &str, unit: &str, name: &str, text: Option<String>) -> Result<bool> {
+    let directory = Path::new(units).join(format!("{unit}.d"));
     let path = directory.join(name);
     if fs::read_to_string(&path).ok() == text {
         return Ok(false);
