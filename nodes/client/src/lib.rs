@@ -27,6 +27,7 @@
 pub mod ctrl;
 pub mod cvland;
 pub mod names_mode;
+pub mod preferences;
 mod removal_mark;
 mod state_file;
 pub mod tool;

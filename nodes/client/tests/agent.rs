@@ -448,7 +448,7 @@ async fn handle_daemon_request(request: Request, received: mpsc::Sender<Request>
         Request::Configure(config) if config.base.as_ref() == Some(&config.checkpoint) => {
             Reply::Done(())
         }
-        Request::Configure(_) | Request::Down(()) => {
+        Request::Configure(_) | Request::Down(()) | Request::Isolate(_) => {
             received.send(request).await.unwrap();
             Reply::Done(())
         }
@@ -940,7 +940,7 @@ fn status_during_registration_reports_why_it_waits() {
 }
 
 #[test]
-fn disabled_node_keeps_retrying_with_tunnel_down() {
+fn disabled_node_is_isolated_and_keeps_retrying() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let (controller, mut streams) =
@@ -957,7 +957,7 @@ fn disabled_node_keeps_retrying_with_tunnel_down() {
         stream
             .send(Frame::Bye(v1::Bye { code: "node_disabled".into(), detail: "disabled".into() }))
             .await;
-        assert_eq!(next_request(&mut requests).await, Request::Down(()));
+        assert!(matches!(next_request(&mut requests).await, Request::Isolate(_)));
         let mut stream = next_stream(&mut streams).await;
         assert_eq!(stream.hello().await.checkpoint, "", "back with nothing: a full map");
         let map = v1::Map {

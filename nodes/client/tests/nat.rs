@@ -22,6 +22,7 @@ mod pairs;
 mod real_hosts;
 mod routes;
 mod rules;
+mod user_control;
 mod userspace;
 mod web_page;
 

@@ -145,8 +145,12 @@ impl Daemon {
         self.child.wait().unwrap();
     }
 
+    fn signal(&self, name: &str) {
+        assert!(tool("kill", &[name, &self.child.id().to_string()]));
+    }
+
     fn terminate(mut self) -> Option<i32> {
-        assert!(tool("kill", &["-TERM", &self.child.id().to_string()]));
+        self.signal("-TERM");
         self.child.wait().unwrap().code()
     }
 }
@@ -1021,6 +1025,9 @@ fn machine_with_clock_in_the_past_connects_once_corrected() {
     a.netns.wait_until_reachable("10.77.0.2");
 
     daemon_a.kill();
+    // As after the restore of a disk image, the state does not show when the machine last ran.
+    let state = a.dir.path().join("state");
+    assert!(tool("find", &[state.to_str().unwrap(), "-exec", "touch", "-d", "@0", "{}", "+"]));
     clocks_a.add(-86_400, 0);
     clocks_b.add(1, 1);
     b.netns.count_handshake_initiations();
@@ -1038,5 +1045,18 @@ fn machine_with_clock_in_the_past_connects_once_corrected() {
         clocks_a.run(&daemon_a, seconds.next().map_or(0, |_| 1));
         // From b: a packet from a would make `a` retransmit its handshake anyway.
         b.netns.pings("10.77.0.1")
+    });
+}
+
+#[test]
+fn machine_that_restarts_with_its_clock_behind_connects() {
+    let Some((a, _b, daemon_a, _daemon_b, clocks)) = connected_with_clocks() else { return };
+    daemon_a.kill();
+    clocks.add(-86_400, 0);
+    let daemon_a = a.start();
+    // b has no endpoint of a, so only an initiation from a can connect them. b may still limit their rate.
+    wait_for("a reaches b", || {
+        clocks.run(&daemon_a, 6);
+        a.netns.pings("10.77.0.2")
     });
 }

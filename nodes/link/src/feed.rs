@@ -92,7 +92,7 @@ pub trait DataPlane {
     /// Applies a delta to the running state.
     fn patch(&mut self, change: Change) -> impl Future<Output = Result<(), FeedError>>;
 
-    /// Takes the data plane down.
+    /// Removes all peers, because the node has no map or another data plane is active.
     fn down(&mut self) -> impl Future<Output = Result<(), FeedError>>;
 
     /// Waits for the next event. Cancel-safe.

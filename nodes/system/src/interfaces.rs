@@ -15,9 +15,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 pub use crate::platform::{
-    NameServerWatch, first_name_server, hardware_addresses, has_carrier, has_default_route,
-    host_addresses, interface_exists, interface_index, is_ipv6_off, name_servers, packets_of,
-    search_domains,
+    NameServerWatch, first_name_server, has_carrier, has_default_route, host_addresses,
+    interface_exists, is_ipv6_off, name_servers, packets_of, resolve_neighbour, search_domains,
 };
 
 /// Maximum number of reported endpoints, matching the controller's limit.
@@ -43,6 +42,18 @@ pub(crate) struct InterfaceAddress {
     pub net: IpNet,
     /// The address is temporary or deprecated, or failed duplicate address detection.
     pub transient: bool,
+}
+
+/// The machine's attachment to a physical network.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalNetwork {
+    pub interface: String,
+    /// The machine's addresses there, with their prefix lengths.
+    pub addresses: Vec<IpNet>,
+    /// The gateway of the default route comes first, and IPv4 before IPv6.
+    pub next_hops: Vec<IpAddr>,
+    /// How often the link has gone down or come up.
+    pub carrier_changes: u64,
 }
 
 /// A snapshot of the interfaces.
@@ -89,6 +100,27 @@ impl Interfaces {
     /// The sorted interface addresses with their prefixes, excluding `ifname` and other tunnels.
     pub fn networks(&self, ifname: &str) -> Vec<IpNet> {
         self.networks_of(ifname, |kind| kind != InterfaceKind::Tunnel)
+    }
+
+    /// The physical networks on which the machine has an address.
+    pub fn local_networks(&self, ifname: &str) -> Vec<LocalNetwork> {
+        let mut addresses = BTreeMap::<&str, Vec<IpNet>>::new();
+        for found in self.reachable(ifname).filter(|found| found.kind == InterfaceKind::Network) {
+            // An alias such as `eth0:1` belongs to its device.
+            let device = found.interface.split(':').next().unwrap_or_default();
+            addresses.entry(device).or_default().push(found.net);
+        }
+        let network = |(interface, addresses): (&str, Vec<IpNet>)| {
+            let mut next_hops = Vec::new();
+            for (through, router) in &self.routers {
+                if through == interface && !next_hops.contains(router) {
+                    next_hops.push(*router);
+                }
+            }
+            let carrier_changes = platform::carrier_changes(interface);
+            LocalNetwork { interface: interface.to_owned(), addresses, next_hops, carrier_changes }
+        };
+        addresses.into_iter().map(network).collect()
     }
 
     /// The sorted addresses of tunnels other than `ifname`.

@@ -4,7 +4,8 @@ use std::io;
 use std::net::IpAddr;
 
 pub use crate::platform::{
-    FileWatch, NameBlock, entries, is_block_line, record_section, system_hosts_file,
+    FileWatch, NameBlock, entries, is_block_line, is_dns_name, is_hosts_name, record_section,
+    system_hosts_file,
 };
 
 /// One device's names in a hosts file that is shared with other programs. Every operating system

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use crate::platform::{
-    FilterError, FilterTable, RuleLoss, TableWatch, confine_forwarding, find_closed_firewall,
-    forwarding_set, is_forwarding, is_forwarding_from,
+    FilterError, FilterTable, RuleLoss, TableWatch, confine_forwarding, delete_connections,
+    find_closed_firewall, forwarding_set, is_forwarding, is_forwarding_from,
 };
 
 /// A table of rules in the system's packet filter. Its owner writes them in the filter's own

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use tun_rs::SyncDevice;
 
-pub use crate::platform::Tun;
+pub use crate::platform::{Tun, tun_owner};
 
 /// A TUN device of this process.
 pub trait TunDevice: Sized {

@@ -5,8 +5,8 @@
 //!  no overlap                      the range                 ─► tunnel
 //!  a network inside the range      the range but the network ─► tunnel; peers in the network ─► tunnel
 //!  a network around it, or equal   peers alone               ─► tunnel
-//!  behind a peer                   the longer prefix wins; a setting decides between equal ones
-//!  a rejected prefix               the same; the tunnel returns the error, which also ends open connections
+//!  behind a peer                   the longer prefix wins, the subnet if they are equal; a pinned network always wins
+//!  a rejected prefix               a local network wins; the tunnel returns the error, which also ends open connections
 //! ```
 //! - Every peer is reachable, unless its address is that of a router, name server or controller
 //!   that the machine needs. Packets for a peer enter the tunnel or are dropped.
@@ -140,17 +140,10 @@ impl AddressPlan {
         for own in own {
             plan.add_range(own, peers, host);
         }
-        let routed = networks.iter().copied().chain(prefixes.with_action(PrefixAction::Route));
-        let routed: BTreeSet<IpNet> = routed.filter(|network| network.prefix_len() > 0).collect();
-        for network in &routed {
-            plan.add_routed_subnet(network, own, host);
+        if !host.ignores_subnets {
+            plan.add_subnets(own, networks, prefixes, host);
         }
-        // An overlap with a rejected prefix costs the machine nothing, so it is not a conflict.
-        let conflicts = plan.conflicts.len();
-        for network in prefixes.with_action(PrefixAction::Reject) {
-            plan.add_subnet(&network, own, host);
-        }
-        plan.conflicts.truncate(conflicts);
+        plan.block_local_networks(host);
         plan.add_local_networks(prefixes, host);
         if host.exit {
             plan.add_exit_routes(networks, host);
@@ -211,13 +204,48 @@ impl AddressPlan {
         }
     }
 
+    fn add_subnets(
+        &mut self,
+        own: &[IpNet],
+        networks: &BTreeSet<IpNet>,
+        prefixes: &PrefixTable,
+        host: &HostNetwork,
+    ) {
+        let routed = networks.iter().copied().chain(prefixes.with_action(PrefixAction::Route));
+        let routed: BTreeSet<IpNet> = routed.filter(|network| network.prefix_len() > 0).collect();
+        for network in &routed {
+            self.add_routed_subnet(network, own, host);
+        }
+        // An overlap with a rejected prefix costs the machine nothing, so it is not a conflict.
+        let conflicts = self.conflicts.len();
+        for network in prefixes.with_action(PrefixAction::Reject) {
+            self.add_subnet(&network, own, host);
+        }
+        self.conflicts.truncate(conflicts);
+    }
+
+    /// The hosts that the machine needs stay reachable, and neighbours still get replies.
+    fn block_local_networks(&mut self, host: &HostNetwork) {
+        let routing = &mut self.routing;
+        for own in host.networks.iter().filter(|own| host.blocked.contains(&own.trunc())) {
+            let target = routing.routes.entry(own.trunc()).or_insert(RouteTarget::Unreachable);
+            if *target == RouteTarget::Outside {
+                *target = RouteTarget::Unreachable;
+            }
+            routing.overridden.insert(*own);
+            routing.fallback.insert(own.trunc(), RouteTarget::Unreachable);
+
+            let needed = host.required.iter().chain(&host.name_servers);
+            for address in needed.filter(|address| own.contains(*address)) {
+                routing.routes.entry(IpNet::from(*address)).or_insert(RouteTarget::Outside);
+            }
+        }
+    }
+
     /// Routes the subnet as if the local networks that it overrides did not exist.
     fn add_routed_subnet(&mut self, subnet: &IpNet, ranges: &[IpNet], host: &HostNetwork) {
         let is_overridden = |local: &IpNet| {
-            let is_wider = local.prefix_len() < subnet.prefix_len();
-            !host.pinned.contains(&local.trunc())
-                && local.contains(subnet)
-                && (is_wider || host.preferred_subnets.contains(subnet) && !is_host(local))
+            !host.pinned.contains(&local.trunc()) && local.contains(subnet) && !is_host(local)
         };
         let mut remaining = host.clone();
         remaining.networks.retain(|local| !is_overridden(local));
@@ -603,14 +631,14 @@ mod tests {
     fn subnet_is_routed_except_for_local_addresses() {
         for (network, own, needed, tunneled_networks, outside, conflicts) in [
             ("192.168.1.0/24", "10.1.0.7/24", "10.1.0.1", "192.168.1.1 192.168.1.9", "", ""),
-            // The remote LAN has the same range, or the machine is on that very network.
+            // The remote LAN has the same range.
             (
                 "192.168.1.0/24",
                 "192.168.1.7/24",
                 "192.168.1.1",
-                "",
-                "192.168.1.1 192.168.1.9",
-                "network_is_own",
+                "192.168.1.9",
+                "192.168.1.1",
+                "network_address_needed",
             ),
             ("192.168.1.0/24", "192.168.0.7/16", "", "192.168.1.9", "192.168.2.9", ""),
             (
@@ -682,14 +710,14 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_decides_between_equal_prefixes() {
+    fn a_subnet_overrides_an_equal_prefix_unless_that_is_pinned() {
         for (prefers_routes, expected) in
             [(false, RouteTarget::Outside), (true, RouteTarget::Tunnel)]
         {
             let host = HostNetwork {
                 networks: list("192.168.1.7/24"),
                 required: list("192.168.1.1"),
-                preferred_subnets: list(if prefers_routes { "192.168.1.0/24" } else { "" }),
+                pinned: list(if prefers_routes { "" } else { "192.168.1.0/24" }),
                 ..HostNetwork::default()
             };
             let subnets = list("192.168.0.0/16 192.168.1.0/24").into_iter().collect();
@@ -712,7 +740,6 @@ mod tests {
             let host = HostNetwork {
                 pinned: vec![networks[0].trunc()],
                 networks,
-                preferred_subnets: list(subnet),
                 ..HostNetwork::default()
             };
             assert_eq!(
@@ -721,6 +748,25 @@ mod tests {
                 "{subnet}"
             );
         }
+    }
+
+    #[test]
+    fn a_blocked_network_keeps_its_gateway_and_its_replies() {
+        let host = HostNetwork {
+            networks: list("192.168.1.7/24"),
+            required: list("192.168.1.1"),
+            blocked: list("192.168.1.0/24"),
+            ..HostNetwork::default()
+        };
+        let plan = plan_for("192.168.0.0/16 192.168.1.50/32", &host);
+        for (address, expected) in [
+            ("192.168.1.9", RouteTarget::Unreachable),
+            ("192.168.1.1", RouteTarget::Outside),
+            ("192.168.1.50", RouteTarget::Tunnel),
+        ] {
+            assert_eq!(target(&plan.routes, address), expected, "{address}");
+        }
+        assert_eq!(Vec::from_iter(plan.overridden), host.networks);
     }
 
     #[test]

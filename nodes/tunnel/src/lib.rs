@@ -217,10 +217,14 @@ pub struct HostNetwork {
     /// The machine uses an exit node: packets outside its own networks enter the tunnel or are
     /// dropped.
     pub exit: bool,
-    /// The routed subnets that override a local network with the same prefix.
-    pub preferred_subnets: Vec<IpNet>,
-    /// The local networks that no route overrides, such as those of containers.
+    /// The local networks that no route overrides: known networks, and those of containers.
     pub pinned: Vec<IpNet>,
+    /// The local networks to which new connections are rejected.
+    pub blocked: Vec<IpNet>,
+    /// The machine does not accept routes, so packets for the CVLAN's subnets stay outside the tunnel.
+    pub ignores_subnets: bool,
+    /// The addresses of peers that the machine has lost. Their packets still enter the tunnel.
+    pub former_peers: Vec<IpAddr>,
     /// The local networks whose gateway this machine is.
     pub downstream: Vec<IpNet>,
 }
@@ -363,6 +367,12 @@ pub trait Tunnel: Send {
     /// corrected: peers reject a handshake whose timestamp is older than the last one accepted.
     fn restart(&mut self) -> impl Future<Output = ()> + Send;
 
+    /// Initiates a handshake with one peer, which also discovers the path to it.
+    fn initiate(&mut self, _key: &PublicKey) {}
+
+    /// Sets the lowest handshake timestamp, as a Unix time, for the next time that the tunnel comes up.
+    fn set_timestamp_floor(&mut self, _floor: Duration) {}
+
     /// Signals a resume from sleep: peers may have expired their sessions, and NAT mappings may be
     /// gone. The next tick probes them.
     fn resume_from_sleep(&mut self) {}
@@ -388,6 +398,11 @@ pub trait Tunnel: Send {
 
     /// The routes that apply while the device is gone; empty while the tunnel is down.
     fn blocked_routes(&self) -> BTreeMap<IpNet, RouteTarget> {
+        BTreeMap::new()
+    }
+
+    /// The same for a tunnel that is down, if it came up with this configuration.
+    fn plan_blocked_routes(&self, _config: &Config) -> BTreeMap<IpNet, RouteTarget> {
         BTreeMap::new()
     }
 

@@ -66,6 +66,7 @@ pub struct WireGuard {
     dns_hook: Option<Arc<dyn DnsHook>>,
     prefixes: PrefixTable,
     exit_dns: Option<Arc<dyn ExitDns>>,
+    timestamp_floor: Duration,
 }
 
 struct LostDevice {
@@ -128,6 +129,7 @@ impl WireGuard {
             dns_hook: None,
             prefixes,
             exit_dns: None,
+            timestamp_floor: Duration::ZERO,
         }
     }
 
@@ -164,6 +166,7 @@ impl WireGuard {
                 offloads: self.device.offloads.and(self.offloads),
                 name: self.device.ifname.clone(),
             })?;
+            plane.plane.set_timestamp_floor(self.timestamp_floor);
             // The plane has no peers yet, so no packet passes before the filter is set.
             plane.plane.filter_set(self.filter.clone());
             if let Some(hook) = &self.dns_hook {
@@ -269,6 +272,16 @@ impl Tunnel for WireGuard {
         running.plane.plane.initiate(running.peers.keys().copied());
     }
 
+    fn initiate(&mut self, key: &PublicKey) {
+        if let Some(running) = &self.running {
+            running.plane.plane.initiate([*key].into_iter());
+        }
+    }
+
+    fn set_timestamp_floor(&mut self, floor: Duration) {
+        self.timestamp_floor = floor;
+    }
+
     fn resume_from_sleep(&mut self) {
         if let Some(running) = &mut self.running {
             running.has_slept = true;
@@ -300,6 +313,16 @@ impl Tunnel for WireGuard {
 
     fn blocked_routes(&self) -> BTreeMap<IpNet, RouteTarget> {
         self.running.as_ref().map(|running| running.blocked_routes.clone()).unwrap_or_default()
+    }
+
+    fn plan_blocked_routes(&self, config: &Config) -> BTreeMap<IpNet, RouteTarget> {
+        let plan = plan_addresses(
+            &config.addresses,
+            config.peers.iter(),
+            &self.prefixes,
+            &self.host_network,
+        );
+        plan.routing.blocked_routes()
     }
 
     fn offloads_set(&mut self, offloads: Offloads) {
@@ -473,12 +496,9 @@ impl Running {
 
     /// Installs or reinstalls the tunnel's addresses and routes in the system.
     fn apply_routing(&mut self) -> Result<(), TunnelError> {
-        let peers = self.peers.values().flat_map(|peer| &peer.addresses).copied().collect();
-        let networks = self.peers.values().flat_map(|peer| &peer.networks).copied().collect();
-        let plan = AddressPlan::new(
+        let plan = plan_addresses(
             &self.addresses,
-            &peers,
-            &networks,
+            self.peers.values(),
             &self.prefixes,
             &self.host_network,
         );
@@ -610,6 +630,23 @@ impl Running {
     fn is_removed(&self) -> bool {
         self.plane.plane.is_failed() || self.host.is_removed()
     }
+}
+
+fn plan_addresses<'a>(
+    own: &[IpNet],
+    peers: impl Iterator<Item = &'a Peer> + Clone,
+    prefixes: &PrefixTable,
+    host: &HostNetwork,
+) -> AddressPlan {
+    let addresses = peers.clone().flat_map(|peer| &peer.addresses).chain(&host.former_peers);
+    let networks = peers.flat_map(|peer| &peer.networks);
+    AddressPlan::new(
+        own,
+        &addresses.copied().collect(),
+        &networks.copied().collect(),
+        prefixes,
+        host,
+    )
 }
 
 fn move_peer(peer: &PeerState, moved: PeerMove) {

@@ -8,11 +8,12 @@ use cvlan_base::version;
 use cvlan_client::ctrl::{self, status::DaemonLocation};
 use cvlan_client::tool::service::{self, ServiceStep};
 use cvlan_client::tool::{
-    Format, debug, exit, join, nc, netcheck, peers, ping, settings, status, update,
+    Format, debug, down, exit, join, nc, netcheck, peers, ping, set, settings, status, update,
 };
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 const VERSION: &str = cvlan_version::version!();
 
@@ -29,7 +30,8 @@ To troubleshoot, run these in order:
   cvlancli netcheck         what do the local NAT and firewall allow?
   cvlancli support-bundle   all of the above in one file, without keys
 
-Any user may run status, peers and nc. Commands that change this machine require root.
+Any user may run status, peers and nc. Commands that change this machine require root, or for set, down, up and exit the user \
+of `cvlancli set --operator`.
 Machines have names: db.office.internal is the machine db in the CVLAN office.
 Exit: 0 success, 1 failure or no reply, 2 usage."
 )]
@@ -138,12 +140,39 @@ An administrator makes gw an exit node with:
 
 If gw is unreachable or no longer an exit node, internet traffic is blocked until you run \
 `exit off`. IPv6 is also blocked if gw is an exit node for IPv4 only.
-Local networks stay reachable. Clients on other networks lose SSH, servers and published \
+Local networks stay reachable, unless you run `cvlancli set --exit-lan-access=false`. Clients on other networks lose SSH, servers and published \
 ports of this machine; connect through the CVLAN instead.")]
     Exit {
         /// Name or address of the exit node; off disables it
         name: Option<String>,
     },
+    /// Take the tunnel down, and give the network back to the host
+    #[command(after_help = "\
+Examples:
+  cvlancli down --for 5m   to open the login page of a hotel's network
+  cvlancli down            until `cvlancli up`, also after a reboot
+
+This ends every block: packets for the CVLAN's subnets and for the internet use the local network, \
+unencrypted. The machine stays enrolled, and the controller shows it as down.")]
+    Down {
+        /// Come up again after this time, such as 90s or 10m, or when cvland restarts
+        #[arg(long = "for", value_name = "DURATION", value_parser = down::parse_duration)]
+        duration: Option<Duration>,
+    },
+    /// Bring the tunnel up again after `cvlancli down`
+    Up,
+    /// Change a setting at once, without a restart; without a flag, show the settings
+    #[command(after_help = "\
+Examples:
+  cvlancli set                              show the settings and the known networks
+  cvlancli set --accept-routes=false        leave the CVLAN's subnets to the local network
+  cvlancli set --trust-network wlan0        prefer this LAN to a routed subnet with its range
+  cvlancli set --offer-routes 10.1.0.0/24   become a subnet router
+  sudo cvlancli set --operator ann          ann needs no sudo for set, down, up and exit
+
+Settings survive a reboot. A setting that also has a variable in /etc/cvlan/machine.env holds \
+until that variable changes.")]
+    Set(set::Set),
     /// Show the settings that cvlan-ctrl and cvland run with
     Config,
     /// Install the version that the controller has, and roll back if the health check fails
@@ -237,6 +266,9 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Nc { host, port } => nc::run(&daemon, &host, port).await?,
         Command::Netcheck => netcheck::run(&daemon, output).await?,
         Command::Exit { name } => exit::run(&daemon, name.as_deref(), output).await?,
+        Command::Down { duration } => down::down(&daemon, duration).await?,
+        Command::Up => down::up(&daemon).await?,
+        Command::Set(flags) => set::run(&daemon, flags, output).await?,
         Command::Config => settings::show(&daemon, output).await?,
         Command::Update { asked: true, .. } => update::run_requested(&daemon).await?,
         Command::Update { package, .. } => return update::run(&daemon, package.as_deref()).await,

@@ -1,19 +1,19 @@
 //! `cvland`: the data daemon of a machine.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
 use cvlan_base::version;
 use cvlan_client::cvland::{
-    Daemon, OverlapMode, RunMark, SearchMode, release_other_block, remove_dns_guard,
-    remove_host_guard, remove_name_guard, serve, watchdog,
+    Daemon, RunMark, SearchMode, Variables, clean_up, release_other_block, remove_name_guard,
+    serve, watchdog,
 };
 use cvlan_client::names_mode::NamesMode;
+use cvlan_client::preferences::{InterfacePattern, OverlapMode, parse_ifname};
 use cvlan_client::userspace::{Dialer, Proxy, Publish, Publisher, Stack};
 use cvlan_link::settings::List;
 use cvlan_link::{address_book, daemon, local, proxy, store};
 use cvlan_system::network_watch::{NETWORK_GONE, container_network_gone};
-use cvlan_system::routing::purge_rules;
 use cvlan_tunnel::{Device, MTU, MTU_MAX, MTU_MIN, Offloads, WireGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
@@ -62,6 +62,7 @@ Unprivileged, in a directory that you own:
 
 Files in the state directory: wg.key (private key, 0600), config.json (last configuration), \
 block.json (routes and names to block while it does not run), \
+preferences.json (the settings of `cvlancli set`, and known networks), \
 addresses.json (last known controller addresses), connections.bin (connection tracking table, \
 saved across restarts).
 Log: stderr; CVLAN_LOG=debug shows more.
@@ -102,13 +103,13 @@ struct Args {
     /// access rules. A name may end in `*`
     #[arg(long, env = "CVLAN_TRUSTED_INTERFACES", value_name = "NAMES")]
     trusted_interfaces: Vec<List<InterfacePattern>>,
-    /// Which network gets the packets if a local network and a routed subnet have the same prefix
+    /// Which network gets the packets if a local network contains a routed subnet
     #[arg(long, env = "CVLAN_OVERLAP", value_name = "WINNER", value_enum, default_value_t)]
     overlap: OverlapMode,
     /// Resolve short names also for containers on Docker's user-defined networks. A node then
     /// answers for a stopped container of the same name
-    #[arg(long, env = "CVLAN_DOCKER_SHORT_NAMES", value_parser = FalseyValueParser::new())]
-    docker_short_names: bool,
+    #[arg(long, env = "CVLAN_DOCKER_SHORT_NAMES", value_name = "BOOL", value_parser = FalseyValueParser::new(), num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    docker_short_names: Option<bool>,
     /// Remove the routing rules that a killed cvland with this --ifname and --listen-port has
     /// left, and exit
     #[arg(long)]
@@ -143,27 +144,6 @@ struct Args {
     proxy: Option<String>,
 }
 
-/// An interface name, which may end in a wildcard.
-#[derive(Clone)]
-struct InterfacePattern(String);
-
-impl std::str::FromStr for InterfacePattern {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        parse_ifname(text).map(Self).map_err(|error| error.to_string())
-    }
-}
-
-fn parse_ifname(name: &str) -> Result<String> {
-    let is_valid = (1..=15).contains(&name.len())
-        && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
-    if !is_valid || name == "." || name == ".." {
-        bail!("must be 1 to 15 letters, digits, - and _");
-    }
-    Ok(name.to_owned())
-}
-
 fn parse_offloads(names: &str) -> Result<Offloads> {
     let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
     Offloads::without(names).map_err(|name| {
@@ -191,14 +171,11 @@ async fn run(args: &Args) -> Result<ExitCode> {
         tracing::warn!("using MTU {mtu}: {} exceeds the tunnel's maximum", args.mtu);
     }
     // Read before this process writes to the state directory.
-    let run_mark = RunMark::read(&args.state_dir);
+    let run_mark = RunMark::read(&args.state_dir, SystemTime::now());
     let _lock = store::lock_dir(&args.state_dir).context("--state-dir")?;
     if args.clean_up {
         release_other_block(&args.state_dir, None).await;
-        remove_name_guard(args.listen_port).await;
-        remove_dns_guard(args.listen_port).await;
-        remove_host_guard(args.listen_port).await;
-        purge_rules(&args.ifname, args.listen_port).context("cannot remove the routing rules")?;
+        clean_up(&args.ifname, args.listen_port).await?;
         return Ok(ExitCode::SUCCESS);
     }
     tokio::spawn(async {
@@ -219,15 +196,24 @@ async fn run(args: &Args) -> Result<ExitCode> {
         port = tunnel.relay_port();
         tunnel
     })?;
-    cvland.set_overlap_mode(args.overlap);
+    cvland.set_run_mark(run_mark);
+    let variables = Variables {
+        ignores_dns: args.names != NamesMode::Auto,
+        overlap: args.overlap,
+        docker_short_names: args.docker_short_names,
+        trusted_interfaces: args
+            .trusted_interfaces
+            .iter()
+            .flat_map(|list| list.0.clone())
+            .collect(),
+    };
+    cvland.load_preferences(&args.state_dir, variables);
     if let Some(port) = port {
         tokio::spawn(cvland.connector(port).run());
     }
     let mut tasks = match args.userspace {
         true => JoinSet::new(),
-        false => cvland
-            .start_dns(args.names, args.docker_short_names)
-            .context("cannot start the DNS server")?,
+        false => cvland.start_dns(args.names).context("cannot start the DNS server")?,
     };
     tasks.spawn(cvland.start_exit_dns());
     let forwarder: Pin<Box<dyn Future<Output = ()> + Send>> = match userspace {
@@ -241,9 +227,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     release_other_block(&args.state_dir, Some((ifname, args.listen_port))).await;
     if !args.userspace {
         cvland.open_block_file(&args.state_dir);
-        let trusted = args.trusted_interfaces.iter().flat_map(|list| &list.0);
-        let guard = cvland.start_host_guard(trusted.map(|name| name.0.clone()).collect()).await;
-        tasks.spawn(guard.run());
+        tasks.spawn(cvland.start_host_guard().await.run());
         cvland.watch_host_firewall();
     }
     tracing::info!(
@@ -259,11 +243,12 @@ async fn run(args: &Args) -> Result<ExitCode> {
         capture.await;
         daemon::ready();
     });
-    if !args.userspace && args.names == NamesMode::Auto {
-        cvland.start_resolved(args.search, args.docker_short_names);
+    if !args.userspace {
+        cvland.start_resolved(args.search);
         watchdog::start().context("cannot start the watchdog")?;
-    } else if !args.userspace {
-        remove_name_guard(args.listen_port).await;
+        if !cvland.answers_dns() {
+            remove_name_guard(args.listen_port).await;
+        }
     }
     let forwarder = tokio::spawn(forwarder);
     let mut is_network_lost = false;
@@ -277,7 +262,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
             }
         }
     };
-    serve::serve(cvland, listener, ifname, run_mark, shutdown).await;
+    serve::serve(cvland, listener, ifname, shutdown).await;
     // The forwarder removes its nft rules on shutdown.
     let _ = forwarder.await;
     tasks.join_all().await;

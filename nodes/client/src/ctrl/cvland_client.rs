@@ -7,7 +7,9 @@ use crate::removal_mark;
 use cvlan_base::fault::{PORT_TAKEN, TUNNEL_DOWN, new_fault};
 use cvlan_link::URLS_MAX;
 use cvlan_link::feed::{Change, DataPlane, FeedError};
-use cvlan_link::local::{Client, Config, LocalError, Relays, Reply, Request, Status, StatusQuery};
+use cvlan_link::local::{
+    Client, Config, LocalError, REQUEST_UNKNOWN, Relays, Reply, Request, Status, StatusQuery,
+};
 use cvlan_link::store::{Identity, Position, StoreError};
 use cvlan_proto::v1;
 use cvlan_system::helper;
@@ -106,7 +108,7 @@ pub(crate) struct CvlandClient<'a> {
     pub infos: &'a watch::Sender<CvlandInfo>,
     pub status_requests: mpsc::Receiver<StatusRequest>,
     pub client: Option<Client>,
-    /// The checkpoint last sent to the data daemon; empty if its tunnel is down. Checkpoints
+    /// The checkpoint last sent to the data daemon; empty if it is isolated. Checkpoints
     /// without changes are not sent.
     pub applied_checkpoint: Option<String>,
     /// The data daemon cannot bind its UDP port.
@@ -152,7 +154,7 @@ impl CvlandClient<'_> {
     async fn send(&mut self, config: Config) -> Result<(), FeedError> {
         let checkpoint = config.checkpoint.clone();
         self.applied_checkpoint = None;
-        self.call(Request::Configure(Box::new(config))).await?;
+        self.call(Request::Configure(Box::new(config))).await.map_err(to_feed_error)?;
         self.applied_checkpoint = Some(checkpoint);
         if let Err(error) = removal_mark::clear() {
             tracing::warn!("cvland will discard its saved tunnel at its next start: {error}");
@@ -160,11 +162,24 @@ impl CvlandClient<'_> {
         Ok(())
     }
 
-    async fn call(&mut self, request: Request) -> Result<Reply, FeedError> {
+    /// An older data daemon can only remove its tunnel.
+    async fn isolate(&mut self) -> Result<(), FeedError> {
+        self.applied_checkpoint = None;
+        let settings = self.config(String::new())?;
+        let reply = match self.call(Request::Isolate(Box::new(settings))).await {
+            Err(error) if error.code() == REQUEST_UNKNOWN => self.call(Request::Down(())).await,
+            reply => reply,
+        };
+        reply.map_err(to_feed_error)?;
+        self.applied_checkpoint = Some(String::new());
+        Ok(())
+    }
+
+    async fn call(&mut self, request: Request) -> Result<Reply, LocalError> {
         let client = match &mut self.client {
             Some(client) => client,
             None => {
-                let (client, info) = identify(self.socket).await.map_err(to_feed_error)?;
+                let (client, info) = identify(self.socket).await?;
                 self.has_key_mismatch = info.public_key != self.identity.wg_key;
                 self.infos
                     .send_if_modified(|current| std::mem::replace(current, info.clone()) != info);
@@ -176,7 +191,7 @@ impl CvlandClient<'_> {
         if !matches!(reply, Ok(_) | Err(LocalError::Rejected { .. })) {
             self.client = None;
         }
-        reply.map_err(to_feed_error)
+        reply
     }
 }
 
@@ -220,12 +235,7 @@ impl DataPlane for CvlandClient<'_> {
     }
 
     async fn down(&mut self) -> Result<(), FeedError> {
-        if self.applied_checkpoint.as_deref() != Some("") {
-            self.applied_checkpoint = None;
-            self.call(Request::Down(())).await?;
-            self.applied_checkpoint = Some(String::new());
-        }
-        Ok(())
+        if self.applied_checkpoint.as_deref() == Some("") { Ok(()) } else { self.isolate().await }
     }
 
     async fn event(&mut self) -> Event {
@@ -252,11 +262,8 @@ impl DataPlane for CvlandClient<'_> {
                 })
             }
             // If nothing is configured yet, the next configuration includes the change.
-            Event::SettingsChanged => match self
-                .applied_checkpoint
-                .clone()
-                .filter(|applied_checkpoint| !applied_checkpoint.is_empty())
-            {
+            Event::SettingsChanged => match self.applied_checkpoint.clone() {
+                Some(isolated) if isolated.is_empty() => self.isolate().await,
                 Some(applied_checkpoint) => {
                     let config = self.config(applied_checkpoint.clone())?;
                     self.send(Config { base: Some(applied_checkpoint), ..config }).await
@@ -265,7 +272,8 @@ impl DataPlane for CvlandClient<'_> {
             },
             Event::StatusRequest((question, reply_tx)) => {
                 if self.client.is_some()
-                    && let Reply::Status(status) = self.call(Request::Status(question)).await?
+                    && let Reply::Status(status) =
+                        self.call(Request::Status(question)).await.map_err(to_feed_error)?
                 {
                     // The requester may have timed out.
                     let _ = reply_tx.send(*status);

@@ -5,7 +5,7 @@ use super::gateway_reachability::GatewayReach;
 use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, NETWORK_DOWN,
-    ROUTE_SHADOWED, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, new_fault, rules_unenforced,
+    ROUTE_SHADOWED, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, USER_DOWN, new_fault, rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
@@ -75,6 +75,16 @@ pub(crate) async fn watch(
                 true => gateway.fault.clone(),
                 false => gateway.check(shared, controller, &status).await,
             });
+            let is_down = status.down.is_some();
+            if is_down {
+                found = vec![new_fault(
+                    USER_DOWN,
+                    "a user has taken the tunnel down; run `cvlancli up` on the machine",
+                )];
+            }
+            if shared.is_down.replace(is_down) != is_down {
+                shared.map_changed.send_replace(());
+            }
             let is_ipv6_off = status.warnings.iter().any(|warning| warning.code == IPV6_OFF);
             if shared.is_ipv6_off.replace(is_ipv6_off) != is_ipv6_off {
                 shared.map_changed.send_replace(());

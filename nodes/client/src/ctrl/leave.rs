@@ -91,10 +91,7 @@ async fn remove_identity(daemon: &DaemonLocation) -> anyhow::Result<bool> {
 
 /// Returns true if this process can stop the systemd units, and their `cvland` does not respond.
 async fn has_service_failed(daemon: &DaemonLocation) -> anyhow::Result<bool> {
-    let is_service = daemon.state_dir == Path::new(SERVICE_STATE_DIR)
-        && Path::new("/run/systemd/system").exists()
-        && rustix::process::geteuid().is_root();
-    if !is_service || daemon.status().await?.data_plane.is_some() {
+    if !daemon.can_manage_service() || daemon.status().await?.data_plane.is_some() {
         return Ok(false);
     }
     if Store::open_read_only(&daemon.state_dir)?.is_none() {

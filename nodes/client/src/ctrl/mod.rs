@@ -21,6 +21,8 @@ mod machine_names;
 mod names;
 mod offers;
 mod online;
+mod operator;
+mod preferences;
 mod public_status;
 mod record_lines;
 mod removal;
@@ -30,6 +32,7 @@ pub(crate) mod token_file;
 mod updater_authorities;
 pub(crate) mod upgrade;
 
+use crate::preferences::{CtrlChange, CtrlPreferences, HostRequest};
 use cvlan_base::id::Checkpoint;
 use cvlan_link::feed::Queue;
 use cvlan_link::local::{self, StatusQuery, Warning};
@@ -47,13 +50,14 @@ use uuid::Uuid;
 pub use exit::request_exit_node;
 pub use leave::{is_node_removed, leave};
 pub use names::{HostsFile, remove_names};
+pub(crate) use preferences::ask_cvland;
 pub use run::{Exit, Settings, run};
 
 /// Timeout for a daemon's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A JSON request from a local tool to the control daemon.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CtrlRequest {
     /// Returns the [`status::Status`].
     Status,
@@ -63,6 +67,10 @@ pub enum CtrlRequest {
     Leave,
     /// Selects the exit node; `None` uses the local network for internet traffic.
     Exit(Option<Uuid>),
+    /// Passes the request to the data daemon, and returns its reply; `None` if it does not respond.
+    Host(HostRequest),
+    /// Returns the resulting [`CtrlPreferences`].
+    Set(CtrlChange),
 }
 
 /// State shared between the daemon's tasks.
@@ -84,6 +92,9 @@ pub(crate) struct Shared {
     map_changed: watch::Sender<()>,
     /// IPv6 is disabled on the tunnel interface.
     is_ipv6_off: Cell<bool>,
+    /// A user has taken the tunnel down.
+    is_down: Cell<bool>,
+    preferences: watch::Sender<CtrlPreferences>,
     /// The data daemon receives all DNS queries of this machine.
     is_dns_complete: Cell<bool>,
     /// Why the hosts file cannot be updated.

@@ -190,7 +190,10 @@ impl HostsUpdater {
     ) -> Result<io::Result<WriteOutcome>, StoreError> {
         let control_names = control_names(shared)?;
         let mut store = shared.store.borrow_mut();
-        let own = store.position()?.own.filter(|_| self.setting != HostsFile::None);
+        let own = store
+            .position()?
+            .own
+            .filter(|_| self.setting != HostsFile::None && !shared.is_down.get());
         let table = table(&self.block);
         let Some(mut own) = own else { return Ok(table.remove().map(|()| WriteOutcome::Done)) };
         if shared.is_ipv6_off.get() {

@@ -8,30 +8,31 @@ use cvlan_link::store::StoreError;
 use cvlan_proto::v1::RouteOffers;
 use ipnet::IpNet;
 use serde::de::IgnoredAny;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// Retry delay after a rejection. A controller accepts one change of the offers every 10 s.
 const RETRY_DELAY: Duration = Duration::from_secs(12);
 
-/// Reports the offers once; the controllers persist them. Returns only if the store fails.
-pub(crate) async fn report_offers(
-    shared: &Shared,
-    controller: &ControllerClient,
-    offers: &[IpNet],
-) -> StoreError {
-    match run(shared, controller, offers).await {
-        Ok(never) => match never {},
-        Err(error) => error,
+/// Reports the offers after each start and each change; the controllers persist them. Returns only if the store fails.
+pub(crate) async fn report_offers(shared: &Shared, controller: &ControllerClient) -> StoreError {
+    let mut preferences = shared.preferences.subscribe();
+    loop {
+        let offers = preferences.borrow().offer_routes.clone();
+        shared.offers_warning.replace(None);
+        tokio::select! {
+            Err(error) = run(shared, controller, &offers) => return error,
+            _ = preferences.wait_for(|preferences| preferences.offer_routes != offers) => {}
+        }
     }
 }
 
+/// Cancel-safe: the store always has every offer that a controller may have received.
 async fn run(
     shared: &Shared,
     controller: &ControllerClient,
     offers: &[IpNet],
-) -> Result<Infallible, StoreError> {
+) -> Result<(), StoreError> {
     let before = shared.store.borrow().offers()?;
     let kept: Vec<IpNet> = before.iter().filter(|net| offers.contains(net)).copied().collect();
     // Withdraw in a separate request, so that it takes effect even if a new offer is rejected.
@@ -44,7 +45,7 @@ async fn run(
         shared.store.borrow_mut().set_offers(offers)?;
         report_with_retry(shared, controller, offers).await;
     }
-    std::future::pending().await
+    Ok(())
 }
 
 async fn report_with_retry(shared: &Shared, controller: &ControllerClient, offers: &[IpNet]) {

@@ -23,14 +23,15 @@ const CACHE_LIFETIME: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after each connection limits the load that a user can cause.
-const ACCEPT_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const ACCEPT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the status socket's path: `ctrl.status` beside `ctrl.sock`.
 pub(super) fn socket_path(ctrl_socket: &Path) -> PathBuf {
     ctrl_socket.with_extension("status")
 }
 
-fn listen(path: &Path) -> Result<UnixListener, LocalError> {
+/// Creates a socket to which every local user may connect.
+pub(super) fn listen_public(path: &Path) -> Result<UnixListener, LocalError> {
     let listener = local::listen(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o666))?;
     Ok(listener)
@@ -38,7 +39,7 @@ fn listen(path: &Path) -> Result<UnixListener, LocalError> {
 
 /// Serves the status that the daemon returns on its control socket.
 pub(super) async fn serve(ctrl_socket: &Path) -> Infallible {
-    let listener = match listen(&socket_path(ctrl_socket)) {
+    let listener = match listen_public(&socket_path(ctrl_socket)) {
         Ok(listener) => listener,
         Err(error) => {
             tracing::warn!("other users cannot read the status: {error}");

@@ -5,7 +5,7 @@
 use super::machine_names::Zones;
 use cvlan_link::network_map::{MapName, MapPeer};
 use cvlan_proto::v1;
-use cvlan_system::name_table::entries;
+use cvlan_system::name_table::{entries, is_hosts_name};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,7 +46,7 @@ impl Records<'_> {
             let visible = record.nodes.iter().filter_map(|id| Some(nodes.get(id)?.1.clone()));
             let mut targets = visible.chain(record.addresses.iter().map(|address| vec![*address]));
             if let (Some(addresses), None) = (targets.next(), targets.next())
-                && name.contains('.')
+                && is_hosts_name(&name)
                 && !foreign.contains(&name)
                 && !self.is_control_name(&name)
             {

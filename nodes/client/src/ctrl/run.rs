@@ -7,8 +7,8 @@ use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::removal::{RemovalCause, RemovalClient};
 use super::status::{self, Status};
 use super::{
-    CtrlRequest, Shared, controllers, exit, health, login, offers, online, public_status,
-    token_file,
+    CtrlRequest, Shared, controllers, exit, health, login, offers, online, operator, preferences,
+    public_status, token_file,
 };
 use crate::ctrl::upgrade::UpgradeRequest;
 use crate::names_mode::NamesMode;
@@ -85,10 +85,10 @@ pub struct Settings {
 
 impl Settings {
     /// Returns the settings as name-value pairs, without secrets.
-    fn to_pairs(&self) -> Vec<(String, String)> {
+    fn to_pairs(&self, offers: &[IpNet]) -> Vec<(String, String)> {
         let path = |path: &Path| path.display().to_string();
         let endpoints: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
-        let offers: Vec<String> = self.offers.iter().map(ToString::to_string).collect();
+        let offers: Vec<String> = offers.iter().map(ToString::to_string).collect();
         let hosts_file = match &self.hosts_file {
             HostsFile::At(file) => path(file),
             HostsFile::System => path(&system_hosts_file()),
@@ -171,6 +171,7 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
         never = public_status::serve(&settings.ctrl_socket) => match never {},
     };
     let _ = std::fs::remove_file(public_status::socket_path(&settings.ctrl_socket));
+    let _ = std::fs::remove_file(operator::socket_path(&settings.ctrl_socket));
     let _ = std::fs::remove_file(&settings.ctrl_socket);
     if settings.leave_on_exit && matches!(result, Ok(Exit::Shutdown)) {
         leave_on_exit(settings).await?;
@@ -349,11 +350,14 @@ async fn serve_without_cvland(
         })
     };
     let reply = |request: Request| async move {
-        let is_read_only = |text: &str| {
-            matches!(serde_json::from_str(text), Ok(CtrlRequest::Status | CtrlRequest::Settings))
+        let is_independent = |text: &str| {
+            matches!(
+                serde_json::from_str(text),
+                Ok(CtrlRequest::Status | CtrlRequest::Settings | CtrlRequest::Host(_))
+            )
         };
         match &request {
-            Request::Query(text) if is_read_only(text) => {
+            Request::Query(text) if is_independent(text) => {
                 handle_request(request, settings, status, None).await
             }
             _ => Reply::error("cvland_awaited", WAITING_FOR_CVLAND),
@@ -364,7 +368,7 @@ async fn serve_without_cvland(
 
 /// Follows the sync stream until the machine is no longer in a CVLAN.
 async fn sync_until_removed(
-    store: Store,
+    mut store: Store,
     settings: &Settings,
     listener: &UnixListener,
     token: Option<&str>,
@@ -398,6 +402,7 @@ async fn sync_until_removed(
         live: live_tx,
     };
     let (status_tx, status_rx) = mpsc::channel(1);
+    let preferences = preferences::load(&mut store, identity.node_id, &settings.offers)?;
     let shared = Shared {
         store: RefCell::new(store),
         queue: Queue::default(),
@@ -409,6 +414,8 @@ async fn sync_until_removed(
         cvland_fault: RefCell::default(),
         map_changed: watch::Sender::new(()),
         is_ipv6_off: Cell::new(ipv6_off.is_some()),
+        is_down: Cell::default(),
+        preferences: watch::Sender::new(preferences),
         is_dns_complete: Cell::default(),
         hosts_warning: RefCell::default(),
         offers_warning: RefCell::default(),
@@ -443,10 +450,13 @@ async fn sync_until_removed(
         error = login::log_warnings(&shared, &settings.state_dir) => End::Store(error),
         error = controllers::watch(&shared) => End::Store(error),
         error = names.update_hosts_file(&shared, settings.names) => End::Store(error),
-        error = offers::report_offers(&shared, &controller, &settings.offers) => End::Store(error),
+        error = offers::report_offers(&shared, &controller) => End::Store(error),
         error = health::watch(&shared, &controller, &health_tx) => End::Store(error),
         never = watch_endpoints(settings, &endpoints_tx, infos) => match never {},
         never = local::respond(listener, |request| {
+            handle_request(request, settings, status, Some(sources))
+        }) => match never {},
+        never = operator::serve(&settings.ctrl_socket, &shared, |request| {
             handle_request(request, settings, status, Some(sources))
         }) => match never {},
         () = shared.leaving.notified() => {
@@ -592,6 +602,7 @@ async fn handle_request(
     sources: Option<StatusSources<'_>>,
 ) -> Reply {
     let Request::Query(question) = request else { return Reply::unknown() };
+    let not_enrolled = || Reply::error("not_enrolled", "this machine is not enrolled yet");
     match serde_json::from_str(&question) {
         Ok(CtrlRequest::Status) => match collect_status(status, sources).await {
             Ok(mut status) => {
@@ -600,7 +611,10 @@ async fn handle_request(
             }
             Err(error) => Reply::error("status_unknown", error),
         },
-        Ok(CtrlRequest::Settings) => Reply::json_response(&settings.to_pairs()),
+        Ok(CtrlRequest::Settings) => {
+            let offers = sources.map(|it| it.shared.preferences.borrow().offer_routes.clone());
+            Reply::json_response(&settings.to_pairs(offers.as_ref().unwrap_or(&settings.offers)))
+        }
         Ok(CtrlRequest::Leave) => {
             // The response is written before this thread does anything else.
             if let Some(StatusSources { shared, .. }) = sources {
@@ -611,8 +625,20 @@ async fn handle_request(
         Ok(CtrlRequest::Exit(node)) => match sources {
             Some(StatusSources { shared, .. }) => exit::select_exit(shared, node)
                 .unwrap_or_else(|error| Reply::error(error.code(), error)),
-            None => Reply::error("not_enrolled", "this machine is not enrolled yet"),
+            None => not_enrolled(),
         },
+        Ok(CtrlRequest::Set(change)) => match sources {
+            Some(StatusSources { shared, .. }) => preferences::change(shared, change)
+                .await
+                .unwrap_or_else(|error| Reply::error(error.code(), error)),
+            None => not_enrolled(),
+        },
+        Ok(CtrlRequest::Host(request)) => {
+            match preferences::ask_cvland(&settings.cvland_socket, &request).await {
+                Ok(reply) => Reply::json_response(&reply),
+                Err(error) => Reply::error(error.code(), &error),
+            }
+        }
         Err(_) => Reply::unknown(),
     }
 }

@@ -1,11 +1,12 @@
 //! The status of a running or stopped control daemon. The JSON form is stable.
 
-use super::{CtrlRequest, RESPONSE_TIMEOUT, public_status};
+use super::preferences::CHANGE_TIMEOUT;
+use super::{CtrlRequest, RESPONSE_TIMEOUT, operator, public_status};
 use anyhow::{anyhow, bail};
 use cvlan_base::fault::{Severity, severity_of};
 use cvlan_link::local::{
-    self, CLOCK_BEHIND, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, LocalError,
-    PeerState, RELAYED, RuleCount, Warning,
+    self, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, ISOLATED, LocalError, PeerState,
+    RELAYED, RuleCount, UserDown, Warning,
 };
 use cvlan_link::networks::{default_routes, rejected, routed_subnets};
 use cvlan_link::store::{Store, StoreError};
@@ -129,6 +130,15 @@ pub struct Status {
     /// How names are resolved; absent if the data daemon does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<local::DnsStatus>,
+    /// Present after `cvlancli down`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub down: Option<UserDown>,
+    /// The machine does not accept routes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_routes: bool,
+    /// The machine uses an exit node without LAN access.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_lan: bool,
 }
 
 /// The status of a peer.
@@ -282,6 +292,14 @@ impl Status {
         ))
     }
 
+    /// Describes `cvlancli down`; `None` if the machine is up.
+    pub fn down_summary(&self) -> Option<String> {
+        Some(match self.down?.remaining_s {
+            Some(seconds) => format!("down for another {seconds} s; `cvlancli up` ends that now"),
+            None => "down; `cvlancli up` connects this machine again".to_owned(),
+        })
+    }
+
     /// Adds the state of the sync stream.
     pub fn add_live_state(&mut self, live: &SyncStatus) {
         self.running = true;
@@ -346,6 +364,11 @@ impl Status {
         (self.dropped, self.rules, self.proxy) = (plane.dropped, plane.rules, plane.proxy);
         (self.drop_counters, self.connections) = (plane.drop_counters, plane.connections);
         self.dns = plane.dns;
+        self.down = plane.down;
+        self.ignores_routes = plane.ignores_routes;
+        self.blocks_lan = plane.blocks_lan;
+        // Otherwise the relay may be about to reconnect, and a controller knows which peers are online.
+        let is_cut_off = self.relay.is_empty() && !self.connected;
         let mut by_id: BTreeMap<String, PeerState> =
             plane.peers.into_iter().map(|peer| (peer.node_id.clone(), peer)).collect();
         for peer in &mut self.peers {
@@ -354,6 +377,9 @@ impl Status {
                 peer.handshake_age_ms = state.handshake_age_ms;
                 (peer.rx_bytes, peer.tx_bytes) = (state.rx_bytes, state.tx_bytes);
                 (peer.path, peer.path_for_ms) = (state.path, state.path_for_ms);
+                if is_cut_off && peer.path == RELAYED {
+                    peer.path = AWAY.to_owned();
+                }
             }
         }
         self.warnings.extend(plane.warnings);
@@ -373,7 +399,6 @@ impl Status {
     /// Sets the reason for each unreachable peer.
     fn add_unreachable_reasons(&mut self) {
         let relay = !self.relay.is_empty();
-        let is_clock_behind = self.warnings.iter().any(|warning| warning.code == CLOCK_BEHIND);
         for peer in &mut self.peers {
             let has = |address: &String| peer.ipv4 == *address || peer.ipv6 == *address;
             let conflict =
@@ -396,9 +421,6 @@ impl Status {
                 UNREACHED if !peer.fault.is_empty() => {
                     format!("online, but not responding; it reports: {}", peer.fault)
                 }
-                UNREACHED if is_clock_behind => {
-                    "online, but it rejects this machine, whose clock is behind".to_owned()
-                }
                 UNREACHED => format!("online, but not responding: {attempts}"),
                 AWAY if peer.path_for_ms < FIRST_RESPONSE_GRACE_MS => "no response yet".to_owned(),
                 AWAY => format!("possibly offline ({attempts})"),
@@ -406,6 +428,17 @@ impl Status {
             };
         }
     }
+}
+
+async fn query<T: DeserializeOwned>(
+    socket: &Path,
+    question: &CtrlRequest,
+) -> Result<T, LocalError> {
+    Client::connect(socket).await?.query(question).await
+}
+
+fn is_forbidden(error: &LocalError) -> bool {
+    matches!(error, LocalError::Unreachable { source, .. } if source.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Locates a machine's control daemon.
@@ -433,6 +466,13 @@ impl DaemonLocation {
         Ok(daemon.ctrl_socket.into())
     }
 
+    /// Returns true if systemd runs this daemon, and this process can stop its units.
+    pub fn can_manage_service(&self) -> bool {
+        self.state_dir == Path::new(SERVICE_STATE_DIR)
+            && Path::new("/run/systemd/system").exists()
+            && rustix::process::geteuid().is_root()
+    }
+
     /// Returns the data daemon's socket, which is in the same directory.
     pub fn cvland_socket(&self) -> Result<PathBuf, StoreError> {
         Ok(self.ctrl_socket()?.with_file_name(CVLAND_SOCKET))
@@ -445,18 +485,28 @@ impl DaemonLocation {
         question: CtrlRequest,
     ) -> anyhow::Result<Option<T>> {
         let socket = self.ctrl_socket()?;
-        let request = async { Client::connect(&socket).await?.query(&question).await };
-        match timeout(RESPONSE_TIMEOUT, request).await {
+        let request = async {
+            match query(&socket, &question).await {
+                Err(denied) if is_forbidden(&denied) => {
+                    match query(&operator::socket_path(&socket), &question).await {
+                        reply @ (Ok(_) | Err(LocalError::Rejected { .. })) => reply,
+                        Err(_) => Err(denied),
+                    }
+                }
+                reply => reply,
+            }
+        };
+        let limit = match question {
+            CtrlRequest::Host(_) | CtrlRequest::Set(_) => RESPONSE_TIMEOUT + CHANGE_TIMEOUT,
+            _ => RESPONSE_TIMEOUT,
+        };
+        match timeout(limit, request).await {
             Ok(Ok(response)) => Ok(Some(response)),
-            Ok(Err(LocalError::Rejected { detail, .. })) => Err(anyhow!(detail)),
+            Ok(Err(error @ LocalError::Rejected { .. })) => Err(error.into()),
             Ok(Err(error @ (LocalError::Format(_) | LocalError::Closed))) => {
                 Err(anyhow!("cvlan-ctrl: {error}"))
             }
-            Ok(Err(LocalError::Unreachable { source, .. }))
-                if source.kind() == ErrorKind::PermissionDenied =>
-            {
-                Err(NotPermitted.into())
-            }
+            Ok(Err(error)) if is_forbidden(&error) => Err(NotPermitted.into()),
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }
@@ -545,7 +595,7 @@ impl fmt::Display for Status {
         if let Some(blocked) = self.blocked_summary() {
             writeln!(f, "blocked      {blocked}")?;
         }
-        if let Some(exit) = &self.exit {
+        if let Some(exit) = self.exit.as_ref().filter(|_| self.down.is_none()) {
             writeln!(f, "internet     through {exit}")?;
         }
         writeln!(f, "controller   {stream}")?;
@@ -558,7 +608,7 @@ impl fmt::Display for Status {
             Some("") => "not configured: check the cvland log",
             Some(checkpoint) => checkpoint,
         };
-        writeln!(f, "data plane   {data_plane}")?;
+        writeln!(f, "data plane   {}", self.down_summary().as_deref().unwrap_or(data_plane))?;
         let relay = if self.relay.is_empty() { "not connected" } else { &self.relay };
         writeln!(f, "relay        {relay}")?;
         if !self.proxy.is_empty() {
@@ -612,7 +662,8 @@ const EXIT_REMEDY: &str =
 
 /// Returns a warning if internet traffic cannot pass through the selected exit node.
 fn exit_warning(status: &Status) -> Option<Warning> {
-    let exit = status.exit.as_deref()?;
+    let is_isolated = status.warnings.iter().any(|warning| warning.code == ISOLATED);
+    let exit = status.exit.as_deref().filter(|_| status.down.is_none() && !is_isolated)?;
     let blocked =
         |why: &str| format!("internet traffic is blocked: exit node {exit} {why}; {EXIT_REMEDY}");
     let peer = status.peers.iter().find(|peer| peer.name == exit);
@@ -677,15 +728,13 @@ mod tests {
 
     #[test]
     fn unresponsive_online_peer_has_a_reason() {
-        let late = Warning { code: CLOCK_BEHIND.into(), ..Warning::default() };
-        for (warnings, fault, reason) in [
-            (vec![], "", "online, but not responding: "),
-            (vec![late.clone()], "", "whose clock is behind"),
-            (vec![late], "its tunnel is down", "reports: its tunnel is down"),
+        for (fault, reason) in [
+            ("", "online, but not responding: "),
+            ("its tunnel is down", "reports: its tunnel is down"),
         ] {
             let db =
                 PeerStatus { node_id: "db".into(), path: AWAY.into(), ..PeerStatus::default() };
-            let mut status = Status { peers: vec![db], warnings, ..Status::default() };
+            let mut status = Status { peers: vec![db], ..Status::default() };
             status.add_peer_fault("db", fault, &[]);
             let db = BTreeSet::from(["db".to_owned()]);
             status.add_presence(&db, &db);

@@ -63,6 +63,9 @@ pub(crate) struct Routes {
     /// Separate from `forwarded`, so that an earlier version does not forward these subnets untranslated.
     #[serde(default)]
     pub translation: Translation,
+    /// The addresses of the peers that an isolated machine had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_peers: Vec<IpAddr>,
 }
 
 impl Routes {

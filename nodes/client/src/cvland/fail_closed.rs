@@ -6,12 +6,14 @@
 //! That step reads none of the daemon's other settings, so it also works if they are wrong. The daemon takes the routes
 //! over when its tunnel is up.
 
-use super::Daemon;
+use super::exit_dns::remove_dns_guard;
 use super::files::ConfigFile;
-use super::host_guard::remove_host_guard;
+use super::host_guard::{release_container_dns, remove_host_guard};
 use super::name_guard::{NameGuard, Phase, remove_name_guard};
+use super::preference_file::PreferenceFile;
 use super::saved_names::has_names;
-use crate::names_mode::NamesMode;
+use super::{Daemon, tunnel_config};
+use crate::preferences::{KnownNetwork, NetworkId};
 use crate::{removal_mark, state_file};
 use anyhow::{Context, Result};
 use cvlan_dataplane::files::replace;
@@ -23,8 +25,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 const FILE: &str = "block.json";
+const SERVICE_SETTINGS: &str = "/etc/cvlan/machine.env";
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct BlockPlan {
@@ -32,7 +36,7 @@ struct BlockPlan {
     port: u16,
     routes: BTreeMap<IpNet, RouteTarget>,
     names: NameGuard,
-    /// See `Location`.
+    /// Version 0.3 keeps its proofs of location here: the machine's addresses, and its gateways' MAC addresses.
     on_site: BTreeSet<IpNet>,
     gateways: BTreeMap<IpAddr, String>,
 }
@@ -41,10 +45,63 @@ pub(super) struct BlockFile {
     path: PathBuf,
     /// The plan that was last read or written.
     plan: Option<BlockPlan>,
+    /// This process has installed it, because its tunnel has failed to come up.
+    is_installed: bool,
+}
+
+impl BlockPlan {
+    async fn install(&self) -> Result<()> {
+        block_routes(&self.ifname, self.port, &self.routes)
+            .context("cannot block the CVLAN's routes")?;
+        self.names
+            .install(&self.ifname, self.port, Phase::Down)
+            .await
+            .context("cannot block private names")
+    }
 }
 
 fn read_plan(state_dir: &Path) -> Option<BlockPlan> {
     serde_json::from_str(&state_file::read(&state_dir.join(FILE)).ok()?).ok()
+}
+
+/// The networks that version 0.3 has proven; `None` if it has not run.
+pub(super) fn read_proofs(state_dir: &Path) -> Option<Vec<KnownNetwork>> {
+    let BlockPlan { on_site, gateways, .. } = read_plan(state_dir)?;
+    let proof = |own: &IpNet| {
+        let id = match gateways.iter().find(|(gateway, _)| own.contains(*gateway)) {
+            Some((gateway, mac)) => NetworkId { address: *gateway, mac: Some(mac.clone()) },
+            None => NetworkId { address: own.addr(), mac: None },
+        };
+        KnownNetwork { id, is_trusted: false, routers: Vec::new(), witness: None }
+    };
+    Some(on_site.iter().map(proof).collect())
+}
+
+/// Ends the block of the stopped unit until its next start.
+pub(crate) async fn release_service_block() -> Result<()> {
+    let settings = fs::read_to_string(SERVICE_SETTINGS).unwrap_or_default();
+    let setting = |name: &str| {
+        let value = settings
+            .lines()
+            .rev()
+            .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
+        value.map(|value| value.trim_matches(['"', '\''])).filter(|value| !value.is_empty())
+    };
+    let state_dir = setting("CVLAN_CVLAND_STATE_DIR").map_or_else(service_state_dir, PathBuf::from);
+    // A full disk may have kept the plan from being saved.
+    let Some(BlockPlan { ifname, port, .. }) = read_plan(&state_dir) else {
+        let port = setting("CVLAN_LISTEN_PORT").and_then(|port| port.parse().ok());
+        return clean_up(setting("CVLAN_IFNAME").unwrap_or("cvlan0"), port.unwrap_or(51_820)).await;
+    };
+    clean_up(&ifname, port).await
+}
+
+/// Removes the rules and tables that a killed process has left.
+pub async fn clean_up(ifname: &str, port: u16) -> Result<()> {
+    remove_name_guard(port).await;
+    remove_dns_guard(port).await;
+    remove_host_guard(port).await;
+    purge_rules(ifname, port).context("cannot remove the routing rules")
 }
 
 /// The device and the UDP port of the tunnel that the systemd unit last ran.
@@ -69,16 +126,16 @@ fn service_state_dir() -> PathBuf {
     std::env::var_os("CVLAN_CVLAND_STATE_DIR").unwrap_or_else(|| "/var/lib/cvland".into()).into()
 }
 
-/// Blocks nothing on a machine that is in no CVLAN, and removes the tunnel that it had.
+/// Blocks nothing after `cvlancli down`. Nor on a machine that is in no CVLAN, whose tunnel it removes.
 pub async fn block_private_traffic(state_dir: &Path) -> Result<()> {
     if removal_mark::is_set() {
         return remove_saved_tunnel(state_dir).await.map(drop);
     }
-    let Some(BlockPlan { ifname, port, routes, names, .. }) = read_plan(state_dir) else {
-        return Ok(());
-    };
-    block_routes(&ifname, port, &routes).context("cannot block the CVLAN's routes")?;
-    names.install(&ifname, port, Phase::Down).await.context("cannot block private names")
+    let preferences = PreferenceFile::open(state_dir).ok().and_then(|file| file.saved);
+    let is_down = preferences.is_some_and(|preferences| preferences.is_down);
+    let Some(plan) = read_plan(state_dir).filter(|_| !is_down) else { return Ok(()) };
+    release_container_dns();
+    plan.install().await
 }
 
 /// Ends a block for another device or port than `tunnel`, because the daemon would not take it over.
@@ -87,12 +144,9 @@ pub async fn release_other_block(state_dir: &Path, tunnel: Option<(&str, u16)>) 
     if tunnel == Some((&ifname, port)) {
         return;
     }
-    remove_name_guard(port).await;
-    remove_host_guard(port).await;
-    if let Err(error) =
-        purge_rules(&ifname, port).and_then(|()| fs::remove_file(state_dir.join(FILE)))
-    {
-        tracing::warn!("the routes of {ifname} may still be blocked: {error}");
+    let released = clean_up(&ifname, port).await;
+    if let Err(error) = released.and_then(|()| Ok(fs::remove_file(state_dir.join(FILE))?)) {
+        tracing::warn!("the routes of {ifname} may still be blocked: {error:#}");
     }
 }
 
@@ -100,43 +154,71 @@ impl<T: Tunnel> Daemon<T> {
     /// Call this before the first tick.
     pub fn open_block_file(&mut self, state_dir: &Path) {
         let plan = read_plan(state_dir);
-        match &plan {
-            Some(plan) => {
-                self.location.on_site.clone_from(&plan.on_site);
-                self.location.gateways.clone_from(&plan.gateways);
-            }
-            None => self.location.is_inherited = true,
-        }
-        self.block_file = Some(BlockFile { path: state_dir.join(FILE), plan });
+        self.block_file = Some(BlockFile { path: state_dir.join(FILE), plan, is_installed: false });
     }
 
-    pub(super) fn save_block_plan(&mut self) {
+    pub(super) fn save_block_plan(&mut self) -> Result<()> {
+        let known = self.known_prefixes();
+        let on_site = self.host_network.networks.iter().filter(|own| known.contains(&own.trunc()));
         let plan = self.config.as_ref().map(|_| BlockPlan {
             ifname: self.ifname.clone(),
             port: self.listen_port,
-            routes: self.tunnel.blocked_routes(),
+            routes: self.blocked_routes(),
             names: self.name_guard(),
-            on_site: self.location.on_site.clone(),
-            gateways: self.location.gateways.clone(),
+            on_site: on_site.copied().collect(),
+            gateways: self.known_gateways(),
         });
-        let Some(file) = self.block_file.as_mut().filter(|file| file.plan != plan) else { return };
-        let save = |plan: &BlockPlan| -> Result<()> {
-            Ok(replace(&file.path, &serde_json::to_vec(plan)?)?)
+        let Some(file) = self.block_file.as_mut().filter(|file| file.plan != plan) else {
+            return Ok(());
         };
-        let saved = match &plan {
+        match &plan {
             // The tunnel has failed, so the last plan is needed.
-            Some(plan) if plan.routes.is_empty() => return,
-            Some(plan) => save(plan),
-            None => fs::remove_file(&file.path).context(FILE),
-        };
-        if let Err(error) = saved {
-            tracing::warn!("the next boot may block outdated routes until cvland runs: {error:#}");
+            Some(plan) if plan.routes.is_empty() => return Ok(()),
+            Some(plan) => replace(&file.path, &serde_json::to_vec(plan)?)?,
+            None if file.path.exists() => fs::remove_file(&file.path).context(FILE)?,
+            None => {}
         }
         file.plan = plan;
+        Ok(())
+    }
+
+    /// The plan stays current while the machine is down, because a restart ends a timed `down`.
+    fn blocked_routes(&self) -> BTreeMap<IpNet, RouteTarget> {
+        match self.config.as_ref().filter(|_| self.is_down()) {
+            Some(config) => {
+                self.tunnel.plan_blocked_routes(&tunnel_config(&self.key, config, &self.routes))
+            }
+            None => self.tunnel.blocked_routes(),
+        }
+    }
+
+    /// Call this if the tunnel fails to come up. After `cvlancli down`, no earlier block is in force.
+    pub(super) async fn block_until_up(&mut self) {
+        let Some(file) = self.block_file.as_mut().filter(|file| !file.is_installed) else { return };
+        let Some(plan) = &file.plan else { return };
+        file.is_installed = true;
+        if let Err(error) = plan.install().await {
+            tracing::warn!("{error:#}");
+        }
+    }
+
+    /// The tunnel has taken the routes over. The names stay blocked until their capture works.
+    pub(super) fn end_block_once_up(&mut self) {
+        let Some(file) = self.block_file.as_mut().filter(|_| self.up) else { return };
+        if std::mem::take(&mut file.is_installed) {
+            self.update_dns();
+            let capture = self.dns.wait_for_capture();
+            let port = self.listen_port;
+            tokio::spawn(async move {
+                capture.await;
+                remove_name_guard(port).await;
+            });
+        }
     }
 
     pub(super) async fn block_names_for_restart(&self) {
         if self.block_file.is_some()
+            && !self.preferences.is_down
             && let Err(error) =
                 self.name_guard().install(&self.ifname, self.listen_port, Phase::Restart).await
         {
@@ -144,25 +226,25 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    pub(super) async fn release_names(&self) {
-        if self.block_file.is_some() {
+    pub(super) async fn release_names(&mut self) {
+        if let Some(file) = &mut self.block_file {
+            file.is_installed = false;
             remove_name_guard(self.listen_port).await;
         }
     }
 
     pub(super) fn name_guard(&self) -> NameGuard {
         let map = self.map.read();
-        if !has_names(&map)
-            || self.dns.running.as_ref().is_none_or(|dns| dns.mode != NamesMode::Auto)
-        {
+        if !has_names(&map) || !self.answers_dns() {
             return NameGuard::default();
         }
         // A server outside the tunnel works without the daemon, and logins may depend on it.
-        let routes = self.tunnel.routes();
+        let routes =
+            if self.is_down() { Arc::new(self.blocked_routes()) } else { self.tunnel.routes() };
         let is_tunneled = |server: &IpAddr| {
             matches!(
                 routes.iter().rfind(|(prefix, _)| prefix.contains(server)),
-                Some((_, RouteTarget::Tunnel))
+                Some((_, RouteTarget::Tunnel | RouteTarget::Unreachable))
             )
         };
         let split = map.names().filter(|row| !row.servers.is_empty() && row.name != ".");

@@ -1,29 +1,48 @@
-//! Warns of a host firewall that refuses the connections of peers. Its rules belong to the administrator.
+//! Warns of problems in the host's firewall. Its rules belong to the administrator.
 
 use super::Daemon;
+use super::host_guard::RETIRED_TABLE_PREFIX;
 use cvlan_link::local::Warning;
 use cvlan_system::packet_filter::find_closed_firewall;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// The files that `nftables.service` loads on Debian and on Fedora.
+const SAVED_RULESETS: [&str; 2] = ["/etc/nftables.conf", "/etc/sysconfig/nftables.conf"];
 
 impl<T> Daemon<T> {
     /// Starts the task that polls the firewall. It needs no shutdown.
     pub fn watch_host_firewall(&self) {
         let ifname = self.ifname.clone();
-        let warning = self.firewall_warning.clone();
+        let warnings = self.firewall_warnings.clone();
         tokio::spawn(async move {
             loop {
-                warning.send_replace(find_closed_firewall(&ifname).await.map(|command| Warning {
-                    code: "host_firewall".to_owned(),
-                    detail: format!(
-                        "this machine's firewall has no rule for {ifname}, and may refuse \
-                         connections from peers; to allow them, run `{command}`"
-                    ),
-                    ..Warning::default()
-                }));
+                let closed = closed_warning(&ifname).await;
+                warnings.send_replace(closed.into_iter().chain(unloadable_warning()).collect());
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
+}
+
+async fn closed_warning(ifname: &str) -> Option<Warning> {
+    let command = find_closed_firewall(ifname).await?;
+    let detail = format!(
+        "this machine's firewall has no rule for {ifname}, and may refuse connections from peers; \
+         to allow them, run `{command}`"
+    );
+    Some(Warning { code: "host_firewall".to_owned(), detail, ..Warning::default() })
+}
+
+/// Some tables of version 0.3 name devices by index. `nft` rejects a file that has them while a device is missing.
+fn unloadable_warning() -> Option<Warning> {
+    let is_affected = |file: &&str| {
+        std::fs::read_to_string(file).is_ok_and(|rules| rules.contains(RETIRED_TABLE_PREFIX))
+    };
+    let file = SAVED_RULESETS.into_iter().find(is_affected)?;
+    let detail = format!(
+        "{file} contains tables of an older cvland, with which the firewall fails to load at boot; \
+         remove them with `sed -i '/^table .* {RETIRED_TABLE_PREFIX}/,/^}}/d' {file}`"
+    );
+    Some(Warning { code: "saved_firewall_broken".to_owned(), detail, ..Warning::default() })
 }

@@ -15,9 +15,12 @@ mod files;
 mod forward;
 mod host_firewall;
 mod host_guard;
+mod isolation;
+mod known_networks;
 mod name_guard;
 mod networks;
 mod overlap;
+mod preference_file;
 mod proof;
 mod relay;
 mod routes;
@@ -27,6 +30,7 @@ mod saved_names;
 pub mod serve;
 mod status;
 mod translation;
+mod user_control;
 pub mod watchdog;
 
 use crate::userspace::Stack;
@@ -41,21 +45,21 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
 pub use dns::SearchMode;
-pub use exit_dns::remove_dns_guard;
-pub use fail_closed::{block_private_traffic, release_other_block};
-pub(crate) use fail_closed::{read_service_tunnel, remove_service_tunnel};
+pub use fail_closed::{block_private_traffic, clean_up, release_other_block};
+pub(crate) use fail_closed::{read_service_tunnel, release_service_block, remove_service_tunnel};
 pub use forward::{Forwarder, ForwardingRefusal};
-pub use host_guard::{HostGuard, remove_host_guard};
+pub use host_guard::HostGuard;
 pub use name_guard::remove_name_guard;
-pub use overlap::OverlapMode;
+pub use preference_file::Variables;
 pub use relay::Connector;
 pub use run_mark::RunMark;
+pub use user_control::DOWN_DURATION_MAX;
 
 use config::{Config, Patch, Peer, Routes};
 use dns::Dns;
@@ -63,6 +67,7 @@ use exit_dns::ExitDnsState;
 use files::{ConfigFile, SavedState};
 use forward::{CounterRequests, Forwarding};
 use host_guard::HostGuardHandle;
+use preference_file::{PreferenceFile, SavedPreferences};
 use relay::Relays;
 use routes::{ByRouter, by_router, prefix_table};
 
@@ -88,8 +93,10 @@ pub struct Daemon<T> {
     was_configured: bool,
     /// The tunnel failed to come up, and is not retried before this time.
     retry_at: Option<Instant>,
-    /// Configuration for the relay connection.
-    relays: watch::Sender<Option<Relays>>,
+    /// The relays that the controller has named.
+    relays: Option<Relays>,
+    /// The same, unless the machine is down.
+    active_relays: watch::Sender<Option<Relays>>,
     /// The connected relay; empty if there is none.
     relay: watch::Receiver<String>,
     /// Subnet routes and the exit node.
@@ -107,7 +114,12 @@ pub struct Daemon<T> {
     counters: Option<CounterRequests>,
     /// The host's network, not including the controllers' addresses.
     host_network: HostNetwork,
-    overlap_mode: OverlapMode,
+    preferences: SavedPreferences,
+    preference_file: PreferenceFile,
+    down_until: Option<user_control::Deadline>,
+    /// Why the block or the preferences are not saved.
+    save_error: Option<String>,
+    run_mark: Option<RunMark>,
     location: overlap::Location,
     /// `None` in userspace mode.
     block_file: Option<fail_closed::BlockFile>,
@@ -116,7 +128,7 @@ pub struct Daemon<T> {
     control_names: Vec<String>,
     exit_dns: Option<ExitDnsState>,
     host_guard: HostGuardHandle,
-    firewall_warning: watch::Sender<Option<Warning>>,
+    firewall_warnings: watch::Sender<Vec<Warning>>,
     /// Replaces the TUN device in userspace mode.
     proxy: Option<SocketAddr>,
     stack: Option<Arc<Stack>>,
@@ -156,6 +168,7 @@ impl<T: Tunnel> Daemon<T> {
         })?;
         let SavedState { config, controllers, control_names, routes, access, names } =
             loaded.unwrap_or_default();
+        let preference_file = PreferenceFile::open(state_dir)?;
         let device = tunnel::Device {
             ifname: ifname.to_owned(),
             private_key: key.to_bytes(),
@@ -184,7 +197,8 @@ impl<T: Tunnel> Daemon<T> {
             up: false,
             was_configured: false,
             retry_at: None,
-            relays: watch::channel(None).0,
+            relays: None,
+            active_relays: watch::channel(None).0,
             relay: watch::channel(String::new()).1,
             routes,
             map: access.network_map().clone(),
@@ -195,14 +209,18 @@ impl<T: Tunnel> Daemon<T> {
             forwarding_warnings: watch::channel(Vec::new()).1,
             counters: None,
             host_network: HostNetwork::default(),
-            overlap_mode: OverlapMode::default(),
+            preferences: preference_file.saved.clone().unwrap_or_default(),
+            preference_file,
+            down_until: None,
+            save_error: None,
+            run_mark: None,
             location: overlap::Location::default(),
             block_file: None,
             controllers,
             control_names,
             exit_dns: None,
             host_guard: HostGuardHandle::default(),
-            firewall_warning: watch::Sender::default(),
+            firewall_warnings: watch::Sender::default(),
             proxy: None,
             stack: None,
             tunnel,
@@ -213,7 +231,7 @@ impl<T: Tunnel> Daemon<T> {
     pub fn connector(&mut self, port: tunnel::RelayPort) -> Connector {
         let (connected, relay) = watch::channel(String::new());
         self.relay = relay;
-        Connector { port, key: self.key.clone(), relays: self.relays.subscribe(), connected }
+        Connector { port, key: self.key.clone(), relays: self.active_relays.subscribe(), connected }
     }
 
     /// Returns the task that forwards packets to this machine's subnets. It exits after the daemon
@@ -247,18 +265,25 @@ impl<T: Tunnel> Daemon<T> {
         (self.proxy, self.stack) = (Some(address), Some(stack));
     }
 
+    /// Call this before the first tick.
+    pub fn set_run_mark(&mut self, run_mark: RunMark) {
+        self.run_mark = Some(run_mark);
+    }
+
     /// Handles a request. [`Reply::Done`] means that the change is applied and, except for peer
     /// endpoints, durable.
     pub async fn handle(&mut self, request: Request, now: Instant) -> Reply {
         let reply = match request {
-            Request::Status(query) => Reply::Status(Box::new(self.status(query).await)),
+            Request::Status(query) => Reply::Status(Box::new(self.status(query, now).await)),
             Request::Prove(challenge) => self.prove(&challenge),
             Request::Configure(config) => to_reply(self.apply_config(*config, now).await),
-            Request::Down(()) => to_reply(self.down().await),
-            Request::Query(_) => Reply::unknown(),
+            Request::Down(()) => to_reply(self.remove_tunnel().await),
+            Request::Isolate(config) => to_reply(self.isolate(*config, now).await),
+            Request::Query(json) => self.handle_user_request(&json, now).await,
         };
+        self.update_relays();
         self.update_host_guard();
-        self.save_block_plan();
+        self.save_host_state();
         reply
     }
 
@@ -338,7 +363,13 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     fn is_running(&self, checkpoint: &str) -> bool {
-        self.up && self.config.as_ref().is_some_and(|config| config.checkpoint == checkpoint)
+        (self.up || self.is_down())
+            && self.config.as_ref().is_some_and(|config| config.checkpoint == checkpoint)
+    }
+
+    /// The configuration that the host runs; `None` while the machine is down.
+    fn active_config(&self) -> Option<&RunningConfig> {
+        self.config.as_ref().filter(|_| !self.is_down())
     }
 
     fn set_relays(&mut self, relays: &local::Relays) {
@@ -353,8 +384,13 @@ impl<T: Tunnel> Daemon<T> {
         else {
             return;
         };
-        let relays = Some(Relays { node_id, ca_pin, urls: relays.urls.clone() });
-        self.relays.send_if_modified(|known| {
+        self.relays = Some(Relays { node_id, ca_pin, urls: relays.urls.clone() });
+        self.update_relays();
+    }
+
+    fn update_relays(&self) {
+        let relays = self.relays.clone().filter(|_| !self.is_down());
+        self.active_relays.send_if_modified(|known| {
             let changed = *known != relays;
             *known = relays;
             changed
@@ -378,7 +414,8 @@ impl<T: Tunnel> Daemon<T> {
         host_network.required.extend(&self.controllers);
         self.remove_own_name_server(&mut host_network);
         host_network.exit = self.routes.exit.is_some();
-        self.apply_overlap_mode(&mut host_network);
+        host_network.former_peers.clone_from(&self.routes.former_peers);
+        self.apply_preferences(&mut host_network);
         self.tunnel.host_network_set(host_network);
     }
 
@@ -397,7 +434,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Call before the first tick. Cleans up the rules of a killed process if there is no
     /// configuration, since no tunnel would come up to do so.
     pub async fn clean_up_stale_rules(&mut self) {
-        if self.config.is_none() {
+        if self.active_config().is_none() {
             self.tunnel.down().await;
             self.release_names().await;
         }
@@ -405,18 +442,24 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Runs the tunnel's periodic work. Returns the delay until the next call.
     pub async fn tick(&mut self, now: Instant) -> Duration {
+        let until_up = self.expire_down(now);
+        if let Some(run_mark) = &mut self.run_mark {
+            self.tunnel.set_timestamp_floor(run_mark.update(SystemTime::now(), now));
+        }
+        self.update_relays();
         self.update_forwarding();
         self.update_exit_dns();
         self.save_endpoints_if_due(now);
-        self.update_location(now).await;
+        let until_location = self.update_location(now).await;
         let backoff = self
             .retry_at
             .filter(|_| !self.up)
             .map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
         if !backoff.is_zero() {
-            return backoff;
+            self.update_host_guard();
+            return backoff.min(until_up);
         }
-        if let (false, Some(config)) = (self.up, &self.config) {
+        if let (false, Some(config)) = (self.up || self.is_down(), &self.config) {
             let desired = tunnel_config(&self.key, config, &self.routes);
             match self.tunnel.configure(&desired, now).await {
                 Ok(()) => {
@@ -426,21 +469,24 @@ impl<T: Tunnel> Daemon<T> {
                 Err(error) => {
                     tracing::error!("{error}; retrying in {} s", RETRY_INTERVAL.as_secs());
                     self.retry_at = Some(now + RETRY_INTERVAL);
+                    self.block_until_up().await;
                     return RETRY_INTERVAL;
                 }
             }
         }
+        self.end_block_once_up();
         self.update_dns();
         let until_rule_expiry = self.update_filter();
         let until_tick = self.tunnel.tick(now).await;
         self.update_host_guard();
-        self.save_block_plan();
-        until_tick.min(until_rule_expiry)
+        self.save_host_state();
+        until_tick.min(until_rule_expiry).min(until_up).min(until_location)
     }
 
     /// Handles a resume from suspend.
     pub fn slept(&mut self) {
         self.tunnel.resume_from_sleep();
+        self.expire_location(Instant::now());
     }
 
     /// Handles a forward jump of the system clock.
@@ -450,10 +496,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Takes the tunnel down, keeping the saved state for the next start.
     pub async fn stop(&mut self) {
-        self.release_exit_dns();
-        self.release_names().await;
-        self.prepare_stop().await;
-        self.tunnel.down().await;
+        self.release_host().await;
         match self.config {
             Some(_) => self.connections.save(),
             None => self.connections.clear(),
@@ -468,7 +511,19 @@ impl<T: Tunnel> Daemon<T> {
         self.connections.save();
     }
 
+    /// Removes the device, and ends every block.
+    async fn release_host(&mut self) {
+        self.release_exit_dns();
+        self.release_names().await;
+        self.prepare_stop().await;
+        self.tunnel.down().await;
+    }
+
     async fn prepare_stop(&mut self) {
+        if let Some(run_mark) = &mut self.run_mark {
+            run_mark.update(SystemTime::now(), Instant::now());
+            run_mark.write();
+        }
         self.remember_endpoints().await;
         self.save_endpoints(Instant::now());
         self.up = false;
@@ -490,8 +545,10 @@ impl<T: Tunnel> Daemon<T> {
         tracing::info!(checkpoint = %config.checkpoint, peers = config.peers.len(), "configured");
         (self.config, self.up) = (Some(config), false);
         let saved = self.save_change(is_endpoints_only, now);
-        self.tunnel.configure(&desired, now).await?;
-        self.up = true;
+        if !self.is_down() {
+            self.tunnel.configure(&desired, now).await?;
+            self.up = true;
+        }
         Ok(saved?)
     }
 
@@ -531,16 +588,22 @@ impl<T: Tunnel> Daemon<T> {
         // configuration repairs that.
         self.up = false;
         let saved = self.save_change(is_endpoints_only, now);
-        self.tunnel.patch(&change, now).await?;
-        self.up = true;
+        if !self.is_down() {
+            self.tunnel.patch(&change, now).await?;
+            self.up = true;
+        }
         Ok(saved?)
     }
 
-    async fn down(&mut self) -> Result<(), ConfigError> {
+    /// The machine has left its CVLAN, or its node was deleted.
+    async fn remove_tunnel(&mut self) -> Result<(), ConfigError> {
         if self.config.is_some() {
             tracing::info!("down");
         }
-        self.relays.send_replace(None);
+        self.relays = None;
+        // The next CVLAN has other routers.
+        self.preferences.values.known_networks.retain(|known| known.is_trusted);
+        self.bring_up();
         self.routes = Routes::default();
         self.tunnel.prefixes_set(prefix_table(&self.routes));
         self.update_host_network();

@@ -1,161 +1,254 @@
-//! Decides between a local network and a routed subnet with the same prefix.
+//! Decides between a local network and a routed subnet inside it: the local network wins if it is known.
 //!
-//! The prefix cannot show whether the machine is at the office or at a home with the same range. An authenticated path
-//! to the subnet router over a local network shows it. Without that proof the packets use the tunnel.
+//! An authenticated path to the subnet router over a local network proves that the machine is on site.
 
 use super::Daemon;
+use super::known_networks::Attachment;
+use crate::preferences::{NetworkId, OverlapMode};
 use cvlan_base::fault::ROUTE_SHADOWED;
 use cvlan_link::local::Warning;
-use cvlan_system::interfaces::hardware_addresses;
+use cvlan_system::interfaces::{LocalNetwork, resolve_neighbour};
 use cvlan_tunnel::{Conflict, HostNetwork, PeerStats, Reach, Tunnel};
 use ipnet::IpNet;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
+use uuid::Uuid;
 
 /// Time for path discovery to find a router on the local network.
 const DISCOVERY_TIME: Duration = Duration::from_secs(15);
-
-/// Whether a local network or a routed subnet with the same prefix gets the packets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum OverlapMode {
-    /// The routed subnet, unless its router is on a local network
-    #[default]
-    Auto,
-    /// The local network, even if the routed subnet has a longer prefix
-    Local,
-    /// The routed subnet
-    Cvlan,
-}
+/// Poll interval while a gateway resolves.
+const RESOLVE_INTERVAL: Duration = Duration::from_millis(100);
+const RESOLVE_ATTEMPTS: u32 = 10;
 
 /// The evidence of where this machine is.
 #[derive(Default)]
 pub(super) struct Location {
-    /// When each local address appeared.
-    joined: BTreeMap<IpNet, Instant>,
-    /// The local addresses that are proven to be in the routed subnet. They are saved, because the router may be down
-    /// at the next boot.
-    pub on_site: BTreeSet<IpNet>,
-    /// The hardware addresses of the next hops while a proof holds. Another network may assign the same address.
-    pub gateways: BTreeMap<IpAddr, String>,
-    /// An older version has kept the packets local. They stay so until the router proves to be elsewhere.
+    attachments: Vec<Attachment>,
+    /// Version 0.2 has kept the packets local. They stay so until a router proves to be elsewhere.
     pub is_inherited: bool,
-    /// The subnets whose router replies on another local network. A server with two networks may or may not be on them.
-    unproven: BTreeSet<IpNet>,
+    /// The prefixes of known networks, as the tunnel has them.
+    applied: Vec<IpNet>,
 }
 
-impl Location {
-    /// A proof ends with its address. A saved one waits for the address, which appears later in the boot.
-    fn set_addresses(&mut self, addresses: &[IpNet], now: Instant) {
-        self.on_site.retain(|own| addresses.contains(own) || !self.joined.contains_key(own));
-        self.joined.retain(|own, _| addresses.contains(own));
-        self.unproven.retain(|subnet| addresses.iter().any(|own| own.trunc() == *subnet));
-        for own in addresses {
-            self.joined.entry(*own).or_insert(now);
-        }
-    }
-
-    fn check_gateways(&mut self, current: BTreeMap<IpAddr, String>) {
-        if current
-            .iter()
-            .any(|(host, mac)| self.gateways.get(host).is_some_and(|known| known != mac))
-        {
-            *self = Self::default();
-        } else if !current.is_empty() {
-            self.gateways = current;
-        }
-    }
-
-    fn is_on_site(&self, subnet: &IpNet, addresses: &[IpNet]) -> bool {
-        addresses.iter().any(|own| own.trunc() == *subnet && self.on_site.contains(own))
-    }
-
-    /// `silence` is the time since the router's path last delivered a packet.
-    fn record_path(&mut self, subnet: &IpNet, router: &PeerStats, silence: Duration, now: Instant) {
-        let addresses = Vec::from_iter(self.joined.keys().copied());
-        let inside = || self.joined.iter().filter(|(own, _)| own.trunc() == *subnet);
-        // An older packet may have come over the previous network.
-        let is_current = inside().any(|(_, since)| silence < now.saturating_duration_since(*since));
-        let is_on_site = match is_elsewhere(router, &addresses) {
-            Some(true) => false,
-            Some(false) if is_current => true,
-            _ => self.is_on_site(subnet, &addresses),
-        };
-
-        match router.endpoint.map(|at| at.ip()).filter(|ip| ip.is_ipv6() == subnet.addr().is_ipv6())
-        {
-            Some(ip) if subnet.contains(&ip) => _ = self.unproven.remove(subnet),
-            Some(_) => _ = self.unproven.insert(*subnet),
-            None => {}
-        }
-        self.on_site.retain(|own| own.trunc() != *subnet);
-        self.on_site.extend(inside().map(|(own, _)| *own).filter(|_| is_on_site));
+fn resolve(attachment: &mut Attachment, hosts: Vec<IpAddr>, now: Instant) {
+    for host in hosts {
+        let mac = resolve_neighbour(&attachment.network.interface, host);
+        attachment.record_mac(host, mac, now);
     }
 }
 
 impl<T: Tunnel> Daemon<T> {
-    /// Call this before the first tick.
-    pub fn set_overlap_mode(&mut self, mode: OverlapMode) {
-        self.overlap_mode = mode;
+    /// Call this before [`Self::set_host_network`].
+    pub fn set_local_networks(&mut self, networks: Vec<LocalNetwork>, now: Instant) {
+        let mut before = std::mem::take(&mut self.location.attachments);
+        for network in networks {
+            let is_same = |known: &mut Attachment| known.network.interface == network.interface;
+            let known = before.extract_if(.., is_same).next();
+            let mut attachment = known.unwrap_or_else(|| Attachment::new(network.clone(), now));
+            attachment.update(network, now);
+            self.location.attachments.push(attachment);
+        }
     }
 
-    pub(super) fn apply_overlap_mode(&self, host: &mut HostNetwork) {
-        host.preferred_subnets = self.preferred_subnets();
-        match self.overlap_mode {
-            // A route would also take the replies that this machine forwards to those hosts.
-            OverlapMode::Auto => host.pinned.extend(&host.downstream),
-            OverlapMode::Local => host.pinned.extend(host.networks.iter().map(IpNet::trunc)),
+    /// The machine may have moved during a suspend.
+    pub(super) fn expire_location(&mut self, now: Instant) {
+        self.location.attachments.iter_mut().for_each(|it| it.forget_gateways(now));
+    }
+
+    /// Sets which local networks win over the CVLAN's subnets, and which ones are blocked.
+    pub(super) fn apply_preferences(&mut self, host: &mut HostNetwork) {
+        self.location.applied = self.known_prefixes();
+        host.ignores_subnets = !self.preferences.values.accept_routes;
+        let local = host.networks.iter().map(IpNet::trunc);
+        if self.blocks_lan() {
+            host.pinned.extend(&host.downstream);
+            let own = Vec::from_iter(self.routes.local_subnets().map(|own| own.network));
+            let is_served = |network: &IpNet| {
+                let mut served = own.iter().chain(&self.routes.standby);
+                served.any(|it| it.prefix_len() > 0 && it.contains(network))
+            };
+            host.blocked = local.filter(|it| !host.pinned.contains(it) && !is_served(it)).collect();
+            return;
+        }
+        match self.preferences.values.overlap {
+            OverlapMode::Auto => {
+                host.pinned.extend(&self.location.applied);
+                // A route would also take the replies that this machine forwards to those hosts.
+                host.pinned.extend(host.downstream.iter().chain(&self.routes.standby));
+            }
+            OverlapMode::Local => host.pinned.extend(local),
             OverlapMode::Cvlan => {}
         }
     }
 
-    /// Evaluates the paths to the routers, and changes the routes if the machine's location has changed.
-    pub(super) async fn update_location(&mut self, now: Instant) {
-        let before = self.preferred_subnets();
-        if std::mem::take(&mut self.location.is_inherited) {
-            let inside =
-                self.host_network.networks.iter().filter(|own| before.contains(&own.trunc()));
-            self.location.on_site.extend(inside);
-        }
-        if !self.location.on_site.is_empty() {
-            self.location.check_gateways(
-                hardware_addresses(&self.host_network.required).into_iter().collect(),
-            );
-        }
-        self.location.set_addresses(&self.host_network.networks, now);
-        for subnet in self.equal_subnets() {
-            if let Some(router) = self.router_stats(&subnet).await {
-                let silence =
-                    self.tunnel.direct_path_silence(&router.public_key).or(router.last_handshake);
-                self.location.record_path(&subnet, &router, silence.unwrap_or(Duration::MAX), now);
+    pub(super) fn blocks_lan(&self) -> bool {
+        self.routes.exit.is_some() && !self.preferences.values.exit_lan_access
+    }
+
+    /// Identifies the local networks while one contains a routed subnet, and changes the routes if their status has
+    /// changed. Returns the time until the next call.
+    pub(super) async fn update_location(&mut self, now: Instant) -> Duration {
+        let attachments = &mut self.location.attachments;
+        let mut subnets = self.routes.behind.clone();
+        subnets.retain(|subnet| attachments.iter().any(|it| it.contains(&subnet.network)));
+        let mut is_resolving = false;
+        for attachment in attachments.iter_mut().filter(|_| !subnets.is_empty()) {
+            resolve(attachment, attachment.gateways(), now);
+            let preferences = &self.preferences.values;
+            if preferences.find_network(attachment).is_none()
+                && now < attachment.since + DISCOVERY_TIME
+            {
+                let witnesses = preferences.witnesses(attachment);
+                is_resolving |= attachment.ids().is_empty() || !witnesses.is_empty();
+                resolve(attachment, witnesses, now);
+            }
+            if self.location.is_inherited
+                && subnets.iter().any(|it| attachment.contains(&it.network))
+            {
+                self.preferences.values.add_proof(attachment, None);
             }
         }
-        if self.preferred_subnets() != before {
+        self.location.is_inherited &= is_resolving;
+
+        for subnet in subnets {
+            self.locate_router(subnet.router, subnet.network, now).await;
+        }
+        if self.known_prefixes() != self.location.applied {
             self.update_host_network();
+        }
+        if is_resolving { RESOLVE_INTERVAL } else { Duration::MAX }
+    }
+
+    /// Only a packet that has arrived since the machine joined a network is evidence about it.
+    async fn locate_router(&mut self, router: Uuid, subnet: IpNet, now: Instant) {
+        let peer = self.config.as_ref().and_then(|config| config.peers.get(&router));
+        let Some(key) = peer.map(|peer| peer.public_key) else { return };
+        let Some(stats) = self.tunnel.peer_stats(&key).await else { return };
+        let is_elsewhere = is_elsewhere(&stats, &self.host_network.networks);
+        let silence = match stats.reach {
+            Reach::Direct => self.tunnel.direct_path_silence(&key).or(stats.last_handshake),
+            _ => stats.last_handshake,
+        };
+        let attachments = &mut self.location.attachments;
+        // A router in a container of this host shares the host's location.
+        let endpoint = stats.endpoint.map(|at| IpNet::from(at.ip()));
+        let site =
+            endpoint.filter(|at| attachments.iter().any(|it| it.contains(at))).unwrap_or(subnet);
+        let active = Vec::from_iter(self.routes.behind.iter().map(|route| route.router));
+
+        for attachment in attachments.iter_mut() {
+            // An idle router has no path.
+            if attachment.contacted.insert(router) {
+                self.tunnel.initiate(&key);
+            }
+            let age = now.saturating_duration_since(attachment.since);
+            let preferences = &mut self.preferences.values;
+            let is_concerned = attachment.contains(&subnet)
+                || preferences
+                    .find_network(attachment)
+                    .is_some_and(|it| it.routers.contains(&router));
+            match is_elsewhere.filter(|_| silence.is_some_and(|silence| silence < age)) {
+                Some(false) if attachment.contains(&site) => {
+                    preferences.add_proof(attachment, Some(router));
+                    preferences.add_witness(attachment, || {
+                        let address = endpoint.filter(|at| *at == site)?.addr();
+                        let mac = resolve_neighbour(&attachment.network.interface, address)?;
+                        Some(NetworkId { address, mac: Some(mac) })
+                    });
+                }
+                Some(true) if is_concerned && age >= DISCOVERY_TIME => {
+                    preferences.remove_proof(attachment, router, &active);
+                }
+                _ => {}
+            }
         }
     }
 
-    /// Reports a subnet that a local network hides, or else a local network that a subnet hides.
+    /// The prefixes that occur only on known networks. A server's second network counts too, while the router of a
+    /// subnet with its prefix has proven another one of its networks.
+    pub(super) fn known_prefixes(&self) -> Vec<IpNet> {
+        let attachments = &self.location.attachments;
+        let find = |attachment| self.preferences.values.find_network(attachment);
+        let on_site =
+            Vec::from_iter(attachments.iter().filter_map(find).flat_map(|known| &known.routers));
+        let (known, unknown): (Vec<_>, Vec<_>) = attachments.iter().partition(|attachment| {
+            let is_equal = |subnet: &IpNet| {
+                attachment.network.addresses.iter().any(|own| own.trunc() == *subnet)
+            };
+            let mut equal = self.routes.behind.iter().filter(|it| is_equal(&it.network));
+            find(attachment).is_some() || equal.any(|subnet| on_site.contains(&&subnet.router))
+        });
+        let prefixes = |all: Vec<&Attachment>| {
+            Vec::from_iter(all.iter().flat_map(|it| &it.network.addresses).map(IpNet::trunc))
+        };
+        let unknown = prefixes(unknown);
+        prefixes(known).into_iter().filter(|prefix| !unknown.contains(prefix)).collect()
+    }
+
+    /// The gateways of the known networks that the machine is on, with their MAC addresses.
+    pub(super) fn known_gateways(&self) -> BTreeMap<IpAddr, String> {
+        let attachments = self.location.attachments.iter();
+        let known = attachments.filter_map(|it| self.preferences.values.find_network(it));
+        known.filter_map(|known| Some((known.id.address, known.id.mac.clone()?))).collect()
+    }
+
+    /// The error is a message for the user.
+    pub(super) async fn identify_network(
+        &mut self,
+        interface: &str,
+        now: Instant,
+    ) -> Result<NetworkId, String> {
+        let attachments = &mut self.location.attachments;
+        let names =
+            Vec::from_iter(attachments.iter().map(|it| it.network.interface.clone())).join(", ");
+        let Some(attachment) = attachments.iter_mut().find(|it| it.network.interface == interface)
+        else {
+            return Err(format!(
+                "{interface:?} is not connected to a local network; choose from: {names}"
+            ));
+        };
+        for _ in 0..RESOLVE_ATTEMPTS {
+            resolve(attachment, attachment.gateways(), now);
+            if let Some(id) = attachment.ids().into_iter().next() {
+                return Ok(id);
+            }
+            tokio::time::sleep(RESOLVE_INTERVAL).await;
+        }
+        Err(format!(
+            "the gateway on {interface} does not reply, so the network cannot be recognised; \
+             `cvlancli set --overlap local` prefers every local network"
+        ))
+    }
+
+    /// Reports a remote subnet that a local network hides, or else a local network that a subnet overrides.
     pub(super) fn overlap_warning(&self, conflicts: &[Conflict]) -> Option<Warning> {
-        if self.overlap_mode != OverlapMode::Auto {
+        let preferences = &self.preferences.values;
+        if preferences.overlap != OverlapMode::Auto || !self.up || !preferences.accept_routes {
             return None;
         }
-        let is_unproven = |subnet: &IpNet| {
-            self.location.unproven.contains(subnet) && !self.routes.standby.contains(subnet)
-        };
-        let hidden = conflicts.iter().find_map(|conflict| match conflict {
-            Conflict::Network { network, own }
-                if own.contains(network) && (self.is_remote(network) || is_unproven(network)) =>
-            {
-                Some(network)
+        let attachment_of =
+            |subnet: &IpNet| self.location.attachments.iter().find(|it| it.contains(subnet));
+        let is_remote = |subnet: &IpNet| {
+            let route = self.routes.behind.iter().find(|route| route.network == *subnet);
+            let has_proven =
+                |routers: &[Uuid]| route.is_some_and(|route| routers.contains(&route.router));
+            match attachment_of(subnet).and_then(|it| preferences.find_network(it)) {
+                Some(known) => {
+                    !(known.is_trusted || known.routers.is_empty() || has_proven(&known.routers))
+                }
+                None => !self.routes.standby.iter().any(|standby| standby.contains(subnet)),
             }
+        };
+        let hidden = Vec::from_iter(conflicts.iter().filter_map(|conflict| match conflict {
+            Conflict::Network { network, own } if own.contains(network) => Some(*network),
             _ => None,
-        });
-        if let Some(subnet) = hidden {
+        }));
+        if let Some(subnet) = hidden.iter().find(|subnet| is_remote(subnet)) {
             let detail = format!(
                 "a local network hides the routed subnet {subnet}, and gets its packets unencrypted; \
-                 publish it under another prefix with `cvlanctl route update --as`, or set \
-                 CVLAN_OVERLAP on the machine to cvlan or local"
+                 publish it under another prefix with `cvlanctl route update --as`, or choose a side \
+                 on the machine with `cvlancli set --overlap cvlan` or `local`"
             );
             let shadowed_prefix = Some(subnet.to_string());
             return Some(Warning {
@@ -166,40 +259,17 @@ impl<T: Tunnel> Daemon<T> {
             });
         }
 
-        let subnet = self.preferred_subnets().pop()?;
+        let subnets = self.routes.behind.iter().map(|subnet| subnet.network);
+        let mut overriding =
+            subnets.filter(|subnet| !hidden.contains(subnet) && !self.blocks_lan());
+        let (subnet, attachment) = overriding.find_map(|it| Some((it, attachment_of(&it)?)))?;
+        let interface = &attachment.network.interface;
         let detail = format!(
-            "a local network has the prefix of the routed subnet {subnet}, whose router was not found \
-             there: packets for it use the tunnel. To reach the local hosts instead, set CVLAN_OVERLAP=local"
+            "the network on {interface} contains the routed subnet {subnet}, whose router was not found \
+             there: packets for it use the tunnel. To reach the local hosts instead, run \
+             `cvlancli set --trust-network {interface}`"
         );
         Some(Warning { code: "network_overridden".to_owned(), detail, ..Warning::default() })
-    }
-
-    /// The routed subnets that have the prefix of a local network.
-    fn equal_subnets(&self) -> Vec<IpNet> {
-        let networks = &self.host_network.networks;
-        let subnets = self.routes.behind.iter().map(|route| route.network);
-        subnets.filter(|subnet| networks.iter().any(|own| own.trunc() == *subnet)).collect()
-    }
-
-    fn is_remote(&self, subnet: &IpNet) -> bool {
-        !self.routes.standby.contains(subnet)
-            && !self.location.is_on_site(subnet, &self.host_network.networks)
-    }
-
-    fn preferred_subnets(&self) -> Vec<IpNet> {
-        let mut subnets = self.equal_subnets();
-        subnets.retain(|subnet| match self.overlap_mode {
-            OverlapMode::Auto => self.is_remote(subnet),
-            OverlapMode::Local => false,
-            OverlapMode::Cvlan => true,
-        });
-        subnets
-    }
-
-    async fn router_stats(&self, subnet: &IpNet) -> Option<PeerStats> {
-        let route = self.routes.behind.iter().find(|route| route.network == *subnet)?;
-        let router = self.config.as_ref()?.peers.get(&route.router)?;
-        self.tunnel.peer_stats(&router.public_key).await
     }
 }
 
@@ -222,30 +292,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_saved_proof_ends_at_another_gateway() {
-        let mut location = Location::default();
-        location.on_site.insert("192.168.1.7/24".parse().unwrap());
-        for (mac, proofs) in [("office", 1), ("office", 1), ("home", 0)] {
-            location.check_gateways([(IpAddr::from([192, 168, 1, 1]), mac.to_owned())].into());
-            assert_eq!(location.on_site.len(), proofs, "{mac}");
-        }
-    }
-
-    #[test]
-    fn only_a_current_path_on_the_link_keeps_packets_local() {
-        let subnet = "192.168.1.0/24".parse().unwrap();
-        let mut location = Location::default();
-        let mut now = Instant::now();
-        for (what, host, reach, endpoint, seconds, expected) in [
-            ("no evidence", 7, Reach::Absent, "", 20, false),
-            ("at the office", 7, Reach::Direct, "192.168.1.2:1", 1, true),
-            ("the router is down", 7, Reach::Absent, "", 20, true),
-            ("a path is being searched", 7, Reach::Relayed, "", 1, true),
-            ("at home, with the old path", 8, Reach::Direct, "192.168.1.2:1", 90, false),
-            ("at the office again", 7, Reach::Direct, "192.168.1.2:1", 1, true),
-            ("at home, with the same address", 7, Reach::Direct, "203.0.113.2:1", 20, false),
+    fn only_a_settled_path_shows_that_a_router_is_elsewhere() {
+        let local = ["192.168.1.7/24".parse().unwrap()];
+        for (reach, endpoint, seconds, expected) in [
+            (Reach::Direct, "192.168.1.2:1", 1, Some(false)),
+            (Reach::Absent, "", 20, None),
+            (Reach::Relayed, "", 1, None),
+            (Reach::Relayed, "", 20, Some(true)),
+            (Reach::Direct, "203.0.113.2:1", 20, Some(true)),
         ] {
-            let addresses = [format!("192.168.1.{host}/24").parse().unwrap()];
             let age = Duration::from_secs(seconds);
             let router = PeerStats {
                 public_key: [0; 32],
@@ -256,10 +311,7 @@ mod tests {
                 reach,
                 reach_for: age,
             };
-            location.set_addresses(&addresses, now);
-            now += Duration::from_secs(30);
-            location.record_path(&subnet, &router, age, now);
-            assert_eq!(location.is_on_site(&subnet, &addresses), expected, "{what}");
+            assert_eq!(is_elsewhere(&router, &local), expected, "{reach:?} {seconds}");
         }
     }
 }

@@ -91,7 +91,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Publishes the desired forwarding configuration.
     pub(super) fn update_forwarding(&self) {
-        let desired = self.config.as_ref().map(|config| Forwarding {
+        let desired = self.active_config().map(|config| Forwarding {
             addresses: config.addresses.clone(),
             networks: self.routes.local_subnets().copied().collect(),
             translation: self.routes.translation.clone(),

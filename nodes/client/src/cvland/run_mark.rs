@@ -1,74 +1,52 @@
-//! Records when this machine last ran, as the modification time of its key file. Peers reject
-//! handshakes with a timestamp older than the last one, so a clock behind that time makes them
-//! unreachable.
+//! Keeps handshake timestamps monotonic across restarts. Peers reject an older timestamp as a replay, which would cut off
+//! a machine that boots with its clock behind.
+//!
+//! The modification time of the key file records how far the timestamps have come.
 
 use cvlan_dataplane::files::KEY;
-use cvlan_link::https::utc;
-use cvlan_link::local::{AWAY, CLOCK_BEHIND, PeerState, UNREACHED, Warning};
 use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-/// Maximum age of the mark before it is refreshed.
-const AGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// The timestamps are at most this far ahead of the mark.
+const AGE_MAX: Duration = Duration::from_secs(60);
+/// While the clock is behind, the tunnel's timestamps advance at most at this fraction of real time.
+const PACE_DIVISOR: u32 = 4;
 
 /// The last-run mark in the state directory.
 pub struct RunMark {
     file: PathBuf,
-    /// When an earlier process last ran; `None` on the first run.
-    last_run: Option<SystemTime>,
     marked: Option<SystemTime>,
+    /// No timestamp so far is later than this.
+    latest: SystemTime,
+    updated: Option<Instant>,
 }
 
 impl RunMark {
     /// Must be called before this process writes to the directory.
-    pub fn read(state_dir: &Path) -> Self {
+    pub fn read(state_dir: &Path, now: SystemTime) -> Self {
         let files = std::fs::read_dir(state_dir).into_iter().flatten().filter_map(Result::ok);
-        let last_run = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
-        Self { file: state_dir.join(KEY), last_run, marked: last_run }
+        let marked = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
+        // With a correct clock there is no margin, so that a rollback to an older version is not locked out.
+        let latest = marked.filter(|marked| *marked > now).map_or(now, |marked| marked + AGE_MAX);
+        Self { file: state_dir.join(KEY), marked, latest, updated: None }
     }
 
-    /// Advances the mark if it is stale. It never moves backwards.
-    pub(super) fn update(&mut self, now: SystemTime) {
-        if self.marked.is_some_and(|marked| now < marked + AGE_MAX) {
-            return;
+    /// Advances the mark if it is stale. Returns the lowest timestamp that peers accept, as a Unix time.
+    pub(super) fn update(&mut self, wall: SystemTime, now: Instant) -> Duration {
+        let elapsed = self.updated.replace(now).map(|at| now.saturating_duration_since(at));
+        self.latest = wall.max(self.latest + elapsed.unwrap_or_default() / PACE_DIVISOR);
+        if self.marked.is_none_or(|marked| self.latest >= marked + AGE_MAX) {
+            self.write();
         }
-        if let Err(error) = self.write(now) {
-            tracing::debug!(
-                "cannot update the modification time of {}: {error}",
-                self.file.display()
-            );
-        }
-        self.marked = Some(now);
+        self.latest.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
     }
 
-    fn write(&self, now: SystemTime) -> io::Result<()> {
-        File::open(&self.file)?.set_modified(now)
-    }
-
-    /// Returns a warning if the clock is behind the last run, as on a machine without an RTC
-    /// battery. Peers then reject its handshakes as replays.
-    pub(super) fn clock_behind_warning(
-        &self,
-        now: SystemTime,
-        peers: &[PeerState],
-    ) -> Option<Warning> {
-        let last_run = self.last_run.filter(|last_run| *last_run > now)?;
-        if !peers.iter().any(|peer| [AWAY, UNREACHED].contains(&&*peer.path)) {
-            return None;
+    pub(super) fn write(&mut self) {
+        if let Err(error) = File::open(&self.file).and_then(|file| file.set_modified(self.latest)) {
+            tracing::debug!("cannot set the modification time of {}: {error}", self.file.display());
         }
-        let format_time = |time: SystemTime| {
-            utc(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs())
-        };
-        let detail = format!(
-            "this machine's clock shows {}, but cvland already ran at {}: peers reject its \
-             handshakes until the clock passes that time. Set the clock; `timedatectl` shows \
-             whether it is synchronised",
-            format_time(now),
-            format_time(last_run)
-        );
-        Some(Warning { code: CLOCK_BEHIND.to_owned(), detail, ..Warning::default() })
+        self.marked = Some(self.latest);
     }
 }
 
@@ -76,44 +54,23 @@ impl RunMark {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
-    }
-
     #[test]
-    fn clock_that_is_behind_is_reported_if_peers_are_unreachable() {
-        let peer = |path: &str| PeerState { path: path.into(), ..PeerState::default() };
-        for (last_run, now, path, late) in [
-            (None, at(60), AWAY, false),
-            (Some(at(60)), at(60), AWAY, false),
-            (Some(at(86_400)), at(60), AWAY, true),
-            (Some(at(86_400)), at(60), UNREACHED, true),
-            (Some(at(86_400)), at(60), "direct", false),
-        ] {
-            let mark = RunMark { file: PathBuf::new(), last_run, marked: None };
-            let warning = mark.clock_behind_warning(now, &[peer("direct"), peer(path)]);
-            assert_eq!(warning.is_some(), late, "{last_run:?} {path}");
-            let mentions_time =
-                |warning: &Warning| warning.detail.contains("shows 1970-01-01T00:01:00Z");
-            assert!(warning.iter().all(mentions_time), "{warning:?}");
-        }
-    }
-
-    #[test]
-    fn mark_survives_a_restart_and_never_moves_backwards() {
+    fn no_start_goes_back_behind_an_earlier_run() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(RunMark::read(dir.path()).last_run, None);
         std::fs::write(dir.path().join(KEY), "").unwrap();
-        let began = RunMark::read(dir.path()).last_run.unwrap();
         let day = Duration::from_secs(86_400);
-        for (now, marked) in [
-            (began + AGE_MAX / 2, began),
-            (began + 30 * day, began + 30 * day),
-            // The next start, with a clock that is behind.
-            (began + day, began + 30 * day),
-        ] {
-            RunMark::read(dir.path()).update(now);
-            assert_eq!(RunMark::read(dir.path()).last_run, Some(marked));
+        let began = SystemTime::now() + day;
+        let mut highest = Duration::ZERO;
+        // Each process runs for 50 seconds, and is killed.
+        for (clock, is_behind) in
+            [(began, false), (began - day, true), (began - day, true), (began + day, false)]
+        {
+            let mut mark = RunMark::read(dir.path(), clock);
+            let floor = mark.update(clock, Instant::now());
+            assert!(floor > highest);
+            assert_eq!(SystemTime::UNIX_EPOCH + floor > clock, is_behind);
+            let runtime = Duration::from_secs(50);
+            highest = mark.update(clock + runtime, Instant::now() + runtime);
         }
     }
 }

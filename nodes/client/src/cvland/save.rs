@@ -3,6 +3,7 @@
 use super::files::SavedState;
 use super::{Daemon, RunningConfig, saved_names};
 use cvlan_dataplane::files::FileError;
+use cvlan_link::local::Warning;
 use cvlan_tunnel::Tunnel;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,6 +19,27 @@ impl<T: Tunnel> Daemon<T> {
         if self.unsaved.is_some_and(is_old) {
             self.save_endpoints(now);
         }
+    }
+
+    /// Saves the block and the preferences if they have changed. Each tick repeats a save that has failed.
+    pub(super) fn save_host_state(&mut self) {
+        let block = self.save_block_plan();
+        let preferences = self.preference_file.save(&self.preferences);
+        let error = block.err().map(|error| format!("{error:#}"));
+        let error = error.or(preferences.err().map(|error| error.to_string()));
+        if let Some(new) = error.as_ref().filter(|_| self.save_error.is_none()) {
+            tracing::warn!("cannot save the state: {new}");
+        }
+        self.save_error = error;
+    }
+
+    pub(super) fn save_warning(&self) -> Option<Warning> {
+        let detail = format!(
+            "cvland cannot save its state ({}), so the next boot may lack the latest settings, and \
+             the block of private traffic; it retries until the disk is writable",
+            self.save_error.as_ref()?
+        );
+        Some(Warning { code: "state_unsaved".to_owned(), detail, ..Warning::default() })
     }
 
     pub(super) fn save_endpoints(&mut self, now: Instant) {

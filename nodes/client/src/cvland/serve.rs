@@ -2,7 +2,7 @@
 
 use super::Daemon;
 use super::forward::CounterRequests;
-use super::run_mark::RunMark;
+use super::host_guard::DropReader;
 use cvlan_link::local::{self, Reply, Request};
 use cvlan_system::interfaces::{Interfaces, name_servers};
 use cvlan_system::network_watch::{NetworkWatch, Watch};
@@ -25,6 +25,13 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_secs(20);
 
 type PendingRequest = (Request, oneshot::Sender<Reply>);
 
+/// The kernel's counters, which only a user's status request reads. The event loop does not wait for them.
+#[derive(Clone)]
+struct Counters {
+    forwarder: Option<CounterRequests>,
+    guard: Option<DropReader>,
+}
+
 /// Why the daemon exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
@@ -36,27 +43,25 @@ pub enum Shutdown {
 
 /// Brings the tunnel up from the saved state. Call this before [`serve`], which retries after a failure.
 pub async fn restore<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
-    daemon.set_host_network(read_host_network(ifname));
+    refresh_host_network(daemon, ifname);
     daemon.clean_up_stale_rules().await;
     daemon.tick(std::time::Instant::now()).await;
 }
 
-/// Serves `daemon` on `listener` until `shutdown` resolves; the tunnel is then down. `run_mark`
-/// must be read before this process writes to its state directory.
+/// Serves `daemon` on `listener` until `shutdown` resolves; the tunnel is then down.
 pub async fn serve<T: Tunnel>(
     mut daemon: Daemon<T>,
     listener: UnixListener,
     ifname: &str,
-    mut run_mark: RunMark,
     shutdown: impl Future<Output = Shutdown>,
 ) {
-    let counters = daemon.counters.clone();
+    let counters = Counters { forwarder: daemon.counters.clone(), guard: daemon.drop_reader() };
     let (requests_tx, mut requests) = mpsc::channel::<PendingRequest>(CONNECTIONS_MAX);
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut watch = Watch::with_routes();
     let mut clock = ClockOffset::read();
     // The network may have changed before the watch began.
-    daemon.set_host_network(read_host_network(ifname));
+    refresh_host_network(&mut daemon, ifname);
     let after = daemon.tick(std::time::Instant::now()).await;
     let (mut due, mut awake_until) =
         (Instant::now() + after, since_boot() + after + SUSPEND_THRESHOLD);
@@ -73,17 +78,13 @@ pub async fn serve<T: Tunnel>(
                 }
             },
             Some((request, reply_tx)) = requests.recv() => {
-                let mut reply = daemon.handle(request, std::time::Instant::now()).await;
-                if let Reply::Status(status) = &mut reply {
-                    let clock_warning = run_mark.clock_behind_warning(SystemTime::now(), &status.peers);
-                    status.warnings.extend(clock_warning);
-                }
+                let reply = daemon.handle(request, std::time::Instant::now()).await;
                 // The client may be gone; the request has taken effect anyway.
                 let _ = reply_tx.send(reply);
                 due = Instant::now();
             }
             () = watch.changed() => {
-                daemon.set_host_network(read_host_network(ifname));
+                refresh_host_network(&mut daemon, ifname);
                 due = Instant::now();
             }
             () = sleep_until(due) => {
@@ -96,7 +97,6 @@ pub async fn serve<T: Tunnel>(
                     tracing::info!("resumed from suspend; probing peers");
                     daemon.slept();
                 }
-                run_mark.update(SystemTime::now());
                 let after = daemon.tick(std::time::Instant::now()).await;
                 // The machine may also be suspended during the tick.
                 (due, awake_until) = (Instant::now() + after, tick_start + after + SUSPEND_THRESHOLD);
@@ -137,11 +137,12 @@ impl ClockOffset {
     }
 }
 
-fn read_host_network(ifname: &str) -> HostNetwork {
+fn refresh_host_network<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
     let read = Interfaces::read()
         .inspect_err(|error| tracing::warn!("cannot read the interfaces: {error}"));
     let interfaces = read.unwrap_or_default();
-    HostNetwork {
+    daemon.set_local_networks(interfaces.local_networks(ifname), std::time::Instant::now());
+    daemon.set_host_network(HostNetwork {
         networks: interfaces.networks(ifname),
         tunnels: interfaces.tunnels(ifname),
         pinned: interfaces.container_networks().into_iter().map(|(_, network)| network).collect(),
@@ -149,14 +150,14 @@ fn read_host_network(ifname: &str) -> HostNetwork {
         required: interfaces.routers(ifname),
         name_servers: name_servers(),
         ..HostNetwork::default()
-    }
+    });
 }
 
 fn spawn_connection(
     stream: UnixStream,
     permits: &Arc<Semaphore>,
     requests: &mpsc::Sender<PendingRequest>,
-    counters: &Option<CounterRequests>,
+    counters: &Counters,
 ) {
     if !local::is_authorized(&stream) {
         tracing::warn!("rejected a local connection from another user");
@@ -182,17 +183,24 @@ fn spawn_connection(
 async fn dispatch_request(
     request: Request,
     requests: mpsc::Sender<PendingRequest>,
-    counters: Option<CounterRequests>,
+    counters: Counters,
 ) -> Reply {
     // cvlan-ctrl polls without peers every second. All other status requests come from users and
     // need current counters.
     let needs_counters = matches!(&request, Request::Status(question) if !question.without_peers);
-    if let Some(counters) = counters.filter(|_| needs_counters) {
-        counters.wait_for_reading().await;
+    if let Some(forwarder) = counters.forwarder.filter(|_| needs_counters) {
+        forwarder.wait_for_reading().await;
     }
     let (reply_tx, reply) = oneshot::channel();
     let _ = requests.send((request, reply_tx)).await;
-    reply.await.unwrap_or_else(|_| Reply::error("ending", "cvland is shutting down"))
+    let mut reply =
+        reply.await.unwrap_or_else(|_| Reply::error("ending", "cvland is shutting down"));
+    if let (Reply::Status(status), Some(guard)) = (&mut reply, counters.guard)
+        && needs_counters
+    {
+        status.warnings.extend(guard.warning().await);
+    }
+    reply
 }
 
 #[cfg(test)]

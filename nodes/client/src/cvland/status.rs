@@ -12,11 +12,11 @@ use cvlan_tunnel::{self as tunnel, Conflict, Tunnel};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 impl<T: Tunnel> Daemon<T> {
-    pub(super) async fn status(&self, question: StatusQuery) -> Status {
+    pub(super) async fn status(&self, question: StatusQuery, now: Instant) -> Status {
         let (conflicts, faults) =
             (self.tunnel.conflicts(), self.forwarding_warnings.borrow().clone());
         let (checkpoint, peers) = match question.without_peers {
@@ -39,11 +39,14 @@ impl<T: Tunnel> Daemon<T> {
                 .iter()
                 .map(warning)
                 .chain(faults)
+                .chain(self.isolation_warning())
+                .chain(self.save_warning())
+                .chain(self.short_names_warning())
                 .chain(self.overlap_warning(&conflicts))
                 .chain(self.ipv6_off())
                 .chain(self.dns.warnings())
                 .chain(self.exit_dns_warning())
-                .chain(self.firewall_warning.borrow().clone())
+                .chain(self.firewall_warnings.borrow().clone())
                 .chain(self.host_guard.warnings.borrow().clone())
                 .chain(self.stack.as_ref().and_then(|stack| stack.exhaustion_warning()))
                 .collect(),
@@ -58,6 +61,9 @@ impl<T: Tunnel> Daemon<T> {
                 false => drop_counters(&self.tunnel.drops()),
             },
             gateway: self.gateway_id().map(|id| id.to_string()).unwrap_or_default(),
+            down: self.down_status(now),
+            ignores_routes: !self.preferences.values.accept_routes,
+            blocks_lan: self.blocks_lan(),
             proxy: self.proxy.map(|at| at.to_string()).unwrap_or_default(),
         }
     }

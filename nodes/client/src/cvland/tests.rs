@@ -538,3 +538,50 @@ fn a_start_without_a_table_takes_open_connections_from_the_kernel() {
     std::fs::remove_file(dir.path().join(connections::CONNECTIONS)).unwrap();
     assert_eq!(tracked_at_start(), 1, "after an upgrade");
 }
+
+#[tokio::test]
+async fn an_upgrade_keeps_short_names_and_proofs_as_the_machine_had_them() {
+    let block = r#"{"ifname": "cvlan0", "port": 51820, "routes": {}, "on_site": ["192.168.1.7/24"],
+        "gateways": {"192.168.1.1": "02:00:00:00:00:01"}, "names": {"domains": [], "exempt": [], "blocks_all": false}}"#;
+    for (version, variable, has_short_names, proofs) in [
+        ("new", None, false, 0),
+        ("0.2", None, true, 0),
+        ("0.2", Some(false), false, 0),
+        ("0.3", None, false, 1),
+    ] {
+        let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::default());
+        if version != "new" {
+            daemon(dir.path(), &fake).handle(config("a.1", vec![]), Instant::now()).await;
+            std::fs::remove_file(dir.path().join("preferences.json")).unwrap();
+        }
+        if version == "0.3" {
+            std::fs::write(dir.path().join("block.json"), block).unwrap();
+        }
+        for _ in ["upgrade", "restart"] {
+            let mut daemon = daemon(dir.path(), &fake);
+            let variables = Variables { docker_short_names: variable, ..Variables::default() };
+            daemon.load_preferences(dir.path(), variables);
+            daemon.handle(config("a.1", vec![]), Instant::now()).await;
+            let values = &daemon.preferences.values;
+            assert_eq!(values.docker_short_names, has_short_names, "{version}");
+            assert_eq!(values.known_networks.len(), proofs, "{version}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn down_works_on_a_full_disk_and_is_saved_once_there_is_space() {
+    let (dir, fake) = (tempfile::tempdir().unwrap(), Fake::default());
+    let mut first = daemon(dir.path(), &fake);
+    let now = Instant::now();
+    first.handle(config("a.1", vec![]), now).await;
+    let obstacle = dir.path().join("preferences.new");
+    std::fs::create_dir(&obstacle).unwrap();
+
+    let reply = first.handle(Request::Query(r#"{"Down": {}}"#.to_owned()), now).await;
+    assert!(matches!(reply, Reply::Error(_)) && fake.runs.lock().is_none(), "{reply:?}");
+    assert!(first.save_warning().is_some() && !daemon(dir.path(), &fake).is_down());
+    std::fs::remove_dir(obstacle).unwrap();
+    first.tick(now).await;
+    assert!(first.save_warning().is_none() && daemon(dir.path(), &fake).is_down());
+}

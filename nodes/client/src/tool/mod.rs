@@ -1,6 +1,7 @@
 //! The `cvlancli` commands, one per file. Data goes to stdout, everything else to stderr.
 
 pub mod debug;
+pub mod down;
 pub mod exit;
 pub mod join;
 pub mod nc;
@@ -9,6 +10,7 @@ pub mod peers;
 pub mod ping;
 mod release_key;
 pub mod service;
+pub mod set;
 pub mod settings;
 pub mod status;
 pub mod update;

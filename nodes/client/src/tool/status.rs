@@ -6,7 +6,9 @@ use cvlan_link::local::{DnsStatus, DropCounter, Dropped};
 use std::fmt::Write;
 
 pub(super) const UNBLOCK_REMEDY: &str =
-    "to unblock the network without cvland, run `systemctl stop cvland && cvland --clean-up`";
+    "to unblock the network without cvland, run `sudo cvlancli down`";
+const PORTAL_REMEDY: &str =
+    "if this network has a login page, or the tunnel is in the way, run `cvlancli down --for 5m`";
 
 /// Prints it. `verbose` adds the sync state, and a line for each peer.
 pub fn show(status: &Status, verbose: bool, format: Format) -> anyhow::Result<()> {
@@ -40,6 +42,9 @@ fn text(status: &Status, verbose: bool) -> String {
         (true, false) => format!("not connected: {}", status.error),
     };
     line("controller", &controller);
+    if status.running && !status.connected && status.is_ready() {
+        line("remedy", PORTAL_REMEDY);
+    }
     line("certificate", &format!("valid until {}", status.certificate_until));
     if let Some(at) = status.key_expires_at {
         line("key expiry", &at.to_utc_text());
@@ -55,6 +60,10 @@ fn text(status: &Status, verbose: bool) -> String {
         Some("") => "cvland is not configured: check its log",
         Some(_) => "up",
     };
+    if let Some(down) = status.down_summary() {
+        line("tunnel", &down);
+        return text;
+    }
     line("tunnel", tunnel);
     if status.data_plane.is_none() {
         line("remedy", &format!("check the log of cvland; {UNBLOCK_REMEDY}"));
@@ -62,14 +71,25 @@ fn text(status: &Status, verbose: bool) -> String {
     if let Some(exit) = &status.exit {
         line("internet", &format!("through {exit}"));
     }
+    if status.blocks_lan {
+        line("LAN", "blocked; to allow it, run `cvlancli set --exit-lan-access`");
+    }
+    if status.ignores_routes {
+        line("routes", "not accepted; to use them, run `cvlancli set --accept-routes`");
+    }
     if let Some(dns) = &status.dns {
         line("names", &names_summary(dns));
         if verbose || dns.dropped > 0 {
             line("dns packets", &format!("{} received, {} dropped", dns.queries, dns.dropped));
         }
     }
-    if let Some(blocked) = status.blocked_summary() {
-        line("blocked", &blocked);
+    if let Some(blocked) = status.blocked_summary().filter(|_| !status.ignores_routes) {
+        line(
+            "blocked",
+            &format!(
+                "{blocked}; `cvlancli set --accept-routes=false` leaves all subnets to the local network"
+            ),
+        );
     }
     line("relay", if status.relay.is_empty() { "not connected" } else { &status.relay });
     if !status.proxy.is_empty() {
@@ -220,7 +240,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|shown| shown == line), "{line:?} is missing in\n{text}");
         }
-        assert!(text.contains("cvland --clean-up"), "{text}");
+        assert!(text.contains("cvlancli down"), "{text}");
         assert!(!text.contains("9.9.9.8"), "an hour ago");
     }
 }

@@ -54,7 +54,13 @@ pub fn check(system: &mut impl System, witnesses: Option<&[String]>) -> Result<(
     while system.now() < deadline {
         system.sleep(Duration::from_secs(1));
         stable += 1;
-        if let Some(problem) = connection_problem(system.status().as_ref()) {
+        let status = system.status();
+        // A rollback would undo the user's `cvlancli down`, and blame the package.
+        if status.as_ref().is_some_and(|status| status.connected && status.down.is_some()) {
+            if stable >= required {
+                return Ok(());
+            }
+        } else if let Some(problem) = connection_problem(status.as_ref()) {
             (stable, reason) = (0, unstable(problem));
         } else if stable >= required {
             if reaches_peers(system, witnesses) {

@@ -1,6 +1,6 @@
 //! The agent's status, as the updater reads it.
 
-use cvlan_link::local::{DIRECT, RELAYED};
+use cvlan_link::local::{DIRECT, RELAYED, UserDown};
 use serde::Deserialize;
 
 /// The part of `cvlan-ctrl status -o json` that the check needs. Another version prints it, so any field may be missing.
@@ -10,6 +10,7 @@ pub struct AgentStatus {
     pub connected: bool,
     pub data_plane: Option<String>,
     pub peers: Vec<Peer>,
+    pub down: Option<UserDown>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -128,6 +128,7 @@ impl System for Model {
                 let is_down = self.has(Defect::NoDataPlane) || self.has(Defect::BrokenRollback);
                 let path = if self.has(Defect::DropsPackets) { "unreached" } else { "direct" };
                 AgentStatus {
+                    down: None,
                     connected: !self.is_offline && !is_flapping,
                     data_plane: (!is_down).then(|| "1.1".to_owned()),
                     peers: vec![Peer { node_id: "peer".into(), path: path.into() }],

@@ -6,7 +6,7 @@ use cvlan_testkit::until_blocking;
 use std::process::Stdio;
 
 #[test]
-fn clone_takes_its_tunnel_down_and_original_stays_reachable() {
+fn clone_drops_its_peers_and_original_stays_reachable() {
     let Some(net) = net() else { return };
     let [web, db, twin] = ["web", "db", "twin"].map(|name| Netns::new(name).unwrap());
     for (netns, host) in [(&web, 50), (&db, 60), (&twin, 70)] {
@@ -42,6 +42,7 @@ fn clone_takes_its_tunnel_down_and_original_stays_reachable() {
         let list = controller.ctl("-t acme node list");
         if list.contains("online, duplicate identity") { Ok(()) } else { Err(list) }
     });
-    wait_for("only one of them has a tunnel", || has_tunnel(&db) != has_tunnel(&twin));
+    let is_isolated = |machine: &Machine<'_>| machine.cli(&["status"]).contains("has no peers");
+    wait_for("only one of them has peers", || is_isolated(&original) != is_isolated(&clone));
     web.wait_until_reachable(&address);
 }

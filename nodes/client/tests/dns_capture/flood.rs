@@ -118,11 +118,11 @@ fn names_resolve_while_the_tunnel_goes_down_and_up_just_after_a_flood() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     flood_until_isolated(&site.web);
-    office.controller.ctl("-t acme node disable web");
+    office.web.cli(&["down"]);
     wait_for("the rules are gone", || site.rules().is_empty());
     site.assert_resolves_without_cvland();
 
-    office.controller.ctl("-t acme node enable web");
+    office.web.cli(&["up"]);
     wait_for_address(&site.web, "db", &office.db_address);
     flood_until_isolated(&site.web);
     wait_for_address(&site.web, "db", &office.db_address);

@@ -399,30 +399,31 @@ fn an_ipv6_server_is_captured_behind_a_strict_reverse_path_filter() {
 }
 
 #[test]
-fn a_containers_queries_meet_the_firewall_as_its_own_packets() {
+fn a_compose_containers_socket_keeps_resolving_when_the_capture_ends() {
     let Some(site) = Site::new() else { return };
     let office = site.start_resolving();
     let container = container(&site.web, SERVER);
-    wait_for("the rules for the bridge", || {
-        site.web
-            .command("nft")
-            .arg("list table ip cvlan-egress-51820")
-            .output()
-            .unwrap()
-            .status
-            .success()
-    });
-    let before = site.server.queried_names().len();
+    for command in ["link set docker0 down", "link set docker0 name br-0123456789ab up"] {
+        ip(&format!("-n {} {command}", site.web.0));
+    }
+    // nginx and HAProxy keep their source port.
+    let ask = |name: &str| dig(&container, &format!("+tries=1 +time=1 -b 172.17.0.2#5555 {name}"));
+    wait_for_address(&container, "db.office.internal", &office.db_address);
+    wait_for_address(&container, "db", "");
+    office.web.cli(&["set", "--docker-short-names"]);
+    wait_for_address(&container, "db", &office.db_address);
 
-    for transport in ["+notcp", "+tcp"] {
-        assert_eq!(dig(&container, &format!("{transport} db")), office.db_address);
+    for [end, resume] in [["down", "up"], ["set --accept-dns=false", "set --accept-dns"]] {
+        let is_kept = || {
+            let table = site.web.command("nft").arg("list ruleset").output().unwrap().stdout;
+            String::from_utf8(table).unwrap().contains(&format!("daddr {SERVER} "))
+        };
+        wait_for("the container keeps its source address", is_kept);
+        wait_for("cvland answers", || ask("db") == office.db_address);
+        office.web.cli(&Vec::from_iter(end.split(' ')));
+        wait_for("the network's server answers", || {
+            ask("db").is_empty() && ask("bank.example") == PUBLIC
+        });
+        office.web.cli(&Vec::from_iter(resume.split(' ')));
     }
-    filter(
-        &site.web,
-        "table ip wall { chain out { type filter hook forward priority 0; iifname docker0 oifname wan reject; }; }\n",
-    );
-    for transport in ["+notcp", "+tcp"] {
-        assert_eq!(dig(&container, &format!("{transport} +tries=1 +time=1 bank.example")), "");
-    }
-    assert_eq!(site.server.queried_names().len(), before);
 }

@@ -2,8 +2,9 @@
 
 use crate::namespaces::{Netns, ip, tool, wait_for};
 use crate::{Lan, connected, connected_with_clocks, device, routed};
-use cvlan_link::local::{Reply, Request, StatusQuery};
-use cvlan_testkit::skip;
+use cvlan_link::local::{Reply, Request, StatusQuery, Warning};
+use cvlan_proto::v1;
+use cvlan_testkit::{skip, until_blocking};
 
 fn output(netns: &Netns, line: &str) -> String {
     let output = netns.command("sh").args(["-ec", line]).output().unwrap();
@@ -252,16 +253,86 @@ fn tcp_replies_leave_by_a_management_vpn() {
 
 #[test]
 fn pods_without_a_bridge_reach_the_cvlan_address() {
-    let Some((a, _b, _daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let Some((a, _b, daemon_a, _daemon_b)) = connected().filter(|_| has_nft()) else { return };
     let lan = Lan::new(&a.netns);
     lan.join("192.168.7.1/24");
     lan.others(&["192.168.7.9/24"]);
     output(&lan.there, "ip route add default via 192.168.7.1");
     wait_for("the guard", || !lan.there.pings("10.77.0.1"));
+    let advice = |it: &Warning| it.detail.contains("--trusted-interfaces 'lan'");
+    assert!(daemon_a.status().warnings.iter().any(advice));
+    for (trusted, is_reachable) in [(r#"["la*"]"#, true), ("[]", false)] {
+        daemon_a
+            .request(Request::Query(format!(r#"{{"Set": {{"trusted_interfaces": {trusted}}}}}"#)));
+        wait_for(trusted, || lan.there.pings("10.77.0.1") == is_reachable);
+    }
 
     for (old, new) in [("lan", "eni1"), ("eni1", "gke1"), ("gke1", "azv1")] {
         output(&a.netns, &format!("ip link set {old} down; ip link set {old} name {new} up"));
         lan.there.wait_until_reachable("10.77.0.1");
+    }
+}
+
+/// An administrator saves the firewall with `nft list ruleset`, and the host boots without any of the devices.
+#[test]
+fn the_tables_of_each_phase_load_on_a_bare_host_and_leave_it_working() {
+    let Some((a, b, daemon_a, daemon_b)) = connected().filter(|_| has_nft()) else { return };
+    let lan = Lan::new(&a.netns);
+    lan.join("192.168.7.1/24");
+    output(
+        &a.netns,
+        "ip link add br-0123456789ab type bridge; ip link set br-0123456789ab up
+        ip addr add 172.18.0.1/16 dev br-0123456789ab; ip route add default via 192.0.2.2",
+    );
+    let mut saved = Vec::new();
+    let mut save_with = |parts: &[&str]| {
+        saved.push(until_blocking(&parts.join(", "), || {
+            let rules = output(&a.netns, "nft list ruleset");
+            if parts.iter().all(|part| rules.contains(part)) { Ok(rules) } else { Err(rules) }
+        }));
+    };
+    let peer = b.peer(daemon_b.public_key(), &["192.0.2.2:51820"]);
+    let peer = v1::Peer { answers_dns: Some(true), ..peer };
+    let configure = |has_exit: bool| {
+        let mut config =
+            routed(&a, &peer, (&["0.0.0.0/0", "10.8.0.0/16"], &["192.168.7.0/24"]), has_exit);
+        let own = config.own.as_mut().unwrap();
+        own.cvlan = "office".to_owned();
+        own.tenant = "acme".to_owned();
+        daemon_a.apply_config(config);
+    };
+
+    configure(true);
+    save_with(&["cvlan-dns-51820", "cvlan-host-51820", "cvlan-51820", "chain docker_dns"]);
+    configure(false);
+    daemon_a.signal("-USR1");
+    save_with(&["cvlan-names-51820", "timeout 15s"]);
+    daemon_a.kill();
+    let state = a.dir.path().join("state");
+    output(
+        &a.netns,
+        &format!(
+            "{} service block --cvland-state-dir {}",
+            env!("CARGO_BIN_EXE_cvlancli"),
+            state.display()
+        ),
+    );
+    save_with(&["cvlan-names-51820", "{ ipv4, ipv6 }"]);
+
+    for (phase, rules) in saved.iter().enumerate() {
+        let host = Netns::new(&format!("bare{phase}")).unwrap();
+        let file = a.dir.path().join("saved.nft");
+        std::fs::write(&file, rules).unwrap();
+        output(&host, &format!("nft -f {}", file.display()));
+        let lan = Lan::new(&host);
+        lan.join("192.168.7.1/24");
+        lan.others(&["192.168.7.9/24"]);
+        lan.there.wait_until_reachable("192.168.7.1");
+        // The rules of an exit node expire within their lease.
+        wait_for("a DNS query leaves", || {
+            let query = host.command("bash").args(["-c", "echo >/dev/udp/192.168.7.9/53"]).output();
+            query.unwrap().status.success()
+        });
     }
 }
 

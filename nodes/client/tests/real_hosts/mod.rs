@@ -5,6 +5,7 @@
 //! ```
 
 mod kernel_wireguard;
+mod ordinary_use;
 mod unprivileged;
 
 use crate::dns_kit::{NameServer, set_name_servers};
@@ -240,7 +241,8 @@ fn a_machine_leaves_after_a_clean_up_in_soak() {
     enable_static_network(&host);
     let _cvlan = site.enrol(&host);
     break_cvland(&host);
-    assert!(host.run("! cvlancli exit off 2>&1").contains("cvland --clean-up"));
+    assert!(host.run("! cvlancli exit off 2>&1").contains("cvlancli down"));
+    host.run(&format!("cvlancli down; ping -c1 {INTERNET_HOST}; ! cvlancli up"));
 
     host.run("cp -p /var/lib/cvland/config.json /root/");
     host.run("systemctl stop cvland && cvland --clean-up && cvlancli leave --yes");

@@ -67,3 +67,23 @@ fn the_updater_follows_a_ca_rotation_and_a_custom_path_keeps_working_in_soak() {
     host.wait_for(PING_PEER);
     check_sandbox(&host);
 }
+
+#[test]
+fn the_daemons_run_as_root_while_their_user_fails_also_with_a_read_only_etc_in_soak() {
+    let Some(site) = Site::new() else { return };
+    let (_netns, host) = site.boot();
+    enable_static_network(&host);
+    let _cvlan = site.enrol(&host);
+    let restart_as = |user: &str| {
+        host.run("systemctl restart cvland cvlan-ctrl");
+        host.wait_for(&format!(
+            "[ $(ps -o user= -C cvland,cvlan-ctrl | uniq) = {user} ]; {PING_PEER}"
+        ));
+    };
+
+    host.run("mount --bind /etc /etc; mount -o remount,bind,ro /etc; chmod 600 /dev/net/tun");
+    restart_as("root");
+    host.run("journalctl -u cvlan-user | grep 'run as root.*cvlan-trial'");
+    host.run("chmod 666 /dev/net/tun");
+    restart_as("cvlan");
+}

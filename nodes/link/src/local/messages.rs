@@ -18,8 +18,11 @@ pub const AWAY: &str = "away";
 const RECENT_DROPS_S: u64 = 60 * 60;
 const RECENT_DROPS_MAX: usize = 5;
 
-/// Warning code: this machine's clock is behind, so peers reject its handshakes.
-pub const CLOCK_BEHIND: &str = "clock_late";
+/// Warning code: the data daemon has no peers, and blocks private traffic. See [`Request::Isolate`].
+pub const ISOLATED: &str = "isolated";
+
+/// Error code: the daemon is of a version that lacks the request.
+pub const REQUEST_UNKNOWN: &str = "request_unknown";
 
 /// A request to a daemon.
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -40,6 +43,10 @@ pub enum Request {
     /// A tool's query, as JSON. Returns [`Reply::Response`].
     #[prost(string, tag = "5")]
     Query(String),
+    /// Remove all peers, but keep private traffic blocked. Only the exit node and the controllers of
+    /// this configuration apply. Returns [`Reply::Done`].
+    #[prost(message, boxed, tag = "6")]
+    Isolate(Box<Config>),
 }
 
 /// A daemon's reply.
@@ -79,14 +86,14 @@ impl Reply {
     pub fn unknown() -> Self {
         let detail = "this daemon does not support the request; if it is still running an older version, \
              restart it";
-        Self::error("request_unknown", detail)
+        Self::error(REQUEST_UNKNOWN, detail)
     }
 }
 
 /// A client's frame. The request is absent if it comes from a newer version.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct RequestFrame {
-    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6")]
     pub request: Option<Request>,
 }
 
@@ -253,6 +260,23 @@ pub struct Status {
     /// Absent while the tunnel is down, in userspace mode, and from older daemons.
     #[prost(message, optional, tag = "22")]
     pub dns: Option<DnsStatus>,
+    /// Present after `cvlancli down`.
+    #[prost(message, optional, tag = "31")]
+    pub down: Option<UserDown>,
+    /// The machine does not accept routes.
+    #[prost(bool, tag = "32")]
+    pub ignores_routes: bool,
+    /// The machine uses an exit node without LAN access.
+    #[prost(bool, tag = "33")]
+    pub blocks_lan: bool,
+}
+
+/// A user has taken the tunnel down. Tools print it as JSON.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct UserDown {
+    /// Seconds until the tunnel comes up by itself; absent if it waits for `cvlancli up`.
+    #[prost(uint64, optional, tag = "1")]
+    pub remaining_s: Option<u64>,
 }
 
 /// How programs of this machine resolve names. Tools print it as JSON.

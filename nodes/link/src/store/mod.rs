@@ -15,6 +15,7 @@ mod gateway;
 mod hosts;
 mod names;
 mod offers;
+mod preferences;
 mod refusal;
 mod removal;
 #[cfg(test)]
@@ -231,6 +232,7 @@ impl Store {
         exit::prepare(&sql)?;
         hosts::prepare(&sql)?;
         offers::prepare(&sql)?;
+        preferences::prepare(&sql)?;
         refusal::prepare(&sql)?;
         removal::prepare(&sql)?;
         let learns = features::needs_resync(&sql)?;

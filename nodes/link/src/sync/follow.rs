@@ -19,7 +19,9 @@ use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPE
 use crate::store::StoreError;
 use cvlan_base::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_base::id::Checkpoint;
-use cvlan_base::sync::{CA_ROTATION, DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature};
+use cvlan_base::sync::{
+    AWAIT_ENABLED, CA_ROTATION, DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature,
+};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -166,13 +168,15 @@ impl Follow {
         let mut backoff = Backoff::new(self.urls.len());
         let (mut at, mut doublings) = (0, 0);
         let mut learned = Discovery::default();
+        let mut is_disabled = false;
         loop {
             let Some(url) = self.urls.get(at % self.urls.len().max(1)).cloned() else {
                 return Err(StoreError::Corrupt("no controller URL"));
             };
             let since = Instant::now();
             learned = learned.resumed(SystemTime::now());
-            let ended = self.stream(&url, sink, &learned).await?;
+            let ended = self.stream(&url, sink, &learned, is_disabled).await?;
+            let was_disabled = std::mem::take(&mut is_disabled);
             if !matches!(ended, StreamEnd::Broken { .. }) {
                 // A redirect may name new controllers, which only a discovery stores.
                 learned = Discovery::default();
@@ -198,8 +202,18 @@ impl Follow {
                     self.set_status(&url, false, Some(detail.clone()));
                     return Ok(End::Deleted(detail));
                 }
+                StreamEnd::Bye { code, detail } if code == DISABLED => {
+                    sink.wipe()?;
+                    is_disabled = true;
+                    // The controller holds the next request until the node is enabled. An older one refuses it at once.
+                    let wait = match was_disabled {
+                        true => Backoff::wait_long().saturating_sub(since.elapsed()),
+                        false => Backoff::new(1).wait(),
+                    };
+                    (format!("{detail} ({code})"), wait)
+                }
                 StreamEnd::Bye { code, detail } => {
-                    if code == DISABLED || code == DUPLICATE_IDENTITY {
+                    if code == DUPLICATE_IDENTITY {
                         sink.wipe()?;
                     }
                     // Retry the same controller slowly: it is up, and nothing will change soon. Two
@@ -237,6 +251,7 @@ impl Follow {
         url: &ControllerUrl,
         sink: &impl Sink,
         learned: &Discovery,
+        is_disabled: bool,
     ) -> Result<StreamEnd, StoreError> {
         let (controller, tenant) = (self.controller.clone(), self.tenant.clone());
         let persist = |urls: &[ControllerUrl], pins: Option<&v1::CaPins>| {
@@ -245,10 +260,12 @@ impl Follow {
             }
             pins.map_or(Ok(()), |pins| sink.authorities(pins))
         };
-        let stream = match controller
-            .upgrade(url, &path_with_epoch(PATH, sink.checkpoint()?), PROTOCOL)
-            .await
-        {
+        // A disabled node has no checkpoint.
+        let path = match is_disabled {
+            true => format!("{PATH}?{AWAIT_ENABLED}"),
+            false => path_with_epoch(PATH, sink.checkpoint()?),
+        };
+        let stream = match controller.upgrade(url, &path, PROTOCOL).await {
             Ok(stream) => stream,
             Err(error) => {
                 if let Some((code, detail)) = error.refusal() {

@@ -114,7 +114,7 @@ impl CaptureRouting {
     }
 }
 
-/// A firewall's reverse-path filter looks up a response's source with its mark, but without ports.
+/// firewalld's IPv6 reverse-path filter looks up a response's source with its mark, but without ports.
 pub(super) fn response_rule(port: u16) -> Rule {
     Rule {
         table: TABLE_UDP + u32::from(port),

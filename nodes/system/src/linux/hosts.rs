@@ -67,11 +67,27 @@ pub fn record_section(lines: Vec<String>) -> Vec<String> {
 /// Returns true for a line that a block may contain: an address with its names, or the heading of the records.
 pub fn is_block_line(line: &str) -> bool {
     let entry = line.strip_suffix(RECORD_SUFFIX).unwrap_or(line);
-    let is_entry = entry.split_once(' ').is_some_and(|(address, names)| {
-        address.parse::<IpAddr>().is_ok()
-            && names.chars().all(|c| c.is_ascii_alphanumeric() || "-_. ".contains(c))
-    });
+    let is_entry = entry
+        .split_once(' ')
+        .is_some_and(|(address, name)| address.parse::<IpAddr>().is_ok() && is_hosts_name(name));
     is_entry || line == RECORDS_HEADING
+}
+
+/// Returns true for a name within the limits of RFC 1035, section 2.3.4. Labels may contain underscores.
+pub fn is_dns_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    name.len() <= 253 && name.split('.').all(is_label)
+}
+
+/// Returns true if a block may define this name. Short names and loopback names belong to the host.
+pub fn is_hosts_name(name: &str) -> bool {
+    let Some((_, top_level)) = name.rsplit_once('.') else { return false };
+    let is_loopback = name.to_ascii_lowercase().starts_with("localhost")
+        && top_level.to_ascii_lowercase().starts_with("localdomain");
+    is_dns_name(name) && !is_loopback && !top_level.eq_ignore_ascii_case("localhost")
 }
 
 /// The device whose block begins with this line.

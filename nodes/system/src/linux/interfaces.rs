@@ -76,7 +76,7 @@ pub fn interface_exists(name: &str) -> bool {
     interface_index(name).is_some()
 }
 
-pub fn interface_index(name: &str) -> Option<u32> {
+pub(super) fn interface_index(name: &str) -> Option<u32> {
     let socket = socket(AddressFamily::INET, SocketType::DGRAM, None);
     socket.and_then(|socket| name_to_index(&socket, name)).ok()
 }
@@ -93,6 +93,11 @@ pub fn is_ipv6_off(interface: &str) -> bool {
 pub fn has_carrier(interface: &str) -> bool {
     let carrier = fs::read_to_string(format!("/sys/class/net/{interface}/carrier"));
     carrier.map_or(true, |carrier| carrier.trim() != "0")
+}
+
+pub fn carrier_changes(interface: &str) -> u64 {
+    let text = fs::read_to_string(format!("/sys/class/net/{interface}/carrier_changes"));
+    text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or_default()
 }
 
 /// Total number of packets that an interface has sent and received.

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+mod conntrack;
 mod dns_device;
 mod dns_rules;
 mod file_watch;
@@ -14,6 +15,7 @@ mod forwarding_rules;
 pub mod helper;
 mod hosts;
 mod interfaces;
+mod neighbours;
 mod netlink;
 mod nft;
 mod nft_watch;
@@ -28,26 +30,29 @@ mod tun;
 mod upstream;
 mod watch;
 
+pub use conntrack::delete_connections;
 pub use dns_device::QueryDevice;
 pub use dns_rules::{CaptureRouting, RESPONSE_MARK, UNCAPTURED_MARK};
 pub use file_watch::FileWatch;
 pub use forwarding::{forwarding_set, is_forwarding, is_forwarding_from};
 pub use forwarding_rules::confine_forwarding;
-pub use hosts::{NameBlock, entries, is_block_line, record_section, system_hosts_file};
+pub use hosts::{
+    NameBlock, entries, is_block_line, is_dns_name, is_hosts_name, record_section,
+    system_hosts_file,
+};
 pub use interfaces::{
-    has_carrier, host_addresses, interface_exists, interface_index, interfaces_read, is_ipv6_off,
+    carrier_changes, has_carrier, host_addresses, interface_exists, interfaces_read, is_ipv6_off,
     packets_of,
 };
+pub use neighbours::resolve_neighbour;
 pub use netlink::{interface_to, source_to};
 pub use nft::{FilterError, FilterTable, find_closed_firewall};
 pub use nft_watch::{RuleLoss, TableWatch};
 pub use routing::{DeviceRouting, MARK, block_routes, purge_rules, release_rules};
 pub use search_list::search_domains;
 pub use tcp_sockets::tcp_connections;
-pub use tun::Tun;
-pub use upstream::{
-    NameServerWatch, first_name_server, hardware_addresses, has_default_route, name_servers,
-};
+pub use tun::{Tun, tun_owner};
+pub use upstream::{NameServerWatch, first_name_server, has_default_route, name_servers};
 pub use watch::Watch;
 
 /// Registers a file descriptor for read readiness.

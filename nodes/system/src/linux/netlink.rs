@@ -338,7 +338,7 @@ impl Netlink {
         self.read_replies().map(drop)
     }
 
-    fn dump(&self, message: Message) -> io::Result<Vec<Message>> {
+    pub fn dump(&self, message: Message) -> io::Result<Vec<Message>> {
         self.send(message, NLM_F_DUMP)?;
         self.read_replies()
     }
@@ -395,7 +395,7 @@ fn has_changed(result: io::Result<()>, kind: io::ErrorKind) -> io::Result<bool> 
     result.map(|()| true).or_else(|error| if error.kind() == kind { Ok(false) } else { Err(error) })
 }
 
-fn family(ipv6: bool) -> AddressFamily {
+pub(super) fn family(ipv6: bool) -> AddressFamily {
     if ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet }
 }
 
@@ -428,6 +428,11 @@ fn route_message(device: u32, route: &KernelRoute) -> RouteMessage {
     (header.address_family, header.destination_prefix_length) = (family(ipv6), range.prefix_len());
     header.protocol = RouteProtocol::Kernel;
     (header.kind, header.scope) = match kind {
+        // The kernel resolves a next hop only through routes of link scope. It thus finds a gateway on the local
+        // network, even if the CVLAN routes the same prefix.
+        RouteKind::To(RouteTarget::Tunnel) if *table != MAIN => {
+            (RouteType::Unicast, RouteScope::Universe)
+        }
         RouteKind::To(RouteTarget::Tunnel) | RouteKind::Reservation => {
             (RouteType::Unicast, RouteScope::Link)
         }

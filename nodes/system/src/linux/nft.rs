@@ -76,7 +76,11 @@ impl PacketFilter for FilterTable {
     async fn names(&self, set: &str) -> Result<Vec<String>, FilterError> {
         let items = listed(&run(&["-j", "list", "set", "inet", &self.0, set], "").await?)?;
         let elements = items.into_iter().filter_map(|item| item.set).flat_map(|set| set.elem);
-        Ok(elements.filter_map(|element| element.as_str().map(str::to_owned)).collect())
+        // An element with a timeout is an object.
+        let name = |element: Value| {
+            element.pointer("/elem/val").unwrap_or(&element).as_str().map(str::to_owned)
+        };
+        Ok(elements.filter_map(name).collect())
     }
 
     async fn counters(&self) -> Result<BTreeMap<String, u64>, FilterError> {

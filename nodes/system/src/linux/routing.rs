@@ -86,7 +86,7 @@ impl Routing for DeviceRouting {
         let result = self.endpoint_rule_set();
         self.log_once("peers inside a routed subnet may fail the reverse-path check", result);
         // This fails without IPv6. The capture's self-test reports any other failure that matters.
-        let _ = for_families(|ipv6| self.netlink.rule_add(&response_rule(self.port), ipv6));
+        let _ = self.netlink.rule_add(&response_rule(self.port), true);
         let result = self.internet_set();
         self.log_once("internet traffic may bypass the exit node", result);
         let result = self.ranges_set(&before);
@@ -474,9 +474,9 @@ impl Drop for DeviceRouting {
                 let _ = self.netlink.rule_remove(&rule, ipv6);
             }
             let routes = self.plan.routes.iter();
-            let outside = routes.filter(|(_, target)| **target == RouteTarget::Outside);
+            let deviceless = routes.filter(|(_, target)| **target != RouteTarget::Tunnel);
             let table = TABLE + u32::from(self.port);
-            for (range, target) in outside.filter(|(range, _)| range.addr().is_ipv6() == ipv6) {
+            for (range, target) in deviceless.filter(|(range, _)| range.addr().is_ipv6() == ipv6) {
                 let route = KernelRoute { table, range: *range, kind: RouteKind::To(*target) };
                 let _ = self.netlink.route_remove(self.device, &route);
             }

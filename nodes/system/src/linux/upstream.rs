@@ -45,17 +45,6 @@ pub(super) fn routers() -> Vec<(String, IpAddr)> {
     ipv4.chain(lines(ROUTES_IPV6).filter_map(|line| router_ipv6(&line))).collect()
 }
 
-/// The hardware addresses that ARP has resolved for these hosts.
-pub fn hardware_addresses(hosts: &[IpAddr]) -> Vec<(IpAddr, String)> {
-    let entries = lines("/proc/net/arp").filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().take(4).collect();
-        let [host, _, flags, mac] = fields[..] else { return None };
-        let host: IpAddr = host.parse().ok()?;
-        (flags != "0x0" && hosts.contains(&host)).then(|| (host, mac.to_owned()))
-    });
-    entries.collect()
-}
-
 /// Returns true if this machine has a default route that does not go through `ifname`.
 pub fn has_default_route(ipv6: bool, ifname: &str) -> bool {
     let default = |line: &String| match ipv6 {

@@ -24,11 +24,12 @@ pub(crate) struct Tai64nClock {
 }
 
 impl Tai64nClock {
+    pub fn raise_to(&mut self, floor: Duration) {
+        self.last = self.last.max(rounded(floor));
+    }
+
     /// `unix_time` is the system clock, and `now_ms` the monotonic one.
     pub fn read(&mut self, unix_time: Duration, now_ms: u64) -> Tai64n {
-        let rounded = |time: Duration| {
-            Duration::new(time.as_secs(), time.subsec_nanos() & !(GRANULARITY_NS - 1))
-        };
         let is_step_due = now_ms >= self.advanced_ms + STEP_INTERVAL_MS;
         let step = Duration::new(0, if is_step_due { GRANULARITY_NS } else { 0 });
         let next = rounded(unix_time.max(self.last + step));
@@ -39,6 +40,10 @@ impl Tai64nClock {
         let [i, j, k, l] = self.last.subsec_nanos().to_be_bytes();
         Tai64n([a, b, c, d, e, f, g, h, i, j, k, l])
     }
+}
+
+fn rounded(time: Duration) -> Duration {
+    Duration::new(time.as_secs(), time.subsec_nanos() & !(GRANULARITY_NS - 1))
 }
 
 #[cfg(test)]

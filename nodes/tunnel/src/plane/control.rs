@@ -25,6 +25,7 @@ pub(crate) enum Command {
     /// This peer has staged packets: they need a handshake, or its session is ready for them.
     Staged(PeerId),
     Message(Vec<u8>, DatagramSource),
+    TimestampFloor(Duration),
     Wake,
     Stop,
 }
@@ -39,6 +40,11 @@ struct Control<'a> {
 }
 
 impl Plane {
+    /// Later handshakes have at least this timestamp, as a Unix time.
+    pub fn set_timestamp_floor(&self, floor: Duration) {
+        let _ = self.commands.send(Command::TimestampFloor(floor));
+    }
+
     pub(super) fn control(&self, handshakes: Handshakes, commands: &Receiver<Command>) {
         let mut control = Control {
             plane: self,
@@ -97,6 +103,7 @@ impl Control<'_> {
     fn run(&mut self, command: Command) {
         match command {
             Command::Added(peer) => self.handshakes.add(peer.id, peer.key, peer.channel.clone()),
+            Command::TimestampFloor(floor) => self.timestamps.raise_to(floor),
             Command::Removed(id) => self.handshakes.remove(id),
             Command::Initiate(ids) => {
                 self.requested.extend(ids);

@@ -53,8 +53,6 @@ pub(super) struct Capture {
     pub report: watch::Sender<CaptureReport>,
     /// For IPv4 and IPv6.
     pub probes: [Option<ProbeResult>; 2],
-    /// Containers on Docker's user-defined networks get short names too.
-    pub docker_short_names: bool,
 }
 
 impl Capture {
@@ -102,10 +100,11 @@ impl Capture {
         // The default reads resolv.conf with its loopback addresses.
         let listed = (!upstream.is_empty()).then(|| Resolvers::new(Source::List(upstream.clone())));
         self.server.set_resolvers(listed.unwrap_or_default());
-        self.set_socket_options(&plan);
-        if !self.docker_short_names {
-            self.server.set_full_name_clients(docker::user_defined_networks(&host));
-        }
+        self.set_socket_options(&plan, state);
+        self.server.set_full_name_clients(match state.docker_short_names {
+            true => Vec::new(),
+            false => docker::user_defined_networks(&host),
+        });
         let routes = plan.clone();
         self.server.set_tunnel_routes(move |server| routes.is_inside(server));
         *self.responder.plan.write() = plan.clone();
@@ -131,7 +130,7 @@ impl Capture {
             }
         }
         // The order of the tunnels is known only once the rules exist.
-        self.set_socket_options(&plan);
+        self.set_socket_options(&plan, state);
         let first = host.first_name_server;
         report.is_complete = failure.is_none()
             && first.is_some_and(|first| report.servers.contains(&first))
@@ -182,13 +181,15 @@ impl Capture {
 
     /// A query for one of the machine's own servers goes to the next tunnel that captures it, or else bypasses all
     /// tunnels. Any other follows the machine's routes, which include the CVLAN's.
-    fn set_socket_options(&self, plan: &CapturePlan) {
+    fn set_socket_options(&self, plan: &CapturePlan, state: &DnsState) {
+        // Private names stay in the tunnel, even if the machine accepts no routes.
+        let tunnel = state.ignores_routes.then(|| state.ifname.clone());
         let (plan, next) = (plan.clone(), self.routing.next_device().unwrap_or_default());
         self.server.set_socket_options(move |server, is_tunneled| {
             let (mark, device) = match (!is_tunneled && plan.is_host_server(server), &next) {
                 (true, Some(next)) => (None, Some(next.clone())),
                 (true, None) => (Some(MARK), None),
-                (false, _) => (Some(UNCAPTURED_MARK), None),
+                (false, _) => (Some(UNCAPTURED_MARK), tunnel.clone().filter(|_| is_tunneled)),
             };
             SocketOptions { mark, device, ..SocketOptions::default() }
         });
@@ -245,7 +246,7 @@ fn failure_warning(ifname: &str, error: &str, is_partial: bool) -> Warning {
     };
     let detail = format!(
         "cannot route DNS queries to cvland ({error}), so {effect}; allow port 53 on {ifname} in \
-         the firewall and its reverse-path filter, or set CVLAN_NAMES=hosts"
+         the firewall and its reverse-path filter, or run `cvlancli set --accept-dns=false`"
     );
     Warning { code: "dns_capture_failed".to_owned(), detail, ..Warning::default() }
 }
@@ -253,8 +254,8 @@ fn failure_warning(ifname: &str, error: &str, is_partial: bool) -> Warning {
 fn link_local_warning(server: IpAddr) -> Warning {
     let detail = format!(
         "the first name server, {server}, is link-local and its queries bypass cvland, so only the \
-         names in the hosts file resolve; list another server first in /etc/resolv.conf, or set \
-         CVLAN_NAMES=hosts"
+         names in the hosts file resolve; list another server first in /etc/resolv.conf, or run \
+         `cvlancli set --accept-dns=false`"
     );
     Warning { code: "dns_server_link_local".to_owned(), detail, ..Warning::default() }
 }

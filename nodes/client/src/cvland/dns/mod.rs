@@ -17,7 +17,6 @@ mod state;
 
 pub(super) use capture::CaptureReport;
 pub(super) use docker::is_user_defined_bridge;
-pub(super) use plan::CONTAINER_NETWORKS_MAX;
 pub use resolved::SearchMode;
 pub(super) use state::DnsState;
 
@@ -71,6 +70,17 @@ impl Dns {
         self.report.borrow().is_active
     }
 
+    pub fn wait_for_capture(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut state = self.state.subscribe();
+        let mut report = self.report.subscribe();
+        async move {
+            tokio::select! {
+                _ = state.wait_for(Option::is_none) => {}
+                _ = report.wait_for(|report| *report != CaptureReport::default()) => {}
+            }
+        }
+    }
+
     pub fn warnings(&self) -> Vec<Warning> {
         let flood = self.running.as_ref().and_then(|it| it.responder.flood.warning.lock().clone());
         let (capture, resolved) = (self.report.borrow(), self.resolved_warnings.borrow());
@@ -81,11 +91,7 @@ impl Dns {
 impl<T: Tunnel> Daemon<T> {
     /// Starts the DNS server of a machine with a TUN device. Call it before the first tick. The tasks clean up and
     /// end after the daemon is dropped.
-    pub fn start_dns(
-        &mut self,
-        mode: NamesMode,
-        docker_short_names: bool,
-    ) -> io::Result<JoinSet<()>> {
+    pub fn start_dns(&mut self, mode: NamesMode) -> io::Result<JoinSet<()>> {
         let (responder, runtime) = Responder::start(self.dns.server.clone())?;
         runtime.spawn(monitor_runtime("DNS"));
         let responder = Arc::new(responder);
@@ -96,7 +102,6 @@ impl<T: Tunnel> Daemon<T> {
             responder: responder.clone(),
             report: self.dns.report.clone(),
             probes: Default::default(),
-            docker_short_names,
         };
         let mut tasks = JoinSet::new();
         let capturing = capture.run(self.dns.state.subscribe());
@@ -116,20 +121,31 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Returns once the capture works or has failed its self-test, which is bounded. Returns at once if there is none.
     pub fn wait_for_capture(&self) -> impl Future<Output = ()> + Send + use<T> {
-        let mut state = self.dns.state.subscribe();
-        let mut report = self.dns.report.subscribe();
-        async move {
-            tokio::select! {
-                _ = state.wait_for(Option::is_none) => {}
-                _ = report.wait_for(|report| *report != CaptureReport::default()) => {}
-            }
-        }
+        self.dns.wait_for_capture()
+    }
+
+    /// Returns true if the machine's DNS queries are to be captured.
+    pub fn answers_dns(&self) -> bool {
+        self.dns.running.is_some() && self.preferences.values.accept_dns
+    }
+
+    pub(super) fn short_names_warning(&self) -> Option<Warning> {
+        let is_relevant = self.preferences.has_inherited_short_names
+            && !self.dns.report.borrow().containers.is_empty();
+        let detail = "Compose containers resolve short names, as before the upgrade, so a node can answer \
+            for a stopped container of the same name; run `cvlancli set --docker-short-names=false`, \
+            or `=true` to keep that";
+        is_relevant.then(|| Warning {
+            code: "docker_short_names".to_owned(),
+            detail: detail.to_owned(),
+            ..Warning::default()
+        })
     }
 
     /// The CVLAN address at which this daemon answers.
     pub(super) fn dns_address(&self) -> Option<IpAddr> {
-        self.dns.running.as_ref().filter(|running| running.mode == NamesMode::Auto)?;
-        state::server_address(&self.config.as_ref()?.addresses, &self.map.read())
+        let config = self.config.as_ref().filter(|_| self.answers_dns())?;
+        state::server_address(&config.addresses, &self.map.read())
     }
 
     /// Removes the daemon's own address from the name servers that must stay outside the tunnel. systemd-resolved
@@ -153,16 +169,17 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Publishes the state for the DNS tasks.
     pub(super) fn update_dns(&self) {
-        let is_enabled = self.dns.running.as_ref().is_some_and(|it| it.mode == NamesMode::Auto);
         // An older version saved no names. With an exit node, waiting for them would expose queries to the local network.
         let is_ready =
             self.was_configured || has_names(&self.map.read()) || self.routes.exit.is_some();
-        let config = self.config.as_ref().filter(|_| is_enabled && is_ready && self.up);
+        let config = self.config.as_ref().filter(|_| self.answers_dns() && is_ready && self.up);
         let desired = config.map(|config| DnsState {
             ifname: self.ifname.clone(),
             addresses: config.addresses.clone(),
             address: self.dns_address(),
             routes: self.routes.clone(),
+            ignores_routes: !self.preferences.values.accept_routes,
+            docker_short_names: self.preferences.values.docker_short_names,
         });
         self.dns.state.send_if_modified(|known| {
             let is_changed = *known != desired;
@@ -176,7 +193,7 @@ impl<T: Tunnel> Daemon<T> {
         let (address, is_capturing) = (self.dns_address(), self.dns.is_capturing());
         let report = self.dns.report.borrow();
         let method = match mode {
-            NamesMode::None => DnsStatus::NONE,
+            NamesMode::None if !self.answers_dns() => DnsStatus::NONE,
             _ if !report.servers.is_empty() => DnsStatus::CAPTURE,
             _ if is_capturing && report.has_local_resolver => DnsStatus::LOCAL_RESOLVER,
             _ => DnsStatus::HOSTS,

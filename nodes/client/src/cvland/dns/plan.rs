@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Maximum number of container networks that get rules.
-pub(crate) const CONTAINER_NETWORKS_MAX: usize = 128;
+const CONTAINER_NETWORKS_MAX: usize = 128;
 /// Documentation addresses (RFC 5737, RFC 3849), which stand for any server in a probe.
 const ANY_SERVER: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 53)),

@@ -15,6 +15,10 @@ pub(crate) struct DnsState {
     /// See [`server_address`].
     pub address: Option<IpAddr>,
     pub routes: Routes,
+    /// The host has no routes for the subnets.
+    pub ignores_routes: bool,
+    /// Containers on Docker's user-defined networks get short names too.
+    pub docker_short_names: bool,
 }
 
 /// The address at which `cvland` answers. `None` if a node has it, as in a CVLAN that is older than the reservation.

@@ -13,7 +13,6 @@ mod guard;
 pub use guard::remove_dns_guard;
 
 use super::Daemon;
-use crate::names_mode::NamesMode;
 use control_names::{normalize, with_search_domains};
 use cvlan_dns::{Resolvers, Role, Server, Settings, Source};
 use cvlan_link::controller::ControllerUrl;
@@ -74,7 +73,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Applies the routes and the host's resolver configuration to both roles.
     pub(super) fn update_exit_dns(&self) {
         let Some(ExitDnsState { endpoint, guarded, .. }) = &self.exit_dns else { return };
-        let exit = self.routes.exit.as_ref().filter(|exit| exit.answers_dns);
+        let exit = self.routes.exit.as_ref().filter(|exit| exit.answers_dns && !self.is_down());
         let peer = exit.and_then(|exit| self.config.as_ref()?.peers.get(&exit.router));
         let own = self.config.iter().flat_map(|config| &config.addresses);
         let source = own.map(IpNet::addr).find(IpAddr::is_ipv4);
@@ -97,11 +96,12 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     pub(super) fn exit_dns_warning(&self) -> Option<Warning> {
-        let (exit, exit_dns) = (self.routes.exit.as_ref()?, self.exit_dns.as_ref()?);
+        let exit = self.routes.exit.as_ref().filter(|_| !self.is_down());
+        let (exit, exit_dns) = (exit?, self.exit_dns.as_ref()?);
         let cause = if !exit.answers_dns {
             "the exit node does not answer DNS; upgrade its agent"
         } else if self.dns.running.is_some() && !self.can_capture() {
-            "cvland does not capture them; it needs CVLAN_NAMES=auto and working routing rules"
+            "cvland does not capture them; it needs `cvlancli set --accept-dns` and working routing rules"
         } else {
             return exit_dns.guard_warning.borrow().clone();
         };
@@ -113,14 +113,13 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Returns true while the capture works or is starting.
     fn can_capture(&self) -> bool {
-        let is_enabled = self.dns.running.as_ref().is_some_and(|it| it.mode == NamesMode::Auto);
-        is_enabled && (self.dns.is_capturing() || self.dns.report.borrow().warnings.is_empty())
+        self.answers_dns()
+            && (self.dns.is_capturing() || self.dns.report.borrow().warnings.is_empty())
     }
 
     /// The names that the network's own server resolves.
     fn local_names(&self) -> Vec<String> {
-        let relays = self.relays.borrow();
-        let relays = relays.iter().flat_map(|relays| &relays.urls);
+        let relays = self.relays.iter().flat_map(|relays| &relays.urls);
         let relays = relays.filter_map(|url| url.parse::<ControllerUrl>().ok());
         let proxy = process_proxy().map(|proxy| proxy.host().0.to_owned());
         let own: Vec<String> =

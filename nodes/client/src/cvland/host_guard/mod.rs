@@ -3,27 +3,33 @@
 //!
 //! The rules never match the machine's own addresses on a physical network, so they cannot lock an administrator out.
 
-mod egress;
+mod dropped;
 mod rules;
 
+pub(super) use dropped::DropReader;
+
 use super::Daemon;
-use super::dns::CaptureReport;
+use super::dns::{CaptureReport, is_user_defined_bridge};
 use super::forward::remove_table;
 use cvlan_base::fault::HOST_UNPROTECTED;
 use cvlan_link::local::Warning;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
-use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch};
+use cvlan_system::packet_filter::{
+    FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections,
+};
 use cvlan_tunnel::Tunnel;
-use egress::EgressTables;
 use ipnet::IpNet;
-use rules::{GuardRules, GuardedState};
+use rules::{CONTAINER_DNS_MARK, GuardRules, GuardedState};
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// Among the trusted interfaces, this name turns the guard off.
 const ALL_INTERFACES: &str = "*";
+/// Begins the names of the tables that only version 0.3 creates.
+pub(super) const RETIRED_TABLE_PREFIX: &str = "cvlan-egress-";
 const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The daemon's side of the guard.
@@ -36,7 +42,6 @@ pub(super) struct HostGuardHandle {
 /// The task that maintains the rules.
 pub struct HostGuard {
     ifname: String,
-    trusted: Vec<String>,
     table: FilterTable,
     table_watch: TableWatch,
     network: Watch,
@@ -46,26 +51,27 @@ pub struct HostGuard {
     /// The script in force, and the kernel's listing of it.
     script: String,
     listing: String,
-    egress: EgressTables,
+    /// The servers whose queries from containers keep their source address.
+    dns_servers: Vec<IpAddr>,
     /// Until when the last firewall reload is reported.
     reload_reported_until: Option<Instant>,
 }
 
 impl<T: Tunnel> Daemon<T> {
     /// Installs the rules for the saved state. Call this before the first tick, which adds the addresses.
-    pub async fn start_host_guard(&self, trusted: Vec<String>) -> HostGuard {
+    pub async fn start_host_guard(&self) -> HostGuard {
+        remove_retired_tables(self.listen_port).await;
         self.update_host_guard();
         let table = table(self.listen_port);
         let mut guard = HostGuard {
             ifname: self.ifname.clone(),
-            trusted,
             table_watch: TableWatch::new(table.name()),
             table,
             network: Watch::with_routes(),
             state: self.host_guard.state.subscribe(),
             capture: self.dns.report.subscribe(),
             warnings: self.host_guard.warnings.clone(),
-            egress: EgressTables::new(self.listen_port),
+            dns_servers: Vec::new(),
             reload_reported_until: None,
             script: String::new(),
             listing: String::new(),
@@ -75,14 +81,15 @@ impl<T: Tunnel> Daemon<T> {
     }
 
     pub(super) fn update_host_guard(&self) {
-        let addresses = self.config.iter().flat_map(|config| &config.addresses);
+        let addresses = self.active_config().into_iter().flat_map(|config| &config.addresses);
+        let trusted = self.preferences.values.trusted_interfaces.iter();
         let inbound = self.routes.local_subnets().filter(|subnet| subnet.inbound);
         let desired = GuardedState {
             addresses: addresses.map(IpNet::addr).collect(),
             inbound: inbound.map(|subnet| subnet.network).collect(),
             routes: self.tunnel.routes(),
             dns_address: self.dns_address(),
-            has_exit: self.routes.exit.is_some(),
+            trusted: trusted.map(|name| name.as_str().to_owned()).collect(),
         };
         if *self.host_guard.state.borrow() != desired {
             self.host_guard.state.send_replace(desired);
@@ -106,12 +113,18 @@ impl HostGuard {
             }
             self.reconcile().await;
         }
-        self.egress.remove().await;
         remove_table(&self.table).await;
+        self.set_dns_servers(Vec::new());
+    }
+
+    fn set_dns_servers(&mut self, servers: Vec<IpAddr>) {
+        if self.dns_servers.iter().any(|server| !servers.contains(server)) {
+            release_container_dns();
+        }
+        self.dns_servers = servers;
     }
 
     fn record_loss(&mut self, loss: RuleLoss) {
-        self.egress.applied = None;
         if loss == RuleLoss::Certain && !self.script.is_empty() {
             self.reload_reported_until = Some(Instant::now() + RELOAD_FAULT_LIFETIME);
         }
@@ -125,7 +138,7 @@ impl HostGuard {
         if let Err(error) = self.apply().await {
             let detail = format!(
                 "hosts of the local network can reach this machine's CVLAN addresses: {error}. To \
-                 accept that, set CVLAN_TRUSTED_INTERFACES={ALL_INTERFACES}"
+                 accept that, run `cvlancli set --trusted-interfaces '{ALL_INTERFACES}'`"
             );
             warn(HOST_UNPROTECTED, detail);
         } else if self.reload_reported_until.is_some() {
@@ -134,14 +147,6 @@ impl HostGuard {
                 flush of the firewall's own tables";
             warn(HOST_UNPROTECTED, detail.to_owned());
         }
-        if let Err(error) = self.apply_egress().await {
-            let detail = format!(
-                "firewall rules for the uplink do not match the DNS queries of containers, which \
-                 needs Linux 5.16 and nft 1.0.1; filter port 53 towards {} instead ({error})",
-                self.ifname
-            );
-            warn("dns_egress_unfiltered", detail);
-        }
 
         let previous = self.warnings.send_replace(warnings.clone());
         for new in warnings.iter().filter(|new| !previous.contains(new)) {
@@ -149,35 +154,27 @@ impl HostGuard {
         }
     }
 
-    /// With an exit node, queries leave through the tunnel, as the firewall already sees.
-    async fn apply_egress(&mut self) -> Result<(), FilterError> {
-        let is_needed = !self.script.is_empty()
-            && self.capture.borrow().is_active
-            && !self.state.borrow().has_exit;
-        if !is_needed {
-            self.egress.remove().await;
-            return Ok(());
-        }
-        self.egress.install(&self.ifname, &Interfaces::read().unwrap_or_default()).await
-    }
-
     async fn apply(&mut self) -> Result<(), FilterError> {
         let state = self.state.borrow_and_update().clone();
-        if state.addresses.is_empty() || self.trusted.iter().any(|name| name == ALL_INTERFACES) {
+        if state.addresses.is_empty() || state.trusted.iter().any(|name| name == ALL_INTERFACES) {
             self.script.clear();
             self.reload_reported_until = None;
             remove_table(&self.table).await;
+            self.set_dns_servers(Vec::new());
             return Ok(());
         }
 
         let mut dns_servers = self.capture.borrow_and_update().servers.clone();
         dns_servers.extend(state.dns_address);
+        let interfaces = Interfaces::read().unwrap_or_default();
+        if !interfaces.container_networks().iter().any(|(name, _)| is_user_defined_bridge(name)) {
+            dns_servers.clear();
+        }
         let rules = GuardRules {
             ifname: &self.ifname,
-            trusted: &self.trusted,
             state: &state,
             dns_servers: &dns_servers,
-            interfaces: &Interfaces::read().unwrap_or_default(),
+            interfaces: &interfaces,
         };
         let script = rules.script(self.table.name());
         if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
@@ -186,6 +183,7 @@ impl HostGuard {
 
         self.table.apply(&script).await?;
         self.script = script;
+        self.set_dns_servers(dns_servers);
         // This fails if a reload has just removed the table, which the watch then reports.
         self.listing = self.table.rules().await.unwrap_or_default();
         Ok(())
@@ -194,8 +192,26 @@ impl HostGuard {
 
 /// Removes the table that a killed daemon with this UDP port has left.
 pub async fn remove_host_guard(port: u16) {
-    EgressTables::new(port).remove().await;
+    remove_retired_tables(port).await;
     remove_table(&table(port)).await;
+    release_container_dns();
+}
+
+/// Deletes the tracked queries of containers that `cvland` has answered. They would leave the host without masquerading,
+/// for as long as their socket retries.
+pub(super) fn release_container_dns() {
+    if let Err(error) = delete_connections(CONTAINER_DNS_MARK) {
+        tracing::debug!("cannot delete the tracked DNS queries of containers: {error}");
+    }
+}
+
+/// A killed process or a saved ruleset may have left them.
+async fn remove_retired_tables(port: u16) {
+    let name = format!("{RETIRED_TABLE_PREFIX}{port}");
+    let deletions = ["ip", "ip6", "netdev"]
+        .map(|family| format!("add table {family} {name}\ndelete table {family} {name}\n"));
+    // If this fails, nftables is missing and has no table.
+    let _ = table(port).apply(&deletions.concat()).await;
 }
 
 fn table(port: u16) -> FilterTable {

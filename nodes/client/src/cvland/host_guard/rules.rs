@@ -16,6 +16,12 @@ const POD_INTERFACES: [&str; 6] = ["cali*", "lxc*", "cilium_*", "eni*", "gke*", 
 /// The interface type of WireGuard and TUN devices.
 const ARPHRD_NONE: u16 = 65_534;
 
+/// The connection mark of the DNS queries that keep a container's source address. A firewall may copy it to the packets, so
+/// it shares no bit with the marks of the tunnel, Kubernetes or Calico.
+pub(super) const CONTAINER_DNS_MARK: u32 = 0x208b;
+/// The set of interfaces on which packets were dropped recently.
+pub(super) const DROPPED: &str = "dropped";
+
 /// The part of the daemon's state that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GuardedState {
@@ -25,13 +31,12 @@ pub(super) struct GuardedState {
     pub inbound: Vec<IpNet>,
     pub routes: Arc<BTreeMap<IpNet, RouteTarget>>,
     pub dns_address: Option<IpAddr>,
-    pub has_exit: bool,
+    /// The interfaces that the administrator exempts.
+    pub trusted: Vec<String>,
 }
 
 pub(super) struct GuardRules<'a> {
     pub ifname: &'a str,
-    /// The interfaces that the administrator exempts.
-    pub trusted: &'a [String],
     pub state: &'a GuardedState,
     /// The addresses whose queries `cvland` answers.
     pub dns_servers: &'a [IpAddr],
@@ -50,7 +55,11 @@ impl GuardRules<'_> {
             chain("unmark_dns", &self.response_mark_rules(300, RESPONSE_MARK, 0)),
         ];
         format!(
-            "add table inet {table}\nflush table inet {table}\ntable inet {table} {{\n{}}}\n",
+            "add table inet {table}
+add set inet {table} {DROPPED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
+flush table inet {table}
+flush set inet {table} {DROPPED}
+table inet {table} {{\n{}}}\n",
             chains.concat()
         )
     }
@@ -70,7 +79,8 @@ impl GuardRules<'_> {
             let ip = family(network.addr());
             for server in self.dns_servers.iter().filter(|server| family(**server) == ip) {
                 rules.push(format!(
-                    "{queries} {ip} saddr {network} {ip} daddr {server} snat {ip} to {ip} saddr"
+                    "{queries} {ip} saddr {network} {ip} daddr {server} \
+                     ct mark set {CONTAINER_DNS_MARK:#x} snat {ip} to {ip} saddr"
                 ));
             }
         }
@@ -96,7 +106,7 @@ impl GuardRules<'_> {
         ];
         // Two CVLANs of a machine may route the same prefix. Each would otherwise block the other.
         rules.extend(accept_on("oifname", [self.ifname, "cvlan*"]));
-        rules.extend(accept_on("oifname", self.trusted));
+        rules.extend(accept_on("oifname", &self.state.trusted));
         // Replies from the machine's address on another VPN, such as those of SSH. A SYN is still dropped.
         for own in self.interfaces.tunnels(self.ifname).iter().map(IpNet::addr) {
             rules.push(format!("{} saddr {own} tcp flags & ack == ack accept", family(own)));
@@ -131,7 +141,7 @@ impl GuardRules<'_> {
         let bridges = self.interfaces.container_networks().into_iter().map(|(name, _)| name);
         let mut rules = accept_on("iifname", bridges);
         rules.extend(accept_on("iifname", POD_INTERFACES));
-        rules.extend(accept_on("iifname", self.trusted));
+        rules.extend(accept_on("iifname", &self.state.trusted));
 
         // An overlapping network may have given the machine the same address.
         for address in &self.state.addresses {
@@ -150,6 +160,7 @@ impl GuardRules<'_> {
             ));
         }
 
+        rules.push(format!("update @{DROPPED} {{ iifname }}"));
         rules.push("counter drop".to_owned());
         rules
     }

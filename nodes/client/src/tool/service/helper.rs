@@ -1,14 +1,17 @@
 //! The root helper. It treats each request as untrusted input.
 
 use crate::ctrl::token_file::{self, SERVICE_FILE};
+use crate::preferences::parse_ifname;
 use crate::tool::print;
 use crate::tool::update::refresh_authorities;
 use crate::update::authorities::AuthorityFile;
 use anyhow::{Result, ensure};
 use cvlan_link::enrol::token_pin;
 use cvlan_system::helper::{HelperReply, HelperRequest, MESSAGE_BYTES_MAX};
-use cvlan_system::name_table::{NameBlock, NameTable, is_block_line};
+use cvlan_system::interfaces::interface_exists;
+use cvlan_system::name_table::{NameBlock, NameTable, is_block_line, is_dns_name};
 use cvlan_system::resolved::{self, LinkDns};
+use cvlan_system::tun_device::tun_owner;
 use std::io::{self, Read};
 use std::path::Path;
 
@@ -19,7 +22,7 @@ pub(super) async fn serve() -> Result<()> {
     let result = async {
         let request =
             serde_json::from_str(&io::read_to_string(io::stdin().take(MESSAGE_BYTES_MAX))?)?;
-        check_request(&request)?;
+        check_request(&request, is_own_device)?;
         perform(request).await
     };
     let reply: HelperReply = result.await.map_err(|error| format!("{error:#}"));
@@ -27,31 +30,54 @@ pub(super) async fn serve() -> Result<()> {
     Ok(())
 }
 
-fn check_request(request: &HelperRequest) -> Result<()> {
+/// `cvland` makes its user the owner of its device. An older version, which may still run after an upgrade, does not.
+fn is_own_device(name: &str) -> bool {
+    let client = rustix::net::sockopt::socket_peercred(io::stdin()).map(|peer| peer.uid.as_raw());
+    let configured = std::env::var("CVLAN_IFNAME").ok().filter(|name| !name.is_empty());
+    tun_owner(name).is_some_and(|owner| {
+        client.is_ok_and(|uid| i64::from(uid) == owner)
+            || name == configured.as_deref().unwrap_or("cvlan0")
+    })
+}
+
+fn check_request(request: &HelperRequest, is_own_device: impl Fn(&str) -> bool) -> Result<()> {
+    let check_device = |name: &str| {
+        let is_own = parse_ifname(name).is_ok() && !name.starts_with('-') && is_own_device(name);
+        ensure!(is_own, "{name:?} is not this agent's device");
+        Ok(())
+    };
     match request {
-        HelperRequest::SetHosts { device, lines, .. } => {
-            check_device_name(device)?;
+        HelperRequest::SetHosts { device, lines, old_devices } => {
+            // A block is removed after its device.
+            let is_gone = |name: &&String| !interface_exists(name);
+            old_devices
+                .iter()
+                .filter(|name| !is_gone(name))
+                .try_for_each(|name| check_device(name))?;
+            if !(lines.is_empty() && is_gone(&device)) {
+                check_device(device)?;
+            }
             for line in lines {
-                ensure!(is_block_line(line), "{line:?} is not a hosts entry");
+                ensure!(is_block_line(line), "{line:?} is not a valid hosts entry");
             }
         }
-        HelperRequest::ConfigureLink { ifname, .. } | HelperRequest::RevertLink { ifname } => {
-            check_device_name(ifname)?;
-            let is_tun = Path::new("/sys/class/net").join(ifname).join("tun_flags").exists();
-            ensure!(is_tun, "{ifname} is not a TUN device");
+        HelperRequest::ConfigureLink { ifname, domains, .. } => {
+            check_device(ifname)?;
+            ensure!(domains.len() <= resolved::DOMAINS_MAX, "there are too many domains");
+            for domain in domains.iter().filter(|domain| *domain != resolved::ROOT) {
+                let name = domain.strip_prefix('~').unwrap_or(domain);
+                ensure!(
+                    is_dns_name(name) && !domain.starts_with('-'),
+                    "{domain:?} is not a domain"
+                );
+            }
         }
+        HelperRequest::RevertLink { ifname } => check_device(ifname)?,
         HelperRequest::FlushCaches
         | HelperRequest::ReadToken
         | HelperRequest::DiscardToken { .. }
         | HelperRequest::RefreshAuthorities { .. } => {}
     }
-    Ok(())
-}
-
-fn check_device_name(name: &str) -> Result<()> {
-    let is_valid = (1..=15).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
-    ensure!(is_valid, "{name:?} is not an interface name");
     Ok(())
 }
 
@@ -102,7 +128,21 @@ mod tests {
             lines: vec![line.to_owned()],
             old_devices: Vec::new(),
         };
+        let link = |ifname: &str, domain: &str| HelperRequest::ConfigureLink {
+            ifname: ifname.to_owned(),
+            server: [10, 20, 0, 254].into(),
+            domains: [domain.to_owned()].into(),
+        };
         for (request, is_valid) in [
+            (link("cvlan0", "~."), true),
+            (link("cvlan0", "~0.20.10.in-addr.arpa"), true),
+            (link("cvlan0", "--help"), false),
+            (link("tun0", "~."), false),
+            (hosts("tun0", "10.20.0.3 db.office.internal"), false),
+            (hosts("cvlan0", "10.20.0.3 localhost"), false),
+            (hosts("cvlan0", "10.20.0.3 db.example localhost"), false),
+            (hosts("cvlan0", "10.20.0.3 Localhost.localdomain"), false),
+            (hosts("cvlan0", &format!("10.20.0.3 {}example", "a.".repeat(200))), false),
             (hosts("cvlan0", "10.20.0.3 db.office.internal"), true),
             (hosts("cvlan0", "# custom records"), true),
             (hosts("cvlan0", "fd20::3 wiki.example # record"), true),
@@ -112,7 +152,11 @@ mod tests {
             (HelperRequest::RevertLink { ifname: "lo".to_owned() }, false),
             (HelperRequest::RevertLink { ifname: "../lo".to_owned() }, false),
         ] {
-            assert_eq!(check_request(&request).is_ok(), is_valid, "{request:?}");
+            assert_eq!(
+                check_request(&request, |name| name == "cvlan0").is_ok(),
+                is_valid,
+                "{request:?}"
+            );
         }
     }
 }

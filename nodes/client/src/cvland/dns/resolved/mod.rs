@@ -57,6 +57,7 @@ struct Inputs {
     own: Option<v1::Self_>,
     names: Vec<MapName>,
     peers_hash: u64,
+    docker_short_names: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +73,6 @@ enum SyncError {
 
 struct Link {
     search_mode: SearchMode,
-    docker_short_names: bool,
     ifname: String,
     port: u16,
     /// `None` once it is released.
@@ -106,6 +106,7 @@ impl Inputs {
             own: map.own().cloned(),
             names: map.names().cloned().collect(),
             peers_hash: hasher.finish(),
+            docker_short_names: state.docker_short_names,
         })
     }
 }
@@ -143,7 +144,7 @@ impl Link {
             return Err(SyncError::NeedsFallback);
         }
         // Containers inherit the search domain. The node `db` would then answer for a stopped container `db`.
-        let has_service_names = !self.docker_short_names && Path::new(DOCKER_SOCKET).exists();
+        let has_service_names = !inputs.docker_short_names && Path::new(DOCKER_SOCKET).exists();
         let has_search =
             self.search_mode.adds_domain(has_service_names || settings.has_other_search_domain());
         let domains = link_domains(inputs.search.as_deref().filter(|_| has_search), &inputs.routed);
@@ -164,10 +165,9 @@ impl Link {
 impl<T: Tunnel> Daemon<T> {
     /// Starts the task that configures systemd-resolved. It needs no shutdown, because the settings
     /// disappear with the device.
-    pub fn start_resolved(&self, search_mode: SearchMode, docker_short_names: bool) {
+    pub fn start_resolved(&self, search_mode: SearchMode) {
         let link = Link {
             search_mode,
-            docker_short_names,
             ifname: self.ifname.clone(),
             port: self.listen_port,
             name_guard: Some(self.name_guard()),

@@ -1,0 +1,118 @@
+//! `preferences.json`: the user's settings, and the networks that the machine knows.
+
+use crate::preferences::{HostPreferences, InterfacePattern, OverlapMode};
+use cvlan_dataplane::files::{FileError, read, replace};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::{Path, PathBuf};
+
+const FILE: &str = "preferences.json";
+
+/// The flags and variables that `cvlancli set` can override.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Variables {
+    /// `CVLAN_NAMES` is not `auto`.
+    pub ignores_dns: bool,
+    pub overlap: OverlapMode,
+    pub docker_short_names: Option<bool>,
+    pub trusted_interfaces: Vec<InterfacePattern>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SavedPreferences {
+    pub values: HostPreferences,
+    /// `cvlancli down` has run, without a duration.
+    pub is_down: bool,
+    /// `docker_short_names` is on only because version 0.2 behaved so.
+    pub has_inherited_short_names: bool,
+    /// As of the last start.
+    variables: Variables,
+}
+
+impl SavedPreferences {
+    /// Applies the variables that have changed since the last start.
+    pub fn follow(&mut self, variables: Variables) {
+        let before = std::mem::replace(&mut self.variables, variables.clone());
+        if variables.ignores_dns != before.ignores_dns {
+            self.values.accept_dns = !variables.ignores_dns;
+        }
+        if variables.overlap != before.overlap {
+            self.values.overlap = variables.overlap;
+        }
+        if variables.docker_short_names != before.docker_short_names {
+            self.values.docker_short_names = variables.docker_short_names.unwrap_or_default();
+            self.has_inherited_short_names = false;
+        }
+        if variables.trusted_interfaces != before.trusted_interfaces {
+            self.values.trusted_interfaces = variables.trusted_interfaces;
+        }
+    }
+}
+
+pub(super) struct PreferenceFile {
+    path: PathBuf,
+    /// The file's content; `None` if it does not exist.
+    pub saved: Option<SavedPreferences>,
+}
+
+impl PreferenceFile {
+    /// A damaged file counts as the defaults, with which all private traffic uses the tunnel.
+    pub fn open(state_dir: &Path) -> Result<Self, FileError> {
+        let path = state_dir.join(FILE);
+        let text = match read(&path) {
+            Err(FileError::Io { source, .. }) if source.kind() == io::ErrorKind::InvalidData => {
+                Some(String::new())
+            }
+            text => text?,
+        };
+        let saved = text.map(|text| {
+            serde_json::from_str(&text).unwrap_or_else(|error| {
+                tracing::error!("{}: {error}; using the default settings", path.display());
+                SavedPreferences::default()
+            })
+        });
+        Ok(Self { path, saved })
+    }
+
+    /// Does nothing if the file is current.
+    pub fn save(&mut self, preferences: &SavedPreferences) -> Result<(), FileError> {
+        if self.saved.as_ref() == Some(preferences) {
+            return Ok(());
+        }
+        let json = serde_json::to_vec_pretty(preferences).map_err(|error| FileError::Io {
+            path: self.path.display().to_string(),
+            source: io::Error::other(error),
+        })?;
+        replace(&self.path, &json)?;
+        self.saved = Some(preferences.clone());
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use OverlapMode::{Auto, Cvlan, Local};
+
+    #[test]
+    fn a_choice_holds_until_its_variable_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        for (variable, chosen, expected) in [
+            (Local, None, Local),
+            (Local, Some(Cvlan), Cvlan),
+            (Local, None, Cvlan),
+            (Auto, None, Auto),
+            (Auto, Some(Local), Local),
+            (Auto, None, Local),
+        ] {
+            let mut file = PreferenceFile::open(dir.path()).unwrap();
+            let mut preferences = file.saved.clone().unwrap_or_default();
+            preferences.follow(Variables { overlap: variable, ..Variables::default() });
+            preferences.values.overlap = chosen.unwrap_or(preferences.values.overlap);
+            assert_eq!(preferences.values.overlap, expected);
+            file.save(&preferences).unwrap();
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! `cvlancli set`: changes and shows the settings that apply without a restart.
+
+use super::{Format, print, print_json, table};
+use crate::ctrl::status::DaemonLocation;
+use crate::ctrl::{CtrlRequest, ask_cvland};
+use crate::preferences::{
+    CtrlChange, CtrlPreferences, HostChange, HostPreferences, HostRequest, InterfacePattern,
+    OverlapMode,
+};
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+use clap::builder::BoolishValueParser;
+use cvlan_base::net::address::prefix_parse;
+use cvlan_link::local::{LocalError, REQUEST_UNKNOWN};
+use cvlan_link::settings::List;
+use ipnet::IpNet;
+use serde::Serialize;
+use std::io::Write;
+
+#[derive(clap::Args)]
+pub struct Set {
+    /// Send packets for the CVLAN's subnets through their subnet routers
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    accept_routes: Option<bool>,
+    /// Let cvland answer this machine's DNS queries. Otherwise only the names in /etc/hosts resolve
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    accept_dns: Option<bool>,
+    /// Allow connections to the local networks while an exit node is in use
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true, alias = "exit-node-allow-lan-access")]
+    exit_lan_access: Option<bool>,
+    /// Which network gets the packets if a local network contains a routed subnet
+    #[arg(long, value_name = "WINNER", value_enum)]
+    overlap: Option<OverlapMode>,
+    /// Remember the network on this interface by its gateway, and prefer it to every routed subnet inside it
+    #[arg(long, value_name = "INTERFACE")]
+    trust_network: Option<String>,
+    /// Remove the known networks with this gateway or MAC address
+    #[arg(long, value_name = "ADDRESS")]
+    forget_network: Option<String>,
+    /// Offer these comma-separated prefixes as a subnet router, in place of the previous ones; '' offers none.
+    /// An administrator approves each route
+    #[arg(long, value_name = "PREFIXES", visible_alias = "advertise-routes", alias = "offer-route", value_parser = |text: &str| List::read(text, prefix_parse))]
+    offer_routes: Option<List<IpNet>>,
+    /// Resolve short names also for containers on Docker's user-defined networks
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    docker_short_names: Option<bool>,
+    /// Comma-separated interfaces that may carry the CVLAN's packets without access rules, in place of the previous
+    /// ones. A name may end in `*`. Needs root
+    #[arg(long, value_name = "NAMES")]
+    trusted_interfaces: Option<List<InterfacePattern>>,
+    /// Let this local user run set, down, up and exit; '' allows only root. Needs root
+    #[arg(long, value_name = "USER")]
+    operator: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Preferences {
+    #[serde(flatten)]
+    host: HostPreferences,
+    /// Absent while the control daemon does not respond.
+    #[serde(flatten)]
+    ctrl: Option<CtrlPreferences>,
+}
+
+/// Applies the flags. Without any, prints the settings.
+pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<()> {
+    let ctrl_change = CtrlChange {
+        offer_routes: flags.offer_routes.map(|list| list.0),
+        operator: flags.operator,
+    };
+    let host_change = HostChange {
+        accept_routes: flags.accept_routes,
+        accept_dns: flags.accept_dns,
+        overlap: flags.overlap,
+        exit_lan_access: flags.exit_lan_access,
+        docker_short_names: flags.docker_short_names,
+        trusted_interfaces: flags.trusted_interfaces.map(|list| list.0),
+        trust_network: flags.trust_network,
+        forget_network: flags.forget_network,
+    };
+    let changes_ctrl = ctrl_change != CtrlChange::default();
+    let is_change = changes_ctrl || host_change != HostChange::default();
+    let offer = ctrl_change.offer_routes.iter().flatten().next().copied();
+
+    let ctrl = daemon.request::<CtrlPreferences>(CtrlRequest::Set(ctrl_change)).await;
+    let ctrl = match changes_ctrl {
+        true => Some(ctrl?.context("cvlan-ctrl is not responding: start it, then try again")?),
+        false => ctrl.unwrap_or_default(),
+    };
+    let host = ask_host(daemon, HostRequest::Set(host_change)).await?;
+    let host = host.context("cvland is not responding: start it, then try again")?;
+
+    if let Some(prefix) = offer {
+        let hint = format!(
+            "An administrator approves a route with: cvlanctl route approve {prefix} --via NODE"
+        );
+        let _ = writeln!(std::io::stderr(), "{hint}");
+    }
+    let preferences = Preferences { host, ctrl };
+    match format {
+        Format::Json => print_json(&preferences)?,
+        Format::Table if is_change => {}
+        Format::Table => print(&text(&preferences)),
+    }
+    Ok(())
+}
+
+/// Returns `None` if the data daemon does not respond. Root needs no control daemon for this.
+pub(super) async fn ask_host(
+    daemon: &DaemonLocation,
+    request: HostRequest,
+) -> Result<Option<HostPreferences>> {
+    let is_unknown = |error: &anyhow::Error| {
+        error.downcast_ref::<LocalError>().is_some_and(|error| error.code() == REQUEST_UNKNOWN)
+    };
+    match daemon.request(CtrlRequest::Host(request.clone())).await {
+        Ok(Some(reply)) => Ok(reply),
+        Err(error) if !is_unknown(&error) => Err(error),
+        Ok(None) | Err(_) => Ok(ask_cvland(&daemon.cvland_socket()?, &request).await?),
+    }
+}
+
+fn text(Preferences { host, ctrl }: &Preferences) -> String {
+    let list =
+        |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(",") };
+    let overlap = host.overlap.to_possible_value().map(|value| value.get_name().to_owned());
+    let trusted = host.trusted_interfaces.iter().map(|name| name.as_str().to_owned());
+    let mut rows = vec![
+        ("accept-routes", host.accept_routes.to_string()),
+        ("accept-dns", host.accept_dns.to_string()),
+        ("exit-lan-access", host.exit_lan_access.to_string()),
+        ("overlap", overlap.unwrap_or_default()),
+        ("docker-short-names", host.docker_short_names.to_string()),
+        ("trusted-interfaces", list(trusted.collect())),
+    ];
+    if let Some(ctrl) = ctrl {
+        rows.push(("offer-routes", list(ctrl.offer_routes.iter().map(IpNet::to_string).collect())));
+        rows.push(("operator", list(ctrl.operator.iter().map(|it| it.name.clone()).collect())));
+    }
+    for known in &host.known_networks {
+        let source =
+            if known.is_trusted { "trusted by a user" } else { "proven by its subnet router" };
+        rows.push(("known network", format!("{}, {source}", known.id)));
+    }
+    table(&Vec::from_iter(rows.into_iter().map(|(name, value)| vec![name.to_owned(), value])))
+}
