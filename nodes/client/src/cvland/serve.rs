@@ -78,6 +78,10 @@ pub async fn serve<T: Tunnel>(
                 }
             },
             Some((request, reply_tx)) = requests.recv() => {
+                // A user's script may have changed the network just before.
+                if matches!(request, Request::Query(_)) {
+                    refresh_host_network(&mut daemon, ifname);
+                }
                 let reply = daemon.handle(request, std::time::Instant::now()).await;
                 // The client may be gone; the request has taken effect anyway.
                 let _ = reply_tx.send(reply);

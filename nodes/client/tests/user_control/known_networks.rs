@@ -6,8 +6,8 @@ use crate::namespaces::ip;
 impl Site {
     /// Reconnects the laptop with this address, to a gateway with this MAC address.
     fn reconnect(&self, host: u8, mac: &str) {
-        self.output("ip addr flush dev wan; ip neighbour flush all");
         ip(&format!("-n {} link set br0 address {mac}", self.net.0));
+        self.output("ip addr flush dev wan; ip neighbour flush all");
         ip(&format!("-n {} addr add 192.0.2.{host}/24 dev wan", self.laptop.0));
         // Without a device, as many scripts do.
         ip(&format!("-n {} route add default via {ROUTER}", self.laptop.0));
