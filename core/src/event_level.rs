@@ -36,6 +36,7 @@ fn needs_level_10(body: &Body) -> bool {
         }
         Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) }) => {
             e.unconfirmed_user_id.is_some()
+                || e.source.as_ref().is_some_and(|it| it.provider_id.is_empty() && it.provisioned())
         }
         Body::Webhook(v1::WebhookEvent {
             kind: Some(v1::webhook_event::Kind::Created(e) | v1::webhook_event::Kind::Updated(e)),

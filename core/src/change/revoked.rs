@@ -16,7 +16,7 @@ use crate::nouns::provider::revocation::revocation_of_identity;
 use crate::nouns::user::UserCommand;
 use crate::nouns::{self, Command};
 use crate::rejection::Rejection;
-use crate::state::ledger::{Entry, EntryKind, Source};
+use crate::state::ledger::{Entry, EntryKind};
 use crate::state::{Node, State, Status, TenantState, User};
 use cvlan_proto::v1::{self, Event, change_event, event::Body};
 use std::collections::BTreeSet;
@@ -195,7 +195,7 @@ impl Outcome<'_> {
         });
         if new_identity.is_some_and(|it| revocation_of_identity(self.before, tenant, it).is_some())
         {
-            let detail = "this user was disabled and deleted; an administrator can create the user, and run `cvlanctl user link`";
+            let detail = "this user was disabled and deleted, or a rule restricts the deleted user; an administrator can create the user, and run `cvlanctl user link`";
             return Err(Rejection::unproven("user_disabled", detail));
         }
 
@@ -203,10 +203,9 @@ impl Outcome<'_> {
         let Some(old) = old else { return Ok(()) };
         let is_enabled = old.is_disabled_by_administrator() && !user.is_deactivated();
         let disabling = tenant.ledger.get(&EntryKind::UserDisabled.key(user.id, ""));
-        let demotions = tenant.ledger.demotions_undone(user.id, user.role).filter(|it| {
-            user.role.rank() > old.role.rank()
-                && !matches!(it.source, Source::Login | Source::Directory)
-        });
+        let is_raised = user.role.rank() > old.role.rank();
+        let demotions =
+            tenant.ledger.firm_demotions_undone(user.id, user.role).filter(|_| is_raised);
         let mut undone = disabling.filter(|_| is_enabled).into_iter().chain(demotions);
         let Some(entry) = undone.find(|it| !self.named.includes(it)) else { return Ok(()) };
         if self.named.is_change_set() {

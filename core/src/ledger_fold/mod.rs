@@ -153,23 +153,30 @@ impl Observer<'_> {
     }
 
     fn observe_group_source(&mut self, kind: &group_event::Kind) {
-        let key_of = |id: &str| {
-            let group = self.tenant.groups.get(&GroupId::of(id))?;
-            Some(EntryKind::SourceLost.key(group.id, ""))
-        };
+        let tenant = self.tenant;
         match kind {
             group_event::Kind::Created(_) => {}
             group_event::Kind::Updated(e) => {
-                let Some(lost) = key_of(&e.group_id) else { return };
-                if e.source.as_ref().is_some_and(|it| it.provider_id.is_empty()) {
+                let Some(group) = tenant.groups.get(&GroupId::of(&e.group_id)) else { return };
+                let lost = EntryKind::SourceLost.key(group.id, "");
+                let removal = e.source.as_ref().filter(|it| it.provider_id.is_empty());
+                if let Some(source) =
+                    group.source.as_ref().filter(|_| removal.is_some_and(|it| it.provisioned()))
+                {
+                    let values = vec![
+                        source.provider.text(),
+                        source.value.to_string(),
+                        source.external_id.to_string(),
+                    ];
+                    self.insert(Entry { values, is_pinned: true, ..self.entry(lost) });
+                } else if removal.is_some() {
                     self.record(lost);
                 } else if e.source.is_some() || !e.added_user_ids.is_empty() {
                     self.lift(&lost);
                 }
             }
             group_event::Kind::Deleted(e) => {
-                let Some(lost) = key_of(&e.group_id) else { return };
-                self.lift(&lost);
+                self.lift(&EntryKind::SourceLost.key(GroupId::of(&e.group_id), ""));
             }
         }
     }

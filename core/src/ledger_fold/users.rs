@@ -4,7 +4,10 @@ use super::Observer;
 use crate::event::{LEVEL_9, LEVEL_10};
 use crate::id::UserId;
 use crate::nouns::provider::account::role_provider;
-use crate::nouns::provider::revocation::{identifiers_of, revocation_of_identity};
+use crate::nouns::provider::revocation::{
+    FormerUser, IDENTIFIER_COUNT, entry_of_identity, identifiers_of,
+};
+use crate::policy::selector::Term;
 use crate::state::ledger::{Entry, EntryKind, Source};
 use crate::state::provider::Identity;
 use crate::state::{Role, User};
@@ -25,18 +28,24 @@ impl Observer<'_> {
             }
             Kind::Deleted(e) => {
                 self.lift_all(&e.user_id, &[EntryKind::UserDisabled, EntryKind::Demoted]);
-                find(&e.user_id).iter().for_each(|user| self.record_identity(user));
+                if let Some(user) = find(&e.user_id) {
+                    self.record_identity(user);
+                    self.record_former_user(user);
+                }
             }
             Kind::Linked(e) => {
                 let Some(identity) = e.identity.as_ref().map(Identity::from_proto) else { return };
                 self.lift_identity(&identity);
                 self.lift(&EntryKind::UserDeleted.key(identity.provider, &identity.subject));
+                self.succeed_former_user(&e.user_id, find(&e.user_id).map(|it| it.role), &identity);
             }
-            // Below level 10, creating the user again was how an administrator lifted the revocation.
             Kind::Created(e) => {
-                let identity =
-                    e.identity.as_ref().filter(|_| state.system.feature_level < LEVEL_10);
-                identity.iter().for_each(|it| self.lift_identity(&Identity::from_proto(it)));
+                let Some(identity) = e.identity.as_ref().map(Identity::from_proto) else { return };
+                // Below level 10, creating the user again was how an administrator lifted the revocation.
+                if state.system.feature_level < LEVEL_10 {
+                    self.lift_identity(&identity);
+                }
+                self.succeed_former_user(&e.user_id, Role::of(&e.role), &identity);
             }
             Kind::PasswordChanged(_)
             | Kind::SessionEnded(_)
@@ -49,31 +58,78 @@ impl Observer<'_> {
         let Some(identity) = deleted.identity.as_ref().filter(|_| deleted.is_deactivated()) else {
             return;
         };
-        let key_of = |identifier: &str| EntryKind::UserDeleted.key(identity.provider, identifier);
+        let kind = EntryKind::UserDeleted;
         if self.level >= LEVEL_10 && deleted.is_disabled_by_administrator() {
             // A user who was provisioned again has no subject yet.
             let mut values = identifiers_of(self.state, identity);
-            let earlier = revocation_of_identity(self.state, self.tenant, identity);
+            let earlier = entry_of_identity(kind, self.state, self.tenant, identity);
             for (value, earlier) in values.iter_mut().zip(earlier.iter().flat_map(|it| &it.values))
             {
                 if value.is_empty() {
                     value.clone_from(earlier);
                 }
             }
-            for identifier in values.iter().filter(|it| !it.is_empty()) {
-                self.insert(Entry { values: values.clone(), ..self.entry(key_of(identifier)) });
-            }
+            self.record_by_identifiers(kind, identity, &values);
         } else if !identity.subject.is_empty() {
-            self.record(key_of(&identity.subject));
+            self.record(kind.key(identity.provider, &identity.subject));
         }
     }
 
     fn lift_identity(&mut self, identity: &Identity) {
-        let entry = revocation_of_identity(self.state, self.tenant, identity);
+        let entry = entry_of_identity(EntryKind::UserDeleted, self.state, self.tenant, identity);
         if let Some(entry) = entry.filter(|_| self.level >= LEVEL_10) {
-            for identifier in entry.values.iter().chain([&entry.key.detail]) {
-                self.lift(&EntryKind::UserDeleted.key(identity.provider, identifier));
+            self.lift_by_identifiers(entry);
+        }
+    }
+
+    fn record_former_user(&mut self, deleted: &User) {
+        let Some(identity) = deleted.identity.as_ref().filter(|_| self.level >= LEVEL_10) else {
+            return;
+        };
+        let tenant = self.tenant;
+        let groups = tenant
+            .groups
+            .values()
+            .filter(|it| it.may_have_user(deleted.id) && tenant.restricts(&Term::Group(it.id)));
+        let groups: Vec<_> = groups.map(|it| it.id.text()).collect();
+        let demotions: Vec<_> =
+            tenant.ledger.firm_demotions_undone(deleted.id, Role::Superadmin).collect();
+        if groups.is_empty() && demotions.is_empty() && !tenant.restricts(&Term::User(deleted.id)) {
+            return;
+        }
+
+        demotions.into_iter().for_each(|it| self.insert(Entry::clone(it)));
+        let values =
+            [identifiers_of(self.state, identity), vec![deleted.id.text()], groups].concat();
+        self.record_by_identifiers(EntryKind::FormerUser, identity, &values);
+    }
+
+    /// The demotions pass to the new record, except those that an administrator undid by giving it its role.
+    fn succeed_former_user(&mut self, id: &str, role: Option<Role>, identity: &Identity) {
+        let Some(former) = FormerUser::find(self.state, self.tenant, identity) else { return };
+        let ledger = &self.tenant.ledger;
+        for entry in ledger.firm_demotions_undone(former.id, Role::Superadmin) {
+            self.lift(&entry.key);
+            if role
+                .is_some_and(|role| ledger.demotions_undone(former.id, role).all(|it| it != entry))
+            {
+                let key = EntryKind::Demoted.key(id, &entry.key.detail);
+                self.insert(Entry { key, ..Entry::clone(entry) });
             }
+        }
+        self.lift_by_identifiers(former.entry);
+    }
+
+    fn record_by_identifiers(&mut self, kind: EntryKind, identity: &Identity, values: &[String]) {
+        for identifier in values.iter().take(IDENTIFIER_COUNT).filter(|it| !it.is_empty()) {
+            let entry = self.entry(kind.key(identity.provider, identifier));
+            self.insert(Entry { values: values.to_vec(), ..entry });
+        }
+    }
+
+    fn lift_by_identifiers(&mut self, entry: &Entry) {
+        for identifier in entry.values.iter().take(IDENTIFIER_COUNT).chain([&entry.key.detail]) {
+            self.lift(&entry.key.kind.key(&entry.key.subject, identifier));
         }
     }
 

@@ -20,6 +20,13 @@ impl TenantState {
     pub fn rules(&self) -> Option<&Arc<Policy>> {
         self.policy.as_ref().filter(|policy| !policy.is_default())
     }
+
+    /// Returns true if a deny or an exception names the term, also in the rules that a rollback would restore.
+    pub(crate) fn restricts(&self, term: &Term) -> bool {
+        let Some(policy) = &self.policy else { return false };
+        let earlier = policy.pending.iter().flat_map(|it| it.before.rules.values());
+        policy.rules.values().chain(earlier).any(|rule| rule.restricts(term))
+    }
 }
 
 impl Node {

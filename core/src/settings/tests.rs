@@ -13,6 +13,7 @@ use crate::policy::names::Names;
 use crate::route::RouteCommand;
 use crate::sync::network_map::node_view;
 use crate::testing::fleet::{fleet, group_of, leave, update};
+use crate::testing::policy::set_rules;
 use crate::testing::saved;
 use crate::testing::{World, given, machine, node, node_create, tenant, token, user, user_create};
 use crate::user::UserCommand;
@@ -488,14 +489,6 @@ fn a_restore_loses_the_events_whose_undoing_gives_access_in_the_newest_state() {
     let backup = w.state.clone();
     let first = w.events.len();
 
-    let set_rules = |w: &mut World, rules: &[&str]| {
-        let policy = w.first_tenant().policy();
-        let request = crate::testing::policy::request(rules);
-        let draft = Draft::of(&crate::testing::policy::names(w, &policy), &request, w.now_ms);
-        let change = draft.unwrap().change(&policy).unwrap();
-        let tested = policy.edited;
-        w.ok(Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested, change }))[0].seq
-    };
     let within = "within-cvlan allow all from any to same-cvlan";
     // The tag restricts nothing until the deny follows.
     let quarantine = w.ok(update(1, json!({"tags": ["ops", "held"]})))[0].seq;

@@ -64,7 +64,7 @@ named_enum! {
         NameAwaited = "name_awaited",
         /// A machine that took a held or awaited name from its host name.
         NameUnaccepted = "name_unaccepted",
-        /// A group that its provider's directory deleted.
+        /// A group that has lost its source. If the directory deleted it, the values are the provider, the name and the external id.
         SourceLost = "source_lost",
         AppsEnded = "apps_ended",
         /// The machine key of an app that was deleted with a revocation, and its node.
@@ -72,6 +72,8 @@ named_enum! {
         /// A setting whose last writer is a command: see [`Setting`]. The values are what commands have appended to it. It
         /// has none once they have removed or replaced anything.
         Edited = "edited",
+        /// A provider, and an identifier of a user who was deleted with restrictions: see `provider/revocation.rs`.
+        FormerUser = "former_user",
     }
 }
 
@@ -99,6 +101,7 @@ impl EntryKind {
                 | Self::UserDisabled
                 | Self::UserDeleted
                 | Self::Demoted
+                | Self::FormerUser
         )
     }
 
@@ -346,6 +349,16 @@ impl Ledger {
             move |granted: &String| Role::of(granted).is_none_or(|it| it.rank() < role.rank());
         self.of_subject(user.text())
             .filter(move |it| it.key.kind == EntryKind::Demoted && it.values.iter().all(exceeds))
+    }
+
+    /// Those of them that no login and no directory lifts.
+    pub(crate) fn firm_demotions_undone(
+        &self,
+        user: UserId,
+        role: Role,
+    ) -> impl Iterator<Item = &Arc<Entry>> {
+        self.demotions_undone(user, role)
+            .filter(|it| !matches!(it.source, Source::Login | Source::Directory))
     }
 
     /// The entry that withholds a name.

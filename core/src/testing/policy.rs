@@ -3,6 +3,7 @@
 use crate::group::GroupCommand;
 use crate::id::GroupId;
 use crate::node::NodeCommand;
+use crate::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::policy::names::Names;
 use crate::policy::rule::Policy;
@@ -46,6 +47,15 @@ pub fn node_named<'s>(tenant: &'s TenantState, name: &str) -> &'s Node {
 
 pub fn names<'w>(w: &'w World, policy: &'w Policy) -> Names<'w> {
     Names { state: &w.state, tenant: &w.state.tenants[&tenant(1)], policy, shows_users: true }
+}
+
+/// Replaces the rules of tenant 1, and returns the event's number.
+pub fn set_rules(w: &mut World, rules: &[&str]) -> u64 {
+    let policy = w.first_tenant().policy();
+    let draft = Draft::of(&names(w, &policy), &request(rules), w.now_ms);
+    let change = draft.unwrap().change(&policy).unwrap();
+    let tested = policy.edited;
+    w.ok(Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested, change }))[0].seq
 }
 
 /// `NAME allow|deny PORTS from A,B [except C] to D [except E]`

@@ -5,10 +5,11 @@ use crate::id::{GroupId, ProviderId, UserId};
 use crate::name::NAME_MAX;
 use crate::nouns::Command;
 use crate::nouns::group::GroupCommand;
+use crate::nouns::provider::revocation::revocation_of_identity;
 use crate::nouns::user::UserCommand;
 use crate::rejection::Rejection;
 use crate::state::Role;
-use crate::state::ledger::EntryKind;
+use crate::state::provider::Identity;
 use cvlan_proto::v1;
 use std::collections::BTreeSet;
 
@@ -91,14 +92,15 @@ impl Takeover<'_> {
         subject: &str,
     ) -> Result<String, Rejection> {
         let tenant = self.tenant;
-        if self.tenant_state()?.ledger.get(&EntryKind::UserDeleted.key(provider, subject)).is_some()
-        {
+        let identity = Identity { provider, subject: subject.into(), ..Identity::default() };
+        if revocation_of_identity(&self.scratch.state, self.tenant_state()?, &identity).is_some() {
             self.scratch.run(Command::User(UserCommand::Disable {
                 tenant,
                 id,
                 tokens: Vec::new(),
             }))?;
-            return Ok("disabled, because this identity was disabled and deleted here".to_owned());
+            return Ok("disabled, because this identity was disabled or denied here, and deleted"
+                .to_owned());
         }
 
         let request = v1::UserLinkRequest {

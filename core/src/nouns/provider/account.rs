@@ -1,10 +1,12 @@
 //! The rules that logins, provisioning and administrators share when they create, link or disable a
 //! user.
 
-use crate::event::Fact;
+use crate::event::{Fact, LEVEL_10};
 use crate::id::UserId;
 use crate::id::{ProviderId, TenantId, TokenId};
 use crate::name::{NAME_MAX, text_check};
+use crate::nouns::provider::revocation::FormerUser;
+use crate::policy::selector::Term;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::Ambiguous;
 use crate::state::provider::{Identity, Provider};
@@ -124,7 +126,7 @@ pub fn user_fact(tenant: TenantId, kind: Kind) -> Fact {
     Fact { tenant, body: Body::User(v1::UserEvent { kind: Some(kind) }) }
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Membership {
     Confirmed,
     /// See [`Group::unconfirmed_users`].
@@ -157,6 +159,29 @@ pub(crate) fn membership_fact(group: &Group, user: UserId, membership: Membershi
     }
     let kind = Some(group_event::Kind::Updated(updated));
     Fact { tenant: group.tenant, body: Body::Group(v1::GroupEvent { kind }) }
+}
+
+pub(super) fn is_restricted(state: &State, group: &Group) -> bool {
+    state.tenants.get(&group.tenant).is_some_and(|it| it.restricts(&Term::Group(group.id)))
+}
+
+/// What remains of a confirmed membership that ends without the provider's statement that the user has left.
+pub(super) fn lapsed_membership(state: &State, level: u32, group: &Group) -> Membership {
+    match level >= LEVEL_10 && is_restricted(state, group) {
+        true => Membership::Unconfirmed,
+        false => Membership::Absent,
+    }
+}
+
+/// The deleted user whose restrictions a record inherits by getting this identity.
+pub(super) fn former_user<'s>(
+    state: &'s State,
+    provider: &Provider,
+    identity: &Identity,
+) -> Option<FormerUser<'s>> {
+    let tenant =
+        state.tenants.get(&provider.tenant).filter(|_| state.system.feature_level >= LEVEL_10)?;
+    FormerUser::find(state, tenant, identity)
 }
 
 /// Checks that the tenant has capacity for `added` more users.
@@ -271,6 +296,13 @@ pub(crate) fn link(
     check_not_last_superadmin(state, user)?;
     let linked = v1::UserLinked { user_id: user.id.text(), identity: Some(identity.to_proto()) };
     let mut facts = vec![user_fact(user.tenant, Kind::Linked(linked))];
+    let inherited = former_user(state, provider, &identity).map(|it| it.inherited_groups(user.id));
+    facts.extend(
+        inherited
+            .into_iter()
+            .flatten()
+            .map(|it| membership_fact(it, user.id, Membership::Unconfirmed)),
+    );
     let former = user.provider().filter(|id| *id != provider.id);
     if let Some(former) = former.and_then(|id| state.providers.get(&id)) {
         let left = state.provider_groups(former).filter(|(it, _)| it.may_have_user(user.id));

@@ -9,12 +9,11 @@ use crate::id::{ProviderId, UserId};
 use crate::name::text_check;
 use crate::nouns::group::MEMBERS_MAX;
 use crate::nouns::provider::account::{
-    Membership, check_user_limit, membership_fact, new_user_name, provider_unknown, user_fact,
+    Membership, check_user_limit, former_user, is_restricted, membership_fact, new_user_name,
+    provider_unknown, user_fact,
 };
 use crate::nouns::provider::provisioning::is_prepared;
-use crate::policy::selector::Term;
 use crate::rejection::{Rejection, check_limit};
-use crate::state::Group;
 use crate::state::ledger::Source;
 use crate::state::provider::{Identity, Provider};
 use crate::state::{Role, State, User};
@@ -174,15 +173,25 @@ pub(crate) fn decide(
         Rejection::forbidden("role_missing", detail)
     })?;
 
-    let account = match user {
-        Some(user) => update_identity(provider, user, login),
-        None => Some(create_user(state, provider, new_id, role, login)?),
-    };
-    let mut facts = Vec::from_iter(account.map(|it| user_fact(provider.tenant, it)));
+    let identity = changed_identity(provider, user, login);
+    let former = identity.as_ref().and_then(|it| former_user(state, provider, it));
+    let role = former.as_ref().map_or(role, |it| it.limit_role(role));
+    let mut facts = Vec::new();
+    if let Some(identity) = identity.as_ref().map(Identity::to_proto) {
+        let account = match user {
+            Some(_) => {
+                Kind::Linked(v1::UserLinked { user_id: id.text(), identity: Some(identity) })
+            }
+            None => create_user(state, provider, (id, role), &login.name, identity)?,
+        };
+        facts.push(user_fact(provider.tenant, account));
+    }
     if let Some(user) = user {
         facts.extend(readmit(user));
         facts.extend(RoleWriter { state, level, source: Source::Login }.set(user, role));
     }
+    let inherited = former.map(|it| it.inherited_groups(id)).unwrap_or_default();
+    facts.extend(inherited.iter().map(|it| membership_fact(it, id, Membership::Unconfirmed)));
 
     let Some(groups) = groups else { return Ok(facts) };
     let is_in_directory = user
@@ -191,7 +200,9 @@ pub(crate) fn decide(
     for (group, value) in state.provider_groups(provider) {
         let is_claimed = groups.iter().any(|claimed| claimed == value);
         let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);
-        let current = Membership::of(group, id);
+        let is_inherited = inherited.iter().any(|it| it.id == group.id);
+        let current =
+            if is_inherited { Membership::Unconfirmed } else { Membership::of(group, id) };
         // A user escapes no deny, neither by a missing claim nor by logging in ahead of the directory.
         let may_be_member = match current {
             Membership::Absent => is_claimed && !is_in_directory,
@@ -200,8 +211,10 @@ pub(crate) fn decide(
             }
         };
         let new = match current {
-            Membership::Confirmed if is_provisioned => current,
+            Membership::Confirmed | Membership::Unconfirmed if is_provisioned => current,
             _ if is_claimed && !is_provisioned => Membership::Confirmed,
+            // A revert may restore the deny.
+            Membership::Unconfirmed if may_be_member => current,
             _ if !may_be_member || !is_restricted(state, group) => Membership::Absent,
             _ if level < LEVEL_10 => Membership::Confirmed,
             _ => Membership::Unconfirmed,
@@ -223,47 +236,41 @@ pub(crate) fn decide(
 fn create_user(
     state: &State,
     provider: &Provider,
-    id: UserId,
-    role: Role,
-    login: &VerifiedLogin,
+    (id, role): (UserId, Role),
+    name: &str,
+    identity: v1::UserIdentity,
 ) -> Result<Kind, Rejection> {
     check_user_limit(state, provider.tenant, 1)?;
     if state.users.contains_key(&id) {
         return Err(Rejection::conflict("user_exists", "a user with this id already exists"));
     }
-    let subject = login.subject.as_str().into();
-    let name_hash = name_hash(provider, login).unwrap_or_default().into();
-    let identity = Identity { provider: provider.id, subject, name_hash, ..Identity::default() };
     let created = v1::UserCreated {
         user_id: id.text(),
-        name: new_user_name(&login.name, |name| state.user_find(provider.tenant, name).is_some()),
+        name: new_user_name(name, |name| state.user_find(provider.tenant, name).is_some()),
         role: role.as_str().to_owned(),
         password_hash: String::new(),
-        identity: Some(identity.to_proto()),
+        identity: Some(identity),
     };
     Ok(Kind::Created(created.into()))
 }
 
-/// Provisioning matches a user by this hash, so an unverified name has none.
-fn name_hash(provider: &Provider, login: &VerifiedLogin) -> Option<String> {
-    (!login.is_email_unverified).then(|| provider.name_hash(&login.name))
-}
-
-fn update_identity(provider: &Provider, user: &User, login: &VerifiedLogin) -> Option<Kind> {
-    user.identity.as_ref().and_then(|current| {
-        let mut identity = Identity { subject: login.subject.as_str().into(), ..current.clone() };
-        if let Some(hash) = name_hash(provider, login) {
-            let is_known = current.external_name.eq_ignore_ascii_case(&login.name);
-            identity.name_hash = if is_known { "".into() } else { hash.into() };
-        }
-        let linked =
-            v1::UserLinked { user_id: user.id.text(), identity: Some(identity.to_proto()) };
-        (identity != *current).then_some(Kind::Linked(linked))
-    })
-}
-
-pub(super) fn is_restricted(state: &State, group: &Group) -> bool {
-    state.tenants.get(&group.tenant).is_some_and(|it| {
-        it.policy().rules.values().any(|rule| rule.restricts(&Term::Group(group.id)))
-    })
+/// The identity after this login; `None` if the user has it already.
+fn changed_identity(
+    provider: &Provider,
+    user: Option<&User>,
+    login: &VerifiedLogin,
+) -> Option<Identity> {
+    let current = user.and_then(|it| it.identity.as_ref());
+    let mut identity = Identity {
+        provider: provider.id,
+        subject: login.subject.as_str().into(),
+        ..current.cloned().unwrap_or_default()
+    };
+    // Provisioning matches a user by this hash, so an unverified name has none.
+    if !login.is_email_unverified {
+        let is_known = current.is_some_and(|it| it.external_name.eq_ignore_ascii_case(&login.name));
+        identity.name_hash =
+            if is_known { "".into() } else { provider.name_hash(&login.name).into() };
+    }
+    (current != Some(&identity)).then_some(identity)
 }

@@ -94,10 +94,11 @@ impl Model {
             }
             // Below the current level, the ledger has only the subject of a deleted user.
             (Some(User { id, tenant, .. }), 8..12)
-                if expected.is_disabled_by_admin && history.world.level == Rules::LEVEL =>
+                if (expected.is_disabled_by_admin || expected.is_demoted_by_admin)
+                    && history.world.level == Rules::LEVEL =>
             {
                 if history.run(Command::User(UserCommand::Delete { tenant, id })) {
-                    *expected = Expected { is_disabled_by_admin: true, ..Expected::default() };
+                    *expected = Expected { is_suspended: false, groups: [None; 2], ..*expected };
                 }
             }
             (Some(User { id, tenant, .. }), 7) if expected.is_disabled_by_admin => {

@@ -114,6 +114,21 @@ async fn warnings_name_what_offboarding_would_miss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn scim_continues_a_denied_group_that_it_deleted() {
+    let f = Fixture::new().await;
+    let admin = f.admin();
+    let key = scoped_key(&admin, "scim", "provision:corp").await;
+    let bob = create(&key, "/Users", json!({"userName": "bob"})).await;
+    let group = json!({"displayName": "temps", "members": [{"value": bob}]});
+    let id = create(&key, "/Groups", group.clone()).await;
+    deny_group(&admin, "temps").await;
+    scim(&key, &format!("DELETE /Groups/{id}"), Value::Null).await.expect(204);
+    scim(&key, &format!("GET /Groups/{id}"), Value::Null).await.expect(404);
+    assert_eq!(create(&key, "/Groups", group).await, id);
+    assert_eq!(f.users_in_group("temps"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refused_login_disables_the_user_until_an_admitted_one() {
     let f = Fixture::new().await;
     for (settings, groups, code) in [

@@ -7,11 +7,13 @@ use crate::event::LEVEL_10;
 use crate::id::{GroupId, UserId};
 use crate::name::NAME_MAX;
 use crate::nouns::group::{GROUPS_MAX, MEMBERS_MAX, group_unknown};
-use crate::nouns::provider::account::{Membership, membership_fact};
-use crate::nouns::provider::login::is_restricted;
+use crate::nouns::provider::account::{
+    Membership, is_restricted, lapsed_membership, membership_fact,
+};
 use crate::nouns::provider::provisioning::users::{external_name_check, find_user};
 use crate::policy::tenant::check_group_unused;
 use crate::rejection::{Rejection, check_limit};
+use crate::state::ledger::EntryKind;
 use crate::state::provider::GroupSource;
 use crate::state::provider::Provider;
 use crate::state::{Group, State, TenantState};
@@ -40,6 +42,15 @@ pub fn find_group<'s>(
     found.map(|(group, value)| (&**group, value)).ok_or_else(group_unknown)
 }
 
+/// Finds a group by its exact name at the provider.
+pub fn find_group_by_name<'s>(
+    state: &'s State,
+    provider: &Provider,
+    name: &str,
+) -> Option<&'s Group> {
+    state.provider_groups(provider).find(|(_, value)| *value == name).map(|(group, _)| &**group)
+}
+
 fn group_fact(provider: &Provider, kind: Kind) -> Fact {
     Fact { tenant: provider.tenant, body: Body::Group(v1::GroupEvent { kind: Some(kind) }) }
 }
@@ -66,14 +77,14 @@ fn set_users(
     }))
 }
 
-/// Empties a group which a file does not list. Logins remain its writer, so its users escape no deny until the next one.
+/// Empties a group that the directory has deleted, or that a file does not list. Its users escape no deny.
 pub(super) fn clear(
     state: &State,
     level: u32,
     provider: &Provider,
     group: &Group,
 ) -> Result<Vec<Fact>, Rejection> {
-    if level >= LEVEL_10 && is_restricted(state, group) {
+    if lapsed_membership(state, level, group) == Membership::Unconfirmed {
         let unconfirm = |id: &UserId| membership_fact(group, *id, Membership::Unconfirmed);
         return Ok(group.users.iter().map(unconfirm).collect());
     }
@@ -158,6 +169,31 @@ fn added_users(state: &State, provider: &Provider, edit: &GroupEdit) -> BTreeSet
     edit.added.iter().copied().filter(|id| find_user(state, provider, *id).is_ok()).collect()
 }
 
+/// The groups with a deny that the provider's directory deleted under this external id, or else under this name.
+fn former_groups<'s>(
+    state: &'s State,
+    provider: &Provider,
+    name: &str,
+    external_id: Option<&str>,
+) -> Vec<&'s Group> {
+    let Some(tenant) = state.tenants.get(&provider.tenant) else { return Vec::new() };
+    let mut by_id = Vec::new();
+    let mut by_name = Vec::new();
+    for group in tenant.groups.values().map(|it| &**it) {
+        let lost = tenant.ledger.get(&EntryKind::SourceLost.key(group.id, ""));
+        if let Some([writer, former_name, former_id]) = lost.map(|it| it.values.as_slice())
+            && *writer == provider.id.text()
+            && is_restricted(state, group)
+        {
+            by_id.extend(
+                (!former_id.is_empty() && external_id == Some(former_id.as_str())).then_some(group),
+            );
+            by_name.extend(former_name.eq_ignore_ascii_case(name).then_some(group));
+        }
+    }
+    if by_id.is_empty() { by_name } else { by_id }
+}
+
 pub(super) fn create(
     state: &State,
     provider: &Provider,
@@ -171,6 +207,15 @@ pub(super) fn create(
     })?;
     let name = edit.name.as_deref().unwrap_or_default();
     check_new_name(state, provider, name, "")?;
+    let users = added_users(state, provider, edit);
+    let former = former_groups(state, provider, name, mark.external_id);
+    if !former.is_empty() {
+        // Clients create a group first and fill it later, so an empty list ends no membership.
+        let write =
+            |group| mark.write(provider, group, name, &users, |_| !users.is_empty()).transpose();
+        return former.into_iter().filter_map(write).collect();
+    }
+
     check_limit("groups", "tenant", tenant.groups.len() + 1, GROUPS_MAX)?;
     if tenant.groups.contains_key(&id) {
         return Err(Rejection::conflict("group_exists", "a group with this id already exists"));
@@ -183,7 +228,7 @@ pub(super) fn create(
     let updated = v1::GroupUpdated {
         group_id: id.text(),
         source: Some(mark.source(provider, name, "").to_proto()),
-        added_user_ids: added_users(state, provider, edit).iter().map(UserId::text).collect(),
+        added_user_ids: users.iter().map(UserId::text).collect(),
         ..Default::default()
     };
     Ok([Kind::Created(created), Kind::Updated(updated)].map(|it| group_fact(provider, it)).into())
@@ -218,27 +263,25 @@ pub(super) fn update(
 
 pub(super) fn delete(
     state: &State,
+    level: u32,
     provider: &Provider,
     id: GroupId,
 ) -> Result<Vec<Fact>, Rejection> {
     let (_, own) = find_group(state, provider, id)?;
     let tenant = state.tenants.get(&provider.tenant).ok_or_else(group_unknown)?;
-    let groups = state.provider_groups(provider).filter(|(_, value)| *value == own);
-    let kinds = groups.map(|(group, _)| {
-        match group.nodes.is_empty() && check_group_unused(tenant, group).is_ok() {
-            true => Kind::Deleted(v1::GroupDeleted { group_id: group.id.text() }),
-            false => Kind::Updated(v1::GroupUpdated {
-                group_id: group.id.text(),
-                removed_user_ids: group
-                    .users
-                    .iter()
-                    .chain(&group.unconfirmed_users)
-                    .map(UserId::text)
-                    .collect(),
-                source: Some(v1::GroupSource::default()),
-                ..Default::default()
-            }),
-        }
-    });
-    Ok(kinds.map(|kind| group_fact(provider, kind)).collect())
+    let mut facts = Vec::new();
+    for (group, _) in state.provider_groups(provider).filter(|(_, value)| *value == own) {
+        let group_id = group.id.text();
+        let kind = if group.nodes.is_empty() && check_group_unused(tenant, group).is_ok() {
+            Kind::Deleted(v1::GroupDeleted { group_id })
+        } else {
+            facts.extend(clear(state, level, provider, group)?);
+            // The flag distinguishes this from an administrator who takes the group away from the provider.
+            let provisioned = (level >= LEVEL_10).then_some(true);
+            let source = Some(v1::GroupSource { provisioned, ..Default::default() });
+            Kind::Updated(v1::GroupUpdated { group_id, source, ..Default::default() })
+        };
+        facts.push(group_fact(provider, kind));
+    }
+    Ok(facts)
 }

@@ -4,6 +4,8 @@
 //! Provisioning never sets a subject or a password. It lifts only its own revocations.
 
 mod groups;
+#[cfg(test)]
+mod return_tests;
 mod roles;
 #[cfg(test)]
 mod standing_tests;
@@ -29,7 +31,7 @@ use cvlan_proto::v1;
 use cvlan_proto::v1::event::Body;
 use serde::{Deserialize, Serialize};
 
-pub use groups::{GroupEdit, find_group};
+pub use groups::{GroupEdit, find_group, find_group_by_name};
 pub use users::{UserEdit, find_user, find_user_by_name};
 pub(crate) use users::{apply, is_prepared};
 
@@ -46,12 +48,13 @@ pub enum Action {
     /// The id is unused if the user has logged in before, or was deleted by [`Action::DeleteUser`].
     CreateUser(UserId, UserEdit),
     UpdateUser(UserId, UserEdit),
-    /// Disables the user and ends all group memberships. The record stays, because the next login
-    /// would create an enabled user otherwise.
+    /// Disables the user and ends all group memberships, but not their denies. The record stays,
+    /// because the next login would create an enabled user otherwise.
     DeleteUser(UserId),
+    /// The id is unused if the group continues a deleted one that a deny names.
     CreateGroup(GroupId, GroupEdit),
     UpdateGroup(GroupId, GroupEdit),
-    /// A group that rules name or that has nodes only loses its users and its source.
+    /// A group that rules name or that has nodes only loses its users and its source. Its denies still apply.
     DeleteGroup(GroupId),
     Sync {
         #[serde(with = "crate::proto_serde")]
@@ -136,10 +139,10 @@ impl Provision {
             Action::RemoveActive(id, edit) => {
                 return users::remove_active(state, provider, *id, edit);
             }
-            Action::DeleteUser(id) => users::delete(state, provider, *id),
+            Action::DeleteUser(id) => users::delete(state, ctx.level, provider, *id),
             Action::CreateGroup(id, edit) => groups::create(state, provider, *id, edit, mark),
             Action::UpdateGroup(id, edit) => groups::update(state, provider, *id, edit, mark),
-            Action::DeleteGroup(id) => groups::delete(state, provider, *id),
+            Action::DeleteGroup(id) => groups::delete(state, ctx.level, provider, *id),
             // A file lists all groups of a user, including those that no group mirrors.
             Action::Sync { request, new_ids } => {
                 return sync::decide(state, provider, request, new_ids, mark);

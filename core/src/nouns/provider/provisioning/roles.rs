@@ -1,7 +1,7 @@
 //! Makes roles and admission follow a change of the groups that SCIM writes.
 
 use super::Action;
-use super::groups::find_group;
+use super::groups::{find_group, find_group_by_name};
 use crate::event::{Fact, LEVEL_9, Stamp};
 use crate::id::UserId;
 use crate::machine::Context;
@@ -29,11 +29,16 @@ pub(super) fn follow_groups(
     let after = Memberships::new(&changed, provider);
     let writer = RoleWriter { state, level: ctx.level, source: Source::Directory };
 
-    let (id, edit) = match action {
-        Action::CreateGroup(id, edit) | Action::UpdateGroup(id, edit) => (*id, Some(edit)),
-        _ => Default::default(),
+    let (edited, edit) = match action {
+        Action::CreateGroup(_, edit) => {
+            let name = edit.name.as_deref().unwrap_or_default();
+            (find_group_by_name(&changed, provider, name), Some(edit))
+        }
+        Action::UpdateGroup(id, edit) => {
+            (find_group(&changed, provider, *id).ok().map(|(group, _)| group), Some(edit))
+        }
+        _ => (None, None),
     };
-    let edited = find_group(&changed, provider, id).ok().map(|(group, _)| group);
     // Clients create a group first and fill it in batches, so only a complete list omits a user.
     let listed = edited
         .filter(|it| edit.is_some_and(|it| it.clears) && !it.users.is_empty())

@@ -12,7 +12,7 @@ use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, r
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::Source;
 use crate::state::provider::Provider;
-use crate::state::{State, User};
+use crate::state::{Group, State, User};
 use cvlan_proto::v1::{self, Event, event::Body, group_event, user_event::Kind};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,15 +150,20 @@ pub(super) fn decide(
     for id in leaving.into_iter().filter(|id| !suspended.contains(id)) {
         directory.disable(id, (mark.level >= LEVEL_10).then_some(true));
     }
-    let (mut facts, none) = (directory.finish()?, BTreeSet::new());
+    let none = BTreeSet::new();
+    let listed_users = |group: &Group| {
+        let source =
+            group.source.as_ref().filter(|it| it.provider == provider.id && request.sets_groups)?;
+        members.get(&source.value.to_ascii_lowercase()).or(source.is_provisioned.then_some(&none))
+    };
+    directory.inherited.retain(|(group, _)| listed_users(group).is_none());
+    let mut facts = directory.finish()?;
     if !request.sets_groups {
         return Ok(facts);
     }
 
     for (group, value) in state.provider_groups(provider) {
-        let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);
-        let users = members.get(&value.to_ascii_lowercase()).or(is_provisioned.then_some(&none));
-        match users {
+        match listed_users(group) {
             Some(users) => facts.extend(mark.write(provider, group, value, users, |_| true)?),
             None => facts.extend(groups::clear(state, mark.level, provider, group)?),
         }

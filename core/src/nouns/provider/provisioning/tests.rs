@@ -34,7 +34,7 @@ pub(super) fn provision(action: Action) -> Command {
     Command::User(UserCommand::Provision(Box::new(provision)))
 }
 
-fn named(name: &str, id: &str) -> UserEdit {
+pub(super) fn named(name: &str, id: &str) -> UserEdit {
     UserEdit { external_name: Some(name.into()), external_id: Some(id.into()), active: None }
 }
 

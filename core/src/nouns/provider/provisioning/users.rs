@@ -4,14 +4,15 @@ use crate::event::{Fact, Stamp};
 use crate::id::UserId;
 use crate::name::text_check;
 use crate::nouns::provider::account::{
-    Membership, check_user_limit, membership_fact, new_user_name, user_fact,
+    Membership, check_user_limit, former_user, lapsed_membership, membership_fact, new_user_name,
+    user_fact,
 };
 use crate::nouns::provider::revocation::revocation_of_identity;
 use crate::nouns::provider::standing::{Memberships, has_logged_in, not_admitted};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
 use crate::state::provider::{Identity, Provider};
-use crate::state::{Role, State, TenantState, User};
+use crate::state::{Group, Role, State, TenantState, User};
 use cvlan_proto::v1::{self, user_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +60,8 @@ pub(super) struct Directory<'s> {
     pub accounts: Vec<Account<'s>>,
     /// `None` if the command replaces the groups.
     pub groups: Option<Memberships<'s>>,
+    /// The unconfirmed memberships that new users inherit from deleted ones.
+    pub inherited: Vec<(&'s Group, UserId)>,
     /// Provisioned users, by lower-case external name.
     by_name: BTreeMap<String, Account<'s>>,
     /// Users by the hash of their name claim. The newest user gets a name that several have sent.
@@ -88,6 +91,7 @@ impl<'s> Directory<'s> {
             provider,
             accounts,
             groups: Some(Memberships::new(state, provider)),
+            inherited: Vec::new(),
             by_name,
             by_name_hash,
             created_ids: BTreeSet::new(),
@@ -158,6 +162,10 @@ impl<'s> Directory<'s> {
             external_id: edit.external_id.as_deref().unwrap_or_default().into(),
             ..Identity::default()
         };
+        let former = former_user(self.state, self.provider, &identity);
+        let role = former.as_ref().map_or(role, |it| it.limit_role(role));
+        self.inherited
+            .extend(former.iter().flat_map(|it| it.inherited_groups(id)).map(|it| (it, id)));
         let created = v1::UserCreated {
             user_id: id.text(),
             name: self.unused_name(external_name),
@@ -236,10 +244,12 @@ impl<'s> Directory<'s> {
         Err(Rejection::conflict("rename_needs_link", detail))
     }
 
-    pub fn finish(self) -> Result<Vec<Fact>, Rejection> {
+    pub fn finish(mut self) -> Result<Vec<Fact>, Rejection> {
         if !self.created_ids.is_empty() {
             check_user_limit(self.state, self.provider.tenant, self.created_ids.len())?;
         }
+        let unconfirm = |(group, id)| membership_fact(group, id, Membership::Unconfirmed);
+        self.facts.extend(self.inherited.into_iter().map(unconfirm));
         Ok(self.facts)
     }
 }
@@ -388,6 +398,7 @@ fn update_all(
 
 pub(super) fn delete(
     state: &State,
+    level: u32,
     provider: &Provider,
     id: UserId,
 ) -> Result<Vec<Fact>, Rejection> {
@@ -398,8 +409,10 @@ pub(super) fn delete(
     }
     directory.push(provisioned(user, (&identity.external_name, &identity.external_id), true));
     let mut facts = directory.finish()?;
-    let groups = state.provider_groups(provider).filter(|(group, _)| group.may_have_user(id));
-    facts.extend(groups.map(|(group, _)| membership_fact(group, id, Membership::Absent)));
+    let groups = state.provider_groups(provider).filter(|(group, _)| group.users.contains(&id));
+    facts.extend(
+        groups.map(|(group, _)| membership_fact(group, id, lapsed_membership(state, level, group))),
+    );
     Ok(facts)
 }
 

@@ -15,7 +15,7 @@ use cvlan_core::State;
 use cvlan_core::group::Group;
 use cvlan_core::id::{GroupId, TenantId, UserId};
 use cvlan_core::provider::provisioning::{
-    Action, GroupEdit, UserEdit, find_group, find_user, find_user_by_name,
+    Action, GroupEdit, UserEdit, find_group, find_group_by_name, find_user, find_user_by_name,
 };
 use cvlan_core::provider::{Identity, Provider, provider_unknown};
 use cvlan_core::rules::LEVEL_9;
@@ -309,7 +309,10 @@ pub async fn write(call: Call, method: Method) -> Result<Response, Problem> {
                 find_user_by_name(&head.state, provider, &edit.external_name.unwrap_or_default());
             user.map(|user| user.id.text()).unwrap_or_default()
         }
-        Action::CreateGroup(id, _) => id.text(),
+        Action::CreateGroup(id, edit) => {
+            let group = find_group_by_name(&head.state, provider, &edit.name.unwrap_or_default());
+            group.map_or(id, |group| group.id).text()
+        }
         // Clients add members one at a time, so the response lists them only on request.
         Action::UpdateGroup(..)
             if method == Method::PATCH && call.query.get("attributes").is_none() =>
