@@ -1,13 +1,14 @@
 //! Finds the events after a backup whose loss gives access. It compares states, so it needs no list of events.
 
 use crate::event::tenant_of;
-use crate::id::{Key, TenantId};
+use crate::id::{Key, TenantId, TokenId};
 use crate::nouns;
 use crate::settings::diff::{diff, diff_events};
 use crate::settings::fields::ResourceKind;
 use crate::settings::grants::{Outlook, Part};
 use crate::settings::resource::Lookup;
 use crate::state::State;
+use crate::state::ledger::EntryKind;
 use cvlan_proto::v1::{Event, ResourceChange};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +78,24 @@ impl LostRestrictions {
     pub fn events(&self) -> BTreeSet<u64> {
         self.writers.values().flat_map(|parts| parts.values().flatten().copied()).collect()
     }
+}
+
+/// The backup's tokens that a lost or disabled node used after it. The restored token would admit that machine again.
+pub fn revived_tokens(newest: &State, backup: &State) -> BTreeSet<(TenantId, TokenId)> {
+    let mut revived = BTreeSet::new();
+    for (id, restored) in &backup.tenants {
+        let Some(tenant) = newest.tenants.get(id) else { continue };
+        for (used @ (token, _), node) in &tenant.nonces {
+            let mut entries = tenant.ledger.of_subject(node.text());
+            if restored.tokens.contains_key(token)
+                && !restored.nonces.contains_key(used)
+                && entries.any(|it| matches!(it.key.kind, EntryKind::Lost | EntryKind::Disabled))
+            {
+                revived.insert((*id, *token));
+            }
+        }
+    }
+    revived
 }
 
 fn writes(item: &ResourceChange, part: &Part) -> bool {

@@ -32,7 +32,7 @@ mod write;
 pub use diff::{diff, diff_events, diff_first_nodes};
 pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};
-pub use lost::LostRestrictions;
+pub use lost::{LostRestrictions, revived_tokens};
 pub use names::SettingNames;
 pub use plan::Plan;
 pub use resource::Lookup;

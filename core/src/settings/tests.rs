@@ -12,7 +12,7 @@ use crate::policy::draft::Draft;
 use crate::policy::names::Names;
 use crate::route::RouteCommand;
 use crate::sync::network_map::node_view;
-use crate::testing::fleet::{fleet, group_of, leave, update};
+use crate::testing::fleet::{fleet, group_of, leave, machine_with_token, token_with, update};
 use crate::testing::policy::set_rules;
 use crate::testing::saved;
 use crate::testing::{World, given, machine, node, node_create, tenant, token, user, user_create};
@@ -508,4 +508,26 @@ fn a_restore_loses_the_events_whose_undoing_gives_access_in_the_newest_state() {
         lost.observe(&before, event, &state);
     }
     assert_eq!(lost.events(), [quarantine, deny].into());
+}
+
+#[test]
+fn a_restore_revives_the_token_that_a_revoked_machine_used_after_the_backup() {
+    let mut w = given();
+    w.admit(3, json!({}));
+    for n in 4..=6 {
+        w.ok(token_with(n, json!({})));
+    }
+    let backup = w.state.clone();
+    for n in 4..=6 {
+        w.register(machine_with_token(n)).unwrap();
+    }
+    w.admit(7, json!({}));
+    let request = serde_json::from_value(json!({"delete": true, "lost": true})).unwrap();
+    let ids = [3, 4, 7].map(node).into();
+    w.ok(Command::Node(NodeCommand::BulkChange { tenant: tenant(1), ids, request }));
+    w.ok(update(5, json!({"status": "disabled"})));
+    assert_eq!(revived_tokens(&w.state, &backup), [4, 5].map(|n| (tenant(1), token(n))).into());
+
+    w.state = backup;
+    assert!(w.register(machine_with_token(4)).is_ok(), "the restore admits the lost machine");
 }

@@ -5,7 +5,7 @@ use cvlan_core::log::export::{FORMAT, MAGIC};
 use cvlan_core::log::records::Splitter;
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::{LedgerReplay, effects, tenant_of};
-use cvlan_core::settings::LostRestrictions;
+use cvlan_core::settings::{LostRestrictions, revived_tokens};
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{
@@ -40,6 +40,7 @@ pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<S
     let entries = newest.tenants.values().flat_map(|tenant| tenant.ledger.iter());
     revocations.extend(entries.filter(|it| it.is_revocation()).map(|it| it.seq.0));
     let mut restrictions = LostRestrictions::new(newest, &backup);
+    let tokens = revived_tokens(newest, &backup);
 
     let mut state = backup;
     let mut candidates = Vec::new();
@@ -57,6 +58,12 @@ pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<S
         .into_iter()
         .filter(|(seq, is_revocation, _)| *is_revocation || standing.contains(seq));
     let mut lines: Vec<_> = lost.map(|(.., text)| format!("repeat      {text}")).collect();
+    for (tenant, id) in tokens {
+        let tenant = newest.tenants.get(&tenant).map_or("", |it| &it.record.slug);
+        lines.push(format!(
+            "repeat      token {id} in {tenant}: a lost or disabled node used it, and could again; run `cvlanctl token delete {id}`"
+        ));
+    }
     lines.push(format!("lost        {} to repeat, up to event {last}", lines.len()));
     lines.extend((missing > 0).then(|| {
         format!(
