@@ -5,11 +5,14 @@ use crate::event::LEVEL_10;
 use crate::id::{CvlanId, NodeId};
 use crate::nouns::node::app::{LOGGED_OUT, machine_entry};
 use crate::nouns::node::{subject_of, token_of};
-use crate::state::ledger::{Entry, EntryKind, Source};
+use crate::state::ledger::{Entry, EntryKind, Setting, Source};
 use crate::state::{Node, Reached, Status, Token};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1::{self, node_event};
+
+/// The field of a node under which the ledger keeps the entry that the node's creation undid.
+const UNDONE: &str = "undone";
 
 impl Observer<'_> {
     pub(super) fn observe_node(&mut self, kind: &node_event::Kind) {
@@ -35,7 +38,10 @@ impl Observer<'_> {
                     self.record_replaced_key(node);
                 }
             }
-            Kind::Deleted(e) => self.observe_deleted_node(node, e.lost()),
+            Kind::Deleted(e) => {
+                self.observe_deleted_node(node, e.lost());
+                self.restore_undone_entry(node);
+            }
             // `replacements` keeps the earlier machine out.
             Kind::Replaced(_) | Kind::Approved(_) | Kind::OwnerChanged(_) => self.accept_name(node),
             Kind::Created(_)
@@ -63,6 +69,7 @@ impl Observer<'_> {
         }
         if self.level >= LEVEL_10 {
             self.inherit_disabling(created);
+            self.keep_undone_entry(created);
         }
         self.lift_wg_key(&created.wg_public_key);
         self.lift_all(&created.node_id, &[EntryKind::Lost, EntryKind::Deleted, EntryKind::Owned]);
@@ -90,6 +97,39 @@ impl Observer<'_> {
         if let Some(entry) = former.and_then(|id| ledger.get(&EntryKind::Disabled.key(id, ""))) {
             let key = EntryKind::Disabled.key(&created.node_id, "");
             self.insert(Entry { key, ..Entry::clone(entry) });
+        }
+    }
+
+    /// A timer may roll this change set back, so the key's entry stays, like an overwritten edit. Its values begin with its own key.
+    fn keep_undone_entry(&mut self, created: &v1::NodeCreated) {
+        let undone = self.tenant.ledger.of_wg_key(&created.wg_public_key);
+        let is_change_set = matches!(self.source(), Source::File | Source::Revert);
+        let Some(entry) = undone.filter(|it| is_change_set && !it.is_acknowledged) else { return };
+        let own_key =
+            [entry.key.subject.as_str(), entry.key.kind.as_str(), entry.key.detail.as_str()];
+        self.insert(Entry {
+            key: Setting::new("node", &created.node_id).field(UNDONE),
+            values: own_key.map(str::to_owned).into_iter().chain(entry.values.clone()).collect(),
+            is_acknowledged: true,
+            timer: 0,
+            ..Entry::clone(entry)
+        });
+    }
+
+    fn restore_undone_entry(&mut self, node: &Node) {
+        let kept = self.tenant.ledger.get(&Setting::new("node", node.id).field(UNDONE));
+        let Some(kept) = kept else { return };
+        self.lift(&kept.key);
+        if self.source() == Source::Rollback
+            && let [subject, kind, wg_key, values @ ..] = kept.values.as_slice()
+            && let Some(kind) = EntryKind::parse(kind)
+        {
+            self.insert(Entry {
+                key: kind.key(subject, wg_key),
+                values: values.to_vec(),
+                is_acknowledged: false,
+                ..Entry::clone(kept)
+            });
         }
     }
 

@@ -531,3 +531,33 @@ fn a_restore_revives_the_token_that_a_revoked_machine_used_after_the_backup() {
     w.state = backup;
     assert!(w.register(machine_with_token(4)).is_ok(), "the restore admits the lost machine");
 }
+
+#[test]
+fn a_rollback_restores_the_deletion_that_its_change_undid() {
+    let request = serde_json::from_value(json!({"delete": true, "lost": true})).unwrap();
+    let lose = NodeCommand::BulkChange { tenant: tenant(1), ids: vec![node(1)], request };
+    for deletion in [delete(1), Command::Node(lose)] {
+        for origin in [Origin::Apply, Origin::RevertTo(Seq(1))] {
+            let mut w = given();
+            w.ok(user_create(Some(1), 1, "ann", "tenantadmin"));
+            w.ok(node_create(1, 1, 1, "phone"));
+            let wg_key = w.stored_node(1).wg_key;
+            let undo = undo_of(&mut w, [deletion.clone()]);
+            let entry = |w: &World| w.first_tenant().ledger.of_wg_key(&wg_key).cloned();
+            let deleted = entry(&w);
+
+            let tenant = tenant(1);
+            let set = plan(&w, undo, COMMAND).to_set();
+            let command = Command::Change(ChangeCommand::Apply { tenant, origin, set }).into();
+            let ann = || Actor::User(user(1), "ann".into());
+            let pending = ChangeCommand::Pending { within_s: 60, command };
+            w.when(ann(), Command::Change(pending)).unwrap();
+            assert_eq!(entry(&w), None);
+            w.restart();
+
+            let id = w.first_tenant().pending_changes.iter().next().unwrap().id;
+            w.when(ann(), Command::Change(ChangeCommand::Rollback { tenant, id })).unwrap();
+            assert_eq!(entry(&w), deleted, "{origin:?} after {deletion:?}");
+        }
+    }
+}

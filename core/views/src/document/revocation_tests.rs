@@ -227,6 +227,25 @@ fn the_rollback_of_a_file_restores_its_restrictions_and_adds_none() {
 }
 
 #[test]
+fn the_rollback_of_a_file_restores_the_deletion_of_a_device() {
+    let mut w = office();
+    let mut file = of(&w.exported());
+    w.ok(delete(3));
+
+    let set = w.plan(tenant(1), &file, true).unwrap().to_set();
+    let apply = ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set };
+    let id = w.seq + 1;
+    w.ok(Command::Change(ChangeCommand::Pending {
+        within_s: 10,
+        command: Command::Change(apply).into(),
+    }));
+    w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
+
+    file.keep_restrictions = Some(true);
+    assert_eq!(w.apply_document(&file), ["restriction_kept node tv"]);
+}
+
+#[test]
 fn an_edit_outlasts_a_rename_and_a_deletion() {
     let mut w = office();
     w.ok(group_of(&[2, 3]));
