@@ -555,7 +555,7 @@ fn a_rollback_restores_the_deletion_that_its_change_undid() {
             assert_eq!(entry(&w), None);
             w.restart();
 
-            let id = w.first_tenant().pending_changes.iter().next().unwrap().id;
+            let id = w.first_tenant().pending_changes[0].id;
             w.when(ann(), Command::Change(ChangeCommand::Rollback { tenant, id })).unwrap();
             assert_eq!(entry(&w), deleted, "{origin:?} after {deletion:?}");
         }

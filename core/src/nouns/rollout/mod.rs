@@ -8,6 +8,7 @@ use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
+use crate::fault::USER_DOWN;
 use crate::id::{ApiKeyId, Key, NodeId, RolloutId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
@@ -97,7 +98,9 @@ fn observe(tenant: &TenantState, id: NodeId) -> Option<Observation> {
     // A node without a version is skipped. Apps are upgraded by their own vendor.
     let [.., version] = if node.runs_agent() { node.about() } else { [""; 3] };
     let faults: Vec<_> = tenant.faults(id).iter().map(|fault| fault.to_proto()).collect();
-    Some(Observation::new(version, is_online(tenant, id), node.status == Status::Disabled, &faults))
+    // The health check of an update needs the tunnel.
+    let is_up = is_online(tenant, id) && faults.iter().all(|fault| fault.code != USER_DOWN);
+    Some(Observation::new(version, is_up, node.status == Status::Disabled, &faults))
 }
 
 impl Rollout {

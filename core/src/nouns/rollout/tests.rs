@@ -1,6 +1,6 @@
 //! Rollouts through `decide` and `apply`, with a simulated clock.
 
-use crate::fault::{NOT_PACKAGED, upgrade_failed};
+use crate::fault::{NOT_PACKAGED, USER_DOWN, new_fault, upgrade_failed};
 use crate::id::{MemberId, NodeId, RolloutId};
 use crate::machine::StateMachine as _;
 use crate::node::NodeCommand;
@@ -24,6 +24,7 @@ enum Input {
     Reports(u128, &'static str),
     Desire(u128, &'static str),
     Disable(u128),
+    Down(u128),
     Delete(u128),
     /// Lets the step time out, under a leader that has been in office for this many milliseconds.
     Timeout(u64),
@@ -71,6 +72,11 @@ fn fleet(count: u128) -> World {
 fn feed(w: &mut World, input: Input) -> Vec<NodeId> {
     let tenant = tenant(1);
     let change = |n, request| Command::Node(NodeCommand::Change { tenant, id: node(n), request });
+    let report = |n, faults| {
+        let faults = v1::NodeFaults { node_id: node(n).text(), faults, peer_changed: None };
+        let nodes = v1::PresenceFaultsChanged { nodes: vec![faults] };
+        Command::Presence(PresenceCommand::Faults { tenant, member: MEMBER, nodes })
+    };
     let command = match input {
         Runs(n, version) => {
             let about = v1::NodeAbout { agent_version: version.into(), ..Default::default() };
@@ -81,11 +87,9 @@ fn feed(w: &mut World, input: Input) -> Vec<NodeId> {
             Command::Presence(PresenceCommand::Report { tenant, member: MEMBER, transitions })
         }
         Reports(n, detail) => {
-            let faults = (!detail.is_empty()).then(|| upgrade_failed(detail)).into_iter().collect();
-            let faults = v1::NodeFaults { node_id: node(n).text(), faults, peer_changed: None };
-            let nodes = v1::PresenceFaultsChanged { nodes: vec![faults] };
-            Command::Presence(PresenceCommand::Faults { tenant, member: MEMBER, nodes })
+            report(n, (!detail.is_empty()).then(|| upgrade_failed(detail)).into_iter().collect())
         }
+        Down(n) => report(n, vec![new_fault(USER_DOWN, "down")]),
         Desire(n, version) => {
             let upgrade_to = Some(version.into());
             change(n, v1::NodeUpdateRequest { upgrade_to, ..Default::default() })
@@ -173,6 +177,7 @@ fn results_decide_how_a_rollout_continues() {
     check(&[Runs(2, "2"), Runs(1, "2")], &[1, 3], "running: updated up_to_date updating*");
     check(&[Online(2, false), Runs(1, "2"), Tick, Runs(3, "2")], &[1, 3], "running: updated pending updated");
     check(&[Online(2, false), Runs(1, "2"), Tick, Runs(3, "2"), Timeout(old)], &[1, 3], "completed: updated offline updated");
+    check(&[Down(2), Runs(1, "2"), Tick, Runs(3, "2"), Timeout(old)], &[1, 3], "completed: updated offline updated");
     check(&[Runs(1, "2"), Disable(1)], &[1, 2], "running: disabled updating* pending");
     check(&[Cancel], &[1], "cancelled: cancelled pending pending");
     check(&[Runs(1, "2"), Cancel], &[1], "cancelled: updated pending pending");
