@@ -228,9 +228,12 @@ impl AddressPlan {
     fn block_local_networks(&mut self, host: &HostNetwork) {
         let routing = &mut self.routing;
         for own in host.networks.iter().filter(|own| host.blocked.contains(&own.trunc())) {
-            let target = routing.routes.entry(own.trunc()).or_insert(RouteTarget::Unreachable);
+            // After a failed IPv6 lookup, Linux chooses a source address and tries again, which looks like a reply.
+            let block =
+                if own.addr().is_ipv6() { RouteTarget::Tunnel } else { RouteTarget::Unreachable };
+            let target = routing.routes.entry(own.trunc()).or_insert(block);
             if *target == RouteTarget::Outside {
-                *target = RouteTarget::Unreachable;
+                *target = block;
             }
             routing.overridden.insert(*own);
             routing.fallback.insert(own.trunc(), RouteTarget::Unreachable);

@@ -261,7 +261,13 @@ async fn run(cli: Cli) -> Result<bool> {
             return Ok(is_up && (!check || found.is_healthy()));
         }
         Command::Join(options) => return join::run(&daemon, &options, output).await,
-        Command::Peers { name } => peers::show(&daemon.status().await?, name.as_deref(), output)?,
+        Command::Peers { name } => {
+            let found = daemon.status().await?;
+            peers::show(&found, name.as_deref(), output)?;
+            if let Err(down) = found.ensure_up() {
+                let _ = writeln!(std::io::stderr(), "{down}");
+            }
+        }
         Command::Ping { name, count } => return ping::run(&daemon, &name, count, output).await,
         Command::Nc { host, port } => nc::run(&daemon, &host, port).await?,
         Command::Netcheck => netcheck::run(&daemon, output).await?,

@@ -79,7 +79,7 @@ pub(crate) async fn watch(
             if is_down {
                 found = vec![new_fault(
                     USER_DOWN,
-                    "a user has taken the tunnel down; run `cvlancli up` on the machine",
+                    "its user has run `cvlancli down`, which lasts until `cvlancli up` there",
                 )];
             }
             if shared.is_down.replace(is_down) != is_down {
@@ -180,6 +180,8 @@ impl FaultDamper {
     /// Returns the faults to report: `found`, plus recently cleared ones that are still held.
     fn update(&mut self, found: Vec<v1::Fault>, now: Instant) -> Vec<v1::Fault> {
         self.0.retain(|tracked| now - tracked.last_seen < FAULT_EXPIRY);
+        // A user's command is no flap.
+        self.0.retain(|tracked| tracked.fault.code != USER_DOWN);
         for tracked in &mut self.0 {
             let is_active = found.contains(&tracked.fault);
             if is_active {

@@ -68,6 +68,7 @@ async fn report_with_retry(shared: &Shared, controller: &ControllerClient, offer
                 );
                 return;
             }
+            Err(error) if error.code() == "offers_changed" => {}
             Err(error) => {
                 let detail = format!("cannot report this machine's advertised routes: {error}");
                 tracing::warn!("{detail}");

@@ -42,7 +42,9 @@ const SERVICE_SOCKET: &str = "/run/cvlan/ctrl.sock";
 
 /// The user may not connect to the control socket.
 #[derive(Debug, thiserror::Error)]
-#[error("only root may change this machine or read its settings; run the command with sudo")]
+#[error(
+    "only root may do this; run the command with sudo. `sudo cvlancli set --operator USER` allows a user set, down, up and exit"
+)]
 struct NotPermitted;
 
 fn is_denied(error: &StoreError) -> bool {
@@ -277,6 +279,11 @@ impl Status {
             "this machine is not enrolled; see `cvlancli status`"
         );
         Ok(())
+    }
+
+    /// Fails after `cvlancli down`.
+    pub fn ensure_up(&self) -> anyhow::Result<()> {
+        self.down_summary().map_or(Ok(()), |down| Err(anyhow!("the tunnel is {down}")))
     }
 
     /// The blocked routes on one line; `None` if there are none.
@@ -596,7 +603,8 @@ impl fmt::Display for Status {
             writeln!(f, "blocked      {blocked}")?;
         }
         if let Some(exit) = self.exit.as_ref().filter(|_| self.down.is_none()) {
-            writeln!(f, "internet     through {exit}")?;
+            let blocked = if self.name.is_empty() { ", and so blocked" } else { "" };
+            writeln!(f, "internet     through {exit}{blocked}")?;
         }
         writeln!(f, "controller   {stream}")?;
         writeln!(f, "certificate  valid until {}", self.certificate_until)?;

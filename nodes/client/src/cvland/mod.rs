@@ -443,6 +443,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Runs the tunnel's periodic work. Returns the delay until the next call.
     pub async fn tick(&mut self, now: Instant) -> Duration {
         let until_up = self.expire_down(now);
+        self.stack.iter().for_each(|stack| stack.set_down(self.is_down()));
         if let Some(run_mark) = &mut self.run_mark {
             self.tunnel.set_timestamp_floor(run_mark.update(SystemTime::now(), now));
         }

@@ -78,6 +78,12 @@ impl<T: Tunnel> Daemon<T> {
         let Ok(request) = serde_json::from_str(json) else { return Reply::unknown() };
         let is_up_request = request == HostRequest::Up;
         match request {
+            HostRequest::Up | HostRequest::Down { .. } if self.config.is_none() => {
+                return Reply::error(
+                    "not_enrolled",
+                    "this machine has no tunnel; see `cvlancli status`",
+                );
+            }
             HostRequest::Up => self.bring_up(),
             HostRequest::Down { seconds } => self.take_down(seconds, now).await,
             HostRequest::Set(change) => {
@@ -88,7 +94,7 @@ impl<T: Tunnel> Daemon<T> {
         }
         self.tick(now).await;
 
-        if is_up_request && self.config.is_some() && !self.up {
+        if is_up_request && !self.up {
             let detail = "the tunnel has failed to come up, and private traffic stays blocked; see the log of cvland";
             return Reply::error("tunnel_down", detail);
         }

@@ -42,9 +42,10 @@ pub async fn up(daemon: &DaemonLocation) -> Result<()> {
     if ask_host(daemon, HostRequest::Up).await?.is_none() {
         ensure!(
             daemon.can_manage_service(),
-            "cvland does not respond; start it, and check its log"
+            "the agent does not respond; start cvland and cvlan-ctrl, or run this command with sudo"
         );
-        systemctl("start").context("see `journalctl -u cvland`")?;
+        systemctl("start")
+            .context("private traffic is blocked again; see `journalctl -u cvland`")?;
         ask_host(daemon, HostRequest::Up)
             .await?
             .context("cvland does not respond; see `journalctl -u cvland`")?;
@@ -56,7 +57,7 @@ pub async fn up(daemon: &DaemonLocation) -> Result<()> {
 async fn stop_failed_service(daemon: &DaemonLocation) -> Result<()> {
     ensure!(
         daemon.can_manage_service(),
-        "cvland does not respond; run this command with sudo, or without systemd run `cvland --clean-up`"
+        "the agent does not respond; run this command with sudo. Without systemd, `cvland --clean-up` ends the block of a dead cvland"
     );
     systemctl("stop")?;
     release_service_block().await

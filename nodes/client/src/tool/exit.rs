@@ -73,7 +73,9 @@ fn show(status: &Status, format: Format) -> anyhow::Result<()> {
     if let Format::Json = format {
         return print_json(&exits);
     }
-    if exits.is_empty() {
+    if status.name.is_empty() {
+        let _ = writeln!(std::io::stderr(), "This machine has no peers; see `cvlancli status`.");
+    } else if exits.is_empty() {
         let hint = "No exit node is available to this machine. An administrator can make gw an exit \
              node and allow its use:\n  cvlanctl route add 0.0.0.0/0 --via gw\n  cvlanctl policy \
              allow any internet all\n";

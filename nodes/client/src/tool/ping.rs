@@ -43,6 +43,7 @@ pub async fn run(
 ) -> anyhow::Result<bool> {
     let status = daemon.status().await?;
     status.ensure_enrolled()?;
+    status.ensure_up()?;
     if !status.proxy.is_empty() {
         anyhow::bail!(
             "cvland runs with --userspace, which does not support pings from this machine; to \

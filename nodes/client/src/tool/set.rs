@@ -91,8 +91,9 @@ pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<
     let host = host.context("cvland is not responding: start it, then try again")?;
 
     if let Some(prefix) = offer {
+        let name = daemon.status().await?.name;
         let hint = format!(
-            "An administrator approves a route with: cvlanctl route approve {prefix} --via NODE"
+            "The controller lists the offer within 15 seconds. An administrator approves it with:\n  cvlanctl route approve {prefix} --via {name}"
         );
         let _ = writeln!(std::io::stderr(), "{hint}");
     }

@@ -6,7 +6,7 @@ use cvlan_link::local::{DnsStatus, DropCounter, Dropped};
 use std::fmt::Write;
 
 pub(super) const UNBLOCK_REMEDY: &str =
-    "to unblock the network without cvland, run `sudo cvlancli down`";
+    "if private traffic is still blocked, `sudo cvlancli down` leaves it to the local network";
 const PORTAL_REMEDY: &str =
     "if this network has a login page, or the tunnel is in the way, run `cvlancli down --for 5m`";
 
@@ -78,7 +78,10 @@ fn text(status: &Status, verbose: bool) -> String {
         line("routes", "not accepted; to use them, run `cvlancli set --accept-routes`");
     }
     if let Some(dns) = &status.dns {
-        line("names", &names_summary(dns));
+        let has_failed = status.warnings.iter().any(|warning| warning.code.starts_with("dns_"));
+        let is_off = dns.method == DnsStatus::HOSTS && !has_failed;
+        let remedy = if is_off { "; `cvlancli set --accept-dns` lets cvland answer" } else { "" };
+        line("names", &(names_summary(dns) + remedy));
         if verbose || dns.dropped > 0 {
             line("dns packets", &format!("{} received, {} dropped", dns.queries, dns.dropped));
         }

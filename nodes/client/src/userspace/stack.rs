@@ -37,6 +37,7 @@ pub struct Stack {
     /// the connections lock is held.
     refused: Mutex<Vec<Vec<u8>>>,
     routes: watch::Sender<Routes>,
+    is_down: AtomicBool,
     /// Notified when a timer is due earlier than [`Stack::run`] expects.
     due_earlier: Notify,
     /// The proxy is at its client limit.
@@ -61,6 +62,7 @@ impl Stack {
             connections: Mutex::new(table),
             refused: Mutex::default(),
             routes: watch::Sender::default(),
+            is_down: AtomicBool::new(false),
             due_earlier: Notify::new(),
             is_proxy_full: AtomicBool::new(false),
             dns_client: Self::dns_client(stack.clone()),
@@ -88,8 +90,16 @@ impl Stack {
         routes.plan.target(address, &routes.networks) != RouteTarget::Outside
     }
 
+    /// After `cvlancli down`, the proxy connects through the host's own network.
+    pub(crate) fn set_down(&self, is_down: bool) {
+        self.is_down.store(is_down, Relaxed);
+    }
+
     /// Returns the route for `address`, waiting first if the machine has not joined its CVLAN yet.
     pub(super) async fn target(&self, address: IpAddr) -> io::Result<RouteTarget> {
+        if self.is_down.load(Relaxed) {
+            return Ok(RouteTarget::Outside);
+        }
         let mut routes = self.routes.subscribe();
         let joined = routes.wait_for(|routes| !routes.plan.addresses.is_empty());
         match timeout(JOIN_TIMEOUT, joined).await {

@@ -192,6 +192,19 @@ fn private_traffic_is_blocked_if_the_tunnel_fails_to_come_up_again() {
 }
 
 #[test]
+fn the_proxy_of_userspace_mode_uses_the_hosts_network_while_it_is_down() {
+    let Some(site) = Site::new() else { return };
+    let (controller, token) = Controller::new(&site.net, site.dir.path(), 8444);
+    let laptop =
+        Machine::start_with(&site.laptop, "laptop", &token, &[("CVLAN_USERSPACE", "true")]);
+    controller.wait_for_nodes(1);
+    wait_for_text("The tunnel is down", || laptop.cli(&["down"]));
+    assert_eq!(laptop.cli(&["nc", ROUTER, "53"]), "");
+    assert_eq!(laptop.cli(&["up"]), "");
+    assert_eq!(laptop.cli(&["nc", ROUTER, "53"]), "");
+}
+
+#[test]
 fn a_disabled_machine_leaks_nothing_until_its_user_ends_the_block() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_with_exit();
@@ -224,7 +237,11 @@ fn a_disabled_machine_leaks_nothing_until_its_user_ends_the_block() {
 fn each_setting_applies_at_once_and_survives_a_restart() {
     let Some(site) = Site::new() else { return };
     let mut office = site.start_with_exit();
+    ip(&format!("-n {} addr add fd07::50/64 dev wan nodad", site.laptop.0));
+    ip(&format!("-n {} addr add fd07::77/64 dev br0 nodad", site.net.0));
+    site.laptop.wait_until_reachable("fd07::77");
     set(&office.laptop, "--exit-lan-access=false");
+    assert!(!site.laptop.pings(NEIGHBOUR) && !site.laptop.pings("fd07::77"));
     assert_eq!([NEIGHBOUR, ROUTER].map(|host| site.device(host)), ["", "wan"]);
     site.net.wait_until_reachable("192.0.2.50");
     site.laptop.wait_until_reachable(INTERNET_HOST);
