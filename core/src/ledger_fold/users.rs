@@ -110,9 +110,9 @@ impl Observer<'_> {
         let ledger = &self.tenant.ledger;
         for entry in ledger.firm_demotions_undone(former.id, Role::Superadmin) {
             self.lift(&entry.key);
-            if role
-                .is_some_and(|role| ledger.demotions_undone(former.id, role).all(|it| it != entry))
-            {
+            let is_kept = role
+                .is_some_and(|role| ledger.demotions_undone(former.id, role).all(|it| it != entry));
+            if is_kept || matches!(self.source(), Source::Login | Source::Directory) {
                 let key = EntryKind::Demoted.key(id, &entry.key.detail);
                 self.insert(Entry { key, ..Entry::clone(entry) });
             }

@@ -48,6 +48,14 @@ impl Rule {
         })
     }
 
+    /// Returns true if the rule allows the group or tag, or excepts it from a deny.
+    pub(crate) fn grants(&self, term: &Term) -> bool {
+        [&self.pairs.from, &self.pairs.to].into_iter().any(|end| {
+            let selectors = if self.effect == Effect::Allow { &end.any_of } else { &end.except };
+            selectors.iter().any(|selector| selector.0.contains(term))
+        })
+    }
+
     /// Converts to the form used by the API and the log. `term` formats each term.
     pub fn to_proto(&self, term: impl Fn(&Term) -> String) -> v1::PolicyRule {
         let (allow, deny) = match self.effect {

@@ -11,6 +11,7 @@ use crate::nouns::provider::account::{
     Membership, is_restricted, lapsed_membership, membership_fact,
 };
 use crate::nouns::provider::provisioning::users::{external_name_check, find_user};
+use crate::policy::selector::Term;
 use crate::policy::tenant::check_group_unused;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::EntryKind;
@@ -188,7 +189,9 @@ fn former_groups<'s>(
             by_id.extend(
                 (!former_id.is_empty() && external_id == Some(former_id.as_str())).then_some(group),
             );
-            by_name.extend(former_name.eq_ignore_ascii_case(name).then_some(group));
+            // A namesake may be an unrelated group.
+            let grants = tenant.policy().rules.values().any(|it| it.grants(&Term::Group(group.id)));
+            by_name.extend((former_name.eq_ignore_ascii_case(name) && !grants).then_some(group));
         }
     }
     if by_id.is_empty() { by_name } else { by_id }

@@ -87,6 +87,18 @@ fn a_denied_group_continues_under_its_name_or_external_id() {
 }
 
 #[test]
+fn a_namesake_gets_no_allow_of_a_deleted_group() {
+    for (external_id, continues) in [("g1", true), ("g2", false), ("", false)] {
+        let mut w = world(given(), DENY);
+        set_rules(&mut w, &[DENY, "grant allow tcp/80 from group:temps to any"]);
+        w.ok(provision(Action::DeleteGroup(IT)));
+        w.ok(provision(post_group(NEW, ("Temps", external_id), &[user(2)])));
+        assert_eq!(w.first_tenant().groups[&IT].users.contains(&user(2)), continues);
+        assert_eq!(membership(&w), if continues { Absent } else { Unconfirmed });
+    }
+}
+
+#[test]
 fn a_directory_continues_only_a_denied_group_that_it_deleted() {
     let delete = || provision(Action::DeleteGroup(IT));
     let adopt = edit_group(json!({"addUsers": [user(2).text()]}));
