@@ -31,10 +31,19 @@ pub(super) struct Location {
     applied: Vec<IpNet>,
 }
 
-fn resolve(attachment: &mut Attachment, hosts: Vec<IpAddr>, now: Instant) {
-    for host in hosts {
-        let mac = resolve_neighbour(&attachment.network.interface, host);
-        attachment.record_mac(host, mac, now);
+fn resolve_gateways(attachment: &mut Attachment, now: Instant) {
+    for gateway in attachment.gateways() {
+        let mac = resolve_neighbour(&attachment.network.interface, gateway, Duration::MAX);
+        attachment.record_mac(gateway, mac, now);
+    }
+}
+
+/// Only traffic refreshes the kernel's cache, so an older entry may be from the previous network.
+fn resolve_witnesses(attachment: &mut Attachment, witnesses: Vec<IpAddr>, now: Instant) {
+    for witness in witnesses {
+        let age = now.saturating_duration_since(attachment.since);
+        let mac = resolve_neighbour(&attachment.network.interface, witness, age);
+        attachment.record_mac(witness, mac, now);
     }
 }
 
@@ -94,14 +103,14 @@ impl<T: Tunnel> Daemon<T> {
         subnets.retain(|subnet| attachments.iter().any(|it| it.contains(&subnet.network)));
         let mut is_resolving = false;
         for attachment in attachments.iter_mut().filter(|_| !subnets.is_empty()) {
-            resolve(attachment, attachment.gateways(), now);
+            resolve_gateways(attachment, now);
             let preferences = &self.preferences.values;
             if preferences.find_network(attachment).is_none()
                 && now < attachment.since + DISCOVERY_TIME
             {
                 let witnesses = preferences.witnesses(attachment);
                 is_resolving |= attachment.ids().is_empty() || !witnesses.is_empty();
-                resolve(attachment, witnesses, now);
+                resolve_witnesses(attachment, witnesses, now);
             }
             if self.location.is_inherited
                 && subnets.iter().any(|it| attachment.contains(&it.network))
@@ -150,10 +159,19 @@ impl<T: Tunnel> Daemon<T> {
                     .is_some_and(|it| it.routers.contains(&router));
             match is_elsewhere.filter(|_| silence.is_some_and(|silence| silence < age)) {
                 Some(false) if attachment.contains(&site) => {
+                    // The gateway may be down.
+                    if attachment.ids().is_empty() && preferences.find_network(attachment).is_none()
+                    {
+                        resolve_witnesses(attachment, preferences.witnesses(attachment), now);
+                    }
                     preferences.add_proof(attachment, Some(router));
                     preferences.add_witness(attachment, || {
                         let address = endpoint.filter(|at| *at == site)?.addr();
-                        let mac = resolve_neighbour(&attachment.network.interface, address)?;
+                        let mac = resolve_neighbour(
+                            &attachment.network.interface,
+                            address,
+                            Duration::MAX,
+                        )?;
                         Some(NetworkId { address, mac: Some(mac) })
                     });
                 }
@@ -209,7 +227,7 @@ impl<T: Tunnel> Daemon<T> {
             ));
         };
         for _ in 0..RESOLVE_ATTEMPTS {
-            resolve(attachment, attachment.gateways(), now);
+            resolve_gateways(attachment, now);
             if let Some(id) = attachment.ids().into_iter().next() {
                 return Ok(id);
             }

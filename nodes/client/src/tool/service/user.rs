@@ -77,6 +77,10 @@ pub(super) fn prepare() -> Result<()> {
     for (unit, state_dir) in
         [("cvland.service", CVLAND_STATE_DIR), ("cvlan-ctrl.service", SERVICE_STATE_DIR)]
     {
+        if obstacle.is_some() {
+            // The unit's first step reads it before the drop-in's chown has run. It may not exist yet.
+            let _ = run("chown", &["-hR", "0:0", state_dir]);
+        }
         let as_root = if_root(&root_settings(state_dir));
         is_changed |= set_root_drop_in(unit, as_root)?;
         is_changed |=
