@@ -45,6 +45,10 @@ pub use crate::state::site::Site;
 pub const SITES_MAX: usize = 100;
 /// The gateway's IKE identity towards a site's router. The site's own identity is its id.
 pub const GATEWAY_IDENTITY: &str = "cvlan";
+/// VPP's IKEv2 has one pair of traffic selectors for a peer, and keeps only its newest child SA.
+const ONE_PREFIX: &str = "a site has one IPv4 prefix, because VPP's IKEv2 supports only one pair of \
+    traffic selectors; specify a prefix that covers all its networks, or run a machine there as a \
+    subnet router, which also routes IPv6";
 /// Flap damping: a tunnel's state change is logged at most once in this interval.
 const FLAP_DAMPING_MS: u64 = 10_000;
 
@@ -137,20 +141,27 @@ impl Site {
 }
 
 /// Renders a file for `/etc/swanctl/conf.d`. It uses MODP because VPP's elliptic-curve groups do
-/// not interoperate with other implementations.
+/// not interoperate with other implementations. VPP proposes only SHA-256 when it announces a restart.
 fn strongswan(site: &v1::Site) -> String {
     let v1::Site {
         cvlan, name, network, gateway, gateway_network, identity, gateway_identity, ..
     } = site;
     format!(
         "\
-# Site {name}, connected with CVLAN {cvlan}.
+# Site {name}, connected with CVLAN {cvlan}. Install this file in /etc/swanctl/conf.d.
+# Behind NAT, strongSwan needs 3 minutes to notice a restart of the gateway. For 15 seconds,
+# put these lines into /etc/strongswan.d/cvlan.conf, and restart strongSwan:
+#   charon {{
+#     retransmit_timeout = 2
+#     retransmit_base = 1
+#     retransmit_tries = 4
+#   }}
 connections {{
   cvlan-{name} {{
     version = 2
     mobike = no
     remote_addrs = {gateway}
-    proposals = aes256gcm16-prfsha384-modp3072
+    proposals = aes256gcm16-prfsha384-prfsha256-modp3072
     dpd_delay = 5s
     keyingtries = 0
     local {{
@@ -234,6 +245,20 @@ fn remote_parse(text: &str) -> Result<Ipv4Addr, Rejection> {
     })
 }
 
+fn site_network_parse(text: &str) -> Result<IpNet, Rejection> {
+    let is_list = text.matches('/').count() > 1;
+    let network = prefix_parse(text).map_err(|rejection| match is_list {
+        true => Rejection::invalid(rejection.code, format!("{text:?}: {ONE_PREFIX}")),
+        false => rejection,
+    })?;
+    let cause = match network {
+        IpNet::V6(_) => ONE_PREFIX,
+        _ if is_internet(&network) => "a site's network cannot be the default route",
+        _ => return Ok(network),
+    };
+    Err(Rejection::invalid("network_invalid", format!("{network}: {cause}")))
+}
+
 /// Finds the gateway for a new site and checks that it supports sites.
 fn gateway_of<'a>(
     state: &State,
@@ -260,13 +285,8 @@ fn create(
 ) -> Result<[Body; 2], Rejection> {
     let v1::SiteCreateRequest { name, cvlan, remote, network, secret: _ } = request;
     name_check("site", name)?;
-    let (remote, network) = (remote_parse(remote)?, prefix_parse(network)?);
-    if matches!(network, IpNet::V6(_)) || is_internet(&network) {
-        let detail = format!(
-            "{network}: a site's network must be a single IPv4 prefix other than the default route"
-        );
-        return Err(Rejection::invalid("network_invalid", detail));
-    }
+    let remote = remote_parse(remote)?;
+    let network = site_network_parse(network)?;
     let cvlan = cvlan.parse().ok().and_then(|id: CvlanId| tenant.cvlans.get(&id));
     let cvlan = cvlan.ok_or_else(cvlan_unknown)?;
     let cvlan_id = cvlan.record.id;
@@ -276,7 +296,7 @@ fn create(
             format!("site {name} already exists in this tenant")
         } else if site.remote == remote {
             format!(
-                "site {} already uses the address {remote}; each address can have only one tunnel",
+                "site {} already uses the address {remote}, which can have only one tunnel; {ONE_PREFIX}",
                 site.name
             )
         } else {
@@ -809,7 +829,12 @@ mod tests {
             (create(2, "paris", "vpn.example", LAN), "remote_invalid", "vpn.example"),
             (create(2, "paris", "127.0.0.1", LAN), "remote_invalid", "127.0.0.1"),
             (create(2, "paris", "203.0.113.8", "0.0.0.0/0"), "network_invalid", "default route"),
-            (create(2, "paris", "203.0.113.8", "fd07::/64"), "network_invalid", "IPv4"),
+            (create(2, "paris", "203.0.113.8", "fd07::/64"), "network_invalid", "routes IPv6"),
+            (
+                create(2, "paris", "203.0.113.8", "10.7.0.0/24,10.8.0.0/24"),
+                "cidr_invalid",
+                "covers",
+            ),
             (create(2, "paris", "203.0.113.8", "10.0.0.0/16"), "cidr_overlap", "CVLAN net"),
             (create(2, "paris", "203.0.113.9", "192.168.8.0/24"), "site_exists", "berlin"),
             (create(2, "berlin", "203.0.113.8", "192.168.8.0/24"), "site_exists", "berlin"),

@@ -59,9 +59,10 @@ pub struct Add {
     /// Public IPv4 address of the site's router
     #[arg(long, value_name = "ADDRESS")]
     remote: String,
-    /// The site's network: 10.77.0.0/24
-    #[arg(long, value_name = "PREFIX")]
-    network: String,
+    /// The site's network, one IPv4 prefix: 10.77.0.0/24
+    // The controller explains why it rejects several.
+    #[arg(long, value_name = "PREFIX", required = true)]
+    network: Vec<String>,
     #[command(flatten)]
     secret: SecretFile,
 }
@@ -194,7 +195,7 @@ impl Add {
             "name": self.name,
             "cvlan": cvlan,
             "remote": self.remote,
-            "network": self.network,
+            "network": self.network.join(","),
             "secret": secret,
         });
         let mut site = client.post(&format!("{tenant_path}/sites"), Some(body)).await?;
