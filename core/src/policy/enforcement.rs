@@ -5,6 +5,7 @@
 
 use crate::fault::{RULES_UNENFORCED, list_names};
 use crate::id::NodeId;
+use crate::nouns::gateway::offline_vpp::offline_vpp_warnings;
 use crate::policy::app_limits;
 use crate::policy::rule::Policy;
 use crate::state::{Gateway, State, TenantState, VRouter};
@@ -61,9 +62,8 @@ fn vpp_warning(
     counts: impl Fn(NodeId) -> bool,
 ) -> Option<String> {
     let uses_vpp = |gateway: &Gateway| {
-        let mut joined =
-            gateway.vrouters.iter().filter_map(|id| state.vrouters.get(id)?.joined.as_ref());
-        gateway.node.is_some_and(&counts) && joined.any(|joined| joined.connects_sites)
+        let mut vrouters = gateway.vrouters.iter().filter_map(|id| state.vrouters.get(id));
+        gateway.node.is_some_and(&counts) && vrouters.any(|vrouter| vrouter.uses_vpp())
     };
     let cvlans = tenant
         .gateways
@@ -95,6 +95,8 @@ pub fn warnings(
     if !policy.is_default() {
         all.extend(vpp_warning(state, tenant, |id| counts(id) && !named.contains(&id)));
     }
+    let counted = tenant.gateways.values().filter(|gateway| gateway.node.is_some_and(&counts));
+    all.extend(offline_vpp_warnings(state, counted.map(|gateway| &**gateway)));
     all.extend(app_limits::warnings(tenant, policy, counts));
     all
 }

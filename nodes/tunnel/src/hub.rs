@@ -82,6 +82,7 @@ impl<S: Switch> Hub<S> {
     pub fn set_location(&mut self, location: HubEndpoints) {
         if let Some(running) = &self.running {
             running.called.set_hub_endpoints(&location);
+            running.plane.plane.use_common_epoch(location.is_shared_with_vpp);
         }
         self.location = location;
     }
@@ -169,6 +170,7 @@ impl<S: Switch> Hub<S> {
                 offloads: Offloads::default(),
                 name: format!("gateway{port}"),
             })?;
+            plane.plane.use_common_epoch(self.location.is_shared_with_vpp);
             plane.plane.prefixes_set(self.prefixes.clone());
             self.switch.connect(Outlet(Arc::downgrade(&plane.plane)));
             self.running = Some(Running { plane, called, peers: BTreeMap::new() });

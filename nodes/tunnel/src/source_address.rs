@@ -67,6 +67,8 @@ pub struct HubEndpoints {
     /// Another hub may have taken over. WireGuard then sends nothing of its own to peers that may
     /// have failed over, or they would roam back.
     pub maybe_superseded: bool,
+    /// VPP may take over, and peers reject its handshakes while the hub's last timestamp is newer.
+    pub is_shared_with_vpp: bool,
 }
 
 impl SourceAddresses {

@@ -70,6 +70,8 @@ struct Item {
     #[serde(default)]
     shared: bool,
     #[serde(default)]
+    shared_with_vpp: bool,
+    #[serde(default)]
     wg_public_key: String,
     #[serde(default)]
     seal_to: String,
@@ -127,6 +129,7 @@ impl From<Item> for (Uuid, VRouterGateway) {
             node_id: item.node_id,
             active: item.active,
             shared: item.shared,
+            shared_with_vpp: item.shared_with_vpp,
             wg_public_key: item.wg_public_key,
             seal_to: item.seal_to,
             sealed_key: item.sealed_key,

@@ -4,6 +4,7 @@
 use crate::api::client::Client;
 use crate::failure::Failure;
 use crate::output::print::{print_message, text, time};
+use cvlan_core::gateway::offline_vpp::offline_vpp_warning;
 use cvlan_core::name::plural;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::{Value, json};
@@ -130,6 +131,7 @@ impl Consequences {
             names(self.with_effect("loses_server")),
             ". `cvlanctl domain update DOMAIN --servers ADDRESS` sets another one",
         );
+        lines.extend(self.with_effect("still_forwards").map(|it| offline_vpp_warning(&it.name)));
         for effect in ["unmatched", "loses_member", "enrols_again"] {
             lines.extend(self.with_effect(effect).take(NAMED_MAX).map(sentence));
             let more = self.with_effect(effect).count().saturating_sub(NAMED_MAX);

@@ -15,6 +15,7 @@ pub(crate) mod backup_dns_record;
 pub(crate) mod failover;
 pub(crate) mod flap_damping;
 pub(crate) mod key;
+pub mod offline_vpp;
 mod saved_key;
 pub(crate) mod standby;
 pub(crate) mod vpp;
@@ -225,6 +226,8 @@ impl Gateway {
         let seal_to =
             self.vrouters.iter().find(needs_key).filter(|_| self.keys.contains_key(&vrouter));
         let seal_to = seal_to.and_then(|id| state.vrouters.get(id)?.box_key);
+        let others = self.vrouters.iter().filter(|id| **id != vrouter);
+        let mut others = others.filter_map(|id| state.vrouters.get(id));
         v1::VRouterGateway {
             // The listener adds it, because it knows the feature level.
             backup_dns: None,
@@ -236,6 +239,7 @@ impl Gateway {
             node_id: self.node.map(|id| id.text()).unwrap_or_default(),
             active: self.active() == Some(vrouter),
             shared: self.vrouters.len() > 1,
+            shared_with_vpp: others.any(|other| other.uses_vpp()),
             wg_public_key: node.map(|node| BASE64.encode(node.wg_key)).unwrap_or_default(),
             seal_to: seal_to.map(|key| BASE64.encode(key)).unwrap_or_default(),
             sealed_key,

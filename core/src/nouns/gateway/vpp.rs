@@ -16,10 +16,16 @@ pub(crate) struct ForwardingOptions {
     pub inbound: Option<bool>,
 }
 
+impl VRouter {
+    pub fn uses_vpp(&self) -> bool {
+        self.joined.as_ref().is_some_and(|joined| joined.connects_sites)
+    }
+}
+
 /// Rejects a gateway with a vrouter that runs without VPP. `what` names the feature that needs it.
 pub(crate) fn check_vpp(state: &State, gateway: &Gateway, what: &str) -> Result<(), Rejection> {
     let mut vrouters = gateway.vrouters.iter().filter_map(|id| state.vrouters.get(id));
-    let without = vrouters.find(|v| v.joined.as_ref().is_none_or(|joined| !joined.connects_sites));
+    let without = vrouters.find(|vrouter| !vrouter.uses_vpp());
     without.map_or(Ok(()), |vrouter| Err(without_vpp(vrouter, what)))
 }
 
@@ -30,7 +36,7 @@ pub(crate) fn check_vrouter(
     vrouter: &VRouter,
 ) -> Result<(), Rejection> {
     let needs_vpp = gateway.node.is_some_and(|node| tenant.routes_via(node).next().is_some());
-    if !needs_vpp || vrouter.joined.as_ref().is_some_and(|joined| joined.connects_sites) {
+    if !needs_vpp || vrouter.uses_vpp() {
         return Ok(());
     }
     Err(without_vpp(vrouter, "sites and routes of this gateway"))

@@ -177,6 +177,7 @@ impl<'s> Consequences<'s> {
         let ids = nodes.filter(|node| node.reached != Reached::AsGateway).map(|n| n.id).collect();
         self.enrolment_tokens(tenant, &ids);
         self.remove_nodes(tenant, &ids, None);
+        self.offline_vpps(tenant, &ids);
     }
 
     /// Disabling nodes keeps all references to them, but stops their forwarding.
@@ -184,6 +185,18 @@ impl<'s> Consequences<'s> {
         self.enrolment_tokens(tenant, ids);
         self.routes(tenant, ids, "suspended");
         self.devices(tenant, ids);
+        self.offline_vpps(tenant, ids);
+    }
+
+    /// The vrouters that would not learn of the nodes' revocation.
+    fn offline_vpps(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
+        let nodes = ids.iter().filter_map(|id| tenant.nodes.get(id));
+        let gateways = nodes.filter_map(|node| tenant.gateways.get(&node.cvlan));
+        let offline = gateways.flat_map(|gateway| gateway.offline_vpps(self.state));
+        let offline: BTreeMap<_, _> = offline.map(|vrouter| (vrouter.id, &vrouter.name)).collect();
+        for (id, name) in offline {
+            self.add("still_forwards", item(None, "vrouter", id.text(), name));
+        }
     }
 
     /// The deletion of a CVLAN together with all its nodes, which are not listed.

@@ -2,6 +2,7 @@
 
 use crate::base::problem::Problem;
 use crate::service::{App, Caller, Output, warnings};
+use cvlan_core::gateway::offline_vpp::offline_vpp_warnings;
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::origin;
 use cvlan_core::machine::SystemFact;
@@ -28,6 +29,8 @@ pub async fn status(
     .await;
     let (state, raft) = (&head.state, app.log.status());
     let tenants = state.tenants.values();
+    let gateways = state.tenants.values().flat_map(|tenant| tenant.gateways.values());
+    let offline_vpps = offline_vpp_warnings(state, gateways.map(|gateway| &**gateway));
     let (cvlans, tokens) =
         tenants.fold((0, 0), |(c, t), tenant| (c + tenant.cvlans.len(), t + tenant.tokens.len()));
     let last = state.system.checkpoints.last();
@@ -66,7 +69,7 @@ pub async fn status(
             rebuilds: status.rebuilds(),
             error: status.error(),
         }),
-        warnings: [warnings::warnings(app), failing_tests].concat(),
+        warnings: [warnings::warnings(app), offline_vpps, failing_tests].concat(),
         log_ahead_seconds: warnings::log_ahead_ms(app) / 1000,
     };
     Ok(Output::read(head, body))

@@ -5,6 +5,8 @@ use std::time::Duration;
 /// The TAI64 label of 1970. wireguard-go adds 10 seconds, and released versions of CVLAN add 37.
 /// With the smaller offset, peers would reject a machine for half a minute after its upgrade.
 const EPOCH: u64 = (1 << 62) + 37;
+/// How far [`EPOCH`] is ahead of that of VPP, wireguard-go and the kernel.
+const EPOCH_LEAD: Duration = Duration::from_secs(27);
 /// A precise time would help timing attacks. The kernel and wireguard-go round to the same 17 ms.
 const GRANULARITY_NS: u32 = 1 << 24;
 /// While the system clock is behind the last timestamp, timestamps advance by one step in this
@@ -21,6 +23,8 @@ pub(crate) struct Tai64n(pub(super) [u8; 12]);
 pub(crate) struct Tai64nClock {
     last: Duration,
     advanced_ms: u64,
+    /// Another implementation uses the same key, and peers must accept its next initiation.
+    pub uses_common_epoch: bool,
 }
 
 impl Tai64nClock {
@@ -30,6 +34,8 @@ impl Tai64nClock {
 
     /// `unix_time` is the system clock, and `now_ms` the monotonic one.
     pub fn read(&mut self, unix_time: Duration, now_ms: u64) -> Tai64n {
+        let lead = if self.uses_common_epoch { EPOCH_LEAD } else { Duration::ZERO };
+        let unix_time = unix_time.saturating_sub(lead);
         let is_step_due = now_ms >= self.advanced_ms + STEP_INTERVAL_MS;
         let step = Duration::new(0, if is_step_due { GRANULARITY_NS } else { 0 });
         let next = rounded(unix_time.max(self.last + step));
@@ -60,6 +66,12 @@ mod tests {
         assert!(stamps.is_sorted_by(|a, b| a < b), "{stamps:?}");
         assert!(stamps.iter().all(|stamp| stamp.0[9..] == [0; 3]), "{stamps:?}");
         assert_eq!(stamps[5].0, [0x40, 0, 0, 0, 0, 0, 0, 11 + 37, 0, 0, 0, 0]);
+    }
+
+    #[test]
+    fn the_common_epoch_is_ten_seconds_ahead_of_unix_time() {
+        let mut clock = Tai64nClock { uses_common_epoch: true, ..Tai64nClock::default() };
+        assert_eq!(clock.read(Duration::from_secs(100), 1).0[7], 110);
     }
 
     #[test]

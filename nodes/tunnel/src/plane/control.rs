@@ -26,6 +26,7 @@ pub(crate) enum Command {
     Staged(PeerId),
     Message(Vec<u8>, DatagramSource),
     TimestampFloor(Duration),
+    UseCommonEpoch(bool),
     Wake,
     Stop,
 }
@@ -43,6 +44,11 @@ impl Plane {
     /// Later handshakes have at least this timestamp, as a Unix time.
     pub fn set_timestamp_floor(&self, floor: Duration) {
         let _ = self.commands.send(Command::TimestampFloor(floor));
+    }
+
+    /// Selects the timestamps of other WireGuard implementations, which are 27 seconds behind ours.
+    pub fn use_common_epoch(&self, is_common: bool) {
+        let _ = self.commands.send(Command::UseCommonEpoch(is_common));
     }
 
     pub(super) fn control(&self, handshakes: Handshakes, commands: &Receiver<Command>) {
@@ -104,6 +110,7 @@ impl Control<'_> {
         match command {
             Command::Added(peer) => self.handshakes.add(peer.id, peer.key, peer.channel.clone()),
             Command::TimestampFloor(floor) => self.timestamps.raise_to(floor),
+            Command::UseCommonEpoch(is_common) => self.timestamps.uses_common_epoch = is_common,
             Command::Removed(id) => self.handshakes.remove(id),
             Command::Initiate(ids) => {
                 self.requested.extend(ids);

@@ -68,6 +68,7 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
     item.kind === "group" ? `Group ${item.name} loses ${item.cause}.` : `${rule(item)}, which loses a member.`,
   ),
   loses_target: joined("DNS records that lose a target", ({ name }) => name),
+  still_forwards: joined("Offline vrouters whose VPP may keep forwarding", ({ name }) => name),
   loses_server: joined("Split DNS domains that lose a server", ({ name }) => name),
   deleted: joined("Also deleted"),
   suspended: joined("Suspended"),

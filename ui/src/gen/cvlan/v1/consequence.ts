@@ -45,6 +45,7 @@ export interface Consequence {
    * or edited this provider. A webhook outlives the user who set its URL.
    * cut_off: the node loses its peers, because its owner `cause` is deleted or disabled.
    * loses_target: the custom DNS record loses its target `cause`. loses_server: the split DNS domain loses its server `cause`.
+   * still_forwards: the vrouter is offline, and its VPP may keep forwarding the node's packets.
    */
   effect: string;
   /**

@@ -196,7 +196,11 @@ export interface VRouterGateway {
   /** The sites that this gateway connects. */
   sites: VRouterSite[];
   /** Absent unless the gateway has two vrouters and the cluster is at feature level 8. */
-  backupDns?: VRouterBackupDns | undefined;
+  backupDns?:
+    | VRouterBackupDns
+    | undefined;
+  /** The other vrouter uses VPP, so this one's handshake timestamps must not be ahead of VPP's. */
+  sharedWithVpp: boolean;
 }
 
 /** VRouterSite is the configuration of a site for a vrouter. */
