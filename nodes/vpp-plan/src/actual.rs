@@ -21,7 +21,7 @@ use vpp_api_client::{Client, Code, Error, Prefix, Secret};
 
 use crate::{
     Attachment, FIRST_NUMBER, Identity, Interface, Loopback, NextHop, Number, Peer, PublicKey,
-    State, Table, acl, loopback, site,
+    State, Table, acl, allowed_ips, loopback, site,
 };
 
 /// The name of our FIB source in VPP's main table.
@@ -257,7 +257,8 @@ fn peers(dumps: &Dumps, sw_if_index: u32, indexes: &mut Indexes) -> BTreeMap<Pub
     for found in dumps.peers.iter().filter(|peer| peer.sw_if_index == sw_if_index) {
         indexes.peers.extend(found.peer_index.map(|index| (found.public_key, index)));
         let peer = Peer {
-            allowed_ips: found.allowed_ips.clone(),
+            allowed_ips: found.allowed_ips.iter().copied().map(allowed_ips::from_vpp).collect(),
+            admits_other_family: found.allowed_ips.iter().any(|prefix| prefix.address.is_ipv4()),
             keepalive: found.persistent_keepalive,
             endpoint: found.endpoint.map(|address| (address, found.port).into()),
         };

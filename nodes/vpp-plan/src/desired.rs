@@ -36,7 +36,7 @@ pub struct Cvlan {
     pub ranges: Vec<Prefix>,
     /// Sites, by the public address of each site's router.
     pub sites: BTreeMap<Ipv4Addr, Site>,
-    /// Empty if the CVLAN has no access rules.
+    /// The source checks of its sites and networks, and its access rules if it has any.
     pub acls: BTreeMap<Attachment, Acls>,
 }
 
@@ -97,23 +97,22 @@ fn parts(cvlan: &Cvlan) -> Parts {
         }
         let peer = Peer {
             allowed_ips: member.prefixes.clone(),
+            admits_other_family: false,
             keepalive: member.keepalive,
             endpoint: member.endpoint,
         };
         parts.peers.insert(member.public_key, peer);
     }
-    if !cvlan.acls.is_empty() {
-        add_filter(cvlan, &mut parts);
+    add_acls(cvlan, &mut parts);
+    if parts.has_policy() {
+        parts.egress_tables = [true; 2];
+        parts.egress_routes = parts.routes.clone();
+        parts.routes.values_mut().for_each(|next_hop| *next_hop = Some(NextHop::Policy));
     }
     parts
 }
 
-/// Moves the routes behind the policy loopback.
-fn add_filter(cvlan: &Cvlan, parts: &mut Parts) {
-    parts.egress_tables = [true; 2];
-    parts.egress_routes = parts.routes.clone();
-    parts.routes.values_mut().for_each(|next_hop| *next_hop = Some(NextHop::Policy));
-
+fn add_acls(cvlan: &Cvlan, parts: &mut Parts) {
     for (attachment, acls) in &cvlan.acls {
         match attachment {
             Attachment::Site(remote) if !parts.sites.contains_key(remote) => continue,

@@ -17,11 +17,12 @@
 //! - loopbacks by their MAC address, and ACLs by their tag, `cvlan:7:policy`;
 //! - routes in VPP's main table by their source, `cvlan`;
 //! - site tunnels by their instance number, from 1,000,000 up, and their IKE profiles by name,
-//!   `cvlan:7:203.0.113.9`.
+//!   `cvlan:7:203.0.113.9`. They share the table `cvlan:sites`, which is never deleted.
 //!
 //! Everything else belongs to VPP's operator and is never touched.
 //!
-//! A CVLAN with access rules has two tables. No route leads to a loopback before its ACLs are bound.
+//! A CVLAN with access rules has two tables. Without them, the ingress table leads to the peers.
+//! No route leads to a loopback before its ACLs are bound.
 //!
 //! ```text
 //! peers ─────────────────────┐
@@ -35,6 +36,7 @@
 
 mod acl;
 mod actual;
+mod allowed_ips;
 mod desired;
 mod loopback;
 mod plan;
@@ -50,7 +52,7 @@ pub use desired::{Cvlan, Member, desired};
 pub use loopback::Loopback;
 pub use plan::{Step, plan};
 pub use run::{APIS, run};
-pub use site::{Site, TUNNEL_MTU};
+pub use site::{Site, TUNNEL_MTU, announce_restart};
 use vpp_api_client::{Prefix, Secret};
 
 /// The number of a CVLAN on this gateway.
@@ -115,13 +117,19 @@ pub struct Parts {
 }
 
 impl Parts {
+    /// Returns true if forwarded packets cross the policy loopback.
+    pub fn has_policy(&self) -> bool {
+        self.acls.contains_key(&Attachment::POLICY)
+    }
+
     /// Returns true if every forwarded packet passes the ACLs of `wanted`.
     pub fn enforces(&self, wanted: &Self) -> bool {
         let is_installed = |(attachment, acls): (&Attachment, &Acls)| match attachment {
             Attachment::Site(remote) if !self.sites.contains_key(remote) => true,
             _ => self.acls.get(attachment) == Some(acls),
         };
-        let has_bypass = self.routes.values().any(|next_hop| *next_hop != Some(NextHop::Policy));
+        let has_bypass = wanted.has_policy()
+            && self.routes.values().any(|next_hop| *next_hop != Some(NextHop::Policy));
         // The ACLs' prefixes span unassigned addresses, so a leftover peer could gain access.
         let has_only_wanted_peers = self.peers.iter().all(|(key, peer)| {
             wanted.peers.get(key).is_some_and(|other| other.allowed_ips == peer.allowed_ips)
@@ -178,6 +186,8 @@ pub struct Identity {
 pub struct Peer {
     /// The peer's WireGuard allowed IPs.
     pub allowed_ips: Vec<Prefix>,
+    /// VPP has an IPv4 prefix that also admits IPv6 sources, so the peer must be replaced.
+    pub admits_other_family: bool,
     /// Persistent keepalive in seconds; 0 disables it.
     pub keepalive: u16,
     /// The initial endpoint. VPP follows a roaming peer, so this is never compared.

@@ -146,9 +146,8 @@ fn remove(number: Number, wanted: &Parts, found: &Parts, steps: &mut Vec<Step>) 
     let keeps_interface = identity(wanted) == identity(found);
 
     kept.peers.retain(|key, peer| {
-        let is_unchanged = |wanted: &Peer| {
-            wanted.allowed_ips == peer.allowed_ips && wanted.keepalive == peer.keepalive
-        };
+        let is_unchanged =
+            |wanted: &Peer| *peer == Peer { endpoint: peer.endpoint, ..wanted.clone() };
         keeps_interface && wanted.peers.get(key).is_some_and(is_unchanged)
     });
     // A tunnel borrows the address of the CVLAN's interface.

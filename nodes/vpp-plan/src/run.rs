@@ -21,17 +21,25 @@ use vpp_api_client::wireguard::{
     WireguardPeerAdd, WireguardPeerRemove,
 };
 use vpp_api_client::{Api, Call, Client, Code, Error, Prefix};
-use vpp_api_client::{fib, ikev2, interface, ip, ipip, mss_clamp, wireguard};
+use vpp_api_client::{fib, ikev2, interface, ip, ipip, ipsec, mss_clamp, wireguard};
 
 use crate::actual::{Indexes, SOURCE, table_name};
 use crate::{
     Attachment, FIRST_NUMBER, Loopback, NextHop, Number, Peer, PublicKey, Step, Table, acl,
-    loopback, site,
+    allowed_ips, loopback, site,
 };
 
 /// The APIs of VPP that every gateway needs.
-pub const APIS: &[Api] =
-    &[interface::API, ip::API, fib::API, wireguard::API, mss_clamp::API, ipip::API, ikev2::API];
+pub const APIS: &[Api] = &[
+    interface::API,
+    ip::API,
+    fib::API,
+    wireguard::API,
+    mss_clamp::API,
+    ipip::API,
+    ikev2::API,
+    ipsec::API,
+];
 
 /// The IPv6 header is 20 bytes longer than IPv4's, so its MSS is smaller.
 const IPV6_EXTRA_HEADER_BYTES: u16 = 20;
@@ -363,7 +371,7 @@ impl Run<'_> {
             persistent_keepalive: peer.keepalive,
             endpoint: peer.endpoint.map(|endpoint| endpoint.ip()),
             sw_if_index: self.interface(number)?,
-            allowed_ips: peer.allowed_ips,
+            allowed_ips: peer.allowed_ips.into_iter().map(allowed_ips::to_vpp).collect(),
             ..WireguardPeer::default()
         };
         let sent = self.vpp.send(WireguardPeerAdd { peer }).await?;

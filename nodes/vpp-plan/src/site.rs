@@ -3,14 +3,20 @@
 //! A tunnel is an IP-in-IP interface and an IKE profile. The site's router is the initiator,
 //! because VPP 24.10 is reliable only as the responder. Any change recreates the tunnel. The last
 //! call binds the profile to the interface, so a crash leaves a detectably incomplete tunnel.
+//!
+//! VPP decapsulates unencrypted IP-in-IP packets that arrive in a tunnel's underlay table, even if
+//! IPsec protects it. Our tunnels therefore have a table without interfaces. ESP finds them by SPI.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use vpp_api_client::ikev2::{
-    Ikev2Profile, Ikev2ProfileAddDel, Ikev2ProfileSetAuth, Ikev2ProfileSetId, Ikev2ProfileSetTs,
-    Ikev2SetTunnelInterface, Ikev2Ts,
+    Ikev2EspTransforms, Ikev2IkeTransforms, Ikev2InitiateSaInit, Ikev2Profile, Ikev2ProfileAddDel,
+    Ikev2ProfileSetAuth, Ikev2ProfileSetId, Ikev2ProfileSetTs, Ikev2Responder,
+    Ikev2SetEspTransforms, Ikev2SetIkeTransforms, Ikev2SetResponder, Ikev2SetTunnelInterface,
+    Ikev2Ts,
 };
 use vpp_api_client::interface::{SwInterfaceSetMtu, SwInterfaceSetTable, SwInterfaceSetUnnumbered};
+use vpp_api_client::ip::{FibPath, IpRoute, IpRouteAddDel, IpTable, IpTableAddDel};
 use vpp_api_client::ipip::{IpipAddTunnel, IpipDelTunnel, IpipTunnel};
 use vpp_api_client::mss_clamp::{MssClampDir, MssClampEnableDisable};
 use vpp_api_client::{Call, Client, Error, Prefix, Secret};
@@ -28,6 +34,15 @@ const TCP_HEADERS: u16 = 40;
 const FIRST_TUNNEL: u32 = 1_000_000;
 /// Maximum number of tunnels per CVLAN.
 const TUNNELS_MAX: u32 = 1_000;
+
+/// The underlay table of all tunnels. It only leads to VPP's main table.
+const UNDERLAY_TABLE: u32 = 999_999;
+const UNDERLAY_NAME: &str = "cvlan:sites";
+
+/// AES-GCM with 256 bits and MODP-3072, as in the file of `site add`. The numbers are IANA's.
+const AES_GCM_16: u8 = 20;
+const KEY_BITS: u32 = 256;
+const MODP_3072: u8 = 15;
 
 /// The IKEv2 identification type of a name.
 const ID_FQDN: u8 = 2;
@@ -55,8 +70,8 @@ pub struct Site {
 type SiteKey = (Number, Ipv4Addr);
 
 impl Site {
-    /// Represents an incomplete tunnel left by a crash. It matches no desired site.
-    fn incomplete() -> Self {
+    /// Represents a tunnel that must be recreated, as after a crash. It matches no desired site.
+    pub fn incomplete() -> Self {
         let (network, gateway_network, secret) = Default::default();
         let (identity, gateway_identity) = Default::default();
         let source = Ipv4Addr::UNSPECIFIED.into();
@@ -124,7 +139,10 @@ pub(crate) fn actual(dumps: &Dumps, state: &mut State, indexes: &mut Indexes) {
         let Some(site_key) = parse_profile_name(&profile.name) else { continue };
         indexes.profiles.insert(site_key);
         let index = indexes.tunnels.get(&site_key).map(|(_, index)| *index);
-        let mut tunnels = dumps.tunnels.iter().filter(|_| profile.tun_itf == index);
+        let mut tunnels = dumps
+            .tunnels
+            .iter()
+            .filter(|tunnel| profile.tun_itf == index && tunnel.table_id == UNDERLAY_TABLE);
         let tunnel = tunnels.find(|tunnel| index.is_some() && tunnel.sw_if_index == index);
         put(
             site_key,
@@ -151,8 +169,10 @@ pub(crate) async fn add(
         instance: Some(instance),
         src: site.source,
         dst: remote.into(),
+        table_id: UNDERLAY_TABLE,
         ..IpipTunnel::default()
     };
+    create_underlay(vpp).await?;
     // The next calls need the index that VPP assigns.
     let sw_if_index = vpp.call(IpipAddTunnel { tunnel }).await?.sw_if_index;
     indexes.tunnels.insert(site_key, (instance, sw_if_index));
@@ -205,6 +225,37 @@ pub(crate) async fn add(
         send_pipelined(vpp, Ikev2SetTunnelInterface { name: name(), sw_if_index }).await?,
     ];
     Ok(join_replies(replies))
+}
+
+/// Both calls are idempotent.
+async fn create_underlay(vpp: &Client) -> Result<(), Error> {
+    let table = IpTable { table_id: UNDERLAY_TABLE, is_ip6: false, name: UNDERLAY_NAME.to_owned() };
+    vpp.call(IpTableAddDel { is_add: true, table }).await?;
+
+    let prefix = Prefix::default();
+    let paths = vec![FibPath::table(0, prefix)];
+    let route = IpRoute { table_id: UNDERLAY_TABLE, prefix, paths, ..IpRoute::default() };
+    vpp.call(IpRouteAddDel { is_add: true, is_multipath: false, route }).await.map(drop)
+}
+
+/// Makes a site's router discard its sessions, by a handshake with INITIAL_CONTACT (RFC 7296, section
+/// 2.4) from the interface `uplink`. VPP repeats it until the tunnel is recreated, which must follow.
+pub async fn announce_restart(vpp: &Client, site_key: SiteKey, uplink: u32) -> Result<(), Error> {
+    let name = || profile_name(site_key);
+    let responder = Ikev2Responder { sw_if_index: Some(uplink), addr: Some(site_key.1.into()) };
+    vpp.call(Ikev2SetResponder { name: name(), responder }).await?;
+
+    let esp =
+        Ikev2EspTransforms { crypto_alg: AES_GCM_16, crypto_key_size: KEY_BITS, integ_alg: 0 };
+    let ike = Ikev2IkeTransforms {
+        crypto_alg: AES_GCM_16,
+        crypto_key_size: KEY_BITS,
+        integ_alg: 0,
+        dh_group: MODP_3072,
+    };
+    vpp.call(Ikev2SetIkeTransforms { name: name(), tr: ike }).await?;
+    vpp.call(Ikev2SetEspTransforms { name: name(), tr: esp }).await?;
+    vpp.call(Ikev2InitiateSaInit { name: name() }).await.map(drop)
 }
 
 /// Deletes a tunnel, even an incomplete one.

@@ -276,7 +276,8 @@ impl Random {
             }
             if self.below(3) > 0 {
                 let sites = cvlan.sites.keys().copied().map(Attachment::Site);
-                let all = sites.chain([Attachment::LAN, Attachment::POLICY]);
+                let policy = (self.below(3) > 0).then_some(Attachment::POLICY);
+                let all = sites.chain([Attachment::LAN]).chain(policy);
                 cvlan.acls = all.map(|attachment| (attachment, self.acls())).collect();
             }
             // A duplicate number keeps its first CVLAN, and the keys of the second stay unused.

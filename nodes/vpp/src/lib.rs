@@ -57,7 +57,7 @@ pub use events::{Events, MAX_WAITING_EVENTS};
 pub use frame::MAX_FRAME_BYTES;
 pub use link::{MAX_DUMP_BYTES, MAX_REQUESTS_IN_FLIGHT};
 pub use messages::{
-    ALL, acl, control, fib, ikev2, interface, ip, ip_neighbor, ipip, mss_clamp, wireguard,
+    ALL, acl, control, fib, ikev2, interface, ip, ip_neighbor, ipip, ipsec, mss_clamp, wireguard,
 };
 pub use stats::{Counter, Stat, StatsError, StatsSegment};
 pub use types::{Prefix, Secret};

@@ -138,10 +138,7 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         // Other faults may no longer apply when this vrouter becomes active again.
         let detail = self.recheck_rules().await?;
         self.gateway.set_rules_fault(detail);
-        // VPP forwards across a restart of vrouterd, so it is left unchanged until the role is known.
-        if self.is_up || !self.gateway.is_role_unconfirmed() {
-            self.stop().await;
-        }
+        self.stop().await;
         Ok(())
     }
 

@@ -28,6 +28,7 @@ use cvlan_link::backoff::Backoff;
 use cvlan_link::controller::{ControllerError, ControllerUrl};
 use cvlan_link::enrol::discover;
 use cvlan_link::feed::{DataPlane, Queue, feed};
+use cvlan_link::networks;
 use cvlan_link::store::{Store, StoreError};
 use cvlan_link::sync::{Effect, End, Follow, Host, Sink, SyncStatus, follow};
 use cvlan_proto::v1::{self, Fault, GatewayKeyRequest, Health, VRouterGateway};
@@ -175,7 +176,7 @@ impl Gateway {
     }
 
     /// Returns true if this vrouter was active before it started, and the other one may have taken over.
-    pub fn is_role_unconfirmed(&self) -> bool {
+    fn is_role_unconfirmed(&self) -> bool {
         let listed = self.listed.borrow();
         listed.active && listed.shared && !self.common.may_activate_shared.get()
     }
@@ -322,7 +323,8 @@ impl Gateway {
     pub fn location(&self) -> HubEndpoints {
         let listed = self.listed.borrow();
         let addresses = self.common.addresses.borrow().clone();
-        HubEndpoints { addresses, maybe_superseded: listed.shared && self.common.is_partitioned() }
+        let maybe_superseded = listed.shared && self.common.is_partitioned();
+        HubEndpoints { addresses, maybe_superseded, is_shared_with_vpp: listed.shared_with_vpp }
     }
 
     /// Sets or clears the data plane's fault.
@@ -362,9 +364,17 @@ impl Gateway {
 
     /// Returns why this vrouter cannot host the gateway or take it over, if there is a reason.
     pub fn fault(&self) -> Option<GatewayFault> {
-        let has_rules = || self.own().ok().flatten().is_some_and(|own| own.access.is_some());
+        let has_networks = |own: &v1::Self_| {
+            let lists = [&own.networks, &own.networks_plain];
+            lists.iter().any(|list| !networks::parse(list.as_ref()).is_empty())
+        };
+        let needs_acls = || {
+            let own = self.own().ok().flatten();
+            !self.listed.borrow().sites.is_empty()
+                || own.is_some_and(|own| own.access.is_some() || has_networks(&own))
+        };
         if let Some(vpp) = &self.common.vpp
-            && let Some(detail) = vpp.rules_fault(self.port, has_rules)
+            && let Some(detail) = vpp.rules_fault(self.port, needs_acls)
         {
             return Some(GatewayFault { code: RULES_NOT_INSTALLED, detail });
         }

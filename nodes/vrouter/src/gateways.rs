@@ -13,7 +13,7 @@ use cvlan_link::store::{Store, StoreError};
 use cvlan_proto::v1::VRouterGateway;
 use cvlan_tunnel::PeerStats;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
@@ -133,10 +133,10 @@ impl<P: VRouterPlane> Gateways<P> {
         activate_shared_gateways(&self.common, &self.running);
     }
 
-    /// Stops all gateways. Their state is kept, and VPP keeps forwarding.
+    /// Stops all gateways. Their state is kept, and VPP keeps those without a standby.
     pub async fn stop_all(&mut self) {
         if let Some(vpp) = self.plane.vpp() {
-            vpp.detach();
+            vpp.detach(gateway_numbers(&self.running, false));
         }
         while let Some((_, hosted)) = self.hosted.pop_first() {
             hosted.shut_down().await;
@@ -219,6 +219,14 @@ impl GatewayTask {
             tracing::error!("a gateway task failed: {error}");
         }
     }
+}
+
+/// The numbers of the gateways that have a second vrouter, or of those that have none.
+pub(crate) fn gateway_numbers(running: &RunningGateways, is_shared: bool) -> BTreeSet<u32> {
+    let running = running.borrow();
+    let gateways = running.values().filter_map(|listed| listed.gateway.upgrade());
+    let selected = gateways.filter(|gateway| gateway.listed.borrow().shared == is_shared);
+    selected.map(|gateway| gateway.listed.borrow().number).collect()
 }
 
 /// Lets the shared gateways that are marked active start forwarding.

@@ -63,12 +63,16 @@ pub(crate) async fn activate_without_controller(
     common: &Common,
     running: &RunningGateways,
 ) -> Infallible {
-    sleep(STANDALONE_TIMEOUT).await;
-    if !common.may_activate_shared.get() {
-        tracing::warn!("no controller is reachable; shared gateways resume their previous role");
-        activate_shared_gateways(common, running);
+    loop {
+        let was_unconfirmed = !common.may_activate_shared.get();
+        sleep(STANDALONE_TIMEOUT).await;
+        if was_unconfirmed && !common.may_activate_shared.get() {
+            tracing::warn!(
+                "no controller is reachable; shared gateways resume their previous role"
+            );
+            activate_shared_gateways(common, running);
+        }
     }
-    std::future::pending().await
 }
 
 /// Sends a heartbeat every second.

@@ -3,13 +3,14 @@
 use crate::common::Common;
 use crate::data_plane::VRouterPlane;
 use crate::gateway_list::{self, PollEnd};
-use crate::gateways::Gateways;
+use crate::gateways::{Gateways, RunningGateways, gateway_numbers};
 use crate::heartbeat;
 use crate::join::{join, trust_new_token};
 use crate::settings::Settings;
 use crate::status::Status;
 use crate::tools::Tools;
 use crate::vpp::Vpp;
+use crate::vpp::watchdog::Watchdog;
 use anyhow::{Context, Result, bail};
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::daemon::{ready, shutdown_signal};
@@ -163,6 +164,7 @@ async fn run_gateways(
     let tools = Tools { common: common.clone(), running: running.clone(), vpp };
     tracing::info!(vrouter = %identity.node_id, gateways = gateways.count(), "started");
     ready();
+    let mut watchdog = settings.vpp.as_ref().map(|vpp| Watchdog::new(vpp.socket.clone()));
     let end = tokio::select! {
         end = gateway_list::follow(&common, &mut gateways) => end,
         error = renew_vrouter(&common.controller, &common.store) => PollEnd::Store(error),
@@ -170,9 +172,13 @@ async fn run_gateways(
         never = heartbeat::activate_without_controller(&common, &running) => match never {},
         never = common.watch_endpoint_addresses() => match never {},
         never = watch_dns_health(&common, names) => match never {},
+        never = feed_watchdog(watchdog.as_mut(), &common, &running) => match never {},
         never = local::respond(listener, |request| tools.reply(request)) => match never {},
         () = shutdown_signal() => {
             gateways.stop_all().await;
+            if let Some(watchdog) = watchdog {
+                watchdog.finish().await;
+            }
             tracing::info!("ended");
             return Ok(Exit::Requested);
         }
@@ -189,6 +195,22 @@ async fn run_gateways(
             common.store.borrow_mut().set_gateways_revision("")?;
             Ok(Exit::Removed)
         }
+    }
+}
+
+async fn feed_watchdog(
+    watchdog: Option<&mut Watchdog>,
+    common: &Common,
+    running: &RunningGateways,
+) -> Infallible {
+    // As after a start, a controller must confirm the roles.
+    let resumed = || {
+        common.may_activate_shared.set(false);
+        common.refresh_list.notify_one();
+    };
+    match watchdog {
+        Some(watchdog) => watchdog.feed(|| gateway_numbers(running, true), resumed).await,
+        None => std::future::pending().await,
     }
 }
 

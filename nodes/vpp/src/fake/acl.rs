@@ -4,7 +4,7 @@ use super::handlers::{Handlers, retval};
 use super::model::Model;
 use crate::acl::{
     AclAddReplace, AclAddReplaceReply, AclDel, AclDetails, AclDump, AclInterfaceListDetails,
-    AclInterfaceListDump, AclInterfaceSetAclList,
+    AclInterfaceListDump, AclInterfaceSetAclList, AclStatsIntfCountersEnable,
 };
 use crate::code::Code;
 
@@ -24,6 +24,7 @@ pub(super) fn register(handlers: &mut Handlers) {
         }
         model.acls.remove(acl_index).map(drop).ok_or(Code::NO_SUCH_ENTRY)
     });
+    handlers.act::<AclStatsIntfCountersEnable>(|_, _| Ok(()));
     handlers.dump::<AclDump>(|model, request| {
         let lists = model.acls.select(request.acl_index);
         lists.map(|(acl_index, list)| AclDetails { acl_index, ..list.clone() }).collect()

@@ -11,7 +11,10 @@ use crate::interface::{
     SwInterfaceGetTable, SwInterfaceGetTableReply, SwInterfaceSetFlags, SwInterfaceSetMtu,
     SwInterfaceSetTable, SwInterfaceSetUnnumbered, SwInterfaceTagAddDel, WantInterfaceEvents,
 };
-use crate::ip::{IpAddressDetails, IpAddressDump, SwInterfaceIp6EnableDisable};
+use crate::ip::{
+    IpAddressDetails, IpAddressDump, IpUnnumberedDump, SwInterfaceIp6EnableDisable,
+    SwInterfaceIp6GetLinkLocalAddress, SwInterfaceIp6GetLinkLocalAddressReply,
+};
 use crate::ip_neighbor::{IpNeighborAddDel, IpNeighborAddDelReply};
 use crate::mss_clamp::{MssClampDetails, MssClampDir, MssClampEnableDisable, MssClampGet};
 use crate::types::Prefix;
@@ -54,6 +57,11 @@ pub(super) fn register(handlers: &mut Handlers) {
             Some(other) if other.tables != tables => Err(Code::UNEXPECTED_INTF_STATE),
             Some(_) | None => Ok(()),
         }
+    });
+    // The fake keeps neither borrowed nor link-local addresses.
+    handlers.dump::<IpUnnumberedDump>(|_, _| Vec::new());
+    handlers.call::<SwInterfaceIp6GetLinkLocalAddress>(|_, _| {
+        SwInterfaceIp6GetLinkLocalAddressReply { retval: Code::IP6_NOT_ENABLED.0, ip: [0; 16] }
     });
     handlers.act::<SwInterfaceIp6EnableDisable>(|model, request| {
         model.interface(request.sw_if_index).map(|_| ())
@@ -209,7 +217,9 @@ pub(super) fn contains(network: Prefix, address: IpAddr) -> bool {
     let (network_bits, address_bits, width) = match (network.address, address) {
         (IpAddr::V4(a), IpAddr::V4(b)) => (u128::from(a.to_bits()), u128::from(b.to_bits()), 32),
         (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits(), b.to_bits(), 128),
-        _ => return false,
+        // As in VPP's allowed IPs.
+        (IpAddr::V6(a), IpAddr::V4(b)) => (a.to_bits(), b.to_ipv6_compatible().to_bits(), 128),
+        (IpAddr::V4(_), IpAddr::V6(_)) => return false,
     };
     let host_bits = width - u32::from(network.len).min(width);
     // A shift by all 128 bits leaves nothing.

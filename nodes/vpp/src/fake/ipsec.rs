@@ -17,6 +17,7 @@ use crate::ikev2::{
 use crate::ipip::{
     IpipAddTunnel, IpipAddTunnelReply, IpipDelTunnel, IpipTunnel, IpipTunnelDetails, IpipTunnelDump,
 };
+use crate::ipsec::{IpsecSaV5Dump, IpsecSadEntryUpdate, IpsecTunnelProtectDump};
 
 pub(super) fn register(handlers: &mut Handlers) {
     handlers.call::<IpipAddTunnel>(|model, request| {
@@ -105,6 +106,9 @@ pub(super) fn register(handlers: &mut Handlers) {
     handlers.act::<Ikev2SetLocalKey>(|_, _| Ok(()));
     handlers.act::<Ikev2InitiateSaInit>(|model, request| profile(model, &request.name).map(drop));
     handlers.act::<Ikev2InitiateDelIkeSa>(|_, _| Err(Code::UNSPECIFIED));
+    handlers.act::<IpsecSadEntryUpdate>(|_, _| Err(Code::NO_SUCH_ENTRY));
+    handlers.dump::<IpsecSaV5Dump>(|_, _| Vec::new());
+    handlers.dump::<IpsecTunnelProtectDump>(|_, _| Vec::new());
     handlers.dump::<Ikev2SaDump>(|_, _| Vec::new());
     handlers.dump::<Ikev2ChildSaV2Dump>(|_, _| Vec::new());
     handlers.dump::<Ikev2ProfileDump>(|model, _| {

@@ -135,6 +135,13 @@ api! {
         acls: BoundAcls,
     }
 
+    /// Counts the matches of each rule of all lists, in `/acl/INDEX/matches`. VPP replies with the
+    /// id of another message, so a successful call ends in [`Error::Malformed`](crate::Error::Malformed).
+    #[derive(Copy, Default, Eq)]
+    call AclStatsIntfCountersEnable = acl_stats_intf_counters_enable "b3e225d2" {
+        enable: bool,
+    }
+
     /// Reads the lists that are bound to interfaces.
     #[derive(Copy, Default, Eq)]
     dump AclInterfaceListDump = acl_interface_list_dump "f9e6675e" {

@@ -285,6 +285,7 @@ api! {
     /// Deletes an IKE SA.
     #[derive(Copy, Default, Eq)]
     call Ikev2InitiateDelIkeSa = ikev2_initiate_del_ike_sa "8d125bdd" {
+        /// VPP reads this field in the host's byte order.
         ispi: u64,
     }
 

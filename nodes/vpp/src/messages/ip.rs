@@ -274,6 +274,28 @@ api! {
         prefix: Prefix,
     }
 
+    /// Lists the interfaces that borrow the addresses of another one.
+    #[derive(Copy, Default, Eq)]
+    dump IpUnnumberedDump = ip_unnumbered_dump "f9e6675e" {
+        sw_if_index: Option<u32>,
+    }
+    -> #[derive(Copy, Default, Eq)]
+    IpUnnumberedDetails = ip_unnumbered_details "cc59bd42" {
+        sw_if_index: u32,
+        ip_sw_if_index: u32,
+    }
+
+    /// Reads an interface's link-local address. VPP rejects this if IPv6 is disabled there.
+    #[derive(Copy, Default, Eq)]
+    call SwInterfaceIp6GetLinkLocalAddress = sw_interface_ip6_get_link_local_address "f9e6675e" {
+        sw_if_index: u32,
+    }
+    -> #[derive(Copy, Default, Eq)]
+    SwInterfaceIp6GetLinkLocalAddressReply = sw_interface_ip6_get_link_local_address_reply "d16b7130" {
+        retval: i32,
+        ip: [u8; 16],
+    }
+
     /// Enables or disables IPv6 on an interface that has no IPv6 address.
     #[derive(Copy, Default, Eq)]
     call SwInterfaceIp6EnableDisable = sw_interface_ip6_enable_disable "ae6cfcfb" {

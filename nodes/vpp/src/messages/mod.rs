@@ -8,6 +8,7 @@ pub mod interface;
 pub mod ip;
 pub mod ip_neighbor;
 pub mod ipip;
+pub mod ipsec;
 pub mod mss_clamp;
 pub mod wireguard;
 
@@ -25,4 +26,5 @@ pub const ALL: &[Api] = &[
     ikev2::API,
     acl::API,
     ip_neighbor::API,
+    ipsec::API,
 ];

@@ -6,7 +6,7 @@ use cvlan_base::version;
 use cvlan_link::daemon;
 use cvlan_vrouter::settings::RawSettings;
 use cvlan_vrouter::software::Software;
-use cvlan_vrouter::vpp::Vpp;
+use cvlan_vrouter::vpp::{Vpp, watchdog};
 use cvlan_vrouter::{Exit, run};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -58,6 +58,9 @@ struct Cli {
     /// YAML configuration file
     #[arg(long, env = "CVLAN_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Run as the watchdog of the VPP with this socket; only vrouterd itself uses this
+    #[arg(long, hide = true, value_name = "SOCKET")]
+    vpp_watchdog: Option<PathBuf>,
     #[command(flatten)]
     given: RawSettings,
 }
@@ -70,9 +73,17 @@ fn main() -> ExitCode {
 }
 
 async fn execute(cli: Cli) -> Result<ExitCode> {
+    if let Some(socket) = &cli.vpp_watchdog {
+        watchdog::watch(socket).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let settings = cli.given.settings(cli.config.as_deref())?;
     let exit = match settings.vpp.clone() {
-        Some(vpp) => run(&settings, Vpp::start(vpp, settings.resolvers())).await,
+        Some(vpp) => {
+            let vpp = Vpp::start(vpp, settings.resolvers());
+            vpp.wait_for_uplink().await;
+            run(&settings, vpp).await
+        }
         None => run(&settings, Software { resolvers: settings.resolvers() }).await,
     };
     Ok(match exit? {

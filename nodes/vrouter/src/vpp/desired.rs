@@ -1,5 +1,6 @@
 //! Computes VPP's desired state. No I/O.
 
+use super::rules::addresses::subtract;
 use super::rules::{CompiledRules, RulesError, TOTAL_ENTRIES_MAX};
 use super::{name_server, prefix};
 use crate::gateway_plane::ExternalNetworks;
@@ -86,6 +87,17 @@ impl DesiredState {
         own
     }
 
+    /// Returns the gateway's networks, without the ranges that the main table routes into other CVLANs.
+    fn networks(&self, number: Number, gateway: &Gateway) -> Vec<Prefix> {
+        let mut parts = Vec::new();
+        for network in &gateway.external.networks {
+            let others = self.gateways.iter().filter(|(other, _)| **other != number);
+            let ranges: Vec<IpNet> = others.flat_map(|(_, other)| other.ranges()).collect();
+            subtract(*network, &ranges, &mut parts);
+        }
+        parts.into_iter().map(prefix).collect()
+    }
+
     /// Returns one gateway's desired state, or `None` if it should be absent.
     pub fn parts(
         &self,
@@ -100,6 +112,7 @@ impl DesiredState {
                 let ranges = self.ranges(number).into_iter().map(prefix).collect();
                 let cvlan =
                     gateway.cvlan(config, gateway.rules.as_ref().ok()?, source, endpoints, ranges);
+                let cvlan = Cvlan { networks: self.networks(number, gateway), ..cvlan };
                 desired(&BTreeMap::from([(number, cvlan)])).remove(&number)
             }
             Some((_, Target::Absent)) => None,
@@ -150,7 +163,7 @@ impl Gateway {
                 .chain(&config.peers)
                 .filter_map(|peer| member(peer, rules, source, endpoints))
                 .collect(),
-            networks: self.external.networks.iter().copied().map(prefix).collect(),
+            networks: Vec::new(),
             ranges,
             sites: self.external.sites.iter().filter_map(|site| site_of(site, source)).collect(),
             acls: rules.acls.clone(),

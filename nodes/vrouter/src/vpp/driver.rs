@@ -7,7 +7,9 @@
 //! ```
 
 use super::desired::{DesiredState, Endpoints, Gateway, Target};
+use super::entrances::{Entrances, Exposure};
 use super::rules::{CompiledRules, RulesError};
+use super::site_watch::SiteWatches;
 use super::uplink;
 use super::{VppSettings, VppStatus};
 use crate::gateway_plane::ExternalNetworks;
@@ -16,7 +18,7 @@ use cvlan_tunnel::{Config, Patch, PeerStats, PublicKey, TunnelError};
 use cvlan_vpp_plan::{APIS, Dumps, Indexes, Number, Parts, State, Step, actual, plan, run};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -32,6 +34,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// configuring it.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// With a large main table or many gateways, supervision pauses for nine times its own duration.
+const SUPERVISION_INTERVAL: Duration = Duration::from_secs(1);
+const SUPERVISION_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const SUPERVISION_PAUSE_FACTOR: u32 = 9;
 /// Timeout for one plan. 10,000 peers take 2 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Stands for the port of a gateway that exists only in VPP.
@@ -67,6 +73,7 @@ pub(super) enum Request {
     },
     InitiateHandshakes {
         number: Number,
+        peers: Vec<PublicKey>,
     },
     Peers {
         number: Number,
@@ -96,7 +103,7 @@ pub(super) enum DriverError {
 
 impl DriverError {
     /// Returns true if one request failed, and VPP still accepts others.
-    fn is_rejection(&self) -> bool {
+    pub fn is_rejection(&self) -> bool {
         matches!(
             self,
             Self::Vpp(Error::Refused { .. } | Error::Invalid { .. } | Error::Incompatible { .. })
@@ -128,9 +135,40 @@ pub(super) struct Connection {
     /// Bytes sent to each destination, indexed by its route's counter index.
     pub to_routes: Vec<Counter>,
     pub peers_read: Option<Instant>,
+    pub entrances: Entrances,
+    pub sites: SiteWatches,
+    /// A gateway's ranges have changed, on which the routes of the others depend.
+    pub needs_sync: bool,
 }
 
 impl Connection {
+    fn new(vpp: Client) -> Self {
+        Self {
+            is_new: true,
+            vpp,
+            state: State::new(),
+            indexes: Indexes::default(),
+            stats: None,
+            to_routes: Vec::new(),
+            peers_read: None,
+            entrances: Entrances::default(),
+            sites: SiteWatches::default(),
+            needs_sync: false,
+        }
+    }
+
+    /// Brings the input filters up to date for the current state.
+    pub async fn filter_entrances(&mut self) -> Result<(), DriverError> {
+        let exposure = Exposure::of(&self.state);
+        with_timeout(self.entrances.filter(&self.vpp, &self.indexes, &exposure)).await
+    }
+
+    /// Closes the entrances that a change to `next` is about to create.
+    async fn prepare_entrances(&mut self, next: Exposure) -> Result<(), DriverError> {
+        let exposure = Exposure::of(&self.state).during_change_to(next);
+        with_timeout(self.entrances.filter(&self.vpp, &self.indexes, &exposure)).await
+    }
+
     /// Brings one gateway to this state. After an error, VPP's state must be read again.
     async fn converge(
         &mut self,
@@ -138,10 +176,33 @@ impl Connection {
         desired: Option<Parts>,
     ) -> Result<(), DriverError> {
         let desired: State = desired.map(|parts| (number, parts)).into_iter().collect();
+        let before = Exposure::of(self.state.get_key_value(&number));
+        let changes_entrances = before != Exposure::of(&desired);
+        // A removal opens nothing, and must not depend on the filters.
+        if changes_entrances && !desired.is_empty() {
+            let others = self.state.iter().filter(|(other, _)| **other != number);
+            self.prepare_entrances(Exposure::of(others.chain(&desired))).await?;
+        }
+
         let found: State = self.state.remove_entry(&number).into_iter().collect();
+        let ranges =
+            |state: &State| state.values().flat_map(|it| it.ranges.clone()).collect::<Vec<_>>();
+        self.needs_sync |= ranges(&found) != ranges(&desired);
         with_timeout(run(&self.vpp, &mut self.indexes, plan(&desired, &found))).await?;
+        let is_removed = desired.is_empty();
         self.state.extend(desired);
+        if changes_entrances && !is_removed {
+            self.filter_entrances().await?;
+        }
         Ok(())
+    }
+
+    /// Brings all gateways to this state. After an error, VPP's state must be read again.
+    async fn converge_all(&mut self, desired: &State, steps: Vec<Step>) -> Result<(), DriverError> {
+        self.prepare_entrances(Exposure::of(desired)).await?;
+        with_timeout(run(&self.vpp, &mut self.indexes, steps)).await?;
+        self.state = desired.clone();
+        self.filter_entrances().await
     }
 }
 
@@ -176,9 +237,7 @@ impl Driver {
                 sleep(wait).await;
                 let vpp = Client::connect(&socket, APIS).await?;
                 let version = with_timeout(vpp.call(ShowVersion {})).await?.version;
-                if let Some(address) = address {
-                    with_timeout(uplink::wait(&vpp, address)).await?;
-                }
+                with_timeout(uplink::wait(&vpp, address)).await?;
                 Ok::<_, DriverError>((vpp, version))
             };
             tokio::pin!(attempt);
@@ -192,18 +251,7 @@ impl Driver {
                 Ok((vpp, version)) => {
                     tracing::info!("connected to VPP {version}");
                     self.status(|status| status.version = version);
-                    let (state, indexes, to_routes) = Default::default();
-                    let (stats, peers_read) = (None, None);
-                    let is_new = true;
-                    return Some(Connection {
-                        is_new,
-                        vpp,
-                        state,
-                        indexes,
-                        stats,
-                        to_routes,
-                        peers_read,
-                    });
+                    return Some(Connection::new(vpp));
                 }
                 Err(error) => {
                     let is_absent = matches!(
@@ -222,10 +270,18 @@ impl Driver {
         let vpp = connection.vpp.clone();
         let mut check_at = Instant::now();
         let mut next_check = FIRST_CHECK_DELAY;
+        let mut supervise_at = Instant::now();
         loop {
             let done = tokio::select! {
                 biased;
                 error = vpp.closed() => return Some(error.into()),
+                () = wait_until(supervise_at) => {
+                    let started = Instant::now();
+                    let done = self.supervise(&mut connection).await;
+                    let pause = started.elapsed() * SUPERVISION_PAUSE_FACTOR;
+                    supervise_at = Instant::now() + pause.clamp(SUPERVISION_INTERVAL, SUPERVISION_INTERVAL_MAX);
+                    done
+                }
                 () = wait_until(check_at) => {
                     let done = self.sync(&mut connection).await;
                     let is_in_sync = done.is_ok() && self.status(|status| status.rejected.is_empty());
@@ -251,7 +307,7 @@ impl Driver {
     }
 
     /// Converges VPP to the desired state from any state. Returns the number of API calls.
-    async fn sync(&mut self, connection: &mut Connection) -> Result<usize, DriverError> {
+    pub async fn sync(&mut self, connection: &mut Connection) -> Result<usize, DriverError> {
         self.open_counters(connection).await;
         let is_check = !std::mem::replace(&mut connection.is_new, false);
         let source = self.read(connection, is_check).await?;
@@ -259,9 +315,8 @@ impl Driver {
         let desired = self.desired.state(&connection.state, source, &self.endpoints);
         let steps = plan(&desired, &connection.state);
         let calls = steps.len();
-        match with_timeout(run(&connection.vpp, &mut connection.indexes, steps)).await {
+        match connection.converge_all(&desired, steps).await {
             Ok(()) => {
-                connection.state = desired;
                 self.status(|status| status.rejected.remove(&UNLISTED_PORT));
                 self.desired.gateways.keys().for_each(|number| self.record_converged(*number));
                 if calls > 0 {
@@ -272,9 +327,11 @@ impl Driver {
             }
             Err(error) if error.is_rejection() => {
                 self.sync_each(connection, desired.keys().copied()).await?;
+                connection.filter_entrances().await?;
             }
             Err(error) => return Err(error),
         }
+        connection.needs_sync = false;
         self.status(|status| {
             status.error.clear();
             status.last_reconciled = Some((std::time::Instant::now(), calls));
@@ -304,7 +361,7 @@ impl Driver {
 
     /// Converges one gateway with the minimum of API calls. A rejection by VPP is recorded in the
     /// shared status.
-    async fn sync_gateway(
+    pub async fn sync_gateway(
         &mut self,
         connection: &mut Connection,
         number: Number,
@@ -351,18 +408,27 @@ impl Driver {
         });
     }
 
-    /// Toggles the interface, because VPP initiates handshakes with its peers when it comes up.
+    /// Removes these peers and adds them again, because VPP initiates a handshake with a new peer.
     async fn initiate_handshakes(
         &self,
         connection: &mut Connection,
         number: Number,
+        peers: &[PublicKey],
     ) -> Result<(), DriverError> {
-        let parts = connection.state.get(&number);
-        let Some(parts) = parts.filter(|parts| parts.interface.is_some()) else { return Ok(()) };
-        let endpoints = parts.peers.keys().filter_map(|key| self.endpoints.get(key));
-        let hosts = endpoints.map(SocketAddr::ip).collect();
-        let off = Step::SetUp { number, is_up: false, hosts: BTreeSet::new() };
-        let steps = vec![off, Step::SetUp { number, is_up: true, hosts }];
+        let Some(mut found) = connection.state.get(&number).cloned() else { return Ok(()) };
+        let mut desired = found.clone();
+        for key in peers {
+            let (Some(old), Some(new)) = (found.peers.get_mut(key), desired.peers.get_mut(key))
+            else {
+                continue;
+            };
+            old.allowed_ips.clear();
+            new.endpoint = self.endpoints.get(key).copied().or(new.endpoint);
+        }
+
+        let mut steps = plan(&[(number, desired)].into(), &[(number, found)].into());
+        // No address changes its owner, so the ACLs' sessions stay.
+        steps.retain(|step| !matches!(step, Step::SetAcls { .. }));
         with_timeout(run(&connection.vpp, &mut connection.indexes, steps)).await
     }
 
@@ -376,6 +442,9 @@ impl Driver {
         let vpp = &connection.vpp;
         let dumps = with_timeout(Dumps::read(vpp)).await?;
         self.status(|status| status.lacks_acl_plugin = dumps.acls.is_none());
+        if let Some(acls) = &dumps.acls {
+            connection.entrances.lists.get_or_insert_default().update(acls);
+        }
         let refused = std::mem::take(&mut connection.indexes.refused);
         (connection.state, connection.indexes) = actual(&dumps);
         connection.indexes.refused = refused;
@@ -407,8 +476,8 @@ impl Driver {
                 send_response(done, &changed, |()| refused.map_or(Ok(()), Err));
                 changed
             }
-            RemainingWork::InitiateHandshakes(number) => {
-                self.initiate_handshakes(connection, number).await
+            RemainingWork::InitiateHandshakes(number, peers) => {
+                self.initiate_handshakes(connection, number, &peers).await
             }
             RemainingWork::Peers(number, done) => {
                 let read = self.read_peers(connection).await;
@@ -448,7 +517,7 @@ impl Driver {
         });
         // The caller may have stopped waiting.
         let _ = match self.update_desired(request) {
-            RemainingWork::Nothing | RemainingWork::InitiateHandshakes(_) => true,
+            RemainingWork::Nothing | RemainingWork::InitiateHandshakes(..) => true,
             RemainingWork::Change(_, done) => done.send(Err(error)).is_ok(),
             RemainingWork::Peers(number, done) => done.send(Ok(self.peers(number, None))).is_ok(),
             RemainingWork::ReadGateways(done) => done.send(Err(error)).is_ok(),
@@ -505,7 +574,9 @@ impl Driver {
                 self.desired.set_rules(number, Ok(CompiledRules::default()));
                 RemainingWork::Change(number, done)
             }
-            Request::InitiateHandshakes { number } => RemainingWork::InitiateHandshakes(number),
+            Request::InitiateHandshakes { number, peers } => {
+                RemainingWork::InitiateHandshakes(number, peers)
+            }
             Request::Peers { number, reply } => RemainingWork::Peers(number, reply),
             Request::ReadGateways { reply } => RemainingWork::ReadGateways(reply),
             Request::Compare { reply } => RemainingWork::Compare(reply),
@@ -534,7 +605,7 @@ impl Driver {
 enum RemainingWork {
     Nothing,
     Change(Number, Responder<()>),
-    InitiateHandshakes(Number),
+    InitiateHandshakes(Number, Vec<PublicKey>),
     Peers(Number, Responder<Vec<PeerStats>>),
     ReadGateways(Responder<Vec<GatewayView>>),
     Compare(Responder<Vec<Step>>),

@@ -5,28 +5,36 @@
 //! ```
 //!
 //! Invariants:
-//! - VPP keeps forwarding while `vrouterd` is down, and starting `vrouterd` changes nothing in VPP
-//!   that is already correct.
+//! - While `vrouterd` is down, VPP has only the gateways without a standby. Starting `vrouterd`
+//!   changes nothing in VPP that is already correct.
+//! - A packet enters a CVLAN only decrypted, or by an interface that leads to its source.
 //! - A gateway's objects in VPP are identified by its number on this vrouter, which a controller
 //!   assigns.
 //! - A gateway whose access rules cannot be installed is removed from VPP.
-//! - Everything else in VPP, including the uplink, belongs to the operator.
+//! - Everything else in VPP, including the uplink, belongs to the operator. We only bind our
+//!   input filter to its interfaces.
 
 mod desired;
 mod driver;
+mod entrances;
 mod name_server;
 mod peers;
+mod probe;
 mod rules;
+mod site_watch;
+mod sites;
+mod supervisor;
 mod uplink;
+pub mod watchdog;
 
 use crate::dns::Resolvers;
 use crate::dns_only::with_dns_only_devices;
 use crate::endpoint::Endpoint;
 use crate::gateway_plane::{ExternalNetworks, GatewayPlane};
 use crate::show::GatewayView;
-use cvlan_link::network_map::{NetworkMap, SharedMap};
+use cvlan_link::network_map::{MapPeer, NetworkMap, SharedMap};
 use cvlan_tunnel::{Config, Filter, Patch, PeerStats, PublicKey, TunnelError};
-use cvlan_vpp_plan::{Number, Step};
+use cvlan_vpp_plan::{Attachment, Number, Step};
 use driver::{Driver, Request};
 use ipnet::IpNet;
 use name_server::NameServer;
@@ -35,14 +43,21 @@ use rules::{CompiledRules, RulesError, RulesInput};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::future::pending;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use vpp_api_client::Prefix;
+
+/// For this long after a takeover, peers without a session get a packet at each poll. VPP stops
+/// repeating a handshake if its timer fires early, and such a peer still sends to the other vrouter.
+const TAKEOVER_PERIOD: Duration = Duration::from_secs(90);
+
+/// VPP runs the commands of its `startup.conf` after 2 s.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How to connect to VPP.
 #[derive(Clone, Debug)]
@@ -61,8 +76,8 @@ pub struct Vpp {
     first_port: u16,
     requests: mpsc::UnboundedSender<Request>,
     status: Arc<Mutex<VppStatus>>,
-    /// `vrouterd` is shutting down, and VPP must keep forwarding.
-    is_detached: Arc<AtomicBool>,
+    /// The gateways that VPP must keep while `vrouterd` shuts down.
+    detached: Arc<Mutex<BTreeSet<Number>>>,
     /// Upstream resolvers for names outside the CVLANs.
     resolvers: Resolvers,
     serves_dns: watch::Sender<bool>,
@@ -82,6 +97,8 @@ pub struct VppStatus {
     /// The rejected gateways that are absent from VPP because their rules could not be installed.
     pub rules_rejected: BTreeSet<u16>,
     pub lacks_acl_plugin: bool,
+    /// The gateways that have vanished from VPP, and do not know it yet.
+    pub lost: BTreeSet<Number>,
     /// Bytes from and to the peers of each gateway, by UDP port.
     pub bytes: BTreeMap<u16, [u64; 2]>,
     /// VPP's address on the uplink, once it is known.
@@ -122,8 +139,17 @@ impl Vpp {
         let (requests, queue) = mpsc::unbounded_channel();
         let (first_port, status) = (settings.endpoint.port, Arc::<Mutex<VppStatus>>::default());
         tokio::spawn(Driver::new(settings, queue, status.clone()).run());
-        let (is_detached, serves_dns) = (Arc::default(), watch::Sender::new(true));
-        Self { first_port, requests, status, is_detached, resolvers, serves_dns }
+        let (detached, serves_dns) = (Arc::default(), watch::Sender::new(true));
+        Self { first_port, requests, status, detached, resolvers, serves_dns }
+    }
+
+    /// Gives a VPP that has just been started time to get its uplink. Its gateways would otherwise
+    /// report a fault, and fail over.
+    pub async fn wait_for_uplink(&self) {
+        let started = Instant::now();
+        while self.address().is_none() && started.elapsed() < STARTUP_TIMEOUT {
+            tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
+        }
     }
 
     /// Signals that all listed gateways are present, so that leftovers of others can be removed
@@ -132,9 +158,9 @@ impl Vpp {
         self.send(Request::Settled);
     }
 
-    /// Stops tearing gateways down, so that VPP keeps forwarding after `vrouterd` exits.
-    pub fn detach(&self) {
-        self.is_detached.store(true, Ordering::Relaxed);
+    /// Stops tearing these gateways down, so that VPP keeps forwarding after `vrouterd` exits.
+    pub fn detach(&self, gateways: BTreeSet<Number>) {
+        *self.detached.lock() = gateways;
     }
 
     /// False while a gateway cannot reach its DNS server, which is then not advertised to devices.
@@ -159,9 +185,9 @@ impl Vpp {
 
     /// Returns why the gateway with this port cannot install its access rules. A missing plugin is
     /// also reported on standby, which prevents a failover to this vrouter.
-    pub fn rules_fault(&self, port: u16, has_rules: impl FnOnce() -> bool) -> Option<String> {
+    pub fn rules_fault(&self, port: u16, needs_acls: impl FnOnce() -> bool) -> Option<String> {
         let status = self.status.lock();
-        if status.lacks_acl_plugin && has_rules() {
+        if status.lacks_acl_plugin && needs_acls() {
             return Some(rules_detail(RulesError::NoPlugin));
         }
         status.rejected.get(&port).filter(|_| status.rules_rejected.contains(&port)).cloned()
@@ -205,7 +231,8 @@ pub struct VppGateway {
     number: Number,
     vpp: Vpp,
     names: NameServer,
-    is_up: bool,
+    /// When the gateway came up; `None` while it is down.
+    up_since: Option<Instant>,
     external: ExternalNetworks,
     /// As of the last configuration. Without the plugin, DNS-only devices get no session.
     has_acl_plugin: bool,
@@ -225,7 +252,7 @@ impl VppGateway {
             number,
             vpp: vpp.clone(),
             names,
-            is_up: false,
+            up_since: None,
             external: ExternalNetworks::default(),
             has_acl_plugin: true,
             subnets: Vec::new(),
@@ -247,11 +274,19 @@ impl VppGateway {
         }
 
         let input = RulesInput::new(&map.read(), &self.external);
-        let rules = match input.filter(|input| self.has_acl_plugin || input.has_rules()) {
+        let rules = match input.filter(|input| self.has_acl_plugin || input.needs_acls()) {
             Some(input) => compile(input).await,
             None => Ok(CompiledRules::default()),
         };
         self.rules.insert(rules).clone()
+    }
+
+    /// Returns those of these peers that have an IPv4 address, by that address.
+    fn hosts(&self, keys: &BTreeSet<PublicKey>) -> BTreeMap<Ipv4Addr, PublicKey> {
+        let map = self.names.network_map().read();
+        let peers = map.peers().filter(|peer| keys.contains(&peer.public_key));
+        let address = |peer: &MapPeer| peer.addresses.iter().copied().find_map(name_server::ipv4);
+        peers.filter_map(|peer| Some((address(peer)?, peer.public_key))).collect()
     }
 
     /// Checks whether devices can resolve names.
@@ -279,7 +314,7 @@ impl GatewayPlane for VppGateway {
         self.rules = None;
         let rules = self.compile_rules().await;
         let mut config = desired.clone();
-        if rules.as_ref().is_ok_and(|rules| !rules.acls.is_empty()) {
+        if rules.as_ref().is_ok_and(|rules| rules.acls.contains_key(&Attachment::POLICY)) {
             config = with_dns_only_devices(config, &self.names.network_map().read());
         }
 
@@ -293,7 +328,7 @@ impl GatewayPlane for VppGateway {
                 done,
             })
             .await;
-        self.is_up = done.is_ok();
+        self.up_since = done.is_ok().then(|| self.up_since.unwrap_or_else(Instant::now));
         done.map_err(TunnelError::WireGuard)
     }
 
@@ -332,30 +367,47 @@ impl GatewayPlane for VppGateway {
     /// VPP itself initiates a handshake with each new peer whose endpoint is known.
     async fn initiate_handshakes(&self, _: &[PublicKey]) {}
 
-    async fn reinitiate_handshakes(&self, _: &[PublicKey]) {
-        self.vpp.send(Request::InitiateHandshakes { number: self.number });
+    /// A new handshake interrupts a peer's traffic, so peers that reply to a ping keep their session.
+    async fn reinitiate_handshakes(&self, peers: &[PublicKey]) {
+        let hosts = self.hosts(&peers.iter().copied().collect());
+        let prober = self.names.prober.clone();
+        let (vpp, number) = (self.vpp.clone(), self.number);
+        tokio::spawn(async move {
+            let silent = prober.find_silent(hosts.keys().copied().collect()).await;
+            let peers = silent.iter().filter_map(|host| hosts.get(host)).copied().collect();
+            vpp.send(Request::InitiateHandshakes { number, peers });
+        });
     }
 
     async fn stats(&mut self) -> Vec<PeerStats> {
-        if self.is_up {
+        if self.up_since.is_some() {
             self.check_names().await;
         }
         let number = self.number;
-        self.vpp
-            .call_driver(|response| Request::Peers { number, reply: response })
-            .await
-            .unwrap_or_default()
+        let peers = self.vpp.call_driver(|reply| Request::Peers { number, reply }).await;
+        let peers = peers.unwrap_or_default();
+
+        if self.up_since.is_some_and(|since| since.elapsed() < TAKEOVER_PERIOD) {
+            let is_due =
+                |peer: &&PeerStats| peer.endpoint.is_some() && peer.last_handshake.is_none();
+            let due = peers.iter().filter(is_due).map(|peer| peer.public_key).collect();
+            self.names.prober.ping(&self.hosts(&due).into_keys().collect());
+        }
+        peers
     }
 
-    /// The driver repairs VPP itself.
+    /// Checks once for each poll. The driver repairs everything else itself.
     async fn failed(&mut self) {
-        pending().await
+        let is_lost = self.vpp.status.lock().lost.remove(&self.number);
+        if !is_lost {
+            pending().await
+        }
     }
 
     async fn down(&mut self) {
-        self.is_up = false;
+        self.up_since = None;
         self.names.down().await;
-        if self.vpp.is_detached.load(Ordering::Relaxed) {
+        if self.vpp.detached.lock().contains(&self.number) {
             return;
         }
         let number = self.number;

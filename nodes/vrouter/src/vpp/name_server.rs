@@ -8,6 +8,7 @@
 //! this host.
 
 use super::Vpp;
+use super::probe::Prober;
 use crate::dns::Resolvers;
 use crate::switch::CvlanSwitch;
 use cvlan_base::net::address::dns_ipv4;
@@ -16,7 +17,7 @@ use cvlan_tunnel::{Config, Filter, Hub, Patch, Peer, PublicKey, TunnelError};
 use hkdf::Hkdf;
 use ipnet::IpNet;
 use sha2::Sha256;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,7 +28,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The peer that answers one gateway's DNS queries.
 pub(super) struct NameServer {
-    hub: Hub<CvlanSwitch>,
+    hub: Hub<Prober>,
+    pub prober: Prober,
     switch: CvlanSwitch,
     /// The gateway's public key.
     gateway: PublicKey,
@@ -53,15 +55,23 @@ pub(super) fn address(own: &[IpNet]) -> Option<IpNet> {
     })
 }
 
+pub(super) fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
 impl NameServer {
     /// Creates a server that is down and has no names.
     pub fn new(private_key: &[u8; 32], port: u16, resolvers: Resolvers) -> Self {
         let switch = CvlanSwitch::new(resolvers);
         let own = key(private_key).to_bytes();
         let gateway = x25519_dalek::PublicKey::from(&StaticSecret::from(*private_key)).to_bytes();
+        let prober = Prober::new(switch.clone());
         // Any free port works, because this side initiates.
-        let hub = Hub::new(own, 0, switch.clone());
-        Self { hub, switch, gateway, port, initiated: None }
+        let hub = Hub::new(own, 0, prober.clone());
+        Self { hub, prober, switch, gateway, port, initiated: None }
     }
 
     /// The source of its answers.
@@ -76,7 +86,9 @@ impl NameServer {
 
     /// Sets the gateway's addresses.
     pub fn set_addresses(&self, own: &[IpNet]) {
-        self.switch.set_dns_source(address(own).map(|net| net.addr()));
+        let source = address(own).map(|net| net.addr());
+        self.switch.set_dns_source(source);
+        self.prober.set_source(source.and_then(ipv4));
         let addresses = address(own).into_iter().collect();
         self.switch.configure(&Config { addresses, peers: Vec::new() });
     }

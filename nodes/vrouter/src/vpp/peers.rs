@@ -7,12 +7,11 @@ use crate::show::{GatewayView, PeerView, RouteView};
 use cvlan_tunnel::{PeerStats, PublicKey, Reach};
 use cvlan_vpp_plan::{FIRST_NUMBER, NextHop, Number, Parts};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
-use vpp_api_client::interface::{IfStatusFlags, SwInterfaceDetails, SwInterfaceDump};
 use vpp_api_client::wireguard::{WireguardPeerFlags, WireguardPeersDump};
-use vpp_api_client::{Code, Counter, Prefix, Stat, StatsSegment};
+use vpp_api_client::{Counter, Prefix, Stat, StatsSegment};
 
 /// How long VPP's peer list is cached, because each gateway polls separately.
 const PEERS_CACHE_LIFETIME: Duration = Duration::from_secs(1);
@@ -43,32 +42,6 @@ impl Driver {
         }
         self.sessions = sessions;
         self.read_counters(connection);
-        self.read_tunnels(connection).await
-    }
-
-    /// Reads the state of the site tunnels. VPP keeps a tunnel admin-up while its keys are valid.
-    async fn read_tunnels(&self, connection: &Connection) -> Result<(), DriverError> {
-        let tunnels = &connection.indexes.tunnels;
-        let mut up = BTreeSet::new();
-        if !tunnels.is_empty() {
-            let interfaces = with_timeout(connection.vpp.dump(SwInterfaceDump::default())).await?;
-            let interfaces = interfaces.iter();
-            let is_up = |found: &&SwInterfaceDetails| found.flags.contains(IfStatusFlags::ADMIN_UP);
-            up.extend(interfaces.filter(is_up).map(|found| found.sw_if_index));
-        }
-        let (mut connected, mut no_tunnel) = (BTreeSet::new(), BTreeMap::new());
-        for (number, gateway) in &self.desired.gateways {
-            for site in &gateway.external.sites {
-                let Ok(remote) = site.remote.parse::<Ipv4Addr>() else { continue };
-                let (site_key, id) = ((*number, remote), site.site_id.clone());
-                if tunnels.get(&site_key).is_some_and(|(_, index)| up.contains(index)) {
-                    connected.insert(id);
-                } else if let Some(code) = connection.indexes.refused.get(&site_key) {
-                    no_tunnel.insert(id, rejection_reason(*code));
-                }
-            }
-        }
-        self.status(|news| (news.connected, news.no_tunnel) = (connected, no_tunnel));
         Ok(())
     }
 
@@ -132,9 +105,10 @@ impl Driver {
             .iter()
             .map(|peer| {
                 let session = self.sessions.get(&peer.public_key).map(Instant::elapsed);
+                let last = self.endpoints.get(&peer.public_key);
                 PeerStats {
                     public_key: peer.public_key,
-                    endpoint: self.endpoints.get(&peer.public_key).copied(),
+                    endpoint: last.or(peer.endpoints.first()).copied(),
                     last_handshake: session,
                     rx_bytes: 0,
                     tx_bytes: peer.addresses.iter().filter_map(sent).sum(),
@@ -181,16 +155,6 @@ impl Driver {
     }
 }
 
-/// Returns a human-readable reason for VPP's error code.
-fn rejection_reason(code: Code) -> String {
-    match code {
-        Code::IF_ALREADY_EXISTS => {
-            "another CVLAN on this vrouter has a site with the same router".to_owned()
-        }
-        code => format!("VPP rejected its tunnel: {code}"),
-    }
-}
-
 fn bytes_of(counters: &[Counter], index: u32) -> u64 {
     counters.get(index as usize).map_or(0, |counter| counter.bytes)
 }
@@ -207,7 +171,7 @@ fn view(number: Number, parts: &Parts) -> GatewayView {
         endpoint: peer.endpoint,
         session: None,
     });
-    let routes = if parts.acls.is_empty() { &parts.routes } else { &parts.egress_routes };
+    let routes = if parts.has_policy() { &parts.egress_routes } else { &parts.routes };
     let routes = routes.iter().map(|(prefix, next_hop)| RouteView {
         prefix: prefix.to_string(),
         public_key: match next_hop {

@@ -17,11 +17,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 const SETUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Waits until VPP has this address. Without it, VPP's handshakes would fail and only be retried
-/// after 5 s.
-pub(super) async fn wait(vpp: &Client, address: IpAddr) -> Result<(), Error> {
+/// Waits until VPP has this address, or any if none is known. Without it, VPP's handshakes would
+/// fail and only be retried after 5 s.
+pub(super) async fn wait(vpp: &Client, address: Option<IpAddr>) -> Result<(), Error> {
     let started = Instant::now();
-    while !addresses(vpp, &Dumps::read(vpp).await?).await?.contains(&address) {
+    let is_awaited = |found: &IpAddr| address.is_none_or(|address| address == *found);
+    while !addresses(vpp, &Dumps::read(vpp).await?).await?.iter().any(is_awaited) {
         if started.elapsed() > SETUP_TIMEOUT {
             // The operator may have given it another address.
             return Ok(());

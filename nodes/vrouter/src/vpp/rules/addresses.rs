@@ -106,7 +106,7 @@ fn matchable_length(prefix: &IpNet) -> u8 {
 }
 
 /// Returns the same addresses in prefixes that VPP matches correctly.
-pub(super) fn matchable(prefixes: &[IpNet]) -> Vec<IpNet> {
+pub(in crate::vpp) fn matchable(prefixes: &[IpNet]) -> Vec<IpNet> {
     let aggregated = IpNet::aggregate(&prefixes.to_vec());
     aggregated.iter().flat_map(|net| net.subnets(matchable_length(net))).flatten().collect()
 }
@@ -142,7 +142,7 @@ fn routed_prefixes(input: &RulesInput, ranges: &[IpNet]) -> BTreeMap<Router, Vec
 }
 
 /// Appends the parts of `prefix` that are outside all holes.
-fn subtract(prefix: IpNet, holes: &[IpNet], parts: &mut Vec<IpNet>) {
+pub(in crate::vpp) fn subtract(prefix: IpNet, holes: &[IpNet], parts: &mut Vec<IpNet>) {
     let holes: Vec<IpNet> = holes.iter().filter_map(|hole| intersection(prefix, *hole)).collect();
     if holes.is_empty() {
         parts.push(prefix);

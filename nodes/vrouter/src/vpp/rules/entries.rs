@@ -18,9 +18,9 @@ use std::rc::Rc;
 use vpp_api_client::acl::AclAction::{self, Deny, Permit, PermitReflect};
 use vpp_api_client::acl::{AclRule, IpProto};
 
-const ANY: PortRange = (0, u16::MAX);
+pub(in crate::vpp) const ANY: PortRange = (0, u16::MAX);
 /// No service has port 0, and VPP ignores the ports of an entry for non-initial fragments.
-const FRAGMENTS: PortRange = (0, 0);
+pub(in crate::vpp) const FRAGMENTS: PortRange = (0, 0);
 const SERVICE_PORTS: PortRange = (0, 32_767);
 const EPHEMERAL_PORTS: PortRange = (32_768, u16::MAX);
 pub(super) const SYN: u8 = 0x02;
@@ -148,7 +148,12 @@ impl Family {
 }
 
 /// An entry for all IPv4 addresses.
-fn entry(action: AclAction, proto: IpProto, from: PortRange, to: PortRange) -> AclRule {
+pub(in crate::vpp) fn entry(
+    action: AclAction,
+    proto: IpProto,
+    from: PortRange,
+    to: PortRange,
+) -> AclRule {
     AclRule {
         is_permit: action,
         proto,
@@ -160,7 +165,7 @@ fn entry(action: AclAction, proto: IpProto, from: PortRange, to: PortRange) -> A
     }
 }
 
-fn between(rule: AclRule, from: IpNet, to: IpNet) -> AclRule {
+pub(in crate::vpp) fn between(rule: AclRule, from: IpNet, to: IpNet) -> AclRule {
     AclRule { src_prefix: prefix(from), dst_prefix: prefix(to), ..rule }
 }
 

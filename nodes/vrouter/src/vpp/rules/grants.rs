@@ -11,7 +11,7 @@ use cvlan_base::policy::port::{Port, Ports};
 use std::collections::BTreeMap;
 
 /// First and last port, or ICMP type.
-pub(super) type PortRange = (u16, u16);
+pub(in crate::vpp) type PortRange = (u16, u16);
 
 /// A part of the traffic that a set of ports allows.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,8 +5,8 @@
 //! ```
 //! docs/reference/gateways.md lists how the result differs from the software filter.
 
-mod addresses;
-mod entries;
+pub(super) mod addresses;
+pub(super) mod entries;
 mod grants;
 #[cfg(test)]
 mod tests;
@@ -77,13 +77,10 @@ pub(super) struct RulesInput {
 }
 
 impl RulesInput {
-    /// Returns `None` if the gateway needs no ACLs.
+    /// Returns `None` until the gateway has its own entry.
     pub fn new(map: &NetworkMap, external: &ExternalNetworks) -> Option<Self> {
         Some(Self {
-            own: map
-                .own()
-                .filter(|own| own.access.is_some() || !map.dns_only_devices().is_empty())?
-                .clone(),
+            own: map.own()?.clone(),
             own_addresses: map.own_addresses(),
             peers: map.peers().cloned().collect(),
             dns_only: map.dns_only_devices().keys().copied().collect(),
@@ -91,35 +88,41 @@ impl RulesInput {
         })
     }
 
-    /// Without rules, the ACLs only isolate the devices that are expired or await approval.
-    pub fn has_rules(&self) -> bool {
+    /// Returns true if the gateway must not forward without VPP's ACL plugin.
+    pub fn needs_acls(&self) -> bool {
+        self.has_rules() || self.external != ExternalNetworks::default()
+    }
+
+    fn has_rules(&self) -> bool {
         self.own.access.is_some()
     }
 
-    /// Compiles the rules that have not expired at `now_ms`, milliseconds since 1970.
+    /// Compiles the source checks, and the rules that have not expired at `now_ms`, milliseconds
+    /// since 1970.
     pub fn compile(&self, now_ms: u64) -> Result<CompiledRules, RulesError> {
         let read = |sent| Access::from_rules(sent, &BTreeSet::new(), now_ms);
         let access = self.own.access.as_ref().map(read).unwrap_or_default();
         let plan = AddressPlan::new(self, &access);
-        if !self.has_rules() {
-            let policy = entries::isolation(&plan, &self.dns_only)?;
-            return Ok(CompiledRules {
-                acls: [(Attachment::POLICY, policy)].into(),
-                ..CompiledRules::default()
-            });
-        }
 
         let mut rules = CompiledRules::default();
         for (router, prefixes) in plan.routed.clone() {
             match router {
-                Router::Peer(_) if prefixes.len() > PEER_PREFIXES_MAX => {
-                    return Err(RulesError::TooManyPrefixes);
+                Router::Peer(key) if prefixes.len() <= PEER_PREFIXES_MAX => {
+                    rules.subnets.insert(key, prefixes);
                 }
-                Router::Peer(key) => drop(rules.subnets.insert(key, prefixes)),
+                Router::Peer(_) if self.has_rules() => return Err(RulesError::TooManyPrefixes),
+                // Without rules, another source address gives no more access.
+                Router::Peer(_) => {}
                 Router::Gateway(attachment) => {
                     rules.acls.insert(attachment, entries::source_check(&prefixes));
                 }
             }
+        }
+        if !self.has_rules() {
+            if !self.dns_only.is_empty() {
+                rules.acls.insert(Attachment::POLICY, entries::isolation(&plan, &self.dns_only)?);
+            }
+            return Ok(rules);
         }
 
         let capacity = ENTRIES_MAX.saturating_sub(rules.entry_count());
