@@ -1,7 +1,7 @@
 //! A real VPP in a network namespace, and its operator, who sets up the uplink after each start.
 //! The operator also has a table and a tunnel that belong to no gateway.
 
-use crate::namespaces::{Netns, ip};
+use crate::namespaces::{Netns, ip, wait_for};
 use crate::real::{self, RealVpp};
 use crate::vpp::foreign_parts;
 use cvlan_vpp_plan::{APIS, Dumps};
@@ -18,15 +18,21 @@ const DEVICE: &str = "up0";
 pub fn connect(netns: &Netns, net: &Netns) {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     let far = format!("tovpp{}", COUNTER.fetch_add(1, Ordering::Relaxed));
+    ip(&format!("-n {} link add {DEVICE} type veth peer name {far} netns {}", netns.0, net.0));
+    compute_checksums(net, &far);
     let (netns, net) = (&netns.0, &net.0);
-    ip(&format!("-n {netns} link add {DEVICE} type veth peer name {far} netns {net}"));
     // A veth passes UDP GSO packets on whole, and VPP cannot decrypt them.
     ip(&format!("-n {net} link set {far} gso_max_segs 1 master br0 up"));
     ip(&format!("-n {netns} link set {DEVICE} up"));
 }
 
-/// Starts it with its sockets and log in `dir`, and sets up the uplink with this address. VPP runs
-/// the commands of a `startup.conf` 2 s later, which would be too late here.
+/// The kernel would leave the checksums of this device's packets to a NIC that does not exist.
+fn compute_checksums(netns: &Netns, device: &str) {
+    let output = netns.command("ethtool").args(["-K", device, "tx", "off"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Starts it with its sockets and log in `dir`, and waits for the uplink with this address.
 pub fn start(program: &OsString, netns: &Netns, dir: &Path, address: &str) -> RealVpp {
     start_without(&[], program, netns, dir, address)
 }
@@ -39,20 +45,16 @@ pub fn start_without(
     dir: &Path,
     address: &str,
 ) -> RealVpp {
-    let running = RealVpp::start_without(plugins, netns.command(program.to_str().unwrap()), dir);
     let host = address.split('/').next().unwrap();
-    interface(dir, DEVICE, address);
+    let uplink = RealVpp::uplink(DEVICE, host.parse().unwrap());
+    let command = netns.command(program.to_str().unwrap());
+    let running = RealVpp::start_with(&uplink, plugins, command, dir);
+    wait_for("VPP has its default route", || {
+        running.cli("show ip fib table 0 0.0.0.0/0").is_ok_and(|route| route.contains("uplink"))
+    });
     commands(dir, &["ip table add 5"]);
     commands(dir, &[&format!("wireguard create listen-port 9 src {host} generate-key")]);
     running
-}
-
-/// Gives VPP a device of its namespace, with this address.
-pub fn interface(dir: &Path, device: &str, address: &str) {
-    // Version 3 reads one millisecond of packets per poll, and so falls behind on a busy host.
-    let made = format!("create host-interface v2 name {device}");
-    let address = format!("set interface ip address host-{device} {address}");
-    commands(dir, &[&made, &address, &format!("set interface state host-{device} up")]);
 }
 
 pub fn commands(dir: &Path, commands: &[&str]) {
@@ -88,11 +90,15 @@ pub fn attach_lan(edge: &Netns, dir: &Path) -> Netns {
     ip(&format!("-n {} addr add 172.30.1.10/24 dev lan0", lan.0));
     ip(&format!("-n {} link set lan0 up", lan.0));
     ip(&format!("-n {} route add default via 172.30.1.1", lan.0));
-    // VPP receives packets unmodified, and the kernel would offload checksums to a NIC that does
-    // not exist.
-    assert!(
-        lan.command("ethtool").args(["-K", "lan0", "tx", "off"]).output().unwrap().status.success()
+    compute_checksums(&lan, "lan0");
+    commands(
+        dir,
+        &[
+            "create interface af_xdp host-if lan0 name lan0 no-syscall-lock",
+            "set interface rx-mode lan0 adaptive",
+            "set interface ip address lan0 172.30.1.1/24",
+            "set interface state lan0 up",
+        ],
     );
-    interface(dir, "lan0", "172.30.1.1/24");
     lan
 }

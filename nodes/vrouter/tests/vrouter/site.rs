@@ -40,7 +40,8 @@ impl<'a> Router<'a> {
         found
     }
 
-    pub fn start(netns: &'a Netns, dir: PathBuf) -> Self {
+    /// Starts with the file of `site add`. `charon` is added to `strongswan.conf`.
+    pub fn start(netns: &'a Netns, dir: PathBuf, file: &str, charon: &str) -> Self {
         std::fs::create_dir_all(&dir).unwrap();
         let at = |name: &str| dir.join(name).display().to_string();
         let plugins = "openssl random nonce aes sha1 sha2 hmac kdf gcm socket-default kernel-libipsec \
@@ -50,11 +51,10 @@ impl<'a> Router<'a> {
                load_modular = no
                load = {plugins}
                install_virtual_ip = no
-               retransmit_tries = 3
-               retransmit_timeout = 1.0
                plugins {{ vici {{ socket = unix://{} }} kernel-libipsec {{ allow_peer_ts = yes }} }}
                filelog {{ log {{ path = {} default = 1 flush_line = yes }} }}
-             }}",
+             }}
+             {charon}\n",
             at("vici"),
             at("log"),
         );
@@ -67,18 +67,23 @@ impl<'a> Router<'a> {
         charon.stdout(output.try_clone().unwrap()).stderr(output);
         let charon = Running(charon.spawn().unwrap());
         wait_for("strongSwan listens", || dir.join("vici").exists());
-        Self { netns, dir, _charon: charon }
+        let router = Self { netns, dir, _charon: charon };
+        router.load(file);
+        router
     }
 
-    fn ctl(&self, args: &[&str]) {
+    pub fn ctl(&self, args: &[&str]) {
         let uri = format!("unix://{}", self.dir.join("vici").display());
         let done = self.netns.command("swanctl").args(args).args(["--uri", &uri]).output().unwrap();
         let output = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
-        let log = || std::fs::read_to_string(self.dir.join("log")).unwrap_or_default();
-        assert!(done.status.success(), "swanctl {args:?}: {output}\n{}", log());
+        assert!(done.status.success(), "swanctl {args:?}: {output}\n{}", self.log());
     }
 
-    pub fn load(&self, settings: &str) {
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.join("log")).unwrap_or_default()
+    }
+
+    fn load(&self, settings: &str) {
         let file = self.dir.join("swanctl.conf");
         std::fs::write(&file, settings).unwrap();
         self.ctl(&["--load-all", "--file", file.to_str().unwrap()]);
@@ -128,8 +133,7 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
     let settings =
         controller.ctl("-t acme site add berlin --remote 192.0.2.70 --network 10.77.0.0/24");
     ip(&format!("-n {} addr add 10.77.0.1/24 dev lo", far.0));
-    let router = Router::start(&far, dir.join("strongswan"));
-    router.load(&settings);
+    let router = Router::start(&far, dir.join("strongswan"), &settings, "");
     wait_for("the site is connected", || state(&controller) == "connected");
     let tunnels = vrouterctl_json(dir, "show tunnels");
     assert_eq!(tunnels[0]["connected"], true, "{tunnels}");
@@ -151,9 +155,9 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
     drop(pings);
     assert_eq!(real_vpp::foreign(&vpp_dir), foreign);
 
-    // VPP comes back empty. The router notices that by itself.
+    // VPP comes back empty, and announces that. The router's own timers would take minutes.
     drop(vpp);
-    let _vpp = real_vpp::start(&program, &edge, &vpp_dir, "192.0.2.10/24");
+    let vpp = real_vpp::start(&program, &edge, &vpp_dir, "192.0.2.10/24");
     phone.wait_until_reachable("10.77.0.1");
 
     // A network attached to VPP, which routes the CVLAN's range to VPP like everything else.
@@ -168,10 +172,8 @@ fn site_and_cvlan_reach_each_other_during_rekeying() {
     controller.ctl("-t acme route delete 172.30.1.0/24 --yes");
 
     controller.ctl("-t acme site delete berlin --yes");
-    wait_for("the tunnel is gone", || {
-        let tunnels = vrouterctl_json(dir, "show tunnels");
-        tunnels.as_array().unwrap().is_empty()
-    });
-    wait_for("the site is unreachable", || !phone.pings("10.77.0.1"));
+    wait_for("the tunnel is gone", || !vpp.cli("show interface").unwrap().contains("ipip"));
+    assert!(vrouterctl_json(dir, "show tunnels").as_array().unwrap().is_empty());
+    assert!(!phone.pings("10.77.0.1"));
     assert_eq!(real_vpp::foreign(&vpp_dir), foreign);
 }

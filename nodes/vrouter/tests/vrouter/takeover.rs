@@ -154,10 +154,5 @@ fn run_scenario(vpp: Option<OsString>) {
     all_reach();
     assert_eq!(gateway()["active"], "edge2");
     drop(first);
-    if vpp.is_some() {
-        // After the other vrouter's return, VPP toggles its interface to initiate handshakes. That can drop a packet.
-        all_reach();
-    } else {
-        assert!(one.first_ping_succeeds(&b.address));
-    }
+    assert!(one.first_ping_succeeds(&b.address));
 }

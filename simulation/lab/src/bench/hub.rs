@@ -97,7 +97,7 @@ pub(super) fn generate_key() -> anyhow::Result<Key> {
 
 /// A CVLAN with a gateway and two phones.
 pub(super) struct Network {
-    vrouterd: Process,
+    pub(super) vrouterd: Process,
     pub(super) gateway_key: String,
     pub(super) addresses: [String; 2],
 }

@@ -231,6 +231,7 @@ pub const FIGURES: &[Figure] = &[
     beside("pairs", "ms", None, None, pairs::pairs),
     beside("hub", "Mbit/s", None, None, hub::hub),
     beside("vpp_hub", "Mbit/s", None, None, vpp::throughput),
+    beside("vpp_hub_cpu", "ns/byte", None, None, vpp::cpu_per_byte),
     beside("vpp_rules", "ms", None, None, vpp::rule_change),
     beside("tunnel", "Mbit/s", None, None, tunnel::one_stream),
     beside("tunnel_singly", "Mbit/s", None, None, tunnel::without_gso),

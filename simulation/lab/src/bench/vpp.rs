@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  phone p0 ── bridge: cvlan-api, vrouterd ── phone p1
-//!                └─ veth ── VPP: one thread, af_packet
+//!                └─ veth ── VPP: one worker, AF_XDP
 //! ```
 //! The gateway has 1,000 devices and 1,000 rules, or `CVLAN_BENCH_VPP_PEERS` of each. Only the two phones have sessions.
 
@@ -10,7 +10,7 @@ use super::agents::Namespace;
 use super::hub::{HUB, Network, Phone, bridge, generate_key, transfer};
 use super::process::{Controller, START_TIMEOUT, headers, post, wait};
 use super::{Bench, Sample, Skipped, on_one_thread};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use cvlan_testkit::{RealVpp, wg_key};
 use serde_json::{Value, json};
 use std::net::UdpSocket;
@@ -36,6 +36,18 @@ pub(super) fn throughput(bench: &Bench) -> anyhow::Result<Sample> {
     compare(bench, |gateway| {
         let [from, to] = &gateway.phones;
         transfer([from.namespace(), to.namespace()], &to.address, bench.length())
+    })
+}
+
+/// `vpp_hub_cpu`: nanoseconds of the data plane's CPU time for each byte of that connection.
+pub(super) fn cpu_per_byte(bench: &Bench) -> anyhow::Result<Sample> {
+    compare(bench, |gateway| {
+        let [from, to] = &gateway.phones;
+        let before = gateway.cpu()?;
+        let started = Instant::now();
+        let mbits = transfer([from.namespace(), to.namespace()], &to.address, bench.length())?;
+        let bytes = mbits * 1e6 / 8.0 * started.elapsed().as_secs_f64();
+        Ok(gateway.cpu()?.saturating_sub(before).as_nanos() as f64 / bytes)
     })
 }
 
@@ -74,8 +86,8 @@ fn compare(
 /// A running gateway, with its controller and two phones.
 struct Gateway {
     phones: [Phone; 2],
-    _network: Network,
-    _vpp: Option<RealVpp>,
+    network: Network,
+    vpp: Option<RealVpp>,
     controller: Controller,
     bearer: String,
     hub: Namespace,
@@ -100,7 +112,22 @@ impl Gateway {
             Phone::start(&hub, dir, 3, &keys[1], &network.addresses[1])?,
         ];
         phones.iter().try_for_each(|phone| phone.set_hub(host, &network.gateway_key))?;
-        Ok(Self { phones, _network: network, _vpp: vpp, controller, bearer, hub, peers })
+        Ok(Self { phones, network, vpp, controller, bearer, hub, peers })
+    }
+
+    /// The CPU time of `vrouterd` and VPP so far.
+    fn cpu(&self) -> anyhow::Result<Duration> {
+        let vpp = self.vpp.as_ref().map(RealVpp::process_id);
+        let mut nanoseconds = 0;
+        for id in vpp.into_iter().chain([self.network.vrouterd.0.id()]) {
+            for thread in std::fs::read_dir(format!("/proc/{id}/task"))?.flatten() {
+                // A thread may have just ended.
+                let counters = std::fs::read_to_string(thread.path().join("schedstat"));
+                let first = counters.ok().and_then(|it| it.split(' ').next()?.parse::<u64>().ok());
+                nanoseconds += first.unwrap_or(0);
+            }
+        }
+        Ok(Duration::from_nanos(nanoseconds))
     }
 
     fn add_devices(&self) -> anyhow::Result<()> {
@@ -167,12 +194,16 @@ fn start_vpp(hub: &Namespace, command: Command, dir: &Path) -> anyhow::Result<Re
     own.ip(&format!("link add up0 up type veth peer name tovpp netns {}", hub.holder.0.id()))?;
     // A veth passes UDP GSO packets on whole, and VPP cannot decrypt them.
     hub.ip("link set tovpp gso_max_segs 1 master br0 up")?;
+    // Nor does it compute checksums.
+    let ethtool = || Ok(Command::new("ethtool").args(["-K", "tovpp", "tx", "off"]).output()?);
+    ensure!(hub.run_inside(ethtool)?.status.success(), "ethtool cannot disable offloads");
 
-    let vpp = own.run_inside(|| Ok(RealVpp::start(command, dir)))?;
-    wait("VPP listens", START_TIMEOUT, || vpp.cli("show version").ok())?;
-    vpp.cli("create host-interface name up0")?;
-    vpp.cli(&format!("set interface ip address host-up0 {VPP_ADDRESS}/24"))?;
-    vpp.cli("set interface state host-up0 up")?;
+    let uplink = RealVpp::uplink("up0", VPP_ADDRESS.parse()?);
+    let vpp = own.run_inside(|| Ok(RealVpp::start_with(&uplink, &[], command, dir)))?;
+    let has_uplink = |addresses: &String| addresses.contains(VPP_ADDRESS);
+    wait("VPP has its uplink", START_TIMEOUT, || {
+        vpp.cli("show interface address").ok().filter(has_uplink)
+    })?;
     Ok(vpp)
 }
 

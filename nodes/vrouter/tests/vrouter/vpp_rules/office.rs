@@ -47,7 +47,7 @@ pub struct Edge<'a> {
     lab: &'a Lab,
     plane: Plane,
     /// The address that peers send to.
-    address: String,
+    pub address: String,
 }
 
 impl Edge<'_> {
@@ -72,6 +72,14 @@ impl Edge<'_> {
 
         let endpoint = format!("{}:51820", self.address);
         self.vrouterd = Some(gateway_at(&endpoint, &self.netns, &self.dir, &args));
+    }
+
+    pub fn vppctl(&self, command: &str) -> String {
+        self.vpp.as_ref().unwrap().cli(command).unwrap()
+    }
+
+    pub fn signal_vrouterd(&self, name: &str) {
+        self.vrouterd.as_ref().unwrap().signal(name);
     }
 
     pub fn kill_vpp(&mut self) {
@@ -197,11 +205,20 @@ impl<'a> Office<'a> {
 
     /// Connects a site whose router is at 192.0.2.70.
     pub fn add_site<'n>(&self, netns: &'n Netns) -> Router<'n> {
+        self.add_site_with(netns, "")
+    }
+
+    /// `charon` is added to the router's `strongswan.conf`.
+    pub fn add_site_with<'n>(&self, netns: &'n Netns, charon: &str) -> Router<'n> {
         let settings = self.ctl("site add berlin --remote 192.0.2.70 --network 10.77.0.0/24");
         ip(&format!("-n {} addr add {SITE_HOST}/24 dev lo", netns.0));
 
-        let router = Router::start(netns, self.lab.dir.path().join("strongswan"));
-        router.load(&settings);
+        let dir = self.lab.dir.path().join("strongswan");
+        // The file recommends settings in a comment.
+        let printed: Vec<&str> =
+            settings.lines().filter_map(|line| line.strip_prefix("#   ")).collect();
+        let charon = format!("{}\n{charon}", printed.join("\n"));
+        let router = Router::start(netns, dir, &settings, &charon);
         wait_for("the site is connected", || self.json("site get berlin")["state"] == "connected");
         router
     }

@@ -72,7 +72,7 @@ fn a_lan_of_vpp_follows_the_policy() {
     let [edge] = office.start_gateway([Plane::Vpp]);
 
     let lan = real_vpp::attach_lan(&edge.netns, &edge.dir);
-    real_vpp::commands(&edge.dir, &["set interface ip address host-lan0 fd30::1/64"]);
+    real_vpp::commands(&edge.dir, &["set interface ip address lan0 fd30::1/64"]);
     ip(&format!("-n {} addr add fd30::10/64 dev lan0 nodad", lan.0));
     ip(&format!("-n {} route add fd20::/64 via fd30::1", lan.0));
     for prefix in ["172.30.1.0/24", "fd30::/64"] {
