@@ -52,7 +52,10 @@ impl<'a> Router<'a> {
                load = {plugins}
                install_virtual_ip = no
                plugins {{ vici {{ socket = unix://{} }} kernel-libipsec {{ allow_peer_ts = yes }} }}
-               filelog {{ log {{ path = {} default = 1 flush_line = yes }} }}
+               filelog {{ log {{
+                 path = {}
+                 flush_line = yes
+               }} }}
              }}
              {charon}\n",
             at("vici"),
