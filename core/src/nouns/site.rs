@@ -141,27 +141,20 @@ impl Site {
 }
 
 /// Renders a file for `/etc/swanctl/conf.d`. It uses MODP because VPP's elliptic-curve groups do
-/// not interoperate with other implementations. VPP proposes only SHA-256 when it announces a restart.
+/// not interoperate with other implementations.
 fn strongswan(site: &v1::Site) -> String {
     let v1::Site {
         cvlan, name, network, gateway, gateway_network, identity, gateway_identity, ..
     } = site;
     format!(
         "\
-# Site {name}, connected with CVLAN {cvlan}. Install this file in /etc/swanctl/conf.d.
-# Behind NAT, strongSwan needs 3 minutes to notice a restart of the gateway. For 15 seconds,
-# put these lines into /etc/strongswan.d/cvlan.conf, and restart strongSwan:
-#   charon {{
-#     retransmit_timeout = 2
-#     retransmit_base = 1
-#     retransmit_tries = 4
-#   }}
+# Site {name}, connected with CVLAN {cvlan}.
 connections {{
   cvlan-{name} {{
     version = 2
     mobike = no
     remote_addrs = {gateway}
-    proposals = aes256gcm16-prfsha384-prfsha256-modp3072
+    proposals = aes256gcm16-prfsha384-modp3072
     dpd_delay = 5s
     keyingtries = 0
     local {{

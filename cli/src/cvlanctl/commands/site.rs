@@ -20,6 +20,17 @@ use std::path::{Path, PathBuf};
 /// The controller's placeholder for the pre-shared key.
 const SECRET: &str = "SECRET";
 
+/// `swanctl.conf` cannot set these timers.
+const TIMERS: &str = "\
+# Behind NAT, strongSwan needs 3 minutes to notice a restart of the gateway. For 15 seconds,
+# put these lines into /etc/strongswan.d/cvlan.conf, and restart strongSwan:
+#   charon {
+#     retransmit_timeout = 2
+#     retransmit_base = 1
+#     retransmit_tries = 4
+#   }
+";
+
 /// Site subcommands.
 #[derive(Subcommand)]
 #[command(after_help = "\
@@ -120,7 +131,10 @@ fn generate_secret() -> Result<String, Failure> {
 
 /// Returns the router's strongSwan configuration with the secret filled in.
 fn settings(site: &Value, secret: &str) -> String {
-    let settings = text(site, "strongswan");
+    // The released field lacks the timers, and the only PRF with which VPP announces a restart.
+    let settings = text(site, "strongswan")
+        .replacen("connections {", &format!("{TIMERS}connections {{"), 1)
+        .replace("-prfsha384-modp", "-prfsha384-prfsha256-modp");
     settings.trim_end().replace(&format!("\"{SECRET}\""), &format!("\"{secret}\""))
 }
 
