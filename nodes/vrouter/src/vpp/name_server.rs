@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use x25519_dalek::StaticSecret;
 
-/// Time that VPP may take to complete the first handshake.
+/// Time that VPP may take to complete a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The peer that answers one gateway's DNS queries.
@@ -34,8 +34,8 @@ pub(super) struct NameServer {
     /// The gateway's public key.
     gateway: PublicKey,
     port: u16,
-    /// The endpoint and time of the last handshake initiation.
-    initiated: Option<(SocketAddr, Instant)>,
+    /// VPP's endpoint, and the last time at which it was new or had a session.
+    endpoint: Option<(SocketAddr, Instant)>,
 }
 
 /// Derives the private key of a gateway's name server. It is stable, so that VPP keeps the peer
@@ -71,7 +71,7 @@ impl NameServer {
         let prober = Prober::new(switch.clone());
         // Any free port works, because this side initiates.
         let hub = Hub::new(own, 0, prober.clone());
-        Self { hub, prober, switch, gateway, port, initiated: None }
+        Self { hub, prober, switch, gateway, port, endpoint: None }
     }
 
     /// The source of its answers.
@@ -99,27 +99,26 @@ impl NameServer {
         let Some(at) = vpp.address().map(|ip| SocketAddr::new(ip, self.port)) else {
             return Ok(true);
         };
-        if self.initiated.is_none_or(|(initiated_endpoint, _)| initiated_endpoint != at) {
+        if self.endpoint.is_none_or(|(endpoint, _)| endpoint != at) {
             let any = IpNet::new(IpAddr::from([0; 4]), 0).into_iter().collect();
             let (addresses, endpoints) = (Vec::new(), vec![at]);
             let peer = Peer { public_key: self.gateway, addresses, networks: any, endpoints };
             self.hub.configure(&Config::default()).await?;
             self.hub.patch(&Patch { upserts: vec![peer], ..Patch::default() }).await?;
-            self.hub.initiate_handshakes(&[self.gateway]).await;
-            self.initiated = Some((at, Instant::now()));
+            self.endpoint = Some((at, Instant::now()));
         }
-        let is_connected = self.hub.stats().await.iter().any(|peer| peer.last_handshake.is_some());
-        let is_new = self.initiated.is_none_or(|(_, since)| since.elapsed() < HANDSHAKE_TIMEOUT);
-        if !is_connected && !is_new {
-            // WireGuard stops retrying after a while.
+        if self.hub.stats().await.iter().any(|peer| peer.last_handshake.is_some()) {
+            self.endpoint = Some((at, Instant::now()));
+        } else {
+            // An idle session expires, and WireGuard stops retrying after a while.
             self.hub.initiate_handshakes(&[self.gateway]).await;
         }
-        Ok(is_connected || is_new)
+        Ok(self.endpoint.is_some_and(|(_, since)| since.elapsed() < HANDSHAKE_TIMEOUT))
     }
 
     /// Stops the server.
     pub async fn down(&mut self) {
         self.hub.down().await;
-        self.initiated = None;
+        self.endpoint = None;
     }
 }

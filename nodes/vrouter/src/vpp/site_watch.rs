@@ -14,8 +14,10 @@ use tokio::time::Instant;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(35);
 /// Time in which a router that has noticed the gateway's restart connects by itself.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(3);
-/// Covers two attempts of VPP, whose first one may wait for ARP.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The path may come up later than VPP. After this time, strongSwan has given up its old session.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(170);
+/// VPP's own liveness check overwrites the stored response, so a router that has missed it never gets it.
+const RETRANSMISSIONS_MAX: u64 = 3;
 
 /// The first and last UDP source port.
 pub(super) type Ports = (u16, u16);
@@ -48,8 +50,11 @@ pub(super) struct Observation {
     pub esp: Option<Esp>,
     /// The initiator SPIs of the site's IKE SAs.
     pub sessions: BTreeSet<u64>,
-    /// Number of the router's ESP packets and IKE requests so far.
-    pub received: u64,
+    /// Number of the router's ESP packets so far.
+    pub packets: u64,
+    /// Number of the router's IKE requests so far, without retransmissions.
+    pub requests: u64,
+    pub retransmissions: u64,
     /// The counted ports that have sent since the last poll; `None` without VPP's counters.
     pub senders: Option<Vec<Ports>>,
 }
@@ -83,6 +88,8 @@ pub(super) struct SiteWatch {
     last_seen: Instant,
     /// The last poll had packets from the current port.
     was_seen: bool,
+    /// Number of retransmissions of the router's latest request.
+    retransmissions: u64,
     search: Option<Search>,
     /// The port that the search has found. VPP forgets it at each rekeying.
     moved_to: Option<u16>,
@@ -96,6 +103,7 @@ impl SiteWatch {
             last: Observation::default(),
             last_seen: now,
             was_seen: true,
+            retransmissions: 0,
             search: None,
             moved_to: None,
             restart: is_restart.then_some(Restart::Since(now)),
@@ -130,14 +138,26 @@ impl SiteWatch {
             return self.announce_restart(&seen, now).into_iter().collect();
         }
 
+        self.retransmissions = match seen.requests == last.requests {
+            true => {
+                self.retransmissions + seen.retransmissions.saturating_sub(last.retransmissions)
+            }
+            false => 0,
+        };
+        if self.retransmissions >= RETRANSMISSIONS_MAX {
+            self.retransmissions = 0;
+            return seen.sessions.iter().copied().map(Repair::DeleteSession).collect();
+        }
+
         let Some(esp) = seen.esp else {
             (self.search, self.moved_to) = (None, None);
             // The deletion of an older session has taken the tunnel down.
             let orphans = seen.sessions.intersection(&last.sessions);
             return orphans.copied().map(Repair::DeleteSession).collect();
         };
+        let has_received = seen.packets > last.packets || seen.requests > last.requests;
         let port = match last.esp.map(|esp| esp.spi) == Some(esp.spi) {
-            true => self.follow_port(esp, &seen, seen.received > last.received, now),
+            true => self.follow_port(esp, &seen, has_received, now),
             false => {
                 (self.last_seen, self.was_seen, self.search) = (now, true, None);
                 self.moved_to = self.moved_to.filter(|_| seen.sessions == last.sessions);
@@ -249,7 +269,7 @@ mod tests {
                 |port| counted.iter().find(|(first, last)| (*first..=*last).contains(&port));
             let senders = [router, guest].into_iter().flatten().filter_map(count);
             self.vpp.senders = Some(senders.copied().collect());
-            self.vpp.received += u64::from(router.is_some());
+            self.vpp.requests += u64::from(router.is_some());
             self.now += Duration::from_secs(1);
 
             let repairs = self.watch.observe(self.vpp.clone(), self.now);
@@ -306,13 +326,27 @@ mod tests {
     }
 
     #[test]
+    fn a_session_is_deleted_at_the_third_retransmission_of_one_request() {
+        let mut tunnel = Tunnel::connected();
+        let retransmit = |tunnel: &mut Tunnel| {
+            tunnel.vpp.retransmissions += 1;
+            tunnel.idle(2)
+        };
+        for _ in 0..5 {
+            tunnel.poll(Some(4500), None);
+            assert_eq!([retransmit(&mut tunnel), retransmit(&mut tunnel)].concat(), []);
+        }
+        assert_eq!(retransmit(&mut tunnel), [Repair::DeleteSession(1)]);
+    }
+
+    #[test]
     fn a_restart_is_announced_once_to_a_router_that_does_not_connect() {
-        assert_eq!(Tunnel::new(true).idle(60), [Repair::AnnounceRestart, Repair::Recreate]);
+        assert_eq!(Tunnel::new(true).idle(600), [Repair::AnnounceRestart, Repair::Recreate]);
         assert_eq!(Tunnel::new(false).idle(60), []);
         assert_eq!(Tunnel::connected().idle(60), []);
 
         let mut tunnel = Tunnel::new(true);
-        assert_eq!(tunnel.idle(3), [Repair::AnnounceRestart]);
+        assert_eq!(tunnel.idle(60), [Repair::AnnounceRestart], "the path is down for a minute");
         tunnel.authenticate(1, None);
         assert_eq!(tunnel.idle(1), [Repair::Recreate]);
         assert!(!tunnel.is_connected(), "VPP's own session only announces the restart");

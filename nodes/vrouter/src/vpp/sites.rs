@@ -2,8 +2,7 @@
 
 use super::desired::Target;
 use super::driver::{Connection, Driver, DriverError, with_timeout};
-use super::entrances::{IKE_PORTS, NAT_T_PORT};
-use super::rules::entries::{between, entry};
+use super::rules::entries::{IKE_PORTS, NAT_T_PORT, between, entry};
 use super::site_watch::{Esp, Observation, Repair, SiteKey, SiteWatch, SiteWatches};
 use cvlan_vpp_plan::{Number, Site, announce_restart};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +60,10 @@ impl TunnelDumps {
         });
         let sessions = self.sessions.iter();
         let sessions = sessions.filter(|sa| sa.i_id.data == site.identity && sa.iaddr == remote);
-        let requests = sessions.clone().map(|sa| u64::from(sa.stats.n_keepalives)).sum::<u64>();
+        let sum =
+            |count: fn(&Ikev2Sa) -> u16| sessions.clone().map(count).map(u64::from).sum::<u64>();
+        let requests = sum(|sa| sa.stats.n_keepalives) + sum(|sa| sa.stats.n_rekey_req);
+        let retransmissions = sum(|sa| sa.stats.n_retransmit);
         let packets = self.received.get(interface as usize).map_or(0, |counter| counter.packets);
 
         let ports = |it: &AclRule| (it.srcport_or_icmptype_first, it.srcport_or_icmptype_last);
@@ -69,7 +71,7 @@ impl TunnelDumps {
             all.iter().filter(|entry| entry.src_prefix.address == remote).map(ports).collect()
         });
         let sessions = sessions.map(|sa| sa.ispi).collect();
-        Observation { esp, sessions, received: requests + packets, senders }
+        Observation { esp, sessions, packets, requests, retransmissions, senders }
     }
 }
 
@@ -139,7 +141,7 @@ impl Driver {
         let vpp = &connection.vpp;
         match repair {
             Repair::DeleteSession(ispi) => {
-                tracing::info!(%router, "deleting a site's session, which has no tunnel");
+                tracing::info!(%router, "deleting a site's stalled session");
                 let ispi = u64::from_be(ispi);
                 with_timeout(vpp.call(Ikev2InitiateDelIkeSa { ispi })).await.map(drop)
             }

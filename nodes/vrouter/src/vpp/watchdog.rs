@@ -1,9 +1,10 @@
 //! A child process that removes gateways with a standby from VPP if `vrouterd` dies or hangs. The
 //! standby takes over then, and VPP would keep serving revoked peers beside it.
 //!
-//! `vrouterd` writes one line a second to its standard input: the numbers of those gateways.
+//! `vrouterd` writes heartbeats to its standard input, each a line with the numbers of those gateways.
 
 use super::driver::{DriverError, with_timeout};
+use cvlan_base::gateway::FAILOVER_TIMEOUT_MS;
 use cvlan_vpp_plan::{APIS, Dumps, Number, State, actual, plan, run};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -19,9 +20,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 use vpp_api_client::Client;
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than the controllers' failover timeout, so that the standby is active by then.
-const HANG_TIMEOUT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// The standby is active by then.
+const HANG_TIMEOUT: Duration = Duration::from_millis(FAILOVER_TIMEOUT_MS);
 
 /// The parent's end.
 pub(crate) struct Watchdog {

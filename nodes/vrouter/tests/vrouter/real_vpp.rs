@@ -1,9 +1,10 @@
 //! A real VPP in a network namespace, and its operator, who sets up the uplink after each start.
 //! The operator also has a table and a tunnel that belong to no gateway.
 
-use crate::namespaces::{Netns, ip, wait_for};
+use crate::namespaces::{Netns, ip};
 use crate::real::{self, RealVpp};
 use crate::vpp::foreign_parts;
+use cvlan_testkit::until_blocking;
 use cvlan_vpp_plan::{APIS, Dumps};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -49,8 +50,12 @@ pub fn start_without(
     let uplink = RealVpp::uplink(DEVICE, host.parse().unwrap());
     let command = netns.command(program.to_str().unwrap());
     let running = RealVpp::start_with(&uplink, plugins, command, dir);
-    wait_for("VPP has its default route", || {
-        running.cli("show ip fib table 0 0.0.0.0/0").is_ok_and(|route| route.contains("uplink"))
+    until_blocking("VPP has its default route", || {
+        let route = running.cli("show ip fib table 0 0.0.0.0/0");
+        match route {
+            Ok(route) if route.contains("uplink") => Ok(()),
+            _ => Err(format!("{route:?}\n{:?}", std::fs::read_to_string(dir.join("vpp.out")))),
+        }
     });
     commands(dir, &["ip table add 5"]);
     commands(dir, &[&format!("wireguard create listen-port 9 src {host} generate-key")]);

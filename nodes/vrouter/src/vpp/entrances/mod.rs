@@ -22,10 +22,6 @@ pub(super) use underlay::Underlay;
 use vpp_api_client::acl::{AclAction, AclRule};
 use vpp_api_client::{Client, Error, Prefix};
 
-/// IKE's UDP port, and the one for NAT traversal (RFC 7296, section 2.23).
-pub(super) const IKE_PORTS: [u16; 2] = [500, NAT_T_PORT];
-pub(super) const NAT_T_PORT: u16 = 4500;
-
 /// What the gateways open to unencrypted packets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Exposure {
@@ -101,6 +97,12 @@ impl Entrances {
             let counts_sites = exposure.listens_for_ike;
             if !denies.is_empty() || counts_sites {
                 filters.insert(interface, lists::Filter { denies, counts_sites });
+            }
+        }
+        for &interface in self.underlay.other_tables.keys() {
+            let denies = rules::for_ike(&self.underlay, exposure);
+            if !denies.is_empty() {
+                filters.entry(interface).or_insert(lists::Filter { denies, counts_sites: false });
             }
         }
         for (&number, &interface) in &indexes.interfaces {

@@ -1,13 +1,13 @@
 //! Computes the entries of each input filter. No I/O.
 
-use super::{Exposure, IKE_PORTS, Underlay};
+use super::{Exposure, Underlay};
 use crate::vpp::rules::addresses::{matchable, subtract};
-use crate::vpp::rules::entries::{ANY, FRAGMENTS, between, entry};
+use crate::vpp::rules::entries::{ANY, between, deny_ike, entry};
 use cvlan_vpp_plan::Number;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr};
-use vpp_api_client::acl::AclAction::{Deny, Permit};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use vpp_api_client::acl::AclAction::Deny;
 use vpp_api_client::acl::{AclRule, IpProto};
 
 /// A site takes up to 64 entries. With more sites, IKE is open to the /16 of each.
@@ -15,6 +15,11 @@ const EXACT_SITES_MAX: usize = 1_000;
 /// VPP cannot tell an IPv6 source in this prefix from the peer's IPv4 address.
 const IPV4_COMPATIBLE: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 96);
 const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
+/// The destinations that VPP may receive without having them as an address: multicast, and the limited broadcast.
+const GROUPS: [IpNet; 2] = [
+    IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 3)),
+    IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8)),
+];
 
 /// A network's packets enter a CVLAN only by an interface that leads to it, and IKE only from sites.
 pub(super) fn for_operator_interface(
@@ -34,15 +39,24 @@ pub(super) fn for_operator_interface(
             entries.extend(ranges.iter().map(|range| between(deny, source, *range)));
         }
     }
+    entries.extend(for_ike(underlay, exposure));
+    entries
+}
+
+/// Closes IKE at every address of VPP that the operator's interfaces reach.
+pub(super) fn for_ike(underlay: &Underlay, exposure: &Exposure) -> Vec<AclRule> {
+    if !closes_ike(underlay, exposure) {
+        return Vec::new();
+    }
 
     let is_routed =
         |address: &&IpAddr| exposure.ranges.keys().any(|range| range.contains(*address));
     let gateways = exposure.addresses.values().flatten().filter(is_routed);
-    let own: BTreeSet<&IpAddr> = underlay.interfaces.values().flatten().chain(gateways).collect();
-    for &address in own.into_iter().filter(|_| closes_ike(underlay, exposure)) {
-        entries.extend(deny_ike(address.into(), &sites_of(address, exposure)));
-    }
-    entries
+    let interfaces = underlay.interfaces.values().chain(underlay.other_tables.values());
+    let own: BTreeSet<&IpAddr> = interfaces.flatten().chain(gateways).collect();
+    let unicast =
+        own.into_iter().flat_map(|&it| allow_ike_from(&sites_of(it, exposure), it.into()));
+    unicast.chain(GROUPS.into_iter().flat_map(|group| allow_ike_from(&[], group))).collect()
 }
 
 /// A peer sends only from its own addresses, and never uses IKE with VPP.
@@ -63,8 +77,8 @@ pub(super) fn for_wireguard(
     };
     let in_networks = underlay.interfaces.values().flatten().filter(is_routed);
     let own = exposure.addresses.get(&number).into_iter().flatten().chain(in_networks);
-    let own = own.copied().map(IpNet::from).chain([LINK_LOCAL.into()]);
-    entries.extend(own.flat_map(|address| deny_ike(address, &[])));
+    let own = own.copied().map(IpNet::from).chain([LINK_LOCAL.into()]).chain(GROUPS);
+    entries.extend(own.flat_map(|address| allow_ike_from(&[], address)));
     entries
 }
 
@@ -79,22 +93,14 @@ fn sites_of(address: IpAddr, exposure: &Exposure) -> Vec<IpNet> {
     sites.map(|((_, remote), _)| Ipv4Net::new_assert(*remote, length).trunc().into()).collect()
 }
 
-fn deny_ike(destination: IpNet, except: &[IpNet]) -> Vec<AclRule> {
+fn allow_ike_from(sites: &[IpNet], destination: IpNet) -> Vec<AclRule> {
     let everything = match destination {
         IpNet::V4(_) => Ipv4Net::default().into(),
         IpNet::V6(_) => Ipv6Net::default().into(),
     };
     let mut strangers = Vec::new();
-    subtract(everything, except, &mut strangers);
-
-    // A non-initial fragment of any UDP packet would match the denies. Alone it has no effect.
-    let fragments = entry(Permit, IpProto::UDP, FRAGMENTS, FRAGMENTS);
-    let mut entries = vec![between(fragments, everything, destination)];
-    for port in IKE_PORTS {
-        let deny = entry(Deny, IpProto::UDP, ANY, (port, port));
-        entries.extend(strangers.iter().map(|source| between(deny, *source, destination)));
-    }
-    entries
+    subtract(everything, sites, &mut strangers);
+    deny_ike(everything, &strangers, destination)
 }
 
 /// Appends the parts of `prefix` to which the main table has no path through this interface.

@@ -32,6 +32,7 @@ fn underlay() -> Underlay {
     Underlay {
         interfaces: interfaces.map(|(index, address)| (index, vec![ip(address)])).into(),
         routes: routes.map(|(prefix, path)| (net(prefix), vec![path])).into(),
+        other_tables: [(7, vec![ip("10.9.0.1")])].into(),
         uses_ike_ports: false,
     }
 }
@@ -102,6 +103,11 @@ fn only_complete_sites_reach_ike() {
         ((WIREGUARD, "fd20::9", "fe80::1", 500), true),
         ((WIREGUARD, "10.20.0.9", "172.30.1.1", 4500), true),
         ((WIREGUARD, "10.20.0.9", "10.20.0.5", 500), false),
+        ((WIREGUARD, "fd20::9", "ff02::1", 500), true),
+        ((UPLINK, "fe80::7", "ff02::1", 500), true),
+        ((UPLINK, "192.0.2.7", "255.255.255.255", 4500), true),
+        ((UPLINK, "192.0.2.7", "224.0.0.5", 89), false),
+        ((LAN, "172.30.1.7", "10.9.0.1", 500), true),
     ] {
         assert_eq!(drops(&underlay(), &exposure(), packet), is_dropped, "{packet:?}");
     }
@@ -117,4 +123,11 @@ fn only_complete_sites_reach_ike() {
 
     let with_own_ipsec = Underlay { uses_ike_ports: true, ..underlay() };
     assert!(!drops(&with_own_ipsec, &exposure(), from_stranger));
+}
+
+#[test]
+fn the_network_of_an_interface_that_is_down_does_not_enter_by_the_default_route() {
+    let mut underlay = underlay();
+    underlay.add_interface(4, 0, &[net("172.30.77.1/24")]);
+    assert!(drops(&underlay, &exposure(), (UPLINK, "172.30.77.7", "10.20.0.5", 80)));
 }

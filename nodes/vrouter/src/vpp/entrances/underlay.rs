@@ -4,7 +4,7 @@ use super::{Exposure, network};
 use cvlan_vpp_plan::Indexes;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use vpp_api_client::ikev2::Ikev2ProfileDump;
 use vpp_api_client::interface::{SwInterfaceDump, SwInterfaceGetTable};
 use vpp_api_client::ip::{
@@ -23,6 +23,8 @@ const FIRST_IKE_SA_ID: u32 = 1 << 31;
 pub(in crate::vpp) struct Underlay {
     /// The operator's layer 3 interfaces in the main table, with their addresses.
     pub(super) interfaces: BTreeMap<u32, Vec<IpAddr>>,
+    /// Those in other tables. They lead into no CVLAN, but IKE listens there too.
+    pub(super) other_tables: BTreeMap<u32, Vec<IpAddr>>,
     /// The main table, if it leads into a CVLAN.
     pub(super) routes: BTreeMap<IpNet, Vec<FibPath>>,
     /// The operator's own IPsec needs the IKE ports, for peers that we do not know.
@@ -38,7 +40,7 @@ impl Underlay {
     ) -> Result<Self, Error> {
         let mut underlay = Self::default();
         if exposure.listens_for_ike || !exposure.ranges.is_empty() {
-            underlay.interfaces = read_interfaces(vpp, indexes).await?;
+            underlay.read_interfaces(vpp, indexes).await?;
         }
         underlay.uses_ike_ports = exposure.listens_for_ike && uses_ike_ports(vpp).await?;
 
@@ -51,6 +53,36 @@ impl Underlay {
                 .extend(routes.map(|route| (network(route.prefix).trunc(), route.paths)));
         }
         Ok(underlay)
+    }
+
+    /// Ports of a bridge are omitted: their packets enter by its routed interface.
+    async fn read_interfaces(&mut self, vpp: &Client, indexes: &Indexes) -> Result<(), Error> {
+        let tunnels = indexes.tunnels.values().map(|(_, index)| index);
+        let own: BTreeSet<&u32> =
+            indexes.interfaces.values().chain(indexes.loopbacks.values()).chain(tunnels).collect();
+        let unnumbered = vpp.dump(IpUnnumberedDump::default()).await?;
+
+        let all = vpp.dump(SwInterfaceDump::default()).await?.into_iter().map(|it| it.sw_if_index);
+        for sw_if_index in all.filter(|index| !own.contains(index)) {
+            let is_unnumbered = unnumbered.iter().any(|found| found.sw_if_index == sw_if_index);
+            for is_ipv6 in [false, true] {
+                let addresses = read_addresses(vpp, sw_if_index, is_ipv6).await?;
+                if is_unnumbered || !addresses.is_empty() {
+                    let table = vpp.call(SwInterfaceGetTable { sw_if_index, is_ipv6 }).await?;
+                    self.add_interface(sw_if_index, table.vrf_id, &addresses);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An interface that is down has no routes. Its networks must not enter by the default route meanwhile.
+    pub(super) fn add_interface(&mut self, index: u32, table: u32, addresses: &[IpNet]) {
+        let interfaces = if table == 0 { &mut self.interfaces } else { &mut self.other_tables };
+        interfaces.entry(index).or_default().extend(addresses.iter().map(IpNet::addr));
+        for network in addresses.iter().filter(|_| table == 0) {
+            self.routes.insert(network.trunc(), vec![FibPath::via(index, network.addr())]);
+        }
     }
 
     /// The interface that has this address.
@@ -78,42 +110,16 @@ impl Underlay {
     }
 }
 
-/// Ports of a bridge are omitted: their packets enter by its routed interface.
-async fn read_interfaces(
-    vpp: &Client,
-    indexes: &Indexes,
-) -> Result<BTreeMap<u32, Vec<IpAddr>>, Error> {
-    let tunnels = indexes.tunnels.values().map(|(_, index)| index);
-    let own: BTreeSet<&u32> =
-        indexes.interfaces.values().chain(indexes.loopbacks.values()).chain(tunnels).collect();
-    let unnumbered = vpp.dump(IpUnnumberedDump::default()).await?;
-
-    let mut interfaces = BTreeMap::new();
-    let all = vpp.dump(SwInterfaceDump::default()).await?.into_iter().map(|it| it.sw_if_index);
-    for sw_if_index in all.filter(|index| !own.contains(index)) {
-        let is_unnumbered = unnumbered.iter().any(|found| found.sw_if_index == sw_if_index);
-        for is_ipv6 in [false, true] {
-            let addresses = read_addresses(vpp, sw_if_index, is_ipv6).await?;
-            if (is_unnumbered || !addresses.is_empty())
-                && vpp.call(SwInterfaceGetTable { sw_if_index, is_ipv6 }).await?.vrf_id == 0
-            {
-                interfaces.entry(sw_if_index).or_insert_with(Vec::new).extend(addresses);
-            }
-        }
-    }
-    Ok(interfaces)
-}
-
 async fn read_addresses(
     vpp: &Client,
     sw_if_index: u32,
     is_ipv6: bool,
-) -> Result<Vec<IpAddr>, Error> {
+) -> Result<Vec<IpNet>, Error> {
     let found = vpp.dump(IpAddressDump { sw_if_index, is_ipv6 }).await?;
-    let mut addresses: Vec<IpAddr> = found.iter().map(|found| found.prefix.address).collect();
+    let mut addresses: Vec<IpNet> = found.iter().map(|found| network(found.prefix)).collect();
     if is_ipv6 {
         match vpp.call(SwInterfaceIp6GetLinkLocalAddress { sw_if_index }).await {
-            Ok(link_local) => addresses.push(Ipv6Addr::from(link_local.ip).into()),
+            Ok(link_local) => addresses.push(IpAddr::from(link_local.ip).into()),
             Err(Error::Refused { code: Code::IP6_NOT_ENABLED, .. }) => {}
             Err(error) => return Err(error),
         }

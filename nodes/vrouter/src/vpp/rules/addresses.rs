@@ -32,7 +32,7 @@ pub(super) struct AddressPlan {
     /// The gateway and its DNS server, which respond to everyone.
     pub exempt: Vec<IpNet>,
     /// The CVLAN's ranges.
-    ranges: Vec<IpNet>,
+    pub ranges: Vec<IpNet>,
     /// The addresses of all peers, sorted.
     hosts: Vec<IpAddr>,
 }

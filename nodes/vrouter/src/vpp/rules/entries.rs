@@ -23,6 +23,9 @@ pub(in crate::vpp) const ANY: PortRange = (0, u16::MAX);
 pub(in crate::vpp) const FRAGMENTS: PortRange = (0, 0);
 const SERVICE_PORTS: PortRange = (0, 32_767);
 const EPHEMERAL_PORTS: PortRange = (32_768, u16::MAX);
+/// IKE's UDP port, and the one for NAT traversal (RFC 7296, section 2.23).
+pub(in crate::vpp) const IKE_PORTS: [u16; 2] = [500, NAT_T_PORT];
+pub(in crate::vpp) const NAT_T_PORT: u16 = 4500;
 pub(super) const SYN: u8 = 0x02;
 pub(super) const ACK: u8 = 0x10;
 
@@ -278,6 +281,40 @@ pub(super) fn isolation(plan: &AddressPlan, hosts: &[IpAddr]) -> Result<Acls, Ru
         lists.append(all_traffic(Permit), &everything, &everything)?;
     }
     Ok(Acls { output: lists.sections.into_values().flatten().collect(), ..Acls::default() })
+}
+
+/// Denies IKE from `strangers`, which are among `sources`.
+pub(in crate::vpp) fn deny_ike(
+    sources: IpNet,
+    strangers: &[IpNet],
+    destination: IpNet,
+) -> Vec<AclRule> {
+    // A non-initial fragment of any UDP packet would match the denies. Alone it has no effect.
+    let fragments = entry(Permit, IpProto::UDP, FRAGMENTS, FRAGMENTS);
+    let mut entries = vec![between(fragments, sources, destination)];
+    for port in IKE_PORTS {
+        let deny = entry(Deny, IpProto::UDP, ANY, (port, port));
+        entries.extend(strangers.iter().map(|source| between(deny, *source, destination)));
+    }
+    entries
+}
+
+/// The source check of a site's tunnel. Its hosts use the IKE ports only with peers, because any other address may be VPP's.
+pub(super) fn site_check(plan: &AddressPlan, sources: &[IpNet]) -> Acls {
+    let [ipv4, _] = Family::both();
+    let permit = entry(Permit, IpProto::ANY, ANY, ANY);
+    let mut input = Vec::new();
+    for from in ipv4.select(&matchable(sources)) {
+        input.extend(
+            ipv4.select(&plan.exempt).into_iter().flat_map(|own| deny_ike(from, &[from], own)),
+        );
+        input.extend(
+            ipv4.select(&plan.ranges).into_iter().map(|range| between(permit, from, range)),
+        );
+        input.extend(deny_ike(from, &[from], ipv4.everything));
+    }
+    input.extend(source_check(sources).input.iter());
+    Acls { input: input.into(), ..Acls::default() }
 }
 
 /// Returns an input list that passes only these source addresses.

@@ -113,6 +113,9 @@ impl RulesInput {
                 Router::Peer(_) if self.has_rules() => return Err(RulesError::TooManyPrefixes),
                 // Without rules, another source address gives no more access.
                 Router::Peer(_) => {}
+                Router::Gateway(site @ Attachment::Site(_)) => {
+                    rules.acls.insert(site, entries::site_check(&plan, &prefixes));
+                }
                 Router::Gateway(attachment) => {
                     rules.acls.insert(attachment, entries::source_check(&prefixes));
                 }

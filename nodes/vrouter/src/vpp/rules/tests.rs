@@ -350,6 +350,22 @@ fn only_the_router_with_the_longest_match_may_use_a_source_address() {
         ];
         assert_eq!(found, expected, "{source}");
     }
+
+    let multicast = "224.0.0.1".parse().unwrap();
+    for (destination, port, passes) in [
+        (ipv4(&w, 1), 500, true),
+        (ipv4(&w, GATEWAY), 53, true),
+        (ipv4(&w, GATEWAY), 500, false),
+        (multicast, 4500, false),
+    ] {
+        let packet =
+            Packet::new("192.168.1.200".parse().unwrap(), destination, IpProto::UDP, (1, port));
+        assert_eq!(
+            packet.passes(&rules.acls[&Attachment::Site(SITE_ROUTER)]),
+            passes,
+            "{destination} {port}"
+        );
+    }
 }
 
 #[test]

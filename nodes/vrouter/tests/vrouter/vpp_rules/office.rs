@@ -94,7 +94,9 @@ impl Edge<'_> {
 impl Drop for Edge<'_> {
     fn drop(&mut self) {
         let Some(vpp) = self.vpp.as_ref().filter(|_| std::thread::panicking()) else { return };
-        for command in ["show errors", "show acl-plugin acl"] {
+        for command in
+            ["show errors", "show wireguard peer", "show ip neighbors", "show acl-plugin acl"]
+        {
             println!("{}", vpp.cli(command).unwrap_or_else(|error| error.to_string()));
         }
         println!("{}", std::fs::read_to_string(self.dir.join("vpp.out")).unwrap_or_default());
