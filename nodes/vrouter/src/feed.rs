@@ -14,19 +14,22 @@ use cvlan_link::store::{Position, StoreError};
 use cvlan_proto::v1;
 use cvlan_tunnel::{Config, Patch, Peer, PeerStats, PrefixAction, PublicKey, TunnelError};
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Interval, interval};
+use tokio::time::{Instant, Interval, interval, sleep_until};
 
 /// Interval for polling the data plane's peer endpoints.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Retry delay after the data plane fails to configure, for example because its port is briefly in
 /// use.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time after a takeover by which the other vrouter has stopped. Its last packets can arrive after
+/// this one's handshake, and make a peer roam back.
+const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 /// Reported if devices use an exit node while VPP is the data plane.
 const EXITS_NEED_SOFTWARE: &str = "devices use an exit node, which requires the software data plane: start vrouterd without \
      --vpp; `cvlanctl node list -o wide` shows the exit nodes";
@@ -36,6 +39,10 @@ pub(crate) struct Feeder<'a, G> {
     gateway: &'a Gateway,
     plane: G,
     is_up: bool,
+    /// The gateway has been down on request, so another vrouter may serve its peers.
+    was_standby: bool,
+    /// When to initiate the handshakes of a takeover again.
+    handover_ends: Option<Instant>,
     /// Shared with the data plane.
     map: SharedMap,
     /// The last seen endpoint of each peer, as stored.
@@ -116,6 +123,10 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         if !std::mem::replace(&mut self.is_up, true) {
             self.plane.initiate_handshakes(&self.peers_with_endpoints()).await;
         }
+        if std::mem::take(&mut self.was_standby) {
+            self.handover_ends = Some(Instant::now() + HANDOVER_DELAY);
+            self.poll_timer.reset_immediately();
+        }
         Ok(())
     }
 
@@ -139,11 +150,17 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         let detail = self.recheck_rules().await?;
         self.gateway.set_rules_fault(detail);
         self.stop().await;
+        self.was_standby = true;
         Ok(())
     }
 
     async fn event(&mut self) -> Event {
+        let handover_ends = self.handover_ends.unwrap_or_else(Instant::now);
         tokio::select! {
+            () = sleep_until(handover_ends), if self.handover_ends.is_some() => {
+                self.handover_ends = None;
+                Event::Rehandshake
+            }
             () = self.plane.failed() => Event::Failed,
             () = self.gateway.rehandshake.notified() => Event::Rehandshake,
             _ = self.poll_timer.tick() => Event::Poll,
@@ -195,6 +212,8 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             gateway,
             plane,
             is_up: false,
+            was_standby: false,
+            handover_ends: None,
             access: AccessTable::of_gateway(map.clone()),
             map,
             endpoints,
@@ -234,6 +253,15 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
     /// Returns the peers with a known endpoint.
     fn peers_with_endpoints(&self) -> Vec<PublicKey> {
         self.endpoints.keys().copied().collect()
+    }
+
+    /// Returns the keys that have an endpoint and are not in the network map. The data plane cannot
+    /// tell: VPP lists no peer after it has lost the gateway, and then needs every endpoint.
+    fn former_peers(&self) -> Vec<PublicKey> {
+        let map = self.map.read();
+        let peers = map.peers().map(|peer| &peer.public_key);
+        let current: BTreeSet<_> = peers.chain(map.dns_only_devices().values()).collect();
+        self.endpoints.keys().filter(|key| self.is_up && !current.contains(key)).copied().collect()
     }
 
     /// Returns the gateway's sites and own subnets. Controllers before 0.3 list sites as subnets too.
@@ -281,10 +309,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             .filter_map(|peer| Some((peer.public_key, peer.endpoint?)))
             .filter(|(key, endpoint)| self.endpoints.get(key) != Some(endpoint))
             .collect();
-        let is_peer =
-            |key: &PublicKey| peers.binary_search_by_key(key, |peer| peer.public_key).is_ok();
-        let removed = self.endpoints.keys().filter(|key| self.is_up && !is_peer(key));
-        let removed: Vec<PublicKey> = removed.copied().collect();
+        let removed = self.former_peers();
         if !moved.is_empty() || !removed.is_empty() {
             self.gateway.store.borrow_mut().update_endpoints(&moved, &removed)?;
             self.gateway.queue_moved_endpoints(&moved);
@@ -325,5 +350,6 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
     pub async fn stop(&mut self) {
         self.plane.down().await;
         self.is_up = false;
+        self.handover_ends = None;
     }
 }
