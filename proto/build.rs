@@ -35,6 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "NodeEvent.kind.replaced",
         "ProviderEvent.kind.created",
         "ProviderEvent.kind.updated",
+        "PolicyChanged.auto_approvers",
         "PolicyChanged.tag_owners",
         "SystemEvent.kind.bootstrapped",
         "SystemEvent.kind.ca_replaced",

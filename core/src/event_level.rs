@@ -41,6 +41,15 @@ fn needs_level_10(body: &Body) -> bool {
         Body::Webhook(v1::WebhookEvent {
             kind: Some(v1::webhook_event::Kind::Created(e) | v1::webhook_event::Kind::Updated(e)),
         }) => e.settings.as_ref().is_some_and(|it| it.url_set_with_id.is_some()),
+        Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) }) => {
+            e.taildrop.is_some()
+        }
+        Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::KeyExpired(e)) }) => {
+            e.early.is_some()
+        }
+        Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) }) => {
+            e.auto_approvers.is_some()
+        }
         _ => false,
     }
 }

@@ -18,6 +18,16 @@ for more in replicas=1 replicas=3 replicas=5,founded=true,spread=preferred; do
   helm template cvlan helm "${values[@]}" --set "$more" | kubernetes -
 done
 
+../tools.sh haproxy
+PATH=$PATH:/usr/sbin
+haproxy -c -q -f haproxy.cfg
+for more in replicas=3 replicas=5,settings.CVLAN_ACME_DOMAIN=vpn.example; do
+  chart=$(helm template cvlan helm "${values[@]}" --set "proxy.enabled=true,trustedProxies={10.244.0.0/16},$more")
+  kubernetes - <<<"$chart"
+  sed -n '/^  haproxy.cfg: |/,/^---/s/^    //p' <<<"$chart" >"$out"
+  haproxy -c -q -f "$out"
+done
+
 # kubernetes.sh runs the token command of the chart's notes. The sidecar's comment must give the same one.
 token_command() { grep -A1 'cvlanctl token create .*--ephemeral' "$1" | sed 's/^[# ]*//'; }
 printed=$(token_command helm/templates/NOTES.txt) || { echo "the chart's notes create no ephemeral token" >&2; exit 1; }

@@ -40,6 +40,8 @@ install_tailscale() { # DIRECTORY VERSION
     debugeventbus debugportmapper desktop_sessions doctor drive flashappliance identityfederation kube logtail netlog networkmanager
     oauthkey outboundproxy portlist portmapper posture qrcodes relayserver remoteconfig resolved serve ssh synology syspolicy systray
     taildrop tailnetlock tap tpm wakeonlan webbrowser webclient)
+  # The full client lacks only the upload of logs.
+  [ "$1" != tailscale-full ] || omitted=(logtail)
   mkdir -p "$TOOLS/$1"
   ln -sf tailscaled "$TOOLS/$1/tailscale"
   DESTINATION=$TOOLS/$1 from_go -tags "ts_include_cli$(printf ',ts_omit_%s' "${omitted[@]}")" "tailscale.com/cmd/tailscaled@$2"
@@ -157,7 +159,7 @@ for program in "$@"; do
     cargo-deny) from_conda "$program" cargo-deny=0.19 || from_crates "$program" 0.19.0 ;;
     helm) from_conda "$program" kubernetes-helm=4 || from_go helm.sh/helm/v4/cmd/helm@v4.0.4 ;;
     step-ca) from_go -tags noazurekms,nomysql,nopgx,nobadgerv1,nobbolt github.com/smallstep/certificates/cmd/step-ca@v0.30.0 ;;
-    tailscale) install_tailscale "$program" v1.102.5 ;;
+    tailscale | tailscale-full) install_tailscale "$program" v1.102.5 ;;
     tailscale-oldest) install_tailscale "$program" v1.80.3 ;;
     headscale) install_headscale ;;
     kubernetes-validate) install_python ;;

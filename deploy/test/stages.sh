@@ -81,7 +81,8 @@ stage_tools() {
   make --no-print-directory ui/node_modules/.stamp
   deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca
   [ "$(id -u)" != 0 ] || deploy/test/install.sh debian tailscale
-  if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/test/install.sh debian-host tailscale ${CVLAN_SOAK:+tailscale-oldest headscale}; fi
+  if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/test/install.sh debian-host tailscale ${CVLAN_SOAK:+tailscale-full tailscale-oldest headscale}; fi
+  if [ "$(id -u)" = 0 ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then deploy/tools.sh haproxy nginx; fi
   if [ "$(id -u) $(uname -m)" = "0 x86_64" ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then
     deploy/tools.sh qemu-system-x86_64
     deploy/test/install.sh debian-kernel

@@ -130,11 +130,7 @@ fn takeover_keeps_access_and_reports_the_rest() {
 fn check_warnings_about_apps(admin: &Shell) {
     admin.run("route add 10.3.0.0/24 --via db").ok();
     admin.run("route add 0.0.0.0/0 --via db").ok();
-    let expected = [
-        "between the 5 apps of tailnet, rules stop only new",
-        "exit node db is an app",
-        "app db does not stop hosts in 10.3.0.0/24",
-    ];
+    let expected = ["exit node db is an app", "app db does not stop hosts in 10.3.0.0/24"];
     assert_contains(&admin.run("policy show").ok().err, &expected);
 
     let allowed = admin.run("policy allow any any tcp/81");

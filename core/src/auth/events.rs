@@ -194,6 +194,12 @@ impl Authorizer<'_> {
                     self.require_users_write(tenant)?;
                 }
             }
+            // So would the end of its expiry.
+            Kind::KeyRenewed(renewed) if renewed.key_expires_at.is_none() => {
+                if find(&renewed.node_id).is_some_and(|it| it.details.authorization().is_expired) {
+                    self.require_users_write(tenant)?;
+                }
+            }
             Kind::Deleted(_)
             | Kind::ConfigIssued(_)
             | Kind::Replaced(_)

@@ -118,6 +118,13 @@ impl AffectsAccess for NodeCommand {
             | Self::Approve { tenant, .. }
             | Self::ImportApps { tenant, .. } => nodes_of(*tenant),
             Self::Update { tenant, status, .. } => update_effect(*tenant, status.as_deref(), false),
+            Self::Change { request, .. }
+                if request.key_expiry() == "now"
+                    && !edits_access(request)
+                    && request.status.is_none() =>
+            {
+                Exempt
+            }
             Self::Change { tenant, request, .. } => {
                 update_effect(*tenant, request.status.as_deref(), edits_access(request))
             }
@@ -131,6 +138,7 @@ impl AffectsAccess for NodeCommand {
                 update_effect(*tenant, request.status.as_deref(), edits_tags)
             }
             Self::Own(command) => command.access_effect(state),
+            Self::AppLogin(login) if login.may_retag(state) => nodes_of(login.tenant),
             // A machine that joins with a token or a login is never refused.
             Self::Register(_) | Self::AppLogin(_) => Exempt,
             // These revoke a key or a machine.
@@ -223,6 +231,7 @@ impl AffectsAccess for RouteCommand {
         match self {
             Self::Create { tenant, .. }
             | Self::Update { tenant, .. }
+            | Self::AutoApprove { tenant, .. }
             | Self::Delete { tenant, .. } => Routes(*tenant),
             // A machine's offer is never refused. Its approval is an update.
             Self::Offer { .. } => Exempt,

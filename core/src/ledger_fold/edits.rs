@@ -314,6 +314,7 @@ impl Observer<'_> {
                     ("approval", e.approval.is_some()),
                     ("selfService", e.self_service.is_some()),
                     ("apps", e.apps.is_some()),
+                    ("taildrop", e.taildrop.is_some()),
                 ];
                 self.replace_fields(&Setting::new("cvlan", &e.cvlan_id), &fields);
             }
@@ -369,6 +370,10 @@ impl Observer<'_> {
         if change.tag_owners.is_some() {
             let old = lists("owners", &before.tag_owners);
             self.edit_parts("tag_owners", old, lists("owners", &after.tag_owners));
+        }
+        if change.auto_approvers.is_some() {
+            let old = lists("approvers", &before.auto_approvers);
+            self.edit_parts("auto_approvers", old, lists("approvers", &after.auto_approvers));
         }
         let routers = [("routers", before.routers != after.routers)];
         self.replace_fields(&Setting::new("policy", "policy"), &routers);

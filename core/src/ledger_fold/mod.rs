@@ -7,6 +7,7 @@ mod edits;
 mod level_9;
 mod nodes;
 mod replay;
+mod routes;
 mod users;
 
 use crate::event::{LEVEL_10, tenant_of, timestamp_ms};
@@ -74,6 +75,7 @@ impl Observer<'_> {
             Body::User(e) => e.kind.iter().for_each(|kind| self.observe_user(kind)),
             Body::Group(e) => e.kind.iter().for_each(|kind| self.observe_group_source(kind)),
             Body::Change(e) => e.kind.iter().for_each(|kind| self.observe_change(kind)),
+            Body::Route(e) => e.kind.iter().for_each(|kind| self.observe_refused_route(kind)),
             // No change set restores these.
             Body::Token(_)
             | Body::ApiKey(_)
@@ -86,7 +88,6 @@ impl Observer<'_> {
             // These have no key and no identity.
             Body::System(_)
             | Body::Cvlan(_)
-            | Body::Route(_)
             | Body::Name(_)
             | Body::Policy(_)
             | Body::Tenant(_)

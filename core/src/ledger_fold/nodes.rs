@@ -4,6 +4,7 @@ use super::Observer;
 use crate::event::LEVEL_10;
 use crate::id::{CvlanId, NodeId};
 use crate::nouns::node::app::{LOGGED_OUT, machine_entry};
+use crate::nouns::node::authorization::KEY_EXPIRED;
 use crate::nouns::node::{subject_of, token_of};
 use crate::state::ledger::{Entry, EntryKind, Setting, Source};
 use crate::state::{Node, Reached, Status, Token};
@@ -176,11 +177,14 @@ impl Observer<'_> {
             is_lost || self.ledger.of_subject(node.id.text()).any(|it| it.is_revocation());
         let config =
             node.details.config().filter(|_| is_pinned).map(|it| Box::new(it.config.clone()));
+        let is_expired = self.level >= LEVEL_10 && node.details.authorization().is_expired;
+        let values =
+            [node.is_logged_out().then_some(LOGGED_OUT), is_expired.then_some(KEY_EXPIRED)];
         let kind = if is_lost { EntryKind::Lost } else { EntryKind::Deleted };
         self.insert(Entry {
             is_pinned,
             config,
-            values: Vec::from_iter(node.is_logged_out().then(|| LOGGED_OUT.to_owned())),
+            values: values.into_iter().flatten().map(str::to_owned).collect(),
             ..self.entry(kind.key(node.id, BASE64.encode(node.wg_key)))
         });
     }

@@ -19,6 +19,10 @@ pub(crate) fn convert_ledgers(state: &mut State) {
             let seq = ledger.get(&key).map_or(entry.seq, |it| it.seq.max(entry.seq));
             ledger.insert(Entry { key, seq, ..Entry::clone(entry) });
         }
+        for entry in earlier.iter().filter(|it| it.key.kind == EntryKind::RouteDeleted) {
+            let key = EntryKind::RouteRefused.key(&entry.key.subject, &entry.key.detail);
+            ledger.insert(Entry { key, ..Entry::clone(entry) });
+        }
     }
 }
 
@@ -29,7 +33,11 @@ pub(crate) fn missing_entries<'r>(
     replayed: &'r Ledger,
 ) -> impl Iterator<Item = &'r Entry> {
     let is_missing = |entry: &&Entry| {
-        (entry.is_revocation() || matches!(entry.key.kind, EntryKind::Deleted | EntryKind::Edited))
+        (entry.is_revocation()
+            || matches!(
+                entry.key.kind,
+                EntryKind::Deleted | EntryKind::Edited | EntryKind::RouteRefused
+            ))
             && current.get(&entry.key).is_none_or(|it| **it != **entry)
     };
     replayed.iter().map(|it| &**it).filter(is_missing)

@@ -85,6 +85,7 @@ impl CvlanState {
             self_service: c.self_service.then_some(true),
             approval: c.approval.if_on(),
             apps: c.apps.then_some(true),
+            taildrop: c.taildrop.then_some(true),
         }
     }
 
@@ -182,6 +183,7 @@ impl Noun for CvlanCommand {
                     self_service: false,
                     approval: Approval::Off,
                     apps: e.apps(),
+                    taildrop: false,
                     created_ms: stamp.time_ms,
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
@@ -198,6 +200,7 @@ impl Noun for CvlanCommand {
                 let approval = e.approval.as_deref().and_then(Approval::of);
                 cvlan.record.approval = approval.unwrap_or(cvlan.record.approval);
                 cvlan.record.apps = e.apps.unwrap_or(cvlan.record.apps);
+                cvlan.record.taildrop = e.taildrop.unwrap_or(cvlan.record.taildrop);
                 cvlan.scope.change(Some(before), stamp.seq, ChangedResource::Network);
                 if let Some(name) = &e.name {
                     let name: Arc<str> = name.as_str().into();
@@ -404,10 +407,12 @@ fn decide_update(
         check_apps(tenant, cvlan, request.any_range())?;
     }
 
-    if name.is_none() && approval.is_none() && self_service.is_none() && apps.is_none() {
+    let taildrop = request.taildrop.filter(|it| *it != cvlan.taildrop);
+    let updated =
+        v1::CvlanUpdated { cvlan_id: id.to_string(), name, self_service, approval, apps, taildrop };
+    if updated == (v1::CvlanUpdated { cvlan_id: id.to_string(), ..Default::default() }) {
         return Ok(Vec::new());
     }
-    let updated = v1::CvlanUpdated { cvlan_id: id.to_string(), name, self_service, approval, apps };
     let body = Body::Cvlan(v1::CvlanEvent { kind: Some(Kind::Updated(updated)) });
     Ok(vec![Fact { tenant: cvlan.tenant, body }])
 }
@@ -438,6 +443,7 @@ fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
         floor: c.scope.floor().0,
         self_service: r.self_service,
         apps: r.apps,
+        taildrop: r.taildrop,
         approval: r.approval.if_on().unwrap_or_default(),
     }
 }
@@ -456,6 +462,7 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
         ipv6,
         self_service: r.self_service,
         apps: r.apps,
+        taildrop: r.taildrop,
         approval: Approval::of(&r.approval).unwrap_or_default(),
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,

@@ -103,8 +103,16 @@ fn check_invariants(tenant: &TenantState, policy: &Policy) -> Result<(), String>
 }
 
 fn policy_row(policy: &Policy) -> v1::SavedPolicy {
-    let v1::PolicyChanged { added, services, tests, subnets, routers, tag_owners, .. } =
-        policy.to_full_change();
+    let v1::PolicyChanged {
+        added,
+        services,
+        tests,
+        subnets,
+        routers,
+        tag_owners,
+        auto_approvers,
+        ..
+    } = policy.to_full_change();
     v1::SavedPolicy {
         rules: added,
         services: services.map(|services| services.items).unwrap_or_default(),
@@ -118,6 +126,7 @@ fn policy_row(policy: &Policy) -> v1::SavedPolicy {
         subnets,
         routers,
         tag_owners: tag_owners.map(|section| *section),
+        auto_approvers: auto_approvers.map(|section| *section),
     }
 }
 
@@ -130,6 +139,7 @@ fn policy_from_row(row: v1::SavedPolicy) -> Policy {
         subnets: row.subnets,
         routers: row.routers,
         tag_owners: row.tag_owners.map(Box::new),
+        auto_approvers: row.auto_approvers.map(Box::new),
         ..v1::PolicyChanged::default()
     });
     let pending = |before: Box<v1::SavedPolicy>| {

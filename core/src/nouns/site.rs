@@ -115,9 +115,14 @@ impl Site {
             gateway_network: cvlan.map(|cvlan| cvlan.ipv4.to_string()).unwrap_or_default(),
             identity: self.id.text(),
             gateway_identity: GATEWAY_IDENTITY.to_owned(),
-            strongswan: String::new(),
+            ..v1::Site::default()
         };
-        v1::Site { strongswan: strongswan(&site_proto), ..site_proto }
+        let swanctl_conf = Some(swanctl_conf(&site_proto, TIMERS, PROPOSALS));
+        v1::Site {
+            strongswan: self::swanctl_conf(&site_proto, "", RELEASED_PROPOSALS),
+            swanctl_conf,
+            ..site_proto
+        }
     }
 
     fn network(&self, tenant: &TenantState) -> Option<String> {
@@ -140,21 +145,35 @@ impl Site {
     }
 }
 
-/// Renders a file for `/etc/swanctl/conf.d`. It uses MODP because VPP's elliptic-curve groups do
-/// not interoperate with other implementations.
-fn strongswan(site: &v1::Site) -> String {
+/// VPP's elliptic-curve groups do not interoperate with other implementations, and it announces a restart only with SHA-256.
+const PROPOSALS: &str = "aes256gcm16-prfsha384-prfsha256-modp3072";
+const RELEASED_PROPOSALS: &str = "aes256gcm16-prfsha384-modp3072";
+
+/// `swanctl.conf` cannot set these timers.
+const TIMERS: &str = "\
+# Behind NAT, strongSwan needs 3 minutes to notice a restart of the gateway. For 15 seconds,
+# put these lines into /etc/strongswan.d/cvlan.conf, and restart strongSwan:
+#   charon {
+#     retransmit_timeout = 2
+#     retransmit_base = 1
+#     retransmit_tries = 4
+#   }
+";
+
+/// Renders a file for `/etc/swanctl/conf.d`.
+fn swanctl_conf(site: &v1::Site, comment: &str, proposals: &str) -> String {
     let v1::Site {
         cvlan, name, network, gateway, gateway_network, identity, gateway_identity, ..
     } = site;
     format!(
         "\
 # Site {name}, connected with CVLAN {cvlan}.
-connections {{
+{comment}connections {{
   cvlan-{name} {{
     version = 2
     mobike = no
     remote_addrs = {gateway}
-    proposals = aes256gcm16-prfsha384-modp3072
+    proposals = {proposals}
     dpd_delay = 5s
     keyingtries = 0
     local {{

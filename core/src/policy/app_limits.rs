@@ -1,15 +1,19 @@
 //! Warns where apps enforce less than agents. An app filters only the new connections that it receives.
 
+use crate::fault::list_names;
 use crate::id::NodeId;
 use crate::policy::allow_list::{ALLOW_ENTRIES_MAX, Compiler};
-use crate::policy::rule::Policy;
-use crate::state::{CvlanState, Node, Reached, TenantState};
-
-/// Part of the warning that a change omits if it takes no access away.
-pub const ONLY_NEW_CONNECTIONS: &str = "rules stop only new connections";
+use crate::policy::explain::{Subject, explain};
+use crate::policy::rule::{Effect, Policy, Rule};
+use crate::policy::selector::End;
+use crate::state::{CvlanState, Node, Reached, Status, TenantState};
+use cvlan_base::policy::port::Ports;
+use std::sync::Arc;
 
 /// Maximum number of these warnings.
 const WARNINGS_MAX: usize = 10;
+/// Maximum number of rules, and of apps at each end of one, among which a change looks for a connected pair.
+const CANDIDATES_MAX: usize = 8;
 
 /// Considers only the apps that `counts` accepts.
 pub(super) fn warnings(
@@ -26,7 +30,6 @@ pub(super) fn warnings(
 
         let mut found = Vec::new();
         if !policy.is_default() && !apps.is_empty() {
-            found.extend(open_connections(cvlan, &apps));
             found.extend(others.iter().copied().filter_map(unfiltered_device));
             found.extend(truncated_list(tenant, cvlan, policy, &apps));
             found.extend(apps.iter().filter_map(|app| exposed_exit_node(tenant, app)));
@@ -45,20 +48,85 @@ pub(super) fn warnings(
     shown
 }
 
-fn open_connections(cvlan: &CvlanState, apps: &[&Node]) -> Option<String> {
-    let between = match apps {
-        [] | [_] => return None,
-        [one, other] => format!(
-            "the apps {} and {}",
+/// The warning for two apps that the rules connect, but not on all ports.
+pub fn open_connections(
+    tenant: &TenantState,
+    policy: &Policy,
+    pair: [&Node; 2],
+    now_ms: u64,
+) -> Option<String> {
+    let [one, other] = pair;
+    let are_apps = pair.iter().all(|node| node.is_app() && node.status == Status::Active);
+    if !are_apps || one.cvlan != other.cvlan || one.id == other.id {
+        return None;
+    }
+
+    let [from, to] = pair.map(|node| Subject::new(tenant, node));
+    let [forward, back] =
+        [(&from, &to), (&to, &from)].map(|(a, b)| explain(policy, a, b, now_ms).open);
+    let are_peers = !forward.is_empty() || !back.is_empty();
+    (are_peers && !forward.covers(&Ports::all())).then(|| {
+        format!(
+            "between the apps {} and {}, rules stop only new connections; an open one ends when no port is allowed in \
+             either direction, or when one app is disabled; until then the client's PeerAPI port is open too",
             (&one.name).min(&other.name),
             (&one.name).max(&other.name)
-        ),
-        _ => format!("the {} apps of {}", apps.len(), cvlan.record.name),
+        )
+    })
+}
+
+/// The rules by which a change can take access away: its new denies, and the allows that it ends or limits in time.
+pub fn closing_rules<'p>(
+    before: &'p Policy,
+    after: &'p Policy,
+) -> impl Iterator<Item = &'p Arc<Rule>> {
+    let only_in = |one: &'p Policy, other: &'p Policy| {
+        let differs = move |(number, rule): &(&u32, &Arc<Rule>)| {
+            other.rules.get(*number).is_none_or(|it| it.name != rule.name)
+        };
+        one.rules.iter().filter(differs).map(|(_, rule)| rule)
     };
-    Some(format!(
-        "between {between}, {ONLY_NEW_CONNECTIONS}; an open one ends when no port is allowed in either \
-         direction, or when one app is disabled; until then the client's PeerAPI port is open too"
-    ))
+    let added = only_in(after, before)
+        .filter(|rule| rule.effect == Effect::Deny || rule.until_ms.is_some());
+    added.chain(only_in(before, after).filter(|rule| rule.effect == Effect::Allow))
+}
+
+/// [`open_connections`] for a pair of apps that a change concerns.
+pub fn open_after_change(
+    tenant: &TenantState,
+    before: &Policy,
+    after: &Policy,
+    now_ms: u64,
+) -> Option<String> {
+    let mut rules = closing_rules(before, after).take(CANDIDATES_MAX).peekable();
+    rules.peek().filter(|_| !tenant.app_cvlans.is_empty())?;
+    let apps = tenant.nodes.values().filter(|node| node.is_app());
+    let apps: Vec<Subject<'_>> = apps.map(|node| Subject::new(tenant, node)).collect();
+
+    let matching = |end: &End| -> Vec<&Node> {
+        let selects =
+            |app: &&Subject<'_>| end.any_of.iter().any(|it| app.is_selected(after, it, true));
+        apps.iter().filter(selects).filter_map(Subject::node).take(CANDIDATES_MAX).collect()
+    };
+    rules.find_map(|rule| {
+        let destinations = matching(&rule.pairs.to);
+        let sources = matching(&rule.pairs.from);
+        let mut pairs =
+            sources.iter().flat_map(|from| destinations.iter().map(move |to| [*from, *to]));
+        pairs.find_map(|pair| open_connections(tenant, after, pair, now_ms))
+    })
+}
+
+/// The warning about apps that no controller reaches.
+pub fn unreached_warning(names: Vec<&str>) -> Option<String> {
+    let noun = if names.len() == 1 { "app" } else { "apps" };
+    (!names.is_empty()).then(|| {
+        format!(
+            "this change does not reach the {noun} {} yet; an app without a live controller keeps its last peers and \
+             rules until it reconnects",
+            list_names(names)
+        )
+    })
 }
 
 fn truncated_list(

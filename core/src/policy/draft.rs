@@ -7,6 +7,8 @@
 
 use crate::id::Seq;
 use crate::name::name_check;
+use crate::policy::auto_approver_map::{AutoApprovers, auto_approvers_proto};
+use crate::policy::auto_approvers::parse_auto_approvers;
 use crate::policy::invalid::{FieldError, invalid};
 use crate::policy::names::Names;
 use crate::policy::replace::is_expired;
@@ -43,6 +45,7 @@ pub struct Draft {
     subnets: Arc<Subnets>,
     routers: Routers,
     tag_owners: Arc<TagOwners>,
+    auto_approvers: Arc<AutoApprovers>,
     tests: Arc<[Test]>,
 }
 
@@ -93,8 +96,13 @@ impl Draft {
             Some(section) => Arc::new(parse_tag_owners(names, section)?),
             None => names.policy.tag_owners.clone(),
         };
+        let auto_approvers = match &request.auto_approvers {
+            Some(section) => Arc::new(parse_auto_approvers(section, |text| names.selector(text))?),
+            None => names.policy.auto_approvers.clone(),
+        };
         let services = Arc::new(services);
-        let draft = Self { rules: read, services, subnets, routers, tag_owners, tests };
+        let draft =
+            Self { rules: read, services, subnets, routers, tag_owners, auto_approvers, tests };
         draft.check_size(names.policy)?;
         if request.routers.is_none() {
             draft.check_mode_implied(names.policy, now_ms)?;
@@ -191,7 +199,8 @@ impl Draft {
         check_count("rules", rules.len(), RULES_MAX)?;
         let (services, tests) = (policy.services.clone(), policy.tests.clone());
         let (routers, tag_owners) = (policy.routers, policy.tag_owners.clone());
-        let draft = Self { rules, services, subnets, routers, tag_owners, tests };
+        let auto_approvers = policy.auto_approvers.clone();
+        let draft = Self { rules, services, subnets, routers, tag_owners, auto_approvers, tests };
         removed.iter().try_for_each(|name| draft.check_subnet_unused(name))?;
         draft.check_size(policy)?;
         Ok(draft)
@@ -203,7 +212,9 @@ impl Draft {
         if comparing > current.rules.values().filter(|rule| rule.compares_owners()).count() {
             check_count("rules with same-user", comparing, SAME_USER_RULES_MAX)?;
         }
-        size.with_tag_owners(&self.tag_owners).check(current).map_err(invalid)
+        size.with_delegations(&self.tag_owners, &self.auto_approvers)
+            .check(current)
+            .map_err(invalid)
     }
 
     /// Rejects deleting a subnet that a rule or a test refers to.
@@ -228,7 +239,8 @@ impl Draft {
         let rules = policy.live(now_ms).cloned().collect();
         let (services, subnets, tests) = (services.clone(), subnets.clone(), tests.clone());
         let tag_owners = policy.tag_owners.clone();
-        Self { rules, services, subnets, routers: *routers, tag_owners, tests }
+        let auto_approvers = policy.auto_approvers.clone();
+        Self { rules, services, subnets, routers: *routers, tag_owners, auto_approvers, tests }
     }
 
     /// The change that turns `policy` into this draft; `None` if they are equal. A rule also counts
@@ -273,7 +285,10 @@ impl Draft {
         let subnets = (self.subnets != policy.subnets).then(|| subnets_proto(&self.subnets));
         let tag_owners = (self.tag_owners != policy.tag_owners)
             .then(|| Box::new(tag_owners_proto(&self.tag_owners, Term::to_string)));
+        let auto_approvers = (self.auto_approvers != policy.auto_approvers)
+            .then(|| Box::new(auto_approvers_proto(&self.auto_approvers, Term::to_string)));
         let changes = !has_all
+            || auto_approvers.is_some()
             || tag_owners.is_some()
             || services.is_some()
             || tests.is_some()
@@ -288,6 +303,7 @@ impl Draft {
             subnets,
             routers,
             tag_owners,
+            auto_approvers,
             ..defaults
         })
     }

@@ -22,6 +22,8 @@ pub mod access;
 mod affected;
 pub mod allow_list;
 pub mod app_limits;
+pub mod auto_approver_map;
+mod auto_approvers;
 pub mod budget;
 pub mod check;
 mod class_set;

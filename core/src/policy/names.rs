@@ -6,6 +6,7 @@ use crate::event::timestamp;
 use crate::id::{CvlanId, GroupId, NodeId, Seq, UserId};
 use crate::name::name_check;
 use crate::net::address::overlap;
+use crate::policy::auto_approver_map::auto_approvers_proto;
 use crate::policy::enforcement;
 use crate::policy::rule::{Policy, services_proto};
 use crate::policy::selector::{Selector, Term};
@@ -170,6 +171,8 @@ impl Names<'_> {
             routers: policy.routers.unless_default(),
             tag_owners: (!policy.tag_owners.is_empty())
                 .then(|| tag_owners_proto(&policy.tag_owners, term)),
+            auto_approvers: (!policy.auto_approvers.is_empty())
+                .then(|| auto_approvers_proto(&policy.auto_approvers, term)),
             ..v1::Policy::default()
         }
     }

@@ -60,6 +60,7 @@ impl<'r> Replacement<'r> {
             ("overwrite the services", before.services != after.services),
             ("overwrite the subnets", before.subnets != after.subnets),
             ("overwrite the tag owners", before.tag_owners != after.tag_owners),
+            ("overwrite autoApprovers", before.auto_approvers != after.auto_approvers),
             ("overwrite the tests", before.tests != after.tests),
             ("switch the routers mode", before.routers != after.routers),
         ];

@@ -5,6 +5,9 @@
 
 use crate::event::{timestamp, timestamp_ms};
 use crate::id::Seq;
+use crate::policy::auto_approver_map::{
+    AutoApprovers, auto_approvers_from_proto, auto_approvers_proto,
+};
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::subnet::{Routers, Subnets, subnets_from_proto, subnets_proto};
 use crate::policy::tag_owner_map::{TagOwners, tag_owners_from_proto, tag_owners_proto};
@@ -163,6 +166,7 @@ pub struct Policy {
     pub routers: Routers,
     /// By tag.
     pub tag_owners: Arc<TagOwners>,
+    pub auto_approvers: Arc<AutoApprovers>,
     /// In the order given.
     pub tests: Arc<[Test]>,
     /// The highest number that a rule ever had.
@@ -213,6 +217,7 @@ impl Policy {
             subnets: Arc::default(),
             routers: Routers::default(),
             tag_owners: Arc::default(),
+            auto_approvers: Arc::default(),
             tests: Arc::default(),
             last_number: 0,
             next_expiry_ms: None,
@@ -269,11 +274,17 @@ impl Policy {
             || self.tests.iter().any(|test| test.expect == Effect::Deny) && self.uses_addresses()
     }
 
-    /// All terms of the rules, tests and tag owners.
-    pub(crate) fn terms(&self) -> impl Iterator<Item = &Term> {
+    /// All terms of the rules, tests, tag owners and approvers.
+    pub fn terms(&self) -> impl Iterator<Item = &Term> {
         let rules = self.rules.values().map(|rule| &rule.pairs);
         let pairs = rules.chain(self.tests.iter().map(|test| &test.pairs));
-        pairs.flat_map(Pairs::terms).chain(self.tag_owners.values().flatten())
+        pairs.flat_map(Pairs::terms).chain(self.delegates())
+    }
+
+    /// The terms that give their users or nodes a right: those of tag owners and approvers.
+    pub(crate) fn delegates(&self) -> impl Iterator<Item = &Term> {
+        let approvers = self.auto_approvers.values().flatten().flat_map(|selector| &selector.0);
+        self.tag_owners.values().flatten().chain(approvers)
     }
 
     /// The policy after a change. A tenant's first change contains all rules.
@@ -324,6 +335,9 @@ impl Policy {
         if let Some(tag_owners) = &change.tag_owners {
             self.tag_owners = Arc::new(tag_owners_from_proto(tag_owners));
         }
+        if let Some(section) = &change.auto_approvers {
+            self.auto_approvers = Arc::new(auto_approvers_from_proto(section));
+        }
         self.next_expiry_ms = self.rules.values().filter_map(|rule| rule.until_ms).min();
     }
 
@@ -344,6 +358,8 @@ impl Policy {
             routers: self.routers.unless_default(),
             tag_owners: (!self.tag_owners.is_empty())
                 .then(|| Box::new(tag_owners_proto(&self.tag_owners, Term::to_string))),
+            auto_approvers: (!self.auto_approvers.is_empty())
+                .then(|| Box::new(auto_approvers_proto(&self.auto_approvers, Term::to_string))),
             ..v1::PolicyChanged::default()
         }
     }

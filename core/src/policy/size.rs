@@ -1,5 +1,6 @@
 //! Bounds on the size of a whole policy, so that every accepted policy fits into the log and reaches the agents.
 
+use crate::policy::auto_approver_map::{AutoApprovers, auto_approvers_proto};
 use crate::policy::rule::{Policy, Rule, Services, Test, services_proto};
 use crate::policy::selector::Term;
 use crate::policy::subnet::{Subnets, subnets_proto};
@@ -47,8 +48,14 @@ impl Size {
         size
     }
 
-    pub(crate) fn with_tag_owners(self, tag_owners: &TagOwners) -> Self {
-        let bytes = self.bytes + tag_owners_proto(tag_owners, Term::to_string).encoded_len();
+    pub(crate) fn with_delegations(
+        self,
+        tag_owners: &TagOwners,
+        approvers: &AutoApprovers,
+    ) -> Self {
+        let bytes = self.bytes
+            + tag_owners_proto(tag_owners, Term::to_string).encoded_len()
+            + auto_approvers_proto(approvers, Term::to_string).encoded_len();
         Self { bytes, ..self }
     }
 
@@ -56,8 +63,10 @@ impl Size {
     /// still shrink.
     pub(crate) fn check(&self, current: &Policy) -> Result<(), String> {
         let Policy { rules, services, subnets, tag_owners, tests, .. } = current;
-        let before =
-            || Size::measure(rules.values(), services, subnets, tests).with_tag_owners(tag_owners);
+        let before = || {
+            Size::measure(rules.values(), services, subnets, tests)
+                .with_delegations(tag_owners, &current.auto_approvers)
+        };
         let Self { bytes, ports } = *self;
         if bytes > POLICY_BYTES_MAX && bytes > before().bytes {
             return Err(format!(

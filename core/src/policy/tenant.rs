@@ -3,7 +3,7 @@
 use crate::id::{CvlanId, NodeId, Seq, UserId};
 use crate::nouns::route::choice::{note_routes_changed, record_peer_change};
 use crate::policy::rule::Policy;
-use crate::policy::selector::{Pairs, Term};
+use crate::policy::selector::{Pairs, Selector, Term};
 use crate::rejection::Rejection;
 use crate::state::{Group, Node, TenantState};
 use cvlan_proto::v1::{Event, event::Body};
@@ -31,7 +31,7 @@ impl TenantState {
 
 impl Node {
     /// Whether the selector `is:personal` matches it.
-    pub(crate) fn is_personal(&self) -> bool {
+    pub fn is_personal(&self) -> bool {
         self.owner.is_some() && self.tags.is_empty()
     }
 }
@@ -83,7 +83,7 @@ pub(crate) fn scopes_affected_by_rules(tenant: &TenantState, event: &Event) -> V
     tenant.cvlans.keys().copied().collect()
 }
 
-/// Rejects deleting a group that rules, tests or tag owners refer to.
+/// Rejects deleting a group that rules, tests, tag owners or approvers refer to.
 pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<(), Rejection> {
     let Some(policy) = &tenant.policy else { return Ok(()) };
     let refers_to_group = |pairs: &Pairs| pairs.terms().any(|term| *term == Term::Group(group.id));
@@ -98,7 +98,10 @@ pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<
         let tags = policy.tag_owners.iter();
         let tags = tags.filter(|(_, owners)| owners.contains(&Term::Group(group.id)));
         let tags = tags.map(|(tag, _)| format!("the owners of tag {tag}"));
-        rules.chain(tests.map(|(at, _)| format!("test {}", at + 1))).chain(tags)
+        let approves = |selector: &Selector| selector.0.contains(&Term::Group(group.id));
+        let routes = policy.auto_approvers.iter().filter(move |(_, all)| all.iter().any(approves));
+        let routes = routes.map(|(name, _)| format!("the approvers of {name}"));
+        rules.chain(tests.map(|(at, _)| format!("test {}", at + 1))).chain(tags).chain(routes)
     });
     let Some(first) = references.next() else { return Ok(()) };
     let more = match references.count() {

@@ -20,6 +20,7 @@ named_enum! {
         Service = "service",
         Subnet = "subnet",
         TagOwners = "tag_owners",
+        AutoApprovers = "auto_approvers",
         Rule = "rule",
         Test = "test",
         User = "user",

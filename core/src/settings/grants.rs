@@ -129,8 +129,8 @@ impl<'s> Outlook<'s> {
             new.iter().for_each(|rule| outlook.add_usage(rule));
             outlook.rules.insert(item.id.clone(), [old.cloned(), new]);
         }
-        for owner in policy.tag_owners.values().flatten() {
-            outlook.terms.entry(owner.clone()).or_default().add(true);
+        for term in policy.delegates() {
+            outlook.terms.entry(term.clone()).or_default().add(true);
         }
         outlook
     }

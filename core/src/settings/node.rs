@@ -12,6 +12,7 @@ use crate::nouns::device::issue::IssueConfig;
 use crate::nouns::device::{self, Device, exit, fact, wg_key_parse};
 use crate::nouns::node::address::Pools;
 use crate::nouns::node::app::restored_identity;
+use crate::nouns::node::authorization::KEY_EXPIRED;
 use crate::nouns::node::replacement::check_restorable;
 use crate::nouns::node::{NodeCommand, node_unknown};
 use crate::rejection::Rejection;
@@ -54,10 +55,12 @@ pub(super) fn create_node(
     let app = restored_identity(state, tenant, device.id, &record);
     let optional = |field| target.list(field).first().cloned();
     let v1::NodeAbout { hostname, os, agent_version } = record.about.unwrap_or_default();
+    let deletion = tenant.ledger.of_wg_key(&record.wg_public_key);
+    let was_expired = deletion.is_some_and(|it| it.values.iter().any(|value| value == KEY_EXPIRED));
     let authorization = record.authorization.map(|it| {
         let is_due =
             it.key_expires_at.as_ref().is_some_and(|at| timestamp_ms(at) <= context.present_ms());
-        v1::NodeAuthorization { expired: it.expired || is_due, ..it }
+        v1::NodeAuthorization { expired: it.expired || is_due || was_expired, ..it }
     });
     *created = v1::NodeCreated {
         hostname,
@@ -196,6 +199,7 @@ pub(super) fn update_node(
     }
     let new_list = |field| step.change(field).map(|_| target.list(field).to_vec().into());
     let request = v1::NodeUpdateRequest {
+        key_expiry: None,
         name: step.new_text("name"),
         status: step.new_text("status"),
         description: step.new_text("description"),

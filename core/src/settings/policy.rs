@@ -5,7 +5,7 @@ use crate::nouns::Command;
 use crate::nouns::policy::{EDITED, PolicyCommand};
 use crate::policy::draft::Draft;
 use crate::policy::rule::{Policy, Rule, Test};
-use crate::policy::selector::{Pairs, Term};
+use crate::policy::selector::{Pairs, Selector, Term};
 use crate::policy::subnet::Routers;
 use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
@@ -112,7 +112,7 @@ fn references(policy: &Policy) -> impl Iterator<Item = (&[String], &Pairs)> {
     rules.chain(policy.tests.iter().map(|test| (&*test.ports, &test.pairs)))
 }
 
-/// Edits the services, the subnets, the tag owners and the mode. A definition that is still in use stays.
+/// Edits the services, the subnets, the tag owners, the approvers and the mode. A definition that is still in use stays.
 fn edit_definitions(
     policy: &mut Policy,
     steps: &[Step<'_>],
@@ -151,6 +151,13 @@ fn edit_definitions(
             (ResourceKind::TagOwners, _) => {
                 let owners = target.list("owners").iter().filter_map(|text| text.parse().ok());
                 Arc::make_mut(&mut policy.tag_owners).insert(name, owners.collect());
+            }
+            (ResourceKind::AutoApprovers, Action::Delete) => {
+                Arc::make_mut(&mut policy.auto_approvers).remove(&name);
+            }
+            (ResourceKind::AutoApprovers, _) => {
+                let approvers = target.list("approvers").iter().map(|text| Selector::of(text));
+                Arc::make_mut(&mut policy.auto_approvers).insert(name, approvers.collect());
             }
             (ResourceKind::Policy, Action::Update) => {
                 policy.routers = Routers::parse(target.text("routers")).map_err(conflict)?;

@@ -28,6 +28,9 @@ pub(super) fn policy_parts(policy: &Policy, is_wanted: impl Fn(u32, &Rule) -> bo
     for (tag, owners) in &*policy.tag_owners {
         put(ResourceKind::TagOwners, tag, none().with_list("owners", owners));
     }
+    for (name, approvers) in &*policy.auto_approvers {
+        put(ResourceKind::AutoApprovers, name, none().with_list("approvers", approvers));
+    }
     for (_, rule) in policy.rules.iter().filter(|(number, rule)| is_wanted(**number, rule)) {
         put(ResourceKind::Rule, &rule.name, rule_fields(rule));
     }

@@ -74,6 +74,8 @@ named_enum! {
         Edited = "edited",
         /// A provider, and an identifier of a user who was deleted with restrictions: see `provider/revocation.rs`.
         FormerUser = "former_user",
+        /// A node or its owner, and the subnet of a route that an administrator took from that node.
+        RouteRefused = "route_refused",
     }
 }
 
@@ -199,7 +201,8 @@ impl Entry {
     /// An entry without an author.
     pub fn new(key: EntryKey, seq: Seq) -> Self {
         Self {
-            is_pinned: key.kind.is_revocation() || key.kind == EntryKind::NameUnaccepted,
+            is_pinned: key.kind.is_revocation()
+                || matches!(key.kind, EntryKind::NameUnaccepted | EntryKind::RouteRefused),
             key,
             seq,
             time_ms: 0,

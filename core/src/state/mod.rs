@@ -401,6 +401,8 @@ pub struct Cvlan {
     pub approval: Approval,
     /// Stock Tailscale clients may join.
     pub apps: bool,
+    /// The apps of one user may send each other files.
+    pub taildrop: bool,
     /// Event time.
     pub created_ms: u64,
     /// Event time.

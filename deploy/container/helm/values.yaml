@@ -24,6 +24,14 @@ people:
   serviceType: LoadBalancer
   annotations: {}
 
+# HAProxy between the Service of people.url and the controllers. Turn it on if Tailscale apps join: without it, they stay
+# with a silent controller until TCP gives up. It needs trustedProxies to contain the network of its pods.
+proxy:
+  enabled: false
+  image: docker.io/library/haproxy:3.2-alpine
+  replicas: 2
+  clusterDomain: cluster.local
+
 machines:
   # Required. The URLs at which machines reach nodePort over TCP and UDP: one for each Kubernetes node, or a load balancer's.
   # Example: [https://k1.example.net:30444, https://k2.example.net:30444]

@@ -41,6 +41,7 @@ pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<S
     revocations.extend(entries.filter(|it| it.is_revocation()).map(|it| it.seq.0));
     let mut restrictions = LostRestrictions::new(newest, &backup);
     let tokens = revived_tokens(newest, &backup);
+    let apps = signed_out_apps(newest, &backup);
 
     let mut state = backup;
     let mut candidates = Vec::new();
@@ -65,12 +66,32 @@ pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<S
         ));
     }
     lines.push(format!("lost        {} to repeat, up to event {last}", lines.len()));
+    lines.extend(apps);
     lines.extend((missing > 0).then(|| {
         format!(
             "WARNING     the file lacks {missing} of those events, so the list may be incomplete"
         )
     }));
     Ok(lines)
+}
+
+/// One line for each app whose key the backup lacks.
+fn signed_out_apps(newest: &State, backup: &State) -> Vec<String> {
+    let mut lines = Vec::new();
+    for tenant in newest.tenants.values() {
+        let apps = tenant.nodes.values().filter(|it| it.is_app() && !it.is_logged_out());
+        let unknown = apps.filter(|node| {
+            node.app()
+                .is_some_and(|app| backup.app_by_keys(&app.machine_key, &node.wg_key).is_none())
+        });
+        lines.extend(unknown.map(|app| {
+            format!(
+                "log in      app {} in {} has logged in since the backup, and must do so again",
+                app.name, tenant.record.slug
+            )
+        }));
+    }
+    lines
 }
 
 /// A deletion keeps a provider's user out only after a disabling, so both have to be repeated.

@@ -10,7 +10,7 @@ use crate::DERP_REGION;
 use crate::key::{DiscoKey, MachineKey, NodeKey};
 use crate::response::{self, EncodedPeer, PeerHostinfo, UserProfile, time_text};
 use crate::status::AppStatus;
-use cvlan_core::id::{NodeId, Seq};
+use cvlan_core::id::{NodeId, Seq, UserId};
 use cvlan_core::name::{DOMAIN, RESERVED_LABELS};
 use cvlan_core::net::disco::agent_key;
 use cvlan_core::node::app::number_of;
@@ -24,12 +24,25 @@ use std::sync::Arc;
 
 /// An expiry that is past on any clock.
 pub(crate) const EXPIRED_MS: u64 = 1_000;
-/// The user of all peers without an owner, as in Headscale.
+/// The user of all peers that have a tag or no owner, as in Headscale.
 const NO_OWNER: u64 = 2_147_455_555;
+/// No tag of a CVLAN has an upper-case letter.
+const NO_OWNER_TAG: &str = "tag:NoOwner";
 /// Marks a peer that the apps may suggest as an exit node.
 const SUGGEST_EXIT_NODE: &str = "suggest-exit-node";
-/// Makes the app answer AAAA queries for its peers.
-const PEER_AAAA: &str = "magicdns-aaaa";
+/// The attributes of every app.
+const ATTRIBUTES: [(&str, &[bool]); 5] = [
+    // Makes the app answer AAAA queries for its peers.
+    ("magicdns-aaaa", &[]),
+    // Without it, an app with `--ssh` refuses every change of its settings.
+    ("https://tailscale.com/cap/ssh", &[]),
+    // It grants nothing. Headscale sends it, and the next one.
+    ("https://tailscale.com/cap/is-admin", &[]),
+    ("default-auto-update", &[false]),
+    // The app would probe Tailscale's servers.
+    ("disable-captive-portal-detection", &[]),
+];
+const TAILDROP: &str = "https://tailscale.com/cap/file-sharing";
 
 pub(crate) fn zone(cvlan: &Cvlan) -> String {
     format!("{}.{DOMAIN}", cvlan.name)
@@ -46,8 +59,13 @@ pub(crate) fn addresses(tenant: &TenantState, node: &Node) -> impl Iterator<Item
     std::iter::once(node.ipv4.into()).chain(ipv6.map(IpAddr::V6))
 }
 
+/// A tagged node does not act as its owner, or `tailscale serve` would log it in as that user.
+pub(crate) fn user_of(node: &Node) -> Option<UserId> {
+    node.owner.filter(|_| node.is_personal())
+}
+
 pub(crate) fn owner_profile(state: &State, node: &Node) -> UserProfile {
-    let user = node.owner.and_then(|owner| state.users.get(&owner));
+    let user = user_of(node).and_then(|owner| state.users.get(&owner));
     UserProfile {
         id: owner_number(node),
         // The apps recognise this login name.
@@ -58,13 +76,13 @@ pub(crate) fn owner_profile(state: &State, node: &Node) -> UserProfile {
 
 /// An app merges its accounts that have one user id, so the id differs between CVLANs.
 fn owner_number(node: &Node) -> u64 {
-    node.owner.map_or(NO_OWNER, |owner| number_of(owner.0) ^ (number_of(node.cvlan.0) >> 1))
+    user_of(node).map_or(NO_OWNER, |owner| number_of(owner.0) ^ (number_of(node.cvlan.0) >> 1))
 }
 
 /// The account that an app shows. The app opens its PeerAPI to peers of the same user, whatever the packet filter
-/// allows. So an app without an owner gets a user that no peer has.
+/// allows. So an app that acts as no user gets a user that no peer has.
 pub fn own_profile(state: &State, tenant: &TenantState, node: &Node) -> UserProfile {
-    match tenant.cvlans.get(&node.cvlan).filter(|_| node.owner.is_none()) {
+    match tenant.cvlans.get(&node.cvlan).filter(|_| user_of(node).is_none()) {
         None => owner_profile(state, node),
         Some(cvlan) => {
             let name = format!("{}.{}", cvlan.record.name, tenant.record.slug);
@@ -119,6 +137,7 @@ fn common_entry(
         },
         created: Some(time_text(node.created_ms)),
         cap: status.map(|status| status.capability),
+        tags: node.tags.iter().map(|tag| format!("tag:{tag}")).collect(),
         machine_authorized: true,
         online: true,
         ..response::Node::default()
@@ -135,12 +154,13 @@ pub(crate) fn own_entry(
     let is_expired = node.status == Status::Expired;
     let expires_ms =
         is_expired.then_some(EXPIRED_MS).or(node.details.authorization().key_expires_ms);
+    let taildrop = (cvlan.taildrop && node.is_personal()).then_some((TAILDROP, &[][..]));
+    let attributes = ATTRIBUTES.into_iter().chain(taildrop);
 
     response::Node {
         key_expiry: expires_ms.map(time_text),
         machine_authorized: is_expired || node.status == Status::Active,
-        cap_map: [(PEER_AAAA, ())].into(),
-        tags: node.tags.iter().map(|tag| format!("tag:{tag}")).collect(),
+        cap_map: attributes.map(|(name, values)| (name, values.to_vec())).collect(),
         ..common_entry(tenant, cvlan, node, status)
     }
 }
@@ -158,7 +178,12 @@ pub(crate) fn peer_entry(
     };
 
     if peer.allowed_ips.iter().any(|prefix| prefix.prefix_len() == 0) {
-        peer.cap_map.insert(SUGGEST_EXIT_NODE, ());
+        peer.cap_map.insert(SUGGEST_EXIT_NODE, Vec::new());
+    }
+
+    // The client takes a peer without tags for a user's.
+    if node.tags.is_empty() && node.owner.is_none() {
+        peer.tags.push(NO_OWNER_TAG.to_owned());
     }
 
     peer.is_wire_guard_only = !node.has_client();

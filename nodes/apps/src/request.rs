@@ -1,9 +1,10 @@
 //! The requests of an app. Unknown fields are ignored, and any field may be absent.
 
 use crate::key::{DiscoKey, NodeKey};
-use cvlan_core::name::sanitize_text;
+use cvlan_core::name::{NAME_MAX, TAGS_MAX, sanitize_text};
 use cvlan_proto::v1::NodeAbout;
 use ipnet::IpNet;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of a request body.
@@ -77,6 +78,9 @@ pub struct Hostinfo {
     #[serde(rename = "ExitNodeID")]
     pub exit_node_id: String,
     pub services: Option<Vec<Service>>,
+    request_tags: Option<Vec<String>>,
+    #[serde(rename = "sshHostKeys")]
+    ssh_host_keys: Option<Vec<IgnoredAny>>,
 }
 
 /// A port on which an app listens.
@@ -88,6 +92,20 @@ pub struct Service {
 }
 
 impl Hostinfo {
+    /// The tags of `--advertise-tags`, in our spelling. An excess stays large enough to be rejected.
+    pub fn advertised_tags(&self) -> Vec<String> {
+        let name = |word: &String| {
+            let name = sanitize_text(word.strip_prefix("tag:").unwrap_or(word));
+            name.to_ascii_lowercase().chars().take(NAME_MAX + 1).collect()
+        };
+        self.request_tags.iter().flatten().take(TAGS_MAX + 1).map(name).collect()
+    }
+
+    /// An app has host keys only while it runs Tailscale SSH.
+    pub fn runs_ssh(&self) -> bool {
+        self.ssh_host_keys.as_ref().is_some_and(|keys| !keys.is_empty())
+    }
+
     /// The details that the log records. Phones may report the host name `localhost`.
     pub fn about(&self) -> NodeAbout {
         let bounded = |text: &str| sanitize_text(text).chars().take(TEXT_MAX).collect();

@@ -9,17 +9,18 @@ use crate::filter::packet_filter;
 use crate::key::NodeKey;
 use crate::peer::{
     EXPIRED_MS, PeerCache, addresses, encode_peer, own_entry, own_profile, owner_profile,
-    peer_entry, routes,
+    peer_entry, routes, user_of,
 };
 use crate::response::{
     self, DebugSettings, DnsConfig, EncodedPeer, MapResponse, UserProfile, time_text,
 };
-use crate::status::StatusTable;
+use crate::status::{AppStatus, SSH_UNSUPPORTED, StatusTable};
 use cvlan_core::id::{Checkpoint, NodeId};
 use cvlan_core::policy::allow_list::{AllowList, AllowListCache};
 use cvlan_core::state::{Node, Reached, Status, TenantState};
 use cvlan_core::sync::network_map::{NodeView, node_view};
 use cvlan_core::sync::{Capabilities, MapTracker, MapUpdate, Preparation, SharedPeers, View};
+use imbl::ordmap::DiffItem;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -128,7 +129,8 @@ impl MapSession {
             None => self.remove_network(&mut response),
         }
         self.add_own_entry(sources, tenant, node, &mut response);
-        response.health = self.health.if_changed(self.warnings(node));
+        response.health =
+            self.health.if_changed(self.warnings(node, sources.statuses.get(node.id)));
 
         self.checkpoint = Checkpoint { epoch: sources.log.epoch, seq: sources.log.seq };
         self.status_version = sources.statuses.version();
@@ -205,7 +207,8 @@ impl MapSession {
         let status = sources.statuses.get(node.id).map(Arc::as_ref);
         let own =
             Some(response::Node { user: profile.id, ..own_entry(tenant, cvlan, node, status) });
-        if own == self.own {
+        // The client's status reads a new profile only when it rebuilds its map, as it does for its own entry.
+        if own == self.own && response.user_profiles.is_empty() {
             return;
         }
 
@@ -216,13 +219,21 @@ impl MapSession {
         }
     }
 
-    fn warnings(&self, node: &Node) -> Vec<String> {
+    fn warnings(&self, node: &Node, status: Option<&Arc<AppStatus>>) -> Vec<String> {
         // The app explains an expiry itself.
         let cause = node.status.explain(&node.name).filter(|_| node.status != Status::Expired);
         let cause =
             cause.map(|(cause, _)| format!("{} {cause}; ask your administrator", node.name));
         let is_truncated = self.allow_list.as_ref().is_some_and(|list| list.is_truncated);
-        cause.into_iter().chain(is_truncated.then(|| FILTER_TRUNCATED.to_owned())).collect()
+        let ssh = status.filter(|it| it.runs_ssh).map(|_| SSH_UNSUPPORTED.to_owned());
+        let mut advertised = status.into_iter().flat_map(|it| &it.advertised_tags);
+        let missing_tag = advertised.find(|tag| !node.tags.contains(tag)).map(|tag| {
+            format!("this app advertises tag:{tag}, but does not have it; log in again with --force-reauth, or ask your administrator")
+        });
+        [cause, is_truncated.then(|| FILTER_TRUNCATED.to_owned()), ssh, missing_tag]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     fn add_network(&mut self, sources: &Sources<'_>, view: NodeView, response: &mut MapResponse) {
@@ -329,6 +340,7 @@ impl MapSession {
             );
         }
         changed.extend(sources.statuses.changed_after(self.status_version).map(|(_, node)| node));
+        changed.extend(retagged_nodes(before, view));
 
         let mut peers = Vec::new();
         for id in changed {
@@ -342,7 +354,7 @@ impl MapSession {
 
         // Older clients rebuild their whole map for a response with profiles.
         let has_new_owner = |peer: &&Arc<Node>| {
-            before.peer_node(peer.id).is_none_or(|known| known.owner != peer.owner)
+            before.peer_node(peer.id).is_none_or(|known| user_of(known) != user_of(peer))
         };
         let introduced: Vec<_> = peers.iter().copied().filter(has_new_owner).collect();
         response.user_profiles = profiles(sources, &introduced);
@@ -385,8 +397,17 @@ impl MapSession {
     }
 }
 
+/// Apps see their peers' tags, which the maps of agents omit.
+fn retagged_nodes(before: &NodeView, view: &NodeView) -> Vec<NodeId> {
+    let retagged = before.tenant.nodes.diff(&view.tenant.nodes).filter_map(|item| match item {
+        DiffItem::Update { old: (_, old), new: (id, new) } if old.tags != new.tags => Some(*id),
+        _ => None,
+    });
+    retagged.collect()
+}
+
 fn profiles(sources: &Sources<'_>, peers: &[&Arc<Node>]) -> Vec<UserProfile> {
     let mut owners = BTreeSet::new();
-    let distinct = peers.iter().filter(|peer| owners.insert(peer.owner));
+    let distinct = peers.iter().filter(|peer| owners.insert(user_of(peer)));
     distinct.map(|peer| owner_profile(sources.log.state, peer)).collect()
 }

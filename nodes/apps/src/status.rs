@@ -1,9 +1,11 @@
 //! The soft state of apps. It changes whenever an app starts or roams, so it stays out of the log.
 
 use crate::key::DiscoKey;
-use crate::request::{MapRequest, Service};
+use crate::request::{Hostinfo, MapRequest, Service};
+use cvlan_core::fault::{SSH_INTERCEPTED, new_fault};
 use cvlan_core::id::NodeId;
 use cvlan_core::state::{Node, State};
+use cvlan_proto::v1::Fault;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,8 @@ use std::sync::Arc;
 pub const ENDPOINTS_MAX: usize = 32;
 /// The services through which an exit node answers DNS queries. Peers learn of no other open port.
 const PEER_API: [&str; 3] = ["peerapi4", "peerapi6", "peerapi-dns-proxy"];
+
+pub const SSH_UNSUPPORTED: &str = "Tailscale SSH is not supported, so port 22 refuses every login; to use sshd, run `tailscale set --ssh=false` on this app";
 
 /// An app's last report. Controllers exchange it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +31,8 @@ pub struct AppStatus {
     pub services: Vec<Service>,
     /// The number of the selected exit node.
     pub exit_node: Option<u64>,
+    pub runs_ssh: bool,
+    pub advertised_tags: Vec<String>,
 }
 
 impl AppStatus {
@@ -44,7 +50,13 @@ impl AppStatus {
             endpoints: endpoints.filter(is_remote_unicast).take(ENDPOINTS_MAX).collect(),
             services: PEER_API.iter().filter_map(service).cloned().collect(),
             exit_node: hostinfo.and_then(|info| info.exit_node_id.parse().ok()),
+            runs_ssh: hostinfo.is_some_and(Hostinfo::runs_ssh),
+            advertised_tags: hostinfo.map(Hostinfo::advertised_tags).unwrap_or_default(),
         }
+    }
+
+    pub fn faults(&self) -> Vec<Fault> {
+        Vec::from_iter(self.runs_ssh.then(|| new_fault(SSH_INTERCEPTED, SSH_UNSUPPORTED)))
     }
 }
 

@@ -24,6 +24,11 @@ impl TailscaleRelease {
         Self::find("tailscale")
     }
 
+    /// The newest release with SSH, `serve` and Taildrop. Only `make soak` installs it.
+    pub fn full() -> Option<Self> {
+        Self::find("tailscale-full")
+    }
+
     /// The oldest supported release. Only `make soak` installs it.
     pub fn oldest() -> Option<Self> {
         Self::find("tailscale-oldest")
@@ -55,6 +60,7 @@ impl<'a> Tailscale<'a> {
 
         std::fs::create_dir(client.file("etc")).unwrap();
         std::fs::write(client.file("etc/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
+        std::fs::write(client.file("etc/passwd"), "root:x:0:0::/:/bin/sh\n").unwrap();
         std::fs::copy(ca_file, client.file("ca.pem")).unwrap();
         client.restart();
         client

@@ -77,5 +77,6 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Cvlan, Error>
         self_service: None,
         approval: None,
         apps: None,
+        taildrop: None,
     })
 }

@@ -48,8 +48,8 @@ function useSitesRefresh(tenantId: string): () => Promise<void> {
 }
 
 /** The controller's configuration has a placeholder for the pre-shared key. */
-export const settingsOf = ({ strongswan }: Pick<Site, "strongswan">, secret: string): string =>
-  strongswan.replace('"SECRET"', `"${secret}"`);
+export const settingsOf = (site: Pick<Site, "strongswan" | "swanctlConf">, secret: string): string =>
+  (site.swanctlConf ?? site.strongswan).replace('"SECRET"', `"${secret}"`);
 
 const secretMake = () =>
   Array.from(crypto.getRandomValues(new Uint8Array(SECRET_BYTES)), (byte) => byte.toString(16).padStart(2, "0")).join(

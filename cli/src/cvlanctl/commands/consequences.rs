@@ -6,6 +6,7 @@ use crate::failure::Failure;
 use crate::output::print::{print_message, text, time};
 use cvlan_core::gateway::offline_vpp::offline_vpp_warning;
 use cvlan_core::name::plural;
+use cvlan_core::policy::app_limits::unreached_warning;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::{Value, json};
 
@@ -57,6 +58,13 @@ impl Consequences {
         let body = json!({"nodes": ids, "disable": disable});
         parse(client.post(&format!("{tenant_path}/nodes:consequences"), Some(body)).await)
             .map(Self::or_warn)
+    }
+
+    /// Warns if a VPP of the gateway at `path` would not learn of a change. A failure must not prevent that change.
+    pub async fn warn_of_offline_vpps(client: &mut Client, path: &str) {
+        let mut list = fetch(client, path).await.ok().flatten().unwrap_or_default();
+        list.items.retain(|item| item.effect == "still_forwards");
+        Self(ConsequenceList { omitted: 0, ..list }).warn();
     }
 
     /// Prints one warning for each effect.
@@ -132,6 +140,8 @@ impl Consequences {
             ". `cvlanctl domain update DOMAIN --servers ADDRESS` sets another one",
         );
         lines.extend(self.with_effect("still_forwards").map(|it| offline_vpp_warning(&it.name)));
+        lines
+            .extend(unreached_warning(self.with_effect("keeps_map").map(|it| &*it.name).collect()));
         for effect in ["unmatched", "loses_member", "enrols_again"] {
             lines.extend(self.with_effect(effect).take(NAMED_MAX).map(sentence));
             let more = self.with_effect(effect).count().saturating_sub(NAMED_MAX);

@@ -183,6 +183,22 @@ fn print_hint(route: &Value) {
     }
 }
 
+/// An exit node usually has a default route for each IP family.
+async fn warn_of_other_default_route(client: &mut Client, tenant_path: &str, deleted: &Value) {
+    let target = match text(deleted, "prefix").as_str() {
+        "0.0.0.0/0" => "::/0",
+        "::/0" => "0.0.0.0/0",
+        _ => return,
+    };
+    let other = RouteSelector { target: target.to_owned(), via: Some(text(deleted, "viaId")) };
+    if other.find(client, tenant_path).await.is_ok() {
+        let via = text(deleted, "via");
+        print_message(&format!(
+            "note: {via} still has a route to {target}; to delete it: cvlanctl route delete {target} --via {via}"
+        ));
+    }
+}
+
 fn fault(route: &Value) -> &Value {
     route.get("fault").unwrap_or(&Value::Null)
 }
@@ -247,7 +263,9 @@ impl Verb {
                 NOUN.list(global, routes, &none)
             }
             Self::Get(which) => {
-                NOUN.print_details(global, &which.find(&mut client, &tenant_path).await?, &none)
+                let route = which.find(&mut client, &tenant_path).await?;
+                print_hint(&route);
+                NOUN.print_details(global, &route, &none)
             }
             Self::Update { which, new_via, how } => {
                 let path = path(&tenant_path, &which.find(&mut client, &tenant_path).await?)?;
@@ -282,6 +300,7 @@ impl Verb {
                 confirm(&format!("delete the route to {name}"), yes)?;
                 client.delete(&path(&tenant_path, &route)?).await?;
                 print_message(&format!("deleted the route to {name}"));
+                warn_of_other_default_route(&mut client, &tenant_path, &route).await;
                 Ok(())
             }
         }

@@ -3,6 +3,7 @@
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX, segment};
 use crate::api::target::{DeleteArgs, Target, find, find_for_delete, find_only};
+use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
 use crate::complete::cvlans;
 use crate::failure::Failure;
@@ -19,17 +20,6 @@ use std::path::{Path, PathBuf};
 
 /// The controller's placeholder for the pre-shared key.
 const SECRET: &str = "SECRET";
-
-/// `swanctl.conf` cannot set these timers.
-const TIMERS: &str = "\
-# Behind NAT, strongSwan needs 3 minutes to notice a restart of the gateway. For 15 seconds,
-# put these lines into /etc/strongswan.d/cvlan.conf, and restart strongSwan:
-#   charon {
-#     retransmit_timeout = 2
-#     retransmit_base = 1
-#     retransmit_tries = 4
-#   }
-";
 
 /// Site subcommands.
 #[derive(Subcommand)]
@@ -131,10 +121,8 @@ fn generate_secret() -> Result<String, Failure> {
 
 /// Returns the router's strongSwan configuration with the secret filled in.
 fn settings(site: &Value, secret: &str) -> String {
-    // The released field lacks the timers, and the only PRF with which VPP announces a restart.
-    let settings = text(site, "strongswan")
-        .replacen("connections {", &format!("{TIMERS}connections {{"), 1)
-        .replace("-prfsha384-modp", "-prfsha384-prfsha256-modp");
+    let settings =
+        text(site, if site.get("swanctlConf").is_some() { "swanctlConf" } else { "strongswan" });
     settings.trim_end().replace(&format!("\"{SECRET}\""), &format!("\"{secret}\""))
 }
 
@@ -169,6 +157,9 @@ impl Verb {
                 let site = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await?;
                 let name = NOUN.name_of(&site);
                 let dependents = format!("with the route to {}", text(&site, "network"));
+                let gateway =
+                    format!("{tenant_path}/cvlans/{}/gateway", segment(&text(&site, "cvlanId"))?);
+                Consequences::warn_of_offline_vpps(&mut client, &gateway).await;
                 confirm(&format!("delete site {name}, {dependents}"), yes)?;
                 client
                     .delete(&format!("{tenant_path}/sites/{}", segment(&text(&site, "id"))?))

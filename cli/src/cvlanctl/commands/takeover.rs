@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::import::headscale::config::{Config, PolicySource};
 use crate::import::headscale::database::Database;
 use crate::import::headscale::node::parse_key;
-use crate::import::headscale::{Conversion, WIDER, convert};
+use crate::import::headscale::{Conversion, SSH, WIDER, convert};
 use crate::output::print::{Format, document, print_message, sanitize, table};
 use crate::output::prompt::confirm;
 use clap::Args;
@@ -235,6 +235,11 @@ fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
 fn advise(report: &v1::TakeoverReport) {
     if report.items.iter().any(|it| it.action == WIDER) {
         print_message("warning: the rules marked `wider` can allow more than in Headscale");
+    }
+    if report.items.iter().any(|it| it.kind == SSH) {
+        print_message(
+            "warning: the nodes marked `ssh` lose port 22; run `tailscale set --ssh=false` on each before the move",
+        );
     }
     if report.items.iter().any(|it| it.detail == DELETED_HERE) {
         print_message(

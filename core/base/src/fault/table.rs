@@ -15,6 +15,7 @@ pub const PORT_TAKEN: &str = "port_taken";
 pub const ROUTE_SHADOWED: &str = "route_shadowed";
 pub const RULES_NOT_INSTALLED: &str = "rules_not_installed";
 pub const RULES_UNENFORCED: &str = "rules_unenforced";
+pub const SSH_INTERCEPTED: &str = "ssh_intercepted";
 pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
 pub const TRANSLATION_UNSUPPORTED: &str = "translation_unsupported";
 pub const TUNNEL_DOWN: &str = "tunnel_down";
@@ -228,6 +229,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Host unprotected",
         meaning: "`cvland` cannot install its nftables rules, so hosts of the local network can reach the machine's CVLAN addresses.",
         remedy: "Install nftables on the machine. The detail names any other cause.",
+    },
+    FaultKind {
+        code: SSH_INTERCEPTED,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Port 22 blocked",
+        meaning: "The app runs Tailscale SSH, which takes port 22 from `sshd` and refuses every login.",
+        remedy: "Run `tailscale set --ssh=false` on the machine.",
     },
     FaultKind {
         code: ROUTE_SHADOWED,

@@ -182,7 +182,9 @@ impl Takeover<'_> {
             rules.flat_map(|it| [&mut it.from, &mut it.except, &mut it.to, &mut it.to_except]);
         let tests = request.tests.iter_mut().flat_map(|test| [&mut test.from, &mut test.to]);
         let tags = request.tag_owners.iter_mut().flat_map(|section| &mut section.items);
-        for selector in rules.chain(tests).chain(tags.map(|tag| &mut tag.owners)).flatten() {
+        let routes = request.auto_approvers.iter_mut().flat_map(|section| &mut section.items);
+        let delegates = tags.map(|tag| &mut tag.owners).chain(routes.map(|it| &mut it.approvers));
+        for selector in rules.chain(tests).chain(delegates).flatten() {
             *selector = self.with_user_ids(selector)?;
         }
 

@@ -2,6 +2,7 @@
 
 use super::data::has_node_at;
 use crate::event::timestamp;
+use crate::name::DOMAIN;
 use crate::net::internet::{host_local_ranges, non_internet_ranges};
 use crate::rejection::Rejection;
 use crate::state::name_table::{NameEntry, NameKind};
@@ -90,12 +91,8 @@ impl NameEntry {
             self.live.nodes.iter().filter_map(|id| tenant.nodes.get(id)).collect();
         nodes.sort_by_key(|node| &node.name);
         let has_targets = !nodes.is_empty() || !self.data.addresses().is_empty();
-        let with_apps = cvlan.filter(|cvlan| cvlan.apps).map(|cvlan| self.name.absolute(cvlan));
-        let warning = with_apps.filter(|name| name.starts_with("*.")).map(|name| {
-            format!(
-                "apps cannot resolve the wildcard {name}; add a record for each name that they need"
-            )
-        });
+        let warning =
+            cvlan.filter(|cvlan| cvlan.apps).and_then(|cvlan| self.app_warning(tenant, cvlan));
         let translated =
             self.data.addresses().iter().find_map(|it| translation_warning(tenant, cvlan?, *it));
         v1::DnsName {
@@ -114,6 +111,28 @@ impl NameEntry {
             revision: self.revision.0,
             warning: translated.or(warning),
         }
+    }
+
+    /// An app supports no wildcards. It gets the queries for a record only by a route, which also takes the names below it.
+    fn app_warning(&self, tenant: &TenantState, cvlan: &Cvlan) -> Option<String> {
+        let name = self.name.absolute(cvlan);
+        if name.starts_with("*.") {
+            return Some(format!(
+                "apps cannot resolve the wildcard {name}; add a record for each name that they need"
+            ));
+        }
+
+        let domains = tenant.names.in_cvlan(cvlan.id).filter(|it| it.kind() == NameKind::Domain);
+        let mut routed =
+            domains.map(|it| it.name.absolute(cvlan)).chain([format!("{}.{DOMAIN}", cvlan.name)]);
+        let is_routed = routed
+            .any(|domain| domain == "." || domain == name || name.ends_with(&format!(".{domain}")));
+        (!is_routed).then(|| {
+            format!(
+                "on apps, this record hides all names below {name}, and its other record types; to keep them, run \
+                 `cvlanctl domain add {name} --servers ADDRESS`"
+            )
+        })
     }
 
     pub fn to_domain_proto(&self, tenant: &TenantState) -> v1::DnsDomain {

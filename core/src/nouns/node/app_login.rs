@@ -14,7 +14,7 @@ use crate::nouns::device::{MachineInfo, check_machine};
 use crate::nouns::node::admission::{self, Applicant, Grant};
 use crate::nouns::node::app::apps_off;
 use crate::nouns::node::change::deleted_for;
-use crate::nouns::node::own::{Owner, not_a_tenant_user};
+use crate::nouns::node::own::{Owner, TAG_NOT_OWNED, not_a_tenant_user};
 use crate::nouns::node::{authorization, ephemeral, index};
 use crate::nouns::token;
 use crate::rejection::Rejection;
@@ -67,10 +67,10 @@ impl AppLogin {
         state: &State,
         ctx: &Context,
         tenant: &TenantState,
-    ) -> Result<Option<Kind>, Rejection> {
+    ) -> Result<Vec<Kind>, Rejection> {
         check_machine(&self.machine, &self.node_key)?;
         if self.is_repeated(state) {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         if state.has_wg_key(&self.node_key) {
             let detail = "this node key is already in use; log out in the app, then log in again";
@@ -80,11 +80,22 @@ impl AppLogin {
         match &self.credential {
             Credential::Token { id, key } => self
                 .with_token(state, ctx, tenant, token::usable_token(tenant, ctx, *id, *key)?)
-                .map(Some),
-            Credential::User { id, request, key_expires_ms } => self
-                .with_user(ctx, tenant, Owner::new(state, tenant, *id)?, request, *key_expires_ms)
-                .map(Some),
+                .map(|kind| vec![kind]),
+            Credential::User { id, request, key_expires_ms } => self.with_user(
+                ctx,
+                tenant,
+                Owner::new(state, tenant, *id)?,
+                request,
+                *key_expires_ms,
+            ),
         }
+    }
+
+    /// Returns true if the login asks for other tags than a node of its installation has.
+    pub(crate) fn may_retag(&self, state: &State) -> bool {
+        let Credential::User { request, .. } = &self.credential else { return false };
+        let mut nodes = state.apps_of_machine(&self.machine_key);
+        !request.tags.is_empty() && nodes.any(|node| *node.tags != *request.tags)
     }
 
     fn is_repeated(&self, state: &State) -> bool {
@@ -132,7 +143,7 @@ impl AppLogin {
         owner: Owner<'_>,
         request: &v1::OwnAppLoginRequest,
         key_expires_ms: u64,
-    ) -> Result<Kind, Rejection> {
+    ) -> Result<Vec<Kind>, Rejection> {
         let requested = tenant.cvlan_find(&request.cvlan).map(|it| it.record.id);
         let existing = owner
             .apps_of_machine(self.machine_key)
@@ -143,17 +154,13 @@ impl AppLogin {
         };
         let cvlan = tenant.cvlans.get(&cvlan).filter(|it| it.record.apps).ok_or_else(apps_off)?;
 
-        match existing {
-            Some(node) => {
-                let expires = node.details.authorization().key_expires_ms.is_some();
-                Ok(self.logged_in(node, expires.then_some(key_expires_ms)))
-            }
-            None => self.created(
-                ctx,
-                tenant,
-                Grant::of_user(ctx, owner, cvlan, request, key_expires_ms)?,
-            ),
-        }
+        let Some(node) = existing else {
+            let grant = Grant::of_user(ctx, owner, cvlan, request, key_expires_ms)?;
+            return Ok(vec![self.created(ctx, tenant, grant)?]);
+        };
+        let expires = node.details.authorization().key_expires_ms.is_some();
+        let logged_in = self.logged_in(node, expires.then_some(key_expires_ms));
+        Ok([logged_in].into_iter().chain(owner.replace_tags(node, &request.tags)?).collect())
     }
 
     fn token_id(&self) -> String {
@@ -194,6 +201,15 @@ impl Token {
     pub fn admits_apps(&self) -> bool {
         self.owner.is_none() && self.replaced_machine().is_none()
     }
+}
+
+/// Rejects an app that advertises a tag which its token does not give. Without that tag, a deny for it would not apply.
+pub fn check_advertised_tags(token: &Token, advertised: &[String]) -> Result<(), Rejection> {
+    let Some(tag) = advertised.iter().find(|tag| !token.tags.contains(tag)) else { return Ok(()) };
+    let detail = format!(
+        "this token does not give tag:{tag}; omit --advertise-tags, or ask for a token with `cvlanctl token create --tag {tag}`"
+    );
+    Err(Rejection::forbidden(TAG_NOT_OWNED, detail))
 }
 
 /// Another token resumes a node only if it would create the same one. Otherwise a guest's token could resume a server.

@@ -17,6 +17,8 @@ use uuid::Uuid;
 pub const EXPIRIES_MAX: usize = 1_000;
 /// Maximum number of nodes that one user owns.
 pub const OWNED_NODES_MAX: usize = 1_000;
+/// Among the values of a deleted node's ledger entry. A revert does not renew such a key.
+pub(crate) const KEY_EXPIRED: &str = "key_expired";
 /// The leader records an expiry within this time, or else postpones it.
 const EXPIRY_WINDOW_MS: u64 = 3_600_000;
 /// A whole day, so that a postponed key also expires at night.
@@ -116,6 +118,32 @@ pub(super) fn renew(node: &Node, expires_ms: u64) -> Option<Kind> {
     Some(Kind::KeyRenewed(v1::NodeKeyRenewed { node_id, key_expires_at }))
 }
 
+/// `expiry` is `now` or `off`.
+pub(super) fn change_expiry(node: &Node, expiry: &str) -> Result<Option<Kind>, Rejection> {
+    let (node_id, current) = (node.id.text(), node.details.authorization());
+    match expiry {
+        "now" if node.owner.is_none() && !node.is_app() => {
+            let name = &node.name;
+            let detail = format!(
+                "{name} has no owner who could renew its key; cut it off with `cvlanctl node disable {name}`"
+            );
+            Err(Rejection::conflict("key_expiry_invalid", detail))
+        }
+        "now" => {
+            let expired = Kind::KeyExpired(v1::NodeKeyExpired { node_id, early: Some(true) });
+            Ok((!current.is_expired).then_some(expired))
+        }
+        "off" => {
+            let renewed = Kind::KeyRenewed(v1::NodeKeyRenewed { node_id, key_expires_at: None });
+            Ok((current.is_expired || current.key_expires_ms.is_some()).then_some(renewed))
+        }
+        _ => {
+            let detail = format!("unknown key expiry {expiry:?}; use now or off");
+            Err(Rejection::invalid("key_expiry_invalid", detail))
+        }
+    }
+}
+
 pub(super) fn expire(tenant: &TenantState, ctx: &Context, ids: &[NodeId]) -> Vec<Kind> {
     let is_due = |id: &&NodeId| {
         tenant.nodes.get(*id).map(|node| node.details.authorization()).is_some_and(|it| {
@@ -123,7 +151,9 @@ pub(super) fn expire(tenant: &TenantState, ctx: &Context, ids: &[NodeId]) -> Vec
         })
     };
     let due: BTreeSet<&NodeId> = ids.iter().take(EXPIRIES_MAX).filter(is_due).collect();
-    due.into_iter().map(|id| Kind::KeyExpired(v1::NodeKeyExpired { node_id: id.text() })).collect()
+    due.into_iter()
+        .map(|id| Kind::KeyExpired(v1::NodeKeyExpired { node_id: id.text(), early: None }))
+        .collect()
 }
 
 pub(super) fn announce_expiries(tenant: &TenantState, ctx: &Context) -> Vec<Kind> {
@@ -191,9 +221,15 @@ pub(super) fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, kind: &Ki
         Kind::LoggedOut(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
             it.is_logged_out = true;
         }),
-        Kind::KeyExpired(e) => update(state, stamp, (tenant, NodeId::of(&e.node_id)), |_, it| {
-            it.is_expired = true;
-        }),
+        Kind::KeyExpired(e) => {
+            update(state, stamp, (tenant, NodeId::of(&e.node_id)), |owner, it| {
+                it.is_expired = true;
+                // An owner renews only a key that has an expiry.
+                if e.early() {
+                    it.key_expires_ms = owner.map(|_| stamp.time_ms);
+                }
+            })
+        }
         _ => {}
     }
 }

@@ -8,7 +8,7 @@ use crate::nouns::device::exit;
 use crate::nouns::device::normalize_tags;
 use crate::nouns::gateway::no_gateway;
 use crate::nouns::node::address::change_address;
-use crate::nouns::node::authorization::change_owner;
+use crate::nouns::node::authorization::{change_expiry, change_owner};
 use crate::rejection::{Rejection, level_needed};
 use crate::state::ledger::EntryKind;
 use crate::state::pending_change::check_not_provisional;
@@ -38,6 +38,7 @@ pub(crate) fn decide_update(
         upgrade_to,
         owner,
         address,
+        key_expiry,
         description: _,
     } = request;
     let (node_id, mut kinds) = (node.id.text(), Vec::new());
@@ -72,6 +73,9 @@ pub(crate) fn decide_update(
     }
     if let Some(owner) = owner {
         kinds.extend(change_owner(state, tenant, node, owner)?);
+    }
+    if let Some(expiry) = key_expiry {
+        kinds.extend(change_expiry(node, expiry)?);
     }
     if let Some(address) = address {
         kinds.extend(change_address(tenant, ctx, node, address)?);

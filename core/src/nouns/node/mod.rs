@@ -29,8 +29,8 @@ use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin, TimerSupport};
 use crate::event::{
-    DETAILS_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, Stamp, check_revision, timestamp,
-    timestamp_ms,
+    DETAILS_LEVEL, Fact, GATEWAYS_LEVEL, LEVEL_7, LEVEL_8, LEVEL_10, Stamp, check_revision,
+    timestamp, timestamp_ms,
 };
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId, TokenId};
 use crate::machine::{Context, Unreadable};
@@ -232,6 +232,9 @@ impl NodeCommand {
         id: NodeId,
         request: v1::NodeUpdateRequest,
     ) -> Result<Self, Rejection> {
+        if request.key_expiry.is_some() {
+            level_needed(level, LEVEL_10)?;
+        }
         if request.owner.is_some() || request.address.is_some() {
             level_needed(level, LEVEL_8)?;
         }
@@ -367,7 +370,7 @@ impl Noun for NodeCommand {
             Self::Leave { id, csr_key_hash, .. } => {
                 ephemeral::leave(tenant_state, *id, csr_key_hash).into_iter().collect()
             }
-            Self::AppLogin(login) => Vec::from_iter(login.decide(state, ctx, tenant_state)?),
+            Self::AppLogin(login) => login.decide(state, ctx, tenant_state)?,
             Self::AppLogout { id, node_key, .. } => {
                 Vec::from_iter(app_login::log_out(tenant_state, *id, node_key))
             }
@@ -547,6 +550,7 @@ impl Noun for NodeCommand {
     }
 
     fn effects(_: EventOrigin, event: &v1::NodeEvent) -> Effects {
+        const EXPIRY_STAYS: &str = "a rollback never changes the expiry of a key";
         match &event.kind {
             Some(Kind::Replaced(_) | Kind::LoggedOut(_)) => Effects::FINAL,
             Some(Kind::Updated(e)) if e.upgrade_to.is_some() => {
@@ -560,6 +564,10 @@ impl Noun for NodeCommand {
                 timer: TimerSupport::InChangeSet("a rollback cannot withdraw a WireGuard file"),
                 ..Effects::NONE
             },
+            Some(Kind::KeyExpired(e)) if e.early() => Effects::FINAL.without_rollback(EXPIRY_STAYS),
+            Some(Kind::KeyRenewed(e)) if e.key_expires_at.is_none() => {
+                Effects::NONE.without_rollback(EXPIRY_STAYS)
+            }
             // After a restore, the timer expires the key again.
             Some(Kind::KeyExpired(_)) => Effects::NONE,
             Some(

@@ -26,6 +26,7 @@ pub const OWN_NODES_MAX: usize = 25;
 /// Maximum number of unexpired tokens per user, used or not.
 pub const OWN_TOKENS_MAX: usize = 10;
 pub const OWN_TOKEN_LIFETIME_MS: u64 = 15 * 60_000;
+pub const TAG_NOT_OWNED: &str = "tag_not_owned";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OwnCommand {
@@ -165,7 +166,24 @@ impl<'s> Owner<'s> {
         let detail = format!(
             "you may not add or remove the tag {tag:?}; an administrator can allow it in the policy's tagOwners"
         );
-        Err(Rejection::forbidden("tag_not_owned", detail))
+        Err(Rejection::forbidden(TAG_NOT_OWNED, detail))
+    }
+
+    /// Replaces those tags of a node that the user may use. An empty list changes nothing.
+    pub(super) fn replace_tags(
+        self,
+        node: &Node,
+        wanted: &[String],
+    ) -> Result<Option<Kind>, Rejection> {
+        tags_check(wanted)?;
+        self.check_tags(wanted.iter().filter(|tag| !node.tags.contains(tag)))?;
+        let kept = node.tags.iter().filter(|tag| self.check_tags(std::iter::once(*tag)).is_err());
+        let tags = normalize_tags(kept.chain(wanted).cloned().collect());
+        tags_check(&tags)?;
+
+        let is_change = !wanted.is_empty() && *node.tags != *tags;
+        Ok(is_change
+            .then(|| Kind::TagsChanged(v1::NodeTagsChanged { node_id: node.id.text(), tags })))
     }
 
     /// Checks that the user may add one more node, and returns its authorization.

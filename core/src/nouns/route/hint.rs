@@ -19,7 +19,10 @@ impl Route {
         let bypass = self
             .is_network()
             .then(|| tenant.find_bypass(None, self.via, self.subnet(), self.prefix));
-        bypass.flatten().or_else(|| self.other_site_hint(tenant))
+        bypass
+            .flatten()
+            .or_else(|| self.deletion_hint(tenant))
+            .or_else(|| self.other_site_hint(tenant))
     }
 
     /// Describes an allow rule that stops matching this route's hosts if it moves to `prefix`.

@@ -12,6 +12,7 @@
 //! A machine may advertise subnets. Such an offer is a route that awaits an administrator's
 //! approval. Until then it affects no traffic, no other route and no CVLAN range.
 
+pub mod auto_approval;
 pub(crate) mod change;
 pub(crate) mod choice;
 mod hint;
@@ -81,6 +82,11 @@ pub enum RouteCommand {
         node: NodeId,
         /// Prefixes, each with an id to use if it is new.
         offers: Vec<(RouteId, String)>,
+    },
+    /// The leader approves an offer that `autoApprovers` covers.
+    AutoApprove {
+        tenant: TenantId,
+        id: RouteId,
     },
 }
 
@@ -214,6 +220,7 @@ impl Noun for RouteCommand {
         let (Self::Create { tenant: id, .. }
         | Self::Update { tenant: id, .. }
         | Self::Delete { tenant: id, .. }
+        | Self::AutoApprove { tenant: id, .. }
         | Self::Offer { tenant: id, .. }) = self;
         match (&meta.actor, self) {
             (Actor::Node(actor, _), Self::Offer { node, .. }) if actor == node => {}
@@ -232,6 +239,9 @@ impl Noun for RouteCommand {
                 update(&here(tenant), route(id)?, request)?.into_iter().collect()
             }
             Self::Delete { id, .. } => vec![deleted(route(id)?)],
+            Self::AutoApprove { id, .. } => {
+                Vec::from_iter(auto_approval::approval(state, tenant, route(id)?))
+            }
             Self::Offer { node, offers, .. } => {
                 offer(tenant, ctx.present_ms(), machine(tenant, &node.text())?, offers)?
             }
@@ -244,7 +254,10 @@ impl Noun for RouteCommand {
     fn weight(&self) -> usize {
         match self {
             Self::Offer { offers, .. } => offers.len().max(1),
-            Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => 1,
+            Self::Create { .. }
+            | Self::Update { .. }
+            | Self::Delete { .. }
+            | Self::AutoApprove { .. } => 1,
         }
     }
 
@@ -262,6 +275,7 @@ impl Noun for RouteCommand {
             Self::Update { .. } => (TrustedSender::User, "route.update"),
             Self::Delete { .. } => (TrustedSender::User, "route.delete"),
             Self::Offer { .. } => (TrustedSender::MachineOrUser, "route.offer"),
+            Self::AutoApprove { .. } => (TrustedSender::None, "route.auto_approve"),
         }
     }
 
@@ -348,7 +362,10 @@ impl Noun for RouteCommand {
     fn updated_tenant(&self) -> Option<TenantId> {
         match self {
             Self::Update { tenant, .. } => Some(*tenant),
-            Self::Create { .. } | Self::Delete { .. } | Self::Offer { .. } => None,
+            Self::Create { .. }
+            | Self::Delete { .. }
+            | Self::Offer { .. }
+            | Self::AutoApprove { .. } => None,
         }
     }
 

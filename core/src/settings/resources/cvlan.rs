@@ -25,6 +25,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::value("selfService"),
         Field::value("approval"),
         Field::value("apps"),
+        Field::value("taildrop"),
     ],
     permission: Permission::NetworkWrite,
     is_read_only: false,
@@ -50,7 +51,8 @@ fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
         .with_list("ipv6", cvlan.ipv6)
         .with_list("selfService", cvlan.self_service.then_some(true))
         .with_list("approval", cvlan.approval.if_on())
-        .with_list("apps", cvlan.apps.then_some(true));
+        .with_list("apps", cvlan.apps.then_some(true))
+        .with_list("taildrop", cvlan.taildrop.then_some(true));
     Some(Record::new(&cvlan.name, fields))
 }
 
@@ -71,6 +73,7 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
         self_service: Some(target.flag("selfService")),
         approval: Some(approval.to_owned()),
         apps: Some(target.flag("apps")),
+        taildrop: Some(target.flag("taildrop")),
         // A plan has checked the range, and a revert returns to one that was accepted.
         any_range: Some(true),
     };

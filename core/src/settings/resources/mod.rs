@@ -36,6 +36,7 @@ impl ResourceKind {
             Self::Service => &policy::SERVICE,
             Self::Subnet => &policy::SUBNET,
             Self::TagOwners => &policy::TAG_OWNERS,
+            Self::AutoApprovers => &policy::AUTO_APPROVERS,
             Self::Rule => &policy::RULE,
             Self::Test => &policy::TEST,
             Self::User => &user::RESOURCE,

@@ -62,6 +62,15 @@ pub(super) const TAG_OWNERS: Resource = Resource {
     ..POLICY
 };
 
+pub(super) const AUTO_APPROVERS: Resource = Resource {
+    title: "auto_approvers",
+    fields: &[Field::value("approvers").referring_to(Reference::Selector)],
+    find: Some(|lookup, name| {
+        Ok(lookup.tenant.policy().auto_approvers.contains_key(name).then(|| name.to_owned()))
+    }),
+    ..TAG_OWNERS
+};
+
 pub(super) const RULE: Resource = Resource {
     title: "rule",
     fields: &[

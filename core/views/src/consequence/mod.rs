@@ -32,6 +32,8 @@ pub struct Consequences<'s> {
     /// By effect and kind.
     items: BTreeMap<(String, String), Vec<Consequence>>,
     omitted: u32,
+    /// Those that are listed.
+    offline_vrouters: BTreeSet<VRouterId>,
 }
 
 fn item(tenant: Option<&TenantState>, kind: &str, id: String, name: &str) -> Consequence {
@@ -60,7 +62,13 @@ fn revocable(item: Consequence, remedy: &str, collection: &str) -> Consequence {
 impl<'s> Consequences<'s> {
     /// Creates an empty list. The expiry of tokens and API keys is evaluated at `now_ms`.
     pub fn new(state: &'s State, now_ms: u64) -> Self {
-        Self { state, now_ms, items: BTreeMap::new(), omitted: 0 }
+        Self {
+            state,
+            now_ms,
+            items: BTreeMap::new(),
+            omitted: 0,
+            offline_vrouters: BTreeSet::new(),
+        }
     }
 
     /// Adds an item, or counts it as omitted.
@@ -191,11 +199,27 @@ impl<'s> Consequences<'s> {
     /// The vrouters that would not learn of the nodes' revocation.
     fn offline_vpps(&mut self, tenant: &TenantState, ids: &BTreeSet<NodeId>) {
         let nodes = ids.iter().filter_map(|id| tenant.nodes.get(id));
-        let gateways = nodes.filter_map(|node| tenant.gateways.get(&node.cvlan));
-        let offline = gateways.flat_map(|gateway| gateway.offline_vpps(self.state));
-        let offline: BTreeMap<_, _> = offline.map(|vrouter| (vrouter.id, &vrouter.name)).collect();
-        for (id, name) in offline {
-            self.add("still_forwards", item(None, "vrouter", id.text(), name));
+        for gateway in nodes.filter_map(|node| tenant.gateways.get(&node.cvlan)) {
+            self.offline_vpps_of(gateway);
+        }
+    }
+
+    fn offline_vpps_of(&mut self, gateway: &Gateway) {
+        for vrouter in gateway.offline_vpps(self.state) {
+            if self.offline_vrouters.insert(vrouter.id) {
+                self.add("still_forwards", item(None, "vrouter", vrouter.id.text(), &vrouter.name));
+            }
+        }
+    }
+
+    /// The apps that keep these nodes as peers, because no controller reaches them.
+    pub fn unreached_apps<'n>(
+        &mut self,
+        tenant: &TenantState,
+        apps: impl IntoIterator<Item = &'n Node>,
+    ) {
+        for app in apps {
+            self.add("keeps_map", node_item(tenant, app));
         }
     }
 
@@ -203,8 +227,9 @@ impl<'s> Consequences<'s> {
     pub fn delete_cvlan(&mut self, tenant: &TenantState, cvlan: &Cvlan) {
         let ids = tenant.nodes.values().filter(|node| node.cvlan == cvlan.id).map(|node| node.id);
         self.remove_nodes(tenant, &ids.collect(), Some(cvlan));
-        if tenant.gateways.contains_key(&cvlan.id) {
+        if let Some(gateway) = tenant.gateways.get(&cvlan.id) {
             self.gateway(tenant, cvlan.id);
+            self.offline_vpps_of(gateway);
         }
         for token in tenant.tokens.values().filter(|token| token.cvlan == cvlan.id) {
             if let Some(found) = self.active_token(tenant, token.id) {
@@ -216,6 +241,7 @@ impl<'s> Consequences<'s> {
     /// The deletion of a gateway, and of its node.
     pub fn delete_gateway(&mut self, tenant: &TenantState, gateway: &Gateway) {
         self.remove_nodes(tenant, &gateway.node.into_iter().collect(), None);
+        self.offline_vpps_of(gateway);
     }
 
     /// The removal of a vrouter deletes each gateway that no other vrouter can host.
@@ -226,6 +252,7 @@ impl<'s> Consequences<'s> {
                 self.gateway(tenant, gateway.cvlan);
                 self.delete_gateway(tenant, gateway);
             }
+            self.offline_vpps_of(gateway);
         }
     }
 

@@ -7,6 +7,7 @@ use cvlan_core::dns::NameEntry;
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::net::address::{ipv4_text, ipv6_text};
 use cvlan_core::node::app_range::unsupported_range;
+use cvlan_core::policy::auto_approver_map::auto_approvers_proto;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::rule::services_proto;
 use cvlan_core::policy::selector::Term;
@@ -32,6 +33,7 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
             self_service: Some(cvlan.record.self_service),
             approval: Some(cvlan.record.approval.as_str().to_owned()),
             apps: cvlan.record.apps.then_some(true),
+            taildrop: cvlan.record.taildrop.then_some(true),
             any_range: (cvlan.record.apps
                 && unsupported_range(cvlan.record.ipv4, cvlan.record.ipv6).is_some())
             .then_some(true),
@@ -234,6 +236,9 @@ pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {
         subnets: Some(subnets_proto(&policy.subnets)),
         routers: Some(policy.routers.as_str().to_owned()),
         tag_owners: Some(tag_owners_proto(&policy.tag_owners, term)),
+        // An older cvlanctl refuses the section.
+        auto_approvers: (!policy.auto_approvers.is_empty())
+            .then(|| auto_approvers_proto(&policy.auto_approvers, term)),
         ..Default::default()
     }
 }

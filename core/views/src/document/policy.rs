@@ -157,6 +157,15 @@ impl Reduced {
         for tag in reduced.request.tag_owners.iter_mut().flat_map(|section| &mut section.items) {
             absent.remove(planner, (ResourceKind::TagOwners, &tag.name, "owners"), &mut tag.owners);
         }
+        for entry in
+            reduced.request.auto_approvers.iter_mut().flat_map(|section| &mut section.items)
+        {
+            absent.remove(
+                planner,
+                (ResourceKind::AutoApprovers, &entry.name, "approvers"),
+                &mut entry.approvers,
+            );
+        }
         Ok(reduced)
     }
 

@@ -77,6 +77,8 @@ fn prune_routes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Re
         let path = Section::Routes.entry(&prefix);
         if route.awaits_approval {
             planner.note(path, KEPT, format!("{via} advertises it, and it is not approved"));
+        } else if tenant.approved_router(route).is_some() {
+            planner.note(path, KEPT, format!("{via} advertises it, and autoApprovers covers it"));
         } else {
             let delete = RouteCommand::Delete { tenant: route.tenant, id: route.id };
             planner.run(path, Command::Route(delete))?;

@@ -255,6 +255,7 @@ fn is_stated(
             {
                 "approval" => it.approval.is_some(),
                 "apps" => it.apps.is_some(),
+                "taildrop" => it.taildrop.is_some(),
                 _ => it.self_service.is_some(),
             })
         }
@@ -267,6 +268,7 @@ fn is_stated(
         Some(ResourceKind::Rule | ResourceKind::Service) => policy.is_some(),
         Some(ResourceKind::Subnet) => policy.is_some_and(|it| it.subnets.is_some()),
         Some(ResourceKind::TagOwners) => policy.is_some_and(|it| it.tag_owners.is_some()),
+        Some(ResourceKind::AutoApprovers) => policy.is_some_and(|it| it.auto_approvers.is_some()),
         Some(ResourceKind::Policy) => policy.is_some_and(|it| it.routers.is_some()),
         _ => false,
     }

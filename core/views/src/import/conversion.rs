@@ -96,6 +96,12 @@ fn policy_of(converted: Converted) -> v1::PolicySetRequest {
     let tag_owners = converted.tag_owners.map(|tags| v1::PolicyTagOwners {
         items: tags.into_iter().map(|(name, owners)| v1::PolicyTagOwner { name, owners }).collect(),
     });
+    let auto_approvers = converted.auto_approvers.map(|all| v1::PolicyAutoApprovers {
+        items: all
+            .into_iter()
+            .map(|(name, approvers)| v1::PolicyAutoApprover { name, approvers })
+            .collect(),
+    });
 
     v1::PolicySetRequest {
         rules: rules.collect(),
@@ -103,6 +109,7 @@ fn policy_of(converted: Converted) -> v1::PolicySetRequest {
         subnets: Some(v1::PolicySubnets { items: subnets.collect() }),
         routers: Some(Routers::Separate.as_str().to_owned()),
         tag_owners,
+        auto_approvers,
         ..Default::default()
     }
 }

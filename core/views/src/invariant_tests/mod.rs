@@ -6,6 +6,7 @@
 //! 3. A name that a machine or a user chooses grants nothing (`names.rs`).
 //! 4. With `keepRestrictions`, an unedited file gives no pair access (`pairs.rs`).
 //! 5. A missing groups claim gives no pair access (`claims.rs`).
+//! 6. A route that an administrator deleted never approves itself again (`routes.rs`).
 
 mod apps;
 mod claims;
@@ -14,6 +15,7 @@ mod history;
 mod names;
 mod nodes;
 mod pairs;
+mod routes;
 mod users;
 
 use crate::document::tests::Documents as _;
@@ -183,6 +185,27 @@ fn revoked_access_stays_revoked_at_scale() {
     });
     assert!(kept > seeds() as usize, "only {kept} revocations were at stake");
     assert!(own_files > seeds() as usize / 2, "owners replaced only {own_files} files");
+}
+
+#[test]
+fn deleted_routes_stay_deleted_at_scale() {
+    let mut approved = 0;
+    let mut refused = 0;
+    check_seeds(seeds() / 2, |seed| {
+        let mut run = Run::new(seed, |_| apps::Model::default());
+        let mut routes = routes::Model::new(&mut run.history);
+        for _ in 0..STEPS / 2 {
+            routes.step(&mut run.history).map_err(|text| run.history.violation(text))?;
+            run.step();
+        }
+        approved += routes.approved;
+        refused += routes.refused;
+        Ok(())
+    });
+    assert!(
+        approved.min(refused) > seeds() as usize / 2,
+        "only {approved} approvals and {refused} refusals"
+    );
 }
 
 #[test]

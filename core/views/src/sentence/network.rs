@@ -29,11 +29,12 @@ pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
             let self_service =
                 either(e.self_service, "allows self-service", "allows no self-service");
             let apps = either(e.apps, "accepts Tailscale apps", "cuts off Tailscale apps");
+            let taildrop = either(e.taildrop, "allows Taildrop", "allows no Taildrop");
             sentence!(
                 Change,
                 subject(&e.cvlan_id),
                 " ",
-                clauses([renamed(e.name.as_deref()), self_service, approval, apps])
+                clauses([renamed(e.name.as_deref()), self_service, approval, apps, taildrop])
             )
         }
         Kind::Deleted(e) => sentence!(Remove, subject(&e.cvlan_id), " deleted"),
@@ -103,6 +104,9 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
         Kind::LoggedIn(e) => sentence!(Change, subject(&e.node_id), " logged in with a new key"),
         Kind::LoggedOut(e) => sentence!(Remove, subject(&e.node_id), " logged out"),
         Kind::Approved(e) => sentence!(Add, subject(&e.node_id), " approved"),
+        Kind::KeyRenewed(e) if e.key_expires_at.is_none() => {
+            sentence!(Change, "the key of ", subject(&e.node_id), " does not expire")
+        }
         Kind::KeyRenewed(e) => {
             sentence!(Change, subject(&e.node_id), " renewed until ", time(e.key_expires_at))
         }

@@ -69,6 +69,7 @@ fn policy_changes(e: &PolicyChanged, earlier: &EarlierRules) -> Parts {
         e.services.as_ref().map(|_| parts!["services edited"]),
         e.subnets.as_ref().map(|_| parts!["subnets edited"]),
         e.tag_owners.as_ref().map(|_| parts!["tag owners edited"]),
+        e.auto_approvers.as_ref().map(|_| parts!["automatic approvers edited"]),
         e.tests.as_ref().map(|_| parts!["tests edited"]),
         e.routers.as_ref().map(|mode| parts![format!("routers: {mode}")]),
     ];

@@ -25,7 +25,7 @@ spec:
   {{- with .Values.ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
   {{- end }}
-  selector: {{- include "cvlan.selector" . | nindent 4 }}
+  selector: {{- include ((.Values.proxy).enabled | default false | ternary "cvlan.proxySelector" "cvlan.selector") . | nindent 4 }}
   ports:
     - {name: people, port: 8443, targetPort: people}
     {{- if include "cvlan.acmeListen" . }}

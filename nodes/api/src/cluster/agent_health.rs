@@ -62,6 +62,11 @@ impl AgentHealth {
         self.paths = Some(Box::new(health));
     }
 
+    /// Records the faults of an app, which reports no paths. Returns true if they have changed.
+    pub fn set_faults(&mut self, faults: Vec<Fault>) -> bool {
+        self.faults.replace(faults) != self.faults
+    }
+
     /// The machine's paths to its peers; `None` until it has reported them.
     pub fn paths(&self) -> Option<Health> {
         self.paths.as_deref().cloned()

@@ -408,6 +408,13 @@ impl Streams {
         self.mark_dirty([stream.node]);
     }
 
+    /// Records the faults of the app on this stream.
+    pub fn set_faults(&self, stream: &Stream, faults: Vec<Fault>) {
+        if stream.health().set_faults(faults) {
+            self.mark_dirty([stream.node]);
+        }
+    }
+
     /// Records a health report from the agent on this stream.
     pub fn set_health(&self, stream: &Stream, health: Health) {
         let before = stream.health().faults();

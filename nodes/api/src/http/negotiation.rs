@@ -71,12 +71,19 @@ pub fn apply_legacy_device_defaults<'d>(
     }
 }
 
-/// Omits the fields that a cvlanctl without the feature `subnets` would print, and then reject in
-/// `policy apply`. Its request has no subnets, mode or tag owners, so they remain unchanged.
+/// Omits the sections that an older cvlanctl would print, and then reject in `policy apply`. Its
+/// request lacks them, so they remain unchanged.
 pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
     let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let knows_subnets = text(FEATURES).split(',').any(|feature| feature.trim() == "subnets");
-    if knows_subnets || !text(header::USER_AGENT.as_str()).starts_with("cvlanctl/") {
+    let knows = |wanted: &str| {
+        !text(header::USER_AGENT.as_str()).starts_with("cvlanctl/")
+            || text(FEATURES).split(',').any(|feature| feature.trim() == wanted)
+    };
+    if !knows("approvers") && policy.auto_approvers.take().is_some() {
+        let warning = "the policy has `autoApprovers`, which this cvlanctl neither shows nor changes; upgrade it";
+        policy.warnings.push(warning.to_owned());
+    }
+    if knows("subnets") {
         return policy;
     }
     if policy.subnets.is_some() || policy.routers.is_some() {

@@ -64,6 +64,8 @@ pub struct Client {
     pub address: IpAddr,
     /// Its certificate, verified against the CA.
     pub certificate: Option<CertificateDer<'static>>,
+    /// The connection comes from a trusted proxy.
+    pub is_proxied: bool,
 }
 
 /// The socket and settings of a listener.
@@ -192,7 +194,11 @@ impl Service<Request<Incoming>> for Routed {
         let address = self.trusted_proxies.client(self.client.address, request.headers());
         let client = match address == self.client.address {
             true => self.client.clone(),
-            false => Arc::new(Client { address, certificate: self.client.certificate.clone() }),
+            false => Arc::new(Client {
+                address,
+                certificate: self.client.certificate.clone(),
+                is_proxied: true,
+            }),
         };
         request.extensions_mut().insert(client);
         let response = self.router.call(request);
@@ -213,6 +219,7 @@ async fn connection(
 ) {
     // Without it, small responses may wait for the peer's ACK. It fails only on a dead socket.
     let _ = tcp.set_nodelay(true);
+    let is_proxied = shared.trusted_proxies.contains(address.ip());
     let address = match shared.trusted_proxies.connection_client(&mut tcp, address).await {
         Ok(address) => address,
         Err(error) => {
@@ -222,7 +229,7 @@ async fn connection(
     let routed = |certificate| Routed {
         router: shared.router.clone(),
         trusted_proxies: shared.trusted_proxies.clone(),
-        client: Arc::new(Client { address, certificate }),
+        client: Arc::new(Client { address, certificate, is_proxied }),
     };
     let reject_over_limit = |client: &dyn Display| {
         shared.metrics.connections_over_limit.fetch_add(1, Relaxed);
@@ -444,7 +451,8 @@ mod tests {
         let router = Router::new()
             .route("/", axum::routing::get(async || ()))
             .route("/slow", axum::routing::get(slow));
-        let client = Client { address: IpAddr::from([127, 0, 0, 1]), certificate: None };
+        let client =
+            Client { address: IpAddr::from([127, 0, 0, 1]), certificate: None, is_proxied: false };
         let (router, trusted_proxies) = (TowerToHyperService::new(router), Default::default());
         Routed { router, trusted_proxies, client: Arc::new(client) }
     }

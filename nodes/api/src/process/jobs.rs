@@ -58,6 +58,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(failover::run_failover(app.clone())),
         tokio::spawn(policy::run_expiry(app.clone())),
         tokio::spawn(crate::service::change::ledger::run_completion(app.clone())),
+        tokio::spawn(crate::service::route_approval::run_approvals(app.clone())),
         tokio::spawn(pending::run_timers(app.clone())),
         tokio::spawn(rollout::run_rollouts(app.clone())),
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),

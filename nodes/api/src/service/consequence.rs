@@ -2,6 +2,7 @@
 //! Nothing is written.
 
 use crate::base::problem::Problem;
+use crate::service::app_maps::probe::unreached_apps;
 use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, Output, cvlan, group, lineage, node, route, user};
 use cvlan_core::State;
@@ -33,7 +34,8 @@ fn list(
 }
 
 /// The consequences of deleting or disabling nodes.
-pub fn of_nodes(
+pub async fn of_nodes(
+    app: &App,
     head: &Head<State>,
     tenant: &TenantState,
     body: v1::NodeConsequencesRequest,
@@ -45,9 +47,18 @@ pub fn of_nodes(
     }
     let ids = body.nodes.iter().map(|name| node::find(tenant, name).map(|node| node.id));
     let ids = ids.collect::<Result<BTreeSet<_>, _>>()?;
-    Ok(list(head, ReadTime::Present, |found| match body.disable {
-        true => found.disable_nodes(tenant, &ids),
-        false => found.delete_nodes(tenant, &ids),
+    let cvlans: BTreeSet<_> =
+        ids.iter().filter_map(|id| Some(tenant.nodes.get(id)?.cvlan)).collect();
+    let mut unreached = unreached_apps(app, tenant).await;
+    // A node that is cut off needs no map.
+    unreached.retain(|it| cvlans.contains(&it.cvlan) && !ids.contains(&it.id));
+
+    Ok(list(head, ReadTime::Present, |found| {
+        match body.disable {
+            true => found.disable_nodes(tenant, &ids),
+            false => found.delete_nodes(tenant, &ids),
+        }
+        found.unreached_apps(tenant, unreached);
     }))
 }
 

@@ -9,7 +9,7 @@ use crate::service::{App, Caller, Output};
 use cvlan_core::cvlan::{CvlanCommand, cvlan_unknown};
 use cvlan_core::id::{CvlanId, TenantId};
 use cvlan_core::rules::LEVEL_8;
-use cvlan_core::rules::LEVEL_9;
+use cvlan_core::rules::{LEVEL_9, LEVEL_10};
 use cvlan_core::state::{CvlanState, TenantState};
 use cvlan_core::{Command, State};
 use cvlan_proto::v1;
@@ -30,6 +30,7 @@ pub async fn list(
             item.self_service = cvlan.record.self_service.then_some(true);
             item.approval = cvlan.record.approval.if_on();
             item.apps = cvlan.record.apps.then_some(true);
+            item.taildrop = cvlan.record.taildrop.then_some(true);
         }
     }
     Ok(page.map(|p| v1::CvlanList { items: p.items, next_cursor: p.next_cursor }))
@@ -96,11 +97,17 @@ pub async fn update(
     body: v1::CvlanUpdateRequest,
 ) -> Result<Output<v1::Cvlan>, Problem> {
     let (tenant, id) = (tenant.record.id, find(tenant, name)?.record.id);
-    let command = if body.self_service.is_some() || body.approval.is_some() || body.apps.is_some() {
-        app.require_level(if body.apps.is_some() { LEVEL_9 } else { LEVEL_8 })?;
-        CvlanCommand::Change { tenant, id, request: body }
-    } else {
-        CvlanCommand::Update { tenant, id, name: body.name }
+    let levels = [
+        body.taildrop.map(|_| LEVEL_10),
+        body.apps.map(|_| LEVEL_9),
+        (body.self_service.is_some() || body.approval.is_some()).then_some(LEVEL_8),
+    ];
+    let command = match levels.into_iter().flatten().max() {
+        Some(level) => {
+            app.require_level(level)?;
+            CvlanCommand::Change { tenant, id, request: body }
+        }
+        None => CvlanCommand::Update { tenant, id, name: body.name },
     };
     read_after_write(app, caller, tenant, id, command).await
 }

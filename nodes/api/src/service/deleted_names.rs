@@ -8,7 +8,7 @@ use crate::service::{App, Caller, Output};
 use cvlan_core::State;
 use cvlan_core::auth::access::Permission;
 use cvlan_core::id::Seq;
-use cvlan_core::policy::selector::{Pairs, Term};
+use cvlan_core::policy::selector::Term;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -29,9 +29,7 @@ pub async fn list(
     let (state, policy) = (&head.state, tenant.policy());
     let shows_users = caller.has_permission(Permission::UsersRead, tenant.record.id);
     let mut deleted = BTreeMap::new();
-    let rules = policy.rules.values().map(|rule| &rule.pairs);
-    let pairs = rules.chain(policy.tests.iter().map(|test| &test.pairs));
-    for term in pairs.flat_map(Pairs::terms).chain(policy.tag_owners.values().flatten()) {
+    for term in policy.terms() {
         let id = match term {
             Term::Node(id) if !tenant.nodes.contains_key(id) => id.0,
             Term::Cvlan(id) if !tenant.cvlans.contains_key(id) => id.0,

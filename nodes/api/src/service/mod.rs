@@ -54,6 +54,7 @@ pub mod replay;
 pub mod rollback_timer;
 pub mod rollout;
 pub mod route;
+pub mod route_approval;
 pub mod sentence;
 pub mod sinks;
 pub mod site;

@@ -13,6 +13,7 @@ use cvlan_proto::v1;
 use cvlan_raft::Head;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 /// Maximum number of rejections retained across all tenants.
 pub const ENTRIES_MAX: usize = 4_096;
@@ -20,19 +21,29 @@ pub const ENTRIES_MAX: usize = 4_096;
 pub const ENTRIES_PER_TENANT_MAX: usize = 128;
 /// Maximum length, in characters, of each field that a machine reports about itself.
 const FIELD_CHARS_MAX: usize = 128;
+/// An app retries more often, so an older rejection has ended.
+const FOR_APPS_LIFETIME: Duration = Duration::from_secs(300);
 
-/// The latest rejections, oldest first.
 #[derive(Default)]
-pub struct Refusals(Mutex<VecDeque<(TenantId, v1::Refusal)>>);
+pub struct Refusals {
+    /// The latest rejections, oldest first.
+    entries: Mutex<VecDeque<(TenantId, v1::Refusal)>>,
+    /// The latest rejection that concerns the apps of all tenants. It names no client.
+    for_apps: Mutex<Option<(Instant, v1::Refusal)>>,
+}
 
 impl Refusals {
+    pub fn set_for_apps(&self, refusal: v1::Refusal) {
+        *self.for_apps.lock() = Some((Instant::now(), refusal));
+    }
+
     /// Records a rejection. At a limit, evicts the tenant's oldest entry or else the oldest
     /// overall.
     pub fn add(&self, tenant: TenantId, mut refusal: v1::Refusal) {
         for field in [&mut refusal.hostname, &mut refusal.os, &mut refusal.agent_version] {
             *field = field.chars().filter(|c| !c.is_control()).take(FIELD_CHARS_MAX).collect();
         }
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         let is_alike = |(of, other): &(TenantId, v1::Refusal)| {
             *of == tenant && other.trust.is_some() == refusal.trust.is_some()
         };
@@ -49,13 +60,13 @@ impl Refusals {
 
     /// The latest rejections across all tenants, newest first.
     pub fn newest(&self, limit: usize) -> Vec<v1::Refusal> {
-        let entries = self.0.lock();
+        let entries = self.entries.lock();
         entries.iter().rev().take(limit).map(|(_, refusal)| refusal.clone()).collect()
     }
 
     /// A tenant's rejections, newest first.
     pub fn of(&self, tenant: TenantId, limit: usize) -> Vec<v1::Refusal> {
-        let entries = self.0.lock();
+        let entries = self.entries.lock();
         let own = entries.iter().rev().filter(|(of, _)| *of == tenant);
         own.take(limit).map(|(_, refusal)| refusal.clone()).collect()
     }
@@ -71,8 +82,15 @@ pub fn list(
     limit: usize,
 ) -> Output<v1::RefusalList> {
     let reads_trusts = permit(&head.state, actor, Permission::UsersRead, tenant.record.id).is_ok();
-    let all = app.refusals.of(tenant.record.id, usize::MAX).into_iter();
-    let items = all.filter(|it| reads_trusts || it.trust.is_none()).take(limit).collect();
+    let mut all = app.refusals.of(tenant.record.id, usize::MAX);
+    let recent =
+        app.refusals.for_apps.lock().clone().filter(|(at, _)| at.elapsed() < FOR_APPS_LIFETIME);
+    if let Some((_, refusal)) = recent.filter(|_| !tenant.app_cvlans.is_empty()) {
+        let seconds = |it: &v1::Refusal| it.time.map(|time| time.seconds);
+        all.insert(all.partition_point(|it| seconds(it) > seconds(&refusal)), refusal);
+    }
+    let items =
+        all.into_iter().filter(|it| reads_trusts || it.trust.is_none()).take(limit).collect();
     Output::read(head, v1::RefusalList { items })
 }
 
@@ -108,6 +126,6 @@ mod tests {
             refusals.add(tenant(n + 10), refusal(0));
         }
         assert!(codes(tenant(1), 9).is_empty());
-        assert_eq!(refusals.0.lock().len(), ENTRIES_MAX);
+        assert_eq!(refusals.entries.lock().len(), ENTRIES_MAX);
     }
 }

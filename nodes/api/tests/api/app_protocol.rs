@@ -303,3 +303,97 @@ async fn a_standby_router_gets_no_route_to_its_own_subnet() {
     let map = next_with(&mut standby.map, "\"Peers\"").await;
     assert_eq!(map["Peers"][0]["AllowedIPs"], map["Peers"][0]["Addresses"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tagged_app_is_no_user_and_gets_no_files() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let mut wiki = JoinedApp::new(&controller, &token, "wiki").await;
+    let mut laptop = JoinedApp::new(&controller, &token, "laptop").await;
+    assert_eq!(laptop.first["Peers"][0]["Tags"], json!(["tag:NoOwner"]));
+
+    let node = format!("{NODES}/laptop");
+    let user = json!({"name": "ann", "role": "basic", "password": PASSWORD});
+    admin.post("/tenants/acme/users", user).await.expect(201);
+    let id = admin.patch(&node, json!({"owner": "ann"})).await.expect(200).json()["id"].clone();
+    let node = format!("{NODES}/{}", id.as_str().unwrap());
+    let owned = next_with(&mut wiki.map, r#""LoginName":"ann""#).await;
+    assert!(owned["PeersChanged"][0]["Tags"].is_null() && owned["Node"].is_object(), "{owned}");
+    assert!(!next_with(&mut laptop.map, "ann").await.to_string().contains("file-sharing"));
+    admin.patch("/tenants/acme/cvlans/office", json!({"taildrop": true})).await.expect(200);
+    next_with(&mut laptop.map, "file-sharing").await;
+
+    admin.patch(&node, json!({"tags": ["ci"]})).await.expect(200);
+    assert_eq!(
+        next_with(&mut wiki.map, "tag:ci").await["UserProfiles"][0]["LoginName"],
+        "tagged-devices"
+    );
+    assert!(!next_with(&mut laptop.map, "tag:ci").await.to_string().contains("file-sharing"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_names_the_apps_that_it_does_not_reach() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let _connected = [
+        JoinedApp::new(&controller, &token, "db").await,
+        JoinedApp::new(&controller, &token, "web").await,
+    ];
+    connect(&controller).await.unwrap().register(&token, "laptop").await.unwrap();
+
+    for (effect, ports, is_named) in [("allow", "tcp/1", false), ("deny", "tcp/2", true)] {
+        let rule =
+            json!({"name": effect, effect: [ports], "from": ["node:web"], "to": ["node:db"]});
+        let policy =
+            admin.patch("/tenants/acme/policy", json!({"addRules": [rule]})).await.expect(200).text;
+        assert_eq!(policy.contains("does not reach the app laptop yet"), is_named, "{policy}");
+        assert_eq!(policy.contains("between the apps db and web"), is_named, "{policy}");
+    }
+    assert!(!admin.get("/tenants/acme/policy").await.text.contains("between the apps"));
+
+    let disable = json!({"nodes": ["web"], "disable": true});
+    let found = admin.post(&format!("{NODES}:consequences"), disable).await.expect(200).json();
+    let kept: Vec<_> = found["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|it| it["effect"] == "keeps_map")
+        .collect();
+    assert!(matches!(kept[..], [only] if only["name"] == "laptop"), "{found}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_approves_an_offer_once_its_app_has_the_tag() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let router = JoinedApp::new(&controller, &token, "router").await;
+    let _laptop = JoinedApp::new(&controller, &token, "laptop").await;
+
+    let policy = json!({
+        "routers": "include-subnets",
+        "rules": [{"name": "lan", "allow": ["all"], "from": ["any"], "to": ["node:router"]}],
+        "tests": [{"expect": "allow", "ports": ["tcp/1"], "from": ["node:laptop"], "to": ["node:router"]}],
+        "autoApprovers": {"items": [{"name": "10.0.0.0/8", "approvers": ["tag:router"]}]},
+    });
+    admin.put("/tenants/acme/policy", policy).await.expect(200);
+    let hostinfo = json!({"Hostname": "router", "RoutableIPs": ["10.1.0.0/24", "172.16.0.0/24"]});
+    router
+        .client
+        .post("/machine/map", json!({"OmitPeers": true, "Hostinfo": hostinfo}))
+        .await
+        .unwrap();
+
+    let wait_for_offers = |count: usize| {
+        let admin = &admin;
+        until("the offers", move || async move {
+            let routes = admin.get("/tenants/acme/routes").await.text;
+            if routes.matches(r#""offered""#).count() == count { Ok(()) } else { Err(routes) }
+        })
+    };
+    wait_for_offers(2).await;
+    admin.patch(&format!("{NODES}/router"), json!({"tags": ["router"]})).await.expect(200);
+    wait_for_offers(1).await;
+}

@@ -13,6 +13,18 @@ fn start_member(controller: &mut Controller, flags: &[&str]) {
     controller.start_with(&[&["--cluster-listen", &address], flags].concat());
 }
 
+/// Makes a cluster of three controllers, each with these flags.
+pub(super) fn start_cluster(members: &mut [Controller<'_>; 3], flags: &[&str]) {
+    start_member(&mut members[0], flags);
+    members[0].login();
+    for n in [1, 2] {
+        let printed = members[0].ctl(&format!("cluster add m{}", n + 1));
+        let token = printed.split([' ', '\n', '=']).find(|word| word.starts_with("cvm_")).unwrap();
+        start_member(&mut members[n], &[flags, &["--join-token", token]].concat());
+    }
+    wait_for_three_voters(&members[0]);
+}
+
 fn wait_for_three_voters(controller: &Controller) {
     until_blocking("three members vote", || {
         let status = controller.try_ctl("cluster status -o json")?;
@@ -34,15 +46,10 @@ fn apps_keep_their_maps_and_relay_when_any_controller_dies_in_soak() {
         process: None,
     });
 
-    start_member(&mut members[0], &[]);
-    members[0].login();
     for n in [1, 2] {
         wire(&net, hosts[n], &format!("{}/24", HOSTS[n]));
-        let printed = members[0].ctl(&format!("cluster add m{}", n + 1));
-        let token = printed.split([' ', '\n', '=']).find(|word| word.starts_with("cvm_")).unwrap();
-        start_member(&mut members[n], &["--join-token", token]);
     }
-    wait_for_three_voters(&members[0]);
+    start_cluster(&mut members, &[]);
     let token = members[0].create_app_tenant("acme");
 
     let homes = [1, 2].map(|n| router(&net, n, "").unwrap());

@@ -45,9 +45,13 @@ struct Login {
 
 impl Login {
     fn start(controller: &Controller<'_>, app: &Tailscale<'_>) -> Self {
+        Self::start_with(controller, app, "")
+    }
+
+    fn start_with(controller: &Controller<'_>, app: &Tailscale<'_>, flags: &str) -> Self {
         let server = controller.login_server();
         let mut up = app.command(&format!(
-            "up --login-server {server}/acme/office --hostname laptop --force-reauth --timeout 60s"
+            "up --login-server {server}/acme/office --hostname laptop --force-reauth --timeout 60s {flags}"
         ));
         let mut process = Running(up.stderr(Stdio::piped()).spawn().unwrap());
 
@@ -148,6 +152,44 @@ fn a_login_outlasts_a_restart_of_the_controller_and_follows_its_user_in_soak() {
         Login::start(&controller, &app).confirm(&bob);
         controller.wait_for_nodes(2);
         assert_eq!(laptop(&controller)["loggedOut"], true);
+    });
+}
+
+#[test]
+fn advertised_tags_follow_their_owners_in_soak() {
+    with_client("app-tags", |controller, token, mut app| {
+        let server = controller.login_server();
+        let refusal = app.refusal(&server, token, "laptop --advertise-tags tag:db");
+        assert!(refusal.contains("this token does not give tag:db"), "{refusal}");
+
+        controller.add_owner("ann", &[]);
+        let ann = Session::login(controller.net, "acme", "ann", PASSWORD);
+        let owners = json!({"items": [{"name": "web", "owners": ["user:ann"]}]});
+        Session::admin(&controller).send(
+            "PUT",
+            "tenants/acme/policy",
+            &json!({"tagOwners": owners}),
+        );
+
+        let mut login = Login::start_with(&controller, &app, "--reset --advertise-tags tag:db");
+        crate::wait_for("the client waits", || app.log().contains("fup=true"));
+        until_blocking("the client has the refusal", || {
+            assert!(
+                ann.try_send("POST", &login.path, &json!({}))
+                    .unwrap_err()
+                    .contains("tag_not_owned")
+            );
+            login.process.0.try_wait().unwrap().ok_or_else(String::new)
+        });
+        let printed = std::io::read_to_string(login.process.0.stderr.take().unwrap()).unwrap();
+        assert!(printed.contains("tagOwners"), "{printed}");
+
+        app.restart();
+        Login::start_with(&controller, &app, "--reset").confirm(&ann);
+        let untagged = laptop(&controller);
+        Login::start_with(&controller, &app, "--reset --advertise-tags tag:web").confirm(&ann);
+        assert_resumed(&controller, &app, &untagged);
+        assert_eq!(laptop(&controller)["tags"], json!(["web"]));
     });
 }
 

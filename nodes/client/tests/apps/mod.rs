@@ -6,10 +6,14 @@ mod paths;
 
 mod failover;
 mod first_ping;
+mod full_client;
+mod proxies;
 mod routers;
 
 use crate::Controller;
+use crate::join::{PASSWORD, Session};
 use cvlan_testkit::{Netns, Tailscale, TailscaleRelease};
+use serde_json::json;
 use std::path::Path;
 
 impl<'a> Controller<'a> {
@@ -39,6 +43,15 @@ impl<'a> Controller<'a> {
     /// Starts a client that trusts this controller, and is logged out.
     fn start_app<'n>(&self, release: &TailscaleRelease, netns: &'n Netns) -> Tailscale<'n> {
         Tailscale::start(release, netns, &self.dir.join("data/ca.pem"))
+    }
+
+    /// Creates a user who owns these nodes.
+    fn add_owner(&self, user: &str, nodes: &[&str]) {
+        let body = json!({"name": user, "role": "basic", "password": PASSWORD});
+        Session::admin(self).send("POST", "tenants/acme/users", &body);
+        for node in nodes {
+            self.ctl(&format!("-t acme node update {node} --owner {user}"));
+        }
     }
 
     fn join_app<'n>(

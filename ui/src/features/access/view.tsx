@@ -14,6 +14,7 @@ import { GroupSection, groupAdd } from "../group";
 import { useRoutes } from "../route";
 import { mayManageNetworks, mayReadLog, mayReadUsers } from "../user/model";
 import { useCheck, usePolicy } from "./api";
+import { AutoApproverList } from "./auto-approvers";
 import { externalSelectors, routedPrefixes, subnetsOf } from "./external";
 import { importOpen } from "./import";
 import { selectorsKnown, useMachinesNamed } from "./known";
@@ -140,6 +141,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         {tab === "services" && lists && <ServiceList {...lists} />}
         {tab === "subnets" && lists && <WhoReaches {...{ tenant, route }} known={external} />}
         {tab === "subnets" && lists && <SubnetList {...lists} />}
+        {tab === "subnets" && rules && <AutoApproverList policy={rules} />}
         {tab === "tests" && lists && <TestList {...lists} results={tests} />}
         {tab === "history" && <ChangeList user={user} tenantId={tenant.id} kind="policy" step={HISTORY_STEP} />}
       </div>

@@ -6,7 +6,7 @@ import { kindOf } from "../../lib/kind";
 import type { Fold } from "../../live/fold";
 
 /** The parts of the access rules. */
-export const POLICY_KINDS = ["rule", "service", "subnet", "test", "tag_owners", "policy"];
+export const POLICY_KINDS = ["rule", "service", "subnet", "test", "tag_owners", "auto_approvers", "policy"];
 
 /** The words that differ from a kind's title, and those of settings that have no kind of their own. */
 const WORDS: Readonly<Record<string, string>> = {
@@ -19,6 +19,7 @@ const WORDS: Readonly<Record<string, string>> = {
   webhook: "Webhook",
   totp: "TOTP requirement",
   tag_owners: "tag",
+  auto_approvers: "automatic approval",
   policy: "access rules",
 };
 

@@ -69,6 +69,7 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
   ),
   loses_target: joined("DNS records that lose a target", ({ name }) => name),
   still_forwards: joined("Offline vrouters whose VPP may keep forwarding", ({ name }) => name),
+  keeps_map: joined("Apps without a live controller, which keep their peers until they reconnect", ({ name }) => name),
   loses_server: joined("Split DNS domains that lose a server", ({ name }) => name),
   deleted: joined("Also deleted"),
   suspended: joined("Suspended"),

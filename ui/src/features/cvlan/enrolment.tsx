@@ -47,18 +47,21 @@ export function EnrolmentFact({ user, ...props }: Props & { user: User }) {
 function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => void }) {
   const before = {
     apps: cvlan.apps ?? false,
+    taildrop: cvlan.taildrop ?? false,
     selfService: cvlan.selfService ?? false,
     approval: cvlan.approval ?? "off",
   };
   const [selfService, setSelfService] = useState(before.selfService);
   const [approval, setApproval] = useState(before.approval);
   const [apps, setApps] = useState(before.apps);
+  const [taildrop, setTaildrop] = useState(before.taildrop);
   const { refetch } = useCvlans(cvlan.tenantId);
   // A concurrent change of another setting stays.
   const body = {
     ...(selfService !== before.selfService && { selfService }),
     ...(approval !== before.approval && { approval }),
     ...(apps !== before.apps && { apps }),
+    ...(taildrop !== before.taildrop && { taildrop }),
   };
   return (
     <FormDialog
@@ -97,6 +100,14 @@ function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => vo
         checked={apps}
         onChange={setApps}
       />
+      {apps && (
+        <Checkbox
+          label="Taildrop"
+          hint="The apps of one user can send each other files. No access rule stops a file."
+          checked={taildrop}
+          onChange={setTaildrop}
+        />
+      )}
     </FormDialog>
   );
 }

@@ -40,6 +40,7 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
       selfService: updated.selfService ?? item.selfService,
       approval: updated.approval ?? item.approval,
       apps: updated.apps ?? item.apps,
+      taildrop: updated.taildrop ?? item.taildrop,
       ...stamp(event),
     }));
   }

@@ -221,16 +221,16 @@ export function machinesCount(machines: readonly Machine[]): number {
   return total;
 }
 
-/** Counts the enabled agents, and those of them that pass traffic. */
+/** Counts the enabled machines and apps, and those of them that pass traffic. */
 export function machinesWorking(machines: readonly Machine[]): { connected: number; working: number } {
   const connected = machines.filter(({ node }) => node && !isDevice(node) && node.status === "active");
   const working = connected.filter(({ condition: { tone } }) => tone === "ok" || tone === "warn");
   return { connected: connected.length, working: working.length };
 }
 
-/** The newest version that the controller or a machine runs; empty if no machine runs an older one. */
+/** The newest version that the controller or an agent runs; empty if no agent runs an older one. */
 export function versionNewest(machines: readonly Machine[], controller: string): string {
-  const run = [...new Set(machines.map(({ version }) => version).filter(Boolean))];
+  const run = [...new Set(machines.map(({ version, node }) => (node?.app ? "" : version)).filter(Boolean))];
   const newest = [...run, versionShort(controller)].sort(versionCompare).at(-1) ?? "";
   return run.some((version) => versionCompare(version, newest) < 0) ? newest : "";
 }

@@ -147,7 +147,9 @@ const CELLS: Readonly<Record<ColumnName, (props: RowProps) => ReactNode>> = {
   address: ({ machine }) => machine.address,
   tags: ({ machine }) => <Tags tags={machine.node?.tags ?? []} most={TAGS_SHOWN} />,
   path: ({ machine }) => machine.node && pathText(machine.node),
-  system: ({ machine: { system, version }, context }) => <System {...{ system, version, context }} />,
+  system: ({ machine: { system, version, node }, context }) => (
+    <System {...{ system, version }} newest={node?.app ? "" : context.newest} />
+  ),
   seen: (props) => <Seen {...props} />,
 };
 
@@ -200,7 +202,7 @@ function Cells(props: RowProps) {
 /** Shortens Linux 6.1.0-18-amd64 to Linux 6.1.0. */
 const systemShort = (system: string) => system.replace(/^(\S+ \d+(\.\d+)*)\S*/, "$1");
 
-function System({ system, version, context: { newest } }: { system: string; version: string; context: RowContext }) {
+function System({ system, version, newest }: { system: string; version: string; newest: string }) {
   const isOld = version !== "" && newest !== "" && versionCompare(version, newest) < 0;
   return (
     <span className="flex">

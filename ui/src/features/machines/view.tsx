@@ -156,7 +156,7 @@ function Head({ tenant, machines = NONE, mayWrite, ...props }: HeadProps) {
   return (
     <PageHead
       title="Machines"
-      more={connected > 0 && `${count(working)} of ${count(connected)} agents online`}
+      more={connected > 0 && `${count(working)} of ${count(connected)} online`}
       actions={
         mayWrite &&
         cvlan && (

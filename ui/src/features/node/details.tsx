@@ -18,7 +18,7 @@ import { NodeDeleteDialog } from "./delete";
 import { DeviceConfig, DeviceKeyDialog } from "./device";
 import { NodeEditDialog, NodeGatewayDialog, NodeStatusDialog } from "./edit";
 import { NODE_TEXTS } from "./fields";
-import { KeyExpiry, NodeOwner } from "./owner";
+import { KeyExpiry, KeyExpiryActions, NodeOwner } from "./owner";
 import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
@@ -70,9 +70,10 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
     ["Owner", !node.gateway && <NodeOwner key="o" {...{ user, tenant, node }} />],
     [
       "Key expiry",
-      node.keyExpiresAt && (
+      (node.keyExpiresAt !== undefined || node.ownerId !== "" || node.app) && (
         <span key="k" className="flex flex-wrap items-baseline gap-x-2">
-          {timeFull(node.keyExpiresAt)} <KeyExpiry node={node} />
+          {node.keyExpiresAt && timeFull(node.keyExpiresAt)} <KeyExpiry node={node} />
+          <KeyExpiryActions {...{ user, node }} />
         </span>
       ),
     ],

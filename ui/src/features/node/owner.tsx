@@ -36,6 +36,60 @@ interface OwnerProps {
   node: Node;
 }
 
+const EXPIRY_CHANGES = {
+  now: { action: "Expire now", effect: "It loses its peers until its owner renews the key, or its app logs in again." },
+  off: { action: "Turn expiry off", effect: "Its key stays valid without another login." },
+} as const;
+
+export function KeyExpiryActions({ user, node }: Omit<OwnerProps, "tenant">) {
+  const isExpired = node.state === "expired";
+  const offered = [
+    !isExpired && (node.ownerId !== "" || node.app) && ("now" as const),
+    (node.keyExpiresAt !== undefined || isExpired) && !node.loggedOut && ("off" as const),
+  ];
+  return offered.map(
+    (keyExpiry) =>
+      keyExpiry &&
+      mayManageNetworks(user) && (
+        <button
+          key={keyExpiry}
+          type="button"
+          className="font-medium text-accent hover:underline touch:py-2.5"
+          onClick={() => dialogOpen((close) => <ExpiryDialog {...{ node, keyExpiry }} onClose={close} />)}
+        >
+          {EXPIRY_CHANGES[keyExpiry].action}
+        </button>
+      ),
+  );
+}
+
+interface ExpiryProps {
+  node: Node;
+  keyExpiry: keyof typeof EXPIRY_CHANGES;
+  onClose: () => void;
+}
+
+function ExpiryDialog({ node, keyExpiry, onClose }: ExpiryProps) {
+  const { action, effect } = EXPIRY_CHANGES[keyExpiry];
+  const refresh = useNodesRefresh();
+  return (
+    <FormDialog
+      title={`Key of ${node.name}`}
+      action={action}
+      ready
+      askReason
+      onClose={onClose}
+      onSubmit={async (reason) => {
+        await nodeUpdate(node, { keyExpiry }, { reason });
+        await refresh(node);
+        onClose();
+      }}
+    >
+      <p>{effect}</p>
+    </FormDialog>
+  );
+}
+
 export function NodeOwner({ user, tenant, node }: OwnerProps) {
   const change = () => dialogOpen((close) => <OwnerDialog {...{ user, node }} onClose={close} />);
   const link = "font-medium text-accent hover:underline touch:py-2.5";

@@ -109,6 +109,7 @@ function Applicant({ login }: { login: Partial<OwnAppLogin> }) {
     ["System", login.os],
     ["App version", login.version],
     ["Connects from", login.source],
+    ...(login.tags ? [["Asks for the tags", login.tags.join(", ")]] : []),
   ];
   return (
     <>

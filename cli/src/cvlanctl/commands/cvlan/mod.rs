@@ -69,6 +69,9 @@ Self-service and approval do not affect existing nodes. Nodes that await approva
         /// Accept ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which Tailscale apps do not fully support
         #[arg(long, requires = "apps")]
         any_range: bool,
+        /// Whether the Tailscale apps of one user may send each other files; no access rule stops a file
+        #[arg(long, value_name = "on|off", group = "change", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+        taildrop: Option<bool>,
     },
     /// Rename a CVLAN
     Rename {
@@ -111,6 +114,11 @@ pub const NOUN: Noun = Noun {
             name: "apps",
             wide: true,
             value: |i, _| if i.get("apps").is_some() { "on" } else { "" }.to_owned(),
+        },
+        Column {
+            name: "taildrop",
+            wide: true,
+            value: |i, _| if i.get("taildrop").is_some() { "on" } else { "" }.to_owned(),
         },
     ],
 };
@@ -289,7 +297,7 @@ impl Verb {
                 &find(&mut client, &NOUN, &tenant_path, &target).await?,
                 &none,
             ),
-            Self::Update { target, self_service, approval, apps, any_range } => {
+            Self::Update { target, self_service, approval, apps, any_range, taildrop } => {
                 let id = text(
                     &find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?,
                     "id",
@@ -299,6 +307,7 @@ impl Verb {
                     self_service,
                     approval,
                     apps,
+                    taildrop,
                     any_range: any_range.then_some(true),
                 };
                 let path = format!("{tenant_path}/cvlans/{}", segment(&id)?);

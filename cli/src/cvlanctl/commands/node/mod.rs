@@ -146,6 +146,7 @@ Examples:
 Examples:
   cvlanctl node update printer --description \"second floor\"
   cvlanctl node update web --address 10.64.0.9
+  cvlanctl node update maras-laptop --key-expiry now
   cvlanctl node update web-1 web-2 --add-tag eu --remove-tag lab
   cvlanctl node update --where 'network office off 30 days' --status disabled
 
@@ -184,6 +185,9 @@ confirmation.")]
         /// restart, but loses its open connections. A device needs a new WireGuard file
         #[arg(long, value_name = "IP", group = "change")]
         address: Option<IpAddr>,
+        /// now: expire the key, until its owner renews it or its app logs in again. off: the key never expires
+        #[arg(long, value_name = "WHEN", group = "change", value_parser = ["now", "off"])]
+        key_expiry: Option<String>,
     },
     /// Admit nodes that await approval, so that they get their peers
     #[command(after_help = "\
@@ -393,19 +397,22 @@ impl Verb {
                 exit,
                 owner,
                 address,
+                key_expiry,
             } => {
                 let changes_tags = !add_tags.is_empty() || !remove_tags.is_empty();
                 let single_node_flags =
                     [name.is_some(), description.is_some(), exit.is_some(), owner.is_some()];
                 let needs_single_node = single_node_flags.contains(&true)
                     || through_gateway.is_some()
+                    || key_expiry.is_some()
                     || address.is_some();
                 let status = status.map(|status| status.name().to_owned());
                 let Some(target) = nodes.single().filter(|_| !changes_tags) else {
                     if needs_single_node {
-                        let detail = "--name, --address, --description, --exit, --owner and --through-gateway \
+                        let detail = "--name, --address, --description, --exit, --owner, --key-expiry and --through-gateway \
                              cannot be combined with tag changes or multiple nodes";
-                        return Err(Failure::usage(detail).hint("use two commands"));
+                        return Err(Failure::usage(detail)
+                            .hint("use one command for each node, and another one for tags"));
                     }
                     let change =
                         json!({"addTags": add_tags, "removeTags": remove_tags, "status": status});
@@ -421,6 +428,7 @@ impl Verb {
                     ("description", description),
                     ("exit", exit),
                     ("owner", owner),
+                    ("keyExpiry", key_expiry),
                     ("address", address.map(|address| address.to_string())),
                 ];
                 let given = fields

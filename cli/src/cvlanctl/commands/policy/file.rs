@@ -4,7 +4,7 @@ use crate::failure::Failure;
 use crate::output::print::{number, text};
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_proto::Timestamp;
-use cvlan_proto::v1::{PolicyTagOwner, ProblemLocation};
+use cvlan_proto::v1::ProblemLocation;
 use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -259,26 +259,32 @@ fn subnets_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Subnets>
     from.deserialize_any(ByName).map(Some)
 }
 
-/// `db: [group:dba]`, or `items` with a list as in the API.
-type TagOwners = BTreeMap<String, Spanned<Value>>;
+/// Lists of selectors by name, as in `db: [group:dba]`, or `items` with a list as in the API.
+type SelectorLists = BTreeMap<String, Spanned<Value>>;
 
-/// An empty `tagOwners` key removes all owners, and an absent one keeps them.
-fn tag_owners_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<TagOwners>, D::Error> {
-    Ok(Some(Option::<TagOwners>::deserialize(from)?.unwrap_or_default()))
+/// An empty section removes all its entries, and an absent one keeps them.
+fn lists_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SelectorLists>, D::Error> {
+    Ok(Some(Option::<SelectorLists>::deserialize(from)?.unwrap_or_default()))
 }
 
-/// Each tag's owners, with their line.
-fn parse_tag_owners(name: &str, section: TagOwners) -> Result<Vec<(u64, PolicyTagOwner)>, Failure> {
+/// The section's items as in the API, each with its line. `field` is the name of an item's list.
+fn parse_lists(
+    file: &str,
+    section: SelectorLists,
+    field: &str,
+) -> Result<Vec<(u64, Value)>, Failure> {
     let mut all = Vec::new();
-    for (tag, entry) in section {
+    for (name, entry) in section {
         let line = entry.referenced.line();
-        match Vec::<PolicyTagOwner>::deserialize(&entry.value) {
-            Ok(items) if tag == "items" => all.extend(items.into_iter().map(|item| (line, item))),
-            _ => {
-                let StringList(owners) = StringList::deserialize(&entry.value).map_err(|_| {
-                    Failure::usage(format!("{name}, line {line}: tag {tag:?} needs a list of owners, such as [group:dba, user:ann]"))
+        match entry.value {
+            Value::Array(items) if name == "items" && items.iter().all(Value::is_object) => {
+                all.extend(items.into_iter().map(|item| (line, item)));
+            }
+            value => {
+                let StringList(list) = StringList::deserialize(&value).map_err(|_| {
+                    Failure::usage(format!("{file}, line {line}: {name:?} needs a list of {field}, such as [group:dba, user:ann]"))
                 })?;
-                all.push((line, PolicyTagOwner { name: tag, owners }));
+                all.push((line, json!({"name": name, field: list})));
             }
         }
     }
@@ -294,8 +300,10 @@ pub struct RawPolicy {
     services: Services,
     #[serde(default, deserialize_with = "subnets_present")]
     subnets: Option<Subnets>,
-    #[serde(default, rename = "tagOwners", deserialize_with = "tag_owners_present")]
-    tag_owners: Option<TagOwners>,
+    #[serde(default, rename = "tagOwners", deserialize_with = "lists_present")]
+    tag_owners: Option<SelectorLists>,
+    #[serde(default, rename = "autoApprovers", deserialize_with = "lists_present")]
+    auto_approvers: Option<SelectorLists>,
     #[serde(default)]
     rules: Option<Vec<Spanned<Rule>>>,
     #[serde(default)]
@@ -343,7 +351,8 @@ pub struct PolicyFile {
     /// Name and line number of each service.
     services: Vec<(String, u64)>,
     subnets: Vec<(String, u64)>,
-    tags: Vec<(String, u64)>,
+    /// The entries of `tagOwners` and `autoApprovers`.
+    lists: Vec<(String, u64)>,
 }
 
 /// Reads the text of a policy file; `-` is standard input.
@@ -381,7 +390,7 @@ impl PolicyFile {
             tests: test_lines,
             services: Vec::new(),
             subnets: Vec::new(),
-            tags: Vec::new(),
+            lists: Vec::new(),
         }
     }
 
@@ -427,12 +436,16 @@ impl PolicyFile {
             let items: Vec<&Subnet> = subnets.iter().map(|(_, subnet)| subnet).collect();
             set("subnets", json!({ "items": items }));
         }
-        let mut tag_lines = Vec::new();
-        if let Some(section) = raw.tag_owners {
-            let tags = parse_tag_owners(name, section)?;
-            tag_lines.extend(tags.iter().map(|(line, tag)| (tag.name.clone(), *line)));
-            let items: Vec<&PolicyTagOwner> = tags.iter().map(|(_, tag)| tag).collect();
-            set("tagOwners", json!({ "items": items }));
+        let mut list_lines = Vec::new();
+        for (key, field, section) in [
+            ("tagOwners", "owners", raw.tag_owners),
+            ("autoApprovers", "approvers", raw.auto_approvers),
+        ] {
+            let Some(section) = section else { continue };
+            let (lines, items): (Vec<u64>, Vec<Value>) =
+                parse_lists(name, section, field)?.into_iter().unzip();
+            list_lines.extend(items.iter().map(|item| text(item, "name")).zip(lines));
+            set(key, json!({ "items": items }));
         }
         if let Some(routers) = raw.routers {
             set("routers", routers.into());
@@ -455,7 +468,7 @@ impl PolicyFile {
             tests: test_lines,
             services: service_lines,
             subnets: subnet_lines,
-            tags: tag_lines,
+            lists: list_lines,
         })
     }
 
@@ -533,11 +546,11 @@ impl PolicyFile {
         let lines = match location.kind.as_str() {
             "rule" => &self.rules,
             "test" => &self.tests,
-            kind @ ("service" | "subnet" | "tag") => {
+            kind @ ("service" | "subnet" | "tag" | "approval") => {
                 let named = match kind {
                     "service" => &self.services,
                     "subnet" => &self.subnets,
-                    _ => &self.tags,
+                    _ => &self.lists,
                 };
                 return named
                     .iter()

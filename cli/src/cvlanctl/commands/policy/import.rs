@@ -103,7 +103,8 @@ impl Import {
         for (line, note) in &converted.notes {
             print_message(&sanitize(&format!("{file}, line {line}: {note}")));
         }
-        if converted.rules.iter().any(Rule::may_match_subnets) {
+        if converted.auto_approvers.is_none() && converted.rules.iter().any(Rule::may_match_subnets)
+        {
             print_message(
                 "the import adds no routes: add subnet routers and exit nodes with `cvlanctl \
                  route add`, and --inbound if hosts in a subnet initiate connections",
@@ -178,6 +179,14 @@ pub fn policy_file(name: &str, converted: &Converted, new: &[&str]) -> PolicyFil
             let section = v1::PolicyTagOwners { items: tags.iter().map(item).collect() };
             body.insert("tagOwners".to_owned(), json!(section));
         }
+        if let Some(all) = &converted.auto_approvers {
+            let item = |(name, approvers): (&String, &Vec<String>)| v1::PolicyAutoApprover {
+                name: name.clone(),
+                approvers: approvers.iter().filter(|it| !is_new(it)).cloned().collect(),
+            };
+            let section = v1::PolicyAutoApprovers { items: all.iter().map(item).collect() };
+            body.insert("autoApprovers".to_owned(), json!(section));
+        }
     }
     file
 }
@@ -205,7 +214,7 @@ pub fn without_mode(mut file: PolicyFile) -> PolicyFile {
 pub fn rejects_only_mode(failure: &Failure, file: &PolicyFile) -> bool {
     (failure.code == "feature_level" || failure.code == "body_invalid")
         && !file.names_addresses()
-        && file.body.get("tagOwners").is_none()
+        && ["tagOwners", "autoApprovers"].iter().all(|key| file.body.get(key).is_none())
 }
 
 /// Renders YAML for `policy apply -f`, annotated with the line numbers of the original file.
@@ -219,10 +228,13 @@ fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
         let (name, prefixes) = (one_line(name)?, one_line(&FlowSeq(&subnet.prefixes))?);
         all.push(format!("  {name}: {prefixes} # line {}", subnet.line));
     }
-    if let Some(tags) = &converted.tag_owners {
-        all.push(if tags.is_empty() { "tagOwners: {}" } else { "tagOwners:" }.to_owned());
-        for (tag, owners) in tags {
-            all.push(format!("  {}: {}", one_line(tag)?, one_line(&FlowSeq(owners))?));
+    for (key, section) in
+        [("tagOwners", &converted.tag_owners), ("autoApprovers", &converted.auto_approvers)]
+    {
+        let Some(entries) = section else { continue };
+        all.push(format!("{key}:{}", if entries.is_empty() { " {}" } else { "" }));
+        for (name, list) in entries {
+            all.push(format!("  {}: {}", one_line(name)?, one_line(&FlowSeq(list))?));
         }
     }
     let all_disabled = converted.rules.iter().all(|rule| rule.limited_by.is_some());

@@ -19,8 +19,8 @@ use crate::commands::policy::import::{
     Import, NO_MACHINE, list_users, rejects_only_mode, without_mode,
 };
 use crate::commands::policy::output::{
-    RULE, SUBNET, TAG_OWNERS, advise_on_routers, items, print_policy, subnets, tag_owners, warn,
-    warnings,
+    AUTO_APPROVERS, RULE, SUBNET, TAG_OWNERS, advise_on_routers, items, print_policy, subnets,
+    tag_owners, warn, warnings,
 };
 use crate::commands::policy::query::{check, explain, preview, print_preview, who};
 use crate::commands::policy::request::{
@@ -35,7 +35,6 @@ use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use cvlan_core::group::REQUEST_MEMBERS_MAX;
 use cvlan_core::name::plural;
-use cvlan_core::policy::app_limits::ONLY_NEW_CONNECTIONS;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -91,12 +90,13 @@ Examples:
     /// Replace the policy with the contents of a file
     #[command(after_help = "\
 A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
-since. A file without `subnets`, `routers` or `tagOwners` leaves them unchanged. Expired rules are skipped.
+since. A file without `subnets`, `routers`, `tagOwners` or `autoApprovers` leaves them unchanged. Expired rules are skipped.
 
 Example file:
   routers: separate
   subnets: {printer: 192.168.1.77}
   tagOwners: {db: [group:dba, user:ann]}
+  autoApprovers: {192.168.0.0/16: [tag:router], exit-node: [tag:exit]}
   rules:
   - {name: print, allow: tcp/631, from: group:dev, to: subnet:printer}
   - {name: browse, allow: all, from: group:staff, to: internet}")]
@@ -361,17 +361,10 @@ async fn add(
     };
     let created = rule.find_created(effect, &policy);
     RULE.row(global, &created, &Names::default())?;
-    let mut found = warnings(&policy);
     if effect == "allow" {
         advise_on_routers(&policy);
-        // A rule that expires takes its access away again.
-        if created.get("until").is_none_or(Value::is_null) {
-            found.retain(|warning| {
-                !warning.as_str().is_some_and(|it| it.contains(ONLY_NEW_CONNECTIONS))
-            });
-        }
     }
-    Ok(found)
+    Ok(warnings(&policy))
 }
 
 async fn delete(
@@ -402,7 +395,11 @@ async fn show(client: &mut Client, global: &Global, path: &str) -> Result<Vec<Va
             annotate(client, path, [tag_owners(&policy), items(&policy, "rules")].concat()).await;
         let tags: Vec<Value> = rules.drain(..tag_owners(&policy).len()).collect();
         RULE.list(global, rules, &Names::default())?;
-        for (table, rows) in [(&SUBNET, subnets(&policy)), (&TAG_OWNERS, tags)] {
+        let approvers =
+            policy.get("autoApprovers").map(|it| items(it, "items")).unwrap_or_default();
+        for (table, rows) in
+            [(&SUBNET, subnets(&policy)), (&TAG_OWNERS, tags), (&AUTO_APPROVERS, approvers)]
+        {
             // With these options a script expects the rows of one table.
             if !rows.is_empty() && global.columns.is_empty() && !global.no_headers {
                 lines([String::new()])?;
@@ -451,6 +448,11 @@ async fn apply(
     Ok(findings)
 }
 
+async fn has_auto_approvers(client: &mut Client, policy_path: &str) -> Result<bool, Failure> {
+    let policy = client.get(policy_path).await?;
+    Ok(policy.get("autoApprovers").is_some_and(|it| !items(it, "items").is_empty()))
+}
+
 /// Applies a policy converted from another product, after creating the groups it needs.
 async fn import(
     client: &mut Client,
@@ -466,8 +468,12 @@ async fn import(
     if !import.apply {
         return import.print(global, users.as_deref()).map(|()| Vec::new());
     }
-    let converted = import.read(users.as_deref())?;
+    let mut converted = import.read(users.as_deref())?;
     import.check_guesses(&converted)?;
+    // Tailscale approves nothing without the section, but an older controller rejects an empty one.
+    if converted.auto_approvers.is_none() && has_auto_approvers(client, &path).await? {
+        converted.auto_approvers = Some(BTreeMap::new());
+    }
     let listed = client.list(&groups, LIST_MAX).await?;
     let listed = listed.iter().map(|group| (text(group, "name"), text(group, "description")));
     let listed: BTreeMap<String, String> = listed.collect();

@@ -40,6 +40,15 @@ pub const SUBNET: Noun = Noun {
     ],
 };
 
+/// Table layout of `autoApprovers`.
+pub const AUTO_APPROVERS: Noun = Noun {
+    columns: &[
+        Column { name: "route", wide: false, value: |i, _| text(i, "name") },
+        Column { name: "approvers", wide: false, value: |i, _| text(i, "approvers") },
+    ],
+    ..SUBNET
+};
+
 /// Table layout of `tagOwners`.
 pub const TAG_OWNERS: Noun = Noun {
     columns: &[

@@ -5,12 +5,13 @@
 use serde_json::{Map, Value};
 
 /// The order of keys, in the policy and in its items. Other keys follow.
-const KEY_ORDER: [&str; 17] = [
+const KEY_ORDER: [&str; 18] = [
     "revision",
     "routers",
     "services",
     "subnets",
     "tagOwners",
+    "autoApprovers",
     "rules",
     "tests",
     "name",
@@ -38,9 +39,14 @@ pub fn lines(policy: &Value) -> Vec<String> {
         if OMITTED.contains(&key) {
             continue;
         }
-        let list = if key == "subnets" { "prefixes" } else { "owners" };
+        let list = match key {
+            "subnets" => "prefixes",
+            "tagOwners" => "owners",
+            "autoApprovers" => "approvers",
+            _ => "",
+        };
         let section = value.get("items").and_then(Value::as_array);
-        match (section.filter(|_| key == "subnets" || key == "tagOwners"), value) {
+        match (section.filter(|_| !list.is_empty()), value) {
             (Some(items), _) if items.is_empty() => lines.push(format!("{key}: {{}}")),
             (Some(items), _) => {
                 lines.push(format!("{key}:"));

@@ -114,6 +114,7 @@ entry!(CvlanEntry => CvlanSettings {
     "approval" approval: String,
     "apps" apps: bool,
     "anyRange" any_range: bool,
+    "taildrop" taildrop: bool,
 });
 
 entry!(NodeEntry => NodeSettings {

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 const MARK: &str = "# cvlanctl:";
-const FIELDS: [&str; 5] = ["anyRange", "approval", "apps", "seen", "selfService"];
+const FIELDS: [&str; 6] = ["anyRange", "approval", "apps", "seen", "selfService", "taildrop"];
 
 /// Replaces the comments of all CVLANs of a file. cvlanctl 0.3 reads it too, and would turn off a setting that is on only in
 /// a comment.
@@ -37,7 +37,10 @@ pub fn prepare_switches(cvlans: &mut Value) -> bool {
     let mut cvlans: Vec<_> =
         cvlans.filter_map(Value::as_object_mut).filter(|it| it.contains_key("approval")).collect();
     for cvlan in &mut cvlans {
-        cvlan.entry("apps").or_insert(false.into());
+        // Taildrop has no effect without apps, so only their CVLANs manage it.
+        if *cvlan.entry("apps").or_insert(false.into()) == true {
+            cvlan.entry("taildrop").or_insert(false.into());
+        }
     }
 
     let is_off = |(key, value): (&String, &Value)| {

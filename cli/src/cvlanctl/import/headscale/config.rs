@@ -3,8 +3,14 @@
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
+const KEY_LIFETIME: &str = "imported keys keep their expiry; set that of later logins with `cvlanctl provider update --lifetime DAYS`";
+const TAILDROP: (&str, &str) = (
+    "taildrop",
+    "it bypasses access rules; turn it on with `cvlanctl cvlan update NAME --taildrop on`",
+);
+
 /// Settings that are not imported, each with its replacement.
-const NOT_IMPORTED: [(&str, &str); 9] = [
+const NOT_IMPORTED: [(&str, &str); 14] = [
     ("dns.base_domain", "names become NODE.CVLAN.internal; keep others with `cvlanctl name add`"),
     ("dns.nameservers.global", "clients use their own resolvers"),
     ("dns.nameservers.split", "use `cvlanctl domain add`"),
@@ -14,6 +20,20 @@ const NOT_IMPORTED: [(&str, &str); 9] = [
     ("derp.urls", "the controllers are the only relays"),
     ("derp.paths", "the controllers are the only relays"),
     ("oidc.issuer", "run `cvlanctl provider create` before the takeover"),
+    (
+        "oidc.allowed_domains",
+        "a provider admits every account by default; limit it with `--require-claim CLAIM=VALUE`, such as hd=DOMAIN",
+    ),
+    (
+        "oidc.allowed_groups",
+        "a provider admits every account by default; limit it with `--allow-group GROUP`",
+    ),
+    (
+        "oidc.allowed_users",
+        "a provider admits every account by default; put these users into a group, and use `--allow-group GROUP`",
+    ),
+    ("oidc.expiry", KEY_LIFETIME),
+    ("node.expiry", KEY_LIFETIME),
 ];
 
 /// Where Headscale reads its policy.
@@ -99,6 +119,10 @@ impl Config {
 
     /// The settings in use that are not imported, each with its replacement.
     pub fn not_imported(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        NOT_IMPORTED.into_iter().filter(|(name, _)| self.value(name).is_some())
+        let has_taildrop = self.value("taildrop.enabled") != Some(&Value::Bool(false));
+        NOT_IMPORTED
+            .into_iter()
+            .filter(|(name, _)| self.value(name).is_some())
+            .chain(has_taildrop.then_some(TAILDROP))
     }
 }

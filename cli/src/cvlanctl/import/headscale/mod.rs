@@ -23,6 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const DIFFERS: &str = "differs";
 /// The action in the report for a rule that applies on more paths than in Headscale.
 pub const WIDER: &str = "wider";
+/// The kind in the report for a node that runs Tailscale SSH.
+pub const SSH: &str = "ssh";
+const SSH_LOCKS_OUT: &str = "its Tailscale SSH will refuse every login on port 22; before the move, start sshd on it, and run `tailscale set --ssh=false`";
 /// Leaves space for a numeric suffix.
 const STEM_MAX: usize = NAME_MAX - 8;
 
@@ -104,7 +107,9 @@ fn convert_nodes(
     let mut nodes = Vec::new();
     for row in &database.nodes {
         match convert(row) {
-            Ok(ParsedNode { node, unused_routes }) => {
+            Ok(ParsedNode { node, unused_routes, runs_ssh }) => {
+                report
+                    .extend(runs_ssh.then(|| report_item(DIFFERS, SSH, &node.name, SSH_LOCKS_OUT)));
                 for (prefix, reason) in unused_routes {
                     report.push(report_item(
                         SKIPPED,

@@ -18,6 +18,8 @@ struct Hostinfo {
     version: String,
     #[serde(rename = "RoutableIPs")]
     advertised: Option<Vec<String>>,
+    #[serde(rename = "sshHostKeys")]
+    ssh_host_keys: Option<Vec<String>>,
 }
 
 pub struct ParsedNode {
@@ -25,6 +27,7 @@ pub struct ParsedNode {
     pub node: v1::TakeoverNode,
     /// The routes that Headscale does not serve, each with the reason.
     pub unused_routes: Vec<(String, &'static str)>,
+    pub runs_ssh: bool,
 }
 
 /// Parses `PREFIX:` and 64 hex digits. The error does not quote the text, which may be a private key.
@@ -88,7 +91,11 @@ pub fn parse_node(row: &database::Node) -> Result<ParsedNode, String> {
         version: bounded_text(&host.version),
         ..Default::default()
     };
-    Ok(ParsedNode { node, unused_routes })
+    Ok(ParsedNode {
+        node,
+        unused_routes,
+        runs_ssh: host.ssh_host_keys.is_some_and(|keys| !keys.is_empty()),
+    })
 }
 
 #[cfg(test)]

@@ -5,12 +5,13 @@
 //!  acls, grants ─► rules         users                             ─► the tenant's users, or else groups
 //!  tests        ─► tests         groups, roles, addresses of nodes ─► groups
 //!  tagOwners    ─► tagOwners     other addresses                   ─► subnets
-//!                                everything else                   ─► the report
+//!  autoApprovers ► autoApprovers everything else                   ─► the report
 //! ```
 //! The result requires `routers: separate`: in Tailscale, a rule for a subnet router does not grant
 //! access to its subnets.
 
 pub mod addresses;
+pub mod approvers;
 pub mod sections;
 pub mod selectors;
 pub mod users;
@@ -89,6 +90,8 @@ pub struct Converted {
     pub guessed_users: BTreeSet<String>,
     /// By tag; `None` if users are not converted.
     pub tag_owners: Option<BTreeMap<String, Vec<String>>>,
+    /// `None` if the file has none.
+    pub auto_approvers: Option<approvers::Approvers>,
     /// Subnets referenced by the rules and tests.
     pub subnets: BTreeMap<String, Subnet>,
     /// Differences from the original policy, as line number and message.
@@ -187,6 +190,7 @@ impl<'p> Converter<'p> {
             self.test(test)?;
         }
         self.output.tag_owners = self.selectors.tag_owners()?;
+        self.output.auto_approvers = approvers::convert(self.root, &mut self.selectors)?;
         self.selectors.note_unused()?;
         self.other_sections()?;
         let Selectors { groups, members, subnets, notes, users, .. } = self.selectors;
@@ -217,7 +221,9 @@ impl<'p> Converter<'p> {
                 if !has_rules {
                     section.list()?;
                 }
-            } else if !is(name, &["tests"]) && !is(name, &NAMED_SECTIONS) && !name.starts_with('#')
+            } else if !is(name, &["tests", "autoapprovers"])
+                && !is(name, &NAMED_SECTIONS)
+                && !name.starts_with('#')
             {
                 let why = reason(name);
                 // The file may belong to another program, or "acls" may be misspelt.

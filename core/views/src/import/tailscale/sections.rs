@@ -5,12 +5,11 @@ use crate::import::hujson::SpannedValue;
 /// Restricts every rule in the file.
 pub const DEFAULT_POSTURE: &str = "defaultsrcposture";
 
-const NO_SSH: &str =
-    "CVLAN has no SSH server; a rule for tcp/22 allows access to the machine's own";
+const NO_SSH: &str = "CVLAN has no SSH server; a rule for tcp/22 reaches the machine's sshd, after `tailscale set --ssh=false`";
 const NO_POSTURE: &str = "access rules do not support device posture checks";
 const CLIENT_SETTING: &str = "it is a Tailscale client setting";
 /// Lower-case section names, with the reason why each has no equivalent.
-const SECTIONS: [(&str, &str); 12] = [
+const SECTIONS: [(&str, &str); 11] = [
     ("ssh", NO_SSH),
     ("sshtests", NO_SSH),
     ("postures", NO_POSTURE),
@@ -21,7 +20,6 @@ const SECTIONS: [(&str, &str); 12] = [
     ("onecgnatroute", CLIENT_SETTING),
     ("randomizeclientport", CLIENT_SETTING),
     ("derpmap", "the controllers act as relays"),
-    ("autoapprovers", "an administrator adds each route with `cvlanctl route add`"),
     ("tagowners", "it names users, so import it with --users"),
 ];
 

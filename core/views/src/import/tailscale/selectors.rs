@@ -256,7 +256,7 @@ impl<'p> Selectors<'p> {
         Ok(())
     }
 
-    fn note(&mut self, part: &SpannedValue, note: String) {
+    pub(super) fn note(&mut self, part: &SpannedValue, note: String) {
         self.notes.insert((part.position.line, note));
     }
 

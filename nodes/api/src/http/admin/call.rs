@@ -151,7 +151,7 @@ impl Call {
             uri: &format!("{BASE}{path}").parse::<Uri>().map_err(Problem::internal)?,
             headers: &self.headers,
             body: Vec::new(),
-            client: &Client { address: self.source, certificate: None },
+            client: &Client { address: self.source, certificate: None, is_proxied: false },
             request_id: &self.request_id,
             idempotent: true,
         };

@@ -3,13 +3,14 @@
 use super::noise_stream::NoiseStream;
 use super::request::AppCaller;
 use super::{map, register};
+use crate::base::clock::now_ms;
 use crate::base::counters::NonApiRoute;
 use crate::base::problem::Problem;
 use crate::base::quota::Slot;
 use crate::base::rate_limits::address_key;
 use crate::http::agent::stream::{require_upgrade, switching_protocols};
 use crate::http::body::{parse_json, read_body};
-use crate::http::server::{HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, serve_http2};
+use crate::http::server::{Client, HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, serve_http2};
 use crate::service::app_maps::quota::AppQuota;
 use crate::service::{App, apps};
 use axum::body::Body;
@@ -19,6 +20,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use cvlan_apps::key::MachineKey;
 use cvlan_apps::noise::{self, Accepted, HANDSHAKE_HEADER, NoiseError, PROTOCOL};
 use cvlan_apps::request::BODY_MAX;
+use cvlan_core::rules::timestamp;
+use cvlan_proto::v1;
 use cvlan_raft::liveness::stall_reason;
 use futures_util::FutureExt;
 use http::Method;
@@ -44,11 +47,16 @@ type Transport = NoiseStream<TokioIo<Upgraded>>;
 /// Responds with 101. The connection then runs in its own task.
 pub(super) fn upgrade(
     app: &Arc<App>,
-    source: IpAddr,
+    client: &Client,
     mut request: Request,
 ) -> Result<Response, Problem> {
+    let Client { address: source, is_proxied, .. } = *client;
     app.quotas.rate.register.check(source, &app.metrics)?;
-    require_upgrade(request.headers(), PROTOCOL)?;
+    require_upgrade(request.headers(), PROTOCOL).inspect_err(|problem| {
+        if request.headers().contains_key(HANDSHAKE_HEADER) {
+            record_lost_upgrade(app, source, problem);
+        }
+    })?;
 
     let initiation = request.headers().get(HANDSHAKE_HEADER);
     let initiation = initiation.and_then(|it| BASE64_STANDARD.decode(it).ok()).unwrap_or_default();
@@ -77,6 +85,7 @@ pub(super) fn upgrade(
                     app,
                     machine_key,
                     source,
+                    is_proxied,
                     reported: None.into(),
                     stranger_slots: stranger_slots.into(),
                 };
@@ -87,6 +96,20 @@ pub(super) fn upgrade(
         drop(slots);
     });
     Ok(switching_protocols(PROTOCOL))
+}
+
+/// The app retries without a message, so only an administrator can notice.
+fn record_lost_upgrade(app: &App, source: IpAddr, problem: &Problem) {
+    let detail = "a Tailscale app cannot log in, because a reverse proxy removes the header Upgrade from POST /ts2021; \
+                  make it pass Upgrade and Connection, as in docs/reverse-proxy.md";
+    tracing::warn!(%source, "{detail}");
+    app.refusals.set_for_apps(v1::Refusal {
+        time: Some(timestamp(now_ms())),
+        code: problem.code.to_owned(),
+        detail: detail.to_owned(),
+        member_id: app.member.0,
+        ..Default::default()
+    });
 }
 
 fn has_node(app: &App, machine_key: &[u8; 32]) -> bool {

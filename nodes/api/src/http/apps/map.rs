@@ -165,7 +165,8 @@ impl MapStream {
             }
 
             let polled = Instant::now();
-            statuses.mark_unchanged();
+            let faults = statuses.borrow_and_update().get(node.id).map(|status| status.faults());
+            app.streams.set_faults(&connection.stream, faults.unwrap_or_default());
             let Some(update) = self.next_update(node, &feed)? else {
                 drop(connection);
                 return self.sign_out_of(node).await;
@@ -224,8 +225,10 @@ impl MapStream {
         if !std::mem::replace(&mut self.has_controllers, true) {
             let relays = derp_map(&head.state, node.cvlan, &self.login_server);
             response.derp_map = self.derp_map.if_changed(mark_silent_voters(app, relays));
-            response.control_dial_plan =
-                self.dial_plan.if_changed(dial_plan(app, &self.login_server, node.number()));
+            // With a plan, the app would bypass the proxy and its health checks.
+            let plan = (!self.caller.is_proxied)
+                .then(|| dial_plan(app, &self.login_server, node.number()));
+            response.control_dial_plan = self.dial_plan.if_changed(plan.unwrap_or_default());
         }
 
         // The app ignores all other fields of a keepalive.

@@ -54,7 +54,7 @@ async fn intercept(
     let started = Instant::now();
     let (route, result) = match capability {
         Some(capability) => (NonApiRoute::AppKey, server_key(&app, &client, capability)),
-        None => (NonApiRoute::AppUpgrade, connection::upgrade(&app, client.address, request)),
+        None => (NonApiRoute::AppUpgrade, connection::upgrade(&app, &client, request)),
     };
 
     let mut response = result.into_response();

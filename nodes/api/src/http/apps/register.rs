@@ -19,7 +19,8 @@ pub(super) async fn register(
     path_hint: &str,
     mut request: RegisterRequest,
 ) -> Result<Response, Problem> {
-    let about = request.hostinfo.take().unwrap_or_default().about();
+    let hostinfo = request.hostinfo.take().unwrap_or_default();
+    let about = hostinfo.about();
     let registration = Registration {
         machine_key: caller.machine_key.0,
         node_key: request.node_key.0,
@@ -30,6 +31,7 @@ pub(super) async fn register(
         hostname: about.hostname,
         os: about.os,
         version: about.agent_version,
+        tags: hostinfo.advertised_tags(),
         path_hint: path_hint.to_owned(),
         source: caller.source,
     };

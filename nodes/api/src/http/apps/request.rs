@@ -16,6 +16,7 @@ pub(super) struct AppCaller {
     pub app: Arc<App>,
     pub machine_key: MachineKey,
     pub source: IpAddr,
+    pub is_proxied: bool,
     /// When the app last reported its status outside a stream.
     pub reported: Mutex<Option<Instant>>,
     /// Held until the machine key has a node.

@@ -10,6 +10,7 @@
 //!  VRouterAlive           from a voter? ─► this member leads? ─► its VRouterMemory
 //!  IdentityProbe          from any member ─► is the node's stream here alive?
 //!  AppStatuses            from any member ─► waits for a change of the soft state of apps
+//!  AppProbe               from any member ─► has this member a change, or a client that waits for a login?
 //!  WebhookPosition        read by any member; written by a voter of the current term
 //!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
 //! ```
@@ -32,7 +33,7 @@ use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
 use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
 use crate::service::App;
-use crate::service::app_maps::sharing;
+use crate::service::app_maps::{probe, sharing};
 use crate::service::duplicate_identity::{Holder, probe_here};
 use crate::service::sinks::webhook;
 use axum::Router;
@@ -164,6 +165,7 @@ impl RequestHandler<'_> {
             }
             Some(Kind::WebCertificate(requested)) => Ok(self.web_certificate(peer, &requested)?),
             Some(Kind::AppStatuses(cursor)) => Ok(self.app_statuses(&cursor).await?),
+            Some(Kind::AppProbe(probe)) => Ok(self.app_probe(&probe).await?),
             None => Err(Problem::invalid(
                 "question_unknown",
                 "this cluster member does not support the request",
@@ -273,6 +275,12 @@ impl RequestHandler<'_> {
         Ok(VoterAnswer { body: sharing::respond(&app, cursor).await?, ..VoterAnswer::default() })
     }
 
+    async fn app_probe(&self, request: &[u8]) -> Result<VoterAnswer, Problem> {
+        let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+        let Some(app) = app else { return Ok(VoterAnswer::default()) };
+        Ok(VoterAnswer { body: probe::respond(&app, request).await?, ..VoterAnswer::default() })
+    }
+
     /// Handles a vrouter heartbeat that a voter has authenticated.
     fn vrouter_alive(
         &self,
@@ -353,7 +361,11 @@ fn request(forwarded: ForwardedRequest) -> Option<Request<Body>> {
         request.headers_mut().append(name, value);
     }
     let address: IpAddr = forwarded.source.parse().ok()?;
-    request.extensions_mut().insert(Arc::new(Client { address, certificate: None }));
+    request.extensions_mut().insert(Arc::new(Client {
+        address,
+        certificate: None,
+        is_proxied: false,
+    }));
     Some(request)
 }
 

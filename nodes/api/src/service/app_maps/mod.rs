@@ -8,9 +8,11 @@
 
 pub mod controllers;
 pub mod host_report;
+pub mod probe;
 pub mod quota;
 pub mod sharing;
 pub mod soft_state;
+pub mod waiting;
 
 use crate::service::App;
 use std::sync::Arc;

@@ -22,8 +22,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A voter is silent if a poll fails this long after its last response. A quick restart takes less.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(14);
-/// Maximum number of statuses in a response. Each has less than 2 KiB.
-const PAGE_MAX: usize = 4096;
+/// Maximum number of statuses in a response. Each has less than 4 KiB.
+const PAGE_MAX: usize = 2048;
 
 /// A position in one process's table.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub async fn respond(app: &App, request: &[u8]) -> Result<Vec<u8>, Problem> {
 }
 
 /// Empty unless this member votes.
-fn other_voters(app: &App) -> BTreeSet<MemberId> {
+pub(super) fn other_voters(app: &App) -> BTreeSet<MemberId> {
     let mut voters: BTreeSet<_> =
         app.log.head().members.voters.iter().flatten().map(|id| MemberId(*id)).collect();
     if voters.remove(&app.member) { voters } else { BTreeSet::new() }

@@ -3,6 +3,7 @@
 use crate::base::clock::now_ms;
 use crate::base::quota::PerKeyLimit;
 use crate::service::app_maps::quota::AppQuota;
+use crate::service::app_maps::waiting::WaitingLogins;
 use cvlan_apps::peer::PeerCache;
 use cvlan_apps::status::{AppStatus, StatusTable, presence_changes};
 use cvlan_core::id::{CvlanId, MemberId, NodeId};
@@ -50,6 +51,7 @@ pub struct AppMaps {
     /// The voters that do not respond to polls. A change notifies `controllers`.
     pub(super) silent_voters: Mutex<BTreeSet<MemberId>>,
     pub slots: PerKeyLimit<AppQuota>,
+    pub waiting: WaitingLogins,
     /// The statuses of all CVLANs, which other members follow.
     pub(super) statuses: watch::Sender<StatusTable>,
     /// The apps for which a task writes to the log, each with its next report.

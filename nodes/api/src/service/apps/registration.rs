@@ -17,9 +17,10 @@ use crate::service::apps::ticket::{TICKET_LIFETIME_MS, Ticket, keys_digest};
 use crate::service::register::record_rejection;
 use cvlan_core::crypto::public_key::check_wg_key;
 use cvlan_core::id::{NodeId, WgKey};
-use cvlan_core::name::sanitize_text;
+use cvlan_core::name::{sanitize_text, tags_check};
 use cvlan_core::node::app::{app_disabled, apps_off};
-use cvlan_core::node::app_login::{AppLogin, Credential};
+use cvlan_core::node::app_login::{AppLogin, Credential, check_advertised_tags};
+use cvlan_core::node::own::TAG_NOT_OWNED;
 use cvlan_core::node::{MachineInfo, Node, NodeCommand, Status};
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::state::app::MachineKey;
@@ -30,9 +31,12 @@ use http::StatusCode;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Polling costs the same however busy the log is.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A follow-up then gets its URL again. Its repetition proves that the client is still there.
+const FOLLOWUP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of characters kept of each text that an app reports. A login URL carries them.
 const REPORTED_MAX: usize = 64;
 
@@ -48,6 +52,8 @@ pub struct Registration {
     pub hostname: String,
     pub os: String,
     pub version: String,
+    /// From `--advertise-tags`.
+    pub tags: Vec<String>,
     /// The path of the server's URL in the client: empty, /TENANT or /TENANT/CVLAN.
     pub path_hint: String,
     pub source: IpAddr,
@@ -103,8 +109,10 @@ impl Registration {
         if self.node(app, &self.node_key).is_none() {
             match (&self.token, &self.followup_url) {
                 (Some(token), _) => self.log_in(app, token).await?,
-                (None, Some(url)) => self.wait_for_confirmation(app, url).await?,
-                (None, None) => {}
+                (None, Some(url)) if self.wait_for_confirmation(app, url).await? => {
+                    return Ok(Outcome::SignIn { url: url.clone() });
+                }
+                (None, _) => {}
             }
         }
         let Some(node) = self.node(app, &self.node_key) else { return self.start_login(app) };
@@ -139,7 +147,11 @@ impl Registration {
 
     async fn log_in(&self, app: &App, token: &str) -> Result<(), Problem> {
         let token = token_parse(token)?;
-        token_verify(&app.log.head().state, &token, now_ms())?;
+        let head = app.log.head();
+        token_verify(&head.state, &token, now_ms())?;
+        let stored =
+            head.state.tenants.get(&token.tenant()).and_then(|it| it.tokens.get(&token.token()));
+        stored.map(|it| check_advertised_tags(it, &self.tags)).transpose()?;
 
         let login = AppLogin {
             id: NodeId(uuid_sorted(now_ms())),
@@ -162,11 +174,13 @@ impl Registration {
     }
 
     fn start_login(&self, app: &App) -> Result<Outcome, Problem> {
+        tags_check(&self.tags)?;
         let head = app.log.head();
         let ticket = Ticket {
             machine_key: self.machine_key,
             node_key: self.node_key,
             machine: self.machine(),
+            tags: self.tags.clone(),
             source: self.source.to_canonical(),
             expires_ms: now_ms() + TICKET_LIFETIME_MS,
             keys_digest: keys_digest(&head.state, &self.machine_key),
@@ -175,11 +189,11 @@ impl Registration {
         Ok(Outcome::SignIn { url: ticket.url(app, &self.path_hint)? })
     }
 
-    /// Also returns when the URL is no longer valid. After an error, the client would repeat that URL for ever.
-    async fn wait_for_confirmation(&self, app: &App, url: &str) -> Result<(), Problem> {
+    /// Returns true if the URL still awaits its confirmation. An invalid one is no error, because the client would repeat it for ever.
+    async fn wait_for_confirmation(&self, app: &App, url: &str) -> Result<bool, Problem> {
         let is_own =
             |it: &Ticket| it.machine_key == self.machine_key && it.node_key == self.node_key;
-        let Some(ticket) = Ticket::of_url(app, url).ok().filter(is_own) else { return Ok(()) };
+        let Some(ticket) = Ticket::of_url(app, url).ok().filter(is_own) else { return Ok(false) };
 
         let busy = |detail: &'static str| {
             Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
@@ -189,13 +203,20 @@ impl Registration {
 
         let is_unchanged =
             || keys_digest(&app.log.head().state, &self.machine_key) == ticket.keys_digest;
-        while now_ms() < ticket.expires_ms && is_unchanged() {
+        let started = Instant::now();
+        while is_unchanged() {
+            if let Some(detail) = app.app_maps.waiting.poll(self.node_key) {
+                return Err(Problem::new(StatusCode::FORBIDDEN, TAG_NOT_OWNED, detail));
+            }
             if *app.lifecycle.draining.borrow() {
                 return Err(busy("this controller is shutting down; try again"));
             }
+            if started.elapsed() >= FOLLOWUP_TIMEOUT {
+                return Ok(true);
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(())
+        Ok(false)
     }
 }
 

@@ -6,6 +6,7 @@ use crate::base::random::bytes;
 use crate::base::urls::host_of;
 use crate::security::cluster_keys::purpose;
 use crate::service::App;
+use crate::service::app_maps::probe::notify_waiting;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cvlan_core::State;
@@ -20,7 +21,10 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use std::net::IpAddr;
 
+/// After this time, a confirmation needs a client that still waits.
 pub(super) const TICKET_LIFETIME_MS: u64 = 10 * 60_000;
+/// A waiting client keeps its URL for this much longer. It opens the browser for each new one.
+const WAITING_MAX_MS: u64 = 7 * 24 * 3_600_000;
 const NONCE_BYTES: usize = 24;
 const PARAMETER: &str = "ticket=";
 
@@ -29,6 +33,7 @@ pub struct Ticket {
     pub machine_key: MachineKey,
     pub node_key: WgKey,
     pub machine: MachineInfo,
+    pub tags: Vec<String>,
     pub source: IpAddr,
     pub expires_ms: u64,
     /// [`keys_digest`] when the login started.
@@ -58,10 +63,26 @@ pub fn login_server(app: &App) -> &str {
 }
 
 impl Ticket {
+    /// Opens a ticket for the user who confirms it.
+    pub async fn to_confirm(app: &App, text: &str) -> Result<Self, Problem> {
+        let ticket = Self::of_url(app, text)?;
+        let is_confirmed =
+            app.log.head().state.app_by_keys(&ticket.machine_key, &ticket.node_key).is_some();
+        if now_ms() < ticket.expires_ms
+            || is_confirmed
+            || notify_waiting(app, ticket.node_key, None).await
+        {
+            return Ok(ticket);
+        }
+        let detail = "the app of this login link has stopped waiting; log in again in the app";
+        Err(Problem::not_found("app_login_not_found", detail))
+    }
+
     /// Opens a login URL, or the ticket in it.
-    pub fn of_url(app: &App, url: &str) -> Result<Self, Problem> {
+    pub(super) fn of_url(app: &App, url: &str) -> Result<Self, Problem> {
         let text = url.rsplit(PARAMETER).next().unwrap_or_default();
-        let detail = "this login link is incomplete, used, or older than 10 minutes; log in again in the app";
+        let detail =
+            "this login link is incomplete, used, or older than a week; log in again in the app";
         Self::open(&app.security.cluster_keys.require()?.cluster, text, now_ms())
             .filter(|ticket| ticket.is_current(&app.log.head().state))
             .ok_or_else(|| Problem::not_found("app_login_not_found", detail))
@@ -99,6 +120,7 @@ impl Ticket {
             about: Some(v1::NodeAbout { hostname, os, agent_version }),
             source: self.source.to_string(),
             expires_ms: self.expires_ms,
+            tags: self.tags.clone(),
         };
         let plaintext =
             [self.keys_digest.as_slice(), &self.seq.0.to_be_bytes(), &ticket.encode_to_vec()]
@@ -126,8 +148,10 @@ impl Ticket {
             machine_key: ticket.machine_key.try_into().ok()?,
             node_key: ticket.node_key.try_into().ok()?,
             machine: MachineInfo { hostname, os, agent_version, endpoints: Vec::new() },
+            tags: ticket.tags,
             source: ticket.source.parse().ok()?,
-            expires_ms: Some(ticket.expires_ms).filter(|ms| now_ms < *ms)?,
+            expires_ms: Some(ticket.expires_ms)
+                .filter(|ms| now_ms < ms.saturating_add(WAITING_MAX_MS))?,
             keys_digest: *keys_digest,
             seq: Seq(u64::from_be_bytes(*seq)),
         })
@@ -146,6 +170,7 @@ mod tests {
             machine_key: [2; 32],
             node_key: [3; 32],
             machine,
+            tags: vec!["db".to_owned()],
             source: [192, 0, 2, 1].into(),
             expires_ms: 1_000,
             keys_digest: [4; 8],
@@ -153,8 +178,8 @@ mod tests {
         };
         let text = ticket.seal(&key).unwrap();
 
-        assert_eq!(Ticket::open(&key, &text, 999), Some(ticket));
-        assert_eq!(Ticket::open(&key, &text, 1_000), None);
+        assert_eq!(Ticket::open(&key, &text, WAITING_MAX_MS + 999), Some(ticket));
+        assert_eq!(Ticket::open(&key, &text, WAITING_MAX_MS + 1_000), None);
         assert_eq!(Ticket::open(&ClusterKey::new("k1", [2; 32]), &text, 0), None);
         assert!((0..text.len()).all(|end| Ticket::open(&key, &text[..end], 0).is_none()));
     }

@@ -20,7 +20,7 @@ use crate::service::policy::View;
 use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, requested_ports};
 use crate::service::{App, Caller, Output, policy};
 use cvlan_core::State;
-use cvlan_core::fault::GATEWAY_UNREACHED;
+use cvlan_core::fault::{GATEWAY_UNREACHED, SSH_INTERCEPTED};
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::node::Node;
 use cvlan_core::policy::reach::{External, explain_external};
@@ -93,6 +93,7 @@ pub fn get(
             .unwrap_or_else(|| check_node(state, tenant, node))
     });
     let settings = app_settings(&source, &destination);
+    let ssh = to.endpoint().node().and_then(|node| check_ssh(tenant, node, &explained.asked));
     let links = [
         ("sender_network", source.network),
         ("sender", sender),
@@ -102,7 +103,7 @@ pub fn get(
         ("receiver", destination.node.map(|node| check_node(state, tenant, node))),
         ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
         ("network", destination.network),
-        ("program", Some(program(display_name(&to)).with_remedy(settings))),
+        ("program", Some(ssh.unwrap_or_else(|| program(display_name(&to)).with_remedy(settings)))),
     ];
     let passes = !links.iter().any(|(_, found)| found.as_ref().is_some_and(LinkStatus::is_broken));
     let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
@@ -275,6 +276,19 @@ fn app_settings(source: &End<'_>, destination: &End<'_>) -> String {
         needed.push(format!("{} needs `tailscale set --shields-up=false`", app.name));
     }
     needed.join("; ")
+}
+
+/// An app with Tailscale SSH takes port 22 from its host.
+fn check_ssh(tenant: &TenantState, node: &Node, requested: &str) -> Option<LinkStatus> {
+    tenant.faults(node.id).iter().find(|fault| *fault.code == *SSH_INTERCEPTED)?;
+    let name = &node.name;
+    let text = format!("{name} runs Tailscale SSH, which refuses every login on tcp/22");
+    let remedy = format!("run `tailscale set --ssh=false` on {name}");
+    match requested {
+        "tcp/22" => Some(broken(text, remedy)),
+        other_port if other_port.contains('/') => None,
+        _ => Some(unknown(text).with_remedy(remedy)),
+    }
 }
 
 fn program(name: &str) -> LinkStatus {

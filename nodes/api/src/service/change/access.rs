@@ -9,11 +9,12 @@ use cvlan_core::State;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
-use cvlan_core::policy::app_limits::ONLY_NEW_CONNECTIONS;
+use cvlan_core::policy::app_limits::open_after_change;
 use cvlan_core::policy::check::PolicySnapshot;
 use cvlan_core::policy::compare::compare_states;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::warnings::Baseline;
+use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -63,9 +64,11 @@ pub(super) fn compare(
     let mut gaps = names.unenforced();
     if found.pairs_losing == 0 && !gaps.is_empty() {
         let known = old_names.unenforced();
-        gaps.retain(|gap| !known.contains(gap) && !gap.contains(ONLY_NEW_CONNECTIONS));
+        gaps.retain(|gap| !known.contains(gap));
     }
     warnings.extend(gaps);
+    warnings.extend(open_after_change(later, &policies.0, &policies.1, after_ms));
+    warnings.extend(approvals_warning(later, &policies.1));
     warnings.extend(found.omissions());
 
     Ok(v1::PolicyPreview {

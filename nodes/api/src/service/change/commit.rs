@@ -6,6 +6,7 @@ use crate::base::problem::Problem;
 use crate::service::change::access::{AccessLimits, compare};
 use crate::service::past::head_at;
 use crate::service::policy::checked_write;
+use crate::service::policy::unreached_by_change;
 use crate::service::rollback_timer::RollbackTimer;
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, permit};
@@ -156,6 +157,12 @@ pub async fn commit(
     let response = Box::pin(checked_write::write(app, caller, command, guard)).await?;
     body.first_seq = response.events.first().map_or(0, |event| event.seq);
     body.last_seq = response.events.last().map_or(0, |event| event.seq);
+    if let Some((access, warning)) =
+        body.access.as_mut().zip(unreached_by_change(app, &head.state, tenant).await)
+    {
+        let earlier = Vec::from(access.warnings.take().unwrap_or_default());
+        access.warnings = Some([earlier, vec![warning]].concat().into());
+    }
     Ok(app.written(&response, body))
 }
 

@@ -57,7 +57,9 @@ fn omit_later_fields(settings: &mut v1::Settings) {
     for cvlan in settings.cvlans.values_mut() {
         cvlan.self_service = None;
         cvlan.approval = None;
+        cvlan.taildrop = None;
     }
+    settings.policy.iter_mut().for_each(|policy| policy.auto_approvers = None);
 }
 
 /// Plans the request, and applies the plan unless `dry_run` is set.

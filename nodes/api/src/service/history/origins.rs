@@ -151,6 +151,7 @@ fn policy_causes<'a>(change: &ResourceChange, events: &[&'a Event]) -> Vec<&'a E
     let mut previous = before(match kind {
         Some(ResourceKind::Subnet) => "prefixes",
         Some(ResourceKind::TagOwners) => "owners",
+        Some(ResourceKind::AutoApprovers) => "approvers",
         _ => "ports",
     })
     .to_vec();
@@ -171,6 +172,9 @@ fn policy_causes<'a>(change: &ResourceChange, events: &[&'a Event]) -> Vec<&'a E
             }),
             Some(ResourceKind::TagOwners) => e.tag_owners.as_ref().map(|all| {
                 all.items.iter().find(|it| it.name == change.id).map(|it| it.owners.clone())
+            }),
+            Some(ResourceKind::AutoApprovers) => e.auto_approvers.as_ref().map(|all| {
+                all.items.iter().find(|it| it.name == change.id).map(|it| it.approvers.clone())
             }),
             Some(ResourceKind::Test) => e.tests.as_ref().map(|all| {
                 let is_same = |it: &&v1::PolicyTest| {

@@ -4,6 +4,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{uuid, uuid_sorted};
 use crate::base::rate_limits::address_key;
+use crate::service::app_maps::probe::notify_waiting;
 use crate::service::apps::Ticket;
 use crate::service::read_time::ReadTime;
 use crate::service::token::TokenSigner;
@@ -14,6 +15,7 @@ use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
 use cvlan_core::id::{NodeId, TokenId, UserId};
 use cvlan_core::node::app_login::{AppLogin, Credential};
+use cvlan_core::node::own::TAG_NOT_OWNED;
 use cvlan_core::node::own::{OwnAction, OwnCommand, Owner, not_a_tenant_user, own_node_unknown};
 use cvlan_core::node::own_config::check_replaceable;
 use cvlan_core::node::state::set_state;
@@ -224,12 +226,12 @@ impl<'s> SelfService<'s> {
     }
 
     /// Describes the app that waits for a confirmation.
-    pub fn app_login(
+    pub async fn app_login(
         &self,
         caller: &Caller,
         ticket: &str,
     ) -> Result<Output<v1::OwnAppLogin>, Problem> {
-        let ticket = Ticket::of_url(self.app, ticket)?;
+        let ticket = Ticket::to_confirm(self.app, ticket).await?;
         let nodes = || self.owner.apps_of_machine(ticket.machine_key);
         let confirmed = nodes().find(|it| it.wg_key == ticket.node_key);
         let login = v1::OwnAppLogin {
@@ -238,6 +240,7 @@ impl<'s> SelfService<'s> {
             hostname: ticket.machine.hostname,
             os: ticket.machine.os,
             version: ticket.machine.agent_version,
+            tags: (!ticket.tags.is_empty()).then(|| ticket.tags.into()),
             source: ticket.source.to_string(),
             other_source: address_key(ticket.source) != address_key(caller.source),
         };
@@ -249,12 +252,15 @@ impl<'s> SelfService<'s> {
         &self,
         caller: &Caller,
         ticket: &str,
-        request: v1::OwnAppLoginRequest,
+        mut request: v1::OwnAppLoginRequest,
     ) -> Result<Output<v1::OwnNode>, Problem> {
         self.app.require_level(LEVEL_9)?;
-        let Ticket { machine_key, node_key, machine, .. } = Ticket::of_url(self.app, ticket)?;
+        let Ticket { machine_key, node_key, machine, tags, .. } =
+            Ticket::to_confirm(self.app, ticket).await?;
         self.app.quotas.rate.self_service.check_user(self.user, &self.app.metrics)?;
 
+        request.tags.retain(|tag| !tags.contains(tag));
+        request.tags.extend(tags.iter().cloned());
         let key_expires_ms = key_expiry_ms(caller, request.utc_offset);
         let login = AppLogin {
             id: NodeId(uuid_sorted(now_ms())),
@@ -265,7 +271,14 @@ impl<'s> SelfService<'s> {
             credential: Credential::User { id: self.user, request, key_expires_ms },
         };
         let response =
-            self.app.write(caller, Command::Node(NodeCommand::AppLogin(Box::new(login)))).await?;
+            self.app.write(caller, Command::Node(NodeCommand::AppLogin(Box::new(login)))).await;
+        // The remedy is on the app's command line, so it shows the refusal too.
+        if let Some(problem) =
+            response.as_ref().err().filter(|it| it.code == TAG_NOT_OWNED && !tags.is_empty())
+        {
+            notify_waiting(self.app, node_key, Some(problem.detail.to_string())).await;
+        }
+        let response = response?;
 
         let id = self.app.log.head().state.app_by_keys(&machine_key, &node_key).map(|it| it.id);
         self.respond_with_node(&response, id.ok_or_else(own_node_unknown)?)

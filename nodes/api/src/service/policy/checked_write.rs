@@ -13,7 +13,7 @@ use cvlan_core::machine::present_ms;
 use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::{EDITED, PolicyCommand};
-use cvlan_core::{Command, Rejection, Rules, State};
+use cvlan_core::{Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_raft::{CommandResponse, Head};
 use std::sync::Arc;
 
@@ -51,6 +51,33 @@ pub(in crate::service) async fn write(
             done => return done,
         }
     }
+}
+
+/// Like [`write`], for a job of the leader. That job repeats the command after a concurrent edit.
+pub(in crate::service) async fn write_as_system(
+    app: &App,
+    tenant: TenantId,
+    meta: Meta,
+    command: Command,
+) -> Result<CommandResponse<Rules>, Problem> {
+    let head = app.log.head();
+    if tenants_to_test(&head.state, command.access_effect(&head.state)).is_empty() {
+        return app.command(meta, command).await;
+    }
+
+    let _turn = begin_edit(app, tenant, Edit::Resources).await?;
+    let head = app.log.head();
+    let tested = head.seq;
+    let envelope = CommandEnvelope { meta: meta.clone(), command: command.clone() };
+    let checked = app.analyses.run(tenant, Lane::Write, move || -> Result<(), Problem> {
+        Ok(check(&head, &App::dry_run_envelope(&head, &envelope)?.state, tenant)?)
+    });
+    checked.await??;
+    app.command(
+        meta,
+        Command::Policy(PolicyCommand::Tested { tenant, tested, command: Box::new(command) }),
+    )
+    .await
 }
 
 /// Private, so that no service can write for a caller without the tests.

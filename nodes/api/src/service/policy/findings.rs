@@ -10,11 +10,13 @@ use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
 use cvlan_core::name::plural;
 use cvlan_core::policy::Policy;
+use cvlan_core::policy::app_limits::open_after_change;
 use cvlan_core::policy::check::{PolicySnapshot, check};
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::proof::proves_all_tests;
 use cvlan_core::policy::separate::routers_named;
 use cvlan_core::policy::warnings::{Baseline, report_warnings};
+use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
@@ -81,6 +83,9 @@ pub(crate) fn changed_policy(
 
     Findings { failing: report.failing, routers_named }.add_to(&mut body);
     body.warnings.extend(warnings);
+    body.warnings
+        .extend(before.and_then(|it| open_after_change(names.tenant, it, names.policy, now_ms)));
+    body.warnings.extend(approvals_warning(names.tenant, names.policy));
     body
 }
 

@@ -11,6 +11,7 @@ pub mod separate;
 use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::app_maps::probe::unreached_apps;
 use crate::service::change::pending::NOT_CONFIRMED;
 use crate::service::list::Params;
 use crate::service::policy::checked_write::{RUNS_MAX, begin_edit, check_against_rollbacks};
@@ -20,6 +21,7 @@ use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::CONFIRM_WITHIN_MAX_S;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
+use cvlan_core::policy::app_limits::{closing_rules, unreached_warning};
 use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::draft::Draft;
@@ -287,7 +289,7 @@ async fn write_command(
 ) -> Result<Output<v1::Policy>, Problem> {
     let before = app.log.head();
     let response = app.write(caller, Command::Policy(command)).await?;
-    let body = policy_response_off_thread(
+    let mut body = policy_response_off_thread(
         app,
         Lane::Write,
         app.log.head().state.clone(),
@@ -296,8 +298,21 @@ async fn write_command(
         caller,
     )
     .await?;
+    body.warnings.extend(unreached_by_change(app, &before.state, tenant).await);
     let revision = body.revision;
     Ok(app.written(&response, body).revision(revision))
+}
+
+/// Names the apps that lack a change which has taken access away since `before`.
+pub(super) async fn unreached_by_change(
+    app: &App,
+    before: &State,
+    tenant: TenantId,
+) -> Option<String> {
+    let earlier = before.tenants.get(&tenant)?.policy();
+    let tenant = app.log.head().state.tenants.get(&tenant)?.clone();
+    closing_rules(&earlier, &tenant.policy()).next()?;
+    unreached_warning(unreached_apps(app, &tenant).await.iter().map(|it| &*it.name).collect())
 }
 
 /// On the leader, removes expired rules and ends the rollback timers from below feature level 8.

@@ -12,6 +12,7 @@ use cvlan_core::id::{CvlanId, NodeId, TenantId};
 use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;
 use cvlan_core::policy::Policy;
+use cvlan_core::policy::app_limits::{open_after_change, open_connections};
 use cvlan_core::policy::budget::check_preview_budget;
 use cvlan_core::policy::check::{PolicySnapshot, check};
 use cvlan_core::policy::draft::Draft;
@@ -28,6 +29,7 @@ use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
 use cvlan_core::policy::warnings::{Baseline, report_warnings};
 use cvlan_core::rejection::level_needed;
+use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_proto::{StringList, v1};
@@ -309,6 +311,7 @@ fn explain_machines(
     let [one, other] = [from, to].map(|node| Subject::new(tenant, node));
     let mut found = explain_pair(&view.policy, &one, &other, view.now_ms);
     let mut warnings = unenforced(view, &[from, to], &[]);
+    warnings.extend(open_connections(tenant, &view.policy, [from, to], view.now_ms));
     if from.cvlan != to.cvlan {
         (found.rules, found.open) = Default::default();
         warnings.push(format!(
@@ -633,6 +636,8 @@ pub(crate) fn preview_proto(
     let (tests, more) = test_results(&names, Some(baseline), view.now_ms);
     warnings.extend(found.omissions());
     warnings.extend(more.into_iter().chain(names.unenforced()));
+    warnings.extend(open_after_change(&view.tenant, &view.policy, after, view.now_ms));
+    warnings.extend(approvals_warning(&view.tenant, after));
     v1::PolicyPreview {
         gains: found.gains.iter().map(difference).collect(),
         losses: found.losses.iter().map(difference).collect(),

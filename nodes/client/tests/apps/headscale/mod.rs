@@ -14,6 +14,7 @@ use std::path::Path;
 const POLICY: &str = r#"{
     "groups": {"group:ops": ["ann@"]},
     "tagOwners": {"tag:server": ["group:ops"]},
+    "autoApprovers": {"routes": {"10.9.0.0/16": ["tag:server"]}},
     "hosts": {"printer": "10.7.0.1"},
     "acls": [
         {"action": "accept", "src": ["group:ops"], "dst": ["tag:server:22", "printer:631", "autogroup:internet:443"]},
@@ -141,6 +142,12 @@ fn headscale_clients_reconnect_without_a_login_in_soak() {
 
     let ours: Vec<_> = clients.iter_mut().map(Responses::record).collect();
     hosts[0].wait_until_reachable("10.7.0.1");
+    clients[ROUTER].run("set --advertise-routes 10.9.1.0/24");
+    wait_for("autoApprovers is imported", || {
+        controller
+            .try_ctl("-t acme route get 10.9.1.0/24 -o json")
+            .is_ok_and(|it| it.contains("\"active\""))
+    });
     drop((clients, stolen));
     assert_eq!(accepted(&ours), accepted(&theirs));
     assert!(accepted(&ours).contains(&"100.64.0.1 to 203.0.113.9 6/443".to_owned()));

@@ -1,5 +1,6 @@
 //! Compares the responses of two control servers, as a client has logged them.
 
+use crate::apps::full_client::OMISSIONS;
 use cvlan_testkit::{Tailscale, until_blocking};
 use ipnet::IpNet;
 use serde_json::{Value, json};
@@ -182,13 +183,18 @@ impl Differences {
             }
         }
 
-        let is_explained =
-            |field: &str| explained.iter().any(|it| format!("{field}.").starts_with(it));
+        let checked = OMISSIONS.iter().flat_map(|(fields, _)| *fields);
+        let checked: Vec<String> = checked.map(|field| format!("absent {field}.")).collect();
+        let covers =
+            |all: &[String], field: &str| all.iter().any(|it| format!("{field}.").starts_with(it));
+        let is_explained = |field: &str| {
+            covers(&explained, field) && (!field.starts_with("absent ") || covers(&checked, field))
+        };
         let others = self.0.iter().filter(|(field, _)| !is_explained(field));
         let others: Vec<&str> = others.map(|(_, example)| example.as_str()).collect();
         assert!(
             others.is_empty(),
-            "fix these, or explain them in {MANUAL}:\n{}",
+            "fix these, or explain them in {MANUAL} and check an omission in full_client.rs:\n{}",
             others.join("\n")
         );
     }

@@ -46,6 +46,7 @@ export interface Consequence {
    * cut_off: the node loses its peers, because its owner `cause` is deleted or disabled.
    * loses_target: the custom DNS record loses its target `cause`. loses_server: the split DNS domain loses its server `cause`.
    * still_forwards: the vrouter is offline, and its VPP may keep forwarding the node's packets.
+   * keeps_map: no controller reaches this app, so it keeps its peers and rules until it reconnects.
    */
   effect: string;
   /**

@@ -35,7 +35,11 @@ export interface Cvlan {
     | string
     | undefined;
   /** True or absent. Stock Tailscale clients may join. */
-  apps?: boolean | undefined;
+  apps?:
+    | boolean
+    | undefined;
+  /** True or absent. The apps of one user may send each other files. */
+  taildrop?: boolean | undefined;
 }
 
 /** CvlanCreateRequest is the body of POST tenants/{t}/cvlans. */
@@ -68,7 +72,11 @@ export interface CvlanUpdateRequest {
     | boolean
     | undefined;
   /** With `apps`: accepts ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which those clients do not fully support. */
-  anyRange?: boolean | undefined;
+  anyRange?:
+    | boolean
+    | undefined;
+  /** The untagged apps of one user may send each other files, if the rules allow any traffic between them. No rule stops a file. */
+  taildrop?: boolean | undefined;
 }
 
 /** CvlanList is the response to GET tenants/{t}/cvlans. */
@@ -104,7 +112,11 @@ export interface CvlanUpdated {
     | string
     | undefined;
   /** Added in feature level 9. */
-  apps?: boolean | undefined;
+  apps?:
+    | boolean
+    | undefined;
+  /** Added in feature level 10. */
+  taildrop?: boolean | undefined;
 }
 
 export interface CvlanDeleted {

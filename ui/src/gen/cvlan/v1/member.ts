@@ -229,7 +229,11 @@ export interface VoterQuestion {
     | Uint8Array
     | undefined;
   /** Between members, from feature level 9: waits for the soft state of apps. This and the response body are JSON. */
-  appStatuses?: Uint8Array | undefined;
+  appStatuses?:
+    | Uint8Array
+    | undefined;
+  /** Between members, from feature level 10: a question about the apps that are connected there. This and the response body are JSON. */
+  appProbe?: Uint8Array | undefined;
 }
 
 /**

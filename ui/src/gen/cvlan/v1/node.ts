@@ -278,7 +278,11 @@ export interface NodeUpdateRequest {
     | string
     | undefined;
   /** An IPv4 or IPv6 address inside the CVLAN. It replaces the node's address of that family. */
-  address?: string | undefined;
+  address?:
+    | string
+    | undefined;
+  /** now: the key expires at once, until its owner renews it or its app logs in again. off: the key never expires. */
+  keyExpiry?: string | undefined;
 }
 
 /**
@@ -607,12 +611,15 @@ export interface NodeApproved {
 /** NodeKeyRenewed moves a node's key expiry. The key and the addresses stay the same. */
 export interface NodeKeyRenewed {
   nodeId: string;
+  /** Absent: the key never expires. */
   keyExpiresAt?: string | undefined;
 }
 
 /** NodeKeyExpired cuts a node off until its owner renews it. The leader writes it. */
 export interface NodeKeyExpired {
   nodeId: string;
+  /** True or absent. An administrator ended the key before its time. Added in feature level 10. */
+  early?: boolean | undefined;
 }
 
 /** NodeKeyExpiring announces an expiry. The leader writes it once for each expiry time. Added in feature level 9. */

@@ -145,7 +145,10 @@ export interface AppTicket {
     | undefined;
   /** The client's IP address. */
   source: string;
+  /** After this time, a confirmation needs a client that still waits. */
   expiresMs: string;
+  /** The tags that the client advertises. */
+  tags: string[];
 }
 
 /** OwnAppLogin is the response to GET me/app-logins/{ticket}: the app that waits for the caller's confirmation. */
@@ -161,7 +164,11 @@ export interface OwnAppLogin {
   /** The caller's nodes of this installation. A confirmation for the CVLAN of one reconnects it. */
   nodes: OwnNode[];
   /** The node that this login has already connected. */
-  confirmed?: OwnNode | undefined;
+  confirmed?:
+    | OwnNode
+    | undefined;
+  /** Strings: the tags that the app advertises. A confirmation adds them to its own, and fails unless the caller may use them. */
+  tags?: Array<any> | undefined;
 }
 
 /** OwnAppLoginRequest is the body of POST me/app-logins/{ticket}. It confirms the login. */
@@ -170,6 +177,7 @@ export interface OwnAppLoginRequest {
   cvlan: string;
   /** For a new node, as in OwnJoinRequest. */
   name: string;
+  /** If there are any, they replace those tags of an existing node that the caller may use. */
   tags: string[];
   /** The user's time zone, in minutes east of UTC. */
   utcOffset: number;

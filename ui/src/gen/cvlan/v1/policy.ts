@@ -62,7 +62,11 @@ export interface Policy {
     | number
     | undefined;
   /** Absent if no tag has owners. */
-  tagOwners?: PolicyTagOwners | undefined;
+  tagOwners?:
+    | PolicyTagOwners
+    | undefined;
+  /** Absent if no route is approved automatically. */
+  autoApprovers?: PolicyAutoApprovers | undefined;
 }
 
 /**
@@ -101,6 +105,14 @@ export interface PolicySubnet {
   name: string;
   /** In CIDR notation. A request may contain single addresses. */
   prefixes: string[];
+}
+
+/** PolicyAutoApprover names the machines and apps whose advertised routes need no administrator's approval. */
+export interface PolicyAutoApprover {
+  /** A prefix in CIDR notation, which covers the subnets inside it, or exit-node for both default routes. */
+  name: string;
+  /** Selectors of tag:NAME, group:NAME, user:NAME, is:personal and cvlan:NAME. Events have ids instead of names. */
+  approvers: string[];
 }
 
 /** PolicyTagOwner names the users who may give a tag to their own machines. */
@@ -158,7 +170,11 @@ export interface PolicySetRequest {
     | PolicyBase
     | undefined;
   /** If absent, the tag owners are unchanged. */
-  tagOwners?: PolicyTagOwners | undefined;
+  tagOwners?:
+    | PolicyTagOwners
+    | undefined;
+  /** If absent, the automatic approvals are unchanged. */
+  autoApprovers?: PolicyAutoApprovers | undefined;
 }
 
 /** PolicyBase identifies one revision of a tenant's policy. */
@@ -448,7 +464,11 @@ export interface PolicyChanged {
     | string
     | undefined;
   /** Absent: unchanged. Added in feature level 8. */
-  tagOwners?: PolicyTagOwners | undefined;
+  tagOwners?:
+    | PolicyTagOwners
+    | undefined;
+  /** Absent: unchanged. Added in feature level 10. */
+  autoApprovers?: PolicyAutoApprovers | undefined;
 }
 
 export interface PolicyRuleAdded {
@@ -472,6 +492,10 @@ export interface PolicyTests {
 
 export interface PolicyTagOwners {
   items: PolicyTagOwner[];
+}
+
+export interface PolicyAutoApprovers {
+  items: PolicyAutoApprover[];
 }
 
 export interface PolicySubnets {

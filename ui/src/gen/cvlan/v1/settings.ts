@@ -93,7 +93,11 @@ export interface CvlanSettings {
     | undefined;
   /** Both are as in CvlanUpdateRequest. An export omits them if they are false. */
   apps?: boolean | undefined;
-  anyRange?: boolean | undefined;
+  anyRange?:
+    | boolean
+    | undefined;
+  /** As in CvlanUpdateRequest. An export omits it if it is false. */
+  taildrop?: boolean | undefined;
 }
 
 export interface NodeSettings {

@@ -41,6 +41,8 @@ export interface Site {
   gatewayIdentity: string;
   /** Settings for strongSwan on the site's router, with the word SECRET in place of the secret. */
   strongswan: string;
+  /** Supersedes `strongswan`. With these settings the router also reconnects quickly after a restart of the gateway. */
+  swanctlConf?: string | undefined;
 }
 
 /** SiteList is the response to GET tenants/{t}/sites: all sites, sorted by name. */

@@ -7,7 +7,14 @@ import type { LedgerReference, ResourceChange } from "./change";
 import type { GroupSource } from "./group";
 import type { Actor } from "./log";
 import type { AppIdentity, DeviceConfig } from "./node";
-import type { PolicyRuleAdded, PolicyService, PolicySubnets, PolicyTagOwners, PolicyTest } from "./policy";
+import type {
+  PolicyAutoApprovers,
+  PolicyRuleAdded,
+  PolicyService,
+  PolicySubnets,
+  PolicyTagOwners,
+  PolicyTest,
+} from "./policy";
 import type { ProviderSettings } from "./provider";
 import type { Fault } from "./sync";
 import type { CheckpointRecord, JwtKey, NoiseKeyImported, Sealed } from "./system";
@@ -148,6 +155,7 @@ export interface SavedCvlan {
   /** Empty = off. */
   approval: string;
   apps: boolean;
+  taildrop: boolean;
 }
 
 export interface SavedNode {
@@ -484,6 +492,7 @@ export interface SavedPolicy {
   subnets?: PolicySubnets | undefined;
   routers?: string | undefined;
   tagOwners?: PolicyTagOwners | undefined;
+  autoApprovers?: PolicyAutoApprovers | undefined;
 }
 
 /** SavedRollout has the fields of Rollout. A tenant's rows are in the order of creation. */

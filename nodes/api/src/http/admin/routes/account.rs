@@ -49,7 +49,7 @@ pub(super) const AREA: Area = area! {
         c reply::ok(c.self_service()?.join(c.caller()?, c.json()?).await?);
     /// Describes the Tailscale app that started a login.
     ownAppLoginGet: GET(Live) "/me/app-logins/{ticket}" Requires(P::OwnNodes, Own), &[], "" => OK "OwnAppLogin" ""
-        c reply::ok(c.self_service()?.app_login(c.caller()?, c.param("ticket"))?);
+        c reply::ok(c.self_service()?.app_login(c.caller()?, c.param("ticket")).await?);
     /// Connects a Tailscale app as a node of the caller.
     ownAppLoginConfirm: POST "/me/app-logins/{ticket}" Requires(P::OwnNodes, Own), &[], "OwnAppLoginRequest" => OK "OwnNode" "node.created" [replay: Replay::OwnNode]
         c reply::ok(c.self_service()?.confirm_app_login(c.caller()?, c.param("ticket"), c.json()?).await?);

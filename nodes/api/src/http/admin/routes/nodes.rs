@@ -42,7 +42,7 @@ pub(super) const AREA: Area = area! {
         c columns::handle_node_columns(&c).await;
     /// Lists what deleting or disabling nodes would affect.
     nodeConsequenceList: POST "/tenants/{t}/nodes:consequences" Requires(P::NetworkRead, Tenant), &[], "NodeConsequencesRequest" => OK "ConsequenceList" ""
-        c reply::ok(service::consequence::of_nodes(&c.head, c.tenant()?, c.json()?)?);
+        c reply::ok(service::consequence::of_nodes(&c.app, &c.head, c.tenant()?, c.json()?).await?);
     /// Returns a node.
     nodeGet: GET(Past) "/tenants/{t}/nodes/{node}" Requires(P::NetworkRead, Tenant), &[], "" => OK "Node" ""
         c reply::ok(service::node::get(&c.app, &c.head, c.read_time(), c.tenant()?, c.param("node"))?);
