@@ -63,10 +63,17 @@ impl Office<'_> {
         self.controller.ctl(&format!("-t acme {args}"))
     }
 
+    /// A command that grants access takes an owned node only by its id.
+    fn id(&self, node: &str) -> String {
+        let node: Value =
+            serde_json::from_str(&self.ctl(&format!("node get {node} -o json"))).unwrap();
+        node["id"].as_str().unwrap().to_owned()
+    }
+
     /// The user that the wiki sees for the laptop.
     fn visit(&self) -> Result<String, String> {
         let url = format!("http://{}/", self.wiki.address());
-        curl(self.laptop.netns, &["-f", "-m", "2", "-H", "Host: wiki.office.internal", &url])
+        curl(self.laptop.netns, &["-m", "2", "-H", "Host: wiki.office.internal", &url])
     }
 
     #[track_caller]
@@ -114,7 +121,7 @@ fn addresses_resolve_to_names(office: &Office<'_>) {
 
 fn a_deny_closes_a_port(office: &Office<'_>) {
     office.wait_for_user("ann");
-    office.ctl("policy deny laptop wiki tcp/80 --name closed");
+    office.ctl("policy deny user:ann wiki tcp/80 --name closed");
     wait_for("the port is closed", || office.visit().is_err());
     office.ctl("policy delete closed --yes");
     office.wait_for_user("ann");
@@ -131,9 +138,10 @@ fn taildrop_follows_its_switch(office: &Office<'_>) {
     );
     office.send_file("wiki").unwrap_err();
 
-    office.ctl("node tag phone kiosk");
+    let phone = office.id("phone");
+    office.ctl(&format!("node tag {phone} kiosk"));
     wait_for("a tagged app gets no file", || office.send_file("phone").is_err());
-    office.ctl("node tag phone kiosk-");
+    office.ctl(&format!("node tag {phone} kiosk-"));
     until_blocking("the file is sent", || office.send_file("phone"));
     office.ctl("cvlan update office --taildrop off");
     wait_for("Taildrop is off", || office.send_file("phone").is_err());
@@ -144,7 +152,7 @@ fn an_expired_peer_is_removed(office: &Office<'_>) {
     office.phone.wait_for_state("NeedsLogin");
     wait_for("the peer is gone", || office.laptop.peer("phone").is_none());
 
-    office.ctl("node update phone --key-expiry off");
+    office.ctl(&format!("node update {} --key-expiry off", office.id("phone")));
     office.phone.wait_for_state("Running");
     office.laptop.netns.wait_until_reachable(&office.phone.address());
 }
@@ -157,7 +165,7 @@ fn only_an_untagged_app_with_an_owner_is_a_user_at_serve_in_soak() {
             ("tag laptop ci-", "ann"),
             ("update laptop --owner=", "no user"),
         ] {
-            office.ctl(&format!("node {change}"));
+            office.ctl(&format!("node {change}").replace("laptop", &office.id("laptop")));
             office.wait_for_user(user);
         }
     });

@@ -40,12 +40,14 @@ fn signal(controller: &Controller<'_>, signal: &str) {
     assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
 }
 
+fn has_streams(net: &Netns, member: usize, count: usize) -> bool {
+    let metrics = curl(net, &[&format!("http://{}:9443/metrics", HOSTS[member])]);
+    metrics.is_ok_and(|text| text.lines().any(|line| line == format!("cvlan_app_streams {count}")))
+}
+
 /// The index of the controller that has an app's map stream.
 fn serving_member(net: &Netns, except: Option<usize>) -> usize {
-    let serves = |index: &usize| {
-        let metrics = curl(net, &[&format!("http://{}:9443/metrics", HOSTS[*index])]);
-        metrics.is_ok_and(|text| text.lines().any(|line| line == "cvlan_app_streams 1"))
-    };
+    let serves = |index: &usize| has_streams(net, *index, 1);
     until_blocking("a controller serves the app", || {
         (0..3).filter(|index| Some(*index) != except).find(serves).ok_or_else(String::new)
     })
@@ -77,32 +79,37 @@ fn behind_haproxy_an_app_leaves_a_frozen_or_silent_controller_in_soak() {
         Running(proxy.command("haproxy").args(["-db", "-f"]).arg(&config).spawn().unwrap());
     let [laptop, direct] = [("laptop", "192.0.2.50"), ("direct", "192.0.2.51")]
         .map(|(name, address)| host(&net, name, address));
+    // Without a default route, the client reconnects at each change of its own routes.
+    ip(&format!("-n {} route add default via {PROXY}", laptop.0));
     let laptop = members[0].start_app(&release, &laptop);
     laptop.up(&format!("https://{PROXY}:8444"), &token, "laptop").unwrap();
 
     // The founder's session works at the loopback listener of every member.
     let beside =
         |failed: usize| Controller { net: &hosts[(failed + 1) % 3], process: None, ..members[0] };
-    let fail_over = |cause: &str, failed: usize| {
+    let await_change = |cause: &str, failed: usize| {
         let started = Instant::now();
-        serving_member(&net, Some(failed));
-        eprintln!("{cause} controller: the app has another one after {:?}", started.elapsed());
         until_blocking("a write", || {
             beside(failed).try_ctl(&format!("-t acme node update laptop --add-tag {cause}"))
         });
         wait_for("the app has the change", || {
             laptop.status()["Self"]["Tags"].to_string().contains(cause)
         });
+        eprintln!("{cause} controller: the app has a change after {:?}", started.elapsed());
     };
 
     let frozen = serving_member(&net, None);
+    for other in HOSTS.iter().filter(|host| **host != HOSTS[frozen]) {
+        ip(&format!("-n {} route add unreachable {other}", direct.0));
+    }
     let direct = members[0].start_app(&release, &direct);
     direct.up(&members[frozen].login_server(), &token, "direct").unwrap();
     wait_for("the app is online", || {
         beside(frozen).ctl("-t acme node get direct -o json").contains("\"online\": true")
     });
+    wait_for("one controller serves both apps", || has_streams(&net, frozen, 2));
     signal(&members[frozen], "-STOP");
-    fail_over("frozen", frozen);
+    await_change("frozen", frozen);
 
     let deny = json!({"addRules": [{"name": "closed", "deny": ["tcp/1"], "from": ["any"], "to": ["any"]}]});
     let admin = Session::admin(&beside(frozen));
@@ -119,19 +126,12 @@ fn behind_haproxy_an_app_leaves_a_frozen_or_silent_controller_in_soak() {
     drop(direct);
     signal(&members[frozen], "-CONT");
     wait_for("the controller has caught up", || {
-        curl(&net, &["-f", &format!("http://{}:9443/readyz", HOSTS[frozen])]).is_ok()
+        curl(&net, &[&format!("http://{}:9443/readyz", HOSTS[frozen])]).is_ok()
     });
 
     let silent = serving_member(&net, Some(frozen));
     ip(&format!("-n {} link set to{} nomaster", net.0, 10 + silent));
-    let started = Instant::now();
-    until_blocking("a write", || {
-        beside(silent).try_ctl("-t acme node update laptop --add-tag silent")
-    });
-    wait_for("the app has the change", || {
-        laptop.status()["Self"]["Tags"].to_string().contains("silent")
-    });
-    eprintln!("silent controller: the app has a change after {:?}", started.elapsed());
+    await_change("silent", silent);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn an_app_logs_in_through_nginx_in_soak() {
     let nginx = start_nginx(&block.replace("$http_upgrade", "\"\""));
     let waiting = Running(app.command("login --login-server https://vpn.example").spawn().unwrap());
     wait_for("a refusal names the proxy", || {
-        controller.ctl("-t acme node refusals").contains("upgrade_required")
+        controller.ctl("-t acme node refusals -o json").contains("upgrade_required")
     });
     drop((waiting, nginx));
 
