@@ -31,16 +31,16 @@ const NO_OWNER_TAG: &str = "tag:NoOwner";
 /// Marks a peer that the apps may suggest as an exit node.
 const SUGGEST_EXIT_NODE: &str = "suggest-exit-node";
 /// The attributes of every app.
-const ATTRIBUTES: [(&str, &[bool]); 5] = [
+const ATTRIBUTES: [(&str, Option<[bool; 1]>); 5] = [
     // Makes the app answer AAAA queries for its peers.
-    ("magicdns-aaaa", &[]),
+    ("magicdns-aaaa", None),
     // Without it, an app with `--ssh` refuses every change of its settings.
-    ("https://tailscale.com/cap/ssh", &[]),
+    ("https://tailscale.com/cap/ssh", None),
     // It grants nothing. Headscale sends it, and the next one.
-    ("https://tailscale.com/cap/is-admin", &[]),
-    ("default-auto-update", &[false]),
+    ("https://tailscale.com/cap/is-admin", None),
+    ("default-auto-update", Some([false])),
     // The app would probe Tailscale's servers.
-    ("disable-captive-portal-detection", &[]),
+    ("disable-captive-portal-detection", None),
 ];
 const TAILDROP: &str = "https://tailscale.com/cap/file-sharing";
 
@@ -154,13 +154,13 @@ pub(crate) fn own_entry(
     let is_expired = node.status == Status::Expired;
     let expires_ms =
         is_expired.then_some(EXPIRED_MS).or(node.details.authorization().key_expires_ms);
-    let taildrop = (cvlan.taildrop && node.is_personal()).then_some((TAILDROP, &[][..]));
+    let taildrop = (cvlan.taildrop && node.is_personal()).then_some((TAILDROP, None));
     let attributes = ATTRIBUTES.into_iter().chain(taildrop);
 
     response::Node {
         key_expiry: expires_ms.map(time_text),
         machine_authorized: is_expired || node.status == Status::Active,
-        cap_map: attributes.map(|(name, values)| (name, values.to_vec())).collect(),
+        cap_map: attributes.collect(),
         ..common_entry(tenant, cvlan, node, status)
     }
 }
@@ -178,7 +178,7 @@ pub(crate) fn peer_entry(
     };
 
     if peer.allowed_ips.iter().any(|prefix| prefix.prefix_len() == 0) {
-        peer.cap_map.insert(SUGGEST_EXIT_NODE, Vec::new());
+        peer.cap_map.insert(SUGGEST_EXIT_NODE, None);
     }
 
     // The client takes a peer without tags for a user's.
