@@ -30,15 +30,15 @@ const NO_OWNER: u64 = 2_147_455_555;
 const NO_OWNER_TAG: &str = "tag:NoOwner";
 /// Marks a peer that the apps may suggest as an exit node.
 const SUGGEST_EXIT_NODE: &str = "suggest-exit-node";
-/// The attributes of every app.
-const ATTRIBUTES: [(&str, Option<[bool; 1]>); 5] = [
+/// The attributes of every app. The client reads `null` and `[]` alike.
+const ATTRIBUTES: [(&str, Option<&[bool]>); 5] = [
     // Makes the app answer AAAA queries for its peers.
     ("magicdns-aaaa", None),
     // Without it, an app with `--ssh` refuses every change of its settings.
-    ("https://tailscale.com/cap/ssh", None),
+    ("https://tailscale.com/cap/ssh", Some(&[])),
     // It grants nothing. Headscale sends it, and the next one.
-    ("https://tailscale.com/cap/is-admin", None),
-    ("default-auto-update", Some([false])),
+    ("https://tailscale.com/cap/is-admin", Some(&[])),
+    ("default-auto-update", Some(&[false])),
     // The app would probe Tailscale's servers.
     ("disable-captive-portal-detection", None),
 ];

@@ -124,7 +124,7 @@ pub struct Node {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cap: Option<u16>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub cap_map: BTreeMap<&'static str, Option<[bool; 1]>>,
+    pub cap_map: BTreeMap<&'static str, Option<&'static [bool]>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
