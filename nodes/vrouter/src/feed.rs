@@ -41,8 +41,7 @@ pub(crate) struct Feeder<'a, G> {
     is_up: bool,
     /// The gateway has been down on request, so another vrouter may serve its peers.
     was_standby: bool,
-    /// When to initiate the handshakes of a takeover again.
-    handover_ends: Option<Instant>,
+    handover: Option<Handover>,
     /// Shared with the data plane.
     map: SharedMap,
     /// The last seen endpoint of each peer, as stored.
@@ -52,12 +51,19 @@ pub(crate) struct Feeder<'a, G> {
     poll_timer: Interval,
 }
 
+/// The handshakes of a takeover, which are initiated again once the other vrouter has stopped.
+struct Handover {
+    ends: Instant,
+    /// The peers of the other vrouter. A peer that connects later has never had a session with it.
+    peers: Vec<PublicKey>,
+}
+
 /// Events other than changes of the store.
 pub(crate) enum Event {
     /// The data plane has failed.
     Failed,
-    /// Peers may have moved to another vrouter.
-    Rehandshake,
+    /// These peers may have moved to another vrouter.
+    Rehandshake(Vec<PublicKey>),
     /// It is time to poll the peer endpoints.
     Poll,
 }
@@ -124,7 +130,8 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
             self.plane.initiate_handshakes(&self.peers_with_endpoints()).await;
         }
         if std::mem::take(&mut self.was_standby) {
-            self.handover_ends = Some(Instant::now() + HANDOVER_DELAY);
+            let ends = Instant::now() + HANDOVER_DELAY;
+            self.handover = Some(Handover { ends, peers: self.peers_with_endpoints() });
             self.poll_timer.reset_immediately();
         }
         Ok(())
@@ -155,14 +162,15 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
     }
 
     async fn event(&mut self) -> Event {
-        let handover_ends = self.handover_ends.unwrap_or_else(Instant::now);
+        let handover_ends = self.handover.as_ref().map_or_else(Instant::now, |it| it.ends);
         tokio::select! {
-            () = sleep_until(handover_ends), if self.handover_ends.is_some() => {
-                self.handover_ends = None;
-                Event::Rehandshake
+            () = sleep_until(handover_ends), if self.handover.is_some() => {
+                Event::Rehandshake(self.handover.take().map(|it| it.peers).unwrap_or_default())
             }
             () = self.plane.failed() => Event::Failed,
-            () = self.gateway.rehandshake.notified() => Event::Rehandshake,
+            () = self.gateway.rehandshake.notified() => {
+                Event::Rehandshake(self.peers_with_endpoints())
+            }
             _ = self.poll_timer.tick() => Event::Poll,
         }
     }
@@ -174,8 +182,8 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
                 self.stop().await;
                 Err(FeedError::OutOfStep)
             }
-            Event::Rehandshake => {
-                self.plane.reinitiate_handshakes(&self.peers_with_endpoints()).await;
+            Event::Rehandshake(peers) => {
+                self.plane.reinitiate_handshakes(&peers).await;
                 Ok(())
             }
             Event::Poll => {
@@ -213,7 +221,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
             plane,
             is_up: false,
             was_standby: false,
-            handover_ends: None,
+            handover: None,
             access: AccessTable::of_gateway(map.clone()),
             map,
             endpoints,
