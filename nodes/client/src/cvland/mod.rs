@@ -86,7 +86,7 @@ pub struct Daemon<T> {
     config: Option<RunningConfig>,
     /// Since when the file's peer endpoints and checkpoint have been stale.
     unsaved: Option<Instant>,
-    /// The file lacks more than endpoints: a save failed, or the access rules have changed.
+    /// The file lacks more than endpoints: a save failed, or it has no delta for the change.
     needs_save: bool,
     up: bool,
     /// A full configuration has been received since startup.
@@ -156,7 +156,7 @@ impl<T: Tunnel> Daemon<T> {
         tunnel: impl FnOnce(tunnel::Device) -> T,
     ) -> Result<Self, FileError> {
         let key = key_load(state_dir)?;
-        let config_file = ConfigFile::new(state_dir);
+        let mut config_file = ConfigFile::new(state_dir);
         // Start anyway: the controller resends the configuration, and the tunnel may be the only
         // access to a machine with a failing disk.
         let loaded = config_file.load().or_else(|error| match error {
@@ -166,7 +166,7 @@ impl<T: Tunnel> Daemon<T> {
             }
             error => Err(error),
         })?;
-        let SavedState { config, controllers, control_names, routes, access, names } =
+        let SavedState { config, controllers, control_names, routes, access, names, map_deltas } =
             loaded.unwrap_or_default();
         let preference_file = PreferenceFile::open(state_dir)?;
         let device = tunnel::Device {
@@ -181,6 +181,10 @@ impl<T: Tunnel> Daemon<T> {
         // Cannot fail: loading the file has already validated it.
         let mut access = AccessTable::from_bytes(&access).unwrap_or_default();
         saved_names::restore(access.network_map(), &names);
+        for delta in map_deltas {
+            let diff = saved_names::replay(access.network_map(), delta);
+            access.invalidate(&diff);
+        }
         let connections = ConnectionFile::load(state_dir, access.memory());
         let own = config.iter().flat_map(|config| &config.addresses).map(IpNet::addr);
         connections.adopt_sockets(&own.collect::<Vec<_>>());
@@ -316,33 +320,37 @@ impl<T: Tunnel> Daemon<T> {
             self.set_relays(&relays);
         }
         let exit = exit.and_then(|exit| exit.parse().ok());
-        let removed: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
+        let removed_ids: Vec<Uuid> = removed.iter().filter_map(|id| id.parse().ok()).collect();
         let names = names.unwrap_or_default();
         let may_change_rows = base.is_none() || names != Default::default();
         let rows = may_change_rows.then(|| Vec::from_iter(self.map.read().names().cloned()));
         let diff = match base {
-            Some(_) => self.map.apply_delta_with_names(own.as_ref(), &peers, &removed, &names),
+            Some(_) => self.map.apply_delta_with_names(own.as_ref(), &peers, &removed_ids, &names),
             None => self.map.apply_full_with_names(own.as_ref(), &peers, &names),
         };
-        self.needs_save |= self.access.invalidate(&diff);
-        self.needs_save |= saved_names::is_renamed(&diff);
-        self.needs_save |= rows.is_some_and(|rows| self.map.read().names().ne(&rows));
+        self.access.invalidate(&diff);
+        let is_map_changed = saved_names::is_changed(&diff)
+            || rows.is_some_and(|rows| self.map.read().names().ne(&rows));
         self.update_filter();
         let mut routes = networks::routes(&self.map.read(), exit);
         networks::keep_exit_dns(&mut routes, &self.routes);
         self.update_stack(&diff, &routes);
         let addresses = self.map.read().own_addresses();
         if base.is_none() {
+            self.needs_save |= is_map_changed;
             // The full configuration below repairs any failure here.
             let _ = self.set_routes(routes, now).await;
             let peers = devices::tunnel_peers(&self.map.read());
             self.configure(Config { checkpoint, addresses, peers }, now).await?;
         } else {
             let upserts = devices::tunnel_upserts(&self.map.read(), &diff);
+            let map =
+                local::Config { own, peers, removed, names: Some(names), ..Default::default() };
             let removed = devices::tunnel_removals(&diff);
             let is_new = |new: &Vec<IpNet>| self.config.iter().any(|known| known.addresses != *new);
             let addresses = Some(addresses).filter(is_new);
-            self.patch(Patch { checkpoint, addresses, upserts, removed }, now).await?;
+            let patch = Patch { checkpoint, addresses, upserts, removed };
+            self.patch(patch, &map, is_map_changed, now).await?;
             self.set_routes(routes, now).await?;
         }
         Ok(known?)
@@ -553,7 +561,14 @@ impl<T: Tunnel> Daemon<T> {
         Ok(saved?)
     }
 
-    async fn patch(&mut self, patch: Patch, now: Instant) -> Result<(), ConfigError> {
+    /// `map` is the delta that the patch derives from. `is_map_changed`: it changes the saved rules or names.
+    async fn patch(
+        &mut self,
+        patch: Patch,
+        map: &local::Config,
+        is_map_changed: bool,
+        now: Instant,
+    ) -> Result<(), ConfigError> {
         let (own, networks) = (self.public_key(), by_router(&self.routes));
         let Some(config) = &mut self.config else { return Err(ConfigError::OutOfSync) };
         let mut change =
@@ -561,23 +576,24 @@ impl<T: Tunnel> Daemon<T> {
         let is_unchanged = |peer: &Peer| {
             config.peers.get(&peer.node_id).is_some_and(|before| is_same_peer(before, peer))
         };
-        let is_endpoints_only = patch.addresses.is_none()
+        let is_endpoints_only = !is_map_changed
+            && patch.addresses.is_none()
             && patch.removed.is_empty()
             && patch.upserts.iter().all(is_unchanged);
         for id in &patch.removed {
             change.removed.extend(config.peers.remove(id).map(|peer| peer.public_key));
         }
-        for peer in patch.upserts {
+        for peer in &patch.upserts {
             let before = config.peers.insert(peer.node_id, peer.clone());
             change.removed.extend(
                 before.map(|before| before.public_key).filter(|key| *key != peer.public_key),
             );
-            let upsert = tunnel_peer(&peer, &networks);
+            let upsert = tunnel_peer(peer, &networks);
             change.upserts.extend(Some(upsert).filter(|peer| peer.public_key != own));
         }
-        config.checkpoint = patch.checkpoint;
-        if let Some(addresses) = patch.addresses {
-            config.addresses = addresses;
+        config.checkpoint.clone_from(&patch.checkpoint);
+        if let Some(addresses) = &patch.addresses {
+            config.addresses.clone_from(addresses);
         }
         tracing::debug!(
             checkpoint = %config.checkpoint,
@@ -588,7 +604,7 @@ impl<T: Tunnel> Daemon<T> {
         // From here on, an error leaves the tunnel marked down and not at this checkpoint. A full
         // configuration repairs that.
         self.up = false;
-        let saved = self.save_change(is_endpoints_only, now);
+        let saved = self.save_delta(&patch, map, is_endpoints_only, now);
         if !self.is_down() {
             self.tunnel.patch(&change, now).await?;
             self.up = true;

@@ -56,7 +56,7 @@ impl<T: Tunnel> Daemon<T> {
         self.tunnel.prefixes_set(prefix_table(&routes));
         self.routes = routes;
         self.update_host_network();
-        let saved = self.save();
+        let saved = self.save_routes();
         let Some(config) = self.config.as_ref().filter(|_| self.up) else { return Ok(saved?) };
         let routers: BTreeSet<&Uuid> = before.keys().chain(after.keys()).collect();
         let changed = routers.into_iter().filter(|id| before.get(*id) != after.get(*id));

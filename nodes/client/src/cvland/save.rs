@@ -1,16 +1,14 @@
 //! Decides when the daemon saves its configuration, and persists peer endpoints.
 
+use super::config::Patch;
 use super::files::SavedState;
 use super::{Daemon, RunningConfig, saved_names};
 use cvlan_dataplane::files::FileError;
-use cvlan_link::local::Warning;
+use cvlan_link::local::{self, Warning};
+use cvlan_link::store::ENDPOINTS_AGE_MAX;
 use cvlan_tunnel::Tunnel;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-
-/// Minimum delay before saving changes that only affect endpoints. These are frequent, and each
-/// save writes all peers. Stale endpoints after a restart mostly still work and are soon updated.
-pub(super) const ENDPOINTS_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+use std::time::Instant;
 
 impl<T: Tunnel> Daemon<T> {
     /// Saves peer endpoints if they have been unsaved for too long.
@@ -42,8 +40,9 @@ impl<T: Tunnel> Daemon<T> {
         Some(Warning { code: "state_unsaved".to_owned(), detail, ..Warning::default() })
     }
 
+    /// Rewrites the file if it lacks endpoints, or has deltas.
     pub(super) fn save_endpoints(&mut self, now: Instant) {
-        if self.unsaved.is_some()
+        if (self.unsaved.is_some() || self.config_file.has_deltas())
             && let Err(error) = self.save()
         {
             tracing::warn!("cannot save peer endpoints: {error}");
@@ -65,6 +64,28 @@ impl<T: Tunnel> Daemon<T> {
         self.save()
     }
 
+    /// Like [`Self::save_change`], but appends the delta if the file lacks nothing else.
+    pub(super) fn save_delta(
+        &mut self,
+        patch: &Patch,
+        map: &local::Config,
+        endpoints_only: bool,
+        now: Instant,
+    ) -> Result<(), FileError> {
+        if !endpoints_only && !self.needs_save && self.config_file.append(patch, map) {
+            return Ok(());
+        }
+        self.save_change(endpoints_only, now)
+    }
+
+    pub(super) fn save_routes(&mut self) -> Result<(), FileError> {
+        let Some(config) = &self.config else { return Ok(()) };
+        if !self.needs_save && self.config_file.append_routes(&config.checkpoint, &self.routes) {
+            return Ok(());
+        }
+        self.save()
+    }
+
     pub(super) fn save(&mut self) -> Result<(), FileError> {
         let Some(config) = &self.config else { return Ok(()) };
         self.needs_save = true;
@@ -78,6 +99,7 @@ impl<T: Tunnel> Daemon<T> {
             routes,
             access,
             names: saved_names::encode(&self.map.read()),
+            map_deltas: Vec::new(),
         })?;
         (self.unsaved, self.needs_save) = (None, false);
         Ok(())

@@ -4,10 +4,10 @@ use cvlan_link::local;
 use cvlan_link::network_map::{MapDiff, MapName, MapPeer, NetworkMap, SharedMap};
 use cvlan_proto::{Message as _, v1};
 
-/// Returns true if this update has renamed a node, the CVLAN or the tenant.
-pub(super) fn is_renamed(diff: &MapDiff) -> bool {
-    diff.own.iter().any(|own| own.changes(|own| (&own.name, &own.cvlan, &own.tenant)))
-        || diff.peers.iter().any(|peer| peer.changes(|peer| &peer.name))
+/// Returns true if this update has changed the node's own entry, or a saved field of a peer.
+pub(super) fn is_changed(diff: &MapDiff) -> bool {
+    diff.own.iter().any(|own| own.changes(|own| own))
+        || diff.peers.iter().any(|peer| peer.changes(saved_peer))
 }
 
 /// Returns false for a map from the file of an older version.
@@ -36,6 +36,13 @@ pub(super) fn restore(map: &SharedMap, bytes: &[u8]) {
     {
         map.apply_full_with_names(Some(&own), &peers, &names);
     }
+}
+
+/// Applies a saved delta.
+pub(super) fn replay(map: &SharedMap, delta: local::Config) -> MapDiff {
+    let removed = Vec::from_iter(delta.removed.iter().filter_map(|id| id.parse().ok()));
+    let names = delta.names.unwrap_or_default();
+    map.apply_delta_with_names(delta.own.as_ref(), &delta.peers, &removed, &names)
 }
 
 /// The packet filter reads the same map, so this includes its fields.

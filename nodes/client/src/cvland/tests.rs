@@ -2,11 +2,11 @@
 
 mod deltas;
 
-use super::save::ENDPOINTS_AGE_MAX;
 use super::*;
 use cvlan_base::id::{TenantId, TokenId};
 use cvlan_dataplane::connections;
 use cvlan_link::local::{Challenge, Proof};
+use cvlan_link::store::ENDPOINTS_AGE_MAX;
 use cvlan_proto::v1;
 use cvlan_testkit::until;
 use cvlan_tunnel::Conflict;
@@ -298,6 +298,7 @@ fn deleted_peer_is_removed_even_if_saving_fails() {
         assert_eq!(code(&daemon.handle(config("a.1", both.clone()), Instant::now()).await), "done");
         let blocked = dir.path().join("config.new");
         std::fs::create_dir(&blocked).unwrap();
+        std::fs::remove_file(dir.path().join("config.json")).unwrap();
         for (request, left) in [
             (patch("a.1", "a.2", vec![], &[1]), vec![12]),
             (config("a.3", both), vec![11, 12]),

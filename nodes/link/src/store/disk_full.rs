@@ -23,8 +23,21 @@ pub(super) struct StaleDisk {
 }
 
 impl Store {
-    /// Applies a change in one transaction.
+    /// Applies the unsaved updates and a change in one transaction.
     pub(super) fn change(
+        &mut self,
+        change: impl Fn(&Transaction<'_>) -> rusqlite::Result<()>,
+    ) -> Result<(), StoreError> {
+        let unsaved = self.unsaved.take();
+        let result = self.commit(|tx| {
+            unsaved.iter().try_for_each(|unsaved| unsaved.write(tx))?;
+            change(tx)
+        });
+        self.unsaved = unsaved.filter(|_| result.is_err());
+        result
+    }
+
+    fn commit(
         &mut self,
         change: impl Fn(&Transaction<'_>) -> rusqlite::Result<()>,
     ) -> Result<(), StoreError> {
@@ -54,6 +67,7 @@ impl Store {
 
     /// Returns the on-disk database, for a change that must be durable.
     pub(super) fn on_disk(&mut self) -> Result<&mut Connection, StoreError> {
+        self.save_unsaved()?;
         self.write_back();
         if self.behind.is_none() { Ok(&mut self.sql) } else { Err(StoreError::DiskFull) }
     }

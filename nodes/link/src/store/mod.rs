@@ -1,11 +1,11 @@
 //! The agent's local state: the SQLite database `state.db` in its state directory.
 //!
-//! If the disk fills up, a running agent continues in memory; see `room.rs`. It does not start
+//! If the disk fills up, a running agent continues in memory; see `disk_full.rs`. It does not start
 //! without free space.
 //!
 //! It holds one identity row, the controller URLs, the network map and its sync position. Map and
 //! position change in one durable transaction, so a crash leaves either the old pair or the new
-//! one.
+//! one. New endpoints alone are stored later; see `unsaved.rs`.
 
 mod authority;
 mod disk_full;
@@ -20,8 +20,10 @@ mod refusal;
 mod removal;
 #[cfg(test)]
 mod statements;
+mod unsaved;
 
 use crate::store::disk_full::StaleDisk;
+use crate::store::unsaved::Unsaved;
 use crate::sync::Effect;
 use crate::{PEERS_MAX, URLS_MAX};
 use cvlan_base::id::Checkpoint;
@@ -42,6 +44,7 @@ use uuid::Uuid;
 
 pub use exit::Exit;
 pub use hosts::HostsBlock;
+pub use unsaved::ENDPOINTS_AGE_MAX;
 
 /// Name of the database in the state directory.
 pub const FILE: &str = "state.db";
@@ -199,6 +202,7 @@ pub struct Store {
     /// The latest state: on disk, or in memory while the disk is full.
     sql: Connection,
     behind: Option<StaleDisk>,
+    unsaved: Option<Unsaved>,
     learns: bool,
     authorities_changed: watch::Sender<()>,
     _lock: Option<File>,
@@ -238,7 +242,14 @@ impl Store {
         let learns = features::needs_resync(&sql)?;
         names::prepare(&sql)?;
         let authorities_changed = watch::Sender::default();
-        Ok(Self { sql, behind: None, learns, authorities_changed, _lock: Some(lock) })
+        Ok(Self {
+            sql,
+            behind: None,
+            unsaved: None,
+            learns,
+            authorities_changed,
+            _lock: Some(lock),
+        })
     }
 
     /// Opens the state directory for reading, alongside a running daemon. Returns `None` if no
@@ -262,6 +273,7 @@ impl Store {
                 Ok(Some(Self {
                     sql,
                     behind: None,
+                    unsaved: None,
                     learns: false,
                     authorities_changed,
                     _lock: None,
@@ -430,17 +442,25 @@ impl Store {
         };
         let own = own.map(|body| v1::Self_::decode(body.as_slice())).transpose();
         let own = own.map_err(|_| StoreError::Corrupt("own"))?;
-        Ok(Position { checkpoint, own, full_maps, deltas })
+        let unsaved = self.unsaved.as_ref();
+        Ok(Position {
+            checkpoint: unsaved.map(|it| it.checkpoint).or(checkpoint),
+            own,
+            full_maps,
+            deltas: deltas + unsaved.map_or(0, |it| it.deltas),
+        })
     }
 
     /// All peers, by node id.
     pub fn peers(&self) -> Result<Vec<v1::Peer>, StoreError> {
-        let mut query = self.sql.prepare_cached("SELECT body FROM peer ORDER BY node_id")?;
-        let bodies = query.query_map([], |row| row.get::<_, Vec<u8>>(0))?;
+        let mut query =
+            self.sql.prepare_cached("SELECT node_id, body FROM peer ORDER BY node_id")?;
+        let rows = query.query_map([], |row| Ok((row.get(0)?, row.get::<_, Vec<u8>>(1)?)))?;
         let mut peers = Vec::new();
-        for body in bodies {
-            peers
-                .push(v1::Peer::decode(body?.as_slice()).map_err(|_| StoreError::Corrupt("peer"))?);
+        for row in rows {
+            let (Uuid16(id), body) = row?;
+            let stored = || v1::Peer::decode(body.as_slice()).ok();
+            peers.push(self.unsaved_peer(&id).or_else(stored).ok_or(StoreError::Corrupt("peer"))?);
         }
         Ok(peers)
     }
@@ -454,8 +474,15 @@ impl Store {
         Ok(names)
     }
 
+    fn unsaved_peer(&self, id: &Uuid) -> Option<v1::Peer> {
+        self.unsaved.as_ref()?.peers.get(id).cloned()
+    }
+
     /// One peer, if it is known.
     pub fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError> {
+        if let Some(peer) = self.unsaved_peer(id) {
+            return Ok(Some(peer));
+        }
         let mut query = self.sql.prepare_cached("SELECT body FROM peer WHERE node_id = ?")?;
         let body: Option<Vec<u8>> =
             query.query_row([id.as_bytes()], |row| row.get(0)).optional()?;
@@ -465,6 +492,9 @@ impl Store {
 
     /// Stores an update from the sync stream: peers and checkpoint, in one transaction.
     pub fn apply_effect(&mut self, effect: &Effect) -> Result<(), StoreError> {
+        if self.apply_in_memory(effect)? {
+            return Ok(());
+        }
         let learned = match effect {
             Effect::Replace { checkpoint, .. }
             | Effect::Patch { checkpoint, .. }
@@ -613,10 +643,13 @@ fn write_urls(tx: &Transaction<'_>, urls: &[String]) -> rusqlite::Result<()> {
     Ok(())
 }
 
-fn write_peers(tx: &Transaction<'_>, peers: &[v1::Peer]) -> rusqlite::Result<()> {
+fn write_peers<'a>(
+    tx: &Transaction<'_>,
+    peers: impl IntoIterator<Item = &'a v1::Peer>,
+) -> rusqlite::Result<()> {
     let mut insert =
         tx.prepare_cached("INSERT OR REPLACE INTO peer (node_id, body) VALUES (?, ?)")?;
-    for peer in peers.iter().take(PEERS_MAX) {
+    for peer in peers.into_iter().take(PEERS_MAX) {
         let id = Uuid::parse_str(&peer.node_id).unwrap_or_default();
         insert.execute(params![id.as_bytes(), peer.encode_to_vec()])?;
     }

@@ -1,4 +1,4 @@
-//! Random deltas leave a daemon with the same derived tables as the full map.
+//! Random deltas leave a daemon with the same derived tables as the full map, also after a crash.
 
 use super::*;
 
@@ -39,6 +39,7 @@ impl Random {
     fn own(&mut self) -> v1::Self_ {
         let rules = v1::AccessRules { labels: vec![self.below(2); 8], ..Default::default() };
         v1::Self_ {
+            cvlan: "office".to_owned(),
             addresses: vec![format!("10.0.0.{}/24", 2 + self.below(2))],
             networks: Some(self.prefixes().into()),
             prefixes: Some(self.prefixes().into()),
@@ -102,7 +103,19 @@ async fn check_seed(seed: u64) {
         assert_eq!(tunnel_config_of(&fakes[0]), tunnel_config_of(&fakes[1]), "{at}");
         let is_rebuilt = !Arc::ptr_eq(&old_filter, &filter());
         assert_eq!(is_rebuilt, old_input != by_full.access.to_bytes(), "the filter at {at}");
+
+        let crashed = daemon(directories[0].path(), &Fake::default());
+        let configs = [&crashed, &by_full].map(|it| it.config.as_ref().unwrap());
+        assert!(configs[0].eq_ignoring_endpoints(configs[1]), "a crash at {at}");
+        assert_eq!(crashed.routes, by_full.routes, "a crash at {at}");
+        let maps = [&crashed, &by_full].map(|it| saved_names::encode(&it.map.read()));
+        assert_eq!(maps[0], maps[1], "a crash at {at}");
     }
+
+    assert!(by_deltas.config_file.has_deltas(), "seed {seed}");
+    by_deltas.stop().await;
+    let file = std::fs::read(directories[0].path().join("config.json")).unwrap();
+    serde_json::from_slice::<serde_json::Value>(&file).expect("an earlier version can read it");
 }
 
 #[test]
