@@ -3,7 +3,7 @@
 //! ```text
 //! push(state, checkpoint, events) ── never blocks; at most PENDING_MAX events are kept, the log has the others
 //!     ▼
-//! at once if idle, else ≤ 50 ms after the last fold, or when a reader wants it
+//! at once if idle, else ≤ 50 ms after the last fold (SQLite under load: 1 s), or when a reader wants it
 //!     ▼
 //! same epoch? ─ no ─► rebuild from the state ─► audit backfilled from the log, newest first, between folds
 //!     │ yes
@@ -35,6 +35,9 @@ const FOLD_MAX: usize = 16_384;
 const BACKFILL_BATCH: usize = 4_096;
 /// Minimum interval between folds, unless a reader is waiting.
 const COALESCE_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for a local view after a fold of at least [`BUSY_EVENTS`]. A larger transaction writes each page less often.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+const BUSY_EVENTS: usize = 100;
 /// Retry interval after a failure, and the interval between idle checks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff for an unresponsive remote database: half the first delay, and the maximum delay.
@@ -302,8 +305,13 @@ impl<T: Target> WriterThread<T> {
             result = self.rebuild(&state, checkpoint);
         }
         self.failed = result.is_err();
-        self.due = Instant::now()
-            + if self.failed { self.retry_delay(&result) } else { COALESCE_INTERVAL };
+        let events: usize = batches.iter().map(|batch| batch.len()).sum();
+        let delay = match result {
+            Err(_) => self.retry_delay(&result),
+            Ok(()) if self.target.is_local() && events >= BUSY_EVENTS => BUSY_INTERVAL,
+            Ok(()) => COALESCE_INTERVAL,
+        };
+        self.due = Instant::now() + delay;
         match result {
             Ok(()) => {
                 let mut inbox = self.shared.inbox();
