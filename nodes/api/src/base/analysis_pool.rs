@@ -25,6 +25,8 @@ const QUEUED_MAX: usize = 1_024;
 const STARTED_MAX: usize = 8;
 /// How long an analysis runs before a waiting one gets its core.
 const TIME_SLICE: Duration = Duration::from_millis(10);
+/// After this many invalidated runs, an edit makes denies wait, or a series of them would starve it.
+const OVERTAKEN_RUNS_MAX: usize = 2;
 
 /// Each tenant has all lanes, so that no query delays an emergency deny.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +40,8 @@ pub enum Lane {
     /// The cached test results that a read of the policy shows. Edits begin with that read.
     Findings,
     Write,
+    /// The tests of an [`Edit::Deny`].
+    Deny,
 }
 
 impl Lane {
@@ -46,10 +50,13 @@ impl Lane {
     }
 }
 
-/// Each kind waits in a queue of its own, so an emergency deny waits for at most one edit of each other kind.
+/// Each kind waits in a queue of its own, so an edit waits for at most one of each other kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Edit {
-    /// A change of the policy.
+    /// A change that only sets deny rules. It waits for no other kind, not even for the running edit, which then repeats
+    /// its tests.
+    Deny,
+    /// Any other change of the policy.
     Rules,
     /// An apply or a revert.
     ChangeSet,
@@ -57,10 +64,15 @@ pub enum Edit {
     Resources,
 }
 
+impl Edit {
+    pub fn lane(self) -> Lane {
+        if self == Self::Deny { Lane::Deny } else { Lane::Write }
+    }
+}
+
 /// The right to edit a tenant, until it is dropped.
 pub struct EditTurn {
-    _edits: OwnedSemaphorePermit,
-    _edits_of_kind: OwnedSemaphorePermit,
+    _permits: Vec<OwnedSemaphorePermit>,
 }
 
 /// A tenant's requests pass each of its queues one at a time.
@@ -139,11 +151,21 @@ impl AnalysisPool {
 
     /// Waits for the tenant's earlier edits. Hold the turn from reading the state until the edit is written.
     ///
-    /// An edit invalidates the test runs of all concurrent ones. Without turns, a stream of new nodes could starve a deny rule.
-    pub async fn begin_edit(&self, tenant: TenantId, edit: Edit) -> Result<EditTurn, Problem> {
-        let edits_of_kind = self.enter(tenant, Queue::EditsOf(edit)).await?;
-        let edits = self.enter(tenant, Queue::Edits).await?;
-        Ok(EditTurn { _edits: edits, _edits_of_kind: edits_of_kind })
+    /// An edit invalidates the test runs of all concurrent ones. Without turns, a stream of new nodes could starve a new rule.
+    /// `earlier_runs` counts the invalidated runs of this edit.
+    pub async fn begin_edit(
+        &self,
+        tenant: TenantId,
+        edit: Edit,
+        earlier_runs: usize,
+    ) -> Result<EditTurn, Problem> {
+        let mut permits = vec![self.enter(tenant, Queue::EditsOf(edit)).await?];
+        if edit != Edit::Deny {
+            permits.push(self.enter(tenant, Queue::Edits).await?);
+            let denies = self.enter(tenant, Queue::EditsOf(Edit::Deny)).await?;
+            permits.extend((earlier_runs >= OVERTAKEN_RUNS_MAX).then_some(denies));
+        }
+        Ok(EditTurn { _permits: permits })
     }
 
     async fn enter(&self, tenant: TenantId, queue: Queue) -> Result<OwnedSemaphorePermit, Problem> {
@@ -234,7 +256,7 @@ mod tests {
         assert_eq!(progress.recv().await, Some("started"));
 
         assert_eq!(pool.run(flooding, Lane::Preview, || 1).await.unwrap_err().code, "busy");
-        for lane in [Lane::Query, Lane::of_change(true), Lane::Findings, Lane::Write] {
+        for lane in [Lane::Query, Lane::of_change(true), Lane::Findings, Lane::Write, Lane::Deny] {
             assert_eq!(pool.run(flooding, lane, || 2).await, Ok(2));
         }
         assert_eq!(pool.run(other, Lane::Preview, || 3).await, Ok(3));
@@ -254,7 +276,7 @@ mod tests {
         ] {
             let pool = AnalysisPool::new(1);
             let begin = |edit| {
-                Box::pin(tokio::task::unconstrained(pool.begin_edit(TenantId::default(), edit)))
+                Box::pin(tokio::task::unconstrained(pool.begin_edit(TenantId::default(), edit, 0)))
             };
             let running = begin(flooding).await.unwrap();
             let mut flood = Vec::from_iter((1..QUEUED_MAX).map(|_| begin(flooding)));
@@ -267,6 +289,22 @@ mod tests {
             assert!(flood.iter_mut().all(|edit| edit.now_or_never().is_none()));
             drop(urgent.now_or_never().unwrap().unwrap());
             assert!(flood.remove(0).now_or_never().unwrap().is_ok());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_deny_overtakes_the_running_edit_but_cannot_starve_it() {
+        let pool = AnalysisPool::new(1);
+        let begin = |edit, runs| pool.begin_edit(TenantId::default(), edit, runs).now_or_never();
+        for edit in [Edit::Rules, Edit::ChangeSet, Edit::Resources] {
+            let running = begin(edit, 0).unwrap().unwrap();
+            let deny = begin(Edit::Deny, 0).unwrap().unwrap();
+            drop(running);
+            assert!(begin(edit, 1).is_none(), "a later edit would invalidate the deny's tests");
+
+            drop(deny);
+            let _starved = begin(edit, OVERTAKEN_RUNS_MAX).unwrap().unwrap();
+            assert!(begin(Edit::Deny, 0).is_none());
         }
     }
 

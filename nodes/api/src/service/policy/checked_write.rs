@@ -46,7 +46,8 @@ pub(in crate::service) async fn write(
             return submit(app, caller, command).await;
         }
 
-        match Box::pin(test_and_submit(app, caller, command.clone(), guard.clone())).await {
+        match Box::pin(test_and_submit(app, caller, command.clone(), guard.clone(), runs - 1)).await
+        {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
         }
@@ -65,7 +66,7 @@ pub(in crate::service) async fn write_as_system(
         return app.command(meta, command).await;
     }
 
-    let _turn = begin_edit(app, tenant, Edit::Resources).await?;
+    let _turn = begin_edit(app, tenant, Edit::Resources, 0).await?;
     let head = app.log.head();
     let tested = head.seq;
     let envelope = CommandEnvelope { meta: meta.clone(), command: command.clone() };
@@ -131,7 +132,7 @@ pub(super) async fn check_against_rollbacks(
     app: &App,
     head: Arc<Head<State>>,
     caller: &Caller,
-    tenant: TenantId,
+    (tenant, lane): (TenantId, Lane),
     command: &PolicyCommand,
 ) -> Result<(), Problem> {
     let mut changes = head.state.tenants.get(&tenant).into_iter().flat_map(|t| &t.pending_changes);
@@ -140,7 +141,7 @@ pub(super) async fn check_against_rollbacks(
     }
     check_command(
         app,
-        tenant,
+        (tenant, lane),
         head,
         caller,
         Command::Policy(command.clone()),
@@ -177,21 +178,21 @@ async fn check_confirmation(
             });
         checked.map_err(after_rollback)
     };
-    check_command(app, tenant, head, caller, command, check).await
+    check_command(app, (tenant, Lane::Write), head, caller, command, check).await
 }
 
 /// Checks a command's result in the analysis pool. A rejection of the command itself is final, because
 /// the log might accept it in a later state, untested.
 async fn check_command<E: Into<Problem>>(
     app: &App,
-    tenant: TenantId,
+    (tenant, lane): (TenantId, Lane),
     head: Arc<Head<State>>,
     caller: &Caller,
     command: Command,
     check: impl FnOnce(&Head<State>, &State) -> Result<(), E> + Send + 'static,
 ) -> Result<(), Problem> {
     let caller = caller.clone();
-    let checked = app.analyses.run(tenant, Lane::Write, move || {
+    let checked = app.analyses.run(tenant, lane, move || {
         let after = App::dry_run_head(&head, &caller, command)?;
         check(&head, &after.state).map_err(Into::<Problem>::into)
     });
@@ -203,9 +204,10 @@ pub(super) async fn begin_edit(
     app: &App,
     tenant: TenantId,
     edit: Edit,
+    earlier_runs: usize,
 ) -> Result<EditTurn, Problem> {
     app.newest_head().await?;
-    app.analyses.begin_edit(tenant, edit).await
+    app.analyses.begin_edit(tenant, edit, earlier_runs).await
 }
 
 /// A command for several tenants waits in the cluster's lane.
@@ -219,13 +221,14 @@ async fn test_and_submit(
     caller: &Caller,
     mut command: Command,
     guard: Option<Guard>,
+    earlier_runs: usize,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let lane_owner = lane_owner(&app.log.head().state, &command);
     let edit = match command.access_effect(&app.log.head().state) {
         AccessEffect::ChangeSet(_) => Edit::ChangeSet,
         _ => Edit::Resources,
     };
-    let _turn = begin_edit(app, lane_owner, edit).await?;
+    let _turn = begin_edit(app, lane_owner, edit, earlier_runs).await?;
 
     let head = app.newest_head().await?;
     let tested = head.seq;
@@ -241,7 +244,7 @@ async fn test_and_submit(
         })?;
         guard.map_or(Ok(()), |guard| guard(before, after))
     };
-    check_command(app, lane_owner, head, caller, command.clone(), check_all).await?;
+    check_command(app, (lane_owner, Lane::Write), head, caller, command.clone(), check_all).await?;
 
     for tenant in tenants.into_iter().take(NESTED_TENANTS_MAX) {
         command =

@@ -181,6 +181,13 @@ pub enum PolicyRequest {
 }
 
 impl PolicyRequest {
+    fn edit(&self) -> Edit {
+        let Self::Part(request) = self else { return Edit::Rules };
+        let mut rules = request.set_rules.iter().chain(&request.add_rules).peekable();
+        let sets_denies = rules.peek().is_some() && rules.all(|rule| !rule.deny.is_empty());
+        if sets_denies && request.remove_rules.is_empty() { Edit::Deny } else { Edit::Rules }
+    }
+
     fn draft(&self, view: &View) -> Result<Draft, Rejection> {
         let names = view.names();
         let (draft, rules): (_, [&[v1::PolicyRule]; 2]) = match self {
@@ -224,7 +231,7 @@ pub async fn confirm(
 ) -> Result<Output<v1::Policy>, Problem> {
     app.require_level(LEVEL_7)?;
     let command = PolicyCommand::Confirm { tenant, take_back: request.take_back };
-    write_command(app, caller, tenant, command).await
+    write_command(app, caller, (tenant, Lane::Write), command).await
 }
 
 /// Changes rules, services or tests. All tests must pass afterwards.
@@ -235,9 +242,9 @@ pub async fn change(
     request: PolicyRequest,
 ) -> Result<Output<v1::Policy>, Problem> {
     app.require_level(LEVEL_7)?;
-    let _turn = begin_edit(app, tenant, Edit::Rules).await?;
     let (request, mut runs) = (Arc::new(request), 1);
     loop {
+        let _turn = begin_edit(app, tenant, request.edit(), runs - 1).await?;
         match try_change(app, caller, tenant, request.clone()).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
@@ -253,7 +260,8 @@ async fn try_change(
 ) -> Result<Output<v1::Policy>, Problem> {
     let view = View::new(caller, app.newest_head().await?, tenant)?;
     let head = view.head.clone();
-    let drafted = view.compute(app, Lane::Write, move |view| {
+    let lane = request.edit().lane();
+    let drafted = view.compute(app, lane, move |view| {
         let mut change = request.draft(view)?.change(&view.policy);
         let mut warnings = Vec::new();
         if let PolicyRequest::Whole(request) = &*request {
@@ -274,8 +282,8 @@ async fn try_change(
     // A no-op gets the same response as any other change, but writes no event.
     let (change, warnings) = drafted.await?.body;
     let command = PolicyCommand::Change { tenant, tested: head.seq, change };
-    check_against_rollbacks(app, head, caller, tenant, &command).await?;
-    let mut output = write_command(app, caller, tenant, command).await?;
+    check_against_rollbacks(app, head, caller, (tenant, lane), &command).await?;
+    let mut output = write_command(app, caller, (tenant, lane), command).await?;
     output.body.warnings.extend(warnings);
     Ok(output)
 }
@@ -284,14 +292,14 @@ async fn try_change(
 async fn write_command(
     app: &App,
     caller: &Caller,
-    tenant: TenantId,
+    (tenant, lane): (TenantId, Lane),
     command: PolicyCommand,
 ) -> Result<Output<v1::Policy>, Problem> {
     let before = app.log.head();
     let response = app.write(caller, Command::Policy(command)).await?;
     let mut body = policy_response_off_thread(
         app,
-        Lane::Write,
+        lane,
         app.log.head().state.clone(),
         &before.state,
         tenant,

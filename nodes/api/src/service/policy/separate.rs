@@ -31,10 +31,12 @@ pub async fn separate(
     request: v1::PolicySeparateRoutersRequest,
 ) -> Result<Output<v1::PolicySeparation>, Problem> {
     app.require_level(LEVEL_8)?;
-    let _turn =
-        if request.dry_run { None } else { Some(begin_edit(app, tenant, Edit::Rules).await?) };
     let mut runs = 1;
     loop {
+        let _turn = match request.dry_run {
+            true => None,
+            false => Some(begin_edit(app, tenant, Edit::Rules, runs - 1).await?),
+        };
         match attempt(app, caller, tenant, &request).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
@@ -53,7 +55,7 @@ async fn attempt(
     let lane = Lane::of_change(request.dry_run);
     let (change, body) = view.compute(app, lane, move |view| plan(view, seconds)).await?.body;
     let command = PolicyCommand::Change { tenant, tested: head.seq, change };
-    check_against_rollbacks(app, head.clone(), caller, tenant, &command).await?;
+    check_against_rollbacks(app, head.clone(), caller, (tenant, Lane::Write), &command).await?;
     let command = Command::Policy(command);
     if request.dry_run {
         let state = app.dry_run(&head, caller, command)?;
