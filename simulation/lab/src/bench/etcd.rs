@@ -21,10 +21,6 @@ use std::time::Duration;
 /// A measurement that only finds the highest rate is shorter by this factor.
 pub(super) const PEAK_RUN_DIVISOR: u32 = 2;
 
-/// Connections, and concurrent puts per connection, for 200 callers. etcd is fastest with this
-/// layout.
-const BEST_LAYOUT: Layout = Layout { connections: 20, in_flight: 10 };
-
 const PUT: &str = "/etcdserverpb.KV/Put";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const HEADERS: [(&str, &str); 2] = [("content-type", "application/grpc"), ("te", "trailers")];
@@ -164,12 +160,7 @@ impl Etcd {
     }
 
     /// Sends puts from callers in a closed loop.
-    pub(super) fn closed(&self, callers: usize, length: Duration) -> anyhow::Result<Latencies> {
-        let layout = if callers == BEST_LAYOUT.connections * BEST_LAYOUT.in_flight {
-            BEST_LAYOUT
-        } else {
-            Layout { connections: callers, in_flight: 1 }
-        };
+    pub(super) fn closed(&self, layout: Layout, length: Duration) -> anyhow::Result<Latencies> {
         self.ask(async |request| run_closed_loop(request, layout, length).await)
     }
 

@@ -1,6 +1,6 @@
 //! Benchmarks `POST nodes` over TLS against controller processes, with authentication, allocation
 //! and projections enabled. The baselines are etcd and the same listener with an empty handler.
-//! Each caller uses one HTTP/1.1 connection.
+//! Both servers get the same connections: one for each caller, or 20 of HTTP/2 with 10 callers each, where etcd is fastest.
 
 use super::etcd::{Etcd, PEAK_RUN_DIVISOR, Put};
 use super::load::{Latencies, Layout, Workload, run_closed_loop, run_open_loop};
@@ -30,19 +30,25 @@ pub(super) const IDLE_TIME: Duration = Duration::from_secs(3);
 /// The API path that creates nodes.
 pub(super) const NODES: &str = "/api/v1/tenants/acme/nodes";
 
-/// `https_write_m{voters}_c{callers}`.
-pub(super) fn write<const VOTERS: usize, const CALLERS: usize>(
+/// `https_write_m{voters}_c{connections}`, and `…x{streams}` with HTTP/2.
+pub(super) fn write<const VOTERS: usize, const CONNECTIONS: usize, const STREAMS: usize>(
     bench: &Bench,
 ) -> anyhow::Result<Sample> {
-    let latencies = CvlanCluster::start(bench, VOTERS)?.closed(CALLERS, bench.length())?;
-    Ok(latencies.sample(1.0, vec![("callers", CALLERS.to_string())]))
+    let mut ours = CvlanCluster::start(bench, VOTERS)?;
+    if STREAMS > 1 {
+        ours.target = ours.cluster.first()?.target_http2()?;
+    }
+    let layout = Layout { connections: CONNECTIONS, in_flight: STREAMS };
+    let latencies = ours.closed(layout, bench.length())?;
+    Ok(latencies.sample(1.0, vec![("callers", (CONNECTIONS * STREAMS).to_string())]))
 }
 
 /// `https_latency_m1_c1`: median write latency with one caller, compared with etcd.
 pub(super) fn latency(bench: &Bench) -> anyhow::Result<Sample> {
-    let baseline =
-        Etcd::best(bench, 1, |etcd| Ok(-(etcd.closed(1, bench.length())?.quantile(0.5) as f64)))?;
-    let ours = CvlanCluster::start(bench, 1)?.closed(1, bench.length())?;
+    let baseline = Etcd::best(bench, 1, |etcd| {
+        Ok(-(etcd.closed(Layout::serial(1), bench.length())?.quantile(0.5) as f64))
+    })?;
+    let ours = CvlanCluster::start(bench, 1)?.closed(Layout::serial(1), bench.length())?;
     Ok(Sample::new(ours.quantile(0.5) as f64, Vec::new())
         .with_peer(&baseline.name, -baseline.value))
 }
@@ -51,15 +57,18 @@ pub(super) fn latency(bench: &Bench) -> anyhow::Result<Sample> {
 /// throughput.
 pub(super) fn p99_open(bench: &Bench) -> anyhow::Result<Sample> {
     let ours = CvlanCluster::start(bench, 1)?;
-    let max_rate = ours.closed(CONNECTIONS, bench.length() / PEAK_RUN_DIVISOR)?.rate();
+    let max_rate =
+        ours.closed(Layout::serial(OPEN_CONNECTIONS), bench.length() / PEAK_RUN_DIVISOR)?.rate();
     let mut rate = max_rate * LOAD_FRACTION;
     let baseline = Etcd::best(bench, 1, |etcd| {
         rate = rate.min(
-            etcd.closed(CONNECTIONS, bench.length() / PEAK_RUN_DIVISOR)?.rate() * LOAD_FRACTION,
+            etcd.closed(Layout::serial(OPEN_CONNECTIONS), bench.length() / PEAK_RUN_DIVISOR)?
+                .rate()
+                * LOAD_FRACTION,
         );
-        Ok(-(etcd.open(CONNECTIONS, rate, bench.length())?.quantile(0.99) as f64))
+        Ok(-(etcd.open(OPEN_CONNECTIONS, rate, bench.length())?.quantile(0.99) as f64))
     })?;
-    let latencies = ours.open(CONNECTIONS, rate, bench.length())?;
+    let latencies = ours.open(OPEN_CONNECTIONS, rate, bench.length())?;
     let keys =
         vec![("per_second", format!("{rate:.0}")), ("p50_us", latencies.quantile(0.5).to_string())];
     Ok(Sample::new(latencies.quantile(0.99) as f64, keys)
@@ -67,13 +76,13 @@ pub(super) fn p99_open(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 /// Number of connections of an open-loop load.
-const CONNECTIONS: usize = 200;
+const OPEN_CONNECTIONS: usize = 200;
 /// Open-loop rate, as a fraction of the server's maximum throughput.
 const LOAD_FRACTION: f64 = 0.7;
 
 /// The cluster under test, with one tenant and one CVLAN.
 struct CvlanCluster {
-    _cluster: Cluster,
+    cluster: Cluster,
     target: Target,
     bearer: String,
     next: AtomicU64,
@@ -84,7 +93,7 @@ impl CvlanCluster {
         let cluster = Cluster::start(bench, voters)?;
         let target = cluster.first()?.target()?;
         let bearer = on_tokio(async { cluster.first()?.bootstrap(&target).await })?;
-        Ok(Self { _cluster: cluster, target, bearer, next: AtomicU64::new(1) })
+        Ok(Self { cluster, target, bearer, next: AtomicU64::new(1) })
     }
 
     fn run_load<T>(
@@ -102,10 +111,8 @@ impl CvlanCluster {
         on_one_thread(load(&run_load))
     }
 
-    fn closed(&self, callers: usize, length: Duration) -> anyhow::Result<Latencies> {
-        self.run_load(async |run_load| {
-            run_closed_loop(run_load, Layout { connections: callers, in_flight: 1 }, length).await
-        })
+    fn closed(&self, layout: Layout, length: Duration) -> anyhow::Result<Latencies> {
+        self.run_load(async |run_load| run_closed_loop(run_load, layout, length).await)
     }
 
     fn open(
@@ -148,11 +155,7 @@ pub(super) fn floor(bench: &Bench) -> anyhow::Result<Sample> {
         body: &node_body,
         next: &next,
     };
-    let latencies = on_one_thread(run_closed_loop(
-        &ask,
-        Layout { connections: 200, in_flight: 1 },
-        bench.length(),
-    ))?;
+    let latencies = on_one_thread(run_closed_loop(&ask, Layout::serial(200), bench.length()))?;
     Ok(latencies.sample(1.0, vec![("callers", "200".to_owned())]))
 }
 
@@ -163,13 +166,14 @@ pub(super) fn rss_controller(bench: &Bench) -> anyhow::Result<Sample> {
     Ok(Sample::new(cluster.first()?.process.resident_mib()?, Vec::new()))
 }
 
-/// `etcd_write_m{members}_c{callers}`: puts into the fastest etcd server found.
-pub(super) fn etcd<const MEMBERS: usize, const CALLERS: usize>(
+/// `etcd_write_*`, named as `https_write_*`: puts into the fastest etcd server found.
+pub(super) fn etcd<const MEMBERS: usize, const CONNECTIONS: usize, const STREAMS: usize>(
     bench: &Bench,
 ) -> anyhow::Result<Sample> {
     let mut latencies = None;
     let best = Etcd::best(bench, MEMBERS, |etcd| {
-        let current = etcd.closed(CALLERS, bench.length())?;
+        let current =
+            etcd.closed(Layout { connections: CONNECTIONS, in_flight: STREAMS }, bench.length())?;
         let rate = current.rate();
         if latencies.as_ref().is_none_or(|latencies: &Latencies| latencies.rate() < rate) {
             latencies = Some(current);
@@ -177,8 +181,10 @@ pub(super) fn etcd<const MEMBERS: usize, const CALLERS: usize>(
         Ok(rate)
     })?;
     let latencies = latencies.context("nothing was measured")?;
-    let mut sample = latencies
-        .sample(1.0, vec![("callers", CALLERS.to_string()), ("bytes", Put::BYTES.to_string())]);
+    let mut sample = latencies.sample(
+        1.0,
+        vec![("callers", (CONNECTIONS * STREAMS).to_string()), ("bytes", Put::BYTES.to_string())],
+    );
     sample.keys.push(("others", best.others));
     sample.label = Some(best.name);
     Ok(sample)

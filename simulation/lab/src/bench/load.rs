@@ -40,6 +40,13 @@ pub(super) struct Layout {
     pub(super) in_flight: usize,
 }
 
+impl Layout {
+    /// One request at a time on each connection.
+    pub(super) fn serial(connections: usize) -> Self {
+        Self { connections, in_flight: 1 }
+    }
+}
+
 /// The latencies measured during a load.
 pub(super) struct Latencies {
     /// Latency of each operation in microseconds, sorted.

@@ -110,6 +110,11 @@ impl Controller {
         Target::controller(rest, &self.ca())
     }
 
+    pub(super) fn target_http2(&self) -> anyhow::Result<Target> {
+        let [rest, ..] = self.ports;
+        Target::controller_http2(rest, &self.ca())
+    }
+
     /// Returns true if /readyz returns 200.
     pub(super) fn ready(&self) -> bool {
         self.get_plain("/readyz").is_some_and(|response| response.starts_with("HTTP/1.1 200"))

@@ -1,4 +1,4 @@
-//! The load generator's connections: HTTP/1.1 to the CVLAN API, and gRPC to etcd. The gRPC client
+//! The load generator's connections: HTTP/1.1 or HTTP/2 to the CVLAN API, and gRPC to etcd. The HTTP/2 client
 //! is hand-written, because a complete one takes CPU time from the server on the same machine and
 //! makes it look slower.
 
@@ -18,8 +18,29 @@ const RESPONSE_MAX: usize = 256 << 10;
 pub(super) enum Target {
     /// A controller: HTTP/1.1, one request at a time.
     Http1(https::Target),
-    /// etcd: HTTP/2 with gRPC's messages (a prefix of five bytes).
-    Grpc(SocketAddr, TlsConnector),
+    Http2(SocketAddr, TlsConnector, Bodies),
+}
+
+/// The bodies of HTTP/2 requests and responses.
+#[derive(Clone, Copy)]
+pub(super) enum Bodies {
+    Json,
+    /// Messages with a prefix of five bytes.
+    Grpc,
+}
+
+impl Bodies {
+    /// The content of a successful response. This client does not decode headers.
+    fn content(self, response: &[u8]) -> anyhow::Result<&[u8]> {
+        let content = match self {
+            // A problem document has a `detail`.
+            Self::Json => Some(response).filter(|it| !it.windows(9).any(|it| it == b"\"detail\":")),
+            // An error has no message, and is reported only in the trailers.
+            Self::Grpc => response.get(5..),
+        };
+        let content = content.filter(|content| !content.is_empty());
+        content.with_context(|| format!("refused: {}", String::from_utf8_lossy(response)))
+    }
 }
 
 impl Target {
@@ -28,10 +49,14 @@ impl Target {
         Ok(Self::Http1(https::Target::new(loopback(port), ca)?))
     }
 
+    pub(super) fn controller_http2(port: u16, ca: &Path) -> anyhow::Result<Self> {
+        Ok(Self::Http2(loopback(port), connector(ca, None, b"h2")?, Bodies::Json))
+    }
+
     /// An etcd whose certificate is issued by `ca`. It requires a client certificate and key (PEM
     /// files).
     pub(super) fn etcd(port: u16, ca: &Path, own: (&Path, &Path)) -> anyhow::Result<Self> {
-        Ok(Self::Grpc(loopback(port), connector(ca, Some(own), b"h2")?))
+        Ok(Self::Http2(loopback(port), connector(ca, Some(own), b"h2")?, Bodies::Grpc))
     }
 
     /// A connection on which every request has this method, path and headers.
@@ -52,10 +77,10 @@ impl Target {
                     body: Vec::new(),
                 })
             }
-            Self::Grpc(address, tls) => {
+            Self::Http2(address, tls, bodies) => {
                 let stream = tls_open(tls, *address).await?;
                 let io = Io { stream, out: Vec::new(), buffer: vec![0; RESPONSE_MAX], filled: 0 };
-                LoadConnection::Http2(Http2::new(io, method, path, headers))
+                LoadConnection::Http2(Http2::new(io, *bodies, method, path, headers))
             }
         })
     }
@@ -176,10 +201,11 @@ impl Http1 {
     }
 }
 
-/// HTTP/2 (RFC 9113) with gRPC framing, for concurrent requests. The first request adds the headers
+/// HTTP/2 (RFC 9113), for concurrent requests. The first request adds the headers
 /// to the peer's HPACK table (RFC 7541), and later ones refer to them by index.
 pub(super) struct Http2 {
     io: Io,
+    bodies: Bodies,
     /// The first request's header block, then the others'.
     blocks: [Vec<u8>; 2],
     next: u32,
@@ -204,7 +230,7 @@ const FRAME_HEAD: usize = 9;
 const STATIC_TABLE_LEN: usize = 61;
 
 impl Http2 {
-    fn new(mut io: Io, method: &str, path: &str, headers: &[(&str, &str)]) -> Self {
+    fn new(mut io: Io, bodies: Bodies, method: &str, path: &str, headers: &[(&str, &str)]) -> Self {
         io.out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         // Maximize the stream window (SETTINGS_INITIAL_WINDOW_SIZE) and the connection window, so
         // that flow control never delays responses.
@@ -228,7 +254,7 @@ impl Http2 {
             }
             integer(others, 0x80, 7, STATIC_TABLE_LEN + all.len() - i);
         }
-        Self { io, blocks, next: 1, window: 65_535, responses: Default::default() }
+        Self { io, bodies, blocks, next: 1, window: 65_535, responses: Default::default() }
     }
 
     fn queue_request(&mut self, body: &[u8]) -> u32 {
@@ -236,14 +262,13 @@ impl Http2 {
         self.next += 2;
         let [first, others] = &self.blocks;
         frame(&mut self.io.out, HEADERS, END_HEADERS, id, &[if id == 1 { first } else { others }]);
-        frame(
-            &mut self.io.out,
-            DATA,
-            END_STREAM,
-            id,
-            &[&[0], &(body.len() as u32).to_be_bytes(), body],
-        );
-        self.window -= body.len() as i64 + 5;
+        let [a, b, c, d] = (body.len() as u32).to_be_bytes();
+        let prefix: &[u8] = match self.bodies {
+            Bodies::Json => &[],
+            Bodies::Grpc => &[0, a, b, c, d],
+        };
+        frame(&mut self.io.out, DATA, END_STREAM, id, &[prefix, body]);
+        self.window -= (prefix.len() + body.len()) as i64;
         self.responses.insert(id, Vec::new());
         id
     }
@@ -264,14 +289,7 @@ impl Http2 {
                 if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
                     let response =
                         self.responses.remove(&id).context("end of an unknown request")?;
-                    // An error has no message, and is reported only in the trailers.
-                    last = Some(
-                        response
-                            .get(5..)
-                            .filter(|message| !message.is_empty())
-                            .context("refused")?
-                            .to_vec(),
-                    );
+                    last = Some(self.bodies.content(&response)?.to_vec());
                     ids.push(id);
                 }
             }
