@@ -29,6 +29,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let large = [
         "ApiKeyEvent.kind.created",
         "CvlanEvent.kind.created",
+        "Delta.self_delta",
         "NameEvent.kind.set",
         "NodeEvent.kind.config_issued",
         "NodeEvent.kind.created",
@@ -93,6 +94,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.DnsDomainList",
         ".cvlan.v1.DnsName",
         ".cvlan.v1.DnsNameList",
+        ".cvlan.v1.ListEdit",
         ".cvlan.v1.LogBackup",
         ".cvlan.v1.LoginProvider",
         ".cvlan.v1.LoginProviderList",
@@ -121,6 +123,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".cvlan.v1.RolloutList",
         ".cvlan.v1.RolloutNode",
         ".cvlan.v1.Self",
+        ".cvlan.v1.SelfDelta",
         ".cvlan.v1.Sentence",
         ".cvlan.v1.SentencePart",
         ".cvlan.v1.TakeoverItem",

@@ -7,25 +7,27 @@
 //! ```
 //! Every agent gets the fallback rules. They apply after a downgrade, and in a `cvland` that still runs an earlier version.
 
+mod node_rules;
+
+pub(crate) use node_rules::{AccessLists, List, NodeRules};
+
 use crate::id::{CvlanId, NodeId, UserId};
 use crate::net::internet::non_internet_ranges;
 use crate::policy::access::{
-    Access, Class, Endpoints, Label, Sides, has_both_ends, label, labels, owner_label, pack_labels,
-    unpack_labels,
+    Access, Class, Endpoints, Sides, has_both_ends, label, labels, owner_label, pack_labels,
 };
 use crate::policy::fallback::{Router, fallback_rules};
 use crate::policy::owned_routers::OwnedRouters;
 use crate::policy::rule::{Effect, Policy};
-use crate::policy::same_user::{
-    COMMON_OWNER, COMMON_OWNER_LABEL, compared_owners, compile_rules, substitute_owner,
-};
+use crate::policy::same_user::{COMMON_OWNER, COMMON_OWNER_LABEL, compile_rules};
 use crate::policy::selector_index::SelectorIndex;
 use crate::policy::subnet::Routers;
 use crate::policy::topology::Topology;
 use crate::state::{CvlanState, Node, Reached, TenantState};
-use cvlan_base::policy::external::{AddressTable, LOCAL_ROUTER, NO_ROUTER, Path, REMOTE_ROUTER};
+use cvlan_base::policy::external::{AddressTable, NO_ROUTER, Path, REMOTE_ROUTER};
 use cvlan_proto::v1;
 use ipnet::IpNet;
+use node_rules::{PrefixForms, RuleDigests};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -61,12 +63,14 @@ pub(crate) struct RuleSet {
     pub(super) rules: Vec<v1::AccessRule>,
     pub(crate) access: Access,
     selectors: OnceLock<SelectorIndex>,
+    digests: OnceLock<RuleDigests>,
 }
 
 impl RuleSet {
     /// Rules apply until an event removes them, regardless of the clock.
     pub(super) fn new(rules: Vec<v1::AccessRule>) -> Self {
-        Self { access: Access::read(&rules, 0), rules, selectors: OnceLock::new() }
+        let access = Access::read(&rules, 0);
+        Self { access, rules, selectors: OnceLock::new(), digests: OnceLock::new() }
     }
 
     /// The rules that match the machines of a class.
@@ -97,23 +101,6 @@ impl RuleSet {
             None => self.sides(&class),
         }
     }
-
-    /// The rules that match a machine or the addresses that it forwards to. A gateway needs all
-    /// rules, for its devices.
-    fn relevant_to(&self, node: &Node, labels: &[u8], carried: &[Sides]) -> Vec<v1::AccessRule> {
-        let own = self.widest_sides(node, labels);
-        let is_relevant = |index: usize| {
-            node.reached == Reached::AsGateway
-                || own.has(index)
-                || carried.iter().any(|sides| sides.has(index))
-        };
-        let rules = self.rules.iter().enumerate().filter(|(index, _)| is_relevant(*index));
-        let mut rules: Vec<_> = rules.map(|(_, rule)| rule.clone()).collect();
-        if let Some(owner) = node.owner.map(owner_label) {
-            rules.iter_mut().for_each(|rule| substitute_owner(rule, owner));
-        }
-        rules
-    }
 }
 
 /// The rules that distinguish external addresses from their routers.
@@ -126,6 +113,7 @@ struct Exact {
     active: Vec<Option<NodeId>>,
     /// The distinct endpoints behind each active router and exit node.
     carried: BTreeMap<NodeId, Arc<[Sides]>>,
+    forms: OnceLock<Vec<PrefixForms>>,
 }
 
 /// One CVLAN's rules. They depend on the policy, the routes, and the labels of the routers.
@@ -194,7 +182,7 @@ impl Compiled {
         Self {
             fallback: fallback_for(&routers),
             router_fallback: nested_routers.as_ref().map(fallback_for),
-            exact: Some(Exact { rules, table, active, carried }),
+            exact: Some(Exact { rules, table, active, carried, forms: OnceLock::new() }),
             comparing: is_comparing.then(|| {
                 let policy = policy.clone();
                 Box::new(Comparing { policy, machine_rules, routers, nested_routers })
@@ -226,76 +214,6 @@ impl Compiled {
     /// The endpoints behind a node, by [`Self::exact`]; `None` if they all have the node's rules.
     pub(crate) fn carried(&self, node: NodeId) -> Option<&Arc<[Sides]>> {
         self.exact.as_ref()?.carried.get(&node)
-    }
-
-    /// The rules that the agent of `node` enforces. `supports_subnets`: it supports the feature
-    /// `subnets`.
-    pub(crate) fn access_rules(
-        &self,
-        tenant: &TenantState,
-        node: &Node,
-        supports_subnets: bool,
-    ) -> v1::AccessRules {
-        if let Some(comparing) = &self.comparing
-            && node.reached == Reached::AsGateway
-            && let Some(cvlan) = tenant.cvlans.get(&node.cvlan)
-        {
-            let owners = compared_owners(tenant, node);
-            let own = Self::for_owners(tenant, cvlan, &comparing.policy, &owners);
-            return own.access_rules(tenant, node, supports_subnets);
-        }
-
-        let exact = self.exact.as_ref().filter(|_| supports_subnets);
-        let is_router = self.carried(node.id).is_some() && node.reached != Reached::AsGateway;
-        let labels = labels(tenant, node);
-        let owned = self.fallback_of_router_owner(node, &labels, is_router);
-        let shared = self.router_fallback.as_ref().filter(|_| is_router).unwrap_or(&self.fallback);
-        let fallback = owned.as_ref().unwrap_or(shared);
-        v1::AccessRules {
-            rules: fallback.relevant_to(node, &labels, &[]),
-            subnets: exact.map(|exact| exact.subnets(node, &labels)),
-            labels,
-        }
-    }
-
-    /// `None` unless the rules compare owners, and the node's owner has an active router or an exit node.
-    fn fallback_of_router_owner(
-        &self,
-        node: &Node,
-        labels: &[u8],
-        is_router: bool,
-    ) -> Option<RuleSet> {
-        let comparing = self.comparing.as_ref()?;
-        let owner = node.owner.filter(|owner| comparing.routers.has_owner(*owner))?;
-        let nested = comparing.nested_routers.as_ref().filter(|_| is_router);
-        let routers = nested.unwrap_or(&comparing.routers);
-        let own = self.exact().widest_sides(node, labels);
-        Some(RuleSet::new(routers.fallback_rules(&comparing.machine_rules, (owner, node.id), &own)))
-    }
-}
-
-impl Exact {
-    /// A node gets all routes, but only the `subnet:` prefixes of its own rules.
-    fn subnets(&self, node: &Node, labels: &[u8]) -> v1::AccessSubnets {
-        let carried = self.carried.get(&node.id).map_or(&[][..], |carried| carried);
-        let rules = self.rules.relevant_to(node, labels, carried);
-        let ends = rules.iter().flat_map(|rule| rule.from.iter().chain(&rule.to));
-        let selectors = ends.flat_map(|end| end.any_of.iter().chain(&end.except));
-        let named: BTreeSet<Label> = selectors.flat_map(|labels| unpack_labels(labels)).collect();
-        let prefixes =
-            self.table.prefixes.iter().zip(&self.active).filter_map(|(entry, active)| {
-                let labels =
-                    pack_labels(unpack_labels(&entry.labels).filter(|label| named.contains(label)));
-                let route = if *active == Some(node.id) { LOCAL_ROUTER } else { &entry.route };
-                let is_needed = !labels.is_empty() || !route.is_empty();
-                is_needed.then(|| v1::AccessPrefix {
-                    labels,
-                    route: route.to_owned(),
-                    ..entry.clone()
-                })
-            });
-        let (exits, separate) = (self.table.exits.clone(), self.table.separate);
-        v1::AccessSubnets { prefixes: prefixes.collect(), rules, exits, separate }
     }
 }
 
@@ -448,6 +366,7 @@ impl Source<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::policy::access::unpack_labels;
     use crate::policy::external_tests::{base, random_request, random_world, stored, tenant_state};
     use crate::rng::Rng;
 

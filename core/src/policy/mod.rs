@@ -86,6 +86,8 @@ mod oracle;
 #[cfg(test)]
 mod owner_tests;
 #[cfg(test)]
+mod replay_tests;
+#[cfg(test)]
 mod tests;
 
 pub use crate::nouns::policy::{EDITED, PolicyCommand};

@@ -14,7 +14,6 @@ use crate::policy::same_user::SAME_USER_RULES_MAX;
 use crate::policy::tests::{Agent, stream};
 use crate::policy::visibility::{Viewer, VisibilityCache};
 use crate::state::TenantState;
-use crate::sync::COALESCE_MS;
 use crate::sync::network_map::node_view;
 use crate::testing::policy::{DBA, names, policy_of, request, world};
 use crate::testing::{World, cvlan, node, tenant, user, user_create, vrouter, vrouter_joined};
@@ -110,7 +109,7 @@ fn a_deleted_user_leaves_no_stale_rules_and_a_namesake_inherits_nothing() {
     let access = |w: &World, cache: &VisibilityCache| {
         let view = node_view(&w.state, node(1)).unwrap();
         view.share_visibility(Epoch([1; 16]), cache, Viewer::Filtering);
-        view.access(true)
+        view.cached_visibility().unwrap().compiled.access_rules(&view.tenant, &view.node, true)
     };
     let cache = VisibilityCache::default();
     w.ok(Command::User(UserCommand::Disable { tenant, id: user(2), tokens: Vec::new() }));
@@ -145,8 +144,8 @@ fn a_delta_brings_a_gateway_the_rules_of_an_owner_with_a_second_node() {
     for (now_ms, owner, rule_count) in [(1_000, "bob", 2), (2_000, "", 1)] {
         let request = v1::NodeUpdateRequest { owner: Some(owner.into()), ..Default::default() };
         w.ok(Command::Node(NodeCommand::Change { tenant, id: node(3), request }));
-        session.wake(now_ms, 1);
-        let (deltas, _) = gateway.apply_stream(&mut session, now_ms + COALESCE_MS, &w);
+        session.wake();
+        let (deltas, _) = gateway.apply_stream(&mut session, now_ms, &w);
         let rules = &gateway.own.as_ref().unwrap().access.as_ref().unwrap().rules;
         assert_eq!((deltas, rules.len()), (1, rule_count), "{owner}");
     }

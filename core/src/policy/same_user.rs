@@ -105,6 +105,13 @@ pub(crate) fn compile_rules(
     all
 }
 
+/// Returns true if [`substitute_owner`] changes the rule.
+pub(crate) fn has_common_owner(rule: &AccessRule) -> bool {
+    let ends = rule.from.iter().chain(&rule.to);
+    let selectors = ends.flat_map(|end| end.any_of.iter().chain(&end.except));
+    selectors.flat_map(|labels| unpack_labels(labels)).any(|label| label == *COMMON_OWNER_LABEL)
+}
+
 /// Turns a rule for [`COMMON_OWNER`] into the rule for the owner with this label.
 pub(crate) fn substitute_owner(rule: &mut AccessRule, owner: Label) {
     let substitute = |label| if label == *COMMON_OWNER_LABEL { owner } else { label };

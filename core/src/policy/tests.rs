@@ -20,10 +20,9 @@ use crate::rng::Rng;
 use crate::state::change_index::FIRST_ROW;
 use crate::state::{Node, State, TenantState};
 use crate::sync::network_map::{GATEWAYS, LABELS, POLICY, node_view};
-use crate::sync::{COALESCE_MS, Output, Session, SharedOutput, SharedPeers, View};
+use crate::sync::{Output, Session, SharedPeers, View};
 use crate::testing::{World, cvlan_create, given, node, node_create, tenant, user, user_create};
 use cvlan_base::policy::port::{Port, Ports};
-use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -371,13 +370,7 @@ impl Agent {
         let by_id = |peer: v1::Peer| (peer.node_id.clone(), peer);
         let (mut deltas, mut relabelled) = (0, 0);
         while let Some(output) = session.poll_shared(now_ms, view, shared) {
-            let output = match output {
-                SharedOutput::Map(bytes) => {
-                    Output::Send(SyncFrame::decode_length_delimited(&*bytes).unwrap())
-                }
-                SharedOutput::Other(output) => output,
-            };
-            match output {
+            match output.decoded() {
                 Output::Send(SyncFrame { frame: Some(Frame::Map(map)) }) => {
                     self.own = map.self_;
                     self.peers = map.peers.into_iter().map(by_id).collect();
@@ -485,14 +478,14 @@ fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes(third: usize
         if !events.is_empty() {
             shared.on_applied(&w.state, &events);
         }
-        let now_ms = step * 2 * COALESCE_MS;
+        let now_ms = step * 40;
         for (at, (id, session, agent)) in agents.iter_mut().enumerate() {
             // Some agents receive several changes at once.
             if rng.one_in(3) || at / 3 != third {
                 continue;
             }
-            session.wake(now_ms, 1);
-            let counts = agent.apply_shared(session, now_ms + COALESCE_MS, &w, &shared);
+            session.wake();
+            let counts = agent.apply_shared(session, now_ms, &w, &shared);
             (deltas, relabelled) = (deltas + counts.0, relabelled + counts.1);
             let mut fresh = Agent::default();
             fresh.apply_stream(&mut stream(*id, 0), 0, &w);
@@ -555,9 +548,9 @@ fn change_of_the_rules_sends_the_smallest_update() {
             shared.on_applied(&w.state, &[]);
         }
 
-        session.wake(0, 1);
+        session.wake();
         let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
-        let Some(Output::Send(sent)) = session.poll_frame(COALESCE_MS, view, &shared) else {
+        let Some(Output::Send(sent)) = session.poll_frame(0, view, &shared) else {
             panic!("{added}")
         };
         let received = match sent.frame.unwrap() {

@@ -8,7 +8,7 @@ use crate::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::policy::explain::{Subject, explain};
 use crate::policy::tests::{Agent, stream};
-use crate::sync::{COALESCE_MS, SharedPeers};
+use crate::sync::SharedPeers;
 use crate::testing::policy::{names, request};
 use crate::testing::provider::{create_in, login, provider};
 use crate::testing::{World, given, node, node_create, tenant};
@@ -84,10 +84,10 @@ fn a_missing_claim_ends_the_allows_of_a_group_but_not_its_denies() {
         shared.on_applied(&w.state, &events);
         assert_eq!(access(&w), expected, "step {step}");
 
-        let now_ms = step * 2 * COALESCE_MS;
+        let now_ms = step * 40;
         for (id, session, agent) in &mut agents {
-            session.wake(now_ms, 1);
-            agent.apply_shared(session, now_ms + COALESCE_MS, &w, &shared);
+            session.wake();
+            agent.apply_shared(session, now_ms, &w, &shared);
             let mut fresh = Agent::default();
             fresh.apply_stream(&mut stream(*id, 0), 0, &w);
             assert_eq!(*agent, fresh, "step {step}, {id}");

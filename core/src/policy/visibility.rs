@@ -13,7 +13,7 @@ mod difference;
 mod peer_set;
 mod update;
 
-pub(crate) use cache::VisibilityCache;
+pub(crate) use cache::{Inputs, Key, VisibilityCache};
 pub(crate) use peer_set::{MachineList, PeerSet};
 
 use crate::id::{GroupId, NodeId, UserId};

@@ -163,6 +163,8 @@ pub struct TenantState {
     pub route_prefixes: OrdMap<(CvlanId, IpNet, Seq), RouteId>,
     /// (machine, route) → whether this machine is the active subnet router.
     pub route_machines: OrdMap<(NodeId, RouteId), bool>,
+    /// The latest [`CvlanState::routes_revision`], with the same limits.
+    pub routes_revision: Seq,
     pub sites: OrdMap<SiteId, Arc<Site>>,
     /// Custom DNS records and split DNS domains.
     pub names: NameTable,
@@ -205,6 +207,7 @@ impl TenantState {
             routes: OrdMap::new(),
             route_prefixes: OrdMap::new(),
             route_machines: OrdMap::new(),
+            routes_revision: Seq(0),
             sites: OrdMap::new(),
             names: NameTable::default(),
             dns_exits: OrdSet::new(),

@@ -45,8 +45,8 @@ pub(crate) fn set_loaded_at(state: &mut State, seq: Seq) {
         with_rules.flat_map(|tenant| tenant.cvlans.keys().map(|id| (tenant.record.id, *id)));
     let cvlans: Vec<_> = cvlans.collect();
     for (tenant, id) in cvlans {
-        if let Some(cvlan) = state.tenant_mut(tenant).and_then(|tenant| tenant.cvlan_mut(id)) {
-            cvlan.routes_revision = seq;
+        if let Some(tenant) = state.tenant_mut(tenant) {
+            nouns::route::choice::note_routes_changed(tenant, id, seq);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! What a client understands of a network map, whichever protocol it speaks.
 
 use cvlan_base::sync::agent_feature::{
-    CA_ROTATION, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, SUBNETS, UPGRADE,
+    CA_ROTATION, DNS_ONLY, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES,
+    SUBNETS, TRANSLATION, UPGRADE,
 };
 
 /// The optional parts of a map that a client supports.
@@ -27,6 +28,12 @@ pub struct Capabilities {
     pub login: bool,
     /// See [`NAMES`].
     pub names: bool,
+    /// See [`PREFIXES`].
+    pub prefixes: bool,
+    /// See [`TRANSLATION`].
+    pub translation: bool,
+    /// See [`DNS_ONLY`].
+    pub dns_only: bool,
 }
 
 /// The capabilities that add fields to peers. Clients that agree in them share encoded peers.
@@ -53,6 +60,9 @@ impl Capabilities {
             labels: supports(LABELS),
             login: supports(LOGIN),
             names: supports(NAMES),
+            prefixes: supports(PREFIXES),
+            translation: supports(TRANSLATION),
+            dns_only: supports(DNS_ONLY),
         }
     }
 

@@ -4,8 +4,8 @@
 //! and a read, and the agent a sync of its disk.
 
 use super::{SharedPeers, Transfer};
-use crate::id::Seq;
-use cvlan_proto::v1;
+use crate::id::{NodeId, Seq};
+use std::collections::BTreeSet;
 
 /// In a CVLAN of at most this many nodes, an agent's checkpoint follows every change.
 const PROMPT_NODES_MAX: usize = 256;
@@ -13,33 +13,30 @@ const PROMPT_NODES_MAX: usize = 256;
 /// What a session has deferred.
 #[derive(Default)]
 pub(super) struct Deferral {
-    /// False for a poll, which ends with its first delta.
-    is_enabled: bool,
     /// The agent's checkpoint, while a later one is deferred.
     since: Option<Seq>,
 }
 
 impl Deferral {
-    pub(super) fn new(hello: &v1::Hello) -> Self {
-        // Only streams send the agent's version.
-        Self { is_enabled: !hello.agent_version.is_empty(), since: None }
-    }
-
     /// Returns true if this update after the event `from` is not sent. Otherwise the caller has to send it.
-    pub(super) fn defers(&mut self, transfer: &Transfer, from: Seq, shared: &SharedPeers) -> bool {
+    /// The agent has already lost the peers in `removed`.
+    pub(super) fn defers(
+        &mut self,
+        transfer: &Transfer,
+        from: Seq,
+        removed: &BTreeSet<NodeId>,
+        shared: &SharedPeers,
+    ) -> bool {
         let view = &transfer.node;
         let since = self.since.unwrap_or(from);
-        // After a failover, an agent needs a full map unless the controller remembers its rules. None remembers earlier routes.
+        // After a failover, an agent needs a full map unless the controller remembers its rules and routes.
         let can_resume = || {
-            !view.is_rerouted(from)
-                && (view.rules_revision() <= since
-                    || shared.past_rules.lock().is_recent(view.node.tenant, since))
+            view.rules_revision() <= since && !view.is_rerouted(since)
+                || shared.history.is_recent(view.node.tenant, since)
         };
 
-        let is_deferred = self.is_enabled
-            && transfer.is_empty()
-            && view.cvlan.names.len() > PROMPT_NODES_MAX
-            && can_resume();
+        let is_deferred =
+            transfer.is_empty(removed) && view.cvlan.names.len() > PROMPT_NODES_MAX && can_resume();
         self.since = is_deferred.then_some(since);
         is_deferred
     }
@@ -51,12 +48,13 @@ impl Deferral {
 }
 
 impl Transfer {
-    fn is_empty(&self) -> bool {
+    fn is_empty(&self, removed_ahead: &BTreeSet<NodeId>) -> bool {
         let Self {
             node: _,
             to: _,
             full,
             own,
+            own_delta,
             names,
             upserts,
             rest: _,
@@ -67,9 +65,10 @@ impl Transfer {
         } = self;
         !full
             && own.head.is_none()
+            && own_delta.is_none()
             && !names.has_more()
             && upserts.is_empty()
-            && removed.is_empty()
+            && removed.iter().all(|id| removed_ahead.contains(id))
             && relabelled.is_empty()
             && sink.is_none()
     }

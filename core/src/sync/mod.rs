@@ -8,10 +8,9 @@
 //! A session never sends data older than the agent's: while this cluster member is behind the
 //! agent's checkpoint, it sends only heartbeats. A full map or large delta is sent in parts of at
 //! most [`PART_BYTES`], one per poll, all from one O(1) copy of the state. The listener's write
-//! thus provides back-pressure, and memory is bounded by the part size. Wake-ups are coalesced for
-//! [`COALESCE_MS`], and longer if many streams are woken repeatedly. A controller's streams share
-//! the encoded peers of full maps: [`Session::poll_shared`]. In a large CVLAN, a machine that a change
-//! does not affect gets no delta: `deferral.rs`.
+//! thus provides back-pressure, and memory is bounded by the part size. The listener also coalesces
+//! wake-ups. A controller's streams share their encoded peers: [`Session::poll_shared`]. In a large CVLAN, a machine that a
+//! change does not affect gets no delta: `deferral.rs`. Revocations overtake an update that waits: `revocations.rs`.
 //!
 //! A [`MapTracker`] decides what has changed for the agent. The session frames it as `cvlan-sync/1`.
 
@@ -19,13 +18,16 @@ mod capabilities;
 mod deferral;
 mod dns_only;
 mod error;
+mod history;
 pub(crate) mod ipv6_off;
 mod names;
 pub mod network_map;
+mod own_entry;
 mod own_parts;
-mod past_rules;
 mod preparation;
+mod revocations;
 mod routes;
+mod shared_cvlan;
 mod shared_peers;
 mod tracker;
 mod transfer;
@@ -34,6 +36,7 @@ pub use capabilities::Capabilities;
 pub use cvlan_base::sync::*;
 pub use error::SyncError;
 pub use preparation::Preparation;
+pub use revocations::revoked_after;
 pub use shared_peers::SharedPeers;
 pub use tracker::{MapTracker, MapUpdate};
 
@@ -49,20 +52,19 @@ use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use deferral::Deferral;
 use names::NameParts;
+use own_entry::OwnSync;
 use own_parts::OwnParts;
-use routes::RouteSync;
-use shared_peers::{Blocks, map_frame};
+use revocations::SentAhead;
+use routes::SinkSync;
+use shared_cvlan::{ENCODED_PEERS_MAX, SharedCvlan};
+use shared_peers::{Blocks, DELTA_FIELD, MAP_FIELD, frame_with_peers};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Size at which a part of a map or delta is closed.
 pub const PART_BYTES: usize = 64 << 10;
-/// How long changes are coalesced after the first.
-pub const COALESCE_MS: u64 = 20;
-/// Number of streams in a scope that adds one millisecond between frames to an agent, and the
-/// maximum added delay.
-const STREAMS_PER_COALESCE_MS: u64 = 50;
-const COALESCE_MAX_MS: u64 = 2_000;
+/// Encoded size of a removed id.
+const REMOVAL_BYTES: usize = 40;
 /// Time within which an agent must send its hello.
 pub const HELLO_TIMEOUT_MS: u64 = 10_000;
 /// Minimum interval between events for an agent's endpoints.
@@ -94,7 +96,21 @@ pub enum Output {
 pub enum SharedOutput {
     /// Write these bytes: a length-prefixed frame with a part of a map.
     Map(Vec<u8>),
+    /// The same for a delta.
+    Delta(Vec<u8>),
     Other(Output),
+}
+
+impl SharedOutput {
+    /// What an agent receives. Bytes that do not decode become an empty frame.
+    pub fn decoded(self) -> Output {
+        match self {
+            Self::Map(bytes) | Self::Delta(bytes) => {
+                Output::Send(SyncFrame::decode_length_delimited(&*bytes).unwrap_or_default())
+            }
+            Self::Other(output) => output,
+        }
+    }
 }
 
 /// The next output of a session.
@@ -120,6 +136,7 @@ struct Transfer {
     to: Checkpoint,
     full: bool,
     own: OwnParts,
+    own_delta: Option<Box<v1::SelfDelta>>,
     names: NameParts,
     upserts: VecDeque<Arc<Node>>,
     /// The row at which the peers of a full map continue.
@@ -152,16 +169,18 @@ pub struct Session {
     /// The checkpoint up to which the agent has every change of its map; `None` before hello. Its own checkpoint is older
     /// while one is deferred.
     sent: Option<Checkpoint>,
+    /// The session of a poll, which ends with its first map or delta.
+    is_poll: bool,
     deferral: Deferral,
+    ahead: SentAhead,
     tracker: MapTracker,
     /// Boxed, because most sessions are idle.
     transfer: Option<Box<Transfer>>,
     /// The encoded peers of full maps. They stay until the next heartbeat, for the agents that connect next.
     blocks: Option<Arc<Blocks>>,
-    /// When to check the state next.
-    due_ms: Option<u64>,
-    /// When the state was last checked.
-    was_due_ms: u64,
+    cvlan: Option<Arc<SharedCvlan>>,
+    /// The next poll checks the state.
+    is_stale: bool,
     last_heartbeat_ms: u64,
     last_received_ms: u64,
     endpoints: Option<Vec<String>>,
@@ -173,7 +192,8 @@ pub struct Session {
     relay_repeats: usize,
     /// The node was cut off when the state was last checked.
     was_cut_off: bool,
-    routes: RouteSync,
+    own: OwnSync,
+    sink: SinkSync,
 }
 
 impl Session {
@@ -183,12 +203,14 @@ impl Session {
             node,
             opened_ms: now_ms,
             sent: None,
+            is_poll: false,
             deferral: Deferral::default(),
+            ahead: SentAhead::default(),
             tracker: MapTracker::new(Capabilities::default()),
             transfer: None,
             blocks: None,
-            due_ms: None,
-            was_due_ms: now_ms,
+            cvlan: None,
+            is_stale: false,
             last_heartbeat_ms: now_ms,
             last_received_ms: now_ms,
             endpoints: None,
@@ -196,7 +218,8 @@ impl Session {
             relays: None,
             relay_repeats: 0,
             was_cut_off: false,
-            routes: RouteSync::default(),
+            own: OwnSync::default(),
+            sink: SinkSync::default(),
         }
     }
 
@@ -237,11 +260,13 @@ impl Session {
                     parse(&hello.checkpoint)?
                 };
                 self.sent = Some(from);
-                self.due_ms = Some(now_ms);
+                self.is_stale = true;
+                // Only streams send the agent's version.
+                self.is_poll = hello.agent_version.is_empty();
                 self.relays = hello.features.iter().any(|name| name == FEATURE).then_some(0);
                 self.tracker = MapTracker::of_hello(&hello);
-                self.routes = RouteSync::new(&hello);
-                self.deferral = Deferral::new(&hello);
+                self.own = OwnSync::new(&hello);
+                self.sink = SinkSync::new(&hello);
                 self.queue_endpoints(hello.endpoints);
                 Ok(AgentAction::Nothing)
             }
@@ -283,15 +308,9 @@ impl Session {
         Some(endpoints)
     }
 
-    /// Signals a change in one of this agent's scopes, which `streams` streams follow. The first
-    /// change after a pause is sent promptly. With thousands of streams, later changes are
-    /// coalesced for longer. This caps a cluster member at about 50,000 deltas per second,
-    /// regardless of machine count and change rate.
-    pub fn wake(&mut self, now_ms: u64, streams: usize) {
-        let spacing_ms =
-            COALESCE_MS + (streams as u64 / STREAMS_PER_COALESCE_MS).min(COALESCE_MAX_MS);
-        let due_ms = (now_ms + COALESCE_MS).max(self.was_due_ms + spacing_ms);
-        self.due_ms.get_or_insert(due_ms);
+    /// Signals a change in this agent's CVLAN.
+    pub fn wake(&mut self) {
+        self.is_stale = true;
     }
 
     /// When to call [`Session::poll`] next, if nothing else happens first.
@@ -301,13 +320,13 @@ impl Session {
         }
         let mut at =
             (self.last_heartbeat_ms + HEARTBEAT_MS).min(self.last_received_ms + DEAD_TIMEOUT_MS);
-        if self.transfer.is_some() {
+        if self.is_due() {
             return self.last_heartbeat_ms;
         }
         if self.endpoints.is_some() {
             at = at.min(self.endpoints_after_ms);
         }
-        self.due_ms.map_or(at, |due| at.min(due))
+        at
     }
 
     /// Returns the next action. Call it until it returns `None`, then wait for a frame, a wake-up
@@ -329,7 +348,7 @@ impl Session {
         }
     }
 
-    /// Like `poll`, but the peers of full maps are encoded once for all streams.
+    /// Like `poll`, but peers are encoded once for all streams.
     pub fn poll_shared(
         &mut self,
         now_ms: u64,
@@ -340,7 +359,7 @@ impl Session {
             Due::Part if self.transfer.as_ref().is_some_and(|transfer| transfer.full) => {
                 self.next_map_part(peers).map(SharedOutput::Map)
             }
-            Due::Part => self.next_part().map(Output::Send).map(SharedOutput::Other),
+            Due::Part => self.next_delta_part().map(SharedOutput::Delta),
             Due::Output(output) => Some(SharedOutput::Other(output)),
         }
     }
@@ -369,14 +388,16 @@ impl Session {
         {
             return Some(Due::Output(Output::Send(frame)));
         }
-        if self.transfer.is_none() && self.due_ms.is_some_and(|due| due <= now_ms) {
-            self.due_ms = None;
-            self.was_due_ms = now_ms;
-            match self.begin_with_routes(current, sent, view, shared) {
-                Some(transfer) if self.deferral.defers(&transfer, sent.seq, shared) => {
+        if self.transfer.is_none() && std::mem::take(&mut self.is_stale) {
+            let removed = std::mem::take(&mut self.ahead).removed;
+            match self.begin(current, sent, view, shared) {
+                Some(transfer)
+                    if !self.is_poll
+                        && self.deferral.defers(&transfer, sent.seq, &removed, shared) =>
+                {
                     self.sent = Some(transfer.to);
                 }
-                transfer => self.transfer = transfer.map(Box::new),
+                transfer => self.transfer = transfer,
             }
         }
         if self.transfer.is_some() {
@@ -396,18 +417,18 @@ impl Session {
     }
 
     /// Returns true if the next poll may send a map or delta.
-    pub fn is_due(&self, now_ms: u64) -> bool {
-        self.transfer.is_some() || self.due_ms.is_some_and(|due| due <= now_ms)
+    pub fn is_due(&self) -> bool {
+        self.transfer.is_some() || self.is_stale
     }
 
     /// Returns true if a poll may return a frame although the state has not changed.
     pub fn has_output(&self, now_ms: u64) -> bool {
-        self.transfer.is_some() || self.deadline() <= now_ms || self.relays == Some(0)
+        self.deadline() <= now_ms || self.relays == Some(0)
     }
 
     /// Returns true if no map or delta is pending, so that a heartbeat can advance the agent's checkpoint.
     pub fn is_idle(&self) -> bool {
-        self.sent.is_some() && self.transfer.is_none() && self.due_ms.is_none()
+        self.sent.is_some() && !self.is_due()
     }
 
     /// An early heartbeat, which ends a long poll that produced no changes.
@@ -415,37 +436,19 @@ impl Session {
         self.heartbeat(self.sent.unwrap_or_default(), view)
     }
 
-    fn begin(
-        &mut self,
-        current: NodeView,
-        sent: Checkpoint,
-        view: View<'_>,
-        shared: &SharedPeers,
-    ) -> Option<Transfer> {
-        let to = Checkpoint { epoch: view.epoch, seq: view.seq };
-        if sent.epoch == view.epoch && sent.seq > view.seq {
-            return None; // This cluster member is behind the agent: wait, never go back.
-        }
-        if std::mem::replace(&mut self.was_cut_off, current.is_cut_off()) && !current.is_cut_off() {
-            // The relay has been refusing the agent, which would otherwise wait for its next retry.
-            self.force_relay_reconnect(self.relay_repeats ^ 1);
-        }
-
-        let update = self.tracker.advance(&current, sent, view.epoch, shared)?;
-        Some(self.transfer_of(update, current, sent.seq, to))
-    }
-
     fn next_part(&mut self) -> Option<SyncFrame> {
         let features = self.tracker.capabilities.peer_fields();
         let transfer = self.transfer.as_mut()?;
         let checkpoint = transfer.to.to_string();
         let (own, mut bytes) = transfer.own.next_part();
+        let self_delta = transfer.own_delta.take();
+        bytes += self_delta.as_ref().map_or(0, Message::encoded_len);
         let names = transfer.names.next_part(&transfer.node, &mut bytes);
         let (mut peers, mut removed, mut relabelled) = (Vec::new(), Vec::new(), Vec::new());
         peers.extend(transfer.sink.take());
         while bytes < PART_BYTES {
             if let Some(id) = transfer.removed.pop_front() {
-                bytes += 40;
+                bytes += REMOVAL_BYTES;
                 removed.push(id.to_string());
             } else if let Some(node) = transfer.relabelled.pop_front() {
                 let labels = labels(&transfer.node.tenant, &node);
@@ -479,6 +482,7 @@ impl Session {
                 more,
                 relabelled,
                 names,
+                self_delta,
             })
         };
         if !more {
@@ -486,6 +490,27 @@ impl Session {
             self.transfer = None;
         }
         Some(SyncFrame { frame: Some(frame) })
+    }
+
+    /// Encodes the next part of a delta. If it has few peers, they come from the CVLAN's other streams.
+    fn next_delta_part(&mut self) -> Option<Vec<u8>> {
+        let features = self.tracker.capabilities.peer_fields();
+        let transfer = self.transfer.as_mut()?;
+        let mut peers = Vec::new();
+        if let Some(cvlan) =
+            self.cvlan.as_ref().filter(|_| transfer.upserts.len() <= ENCODED_PEERS_MAX)
+        {
+            for node in transfer.upserts.drain(..) {
+                cvlan.encode_upsert(
+                    (transfer.to.epoch, &transfer.node),
+                    &node,
+                    features,
+                    &mut peers,
+                );
+            }
+        }
+        let Some(Frame::Delta(delta)) = self.next_part()?.frame else { return None };
+        Some(frame_with_peers((DELTA_FIELD, &delta), peers.len(), [&*peers]))
     }
 
     /// Encodes the next part of a full map from the shared peers.
@@ -519,7 +544,7 @@ impl Session {
         let peers = blocks.iter();
         let peers =
             peers.flat_map(|(block, visible)| visible.iter().map(move |at| block.peers(at)));
-        Some(map_frame(&map, bytes, peers))
+        Some(frame_with_peers((MAP_FIELD, &map), bytes, peers))
     }
 
     /// Returns a relay frame if the agent supports relays and the list has changed.
@@ -546,7 +571,7 @@ impl Session {
     /// Builds a heartbeat. If nothing changed, it advances the agent's checkpoint; it never moves
     /// it back.
     fn heartbeat(&mut self, sent: Checkpoint, view: View<'_>) -> SyncFrame {
-        let caught_up = self.due_ms.is_none() && sent.epoch == view.epoch && sent.seq <= view.seq;
+        let caught_up = !self.is_stale && sent.epoch == view.epoch && sent.seq <= view.seq;
         let is_unchanged = caught_up
             && node_view(view.state, self.node)
                 .is_ok_and(|p| !self.tracker.has_changed(&p, sent.seq));
@@ -634,7 +659,7 @@ mod tests {
             let id = NodeId(uuid::Uuid::from_u128(0x9_0000_0000 + parts as u128));
             w.when(Actor::System, Command::Node(NodeCommand::Delete { tenant: tenant(1), id }))
                 .unwrap();
-            s.wake(now, 1);
+            s.wake();
             if !map.more {
                 break;
             }
@@ -643,7 +668,7 @@ mod tests {
         checkpoints.dedup();
         assert_eq!(checkpoints.len(), 1);
         // Changes made meanwhile follow as a delta.
-        let Some(Output::Send(f)) = s.poll(now + COALESCE_MS, view(&w)) else { panic!("no delta") };
+        let Some(Output::Send(f)) = s.poll(now, view(&w)) else { panic!("no delta") };
         let Some(Frame::Delta(delta)) = f.frame else { panic!("not a delta") };
         assert_eq!(delta.removed.len(), parts);
     }
@@ -706,34 +731,19 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_coalesced_before_they_are_sent() {
+    fn changes_are_sent_after_a_wake_up() {
         let mut w = given();
         w.register(machine(1)).unwrap();
         let mut s = Session::new(node(1), 0);
         s.handle(0, hello("")).unwrap();
         assert!(matches!(s.poll(0, view(&w)), Some(Output::Send(_))));
         w.register(machine(2)).unwrap();
-        s.wake(100, 1);
-        assert_eq!((s.poll(100, view(&w)), s.deadline()), (None, 100 + COALESCE_MS));
-        s.wake(110, 1);
-        let Some(Output::Send(f)) = s.poll(100 + COALESCE_MS, view(&w)) else { panic!("nothing") };
+        assert_eq!((s.poll(100, view(&w)), s.deadline()), (None, HEARTBEAT_MS));
+        s.wake();
+        let Some(Output::Send(f)) = s.poll(100, view(&w)) else { panic!("nothing") };
         let Some(Frame::Delta(delta)) = f.frame else { panic!("not a delta") };
         assert_eq!((delta.upserts.len(), delta.self_), (1, None));
-        assert_eq!(s.poll(100 + COALESCE_MS, view(&w)), None);
-        // Coalescing lasts longer when a change goes to many streams, unless the last change was a
-        // while ago.
-        for (streams, now, due) in [
-            (20_000, 1_000, 1_420),
-            (1_000_000, 1_000, 3_020),
-            (1_000_000, 2_500, 3_020),
-            (20_000, 2_500, 2_520),
-        ] {
-            let mut s = Session::new(node(1), 1_000);
-            s.handle(1_000, hello("")).unwrap();
-            while s.poll(1_000, view(&w)).is_some() {}
-            s.wake(now, streams);
-            assert_eq!(s.deadline(), due, "{streams} at {now}");
-        }
+        assert_eq!(s.poll(100, view(&w)), None);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Every machine of a CVLAN gets the same rows. Access rules apply on the agent, which resolves only the nodes in its map.
 
 use super::network_map::NodeView;
-use super::{PART_BYTES, Session};
+use super::{PART_BYTES, REMOVAL_BYTES, Session};
 use crate::id::{NameId, Seq};
 use cvlan_proto::{Message, v1};
 use std::collections::{BTreeSet, VecDeque};
@@ -25,7 +25,7 @@ impl NameParts {
         let mut names = v1::Names::default();
         while *bytes < PART_BYTES {
             if let Some(id) = self.removed.pop_front() {
-                *bytes += 40;
+                *bytes += REMOVAL_BYTES;
                 names.removed.push(id.text());
             } else if let Some(id) = self.upserts.pop_front() {
                 let row = view.tenant.names.get(id).map(|entry| entry.to_row(&view.cvlan.record));

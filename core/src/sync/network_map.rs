@@ -16,7 +16,7 @@ use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
 use crate::policy::same_user::compared_owners;
 use crate::policy::tenant::scopes_affected_by_rules;
-use crate::policy::visibility::{PeerSet, PeerVisibility, Viewer, VisibilityCache};
+use crate::policy::visibility::{Inputs, PeerSet, PeerVisibility, Viewer, VisibilityCache};
 use crate::route;
 use crate::state::change_index::{ChangedResource, Row};
 use crate::state::{CvlanState, State, TenantState};
@@ -90,7 +90,7 @@ pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
 /// The squashed changes for one agent: upserts and removals.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Changes {
-    /// The node's own entry, if it changed.
+    /// The node's own entry, if it may have changed.
     pub self_entry: Option<v1::Self_>,
     /// Peers that are new or changed.
     pub upserts: Vec<Arc<Node>>,
@@ -165,32 +165,19 @@ impl NodeView {
 
     /// Reuses the peer visibility already computed for other machines of the CVLAN.
     pub(crate) fn share_visibility(&self, epoch: Epoch, cache: &VisibilityCache, viewer: Viewer) {
-        if let Some(rules) = self.rules() {
-            self.visibility
-                .get_or_init(|| cache.get(epoch, (&self.tenant, &self.cvlan), rules, viewer));
+        if let Some(inputs) = self.inputs(epoch, viewer) {
+            self.visibility.get_or_init(|| cache.get(inputs));
         }
+    }
+
+    /// `None` while the tenant has no rules of its own.
+    pub(super) fn inputs(&self, epoch: Epoch, viewer: Viewer) -> Option<Inputs<'_>> {
+        Some(Inputs::new(epoch, (&self.tenant, &self.cvlan), self.rules()?, viewer))
     }
 
     /// Reuses the visibility of an earlier state with the same map, unless the view already has one.
     pub(super) fn reuse_visibility(&self, visibility: &Arc<PeerVisibility>) {
         self.visibility.get_or_init(|| visibility.clone());
-    }
-
-    /// The access rules that the machine enforces; `None` if all packets are allowed. `subnets`:
-    /// its agent supports the feature [`SUBNETS`].
-    pub(crate) fn access(&self, subnets: bool) -> Option<v1::AccessRules> {
-        if self.is_cut_off() {
-            return self.rules().map(|_| v1::AccessRules::default());
-        }
-        Some(self.visibility()?.compiled.access_rules(&self.tenant, &self.node, subnets))
-    }
-
-    /// Returns true if the machine's rules are the same as under the visibility `before`.
-    pub(crate) fn has_same_access(&self, before: &PeerVisibility, subnets: bool) -> bool {
-        // Rules with `same-user` may be compiled on demand, so `before` does not have the earlier ones.
-        !before.compiled.compares_owners()
-            && self.access(subnets)
-                == Some(before.compiled.access_rules(&self.tenant, &self.node, subnets))
     }
 
     /// The owners that the machine's rules are compiled for; `None` if no rule names an owner.
@@ -201,7 +188,7 @@ impl NodeView {
 
     /// Returns true if only standby routers make the rules differ from those that earlier controllers send.
     pub(crate) fn has_standby_denies(&self) -> bool {
-        self.rules().is_some_and(|rules| !rules.uses_addresses())
+        self.rules().is_some_and(|rules| !rules.matches_addresses())
             && self.tenant.needs_subnets(self.node.cvlan)
     }
 

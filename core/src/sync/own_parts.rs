@@ -17,16 +17,16 @@ pub(super) struct OwnParts {
 }
 
 impl OwnParts {
-    pub(super) fn new(mut own: Option<v1::Self_>) -> Self {
+    pub(super) fn new(mut own: v1::Self_) -> Self {
         let mut parts = Self::default();
-        if let Some(access) = own.as_mut().and_then(|own| own.access.as_mut()) {
+        if let Some(access) = &mut own.access {
             parts.rules = take(&mut access.rules).into();
             if let Some(subnets) = &mut access.subnets {
                 parts.exact_rules = take(&mut subnets.rules).into();
                 parts.prefixes = take(&mut subnets.prefixes).into();
             }
         }
-        Self { head: own, ..parts }
+        Self { head: Some(own), ..parts }
     }
 
     pub(super) fn has_more(&self) -> bool {

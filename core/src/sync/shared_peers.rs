@@ -11,17 +11,18 @@
 //! boundaries depend on node ids, so a change leaves the other blocks intact. The blocks are freed
 //! once no stream has sent a full map since its last heartbeat.
 
-use crate::id::{Epoch, NodeId, Seq};
+use crate::id::{Checkpoint, Epoch, NodeId, Seq};
 use crate::node::Status;
-use crate::policy::visibility::{MachineList, PeerSet, VisibilityCache};
+use crate::policy::visibility::{MachineList, PeerSet, PeerVisibility, Viewer, VisibilityCache};
 use crate::state::change_index::{ChangedResource, Row};
 use crate::state::{CvlanState, Reached, State};
 use crate::sync::capabilities::PeerFields;
+use crate::sync::history::History;
 use crate::sync::network_map::NodeView;
-use crate::sync::past_rules::PastRules;
+use crate::sync::shared_cvlan::SharedCvlans;
 use cvlan_proto::{Message, v1};
 use parking_lot::Mutex;
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -32,22 +33,35 @@ const BLOCK_NODES: u8 = 64;
 const BLOCK_BYTES: usize = 32 << 10;
 /// Maximum total size of all blocks. Beyond it the cache is cleared.
 const BYTES_MAX: usize = 64 << 20;
-/// Number of the field `map` in `SyncFrame`.
-const MAP_FIELD: u32 = 1;
+/// Numbers of the fields `map` and `delta` in `SyncFrame`.
+pub(super) const MAP_FIELD: u32 = 1;
+pub(super) const DELTA_FIELD: u32 = 2;
 
 /// Shared by all streams of a controller.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct SharedPeers {
     blocks: Mutex<Weak<Blocks>>,
     /// Cached peer visibility.
     pub(super) visibilities: VisibilityCache,
-    pub(super) past_rules: Mutex<PastRules>,
+    pub(super) history: History,
+    pub(super) cvlans: Mutex<SharedCvlans>,
 }
 
 impl SharedPeers {
     /// Follows the log, without gaps. `state` is the state after `events`; no events means that a snapshot was installed.
     pub fn on_applied(&self, state: &State, events: &[v1::Event]) {
-        self.past_rules.lock().on_applied(state, events);
+        self.history.on_applied(state, events);
+    }
+
+    /// The visibility of the current machines under the rules and routes at a checkpoint, if those are replaced and still known.
+    pub(super) fn past_visibility(
+        &self,
+        current: &NodeView,
+        at: Checkpoint,
+        viewer: Viewer,
+    ) -> Option<Arc<PeerVisibility>> {
+        let version = self.history.at(current.node.tenant, at.seq)?;
+        Some(self.visibilities.get(current.inputs(at.epoch, viewer)?.under(&version)?))
     }
 
     /// Returns the shared blocks, which live as long as a session holds them.
@@ -99,7 +113,11 @@ struct EncodedPeer {
 }
 
 /// What encoded peers depend on beside their rows: the log, and the revisions of the CVLAN and of the rules.
-type Generation = (Epoch, Seq, Seq);
+pub(super) type Generation = (Epoch, Seq, Seq);
+
+pub(super) fn generation(epoch: Epoch, view: &NodeView) -> Generation {
+    (epoch, view.cvlan.record.revision, view.rules_revision())
+}
 
 impl Blocks {
     /// Returns the block that starts at `from`, and the row after it.
@@ -110,7 +128,7 @@ impl Blocks {
         from: Row,
         features: PeerFields,
     ) -> (Arc<Block>, Option<Row>) {
-        let generation = (epoch, view.cvlan.record.revision, view.rules_revision());
+        let generation = generation(epoch, view);
         let cache = || self.0.lock();
         let cached = |first: Row| {
             let block = cache().blocks.get(&(features, first)).cloned();
@@ -211,21 +229,20 @@ impl Block {
     }
 }
 
-/// Encodes a length-prefixed frame from a map plus already encoded peers, which total `bytes`
-/// bytes.
-pub(super) fn map_frame<'a>(
-    map: &v1::Map,
+/// Encodes a length-prefixed frame from a map or delta plus already encoded peers, which total `bytes` bytes.
+pub(super) fn frame_with_peers<'a>(
+    (field, message): (u32, &impl Message),
     bytes: usize,
-    peers: impl Iterator<Item = &'a [u8]>,
+    peers: impl IntoIterator<Item = &'a [u8]>,
 ) -> Vec<u8> {
-    let mut field = Vec::new();
-    encode_key(MAP_FIELD, WireType::LengthDelimited, &mut field);
-    encode_varint((map.encoded_len() + bytes) as u64, &mut field);
-    map.encode_raw(&mut field);
-    let mut frame = Vec::with_capacity(10 + field.len() + bytes);
-    encode_varint((field.len() + bytes) as u64, &mut frame);
-    frame.extend(field);
-    peers.for_each(|peers| frame.extend_from_slice(peers));
+    let length = (message.encoded_len() + bytes) as u64;
+    let frame_length = (key_len(field) + encoded_len_varint(length)) as u64 + length;
+    let mut frame = Vec::with_capacity(encoded_len_varint(frame_length) + frame_length as usize);
+    encode_varint(frame_length, &mut frame);
+    encode_key(field, WireType::LengthDelimited, &mut frame);
+    encode_varint(length, &mut frame);
+    message.encode_raw(&mut frame);
+    peers.into_iter().for_each(|peers| frame.extend_from_slice(peers));
     frame
 }
 

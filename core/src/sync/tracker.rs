@@ -1,15 +1,15 @@
 //! Decides what a client needs to get from its checkpoint to the current state, without any framing.
 //!
-//! If a tenant has custom access rules, the tracker keeps the rules by which it selected peers, so it can compute a
-//! delta when they change. A client that connects after such a change gets a delta if the controller still knows its rules.
+//! If a tenant has custom access rules, the tracker keeps the visibility by which it selected peers, so it can compute a delta
+//! when rules or routes change. A client that connects after such a change gets a delta if the controller still knows the
+//! earlier ones.
 
 use super::capabilities::Capabilities;
 use super::network_map::{Changes, NodeView};
 use super::shared_peers::SharedPeers;
 use crate::id::{Checkpoint, Epoch, NodeId, Seq, UserId};
 use crate::node::Node;
-use crate::policy::rule::Policy;
-use crate::policy::visibility::{PeerVisibility, Viewer};
+use crate::policy::visibility::{Key, PeerVisibility, Viewer};
 use cvlan_base::sync::LEARNS;
 use cvlan_proto::v1;
 use std::mem::{replace, take};
@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 /// A delta with fewer new peers is never replaced by a full map.
 const LARGE_DELTA_PEERS: usize = 128;
+/// An update for at most this many changed nodes, and as many names, takes microseconds.
+const QUICK_CHANGES_MAX: usize = 32;
 
 /// What to send to a client.
 #[expect(clippy::large_enum_variant, reason = "returned once a change, never stored")]
@@ -43,12 +45,11 @@ pub struct MapTracker {
     /// The stream is new. A controller of an earlier version may have sent the agent's rules, and
     /// ignored standby subnet routers.
     is_resumed: bool,
-    /// The peer visibility at the time the agent's peers were sent. `None` in the same cases as
-    /// `rules`.
+    /// The peer visibility at the client's checkpoint. `None` before the first update, and while the tenant has the default
+    /// rules.
     pub(super) visibility: Option<Arc<PeerVisibility>>,
-    /// The access rules by which the agent's peers were selected. `None` until this tracker has
-    /// sent a map or delta, and while the tenant has the default rules.
-    rules: Option<Arc<Policy>>,
+    /// Identifies `visibility`, so that most updates need not ask the shared cache.
+    visibility_key: Option<Key>,
     /// The owners of the rules that this tracker last sent. `None` before that, because an earlier controller may have
     /// sent the agent's rules without their owners.
     owners: Option<Vec<UserId>>,
@@ -67,7 +68,7 @@ impl MapTracker {
             has_legacy_peers: false,
             is_resumed: false,
             visibility: None,
-            rules: None,
+            visibility_key: None,
             owners: None,
             is_agent: false,
             has_sent_rules: false,
@@ -94,74 +95,86 @@ impl MapTracker {
         epoch: Epoch,
         shared: &SharedPeers,
     ) -> Option<MapUpdate> {
-        let update = self.advance(current, sent, epoch, shared);
-        if let Some(visibility) = &self.visibility {
-            current.reuse_visibility(visibility);
-        }
-        update
-    }
-
-    pub(super) fn advance(
-        &mut self,
-        current: &NodeView,
-        sent: Checkpoint,
-        epoch: Epoch,
-        shared: &SharedPeers,
-    ) -> Option<MapUpdate> {
         if current.is_cut_off() {
             return self.cut_off(current, sent, epoch);
         }
 
-        let rules = current.rules().cloned();
+        let rules = current.rules();
         // All other data is sent to every agent version.
         self.needs_map |= take(&mut self.has_legacy_peers)
             && (current.has_routers() || rules.is_some() || current.uses_names());
         self.needs_map |= self.has_missed_names(current, sent.seq);
-
-        let revision = rules.as_ref().map(|rules| rules.revision);
+        let is_full = take(&mut self.needs_map) || !current.can_delta(epoch, sent);
         let is_rerouted = current.is_rerouted(sent.seq)
             || take(&mut self.is_resumed) && current.has_standby_denies();
-        let peers_follow_routes = is_rerouted
-            && rules
-                .as_ref()
-                .is_some_and(|rules| !self.capabilities.policy || rules.matches_addresses());
-        let has_new_rules = revision.is_some_and(|changed| changed > sent.seq);
-        let before = replace(&mut self.rules, rules).or_else(|| {
-            has_new_rules.then(|| shared.past_rules.lock().at(current.node.tenant, sent.seq))?
-        });
-        // The rules by which the agent's peers were selected are unknown.
-        self.needs_map |= before.is_none() && has_new_rules;
-        let before = before.filter(|before| Some(before.revision) != revision);
-        let has_other_peers = peers_follow_routes || before.is_some();
-        // The earlier routes are unknown too.
-        self.needs_map |= is_rerouted && has_other_peers && self.visibility.is_none();
-
-        let is_full = take(&mut self.needs_map) || !current.can_delta(epoch, sent);
-        if !is_full && !is_rerouted && !self.has_changed(current, sent.seq) {
+        let is_changed = is_full || is_rerouted || self.has_changed(current, sent.seq);
+        if let Some(visibility) = self.visibility.as_ref().filter(|_| !is_changed) {
+            current.reuse_visibility(visibility);
             return None;
         }
-
-        let viewer = self.viewer();
-        current.share_visibility(epoch, &shared.visibilities, viewer);
-        let previous = replace(&mut self.visibility, current.cached_visibility());
-        let earlier = || {
-            Some(shared.visibilities.get(
-                epoch,
-                (&current.tenant, &current.cvlan),
-                &*before?,
-                viewer,
-            ))
-        };
-        let base =
-            (has_other_peers && !is_full).then(|| previous.clone().or_else(earlier)).flatten();
-        let difference = base.map(|base| current.visibility_changes(&base)).unwrap_or_default();
-        if is_full || self.is_agent && is_mostly_new(current, &difference) {
-            self.owners = Some(current.compared_owners().unwrap_or_default());
-            self.has_sent_rules = true;
-            return Some(MapUpdate::Full);
+        let previous = self.replace_visibility(current, epoch, shared);
+        if !is_changed {
+            return None;
+        }
+        if is_full {
+            return Some(self.full_map(current));
         }
 
+        let peers_follow_routes = is_rerouted
+            && rules.is_some_and(|rules| !self.capabilities.policy || rules.matches_addresses());
+        let mut difference = Vec::new();
+        if peers_follow_routes || current.rules_revision() > sent.seq {
+            let past = || shared.past_visibility(current, sent, self.viewer());
+            let Some(base) = previous.clone().or_else(past) else {
+                return Some(self.full_map(current));
+            };
+            difference = current.visibility_changes(&base);
+        }
+        if self.is_agent && is_mostly_new(current, &difference) {
+            return Some(self.full_map(current));
+        }
         Some(self.delta(current, sent.seq, previous.as_deref(), difference, is_rerouted))
+    }
+
+    /// Returns true if the next update takes only microseconds: it needs no new visibility, no rules, and few peers.
+    pub fn is_quick(&self, current: &NodeView, sent: Checkpoint, epoch: Epoch) -> bool {
+        let scope = &current.cvlan.scope;
+        let changes = || scope.changed_after(sent.seq).map(drop);
+        let deletions = || scope.deleted_after(sent.seq).map(drop);
+        current.is_cut_off()
+            || !self.needs_map
+                && !self.has_legacy_peers
+                && current.can_delta(epoch, sent)
+                && current.cvlan.routes_revision <= sent.seq
+                && self.visibility_key == self.key_of(current, epoch)
+                && changes().chain(deletions()).nth(QUICK_CHANGES_MAX).is_none()
+                && current.names_after(sent.seq).nth(QUICK_CHANGES_MAX).is_none()
+    }
+
+    fn key_of(&self, current: &NodeView, epoch: Epoch) -> Option<Key> {
+        current.inputs(epoch, self.viewer()).map(|inputs| inputs.key())
+    }
+
+    /// Takes the visibility of `current`, and returns the previous one.
+    fn replace_visibility(
+        &mut self,
+        current: &NodeView,
+        epoch: Epoch,
+        shared: &SharedPeers,
+    ) -> Option<Arc<PeerVisibility>> {
+        let key = self.key_of(current, epoch);
+        let is_same = replace(&mut self.visibility_key, key) == key;
+        match self.visibility.as_ref().filter(|_| is_same) {
+            Some(visibility) => current.reuse_visibility(visibility),
+            None => current.share_visibility(epoch, &shared.visibilities, self.viewer()),
+        }
+        replace(&mut self.visibility, current.cached_visibility())
+    }
+
+    fn full_map(&mut self, current: &NodeView) -> MapUpdate {
+        self.owners = Some(current.compared_owners().unwrap_or_default());
+        self.has_sent_rules = true;
+        MapUpdate::Full
     }
 
     /// `previous` is the visibility at `from`, and `difference` has the peers that other rules or routes reveal and hide.
@@ -183,10 +196,7 @@ impl MapTracker {
         let has_other_rules = current.rules_revision() > from
             && !comparable.is_some_and(|it| current.has_same_rules(it));
         let has_other_owners = self.update_owners(current, &changes);
-        if has_other_rules
-            || has_other_owners
-            || is_rerouted && self.has_other_access(current, previous)
-        {
+        if has_other_rules || has_other_owners || is_rerouted && self.capabilities.policy {
             changes.self_entry = Some(current.self_entry(self.capabilities.gateways));
             self.has_sent_rules = true;
         }
@@ -199,17 +209,12 @@ impl MapTracker {
 
     /// A node that is cut off gets a map only when its own entry changes.
     fn cut_off(&mut self, current: &NodeView, sent: Checkpoint, epoch: Epoch) -> Option<MapUpdate> {
-        self.rules = None;
+        self.visibility_key = None;
         self.visibility = None;
         self.owners = None;
 
         let is_current = current.can_delta(epoch, sent) && !current.has_changed(sent.seq);
         (take(&mut self.needs_map) || !is_current).then_some(MapUpdate::CutOff)
-    }
-
-    fn has_other_access(&self, current: &NodeView, previous: Option<&PeerVisibility>) -> bool {
-        let Capabilities { policy, subnets, .. } = self.capabilities;
-        policy && !previous.is_some_and(|previous| current.has_same_access(previous, subnets))
     }
 
     /// Returns true if the client's rules were compiled for other owners.

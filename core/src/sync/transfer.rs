@@ -1,85 +1,88 @@
-//! Prepares a map or delta, with the fields of the machine's own entry that depend on its agent's features.
+//! Starts a map or delta: the tracker's update of the peers, the machine's own entry, the names and the sink.
 
 use super::names::NameParts;
+use super::network_map::NodeView;
+use super::own_entry::{Earlier, OwnUpdate};
 use super::own_parts::OwnParts;
 use super::tracker::MapUpdate;
-use super::{Session, Transfer};
-use crate::event::timestamp;
+use super::{Session, SharedPeers, Transfer, View};
 use crate::id::{Checkpoint, Seq};
 use crate::state::change_index::FIRST_ROW;
-use crate::sync::network_map::{Changes, NodeView};
-use cvlan_proto::v1;
 use std::collections::VecDeque;
 
-impl Session {
-    /// Builds a delta from these changes.
-    pub(super) fn new_transfer(
-        &self,
-        node: NodeView,
-        to: Checkpoint,
-        changes: Changes,
-    ) -> Transfer {
-        let Changes { self_entry: own, upserts, removed } = changes;
-        let own = OwnParts::new(own.map(|own| self.own(&node, own)));
-        Transfer {
+impl Transfer {
+    /// A delta without changes.
+    pub(super) fn new(node: NodeView, to: Checkpoint) -> Self {
+        Self {
             node,
             to,
             full: false,
-            own,
+            own: OwnParts::default(),
+            own_delta: None,
             names: NameParts::default(),
-            upserts: upserts.into(),
+            upserts: VecDeque::new(),
             rest: None,
-            removed: removed.into(),
+            removed: VecDeque::new(),
             relabelled: VecDeque::new(),
             peer_set: None,
             sink: None,
         }
     }
+}
 
-    /// Adds the feature-dependent fields to the machine's own description.
-    fn own(&self, current: &NodeView, own: v1::Self_) -> v1::Self_ {
-        let networks_inbound =
-            self.tracker.capabilities.inbound.then(|| current.networks_inbound()).flatten();
-        let access = self
-            .tracker
-            .capabilities
-            .policy
-            .then(|| current.access(self.tracker.capabilities.subnets))
-            .flatten();
-        let key_expires_ms = current.node.details.authorization().key_expires_ms;
-        let key_expires_at =
-            key_expires_ms.filter(|_| self.tracker.capabilities.login).map(timestamp);
-        v1::Self_ { networks_inbound, access, key_expires_at, ..own }
+impl Session {
+    /// Returns `None` if the agent is up to date.
+    pub(super) fn begin(
+        &mut self,
+        current: NodeView,
+        sent: Checkpoint,
+        view: View<'_>,
+        shared: &SharedPeers,
+    ) -> Option<Box<Transfer>> {
+        if sent.epoch == view.epoch && sent.seq > view.seq {
+            return None; // This cluster member is behind the agent: wait, never go back.
+        }
+        if std::mem::replace(&mut self.was_cut_off, current.is_cut_off()) && !current.is_cut_off() {
+            // The relay has been refusing the agent, which would otherwise wait for its next retry.
+            self.force_relay_reconnect(self.relay_repeats ^ 1);
+        }
+
+        let visibility = self.tracker.visibility.clone();
+        let earlier =
+            Earlier { checkpoint: sent, visibility, viewer: self.tracker.viewer(), shared };
+        let update = self.tracker.next_update(&current, sent, view.epoch, shared);
+        let cvlan = self.cvlan.get_or_insert_with(|| shared.cvlans.lock().get(current.node.cvlan));
+        let own = self.own.update(&current, update.as_ref(), cvlan, earlier);
+        let is_due = update.is_some() || own.is_some();
+
+        let to = Checkpoint { epoch: view.epoch, seq: view.seq };
+        let mut transfer = Box::new(Transfer::new(current, to));
+        if let Some(update) = update {
+            self.add_update(&mut transfer, update, sent.seq);
+        }
+        match own {
+            Some(OwnUpdate::Whole(own)) => transfer.own = OwnParts::new(own),
+            Some(OwnUpdate::Delta(delta)) => transfer.own_delta = Some(Box::new(delta)),
+            None => {}
+        }
+        let has_sink = self.sink.update(&mut transfer, is_due, self.is_poll);
+        (is_due || has_sink).then_some(transfer)
     }
 
-    /// Prepares the frames of an update after the event `from`.
-    pub(super) fn transfer_of(
-        &self,
-        update: MapUpdate,
-        node: NodeView,
-        from: Seq,
-        to: Checkpoint,
-    ) -> Transfer {
+    fn add_update(&self, transfer: &mut Transfer, update: MapUpdate, from: Seq) {
         match update {
-            MapUpdate::CutOff => self.map_without_peers(node, to),
+            MapUpdate::CutOff => transfer.full = true,
             MapUpdate::Full => {
-                let names = self.name_parts(&node, None);
-                Transfer { names, rest: Some(FIRST_ROW), ..self.map_without_peers(node, to) }
+                transfer.full = true;
+                transfer.names = self.name_parts(&transfer.node, None);
+                transfer.rest = Some(FIRST_ROW);
             }
             MapUpdate::Delta { changes, relabelled } => {
-                let names = self.name_parts(&node, Some(from));
-                Transfer {
-                    names,
-                    relabelled: relabelled.into(),
-                    ..self.new_transfer(node, to, changes)
-                }
+                transfer.names = self.name_parts(&transfer.node, Some(from));
+                transfer.upserts = changes.upserts.into();
+                transfer.removed = changes.removed.into();
+                transfer.relabelled = relabelled.into();
             }
         }
-    }
-
-    fn map_without_peers(&self, node: NodeView, to: Checkpoint) -> Transfer {
-        let self_entry = Some(node.self_entry(self.tracker.capabilities.gateways));
-        let changes = Changes { self_entry, ..Changes::default() };
-        Transfer { full: true, ..self.new_transfer(node, to, changes) }
     }
 }

@@ -16,6 +16,7 @@ use crate::id::{CvlanId, Epoch, KeyId, NodeId, Seq, TenantId, TokenId, UserId, V
 use crate::machine::{Context, StateMachine as _, SystemFact};
 use crate::node::{Device, MachineInfo, NodeCommand, Register};
 use crate::rules::LedgerReplay;
+use crate::sync::self_delta::apply_self_delta;
 use crate::system::SystemCommand;
 use crate::tenant::{SigningKey, TenantCommand};
 use crate::token::TokenCommand;
@@ -23,6 +24,7 @@ use crate::user::UserCommand;
 use crate::vrouter::VRouterCommand;
 use crate::{Actor, Command, CommandEnvelope, Meta};
 use crate::{Rejection, Rules, State};
+use cvlan_proto::v1;
 use cvlan_proto::v1::{Event, Sealed};
 use uuid::Uuid;
 
@@ -256,4 +258,12 @@ pub fn saved(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
     Rules::save(state, &mut |row| bytes.extend_from_slice(row));
     bytes
+}
+
+/// The agent's own entry after this delta.
+pub fn own_after(own: Option<v1::Self_>, delta: &mut v1::Delta) -> Option<v1::Self_> {
+    match delta.self_delta.take() {
+        Some(edits) => Some(apply_self_delta(own.unwrap(), *edits).unwrap()),
+        None => delta.self_.take().or(own),
+    }
 }

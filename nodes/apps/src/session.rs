@@ -15,11 +15,13 @@ use crate::response::{
     self, DebugSettings, DnsConfig, EncodedPeer, MapResponse, UserProfile, time_text,
 };
 use crate::status::{AppStatus, SSH_UNSUPPORTED, StatusTable};
-use cvlan_core::id::{Checkpoint, NodeId};
+use cvlan_core::id::{Checkpoint, NodeId, Seq};
 use cvlan_core::policy::allow_list::{AllowList, AllowListCache};
 use cvlan_core::state::{Node, Reached, Status, TenantState};
 use cvlan_core::sync::network_map::{NodeView, node_view};
-use cvlan_core::sync::{Capabilities, MapTracker, MapUpdate, Preparation, SharedPeers, View};
+use cvlan_core::sync::{
+    Capabilities, MapTracker, MapUpdate, Preparation, SharedPeers, View, revoked_after,
+};
 use imbl::ordmap::DiffItem;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
@@ -64,6 +66,9 @@ pub struct MapSession {
     status_version: u64,
     /// The source of the app's peers; `None` while its node is not active.
     view: Option<NodeView>,
+    /// The peers of `view` that have been removed ahead of the next poll, and the last event that was searched for them.
+    removed_ahead: BTreeSet<NodeId>,
+    searched: Seq,
     /// The visible devices behind the gateway.
     devices: Vec<Arc<Node>>,
     /// The subnets that the app routes or offers. A route to another router would cut it off from its own LAN.
@@ -102,6 +107,8 @@ impl Default for MapSession {
             checkpoint: Checkpoint::default(),
             status_version: 0,
             view: None,
+            removed_ahead: BTreeSet::new(),
+            searched: Seq::default(),
             devices: Vec::new(),
             own_subnets: Vec::new(),
             exit_node: None,
@@ -134,7 +141,26 @@ impl MapSession {
 
         self.checkpoint = Checkpoint { epoch: sources.log.epoch, seq: sources.log.seq };
         self.status_version = sources.statuses.version();
+        self.removed_ahead.clear();
+        self.searched = sources.log.seq;
         response
+    }
+
+    /// Returns true if the last response gave the app its peers.
+    pub fn has_network(&self) -> bool {
+        self.view.is_some()
+    }
+
+    /// Returns a response that only removes the peers which were revoked since the last one. It needs no preparation.
+    pub fn revocations(&mut self, log: View<'_>) -> Option<MapResponse> {
+        let before = self.view.as_ref().filter(|_| self.checkpoint.epoch == log.epoch)?;
+        let current = node_view(log.state, before.node.id).ok()?;
+        let from = replace(&mut self.searched, log.seq);
+        let revoked = revoked_after(&current.tenant, &current.cvlan, from);
+        let peers = revoked.filter_map(|id| before.peer_node(id)).filter(is_listed);
+        let peers = peers.filter(|peer| self.removed_ahead.insert(peer.id));
+        let peers_removed = Vec::from_iter(peers.map(|peer| peer.number()));
+        (!peers_removed.is_empty()).then(|| MapResponse { peers_removed, ..MapResponse::default() })
     }
 
     /// Returns the slow work that the next poll would do, if there is any.
@@ -346,6 +372,7 @@ impl MapSession {
         for id in changed {
             match view.peer_node(id).filter(is_listed) {
                 Some(peer) => peers.push(peer),
+                None if self.removed_ahead.contains(&id) => {}
                 None => response
                     .peers_removed
                     .extend(before.peer_node(id).filter(is_listed).map(|peer| peer.number())),

@@ -133,7 +133,7 @@ impl Queue {
 }
 
 /// Feeds the data plane until the local state fails. `running` publishes the checkpoint that is
-/// both durable and applied.
+/// both stored and applied.
 pub async fn feed(
     store: &RefCell<Store>,
     queue: &Queue,

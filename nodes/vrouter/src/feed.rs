@@ -358,6 +358,6 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
     pub async fn stop(&mut self) {
         self.plane.down().await;
         self.is_up = false;
-        self.handover_ends = None;
+        self.handover = None;
     }
 }

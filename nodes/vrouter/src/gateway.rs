@@ -30,7 +30,7 @@ use cvlan_link::enrol::discover;
 use cvlan_link::feed::{DataPlane, Queue, feed};
 use cvlan_link::networks;
 use cvlan_link::store::{Store, StoreError};
-use cvlan_link::sync::{Effect, End, Follow, Host, Sink, SyncStatus, follow};
+use cvlan_link::sync::{Effect, End, Follow, Host, Sink, Stored, SyncStatus, follow};
 use cvlan_proto::v1::{self, Fault, GatewayKeyRequest, Health, VRouterGateway};
 use cvlan_tunnel::{HubEndpoints, TunnelError};
 use devices::Devices;
@@ -539,21 +539,25 @@ impl Gateway {
     }
 }
 
-impl Sink for Gateway {
-    fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
-        Ok(self.store.borrow().position()?.checkpoint)
-    }
+impl Stored for Gateway {
+    type Error = StoreError;
 
     fn own(&self) -> Result<Option<v1::Self_>, StoreError> {
         Ok(self.store.borrow().position()?.own)
     }
 
-    fn needs_resync(&self) -> bool {
-        self.store.borrow().needs_resync()
-    }
-
     fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError> {
         self.store.borrow().peer(id)
+    }
+}
+
+impl Sink for Gateway {
+    fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
+        Ok(self.store.borrow().position()?.checkpoint)
+    }
+
+    fn needs_resync(&self) -> bool {
+        self.store.borrow().needs_resync()
     }
 
     fn apply_effect(&self, effect: Effect) -> Result<(), StoreError> {

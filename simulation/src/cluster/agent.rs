@@ -14,13 +14,13 @@ use cvlan_core::generator::Rng;
 use cvlan_core::id::{Checkpoint, CommandId, NodeId};
 use cvlan_core::node::{NodeCommand, Status};
 use cvlan_core::sync::network_map::node_view;
-use cvlan_core::sync::{Output, Session, SharedOutput, View, prefixes_feature};
+use cvlan_core::sync::{Output, Session, SharedOutput, View, own_features};
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, State};
-use cvlan_link::sync::{Effect, Session as Client};
-use cvlan_proto::Message;
+use cvlan_link::sync::{Effect, Session as Client, Stored};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use cvlan_raft::Head;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -46,21 +46,22 @@ enum End {
     Refused,
 }
 
+impl Stored for AgentMap {
+    type Error = Infallible;
+
+    fn own(&self) -> Result<Option<v1::Self_>, Infallible> {
+        Ok(self.own.clone())
+    }
+
+    fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, Infallible> {
+        Ok(self.peers.get(&id.to_string()).cloned())
+    }
+}
+
 impl AgentMap {
-    /// Applies an effect and the label-only peer updates. Returns `None` if an updated peer is
-    /// unknown.
-    fn apply_effect(
-        &mut self,
-        mut effect: Effect,
-        relabelled: Vec<v1::RelabelledPeer>,
-    ) -> Option<()> {
-        if let Effect::Patch { upserts, .. } = &mut effect {
-            for v1::RelabelledPeer { node_id, labels } in relabelled {
-                let known = self.peers.get(&Uuid::from_slice(&node_id).ok()?.to_string())?;
-                let labels = Some(labels).filter(|labels| !labels.is_empty());
-                upserts.push(v1::Peer { labels, ..known.clone() });
-            }
-        }
+    /// Returns `None` if the session's delta edits data that the map lacks.
+    fn apply_effect(&mut self, mut effect: Effect, client: &mut Client) -> Option<()> {
+        client.complete(&mut effect, self).ok()?.then_some(())?;
         match effect {
             Effect::Replace { checkpoint, own, peers, .. } => {
                 (self.have, self.own) = (Some(checkpoint), own);
@@ -134,7 +135,7 @@ impl Cluster {
             if self.one_in(3) { vec![format!("203.0.113.{agent}:51820")] } else { Vec::new() };
         let mut hello = client.hello(endpoints);
         if let Some(Frame::Hello(hello)) = &mut hello.frame {
-            hello.features.extend(prefixes_feature(local.own.as_ref()));
+            hello.features.extend(own_features(local.own.clone()));
         }
         // An agent's own frames are always valid.
         let _ = server.handle(now_ms(), hello);
@@ -150,17 +151,17 @@ impl Cluster {
             let head = up.member.head();
             let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
             let mut progressed = false;
-            while let Some(output) = server.poll_shared(now_ms(), view, &up.peers) {
+            // A controller sends these only to a stream that has to wait for its turn.
+            let is_queued = server.needs_turn(view) && self.one_in(2);
+            let revocations = is_queued.then(|| server.revocations(view)).flatten();
+            let mut ahead = revocations.map(Output::Send);
+            while let Some(output) = ahead.take().or_else(|| {
+                server.poll_shared(now_ms(), view, &up.peers).map(SharedOutput::decoded)
+            }) {
                 let frame = match output {
-                    SharedOutput::Map(part) => {
-                        // An undecodable part becomes an empty frame, which the agent rejects.
-                        SyncFrame::decode_length_delimited(part.as_slice()).unwrap_or_default()
-                    }
-                    SharedOutput::Other(Output::Send(frame)) if self.setup.lost_tombstone => {
-                        without_tombstones(frame)
-                    }
-                    SharedOutput::Other(Output::Send(frame)) => frame,
-                    SharedOutput::Other(Output::Close(_)) => return End::Refused,
+                    Output::Send(frame) if self.setup.lost_tombstone => without_tombstones(frame),
+                    Output::Send(frame) => frame,
+                    Output::Close(_) => return End::Refused,
                 };
                 progressed = true;
                 self.check_frame(local.node, &head.state, &frame);
@@ -170,10 +171,9 @@ impl Cluster {
                 }
                 match client.handle(frame) {
                     Ok(Some(effect)) => {
-                        let relabelled = std::mem::take(&mut client.relabelled);
-                        if local.apply_effect(effect, relabelled).is_none() {
+                        if local.apply_effect(effect, &mut client).is_none() {
                             let text =
-                                format!("agent {agent} on s{}: labels for an unknown peer", up.at);
+                                format!("agent {agent} on s{}: edits of unknown data", up.at);
                             self.ledger.report_violation(text);
                         }
                         self.count(|c| c.increment("maps_and_deltas"));
@@ -190,7 +190,6 @@ impl Cluster {
             }
             idle_us = if progressed || head.seq.0 != seen { 0 } else { idle_us + POLL_INTERVAL_US };
             if now_us() > until {
-                // Twice the interval over which changes are batched.
                 if idle_us > 2 * POLL_INTERVAL_US
                     && local.have.is_some_and(|have| have.seq <= head.seq)
                 {
@@ -208,7 +207,7 @@ impl Cluster {
                 self.machines.get(up.at).is_some_and(|machine| machine.woken(scope) > seen)
             });
             if wake {
-                server.wake(now_ms(), 1);
+                server.wake();
             }
             seen = head.seq.0;
             sleep_us(POLL_INTERVAL_US).await;
@@ -287,7 +286,7 @@ impl Cluster {
         while let Some(output) = server.poll(0, view) {
             let Output::Send(frame) = output else { return None };
             match client.handle(frame) {
-                Ok(Some(effect)) => full_map.apply_effect(effect, Vec::new())?,
+                Ok(Some(effect)) => full_map.apply_effect(effect, &mut client)?,
                 Ok(None) => {}
                 Err(error) => {
                     self.ledger.report_violation(format!("a fresh map of node {node}: {error}"))

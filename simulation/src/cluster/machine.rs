@@ -322,7 +322,12 @@ impl Cluster {
         process: &Arc<Process>,
         disk: &Arc<SimDisk>,
     ) -> &'static str {
-        let options = self.options(machine, member, disk.clone());
+        let peers = Arc::<SharedPeers>::default();
+        let mut options = self.options(machine, member, disk.clone());
+        let following = peers.clone();
+        options
+            .observers
+            .push(Arc::new(move |it| following.on_applied(&it.head.state, &it.events)));
         lock(&machine.medium).take_rejected_write();
         let opened =
             process.spawn(Member::open(options, self.net.transport(machine.at, member))).await;
@@ -367,7 +372,7 @@ impl Cluster {
             at: machine.at,
             member: open.clone(),
             process: process.clone(),
-            peers: Arc::default(),
+            peers,
             // Each process gets a unique name.
             vrouters: Arc::new(Mutex::new(VrouterHeartbeats::new(format!(
                 "m{member} {}",

@@ -26,6 +26,8 @@ pub const NAMES: &str = "names";
 pub const TRANSLATION: &str = "translation";
 /// As a gateway, the agent resolves public names for devices that are expired or await approval.
 pub const DNS_ONLY: &str = "dns-only";
+/// The agent receives the changes of its rules and prefixes, instead of all of them.
+pub const SELF_DELTA: &str = "self-delta";
 
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";

@@ -1,6 +1,7 @@
 //! Checksums by which a controller and an agent find that a list differs, without sending it.
 
 use crate::sync::agent_feature::PREFIXES;
+use crate::sync::self_delta::SelfChecksum;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, CaPins};
 
@@ -17,10 +18,11 @@ pub fn pins_checksum(pins: Option<&CaPins>) -> u32 {
     urls_checksum(trusted) ^ urls_checksum(&retired)
 }
 
-/// The entry of `Hello.features` that identifies an agent's stored prefixes; `None` if it has none.
-pub fn prefixes_feature(own: Option<&v1::Self_>) -> Option<String> {
-    let sum = own.map(prefixes_checksum).filter(|sum| *sum != 0)?;
-    Some(format!("{PREFIXES}={sum:08x}"))
+/// The entries of `Hello.features` that identify an agent's stored entry. Earlier controllers read only that of its prefixes.
+pub fn own_features(own: Option<v1::Self_>) -> impl Iterator<Item = String> {
+    let prefixes = own.as_ref().map(prefixes_checksum).filter(|sum| *sum != 0);
+    let prefixes = prefixes.map(|sum| format!("{PREFIXES}={sum:08x}"));
+    prefixes.into_iter().chain(own.map(|own| SelfChecksum::of(own).to_feature()))
 }
 
 /// Covers the fields that a checkpoint does not identify. Zero if all of them are absent.

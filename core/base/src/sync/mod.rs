@@ -2,16 +2,17 @@
 
 pub mod agent_feature;
 mod checksum;
+pub mod self_delta;
 
 use crate::fault::HEALTH;
 use crate::net::relay::FEATURE;
 use agent_feature::{
-    DNS_ONLY, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SUBNETS,
-    TRANSLATION,
+    DNS_ONLY, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES, SELF_DELTA,
+    SUBNETS, TRANSLATION,
 };
 
 pub use agent_feature::{CA_ROTATION, LEARNS, UPGRADE};
-pub use checksum::{pins_checksum, prefixes_checksum, prefixes_feature, urls_checksum};
+pub use checksum::{own_features, pins_checksum, prefixes_checksum, urls_checksum};
 
 /// Maximum frame size in either direction.
 pub const FRAME_MAX: usize = 1 << 20;
@@ -24,7 +25,7 @@ pub const FEATURES: &str = "cvlan-features";
 /// The header in which a polling agent reports its health, as the base64 of the message.
 pub const HEALTH_HEADER: &str = "cvlan-health";
 /// The optional features that agents of this version support.
-pub const SUPPORTED_FEATURES: [&str; 14] = [
+pub const SUPPORTED_FEATURES: [&str; 15] = [
     FEATURE,
     GATEWAYS,
     INBOUND,
@@ -39,6 +40,7 @@ pub const SUPPORTED_FEATURES: [&str; 14] = [
     NAMES,
     TRANSLATION,
     DNS_ONLY,
+    SELF_DELTA,
 ];
 /// The query with which the agent of a disabled node asks the controller to hold its request until the node is enabled.
 pub const AWAIT_ENABLED: &str = "await=enabled";

@@ -13,7 +13,7 @@ use crate::policy::PolicyCommand;
 use crate::route::RouteCommand;
 use crate::settings::{RevertScope, diff, plan_revert};
 use crate::sync::network_map::scopes;
-use crate::sync::{COALESCE_MS, Output, Session, View};
+use crate::sync::{Output, Session, View};
 use crate::testing::own::{
     ANN, BOB, DAY_MS, HOUR_MS, LAPTOP, add_gateway, add_phone, join, laptop, office, request_token,
     run_as, set_cvlan, set_node, set_user,
@@ -76,8 +76,8 @@ impl Agent {
 
     /// Returns true if it received a map or a delta.
     fn sync(&mut self, w: &World) -> bool {
-        self.session.wake(self.now_ms, 1);
-        self.now_ms += 2 * COALESCE_MS;
+        self.session.wake();
+        self.now_ms += 40;
         let view = View { epoch: EPOCH, seq: Seq(w.seq), state: &w.state };
         let (own, upserts) = match self.session.poll(self.now_ms, view) {
             None => return false,
@@ -85,9 +85,10 @@ impl Agent {
                 (self.peers, self.maps) = (BTreeSet::new(), self.maps + 1);
                 (map.self_, map.peers)
             }
-            Some(Output::Send(v1::SyncFrame { frame: Some(Frame::Delta(delta)) })) => {
+            Some(Output::Send(v1::SyncFrame { frame: Some(Frame::Delta(mut delta)) })) => {
+                let own = crate::testing::own_after(Some(self.own.clone()), &mut delta);
                 self.peers.retain(|id| !delta.removed.contains(id));
-                (delta.self_, delta.upserts)
+                (own, delta.upserts)
             }
             other => panic!("{other:?}"),
         };

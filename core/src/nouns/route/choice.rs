@@ -156,6 +156,7 @@ pub(crate) fn select_router(
 
 /// Records a change that access rules depend on. The change index misses those of standby routes.
 pub(crate) fn note_routes_changed(tenant: &mut TenantState, cvlan: CvlanId, now: Seq) {
+    tenant.routes_revision = now;
     if let Some(cvlan) = tenant.cvlan_mut(cvlan) {
         cvlan.routes_revision = now;
     }

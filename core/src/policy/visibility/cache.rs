@@ -22,7 +22,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_micros(100);
 type RulesKey = (Epoch, Seq, Seq);
 /// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups, tags, owners and addresses, the set of machines,
 /// and the viewer.
-type Key = (RulesKey, Seq, (usize, Seq), Viewer);
+pub(crate) type Key = (RulesKey, Seq, (usize, Seq), Viewer);
 /// The entries of one CVLAN, oldest first.
 type Entries = Mutex<Vec<(Key, Weak<PeerVisibility>)>>;
 
@@ -53,48 +53,58 @@ impl Cvlans {
     }
 }
 
-fn key_of(
+/// What a visibility is computed from.
+#[derive(Clone, Copy)]
+pub(crate) struct Inputs<'a> {
     epoch: Epoch,
-    (tenant, cvlan): (&TenantState, &CvlanState),
-    policy: &Policy,
+    /// They have the machines.
+    tenant: &'a TenantState,
+    cvlan: &'a CvlanState,
     viewer: Viewer,
-) -> Key {
-    let edited = tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
-    (
-        (epoch, policy.revision, cvlan.routes_revision),
-        edited,
-        cvlan.scope.membership_version(),
-        viewer,
-    )
+    policy: &'a Policy,
+    /// It has the routes and the routers.
+    routes: &'a TenantState,
+    routes_revision: Seq,
+}
+
+impl<'a> Inputs<'a> {
+    pub(crate) fn new(
+        epoch: Epoch,
+        (tenant, cvlan): (&'a TenantState, &'a CvlanState),
+        policy: &'a Policy,
+        viewer: Viewer,
+    ) -> Self {
+        let routes_revision = cvlan.routes_revision;
+        Self { epoch, tenant, cvlan, viewer, policy, routes: tenant, routes_revision }
+    }
+
+    /// The same machines under an earlier version of the tenant's rules and routes; `None` if that had the default rules.
+    pub(crate) fn under(self, version: &'a TenantState) -> Option<Self> {
+        let routes_revision = self.routes_revision.min(version.routes_revision);
+        Some(Self { policy: version.rules()?, routes: version, routes_revision, ..self })
+    }
+
+    pub(crate) fn key(&self) -> Key {
+        let edited = self.tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
+        let rules = (self.epoch, self.policy.revision, self.routes_revision);
+        (rules, edited, self.cvlan.scope.membership_version(), self.viewer)
+    }
 }
 
 impl VisibilityCache {
     /// Returns true if [`Self::get`] would neither compute nor wait.
-    pub(crate) fn has(
-        &self,
-        epoch: Epoch,
-        (tenant, cvlan): (&TenantState, &CvlanState),
-        policy: &Policy,
-        viewer: Viewer,
-    ) -> bool {
-        let key = key_of(epoch, (tenant, cvlan), policy, viewer);
-        let entries = self.cvlans.lock().entries_of(cvlan.record.id);
+    pub(crate) fn has(&self, inputs: Inputs<'_>) -> bool {
+        let key = inputs.key();
+        let entries = self.cvlans.lock().entries_of(inputs.cvlan.record.id);
         let entries = entries.try_lock_for(LOOKUP_TIMEOUT);
         entries.is_some_and(|all| {
             all.iter().any(|(cached, it)| *cached == key && it.strong_count() > 0)
         })
     }
 
-    /// The visibility of the current machines and routes under `policy`, which may be an earlier
-    /// one.
-    pub(crate) fn get(
-        &self,
-        epoch: Epoch,
-        (tenant, cvlan): (&TenantState, &CvlanState),
-        policy: &Policy,
-        viewer: Viewer,
-    ) -> Arc<PeerVisibility> {
-        let key = key_of(epoch, (tenant, cvlan), policy, viewer);
+    pub(crate) fn get(&self, inputs: Inputs<'_>) -> Arc<PeerVisibility> {
+        let Inputs { tenant, cvlan, viewer, policy, routes, .. } = inputs;
+        let key = inputs.key();
         let entries = self.cvlans.lock().entries_of(cvlan.record.id);
         // The lock is held while computing, so that concurrent callers share the result.
         let mut entries = entries.lock();
@@ -108,7 +118,7 @@ impl VisibilityCache {
         let visibility = Arc::new(match newest(&|cached| cached.0 == key.0) {
             Some(earlier) => earlier.updated((tenant, cvlan), viewer),
             None => {
-                let compiled = Arc::new(Compiled::of(tenant, cvlan, policy));
+                let compiled = Arc::new(Compiled::of(routes, cvlan, policy));
                 PeerVisibility::of((tenant, cvlan), compiled, viewer)
             }
         });
@@ -144,12 +154,8 @@ mod tests {
         let cache = VisibilityCache::default();
         let tenant = &w.state.tenants[&tenant(1)];
         let get = |n| {
-            cache.get(
-                Epoch([1; 16]),
-                (tenant, &tenant.cvlans[&cvlan(n)]),
-                &tenant.policy(),
-                Viewer::Filtering,
-            )
+            let scope = (&**tenant, &*tenant.cvlans[&cvlan(n)]);
+            cache.get(Inputs::new(Epoch([1; 16]), scope, &tenant.policy(), Viewer::Filtering))
         };
 
         let used = Vec::from_iter((100..200).map(get));

@@ -7,12 +7,11 @@ use crate::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::rng::Rng;
 use crate::sync::{
-    COALESCE_MS, Capabilities, HEARTBEAT_MS, MapTracker, Output, SUPPORTED_FEATURES, Session,
-    SharedPeers, View,
+    Capabilities, HEARTBEAT_MS, MapTracker, Output, SUPPORTED_FEATURES, Session, SharedPeers, View,
 };
 use crate::testing::fleet::{delete, update};
 use crate::testing::policy::{names, request};
-use crate::testing::{World, cvlan_create, given, node, node_create, tenant};
+use crate::testing::{World, cvlan_create, given, node, node_create, own_after, tenant};
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -104,8 +103,8 @@ impl Agent {
 
     /// Returns the kinds of the frames that it receives.
     fn sync(&mut self, network: &mut Network) -> Vec<&'static str> {
-        self.session.wake(network.now_ms, 1);
-        network.now_ms += COALESCE_MS;
+        self.session.wake();
+        network.now_ms += 20;
         let view = View { epoch: EPOCH, seq: Seq(network.w.seq), state: &network.w.state };
         let outputs =
             std::iter::from_fn(|| self.session.poll_frame(network.now_ms, view, &network.shared));
@@ -121,8 +120,8 @@ impl Agent {
                     Map { own: map.self_, peers: map.peers.into_iter().map(by_id).collect() };
                 ("map", map.checkpoint)
             }
-            Frame::Delta(delta) => {
-                self.map.own = delta.self_.or(self.map.own.take());
+            Frame::Delta(mut delta) => {
+                self.map.own = own_after(self.map.own.take(), &mut delta);
                 self.map.peers.retain(|id, _| !delta.removed.contains(id));
                 self.map.peers.extend(delta.upserts.into_iter().map(by_id));
                 for peer in delta.relabelled.unwrap_or_default().peers {

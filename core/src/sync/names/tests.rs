@@ -8,7 +8,7 @@ use crate::node::Status;
 use crate::presence::{PresenceCommand, Transition};
 use crate::state::name_table::NAME_TOMBSTONES_MAX;
 use crate::sync::network_map::{GATEWAYS, NAMES, scopes};
-use crate::sync::{LEARNS, Output, SharedOutput, SharedPeers, View};
+use crate::sync::{LEARNS, Output, SharedPeers, View};
 use crate::testing::dns::{delete, delete_node, domain, edit, record, rename_cvlan};
 use crate::testing::fleet::route_via;
 use crate::testing::{World, given, machine, node, node_create, tenant};
@@ -45,15 +45,11 @@ impl Agent {
     fn sync(&mut self, w: &World) -> String {
         self.now_ms += 100;
         let mut session = self.session.take().unwrap_or_else(|| self.connect());
-        session.wake(self.now_ms, 1);
+        session.wake();
         let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
         let (shared, mut parts) = (SharedPeers::default(), String::new());
         while let Some(output) = session.poll_shared(self.now_ms + 50, view, &shared) {
-            let frame = match output {
-                SharedOutput::Map(bytes) => SyncFrame::decode_length_delimited(&*bytes).unwrap(),
-                SharedOutput::Other(Output::Send(frame)) => frame,
-                SharedOutput::Other(Output::Close(_)) => return parts,
-            };
+            let Output::Send(frame) = output.decoded() else { return parts };
             assert!(frame.encoded_len() < 2 * PART_BYTES);
             match frame.frame {
                 Some(Frame::Map(map)) => {

@@ -11,11 +11,10 @@ use crate::policy::draft::Draft;
 use crate::route::RouteCommand;
 use crate::settings::diff;
 use crate::sync::network_map::POLICY;
-use crate::sync::prefixes_feature;
-use crate::sync::{Output, SUPPORTED_FEATURES};
+use crate::sync::{Output, SUPPORTED_FEATURES, Session, View, own_features};
 use crate::testing::fleet::update;
 use crate::testing::policy::{names, request};
-use crate::testing::{World, given, machine, node, node_create, tenant};
+use crate::testing::{World, given, machine, node, node_create, own_after, tenant};
 use cvlan_proto::v1::{SyncFrame, sync_frame::Frame};
 use serde_json::{from_value, json};
 use std::collections::BTreeMap;
@@ -53,14 +52,14 @@ impl Agent {
             let hello = v1::Hello {
                 checkpoint: self.checkpoint.clone(),
                 agent_version: "1".into(),
-                features: features.chain(prefixes_feature(self.own.as_ref())).collect(),
+                features: features.chain(own_features(self.own.clone())).collect(),
                 ..v1::Hello::default()
             };
             let mut session = Session::new(node(self.node), self.now_ms);
             session.handle(self.now_ms, SyncFrame { frame: Some(Frame::Hello(hello)) }).unwrap();
             session
         });
-        session.wake(self.now_ms, 1);
+        session.wake();
         let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
         let mut count = 0;
         while let Some(Output::Send(frame)) = session.poll(self.now_ms + 50, view) {
@@ -69,9 +68,10 @@ impl Agent {
                     self.peers.clear();
                     (map.checkpoint, map.self_, map.peers)
                 }
-                Some(Frame::Delta(delta)) => {
+                Some(Frame::Delta(mut delta)) => {
+                    let own = own_after(self.own.take(), &mut delta);
                     self.peers.retain(|id, _| !delta.removed.contains(id));
-                    (delta.checkpoint, delta.self_, delta.upserts)
+                    (delta.checkpoint, own, delta.upserts)
                 }
                 _ => continue,
             };

@@ -14,7 +14,7 @@ struct Waiters {
     queue: VecDeque<oneshot::Sender<Turn>>,
 }
 
-/// Lets a few handshakes start in each round of the scheduler, as a [`Pacer`](super::pacer::Pacer) does.
+/// Lets a few handshakes start in each round of the scheduler.
 pub struct HandshakeQueue(Arc<Mutex<Waiters>>);
 
 impl HandshakeQueue {

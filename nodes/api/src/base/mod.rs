@@ -1,6 +1,7 @@
 //! Utilities for all other modules: problem responses, the clock, random numbers, PEM, limits and
 //! counters. It imports nothing from the rest of the controller.
 
+pub mod agent_runtime;
 pub mod analysis_pool;
 pub mod blocking;
 pub mod causes;
@@ -8,7 +9,6 @@ pub mod clock;
 pub mod counters;
 pub mod disk;
 pub mod handshake_queue;
-pub mod pacer;
 pub mod pem;
 pub mod problem;
 pub mod proxy;

@@ -15,14 +15,25 @@ impl Drop for Running {
     }
 }
 
+/// The end of one job.
+pub struct JobEnd(watch::Receiver<bool>);
+
+impl JobEnd {
+    /// Cancel-safe. Waiting for `false` instead could starve a task while one job follows another.
+    pub async fn wait(&mut self) {
+        // Without a sender there is no job.
+        let _ = self.0.changed().await;
+    }
+}
+
 impl SharedJob {
-    /// Waits for the running job, or starts the one that `find` returns and waits for that. Returns false if there is neither.
-    pub async fn run<J: FnOnce() + Send + 'static>(
+    /// Returns the end of the running job, or of the one that `find` returns, which it starts. `None` if there is neither.
+    pub fn join<J: FnOnce() + Send + 'static>(
         &self,
         find: impl FnOnce() -> Option<J>,
-    ) -> bool {
+    ) -> Option<JobEnd> {
         if !*self.0.borrow() {
-            let Some(job) = find() else { return false };
+            let job = find()?;
             if self.0.send_if_modified(|is_running| !std::mem::replace(is_running, true)) {
                 let running = Running(self.0.clone());
                 tokio::task::spawn_blocking(move || {
@@ -31,14 +42,11 @@ impl SharedJob {
                 });
             }
         }
-
-        // Waiting for `false` instead could starve a task while one job follows another.
         let mut state = self.0.subscribe();
-        if *state.borrow_and_update() {
-            // The sender lives as long as `self`.
-            let _ = state.changed().await;
+        if !*state.borrow_and_update() {
+            state.mark_changed();
         }
-        true
+        Some(JobEnd(state))
     }
 }
 
@@ -46,18 +54,17 @@ impl SharedJob {
 mod tests {
     use super::*;
     use futures_util::FutureExt as _;
-    use std::pin::pin;
 
     #[tokio::test]
     async fn tasks_wait_for_one_job_which_may_panic() {
         let shared = SharedJob::default();
         let (finish, finished) = std::sync::mpsc::channel::<()>();
-        let mut first = pin!(shared.run(|| Some(move || finished.recv().unwrap())));
-        let mut second = pin!(shared.run(|| -> Option<fn()> { panic!("a job is running") }));
-        assert_eq!((first.as_mut().now_or_never(), second.as_mut().now_or_never()), (None, None));
+        let mut first = shared.join(|| Some(move || finished.recv().unwrap())).unwrap();
+        let mut second = shared.join(|| -> Option<fn()> { panic!("a job is running") }).unwrap();
+        assert_eq!((first.wait().now_or_never(), second.wait().now_or_never()), (None, None));
 
         drop(finish);
-        assert_eq!(tokio::join!(first, second), (true, true));
-        assert!(!shared.run(|| None::<fn()>).await);
+        tokio::join!(first.wait(), second.wait());
+        assert!(shared.join(|| None::<fn()>).is_none());
     }
 }

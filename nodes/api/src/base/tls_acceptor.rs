@@ -4,8 +4,8 @@
 //! client with another key share. Clients send a share for their most preferred groups (RFC 8446, section 4.2.8), so each
 //! ClientHello gets a configuration with only the first of its groups that the provider has.
 
+use crate::base::agent_runtime::CORES;
 use crate::base::handshake_queue::HandshakeQueue;
-use crate::base::pacer::CORES;
 use crate::base::tls::crypto_provider;
 use futures_util::FutureExt as _;
 use rustls::crypto::CryptoProvider;

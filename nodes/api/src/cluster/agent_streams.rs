@@ -2,7 +2,7 @@
 //! by node for presence.
 //!
 //! ```text
-//!  applied entry ─► scopes it touched ─► the streams in them: wake            one lock, no task in between
+//!  applied entry ─► scopes it touched ─► dispatcher ─► the fan-out of each ─► its streams: wake
 //!  stream opens ─► by node: an older one of the same node is superseded ─┐
 //!  stream ends, or an event changes its node's record ───────────────────┴─► unsettled, for `presence`
 //! ```
@@ -10,51 +10,37 @@
 //! this controller. `service/duplicate_identity.rs` first decides whether the newer stream belongs
 //! to a clone.
 
-use crate::base::pacer::{FairPacer, Pacer};
-use crate::base::shared_job::SharedJob;
+use crate::base::agent_runtime;
 use crate::cluster::agent_health::AgentHealth;
 use crate::cluster::agent_liveness::Liveness;
+use crate::cluster::applied_changes::AppliedChanges;
+use crate::cluster::fanout::{Fanout, Turn, Urgency};
 use crate::cluster::vrouters::Vrouters;
+use cvlan_core::State;
 use cvlan_core::id::{CvlanId, MemberId, NodeId, TenantId};
-use cvlan_core::machine::StateMachine;
 use cvlan_core::presence;
-use cvlan_core::rules::Key;
-use cvlan_core::sync::network_map::scopes;
-use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, Preparation, SharedPeers};
-use cvlan_core::{Rules, State};
-use cvlan_proto::v1::{Event, Fault, Health, event::Body};
+use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
+use cvlan_proto::v1::{Event, Fault, Health};
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 
 /// After this time, a node has detected a broken relay connection itself.
 const RELAY_LOSS_TTL: Duration = Duration::from_secs(60);
 /// Relay loss numbers wrap around after this value.
 const RELAY_LOSS_NUMBERS: usize = 8;
-/// Maps and deltas that a core starts in one round of the scheduler, and how many of them one CVLAN gets.
-const UPDATE_TURNS: usize = 16;
-const SCOPE_UPDATE_TURNS: usize = 8;
-/// Further ones, for the streams that have waited longest.
-const OLDEST_UPDATE_TURNS: usize = 8;
-/// Maximum number of preparations that one update waits for, while further changes outdate them.
-const PREPARATIONS_MAX: usize = 2;
 
 /// The tenant and CVLAN of a stream's node.
 pub type Scope = (TenantId, CvlanId);
 
-/// What the streams of one scope share.
-struct ScopeWork {
-    pacer: Pacer,
-    preparation: SharedJob,
-}
-
-impl Default for ScopeWork {
-    fn default() -> Self {
-        Self { pacer: Pacer::new(SCOPE_UPDATE_TURNS), preparation: SharedJob::default() }
-    }
+/// A scope with open streams. Dropping it ends the task of its fan-out.
+struct OpenScope {
+    fanout: Arc<Fanout>,
+    _task: JoinSet<()>,
 }
 
 /// One open stream.
@@ -65,9 +51,7 @@ pub struct Stream {
     scope: Scope,
     /// Notified when its scope changes or it is superseded.
     pub wake: Notify,
-    work: Arc<ScopeWork>,
-    /// Number of streams woken together with it.
-    streams: AtomicUsize,
+    pub(super) fanout: Arc<Fanout>,
     superseded: AtomicBool,
     /// The log has a later session of the node on another cluster member.
     displaced: AtomicBool,
@@ -88,11 +72,6 @@ impl Stream {
         self.health.lock()
     }
 
-    /// Returns the number of streams woken by the last change.
-    pub fn streams(&self) -> usize {
-        self.streams.load(Relaxed)
-    }
-
     /// Returns true if a newer stream of the same node has replaced it.
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Relaxed)
@@ -107,7 +86,7 @@ impl Stream {
 #[derive(Default)]
 struct Inner {
     last: u64,
-    by_scope: HashMap<Scope, HashMap<u64, Arc<Stream>>>,
+    by_scope: HashMap<Scope, OpenScope>,
     by_node: HashMap<NodeId, Arc<Stream>>,
     /// When each node may next report its endpoints. Bounded by the nodes in the log.
     endpoints_after_ms: HashMap<NodeId, u64>,
@@ -125,17 +104,18 @@ struct Inner {
 pub struct Streams {
     inner: Mutex<Inner>,
     online: AtomicUsize,
-    /// False until the first stream opens, so that lookups can be skipped.
-    has_opened: AtomicBool,
+    /// Its task starts with the first stream. Until then, events need no lookups.
+    dispatcher: OnceLock<JoinSet<()>>,
+    undispatched: Mutex<AppliedChanges>,
+    applied: Arc<Notify>,
     /// Number of nodes that have lost their relay.
     relays_lost: AtomicUsize,
     /// Random base of the session numbers.
     base: u64,
     /// Notified when a node becomes dirty.
     pub dirty: Notify,
-    /// Peer data shared between full network maps.
-    pub peers: SharedPeers,
-    pacer: FairPacer,
+    /// Peer data shared between maps and deltas.
+    pub peers: Arc<SharedPeers>,
     /// Vrouter state, used while this controller is the leader.
     pub vrouters: Vrouters,
 }
@@ -145,12 +125,13 @@ impl Default for Streams {
         Self {
             inner: Mutex::default(),
             online: AtomicUsize::new(0),
-            has_opened: AtomicBool::new(false),
+            dispatcher: OnceLock::new(),
+            undispatched: Mutex::default(),
+            applied: Arc::default(),
             relays_lost: AtomicUsize::new(0),
             base: u64::from_be_bytes(crate::base::random::bytes()),
             dirty: Notify::new(),
-            peers: SharedPeers::default(),
-            pacer: FairPacer::new(UPDATE_TURNS, OLDEST_UPDATE_TURNS),
+            peers: Arc::default(),
             vrouters: Vrouters::default(),
         }
     }
@@ -192,28 +173,28 @@ impl Streams {
         health: AgentHealth,
         liveness: Arc<Liveness>,
     ) -> StreamGuard {
-        self.has_opened.store(true, Relaxed);
+        self.dispatcher.get_or_init(|| spawn(dispatch(Arc::downgrade(self), self.applied.clone())));
         let mut inner = self.inner();
         inner.last += 1;
         let n = inner.last;
         let session =
             inner.by_node.get(&node).map_or(self.base.wrapping_add(n), |older| older.session);
-        let sibling = inner.by_scope.get(&scope).and_then(|streams| streams.values().next());
+        let fanout =
+            inner.by_scope.entry(scope).or_insert_with(|| self.open_scope()).fanout.clone();
         let stream = Arc::new(Stream {
-            work: sibling.map(|it| it.work.clone()).unwrap_or_default(),
+            fanout,
             n,
             session,
             node,
             scope,
             wake: Notify::new(),
-            streams: AtomicUsize::new(1),
             superseded: AtomicBool::new(false),
             displaced: AtomicBool::new(false),
             liveness,
             is_committed: AtomicBool::new(false),
             health: Mutex::new(health),
         });
-        inner.by_scope.entry(scope).or_default().insert(n, stream.clone());
+        stream.fanout.add(n, stream.clone());
         if !represents_node {
             drop(inner);
             return StreamGuard { streams: self.clone(), stream };
@@ -229,13 +210,25 @@ impl Streams {
         StreamGuard { streams: self.clone(), stream }
     }
 
+    fn open_scope(self: &Arc<Self>) -> OpenScope {
+        let fanout = Arc::<Fanout>::default();
+        let running = fanout.clone();
+        let streams = Arc::downgrade(self);
+        // A new route may go through a node, and rules turn its agent's missing features into a fault.
+        let recheck_old_agents = move |batch: &[Arc<Stream>]| {
+            let old = batch.iter().filter(|stream| stream.health().ignores_rules());
+            let old = Vec::from_iter(old.map(|stream| stream.node));
+            if let Some(streams) = streams.upgrade().filter(|_| !old.is_empty()) {
+                streams.mark_dirty(old);
+            }
+        };
+        OpenScope { fanout, _task: spawn(async move { running.run(recheck_old_agents).await }) }
+    }
+
     fn close(&self, stream: &Stream) {
         let mut inner = self.inner();
-        if let Some(scope) = inner.by_scope.get_mut(&stream.scope) {
-            scope.remove(&stream.n);
-            if scope.is_empty() {
-                inner.by_scope.remove(&stream.scope);
-            }
+        if stream.fanout.remove(stream.n) {
+            inner.by_scope.remove(&stream.scope);
         }
         if inner.by_node.get(&stream.node).is_some_and(|s| s.n == stream.n) {
             inner.by_node.remove(&stream.node);
@@ -251,65 +244,30 @@ impl Streams {
     /// No events means that a snapshot was installed, so anything may have changed.
     pub fn on_applied(&self, state: &State, events: &[Event]) {
         self.peers.on_applied(state, events);
-        if !self.has_opened.load(Relaxed) {
-            return;
+        if let Some(changes) = self.dispatcher.get().and_then(|_| AppliedChanges::of(state, events))
+        {
+            self.undispatched.lock().merge(changes);
+            self.applied.notify_one();
         }
-        if events.is_empty() {
-            let inner = self.inner();
-            for stream in inner.by_scope.values().flat_map(HashMap::values) {
-                stream.streams.store(inner.by_node.len(), Relaxed);
-                stream.wake.notify_one();
-            }
-            return;
-        }
-        let touched: BTreeSet<Scope> = events.iter().flat_map(|e| scopes(state, e)).collect();
-        let transitioned = events.iter().filter_map(presence::transitions).flatten();
-        let transitioned: Vec<NodeId> = transitioned.map(|t| NodeId::of(&t.node_id)).collect();
-        if touched.is_empty() && transitioned.is_empty() {
-            return;
-        }
+    }
+
+    fn dispatch(&self) {
+        let changes = std::mem::take(&mut *self.undispatched.lock());
         let mut inner = self.inner();
-        // A route can make its router an exit node, whose DNS service is then recorded.
-        let routes = events.iter().filter(|event| matches!(event.body, Some(Body::Route(_))));
-        let routers = routes.flat_map(Rules::touched).filter_map(|key| match key {
-            Key::Route(tenant, id) => Some(state.tenants.get(&tenant)?.routes.get(&id)?.via),
-            _ => None,
-        });
-        for node in transitioned.into_iter().chain(routers) {
+        if changes.is_everything {
+            inner.by_scope.values().for_each(|open| open.fanout.notify(Urgency::Revocation));
+        }
+        for (scope, urgency) in changes.scopes {
+            inner.by_scope.get(&scope).inspect(|open| open.fanout.notify(urgency));
+        }
+        for node in changes.unsettled {
             if inner.by_node.contains_key(&node) {
                 inner.dirty.insert(node);
                 self.dirty.notify_one();
             }
         }
-        // A route can make the rules depend on subnets.
-        let has_rules =
-            events.iter().any(|event| matches!(event.body, Some(Body::Policy(_) | Body::Route(_))));
-        let mut old = Vec::new();
-        for scope in &touched {
-            let Some(streams) = inner.by_scope.get(scope) else { continue };
-            for stream in streams.values() {
-                stream.streams.store(streams.len(), Relaxed);
-                stream.wake.notify_one();
-                // A new route may go through this node, and the first rules turn its agent's
-                // missing features into a fault.
-                let health = stream.health();
-                if health.is_old() || has_rules && health.ignores_rules() {
-                    old.push(stream.node);
-                }
-            }
-        }
-        if !old.is_empty() {
-            inner.dirty.extend(old);
-            self.dirty.notify_one();
-        }
-        if !inner.endpoints_after_ms.is_empty() {
-            for key in events.iter().flat_map(Rules::touched) {
-                if let Key::Node(_, node) = key
-                    && state.node_find(node).is_none()
-                {
-                    inner.endpoints_after_ms.remove(&node);
-                }
-            }
+        for node in changes.deleted {
+            inner.endpoints_after_ms.remove(&node);
         }
     }
 
@@ -529,6 +487,21 @@ impl Streams {
     }
 }
 
+/// The task ends with the result.
+fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn_on(task, &agent_runtime::handle());
+    tasks
+}
+
+async fn dispatch(streams: Weak<Streams>, applied: Arc<Notify>) {
+    loop {
+        applied.notified().await;
+        let Some(streams) = streams.upgrade() else { return };
+        streams.dispatch();
+    }
+}
+
 /// Keeps a stream registered.
 pub struct StreamGuard {
     streams: Arc<Streams>,
@@ -536,24 +509,9 @@ pub struct StreamGuard {
 }
 
 impl StreamGuard {
-    /// Waits until the stream may build a map or delta. A large CVLAN delays neither the log nor other CVLANs.
-    ///
-    /// What `find` returns runs first, on a blocking thread. On the runtime's threads it would delay Raft's heartbeats.
-    pub async fn wait_turn(&self, find: impl Fn(&SharedPeers) -> Option<Preparation>) {
-        let find_job = || {
-            let preparation = find(&self.streams.peers)?;
-            let streams = self.streams.clone();
-            Some(move || preparation.run(&streams.peers))
-        };
-        let ScopeWork { pacer, preparation } = &*self.stream.work;
-        let prepare = async {
-            for _ in 0..PREPARATIONS_MAX {
-                if !preparation.run(&find_job).await {
-                    break;
-                }
-            }
-        };
-        self.streams.pacer.wait_turn(pacer, prepare).await;
+    /// Queues the stream for a slow update, after `delay`.
+    pub fn queue(&self, delay: Duration) -> Turn {
+        Turn::new(self.stream.clone(), self.streams.peers.clone(), delay)
     }
 }
 
@@ -575,8 +533,8 @@ mod tests {
     use crate::cluster::agent_streams::*;
     use uuid::Uuid;
 
-    #[test]
-    fn second_stream_supersedes_the_first() {
+    #[tokio::test]
+    async fn second_stream_supersedes_the_first() {
         let streams = Arc::new(Streams::default());
         let (tenant, cvlan) = (TenantId(Uuid::from_u128(1)), CvlanId(Uuid::from_u128(2)));
         let node = NodeId(Uuid::from_u128(3));
@@ -633,12 +591,11 @@ mod tests {
             tokio::time::timeout(std::time::Duration::from_secs(1), stream.wake.notified())
                 .await
                 .unwrap();
-            assert_eq!(stream.streams(), 2);
         }
     }
 
-    #[test]
-    fn endpoints_are_logged_at_most_every_ten_seconds() {
+    #[tokio::test]
+    async fn endpoints_are_logged_at_most_every_ten_seconds() {
         let streams = Streams::default();
         let (one, two) = (NodeId(Uuid::from_u128(1)), NodeId(Uuid::from_u128(2)));
         let wait = |node, ms| streams.endpoints_wait_ms(node, ms);

@@ -4,8 +4,10 @@
 pub mod agent_health;
 pub mod agent_liveness;
 pub mod agent_streams;
+mod applied_changes;
 pub mod backup_file;
 pub mod bootstrap;
+pub mod fanout;
 pub mod force;
 pub mod join;
 pub mod membership_reconciler;

@@ -12,6 +12,7 @@
 pub use crate::process::config::Options;
 pub use crate::process::start_error::StartError;
 
+use crate::base::agent_runtime;
 use crate::base::clock::now_ms;
 use crate::base::counters::Metrics;
 use crate::base::disk::{DiskSpace, is_full};
@@ -155,6 +156,7 @@ pub async fn start_with(
 async fn start_inner(options: Options) -> Result<Running, StartError> {
     // A second call in the same process finds it already installed, which is fine.
     let _ = crate::base::tls::crypto_provider().install_default();
+    agent_runtime::start().map_err(|e| StartError::Setup(format!("starting threads: {e}")))?;
     let public = match &options.certificate {
         None => None,
         Some(files) => match files.read() {
@@ -467,7 +469,12 @@ fn serve_all(
     )?;
     let share = Some(AGENT_CONNECTIONS_PER_ADDRESS);
     let agent_at = agent.address;
-    let agent = listen(agent, Some(agent_tls), AGENT_CONNECTIONS_MAX, Some(WRITE_TIMEOUT), share)?;
+    let agent = {
+        // A socket belongs to the runtime in which it starts listening.
+        let runtime = agent_runtime::handle();
+        let _entered = runtime.enter();
+        listen(agent, Some(agent_tls), AGENT_CONNECTIONS_MAX, Some(WRITE_TIMEOUT), share)?
+    };
     let agent = Listener { descriptors_max: agent_descriptors_max(), ..agent };
     let metrics = listen(metrics, None, METRICS_CONNECTIONS_MAX, None, None)?;
     routers.send_replace(Some(Routers {
@@ -485,7 +492,7 @@ fn serve_all(
             http::apps::serve_beside(app, admin_router.merge(derp.clone())),
             draining(),
         )),
-        tokio::spawn(serve(
+        agent_runtime::spawn(serve(
             agent,
             http::apps::serve_beside(app, agent_router.merge(derp)),
             draining(),
@@ -493,8 +500,8 @@ fn serve_all(
         tokio::spawn(serve(metrics, http::metrics::router(app.clone()), draining())),
     ];
     if let Some(relay) = relay {
-        serving.push(tokio::spawn(relay::run_maintenance(app.clone(), relay)));
-        serving.push(tokio::spawn(stun::serve(agent_at, draining())));
+        serving.push(agent_runtime::spawn(relay::run_maintenance(app.clone(), relay)));
+        serving.push(agent_runtime::spawn(stun::serve(agent_at, draining())));
     }
     Ok(serving)
 }

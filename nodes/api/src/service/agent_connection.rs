@@ -7,6 +7,7 @@
 //! Listeners only encode.
 
 use crate::cluster::agent_streams::StreamGuard;
+use crate::cluster::fanout::Turn;
 use crate::service::App;
 use crate::service::certificates::node::enrolled_key;
 use crate::service::duplicate_identity::{self, Admission, Newcomer};
@@ -15,10 +16,13 @@ use cvlan_core::gateway::may_act_for;
 use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::node::Node;
 use cvlan_core::sync::{Preparation, SharedPeers, View};
+use cvlan_raft::Head;
+use futures_util::FutureExt as _;
+use futures_util::future::Fuse;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// Why a connection's task was woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +46,26 @@ pub struct AgentConnection {
     pub source: IpAddr,
     is_primary: bool,
     is_contested: bool,
-    draining: watch::Receiver<bool>,
-    redirects: watch::Receiver<u64>,
+    /// It stays registered between signals, because all connections share its channels.
+    redirected: Fuse<Redirected>,
+}
+
+type Redirected = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
+fn redirected(app: &App) -> Redirected {
+    let mut draining = app.lifecycle.draining.subscribe();
+    let mut redirects = app.lifecycle.redirects.subscribe();
+    Box::pin(async move {
+        tokio::select! {
+            _ = draining.wait_for(|is_draining| *is_draining) => {}
+            Ok(()) = redirects.changed() => {}
+        }
+    })
+}
+
+/// The state that sessions read from.
+pub fn view_of(head: &Head<State>) -> View<'_> {
+    View { epoch: head.epoch, seq: head.seq, state: &head.state }
 }
 
 /// A standby vrouter only follows the gateway's node.
@@ -66,8 +88,7 @@ impl AgentConnection {
             source,
             is_primary,
             is_contested,
-            draining: app.lifecycle.draining.subscribe(),
-            redirects: app.lifecycle.redirects.subscribe(),
+            redirected: redirected(app).fuse(),
         }
     }
 
@@ -118,25 +139,22 @@ impl AgentConnection {
         state.node_find(self.node()).is_some_and(|(_, node)| enrolled_key(node) != self.key)
     }
 
-    /// Waits until a session may build its map or delta, and until its `preparation` has run.
+    /// As [`Turn::wait`], with the newest state.
     pub async fn wait_turn(
         &self,
+        turn: &mut Turn,
         preparation: impl Fn(View<'_>, &SharedPeers) -> Option<Preparation>,
-    ) {
-        let find = |peers: &SharedPeers| {
-            let head = self.app.log.head();
-            preparation(View { epoch: head.epoch, seq: head.seq, state: &head.state }, peers)
-        };
-        self.stream.wait_turn(find).await;
+    ) -> bool {
+        turn.wait(|peers| preparation(view_of(&self.app.log.head()), peers)).await
     }
 
     /// Waits for the next signal. Cancelling it loses none.
     pub async fn next_signal(&mut self) -> Signal {
         tokio::select! {
+            biased;
+            () = &mut self.redirected => Signal::Redirect,
             () = self.stream.wake.notified() => Signal::Changed,
             () = self.stream.liveness.probed.notified() => Signal::Probed,
-            _ = self.draining.wait_for(|is_draining| *is_draining) => Signal::Redirect,
-            Ok(()) = self.redirects.changed() => Signal::Redirect,
         }
     }
 }

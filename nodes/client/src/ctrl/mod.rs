@@ -37,7 +37,7 @@ use cvlan_base::id::Checkpoint;
 use cvlan_link::feed::Queue;
 use cvlan_link::local::{self, StatusQuery, Warning};
 use cvlan_link::store::{Store, StoreError};
-use cvlan_link::sync::{Effect, Sink, SyncStatus};
+use cvlan_link::sync::{Effect, Sink, Stored, SyncStatus};
 use cvlan_proto::v1::{self, Fault};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
@@ -119,21 +119,25 @@ impl Shared {
     }
 }
 
-impl Sink for Shared {
-    fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
-        Ok(self.store.borrow().position()?.checkpoint)
-    }
+impl Stored for Shared {
+    type Error = StoreError;
 
     fn own(&self) -> Result<Option<v1::Self_>, StoreError> {
         Ok(self.store.borrow().position()?.own)
     }
 
-    fn needs_resync(&self) -> bool {
-        self.store.borrow().needs_resync()
-    }
-
     fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError> {
         self.store.borrow().peer(id)
+    }
+}
+
+impl Sink for Shared {
+    fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
+        Ok(self.store.borrow().position()?.checkpoint)
+    }
+
+    fn needs_resync(&self) -> bool {
+        self.store.borrow().needs_resync()
     }
 
     fn apply_effect(&self, effect: Effect) -> Result<(), StoreError> {

@@ -12,7 +12,7 @@
 use super::codec::{self, Decoder};
 use super::discovery::Discovery;
 use super::poll::is_middlebox_error;
-use super::session::{Effect, Session};
+use super::session::{Effect, Session, Stored};
 use crate::URLS_MAX;
 use crate::backoff::Backoff;
 use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPERSEDED, UNKNOWN};
@@ -20,14 +20,13 @@ use crate::store::StoreError;
 use cvlan_base::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_base::id::Checkpoint;
 use cvlan_base::sync::{
-    AWAIT_ENABLED, CA_ROTATION, DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, prefixes_feature,
+    AWAIT_ENABLED, CA_ROTATION, DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, own_features,
 };
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use uuid::Uuid;
 
 const PATH: &str = "/client/sync";
 const PROTOCOL: &str = "cvlan-sync/1";
@@ -50,16 +49,12 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Interval between checks whether an update of this machine has ended.
 const UPDATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The destination of sync effects. Applied effects are durable.
-pub trait Sink {
+/// The destination of sync effects. Applied effects are durable, except for the endpoints of peers.
+pub trait Sink: Stored<Error = StoreError> {
     /// Returns the checkpoint up to which it is synced.
     fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError>;
     /// Returns true while the stored data comes from an older version of this agent.
     fn needs_resync(&self) -> bool;
-    /// The stored description of this machine; `None` before the first map.
-    fn own(&self) -> Result<Option<v1::Self_>, StoreError>;
-    /// Returns a stored peer.
-    fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError>;
     /// Applies a map, a delta or a checkpoint advance.
     fn apply_effect(&self, effect: Effect) -> Result<(), StoreError>;
     /// Stores the URLs of all controllers for the next start.
@@ -100,7 +95,7 @@ pub struct Follow {
     pub tenant: String,
     /// This machine's current endpoints.
     pub endpoints: watch::Receiver<Vec<String>>,
-    /// The checkpoint that is both durable *and* applied. It is acknowledged to the controller.
+    /// The checkpoint that is both stored *and* applied. It is acknowledged to the controller.
     pub running: watch::Receiver<Option<Checkpoint>>,
     /// This machine's name and operating system.
     pub about: Host,
@@ -293,7 +288,7 @@ impl Follow {
         if let Some(Frame::Hello(hello)) = &mut hello.frame {
             (hello.hostname, hello.os) = (host.name, host.os);
             hello.features.extend(sink.needs_resync().then(|| LEARNS.to_owned()));
-            hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
+            hello.features.extend(own_features(sink.own()?));
             // Polls do not report these features.
             hello.features.extend([HEALTH, CA_ROTATION, DUPLICATES].map(str::to_owned));
         }
@@ -463,20 +458,12 @@ pub(super) fn handle_frame(
             let after = Duration::from_millis(after_ms.into()).min(REDIRECT_DELAY_MAX);
             return Ok(Some(StreamEnd::Redirect { urls, after }));
         }
-        Ok(Some(Effect::Patch { checkpoint, own, mut upserts, removed, names })) => {
-            for relabelled in std::mem::take(&mut session.relabelled) {
-                let id = Uuid::from_slice(&relabelled.node_id).unwrap_or_default();
-                let Some(peer) = sink.peer(&id)? else {
-                    // The next stream delivers the complete peer.
-                    let error = format!("the controller sent labels for unknown peer {id}");
-                    return Ok(Some(StreamEnd::Broken { error, received: true }));
-                };
-                let labels = Some(relabelled.labels).filter(|labels| !labels.is_empty());
-                upserts.push(v1::Peer { labels, ..peer });
+        Ok(Some(mut effect)) => {
+            if !session.complete(&mut effect, sink)? {
+                let error =
+                    "the controller sent changes to data that this machine lacks".to_owned();
+                return Ok(Some(StreamEnd::Broken { error, received: true }));
             }
-            sink.apply_effect(Effect::Patch { checkpoint, own, upserts, removed, names })?;
-        }
-        Ok(Some(effect @ (Effect::Replace { .. } | Effect::Advance(_)))) => {
             sink.apply_effect(effect)?;
         }
         // This does not count as received, so a controller that keeps violating the protocol is
@@ -530,6 +517,7 @@ mod tests {
     use crate::tls;
     use std::cell::{Cell, RefCell};
     use tokio::io::DuplexStream;
+    use uuid::Uuid;
 
     const EPOCH: &str = "000102030405060708090a0b0c0d0e0f";
     const FAST_TIMING: Timing =
@@ -547,17 +535,11 @@ mod tests {
         is_updating: Cell<bool>,
     }
 
-    impl Sink for Fake {
-        fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
-            Ok(*self.have.borrow())
-        }
+    impl Stored for Fake {
+        type Error = StoreError;
 
         fn own(&self) -> Result<Option<v1::Self_>, StoreError> {
             Ok(None)
-        }
-
-        fn needs_resync(&self) -> bool {
-            false
         }
 
         fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, StoreError> {
@@ -567,6 +549,16 @@ mod tests {
                 _ => &[],
             });
             Ok(peers.rev().find(|peer| peer.node_id == id.to_string()).cloned())
+        }
+    }
+
+    impl Sink for Fake {
+        fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
+            Ok(*self.have.borrow())
+        }
+
+        fn needs_resync(&self) -> bool {
+            false
         }
 
         fn apply_effect(&self, effect: Effect) -> Result<(), StoreError> {

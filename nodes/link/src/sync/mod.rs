@@ -13,4 +13,4 @@ mod poll;
 pub mod session;
 
 pub use follow::{End, Follow, Host, Sink, SyncStatus, follow};
-pub use session::{Effect, Session, SessionError};
+pub use session::{Effect, Session, SessionError, Stored};

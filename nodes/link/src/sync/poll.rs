@@ -12,7 +12,7 @@ use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
 use crate::store::StoreError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_base::sync::{FEATURES, HEALTH_HEADER, prefixes_feature};
+use cvlan_base::sync::{FEATURES, HEALTH_HEADER, own_features};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use serde::Deserialize;
@@ -95,14 +95,13 @@ impl Follow {
         let (mut received, until) = (false, Instant::now() + STREAM_RETRY_INTERVAL);
         loop {
             let started = Instant::now();
-            // Applied changes are durable before the next request acknowledges them.
             let have = sink.checkpoint()?.filter(|_| !sink.needs_resync());
             let mut session = Session::new(have);
             let endpoints = self.endpoints.borrow_and_update().clone();
             let Some(Frame::Hello(mut hello)) = session.hello(endpoints).frame else {
                 return Ok(broken("no hello".to_owned(), received));
             };
-            hello.features.extend(prefixes_feature(sink.own()?.as_ref()));
+            hello.features.extend(own_features(sink.own()?));
             let features = hello.features.join(",");
             let (controller, request) = (self.controller.clone(), poll_request(hello));
             let health = self.health.borrow_and_update().clone();

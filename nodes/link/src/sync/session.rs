@@ -16,6 +16,7 @@ use crate::{NAMES_MAX, PEERS_MAX};
 use cvlan_base::id::Checkpoint;
 use cvlan_base::policy::access::merge_self_entries;
 use cvlan_base::sync::SUPPORTED_FEATURES;
+use cvlan_base::sync::self_delta::apply_self_delta;
 use cvlan_base::version;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use uuid::Uuid;
@@ -110,13 +111,30 @@ impl SessionError {
     }
 }
 
+/// The parts of a delta that refer to the agent's stored data.
+#[derive(Debug, Default)]
+struct Edits {
+    /// Peers whose labels change. Their other fields stay unchanged.
+    relabelled: Vec<v1::RelabelledPeer>,
+    own: Option<Box<v1::SelfDelta>>,
+}
+
+/// The agent's stored data.
+pub trait Stored {
+    type Error;
+
+    /// The agent's own entry; `None` before the first map.
+    fn own(&self) -> Result<Option<v1::Self_>, Self::Error>;
+    fn peer(&self, id: &Uuid) -> Result<Option<v1::Peer>, Self::Error>;
+}
+
 struct Parts {
     checkpoint: Checkpoint,
     full: bool,
     own: Option<v1::Self_>,
     peers: Vec<v1::Peer>,
     removed: Vec<Uuid>,
-    relabelled: Vec<v1::RelabelledPeer>,
+    edits: Edits,
     names: v1::Names,
 }
 
@@ -130,15 +148,15 @@ pub struct Session {
     pub(super) relays: Option<v1::Relays>,
     /// The desired version from the last heartbeat.
     pub(super) upgrade: Option<Option<v1::Upgrade>>,
-    /// Peers whose labels the last patch changes. Their other fields stay unchanged.
-    pub relabelled: Vec<v1::RelabelledPeer>,
+    /// Those of the last patch.
+    edits: Edits,
 }
 
 impl Session {
     /// Creates a session for an agent that is synced up to `have`.
     pub fn new(have: Option<Checkpoint>) -> Self {
-        let (parts, controllers, relays, upgrade, relabelled) = Default::default();
-        Self { have, parts, controllers, relays, upgrade, relabelled }
+        let (parts, controllers, relays, upgrade, edits) = Default::default();
+        Self { have, parts, controllers, relays, upgrade, edits }
     }
 
     /// The first frame to send.
@@ -154,7 +172,7 @@ impl Session {
         SyncFrame { frame: Some(Frame::Hello(hello)) }
     }
 
-    /// Handles a frame. The caller must apply its effect before passing the next frame.
+    /// Handles a frame. The caller must [complete](Self::complete) and apply its effect before passing the next frame.
     pub fn handle(&mut self, frame: SyncFrame) -> Result<Option<Effect>, SessionError> {
         match frame.frame {
             Some(Frame::Map(map)) => {
@@ -166,7 +184,7 @@ impl Session {
                     own: map.self_,
                     peers: map.peers,
                     removed: Vec::new(),
-                    relabelled: Vec::new(),
+                    edits: Edits::default(),
                     names: map.names.unwrap_or_default(),
                 };
                 self.add_part(part, map.more)
@@ -185,7 +203,10 @@ impl Session {
                     own: delta.self_,
                     peers: delta.upserts,
                     removed,
-                    relabelled: delta.relabelled.unwrap_or_default().peers,
+                    edits: Edits {
+                        relabelled: delta.relabelled.unwrap_or_default().peers,
+                        own: delta.self_delta,
+                    },
                     names: delta.names.unwrap_or_default(),
                 };
                 self.add_part(part, delta.more)
@@ -221,6 +242,29 @@ impl Session {
         }
     }
 
+    /// Adds the results of the last delta's edits to its patch. Returns false if they are not for this stored data. The next
+    /// stream then delivers whole entries.
+    pub fn complete<S: Stored>(
+        &mut self,
+        effect: &mut Effect,
+        stored: &S,
+    ) -> Result<bool, S::Error> {
+        let Effect::Patch { own, upserts, .. } = effect else { return Ok(true) };
+        let edits = std::mem::take(&mut self.edits);
+        if let Some(delta) = edits.own {
+            *own = stored.own()?.and_then(|before| apply_self_delta(before, *delta));
+            if own.is_none() {
+                return Ok(false);
+            }
+        }
+        for v1::RelabelledPeer { node_id, labels } in edits.relabelled {
+            let id = Uuid::from_slice(&node_id).unwrap_or_default();
+            let Some(peer) = stored.peer(&id)? else { return Ok(false) };
+            upserts.push(v1::Peer { labels: Some(labels).filter(|it| !it.is_empty()), ..peer });
+        }
+        Ok(true)
+    }
+
     fn check_monotonic(&self, got: Checkpoint) -> Result<(), SessionError> {
         match self.have {
             Some(have) if have.epoch == got.epoch && got.seq < have.seq => {
@@ -241,14 +285,15 @@ impl Session {
                 parts.own = merge_self_entries(parts.own, part.own);
                 parts.peers.append(&mut part.peers);
                 parts.removed.append(&mut part.removed);
-                parts.relabelled.append(&mut part.relabelled);
+                parts.edits.relabelled.append(&mut part.edits.relabelled);
+                parts.edits.own = parts.edits.own.or(part.edits.own);
                 parts.names.upserts.append(&mut part.names.upserts);
                 parts.names.removed.append(&mut part.names.removed);
                 parts
             }
             None => part,
         };
-        let counts = [parts.peers.len(), parts.removed.len(), parts.relabelled.len()];
+        let counts = [parts.peers.len(), parts.removed.len(), parts.edits.relabelled.len()];
         if counts.iter().any(|count| *count > PEERS_MAX) {
             return Err(SessionError::TooManyPeers);
         }
@@ -260,8 +305,8 @@ impl Session {
             self.parts = Some(parts);
             return Ok(None);
         }
-        let Parts { checkpoint, full, own, peers, removed, relabelled, names } = parts;
-        self.relabelled = relabelled;
+        let Parts { checkpoint, full, own, peers, removed, edits, names } = parts;
+        self.edits = edits;
         self.have = Some(checkpoint);
         Ok(Some(if full {
             Effect::Replace { checkpoint, own, peers, names }

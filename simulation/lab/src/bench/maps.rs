@@ -62,7 +62,7 @@ fn map_time(head: &Head<cvlan_core::State>) -> anyhow::Result<(usize, Duration)>
     while !sessions.is_empty() {
         sessions.retain_mut(|session| match session.poll_shared(0, view, &peers) {
             Some(SharedOutput::Map(part)) => !black_box(part).is_empty(),
-            Some(SharedOutput::Other(_)) | None => false,
+            Some(SharedOutput::Delta(_) | SharedOutput::Other(_)) | None => false,
         });
     }
     Ok((nodes.len(), started.elapsed() / maps))

@@ -22,7 +22,7 @@ use crate::http::drained;
 use crate::http::server::Client;
 use crate::http::streamed::finite;
 use crate::service::App;
-use crate::service::agent_connection::{AgentConnection, Signal};
+use crate::service::agent_connection::{AgentConnection, Signal, view_of};
 use crate::service::duplicate_identity::{self, Admission};
 use axum::Extension;
 use axum::body::Body;
@@ -164,15 +164,20 @@ impl Poll {
             if connection.stream.is_superseded() {
                 return Err(Problem::new(StatusCode::CONFLICT, "superseded", SUPERSEDED));
             }
-            if building.is_none() && self.session.is_due(self.now()) {
-                connection.wait_turn(|view, peers| self.session.preparation(view, peers)).await;
+            if building.is_none() && self.session.is_due() {
+                let mut turn = connection.stream.queue(Duration::ZERO);
+                let preparation = |view: View<'_>, peers: &_| self.session.preparation(view, peers);
+                while self.session.needs_turn(view_of(&app.log.head()))
+                    && !connection.wait_turn(&mut turn, preparation).await
+                {}
+                drop(turn);
                 // The semaphore is never closed.
                 building = app.quotas.polls.responses.acquire().await.ok();
                 continue;
             }
 
             let head = app.log.head();
-            let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
+            let view = view_of(&head);
             let is_expired = self.started.elapsed() >= self.wait;
             let bye = connection.is_replaced(&head.state).then(bye_replaced);
             let output = match bye
@@ -199,7 +204,7 @@ impl Poll {
             tokio::select! {
                 () = tokio::time::sleep_until(deadline) => {}
                 signal = connection.next_signal() => match signal {
-                    Signal::Changed => self.session.wake(self.now(), connection.stream.streams()),
+                    Signal::Changed => self.session.wake(),
                     // A poll acknowledges nothing.
                     Signal::Probed => {}
                     Signal::Redirect => return Ok(self.redirect_response(app)),
@@ -257,6 +262,10 @@ impl Poll {
                 delta.self_ = merge_self_entries(delta.self_.take(), part.self_);
                 delta.upserts.extend(part.upserts);
                 delta.removed.extend(part.removed);
+                delta.self_delta = delta.self_delta.take().or(part.self_delta);
+                if let Some(relabelled) = part.relabelled {
+                    delta.relabelled.get_or_insert_default().peers.extend(relabelled.peers);
+                }
                 append_names(&mut delta.names, part.names);
                 if more { None } else { self.response.take() }
             }

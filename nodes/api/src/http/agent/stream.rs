@@ -17,7 +17,7 @@ use crate::http::agent::{SUPERSEDED, about, check_log_reverted};
 use crate::http::server::Client;
 use crate::security::ca::{peer_read, vrouter_read};
 use crate::service::App;
-use crate::service::agent_connection::{AgentConnection, Signal};
+use crate::service::agent_connection::{AgentConnection, Signal, view_of};
 use crate::service::certificates::node::{certificate_holder, enrolled_key};
 use crate::service::duplicate_identity::{self, Admission};
 use axum::Extension;
@@ -40,6 +40,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -195,10 +196,6 @@ impl SyncProgress {
     fn now(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
-
-    fn wake(&mut self, connection: &AgentConnection) {
-        self.session.wake(self.now(), connection.stream.streams());
-    }
 }
 
 /// Writes and flushes all bytes, with a timeout.
@@ -266,10 +263,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             .delay_endpoints(self.app.streams.endpoints_wait_ms(self.connection.node(), now_ms()));
         self.read.reserve(READ_BUFFER);
 
+        let mut timer = pin!(tokio::time::sleep_until(sync.started));
         let mut has_only_read = false;
         loop {
             if self.connection.update_role() {
-                sync.wake(&self.connection);
+                sync.session.wake();
             }
             if self.connection.stream.is_displaced() {
                 return Ok(());
@@ -285,27 +283,55 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             }
 
             let deadline = sync.started + Duration::from_millis(sync.session.deadline());
+            if timer.deadline() != deadline {
+                timer.as_mut().reset(deadline);
+            }
+            // Reading comes last, so that an agent cannot delay its revocation by sending.
             tokio::select! {
+                biased;
+                signal = self.connection.next_signal() => match signal {
+                    Signal::Changed => sync.session.wake(),
+                    Signal::Probed => sync.is_probed = true,
+                    Signal::Redirect => return Box::pin(self.send(redirect(&self.app))).await,
+                },
+                () = &mut timer => {}
                 read = self.io.read_buf(&mut self.read) => match read? {
                     0 => return Ok(()),
                     _ => has_only_read = true,
-                },
-                () = tokio::time::sleep_until(deadline) => {}
-                signal = self.connection.next_signal() => match signal {
-                    Signal::Changed => sync.wake(&self.connection),
-                    Signal::Probed => sync.is_probed = true,
-                    Signal::Redirect => return Box::pin(self.send(redirect(&self.app))).await,
                 },
             }
         }
     }
 
+    fn needs_turn(&self, session: &Session) -> bool {
+        let head = self.app.log.head();
+        session.needs_turn(view_of(&head)) && !self.connection.is_replaced(&head.state)
+    }
+
+    /// Waits until the session may build a slow update, and sends the revocations meanwhile.
+    async fn wait_turn(&mut self, sync: &mut SyncProgress) -> io::Result<()> {
+        let queued_ms = sync.now();
+        let session = &mut sync.session;
+        let mut turn = self.connection.stream.queue(Duration::ZERO);
+        loop {
+            let revocations = session.revocations(view_of(&self.app.log.head()));
+            if let Some(frame) = revocations {
+                self.send(frame).await?;
+            }
+            let preparation = |view: View<'_>, peers: &_| session.preparation(view, peers);
+            if self.connection.wait_turn(&mut turn, preparation).await || !self.needs_turn(session)
+            {
+                break;
+            }
+        }
+        sync.session.extend_dead_timeout(sync.now() - queued_ms);
+        Ok(())
+    }
+
     /// Writes the due frames and a probe's heartbeat. Breaks if the stream has ended.
     async fn write_pending(&mut self, sync: &mut SyncProgress) -> io::Result<ControlFlow<()>> {
-        if sync.session.is_due(sync.now()) {
-            let queued_ms = sync.now();
-            self.connection.wait_turn(|view, peers| sync.session.preparation(view, peers)).await;
-            sync.session.extend_dead_timeout(sync.now() - queued_ms);
+        if self.needs_turn(&sync.session) {
+            Box::pin(self.wait_turn(sync)).await?;
         }
 
         if let Some(bye) = self.write_due_frames(sync).await? {
@@ -313,14 +339,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         }
 
         if sync.session.is_idle() && std::mem::take(&mut sync.is_probed) {
-            let heartbeat = {
-                let head = self.app.log.head();
-                sync.session.keepalive(View {
-                    epoch: head.epoch,
-                    seq: head.seq,
-                    state: &head.state,
-                })
-            };
+            let heartbeat = sync.session.keepalive(view_of(&self.app.log.head()));
             self.send(heartbeat).await?;
         }
         Ok(ControlFlow::Continue(()))
@@ -380,7 +399,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             if self.connection.stream.is_superseded() {
                 if self.connection.update_role() {
                     // Another vrouter is active now, and this one continues as a standby.
-                    sync.wake(&self.connection);
+                    sync.session.wake();
                     continue;
                 }
                 let bye = v1::Bye { code: "superseded".into(), detail: SUPERSEDED.into() };
@@ -390,7 +409,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             let output = {
                 // Do not hold the state while writing to a slow agent.
                 let head = self.app.log.head();
-                let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
+                let view = view_of(&head);
                 match self.connection.is_replaced(&head.state) {
                     true => Some(SharedOutput::Other(bye_replaced())),
                     false => sync.session.poll_shared(sync.now(), view, &self.app.streams.peers),
@@ -402,9 +421,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                     self.app.metrics.sent(Sent::Map);
                     write(&mut self.io, &part).await?;
                 }
+                Some(SharedOutput::Delta(part)) => {
+                    self.app.metrics.sent(Sent::Delta);
+                    write(&mut self.io, &part).await?;
+                }
                 Some(SharedOutput::Other(Output::Send(frame))) => self.send(frame).await?,
                 Some(SharedOutput::Other(Output::Close(frame))) => return Ok(Some(frame)),
                 None => return Ok(None),
+            }
+            if !sync.session.has_output(sync.now()) {
+                return Ok(None);
             }
         }
     }

@@ -3,6 +3,7 @@
 use super::noise_stream::NoiseStream;
 use super::request::AppCaller;
 use super::{map, register};
+use crate::base::agent_runtime;
 use crate::base::clock::now_ms;
 use crate::base::counters::NonApiRoute;
 use crate::base::problem::Problem;
@@ -78,7 +79,7 @@ pub(super) fn upgrade(
         Box::pin(finish_handshake(app.clone(), hyper::upgrade::on(&mut request), accepted));
 
     let app = app.clone();
-    tokio::spawn(async move {
+    agent_runtime::spawn(async move {
         match timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|late| Err(late.into())) {
             Ok((machine_key, transport)) => {
                 let caller = AppCaller {

@@ -7,8 +7,9 @@ use super::request::AppCaller;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::quota::Slot;
+use crate::cluster::fanout::COALESCE_DELAY;
 use crate::http::streamed::{BodySender, finite};
-use crate::service::agent_connection::{AgentConnection, Signal};
+use crate::service::agent_connection::{AgentConnection, Signal, view_of};
 use crate::service::app_maps::controllers::{derp_map, dial_plan, mark_silent_voters};
 use crate::service::app_maps::host_report;
 use crate::service::app_maps::quota::AppQuota;
@@ -23,7 +24,7 @@ use cvlan_apps::status::AppStatus;
 use cvlan_core::id::CvlanId;
 use cvlan_core::state::{Node, State, Status};
 use cvlan_core::sync::network_map::{GATEWAYS, POLICY, SUBNETS};
-use cvlan_core::sync::{COALESCE_MS, SharedPeers, View};
+use cvlan_core::sync::{SharedPeers, View};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,11 +132,11 @@ impl MapStream {
         let app = self.caller.app.clone();
         let stream = app.streams.open_as((node.tenant, node.cvlan), node.id, false);
         let preparation = |peers: &SharedPeers| {
-            let head = app.log.head();
-            let view = View { epoch: head.epoch, seq: head.seq, state: &head.state };
-            self.session.preparation(node.id, view, peers)
+            self.session.preparation(node.id, view_of(&app.log.head()), peers)
         };
-        stream.wait_turn(preparation).await;
+        let mut turn = stream.queue(Duration::ZERO);
+        while !turn.wait(preparation).await {}
+        drop(turn);
         drop(stream);
 
         let feed = self.caller.app.app_maps.feed(node.cvlan);
@@ -156,10 +157,9 @@ impl MapStream {
         app.streams
             .set_features(&connection.stream, &[GATEWAYS, POLICY, SUBNETS].map(str::to_owned));
 
+        let mut delay = Duration::ZERO;
         loop {
-            connection
-                .wait_turn(|view, peers| self.session.preparation(node.id, view, peers))
-                .await;
+            self.wait_turn(&connection, delay).await?;
             if connection.stream.is_superseded() {
                 break;
             }
@@ -189,12 +189,37 @@ impl MapStream {
 
             let spacing =
                 (SPACING_PER_STREAM * feed.statuses.receiver_count() as u32).min(SPACING_MAX);
-            sleep(spacing.saturating_sub(polled.elapsed()).max(Duration::from_millis(COALESCE_MS)))
-                .await;
+            delay = spacing.saturating_sub(polled.elapsed()).max(COALESCE_DELAY);
         }
 
         sleep(HANDOVER_DELAY).await;
         Ok(())
+    }
+
+    /// Waits for the time of the next update, and sends the revocations meanwhile. The app's own revocation does not wait.
+    async fn wait_turn(&mut self, connection: &AgentConnection, delay: Duration) -> io::Result<()> {
+        let node = connection.node();
+        let mut turn = connection.stream.queue(delay);
+        loop {
+            let revocations = {
+                let head = self.caller.app.log.head();
+                let own = self.caller.node(&head.state, self.key).filter(|(_, own)| own.id == node);
+                let is_active = own.is_some_and(|(_, own)| own.status == Status::Active);
+                if self.session.has_network() && !is_active {
+                    return Ok(());
+                }
+                self.session.revocations(view_of(&head))
+            };
+            if let Some(response) = revocations {
+                self.send(frame::encode(&response, self.is_compressed)?).await?;
+            }
+
+            let preparation =
+                |view: View<'_>, peers: &_| self.session.preparation(node, view, peers);
+            if connection.wait_turn(&mut turn, preparation).await {
+                return Ok(());
+            }
+        }
     }
 
     fn deadline(&self) -> Instant {
@@ -214,7 +239,7 @@ impl MapStream {
         let Some((tenant, node)) = found else { return Ok(None) };
 
         let sources = Sources {
-            log: View { epoch: head.epoch, seq: head.seq, state: &head.state },
+            log: view_of(&head),
             statuses: &statuses,
             peers: &feed.peers,
             visibilities: &app.streams.peers,

@@ -17,6 +17,7 @@ pub mod certificates;
 pub mod voter_server;
 
 use crate::Log;
+use crate::base::agent_runtime;
 use crate::base::quota::PerKeyLimit;
 use crate::base::random::uuid;
 use crate::base::rate_limits::address_key;
@@ -215,14 +216,17 @@ async fn dispatch(
                 Ok(routers) => routers.as_ref().and_then(|routers| routers.relay.clone()),
                 Err(_) => None,
             };
-            let listen = async {
+            let member = peer.member;
+            let listen = async move {
                 match relay {
-                    Some(relay) => mesh::run_incoming(&relay, peer.member, stream).await,
+                    Some(relay) => mesh::run_incoming(&relay, member, stream).await,
                     None => tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop),
                 }
             };
+            let mut listening = tokio::task::JoinSet::new();
+            listening.spawn_on(listen, &agent_runtime::handle());
             tokio::select! {
-                result = listen => result,
+                Some(result) = listening.join_next() => result?,
                 () = wait_until_removed(log, &peer) => Err(denied("it was removed from the cluster")),
             }
         }

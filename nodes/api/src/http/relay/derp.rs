@@ -6,6 +6,7 @@
 //! ```
 //! All three get 404 unless a CVLAN accepts apps.
 
+use crate::base::agent_runtime;
 use crate::base::problem::Problem;
 use crate::http::agent::stream::{require_upgrade, switching_protocols};
 use crate::http::relay::authorize_node;
@@ -70,7 +71,7 @@ async fn upgrade(
     require_upgrade(request.headers(), PROTOCOL)?;
 
     let upgrading = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    agent_runtime::spawn(async move {
         if let Err(error) = serve(&app, &relay, upgrading).await {
             tracing::debug!(address = %client.address, %error, "DERP connection ended");
         }

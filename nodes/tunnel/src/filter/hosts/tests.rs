@@ -21,7 +21,7 @@ use cvlan_core::presence::{PresenceCommand, Transition};
 use cvlan_core::route::RouteCommand;
 use cvlan_core::state::TenantState;
 use cvlan_core::sync::network_map::{GATEWAYS, INBOUND, LABELS, POLICY, SUBNETS, scopes};
-use cvlan_core::sync::{COALESCE_MS, FRAME_MAX, Output, Session, SharedOutput, SharedPeers, View};
+use cvlan_core::sync::{FRAME_MAX, Output, Session, SharedPeers, View};
 use cvlan_core::tenant::{SigningKey, TenantCommand};
 use cvlan_core::token::TokenCommand;
 use cvlan_core::user::UserCommand;
@@ -276,17 +276,13 @@ impl Agent {
             session
         });
         if world.is_woken {
-            session.wake(self.now_ms, 1);
+            session.wake();
         }
-        self.now_ms += 2 * COALESCE_MS;
+        self.now_ms += 40;
         let view = View { epoch: EPOCH, seq: Seq(world.seq), state: &world.state };
         let (mut received, mut own) = (Received::default(), None);
         while let Some(output) = session.poll_shared(self.now_ms, view, shared) {
-            let frame = match output {
-                SharedOutput::Map(bytes) => SyncFrame::decode_length_delimited(&*bytes).unwrap(),
-                SharedOutput::Other(Output::Send(frame)) => frame,
-                SharedOutput::Other(Output::Close(frame)) => panic!("{frame:?}"),
-            };
+            let Output::Send(frame) = output.decoded() else { panic!("the stream has ended") };
             assert!(frame.encoded_len() < FRAME_MAX / 8);
             let upserts = match frame.frame.unwrap() {
                 Frame::Map(map) => {

@@ -12,7 +12,7 @@ use cvlan_core::policy::explain::{Subject, explain};
 use cvlan_core::policy::topology::Topology;
 use cvlan_core::route::RouteCommand;
 use cvlan_core::state::TenantState;
-use cvlan_core::sync::{COALESCE_MS, Output, Session, View};
+use cvlan_core::sync::{Output, Session, View};
 use cvlan_core::testing::policy::{changed, request};
 use cvlan_core::testing::{
     World, cvlan, cvlan_create, given, machine, node, node_create, tenant, user, vrouter,
@@ -160,7 +160,7 @@ fn sync_gateway(w: &World) -> RulesInput {
     let view = View { epoch: Epoch([1; 16]), seq: Seq(w.seq), state: &w.state };
     let mut own = None;
     let mut peers = Vec::new();
-    while let Some(Output::Send(sent)) = session.poll(2 * COALESCE_MS, view) {
+    while let Some(Output::Send(sent)) = session.poll(0, view) {
         if let Some(Frame::Map(map)) = sent.frame {
             own = merge_self_entries(own, map.self_);
             peers.extend(map.peers);

@@ -1,13 +1,15 @@
-//! A simulated agent. It has a real one's certificate, features, acknowledgements, timeouts and backoff, but discards the
-//! content of its maps and has no relay connection.
+//! A simulated agent. It has a real one's certificate, features, acknowledgements, timeouts and backoff, but discards its
+//! peers and has no relay connection.
 
-use super::frames::{Envelope, OwnHead, Subject};
+use super::frames::{Envelope, Subject};
 use super::generator::{Arrival, Progress, Setup};
 use crate::https::connector;
 use crate::lock;
 use anyhow::{Context, anyhow, bail, ensure};
 use cvlan_core::id::Checkpoint;
-use cvlan_core::sync::{SUPPORTED_FEATURES, prefixes_feature};
+use cvlan_core::policy::access::merge_self_entries;
+use cvlan_core::sync::self_delta::apply_self_delta;
+use cvlan_core::sync::{SUPPORTED_FEATURES, own_features};
 use cvlan_link::backoff::Backoff;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -126,9 +128,10 @@ pub(super) struct Agent {
     tenant: usize,
     identity: Arc<SingleCertAndKey>,
     checkpoint: Option<Checkpoint>,
-    /// The checksum of its prefixes, as a feature of its hello.
-    prefixes: Option<String>,
-    /// Those of an incomplete delta.
+    /// Its own entry, encoded as a real agent stores it.
+    own: Vec<u8>,
+    /// The next two are those of an incomplete map or delta.
+    next_own: Option<Box<v1::Self_>>,
     subjects: Vec<Subject>,
     /// It counts in [`Progress::connected`].
     is_connected: bool,
@@ -142,7 +145,8 @@ impl Agent {
             tenant,
             identity: Arc::new(identity.into()),
             checkpoint: None,
-            prefixes: None,
+            own: Vec::new(),
+            next_own: None,
             subjects: Vec::new(),
             is_connected: false,
             starting: None,
@@ -190,7 +194,7 @@ impl Agent {
             features: SUPPORTED_FEATURES
                 .into_iter()
                 .map(str::to_owned)
-                .chain(self.prefixes.clone())
+                .chain(own_features(self.checkpoint.and(v1::Self_::decode(&*self.own).ok())))
                 .collect(),
             ..v1::Hello::default()
         };
@@ -206,6 +210,7 @@ impl Agent {
         let mut stream = Box::pin(self.open(fleet, controller)).await?;
         let mut buffer = Vec::new();
         self.subjects.clear();
+        self.next_own = None;
         loop {
             let received = stream.fill_buf().await?;
             let length = received.len();
@@ -223,6 +228,10 @@ impl Agent {
         }
     }
 
+    fn add_own_part(&mut self, part: Option<v1::Self_>) {
+        self.next_own = merge_self_entries(self.next_own.take().map(|it| *it), part).map(Box::new);
+    }
+
     /// Returns the acknowledgement to send.
     fn handle(&mut self, fleet: &Fleet, frame: &[u8]) -> anyhow::Result<Option<Vec<u8>>> {
         let mut progress = lock(&fleet.progress);
@@ -232,15 +241,17 @@ impl Agent {
         let reached = match envelope {
             Envelope { bye: Some(bye), .. } => bail!("{}", bye.detail),
             Envelope { map: Some(map), .. } => {
-                if let Some(OwnHead { prefixes: prefixes @ Some(_) }) = map.own {
-                    self.prefixes =
-                        prefixes_feature(Some(&v1::Self_ { prefixes, ..v1::Self_::default() }));
-                }
+                self.add_own_part(map.own);
                 progress.maps += usize::from(!map.more);
                 (!map.more).then_some(map.checkpoint)
             }
             Envelope { delta: Some(delta), .. } => {
                 self.subjects.extend(delta.subjects());
+                self.add_own_part(delta.own);
+                if let Some(edits) = delta.own_delta {
+                    let own = apply_self_delta(v1::Self_::decode(&*self.own)?, edits);
+                    self.add_own_part(Some(own.context("a delta for another entry")?));
+                }
                 (!delta.more).then_some(delta.checkpoint)
             }
             Envelope { heartbeat, .. } => heartbeat.map(|it| it.checkpoint),
@@ -249,6 +260,9 @@ impl Agent {
         if let Some(text) = &reached {
             let checkpoint: Checkpoint =
                 text.parse().map_err(|_| anyhow!("invalid checkpoint {text}"))?;
+            if let Some(own) = self.next_own.take() {
+                self.own = own.encode_to_vec();
+            }
             let first = self.checkpoint.replace(checkpoint).map_or(0, |it| it.seq.0 + 1);
             let subjects = std::mem::take(&mut self.subjects).into();
             let content = if is_map { Content::Map } else { Content::Subjects(subjects) };

@@ -1,6 +1,6 @@
 //! The fields of a `SyncFrame` that a simulated agent reads. Decoding whole maps would take the controllers' CPU time.
 
-use cvlan_proto::{StringList, v1};
+use cvlan_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::hash::{DefaultHasher, Hasher};
 use uuid::Uuid;
@@ -34,24 +34,17 @@ pub(super) struct MapHead {
     #[prost(string, tag = "1")]
     pub(super) checkpoint: String,
     #[prost(message, optional, tag = "2")]
-    pub(super) own: Option<OwnHead>,
+    pub(super) own: Option<v1::Self_>,
     #[prost(bool, tag = "4")]
     pub(super) more: bool,
 }
 
 #[derive(prost::Message)]
-pub(super) struct OwnHead {
-    #[prost(message, optional, tag = "13")]
-    pub(super) prefixes: Option<StringList>,
-}
-
-/// Omits the prefixes, because no change of the benchmark touches a route.
-#[derive(prost::Message)]
 pub(super) struct DeltaHead {
     #[prost(string, tag = "1")]
     pub(super) checkpoint: String,
     #[prost(message, optional, tag = "2")]
-    own: Option<OwnRules>,
+    pub(super) own: Option<v1::Self_>,
     #[prost(message, repeated, tag = "3")]
     upserts: Vec<PeerId>,
     #[prost(string, repeated, tag = "4")]
@@ -62,11 +55,14 @@ pub(super) struct DeltaHead {
     relabelled: Option<v1::RelabelledPeers>,
     #[prost(message, optional, tag = "9")]
     names: Option<v1::Names>,
+    #[prost(message, optional, tag = "10")]
+    pub(super) own_delta: Option<v1::SelfDelta>,
 }
 
 impl DeltaHead {
     pub(super) fn subjects(&self) -> impl Iterator<Item = Subject> {
-        let rules = self.own.iter().flat_map(|own| &own.access).flat_map(|access| &access.rules);
+        let own = self.own.iter().chain(self.own_delta.iter().flat_map(|delta| &delta.self_));
+        let rules = own.flat_map(|own| &own.access).flat_map(|access| &access.rules);
         let records = self.names.iter().flat_map(|names| &names.upserts);
         let texts = rules
             .map(|rule| &rule.name)
@@ -84,22 +80,4 @@ impl DeltaHead {
 struct PeerId {
     #[prost(string, tag = "1")]
     node_id: String,
-}
-
-#[derive(prost::Message)]
-struct OwnRules {
-    #[prost(message, optional, tag = "12")]
-    access: Option<RuleNames>,
-}
-
-#[derive(prost::Message)]
-struct RuleNames {
-    #[prost(message, repeated, tag = "2")]
-    rules: Vec<RuleName>,
-}
-
-#[derive(prost::Message)]
-struct RuleName {
-    #[prost(string, tag = "2")]
-    name: String,
 }

@@ -255,7 +255,7 @@ impl<'c> Run<'c> {
         percentile(99)
     }
 
-    /// The worst case of one rule: every machine of the largest tenant needs its rules again.
+    /// The worst case of one rule: it matches every machine of the largest tenant.
     async fn measure_deny(&mut self) -> anyhow::Result<()> {
         let change = self.writer().await?.deny_all().await?;
         let arrival = self.arrivals(std::slice::from_ref(&change)).await?.pop().unwrap_or_default();
