@@ -1,7 +1,7 @@
 //! The views: SQL tables projected from the log, and the list and search queries that they serve.
 //!
 //! ```text
-//!  applied entry ──push──► Writer ── coalesced ≤ 50 ms ──► Views::fold ── one transaction ──► views.db ──► lists, audit
+//!  applied entry ──push──► Writer ── coalesced, ≤ 1 s ──► Views::fold ── one transaction ──► views.db ──► lists, audit
 //!  (state, events)           │                              │ rows: row(state, key) for the touched keys
 //!                            └─ reads what it missed        │ audit: one row per event
 //!                               from the log (History)      └ meta: the checkpoint, as fence

@@ -7,7 +7,7 @@ use crate::id::{Epoch, MemberId, RouteId, Seq};
 use crate::presence::{PresenceCommand, Transition};
 use crate::rng::Rng;
 use crate::route::RouteCommand;
-use crate::sync::agent_feature::{GATEWAYS, LABELS, POLICY, SELF_DELTA};
+use crate::sync::agent_feature::{GATEWAYS, LABELS, LEARNS, POLICY, SELF_DELTA};
 use crate::sync::{Output, SUPPORTED_FEATURES, Session, SharedPeers, View, own_features};
 use crate::testing::fleet::{delete, update};
 use crate::testing::policy::{names, request};
@@ -351,4 +351,17 @@ fn a_revocation_overtakes_a_route_and_keeps_the_checkpoint() {
         cluster.run(update(1, json!({"status": "disabled"})));
         assert!(!agent.session().needs_turn(cluster.view()));
     }
+}
+
+#[test]
+fn an_upgraded_agent_gets_nothing_before_its_resync() {
+    let (mut cluster, _) = large_policy();
+    let mut agent = Agent::new(1, &SUPPORTED_FEATURES);
+    agent.sync(&cluster);
+    cluster.run(delete(5));
+    agent.features.push(LEARNS);
+    agent.fail_over();
+    agent.take_revocations(&cluster);
+    agent.sync(&cluster);
+    assert_eq!((agent.received.sent_ahead, agent.received.maps), (0, 2));
 }

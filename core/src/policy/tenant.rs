@@ -21,6 +21,11 @@ impl TenantState {
         self.policy.as_ref().filter(|policy| !policy.is_default())
     }
 
+    /// The event at which the rules or the routes last changed. As with `routes_revision`, no decision may read it.
+    pub(crate) fn access_revision(&self) -> Seq {
+        self.routes_revision.max(self.policy.as_ref().map(|it| it.revision).unwrap_or_default())
+    }
+
     /// Returns true if a deny or an exception names the term, also in the rules that a rollback would restore.
     pub(crate) fn restricts(&self, term: &Term) -> bool {
         let Some(policy) = &self.policy else { return false };

@@ -4,8 +4,7 @@
 //! and a read, and the agent a sync of its disk.
 
 use super::{SharedPeers, Transfer};
-use crate::id::{NodeId, Seq};
-use std::collections::BTreeSet;
+use crate::id::Seq;
 
 /// In a CVLAN of at most this many nodes, an agent's checkpoint follows every change.
 const PROMPT_NODES_MAX: usize = 256;
@@ -19,14 +18,7 @@ pub(super) struct Deferral {
 
 impl Deferral {
     /// Returns true if this update after the event `from` is not sent. Otherwise the caller has to send it.
-    /// The agent has already lost the peers in `removed`.
-    pub(super) fn defers(
-        &mut self,
-        transfer: &Transfer,
-        from: Seq,
-        removed: &BTreeSet<NodeId>,
-        shared: &SharedPeers,
-    ) -> bool {
+    pub(super) fn defers(&mut self, transfer: &Transfer, from: Seq, shared: &SharedPeers) -> bool {
         let view = &transfer.node;
         let since = self.since.unwrap_or(from);
         // After a failover, an agent needs a full map unless the controller remembers its rules and routes.
@@ -36,7 +28,7 @@ impl Deferral {
         };
 
         let is_deferred =
-            transfer.is_empty(removed) && view.cvlan.names.len() > PROMPT_NODES_MAX && can_resume();
+            transfer.is_empty() && view.cvlan.names.len() > PROMPT_NODES_MAX && can_resume();
         self.since = is_deferred.then_some(since);
         is_deferred
     }
@@ -48,7 +40,7 @@ impl Deferral {
 }
 
 impl Transfer {
-    fn is_empty(&self, removed_ahead: &BTreeSet<NodeId>) -> bool {
+    fn is_empty(&self) -> bool {
         let Self {
             node: _,
             to: _,
@@ -68,7 +60,7 @@ impl Transfer {
             && own_delta.is_none()
             && !names.has_more()
             && upserts.is_empty()
-            && removed.iter().all(|id| removed_ahead.contains(id))
+            && removed.is_empty()
             && relabelled.is_empty()
             && sink.is_none()
     }

@@ -54,7 +54,6 @@ use deferral::Deferral;
 use names::NameParts;
 use own_entry::OwnSync;
 use own_parts::OwnParts;
-use revocations::SentAhead;
 use routes::SinkSync;
 use shared_cvlan::{ENCODED_PEERS_MAX, SharedCvlan};
 use shared_peers::{Blocks, DELTA_FIELD, MAP_FIELD, frame_with_peers};
@@ -172,7 +171,8 @@ pub struct Session {
     /// The session of a poll, which ends with its first map or delta.
     is_poll: bool,
     deferral: Deferral,
-    ahead: SentAhead,
+    /// The last event that was searched for revocations.
+    revoked_through: Seq,
     tracker: MapTracker,
     /// Boxed, because most sessions are idle.
     transfer: Option<Box<Transfer>>,
@@ -205,7 +205,7 @@ impl Session {
             sent: None,
             is_poll: false,
             deferral: Deferral::default(),
-            ahead: SentAhead::default(),
+            revoked_through: Seq::default(),
             tracker: MapTracker::new(Capabilities::default()),
             transfer: None,
             blocks: None,
@@ -389,11 +389,10 @@ impl Session {
             return Some(Due::Output(Output::Send(frame)));
         }
         if self.transfer.is_none() && std::mem::take(&mut self.is_stale) {
-            let removed = std::mem::take(&mut self.ahead).removed;
+            self.revoked_through = Seq::default();
             match self.begin(current, sent, view, shared) {
                 Some(transfer)
-                    if !self.is_poll
-                        && self.deferral.defers(&transfer, sent.seq, &removed, shared) =>
+                    if !self.is_poll && self.deferral.defers(&transfer, sent.seq, shared) =>
                 {
                     self.sent = Some(transfer.to);
                 }
@@ -406,6 +405,7 @@ impl Session {
         if is_heartbeat_due {
             self.last_heartbeat_ms = now_ms;
             self.blocks = None;
+            self.tracker.past = None;
             return Some(Due::Output(Output::Send(self.keepalive(view))));
         }
         None
@@ -483,6 +483,7 @@ impl Session {
                 relabelled,
                 names,
                 self_delta,
+                revoked_through: None,
             })
         };
         if !more {

@@ -59,6 +59,8 @@ pub(super) struct OwnSync {
     /// The CVLAN's prefixes at the last comparison.
     prefixes: Option<Arc<Prefixes>>,
     routes: RouteInputs,
+    /// A gateway's DNS-only devices at the last comparison.
+    dns_only: Option<Digest>,
 }
 
 /// An entry that borrows its lists.
@@ -157,7 +159,9 @@ impl OwnSync {
                 (false, changes.self_entry.is_some(), current.is_gateway() && has_devices)
             }
         };
-        let may_differ = self.routes.update(current, None) || has_device_changes;
+        let has_other_devices =
+            has_device_changes && self.dns_only != dns_only_devices(current).as_ref().map(digest);
+        let may_differ = self.routes.update(current, None) || has_other_devices;
         if !(is_changed || may_differ && self.capabilities.prefixes) {
             return None;
         }
@@ -166,6 +170,7 @@ impl OwnSync {
         let prefixes = if has_prefixes { cvlan.prefixes(current) } else { Arc::default() };
         let earlier_prefixes = self.prefixes.replace(prefixes.clone());
         let head = self.head(current);
+        self.dns_only = head.dns_only.as_ref().map(digest);
         if let Known::Prefixes(known) = self.known
             && !is_changed
             && known == prefixes_checksum(&prefixes.added_to(head.clone()))

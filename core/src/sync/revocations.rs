@@ -1,7 +1,7 @@
 //! Sends the removal of revoked nodes ahead of an update that has to wait.
 //!
 //! Such a delta repeats the agent's checkpoint, which agents of every version accept. It needs no peer visibility, because every
-//! machine of the CVLAN gets every revocation. The next ordinary delta still covers the same events, so a node that is enabled
+//! machine of the CVLAN gets every revocation. The next ordinary delta covers the same events again, so a node that is enabled
 //! in between returns.
 
 use super::dns_only::is_dns_only;
@@ -31,23 +31,17 @@ pub fn revoked_after<'a>(
     candidates.filter(|id| tenant.nodes.get(id).is_none_or(|node| node.status != Status::Active))
 }
 
-/// What a session has sent ahead since its last ordinary update.
-#[derive(Default)]
-pub(super) struct SentAhead {
-    /// The last event that was searched for revocations.
-    through: Seq,
-    pub(super) removed: BTreeSet<NodeId>,
-}
-
 impl Session {
     /// Returns a delta that only removes the peers which were revoked since the last frame.
     pub fn revocations(&mut self, view: View<'_>) -> Option<SyncFrame> {
-        // A poll would end with this delta, and the next poll would get it again.
-        let is_between_transfers = self.transfer.is_none() && !self.is_poll;
-        let sent = self.sent.filter(|sent| is_between_transfers && sent.epoch == view.epoch)?;
+        // A poll would end with this delta, and the next would get it again. An upgraded agent would take it for its resync.
+        if self.transfer.is_some() || self.is_poll || self.tracker.has_legacy_peers {
+            return None;
+        }
+        let sent = self.sent.filter(|sent| sent.epoch == view.epoch)?;
         let current = node_view(view.state, self.node).ok().filter(|it| !it.is_cut_off())?;
 
-        let from = std::mem::replace(&mut self.ahead.through, view.seq).max(sent.seq);
+        let from = std::mem::replace(&mut self.revoked_through, view.seq).max(sent.seq);
         let revoked = revoked_after(&current.tenant, &current.cvlan, from);
         let revoked = revoked.filter(|id| self.can_remove_alone(&current, *id));
         let revoked: BTreeSet<NodeId> = revoked.take(REVOKED_MAX).collect();
@@ -55,10 +49,13 @@ impl Session {
             return None;
         }
 
-        let removed = revoked.iter().map(ToString::to_string).collect();
-        self.ahead.removed.extend(revoked);
         self.deferral.clear();
-        let delta = v1::Delta { checkpoint: sent.to_string(), removed, ..v1::Delta::default() };
+        let delta = v1::Delta {
+            checkpoint: sent.to_string(),
+            removed: revoked.iter().map(ToString::to_string).collect(),
+            revoked_through: Some(view.seq.0),
+            ..v1::Delta::default()
+        };
         Some(SyncFrame { frame: Some(Frame::Delta(delta)) })
     }
 

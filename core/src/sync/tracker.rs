@@ -41,7 +41,7 @@ pub struct MapTracker {
     /// The agent has no map, or none that a delta can start from.
     needs_map: bool,
     /// The agent holds data received by an older version of itself; see [`LEARNS`].
-    has_legacy_peers: bool,
+    pub(super) has_legacy_peers: bool,
     /// The stream is new. A controller of an earlier version may have sent the agent's rules, and
     /// ignored standby subnet routers.
     is_resumed: bool,
@@ -50,6 +50,8 @@ pub struct MapTracker {
     pub(super) visibility: Option<Arc<PeerVisibility>>,
     /// Identifies `visibility`, so that most updates need not ask the shared cache.
     visibility_key: Option<Key>,
+    /// The visibility that a resumed stream was compared with. Holding it keeps it in the cache for the agents that resume next.
+    pub(super) past: Option<Arc<PeerVisibility>>,
     /// The owners of the rules that this tracker last sent. `None` before that, because an earlier controller may have
     /// sent the agent's rules without their owners.
     owners: Option<Vec<UserId>>,
@@ -69,6 +71,7 @@ impl MapTracker {
             is_resumed: false,
             visibility: None,
             visibility_key: None,
+            past: None,
             owners: None,
             is_agent: false,
             has_sent_rules: false,
@@ -124,11 +127,13 @@ impl MapTracker {
             && rules.is_some_and(|rules| !self.capabilities.policy || rules.matches_addresses());
         let mut difference = Vec::new();
         if peers_follow_routes || current.rules_revision() > sent.seq {
-            let past = || shared.past_visibility(current, sent, self.viewer());
-            let Some(base) = previous.clone().or_else(past) else {
+            if previous.is_none() {
+                self.past = shared.past_visibility(current, sent, self.viewer());
+            }
+            let Some(base) = previous.as_ref().or(self.past.as_ref()) else {
                 return Some(self.full_map(current));
             };
-            difference = current.visibility_changes(&base);
+            difference = current.visibility_changes(base);
         }
         if self.is_agent && is_mostly_new(current, &difference) {
             return Some(self.full_map(current));
@@ -136,7 +141,7 @@ impl MapTracker {
         Some(self.delta(current, sent.seq, previous.as_deref(), difference, is_rerouted))
     }
 
-    /// Returns true if the next update takes only microseconds: it needs no new visibility, no rules, and few peers.
+    /// Returns true if neither rules, routes nor the visibility have changed, and only few peers.
     pub fn is_quick(&self, current: &NodeView, sent: Checkpoint, epoch: Epoch) -> bool {
         let scope = &current.cvlan.scope;
         let changes = || scope.changed_after(sent.seq).map(drop);

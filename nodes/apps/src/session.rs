@@ -381,7 +381,9 @@ impl MapSession {
 
         // Older clients rebuild their whole map for a response with profiles.
         let has_new_owner = |peer: &&Arc<Node>| {
-            before.peer_node(peer.id).is_none_or(|known| user_of(known) != user_of(peer))
+            let known =
+                before.peer_node(peer.id).filter(|_| !self.removed_ahead.contains(&peer.id));
+            known.is_none_or(|known| user_of(known) != user_of(peer))
         };
         let introduced: Vec<_> = peers.iter().copied().filter(has_new_owner).collect();
         response.user_profiles = profiles(sources, &introduced);

@@ -261,7 +261,15 @@ impl Controller {
                 assert_eq!(request.headers()["upgrade"], "cvlan-sync/1");
                 tokio::spawn(async move {
                     let io = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
-                    let _ = self.streams.send(Stream { io, decoder: Decoder::default() }).await;
+                    let _ = self
+                        .streams
+                        .send(Stream {
+                            io,
+                            decoder: Decoder::default(),
+                            has_acked: false,
+                            needs_heartbeat: false,
+                        })
+                        .await;
                 });
                 let switching =
                     hyper::Response::builder().status(101).header("connection", "upgrade");
@@ -365,10 +373,15 @@ fn peer(n: u8) -> v1::Peer {
 struct Stream {
     io: TokioIo<hyper::upgrade::Upgraded>,
     decoder: Decoder,
+    has_acked: bool,
+    /// After the first checkpoint, the agent acknowledges only heartbeats.
+    needs_heartbeat: bool,
 }
 
 impl Stream {
     async fn send(&mut self, frame: Frame) {
+        self.needs_heartbeat =
+            matches!(frame, Frame::Delta(_)) || self.has_acked && matches!(frame, Frame::Map(_));
         self.io
             .write_all(&codec::encode(&SyncFrame { frame: Some(frame) }).unwrap())
             .await
@@ -397,6 +410,12 @@ impl Stream {
     }
 
     async fn acked(&mut self, checkpoint: &str) {
+        self.has_acked = true;
+        if self.needs_heartbeat {
+            let heartbeat =
+                v1::Heartbeat { checkpoint: checkpoint.to_owned(), ..Default::default() };
+            self.send(Frame::Heartbeat(heartbeat)).await;
+        }
         loop {
             match self.next().await {
                 Frame::Ack(ack) if ack.checkpoint == checkpoint => return,
@@ -594,25 +613,25 @@ fn machine_enrols_syncs_and_resumes_after_every_restart() {
             (1, 1, true, true)
         );
 
-        // After kill -9 it resumes from its checkpoint with a delta, without a token.
+        // After kill -9 it resumes from the checkpoint of its last change with a delta, without a token.
         drop(agent);
         drop(stream);
         let shown = status(dir.path()).await;
         assert_eq!(
             (shown.checkpoint.as_str(), shown.connected, shown.running),
-            (at(15).as_str(), false, false)
+            (at(12).as_str(), false, false)
         );
         let mut agent = Agent::start(dir.path(), None);
         let config = next_config(&mut requests).await;
-        assert_eq!((config.checkpoint, config.peers.len()), (at(15), 3));
+        assert_eq!((config.checkpoint, config.peers.len()), (at(12), 3));
         let mut stream = next_stream(&mut streams).await;
-        assert_eq!(stream.hello().await.checkpoint, at(15));
+        assert_eq!(stream.hello().await.checkpoint, at(12));
         let removed = vec![peer(1).node_id];
         stream
             .send(Frame::Delta(v1::Delta { checkpoint: at(16), removed, ..v1::Delta::default() }))
             .await;
         let (base, patch) = next_patch(&mut requests).await;
-        assert_eq!((base, patch.removed), (at(15), vec![peer(1).node_id]));
+        assert_eq!((base, patch.removed), (at(12), vec![peer(1).node_id]));
         stream.acked(&at(16)).await;
 
         // The controller fails in the middle of a map, and returns at another checkpoint. No

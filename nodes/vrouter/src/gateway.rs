@@ -292,6 +292,7 @@ impl Gateway {
             about: Host::default(),
             health: health.subscribe(),
             live: self.live.clone(),
+            revoked: Default::default(),
         };
         let update_endpoints = async {
             while addresses.changed().await.is_ok() {

@@ -22,7 +22,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_micros(100);
 type RulesKey = (Epoch, Seq, Seq);
 /// The inputs of a [`PeerVisibility`]: its rules, the last edit of groups, tags, owners and addresses, the set of machines,
 /// and the viewer.
-pub(crate) type Key = (RulesKey, Seq, (usize, Seq), Viewer);
+pub(crate) type Key = (RulesKey, Seq, Option<(usize, Seq)>, Viewer);
 /// The entries of one CVLAN, oldest first.
 type Entries = Mutex<Vec<(Key, Weak<PeerVisibility>)>>;
 
@@ -65,6 +65,8 @@ pub(crate) struct Inputs<'a> {
     /// It has the routes and the routers.
     routes: &'a TenantState,
     routes_revision: Seq,
+    /// The revision of an earlier version of the rules and routes.
+    version: Option<Seq>,
 }
 
 impl<'a> Inputs<'a> {
@@ -75,19 +77,40 @@ impl<'a> Inputs<'a> {
         viewer: Viewer,
     ) -> Self {
         let routes_revision = cvlan.routes_revision;
-        Self { epoch, tenant, cvlan, viewer, policy, routes: tenant, routes_revision }
+        Self {
+            epoch,
+            tenant,
+            cvlan,
+            viewer,
+            policy,
+            routes: tenant,
+            routes_revision,
+            version: None,
+        }
     }
 
-    /// The same machines under an earlier version of the tenant's rules and routes; `None` if that had the default rules.
-    pub(crate) fn under(self, version: &'a TenantState) -> Option<Self> {
-        let routes_revision = self.routes_revision.min(version.routes_revision);
-        Some(Self { policy: version.rules()?, routes: version, routes_revision, ..self })
+    /// The same machines under a version of the tenant's rules and routes that has been replaced since; `None` if that had the
+    /// default rules.
+    pub(crate) fn under(self, earlier: &'a TenantState) -> Option<Self> {
+        let version =
+            Some(earlier.access_revision()).filter(|it| *it < self.tenant.access_revision())?;
+        Some(Self {
+            policy: earlier.rules()?,
+            routes: earlier,
+            routes_revision: self.routes_revision.min(earlier.routes_revision),
+            version: Some(version),
+            ..self
+        })
     }
 
     pub(crate) fn key(&self) -> Key {
         let edited = self.tenant.policy.as_ref().map(|policy| policy.edited).unwrap_or_default();
         let rules = (self.epoch, self.policy.revision, self.routes_revision);
-        (rules, edited, self.cvlan.scope.membership_version(), self.viewer)
+        match self.version {
+            // Any later set of machines serves, because a delta has every machine that changed after the version's end.
+            Some(version) => (rules, version, None, self.viewer),
+            None => (rules, edited, Some(self.cvlan.scope.membership_version()), self.viewer),
+        }
     }
 }
 

@@ -237,3 +237,22 @@ fn deferred_checkpoints_and_failovers_never_leave_a_map_outdated() {
     }
     assert!(deferred > 10, "{deferred}: too few cases");
 }
+
+#[test]
+fn agents_that_resume_long_after_a_failover_share_one_preparation() {
+    let mut network = Network::new(1_024);
+    let [mut early, mut late] = [1, 2].map(|n| Agent::connect(n, &mut network));
+    for port in 1..=40 {
+        network.set_rules(&[PAIR, &format!("more allow tcp/{port} from tag:a to node:n2")]);
+    }
+    assert_eq!(early.reconnect(&mut network), ["delta"]);
+
+    // The machines change, and a live stream gets their visibility.
+    network.run(update(4, json!({"tags": ["a"]})));
+    early.sync(&mut network);
+    late.send_hello(&network);
+    let view = View { epoch: EPOCH, seq: Seq(network.w.seq), state: &network.w.state };
+    assert!(late.session.preparation(view, &network.shared).is_none());
+    assert_eq!(late.sync(&mut network), ["delta"]);
+    assert_eq!(late.map, Agent::connect(2, &mut network).map);
+}

@@ -50,7 +50,7 @@ impl Lane {
     }
 }
 
-/// Each kind waits in a queue of its own, so an edit waits for at most one of each other kind.
+/// Each kind waits in a queue of its own, so an edit waits for the denies, and for at most one of each other kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Edit {
     /// A change that only sets deny rules. It waits for no other kind, not even for the running edit, which then repeats

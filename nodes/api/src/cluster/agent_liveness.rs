@@ -1,7 +1,7 @@
 //! Checks whether the agent of a sync stream is still alive. Used by
 //! `service/duplicate_identity.rs`.
 //!
-//! Agents of every version acknowledge each new checkpoint. A checkpoint that did not exist before the probe began
+//! Agents of every version acknowledge the checkpoint of a heartbeat. A checkpoint that did not exist before the probe began
 //! therefore works as a nonce: neither a half-open connection nor a delayed segment can acknowledge it.
 
 use cvlan_core::id::{Checkpoint, VRouterId};
@@ -31,7 +31,11 @@ impl Liveness {
 
     /// Records an acknowledgement.
     pub fn record_ack(&self, checkpoint: Checkpoint, vrouter: Option<VRouterId>) {
-        self.acked.send_replace(Some((checkpoint, vrouter)));
+        self.acked.send_if_modified(|acked| {
+            *acked = Some((checkpoint, vrouter));
+            // Only a probe needs the notification, which costs more than the rest.
+            self.acked.receiver_count() > 0
+        });
     }
 
     /// Returns true once the agent has acknowledged a checkpoint. A polling agent never does.

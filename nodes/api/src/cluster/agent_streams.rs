@@ -214,9 +214,9 @@ impl Streams {
         let fanout = Arc::<Fanout>::default();
         let running = fanout.clone();
         let streams = Arc::downgrade(self);
-        // A new route may go through a node, and rules turn its agent's missing features into a fault.
+        // The faults of an outdated agent depend on the other nodes.
         let recheck_old_agents = move |batch: &[Arc<Stream>]| {
-            let old = batch.iter().filter(|stream| stream.health().ignores_rules());
+            let old = batch.iter().filter(|stream| stream.health().is_old());
             let old = Vec::from_iter(old.map(|stream| stream.node));
             if let Some(streams) = streams.upgrade().filter(|_| !old.is_empty()) {
                 streams.mark_dirty(old);
@@ -257,10 +257,16 @@ impl Streams {
         if changes.is_everything {
             inner.by_scope.values().for_each(|open| open.fanout.notify(Urgency::Revocation));
         }
+        let mut unsettled = changes.unsettled;
         for (scope, urgency) in changes.scopes {
-            inner.by_scope.get(&scope).inspect(|open| open.fanout.notify(urgency));
+            let Some(OpenScope { fanout, .. }) = inner.by_scope.get(&scope) else { continue };
+            fanout.notify(urgency);
+            if changes.has_rules {
+                let old = fanout.streams().into_iter().filter(|it| it.health().ignores_rules());
+                unsettled.extend(old.map(|stream| stream.node));
+            }
         }
-        for node in changes.unsettled {
+        for node in unsettled {
             if inner.by_node.contains_key(&node) {
                 inner.dirty.insert(node);
                 self.dirty.notify_one();

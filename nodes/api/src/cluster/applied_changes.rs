@@ -1,4 +1,4 @@
-//! What applied events mean for the streams. Raft's thread collects it, and takes no lock that a stream holds.
+//! What applied events mean for the streams. Raft's thread only collects it, and never touches a stream.
 
 use crate::cluster::agent_streams::Scope;
 use crate::cluster::fanout::Urgency;
@@ -18,6 +18,8 @@ pub(super) struct AppliedChanges {
     /// A snapshot was installed, so anything may have changed.
     pub(super) is_everything: bool,
     pub(super) scopes: BTreeMap<Scope, Urgency>,
+    /// Rules or routes have changed, which can turn an agent's missing features into a fault.
+    pub(super) has_rules: bool,
     /// Nodes whose state in the log has to be compared with their stream.
     pub(super) unsettled: BTreeSet<NodeId>,
     pub(super) deleted: Vec<NodeId>,
@@ -44,6 +46,9 @@ impl AppliedChanges {
 
         let changes = Self {
             is_everything: false,
+            has_rules: events
+                .iter()
+                .any(|it| matches!(it.body, Some(Body::Policy(_) | Body::Route(_)))),
             scopes: scopes.collect(),
             unsettled: transitioned.chain(routers).collect(),
             deleted: events.iter().filter_map(deleted_node).collect(),
@@ -53,6 +58,7 @@ impl AppliedChanges {
 
     pub(super) fn merge(&mut self, later: Self) {
         self.is_everything |= later.is_everything;
+        self.has_rules |= later.has_rules;
         for (scope, urgency) in later.scopes {
             let known = self.scopes.entry(scope).or_default();
             *known = urgency.max(*known);

@@ -15,11 +15,12 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How long changes are coalesced after the first.
 pub const COALESCE_DELAY: Duration = Duration::from_millis(20);
@@ -33,6 +34,8 @@ const BATCH_MIN: usize = 32;
 const TURNS_PER_CORE: usize = 8;
 /// Maximum number of preparations that one update waits for, while further changes outdate them.
 const PREPARATIONS_MAX: usize = 2;
+/// A stream that cannot send its revocations within this time gives up its turn, so that it delays no other.
+const HOLD_MAX: Duration = Duration::from_millis(50);
 
 /// What an event has done to a CVLAN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +81,10 @@ impl Fanout {
         streams.is_empty()
     }
 
+    pub(super) fn streams(&self) -> Vec<Arc<Stream>> {
+        self.streams.lock().values().cloned().collect()
+    }
+
     pub(super) fn notify(&self, urgency: Urgency) {
         match urgency {
             Urgency::Change => self.changed.notify_one(),
@@ -112,7 +119,7 @@ impl Fanout {
     async fn wake_all(&self, on_wake: impl Fn(&[Arc<Stream>])) -> Instant {
         let started = Instant::now();
         // A stream that opens later reads the newest state anyway.
-        let streams = Vec::from_iter(self.streams.lock().values().cloned());
+        let streams = self.streams();
         for batch in streams.chunks(streams.len().div_ceil(BATCHES_MAX).max(BATCH_MIN)) {
             batch.iter().for_each(|stream| stream.wake.notify_one());
             on_wake(batch);
@@ -133,22 +140,33 @@ pub struct Turn {
     was_woken: bool,
 }
 
+async fn enqueue(fanout: Arc<Fanout>, delay: Duration) -> Option<OwnedSemaphorePermit> {
+    if !delay.is_zero() {
+        sleep(delay).await;
+    }
+    // Neither the semaphore nor the channel is ever closed.
+    let permit = fanout.turns.clone().acquire_owned().await.ok();
+    yield_now().await;
+    let _ = fanout.is_revoking.subscribe().wait_for(|is_revoking| !is_revoking).await;
+    permit
+}
+
 impl Turn {
     /// Joins the queue after `delay`.
     pub(super) fn new(stream: Arc<Stream>, peers: Arc<SharedPeers>, delay: Duration) -> Self {
-        let fanout = stream.fanout.clone();
-        let queued = async move {
-            if !delay.is_zero() {
-                sleep(delay).await;
-            }
-            // Neither the semaphore nor the channel is ever closed.
-            let permit = fanout.turns.clone().acquire_owned().await.ok();
-            yield_now().await;
-            let _ = fanout.is_revoking.subscribe().wait_for(|is_revoking| !is_revoking).await;
-            permit
-        };
-        let queued = Some(queued.boxed());
+        let queued = Some(enqueue(stream.fanout.clone(), delay).boxed());
         Self { stream, peers, queued, permit: None, job: None, preparations: 0, was_woken: false }
+    }
+
+    /// Runs a write of the stream.
+    pub async fn keep_during<T>(&mut self, write: impl Future<Output = T>) -> T {
+        let mut write = pin!(write);
+        if let Ok(result) = timeout(HOLD_MAX, &mut write).await {
+            return result;
+        }
+        self.permit = None;
+        self.queued = Some(enqueue(self.stream.fanout.clone(), Duration::ZERO).boxed());
+        write.await
     }
 
     /// Returns true when the stream may build its update, and false if it is woken before. What `find` returns runs first, on a

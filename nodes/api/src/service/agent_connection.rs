@@ -17,8 +17,8 @@ use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::node::Node;
 use cvlan_core::sync::{Preparation, SharedPeers, View};
 use cvlan_raft::Head;
-use futures_util::FutureExt as _;
-use futures_util::future::Fuse;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -46,8 +46,8 @@ pub struct AgentConnection {
     pub source: IpAddr,
     is_primary: bool,
     is_contested: bool,
-    /// It stays registered between signals, because all connections share its channels.
-    redirected: Fuse<Redirected>,
+    /// All connections share its channels. In this set it stays registered, and is polled only after a notification.
+    redirected: FuturesUnordered<Redirected>,
 }
 
 type Redirected = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
@@ -88,7 +88,7 @@ impl AgentConnection {
             source,
             is_primary,
             is_contested,
-            redirected: redirected(app).fuse(),
+            redirected: FuturesUnordered::from_iter([redirected(app)]),
         }
     }
 
@@ -152,7 +152,7 @@ impl AgentConnection {
     pub async fn next_signal(&mut self) -> Signal {
         tokio::select! {
             biased;
-            () = &mut self.redirected => Signal::Redirect,
+            _ = self.redirected.next() => Signal::Redirect,
             () = self.stream.wake.notified() => Signal::Changed,
             () = self.stream.liveness.probed.notified() => Signal::Probed,
         }

@@ -49,6 +49,7 @@ mod site;
 mod sso;
 mod step_ca;
 mod sync;
+mod sync_deltas;
 mod tenant_webhook;
 mod totp;
 mod trust;

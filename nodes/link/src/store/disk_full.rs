@@ -8,7 +8,7 @@
 //! After a restart in that state, the agent starts from the disk's copy, and a controller sends the
 //! changes since then.
 
-use super::{Store, StoreError};
+use super::{Store, StoreError, write_unsaved};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, Transaction};
 use std::time::{Duration, Instant};
@@ -30,11 +30,15 @@ impl Store {
     ) -> Result<(), StoreError> {
         let unsaved = self.unsaved.take();
         let result = self.commit(|tx| {
-            unsaved.iter().try_for_each(|unsaved| unsaved.write(tx))?;
+            unsaved.iter().try_for_each(|unsaved| write_unsaved(tx, unsaved))?;
             change(tx)
         });
         self.unsaved = unsaved.filter(|_| result.is_err());
         result
+    }
+
+    pub(super) fn save_unsaved(&mut self) -> Result<(), StoreError> {
+        if self.unsaved.is_some() { self.change(|_| Ok(())) } else { Ok(()) }
     }
 
     fn commit(

@@ -492,9 +492,15 @@ impl Store {
 
     /// Stores an update from the sync stream: peers and checkpoint, in one transaction.
     pub fn apply_effect(&mut self, effect: &Effect) -> Result<(), StoreError> {
-        if self.apply_in_memory(effect)? {
+        let is_due = self.learns || self.unsaved.as_ref().is_some_and(Unsaved::is_due);
+        if !is_due && let Some(later) = Unsaved::of(effect, |id| self.peer(id))? {
+            match &mut self.unsaved {
+                Some(unsaved) => unsaved.extend(later),
+                None => self.unsaved = Some(later),
+            }
             return Ok(());
         }
+
         let learned = match effect {
             Effect::Replace { checkpoint, .. }
             | Effect::Patch { checkpoint, .. }
@@ -540,6 +546,14 @@ impl Store {
             },
         );
         Ok(row.optional()?.unwrap_or_default())
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        if let Err(error) = self.save_unsaved() {
+            tracing::warn!("cannot store the endpoints of peers: {error}");
+        }
     }
 }
 
@@ -632,6 +646,15 @@ fn write_effect(tx: &Transaction<'_>, effect: &Effect) -> rusqlite::Result<()> {
         }
         Effect::Redirect { .. } | Effect::Bye { .. } => Ok(()),
     }
+}
+
+fn write_unsaved(tx: &Transaction<'_>, unsaved: &Unsaved) -> rusqlite::Result<()> {
+    write_peers(tx, unsaved.peers.values())?;
+    tx.execute(
+        "UPDATE position SET checkpoint = ?, deltas = deltas + ?",
+        params![unsaved.checkpoint.to_string(), unsaved.deltas as i64],
+    )?;
+    features::mark_synced(tx, &unsaved.checkpoint)
 }
 
 fn write_urls(tx: &Transaction<'_>, urls: &[String]) -> rusqlite::Result<()> {

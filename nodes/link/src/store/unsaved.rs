@@ -4,11 +4,9 @@
 //! Every other change stores them too, so the database is always the state at its own checkpoint. After a crash, a controller
 //! sends the endpoints again.
 
-use super::{Store, StoreError, features, write_peers};
 use crate::sync::Effect;
 use cvlan_base::id::Checkpoint;
 use cvlan_proto::v1;
-use rusqlite::{Transaction, params};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
@@ -25,19 +23,11 @@ pub(super) struct Unsaved {
 }
 
 impl Unsaved {
-    pub(super) fn write(&self, tx: &Transaction<'_>) -> rusqlite::Result<()> {
-        write_peers(tx, self.peers.values())?;
-        tx.execute(
-            "UPDATE position SET checkpoint = ?, deltas = deltas + ?",
-            params![self.checkpoint.to_string(), self.deltas as i64],
-        )?;
-        features::mark_synced(tx, &self.checkpoint)
-    }
-}
-
-impl Store {
-    /// Applies the effect in memory, unless it has to be durable. Returns true if it was applied.
-    pub(super) fn apply_in_memory(&mut self, effect: &Effect) -> Result<bool, StoreError> {
+    /// Returns `None` if the effect has to be durable. `known` looks a peer up.
+    pub(super) fn of<E>(
+        effect: &Effect,
+        known: impl Fn(&Uuid) -> Result<Option<v1::Peer>, E>,
+    ) -> Result<Option<Self>, E> {
         let (checkpoint, upserts) = match effect {
             Effect::Advance(checkpoint) => (*checkpoint, None),
             Effect::Patch { checkpoint, own: None, upserts, removed, names }
@@ -45,51 +35,36 @@ impl Store {
             {
                 (*checkpoint, Some(upserts))
             }
-            _ => return Ok(false),
+            _ => return Ok(None),
         };
-        let is_due =
-            self.unsaved.as_ref().is_some_and(|it| it.since.elapsed() >= ENDPOINTS_AGE_MAX);
-        if is_due || self.learns {
-            return Ok(false);
-        }
 
-        let mut moved = Vec::new();
+        let mut peers = BTreeMap::new();
         for peer in upserts.into_iter().flatten() {
             let id = Uuid::parse_str(&peer.node_id).unwrap_or_default();
             let endpoints = peer.endpoints.clone();
-            match self.peer(&id)?.map(|known| v1::Peer { endpoints, ..known }) {
-                Some(known) if known == *peer => moved.push((id, known)),
-                _ => return Ok(false),
-            }
+            match known(&id)?.map(|known| v1::Peer { endpoints, ..known }) {
+                Some(moved) if moved == *peer => peers.insert(id, moved),
+                _ => return Ok(None),
+            };
         }
-
-        let unsaved = self.unsaved.get_or_insert_with(|| Unsaved {
-            since: Instant::now(),
-            checkpoint,
-            deltas: 0,
-            peers: BTreeMap::new(),
-        });
-        unsaved.checkpoint = checkpoint;
-        unsaved.deltas += u64::from(upserts.is_some());
-        unsaved.peers.extend(moved);
-        Ok(true)
+        let deltas = u64::from(upserts.is_some());
+        Ok(Some(Self { since: Instant::now(), checkpoint, deltas, peers }))
     }
 
-    pub(super) fn save_unsaved(&mut self) -> Result<(), StoreError> {
-        if self.unsaved.is_some() { self.change(|_| Ok(())) } else { Ok(()) }
+    pub(super) fn is_due(&self) -> bool {
+        self.since.elapsed() >= ENDPOINTS_AGE_MAX
     }
-}
 
-impl Drop for Store {
-    fn drop(&mut self) {
-        if let Err(error) = self.save_unsaved() {
-            tracing::warn!("cannot store the endpoints of peers: {error}");
-        }
+    pub(super) fn extend(&mut self, later: Self) {
+        self.checkpoint = later.checkpoint;
+        self.deltas += later.deltas;
+        self.peers.extend(later.peers);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::Store;
     use super::super::tests::{cp, own, peer};
     use super::*;
     use cvlan_base::rng::Rng;

@@ -12,7 +12,7 @@
 use super::codec::{self, Decoder};
 use super::discovery::Discovery;
 use super::poll::is_middlebox_error;
-use super::session::{Effect, Session, Stored};
+use super::session::{Effect, RevokedThrough, Session, Stored};
 use crate::URLS_MAX;
 use crate::backoff::Backoff;
 use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPERSEDED, UNKNOWN};
@@ -103,6 +103,8 @@ pub struct Follow {
     pub health: watch::Receiver<v1::Health>,
     /// Publishes the state of the stream.
     pub live: watch::Sender<SyncStatus>,
+    /// Starts empty.
+    pub revoked: RevokedThrough,
 }
 
 /// A machine's host name and operating system.
@@ -280,7 +282,7 @@ impl Follow {
                 return ended;
             }
         };
-        let session = Session::new(sink.checkpoint()?);
+        let session = Session::resume(sink.checkpoint()?, self.revoked.clone());
         let mut wire = Wire::new(stream);
         let endpoints = self.endpoints.borrow_and_update().clone();
         let mut hello = session.hello(endpoints);
@@ -334,7 +336,6 @@ impl Follow {
         learned: &Discovery,
     ) -> Result<StreamEnd, StoreError> {
         let (mut received, mut received_at, mut sent_at) = (false, Instant::now(), Instant::now());
-        let mut acked = None;
         self.running.mark_changed();
         // Send the health even if nothing is wrong: the controller may hold stale faults.
         self.health.mark_changed();
@@ -349,6 +350,8 @@ impl Follow {
                         return Ok(ended);
                     }
                     learned.compare(session.controllers.take());
+                    // A heartbeat may ask for the acknowledgement of a checkpoint that is already running.
+                    self.running.mark_changed();
                     continue;
                 }
                 Ok(()) = self.endpoints.changed() => {
@@ -357,14 +360,8 @@ impl Follow {
                 }
                 Ok(()) = self.running.changed() => {
                     let running = *self.running.borrow_and_update();
-                    match running.filter(|running| acked != Some(*running)) {
-                        Some(running) => {
-                            acked = Some(running);
-                            let ack = v1::Ack { checkpoint: running.to_string() };
-                            wire.send(SyncFrame { frame: Some(Frame::Ack(ack)) }).await
-                        }
-                        None => continue,
-                    }
+                    let Some(ack) = session.ack(running) else { continue };
+                    wire.send(ack).await
                 }
                 Ok(()) = self.health.changed() => {
                     let health = Some(self.health.borrow_and_update().clone());
@@ -616,6 +613,7 @@ mod tests {
             about: Host::default(),
             health: health_rx,
             live,
+            revoked: RevokedThrough::default(),
         };
         (follow, Ends { endpoints, running, health })
     }

@@ -13,12 +13,14 @@
 
 use crate::network_map::MapName;
 use crate::{NAMES_MAX, PEERS_MAX};
-use cvlan_base::id::Checkpoint;
+use cvlan_base::id::{Checkpoint, Seq};
 use cvlan_base::policy::access::merge_self_entries;
 use cvlan_base::sync::SUPPORTED_FEATURES;
 use cvlan_base::sync::self_delta::apply_self_delta;
 use cvlan_base::version;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use uuid::Uuid;
 
 /// The effect of a frame.
@@ -138,9 +140,14 @@ struct Parts {
     names: v1::Names,
 }
 
+/// The newest event whose revocations the agent has applied ahead of its checkpoint. Its streams share it.
+#[derive(Clone, Debug, Default)]
+pub struct RevokedThrough(Arc<Mutex<Option<Checkpoint>>>);
+
 /// The protocol state of one stream.
 pub struct Session {
     have: Option<Checkpoint>,
+    revoked: RevokedThrough,
     parts: Option<Parts>,
     /// The last received checksum of the controller list.
     pub(super) controllers: Option<u32>,
@@ -148,6 +155,9 @@ pub struct Session {
     pub(super) relays: Option<v1::Relays>,
     /// The desired version from the last heartbeat.
     pub(super) upgrade: Option<Option<v1::Upgrade>>,
+    /// Controllers read only the first acknowledgement, and those of heartbeats, by which they detect clones.
+    owes_ack: bool,
+    acked: Option<Checkpoint>,
     /// Those of the last patch.
     edits: Edits,
 }
@@ -155,8 +165,23 @@ pub struct Session {
 impl Session {
     /// Creates a session for an agent that is synced up to `have`.
     pub fn new(have: Option<Checkpoint>) -> Self {
+        Self::resume(have, RevokedThrough::default())
+    }
+
+    /// Like `new`, after earlier streams of the same agent.
+    pub fn resume(have: Option<Checkpoint>, revoked: RevokedThrough) -> Self {
         let (parts, controllers, relays, upgrade, edits) = Default::default();
-        Self { have, parts, controllers, relays, upgrade, edits }
+        Self {
+            have,
+            revoked,
+            parts,
+            controllers,
+            relays,
+            upgrade,
+            owes_ack: true,
+            acked: None,
+            edits,
+        }
     }
 
     /// The first frame to send.
@@ -177,7 +202,8 @@ impl Session {
         match frame.frame {
             Some(Frame::Map(map)) => {
                 let checkpoint = parse(&map.checkpoint)?;
-                self.check_monotonic(checkpoint)?;
+                check_monotonic(self.have, checkpoint)?;
+                check_monotonic(*self.revoked.0.lock(), checkpoint)?;
                 let part = Parts {
                     checkpoint,
                     full: true,
@@ -194,7 +220,8 @@ impl Session {
                 if self.have.is_none_or(|have| have.epoch != checkpoint.epoch) {
                     return Err(SessionError::NoBase(checkpoint));
                 }
-                self.check_monotonic(checkpoint)?;
+                check_monotonic(self.have, checkpoint)?;
+                self.check_revocations(checkpoint, delta.revoked_through)?;
                 let removed =
                     delta.removed.iter().filter_map(|id| Uuid::parse_str(id).ok()).collect();
                 let part = Parts {
@@ -212,6 +239,7 @@ impl Session {
                 self.add_part(part, delta.more)
             }
             Some(Frame::Heartbeat(heartbeat)) => {
+                self.owes_ack = true;
                 self.controllers = Some(heartbeat.controllers);
                 self.upgrade = Some(heartbeat.upgrade);
                 let checkpoint = parse(&heartbeat.checkpoint)?;
@@ -242,6 +270,15 @@ impl Session {
         }
     }
 
+    /// Returns the acknowledgement to send, now that the data plane runs this checkpoint.
+    pub(super) fn ack(&mut self, running: Option<Checkpoint>) -> Option<SyncFrame> {
+        let running = running.filter(|_| self.owes_ack)?;
+        self.owes_ack = Some(running) != self.have;
+        let ack = v1::Ack { checkpoint: running.to_string() };
+        let is_new = self.acked.replace(running) != Some(running);
+        is_new.then_some(SyncFrame { frame: Some(Frame::Ack(ack)) })
+    }
+
     /// Adds the results of the last delta's edits to its patch. Returns false if they are not for this stored data. The next
     /// stream then delivers whole entries.
     pub fn complete<S: Stored>(
@@ -265,13 +302,19 @@ impl Session {
         Ok(true)
     }
 
-    fn check_monotonic(&self, got: Checkpoint) -> Result<(), SessionError> {
-        match self.have {
-            Some(have) if have.epoch == got.epoch && got.seq < have.seq => {
-                Err(SessionError::Regressed { have, got })
-            }
-            Some(_) | None => Ok(()),
+    /// A delta that only removes peers is safe from any controller. Any other must not be older than those removals.
+    fn check_revocations(
+        &self,
+        delta: Checkpoint,
+        through: Option<u64>,
+    ) -> Result<(), SessionError> {
+        let mut revoked = self.revoked.0.lock();
+        let Some(seq) = through.map(Seq) else { return check_monotonic(*revoked, delta) };
+        let through = Checkpoint { seq, ..delta };
+        if check_monotonic(*revoked, through).is_ok() {
+            *revoked = Some(through);
         }
+        Ok(())
     }
 
     fn add_part(&mut self, mut part: Parts, more: bool) -> Result<Option<Effect>, SessionError> {
@@ -313,6 +356,15 @@ impl Session {
         } else {
             Effect::Patch { checkpoint, own, upserts: peers, removed, names }
         }))
+    }
+}
+
+fn check_monotonic(have: Option<Checkpoint>, got: Checkpoint) -> Result<(), SessionError> {
+    match have {
+        Some(have) if have.epoch == got.epoch && got.seq < have.seq => {
+            Err(SessionError::Regressed { have, got })
+        }
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -423,6 +475,53 @@ mod tests {
             let got = session.handle(frame).map_err(|error| error.code());
             assert_eq!(got, expected, "{name}, step {at}");
         }
+    }
+
+    #[test]
+    fn only_the_first_checkpoint_and_heartbeats_are_acknowledged() {
+        let mut session = Session::new(Some(cp(A, 1)));
+        let heartbeat = |seq| {
+            let checkpoint = cp(A, seq).to_string();
+            frame(Frame::Heartbeat(v1::Heartbeat { checkpoint, ..Default::default() }))
+        };
+        assert!(session.ack(Some(cp(A, 1))).is_some());
+        // The frame, the running checkpoint after it, and whether that is acknowledged.
+        for (received, running, is_acked) in [
+            (Some(delta(cp(A, 2), &[1], &[], false)), 2, false),
+            (Some(heartbeat(2)), 2, true),
+            (Some(heartbeat(2)), 2, false),
+            (Some(heartbeat(4)), 2, false),
+            (Some(delta(cp(A, 5), &[1], &[], false)), 4, true),
+            (None, 5, true),
+            (Some(delta(cp(A, 6), &[1], &[], false)), 6, false),
+        ] {
+            received.into_iter().for_each(|frame| drop(session.handle(frame).unwrap()));
+            assert_eq!(session.ack(Some(cp(A, running))).is_some(), is_acked, "{running}");
+        }
+    }
+
+    #[test]
+    fn a_lagging_controller_cannot_restore_a_peer_that_was_removed_ahead() {
+        let revoked = RevokedThrough::default();
+        let accepts =
+            |sent| Session::resume(Some(cp(A, 100)), revoked.clone()).handle(sent).is_ok();
+        let ahead = |through| {
+            let checkpoint = cp(A, 100).to_string();
+            let removed = vec![peer(1).node_id];
+            let revoked_through = Some(through);
+            frame(Frame::Delta(v1::Delta {
+                checkpoint,
+                removed,
+                revoked_through,
+                ..Default::default()
+            }))
+        };
+        assert!(accepts(ahead(103)) && accepts(ahead(101)));
+        for (at, is_accepted) in [(cp(A, 102), false), (cp(A, 103), true)] {
+            assert_eq!(accepts(delta(at, &[1], &[], false)), is_accepted);
+            assert_eq!(accepts(map(at, &[1], false)), is_accepted);
+        }
+        assert!(accepts(map(cp(B, 1), &[1], false)), "a restored controller has a new epoch");
     }
 
     #[test]

@@ -209,7 +209,14 @@ impl Controller {
         let streams = self.streams.clone();
         tokio::spawn(async move {
             let io = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
-            let _ = streams.send(Stream { io, decoder: Decoder::default() }).await;
+            let _ = streams
+                .send(Stream {
+                    io,
+                    decoder: Decoder::default(),
+                    has_acked: false,
+                    needs_heartbeat: false,
+                })
+                .await;
         });
         let switching = hyper::Response::builder().status(101).header("connection", "upgrade");
         switching.header("upgrade", "cvlan-sync/1").body(Full::default()).unwrap()
@@ -220,10 +227,15 @@ impl Controller {
 pub struct Stream {
     io: TokioIo<Upgraded>,
     decoder: Decoder,
+    has_acked: bool,
+    /// After the first checkpoint, the agent acknowledges only heartbeats.
+    needs_heartbeat: bool,
 }
 
 impl Stream {
     pub async fn send(&mut self, frame: Frame) {
+        self.needs_heartbeat =
+            matches!(frame, Frame::Delta(_)) || self.has_acked && matches!(frame, Frame::Map(_));
         let bytes = codec::encode(&SyncFrame { frame: Some(frame) }).unwrap();
         self.io.write_all(&bytes).await.unwrap();
         self.io.flush().await.unwrap();
@@ -250,6 +262,12 @@ impl Stream {
     }
 
     pub async fn acked(&mut self, checkpoint: &str) {
+        self.has_acked = true;
+        if self.needs_heartbeat {
+            let heartbeat =
+                v1::Heartbeat { checkpoint: checkpoint.to_owned(), ..Default::default() };
+            self.send(Frame::Heartbeat(heartbeat)).await;
+        }
         loop {
             match self.next().await {
                 Frame::Ack(ack) if ack.checkpoint == checkpoint => return,

@@ -96,3 +96,19 @@ async fn a_stream_keeps_its_place_and_its_wake_up_across_a_revocation() {
     drop(first);
     assert_eq!(streams[0].wake.notified().now_or_never(), Some(()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_do_not_read_hold_no_turn() {
+    let mut streams = open(&Arc::default(), 1, (TURNS_PER_CORE * *CORES + 1) as u128);
+    let reading = streams.pop().unwrap();
+    let stuck = streams.iter().map(|stream| async {
+        let mut turn = stream.queue(Duration::ZERO);
+        assert_eq!(turn.wait(|_| None).now_or_never(), None);
+        turn.keep_during(std::future::pending::<()>()).await
+    });
+    let (mut turn, started) = (reading.queue(Duration::from_millis(1)), Instant::now());
+    tokio::select! {
+        _ = futures_util::future::join_all(stuck) => panic!("a write has ended"),
+        _ = timeout(SPACING_MAX, turn.wait(|_| None)) => assert_eq!(started.elapsed(), HOLD_MAX),
+    }
+}

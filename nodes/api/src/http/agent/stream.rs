@@ -7,7 +7,7 @@
 //!  write ◄── frame ◄──────────────────────────────────────────────── poll until it has nothing to send
 //! ```
 //! The write provides back-pressure: nothing is generated for an agent that does not read. Only one
-//! part of a map is in memory. Futures that hold a frame are boxed, so that an idle stream's task stays small.
+//! part of a map is in memory. No frame is held across an await, so that an idle stream's task stays small.
 
 use crate::base::clock::now_ms;
 use crate::base::counters::Sent;
@@ -168,6 +168,12 @@ struct Stream<T> {
     read: BytesMut,
 }
 
+struct EncodedFrame {
+    bytes: Vec<u8>,
+    /// It closes the stream.
+    is_last: bool,
+}
+
 /// A running session, and the work that it has pending.
 struct SyncProgress {
     session: Session,
@@ -274,12 +280,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             }
 
             self.handle_frames(&mut sync, first.take().map(|hello| *hello))?;
-            self.run_due_checks(&mut sync);
             // An acknowledgement or a heartbeat of the agent needs no look at the state.
-            let is_idle =
-                std::mem::take(&mut has_only_read) && !sync.session.has_output(sync.now());
-            if !is_idle && Box::pin(self.write_pending(&mut sync)).await?.is_break() {
-                return Ok(());
+            if !std::mem::take(&mut has_only_read) || sync.session.has_output(sync.now()) {
+                self.run_due_checks(&mut sync);
+                if self.write_pending(&mut sync).await?.is_break() {
+                    return Ok(());
+                }
             }
 
             let deadline = sync.started + Duration::from_millis(sync.session.deadline());
@@ -291,8 +297,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 biased;
                 signal = self.connection.next_signal() => match signal {
                     Signal::Changed => sync.session.wake(),
-                    Signal::Probed => sync.is_probed = true,
-                    Signal::Redirect => return Box::pin(self.send(redirect(&self.app))).await,
+                    Signal::Probed => {
+                        // The heartbeat could not carry the nonce past a change whose round has not come yet.
+                        sync.session.wake();
+                        sync.is_probed = true;
+                    }
+                    Signal::Redirect => break,
                 },
                 () = &mut timer => {}
                 read = self.io.read_buf(&mut self.read) => match read? {
@@ -301,6 +311,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 },
             }
         }
+        self.send(redirect(&self.app)).await
     }
 
     fn needs_turn(&self, session: &Session) -> bool {
@@ -316,7 +327,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         loop {
             let revocations = session.revocations(view_of(&self.app.log.head()));
             if let Some(frame) = revocations {
-                self.send(frame).await?;
+                turn.keep_during(self.send(frame)).await?;
             }
             let preparation = |view: View<'_>, peers: &_| session.preparation(view, peers);
             if self.connection.wait_turn(&mut turn, preparation).await || !self.needs_turn(session)
@@ -334,13 +345,21 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             Box::pin(self.wait_turn(sync)).await?;
         }
 
-        if let Some(bye) = self.write_due_frames(sync).await? {
-            return self.send(bye).await.map(ControlFlow::Break);
+        // Nothing limits how many streams receive a full map at once; each holds one part of it. A limit would need a
+        // per-tenant share, or slow readers would delay all others.
+        while let Some(frame) = self.next_frame(sync) {
+            write(&mut self.io, &frame.bytes).await?;
+            if frame.is_last {
+                return Ok(ControlFlow::Break(()));
+            }
+            if !sync.session.has_output(sync.now()) {
+                break;
+            }
         }
 
         if sync.session.is_idle() && std::mem::take(&mut sync.is_probed) {
-            let heartbeat = sync.session.keepalive(view_of(&self.app.log.head()));
-            self.send(heartbeat).await?;
+            let heartbeat = self.encode(sync.session.keepalive(view_of(&self.app.log.head())));
+            write(&mut self.io, &heartbeat).await?;
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -390,49 +409,38 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         }
     }
 
-    /// Writes until the session has nothing to send. Returns the frame that closes the stream, if there is one.
-    ///
-    /// Nothing limits how many streams receive a full map at once; each holds one part of it. A limit would need a
-    /// per-tenant share, or slow readers would delay all others.
-    async fn write_due_frames(&mut self, sync: &mut SyncProgress) -> io::Result<Option<SyncFrame>> {
-        loop {
-            if self.connection.stream.is_superseded() {
-                if self.connection.update_role() {
-                    // Another vrouter is active now, and this one continues as a standby.
-                    sync.session.wake();
-                    continue;
-                }
+    /// Returns `None` if the session has nothing to send.
+    fn next_frame(&mut self, sync: &mut SyncProgress) -> Option<EncodedFrame> {
+        while self.connection.stream.is_superseded() {
+            if !self.connection.update_role() {
                 let bye = v1::Bye { code: "superseded".into(), detail: SUPERSEDED.into() };
-                return Ok(Some(SyncFrame { frame: Some(Frame::Bye(bye)) }));
+                let bytes = self.encode(SyncFrame { frame: Some(Frame::Bye(bye)) });
+                return Some(EncodedFrame { bytes, is_last: true });
             }
-
-            let output = {
-                // Do not hold the state while writing to a slow agent.
-                let head = self.app.log.head();
-                let view = view_of(&head);
-                match self.connection.is_replaced(&head.state) {
-                    true => Some(SharedOutput::Other(bye_replaced())),
-                    false => sync.session.poll_shared(sync.now(), view, &self.app.streams.peers),
-                }
-            };
-
-            match output {
-                Some(SharedOutput::Map(part)) => {
-                    self.app.metrics.sent(Sent::Map);
-                    write(&mut self.io, &part).await?;
-                }
-                Some(SharedOutput::Delta(part)) => {
-                    self.app.metrics.sent(Sent::Delta);
-                    write(&mut self.io, &part).await?;
-                }
-                Some(SharedOutput::Other(Output::Send(frame))) => self.send(frame).await?,
-                Some(SharedOutput::Other(Output::Close(frame))) => return Ok(Some(frame)),
-                None => return Ok(None),
-            }
-            if !sync.session.has_output(sync.now()) {
-                return Ok(None);
-            }
+            // Another vrouter is active now, and this one continues as a standby.
+            sync.session.wake();
         }
+
+        let head = self.app.log.head();
+        let output = match self.connection.is_replaced(&head.state) {
+            true => SharedOutput::Other(bye_replaced()),
+            false => {
+                sync.session.poll_shared(sync.now(), view_of(&head), &self.app.streams.peers)?
+            }
+        };
+        let is_last = matches!(output, SharedOutput::Other(Output::Close(_)));
+        let bytes = match output {
+            SharedOutput::Map(part) => {
+                self.app.metrics.sent(Sent::Map);
+                part
+            }
+            SharedOutput::Delta(part) => {
+                self.app.metrics.sent(Sent::Delta);
+                part
+            }
+            SharedOutput::Other(Output::Send(frame) | Output::Close(frame)) => self.encode(frame),
+        };
+        Some(EncodedFrame { bytes, is_last })
     }
 
     /// Takes a complete frame from the read buffer, if there is one.
@@ -459,7 +467,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         Ok(Some(frame))
     }
 
-    async fn send(&mut self, mut frame: SyncFrame) -> io::Result<()> {
+    /// The future holds only the encoded bytes.
+    fn send(&mut self, frame: SyncFrame) -> impl Future<Output = io::Result<()>> {
+        let bytes = self.encode(frame);
+        async move { write(&mut self.io, &bytes).await }
+    }
+
+    fn encode(&self, mut frame: SyncFrame) -> Vec<u8> {
         if let Some(Frame::Relays(relays)) = &mut frame.frame {
             relays.offloads_off = self.app.site.offloads_off.clone();
         }
@@ -477,11 +491,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             )
             | None => {}
         }
-
-        let bytes = frame.encode_length_delimited_to_vec();
-        // A slow reader should only pin the encoded bytes.
-        drop(frame);
-        write(&mut self.io, &bytes).await
+        frame.encode_length_delimited_to_vec()
     }
 }
 

@@ -211,7 +211,7 @@ impl MapStream {
                 self.session.revocations(view_of(&head))
             };
             if let Some(response) = revocations {
-                self.send(frame::encode(&response, self.is_compressed)?).await?;
+                turn.keep_during(self.send(frame::encode(&response, self.is_compressed)?)).await?;
             }
 
             let preparation =

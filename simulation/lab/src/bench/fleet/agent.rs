@@ -238,6 +238,7 @@ impl Agent {
         progress.bytes += frame.len();
         let envelope = Envelope::decode(frame)?;
         let is_map = envelope.map.is_some();
+        let is_acked = envelope.heartbeat.is_some() || !self.is_connected;
         let reached = match envelope {
             Envelope { bye: Some(bye), .. } => bail!("{}", bye.detail),
             Envelope { map: Some(map), .. } => {
@@ -275,7 +276,9 @@ impl Agent {
             progress.last_connected = Some(SystemTime::now());
             self.starting = None;
         }
-        Ok(reached.map(|checkpoint| encode(Frame::Ack(v1::Ack { checkpoint }))))
+        Ok(reached
+            .filter(|_| is_acked)
+            .map(|checkpoint| encode(Frame::Ack(v1::Ack { checkpoint }))))
     }
 }
 
