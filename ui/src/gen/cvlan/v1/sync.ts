@@ -279,7 +279,10 @@ export interface Map {
   names?: Names | undefined;
 }
 
-/** Delta brings the agent from its checkpoint to this one. It is split into parts like Map. */
+/**
+ * Delta brings the agent from its checkpoint to this one. It is split into parts like Map. A delta that only removes
+ * revoked peers may repeat the agent's checkpoint.
+ */
 export interface Delta {
   checkpoint: string;
   /** Present if it changed. */
@@ -292,7 +295,43 @@ export interface Delta {
     | RelabelledPeers
     | undefined;
   /** As in Map. */
-  names?: Names | undefined;
+  names?:
+    | Names
+    | undefined;
+  /** Replaces `self` for agents with the feature "self-delta", unless it would exceed one part. */
+  selfDelta?:
+    | SelfDelta
+    | undefined;
+  /**
+   * Only in a delta that repeats the checkpoint: the event up to which it removes the revoked peers. The agent then
+   * rejects maps and other deltas before that event, with which a lagging controller could restore those peers.
+   */
+  revokedThrough?: string | undefined;
+}
+
+/** SelfDelta changes the agent's Self. ADR 19 defines the checksums. */
+export interface SelfDelta {
+  /** The checksum of the four lists that it edits. An agent with other lists reconnects. */
+  base: string;
+  /** The new entry. The four lists have only the items that the edits add. */
+  self?:
+    | Self
+    | undefined;
+  /** The edits of Self.access.rules, Self.access.subnets.rules, Self.access.subnets.prefixes and Self.prefixes. */
+  rules: ListEdit[];
+  subnetRules: ListEdit[];
+  subnetPrefixes: ListEdit[];
+  prefixes: ListEdit[];
+}
+
+/**
+ * ListEdit skips, then keeps, that many of the next earlier items, and then appends that many of the next new items.
+ * Earlier items after the last edit are removed.
+ */
+export interface ListEdit {
+  removed: number;
+  kept: number;
+  added: number;
 }
 
 /** Names are the changes to the custom records and split DNS domains of the CVLAN. */
@@ -448,11 +487,11 @@ export interface Hello {
   endpoints: string[];
   /**
    * The features that the agent supports beyond the first version: relay, gateways, inbound,
-   * health, exits, policy, upgrade, ca, labels, subnets, prefixes, login, names, translation, dns-only.
+   * health, exits, policy, upgrade, ca, labels, subnets, prefixes, login, names, translation, dns-only, self-delta.
    * Polls send them in the header
    * Cvlan-Features, separated by commas. An agent gets no data of a feature that it has not listed.
    * An agent that has stored Self.prefixes adds "prefixes=" and their checksum, and gets them again
-   * if they differ.
+   * if they differ. With "self-delta" it also adds "self-delta=" and the checksums of its Self.
    */
   features: string[];
   /** The machine's current hostname and OS, first reported at registration. Polls do not send them. */
@@ -460,7 +499,7 @@ export interface Hello {
   os: string;
 }
 
-/** Ack: the agent has persisted and applied this checkpoint. */
+/** Ack: the agent has applied this checkpoint, and has persisted all of it but the peers' endpoints. */
 export interface Ack {
   checkpoint: string;
 }
