@@ -266,7 +266,7 @@ impl Controller {
                         .send(Stream {
                             io,
                             decoder: Decoder::default(),
-                            has_acked: false,
+                            has_checkpoint: false,
                             needs_heartbeat: false,
                         })
                         .await;
@@ -373,15 +373,15 @@ fn peer(n: u8) -> v1::Peer {
 struct Stream {
     io: TokioIo<hyper::upgrade::Upgraded>,
     decoder: Decoder,
-    has_acked: bool,
+    has_checkpoint: bool,
     /// After the first checkpoint, the agent acknowledges only heartbeats.
     needs_heartbeat: bool,
 }
 
 impl Stream {
     async fn send(&mut self, frame: Frame) {
-        self.needs_heartbeat =
-            matches!(frame, Frame::Delta(_)) || self.has_acked && matches!(frame, Frame::Map(_));
+        self.needs_heartbeat = matches!(frame, Frame::Delta(_))
+            || self.has_checkpoint && matches!(frame, Frame::Map(_));
         self.io
             .write_all(&codec::encode(&SyncFrame { frame: Some(frame) }).unwrap())
             .await
@@ -404,13 +404,16 @@ impl Stream {
 
     async fn hello(&mut self) -> v1::Hello {
         match self.next().await {
-            Frame::Hello(hello) => hello,
+            Frame::Hello(hello) => {
+                self.has_checkpoint = !hello.checkpoint.is_empty();
+                hello
+            }
             other => panic!("{other:?} where hello was expected"),
         }
     }
 
     async fn acked(&mut self, checkpoint: &str) {
-        self.has_acked = true;
+        self.has_checkpoint = true;
         if self.needs_heartbeat {
             let heartbeat =
                 v1::Heartbeat { checkpoint: checkpoint.to_owned(), ..Default::default() };

@@ -18,9 +18,11 @@ async fn a_missed_route_is_a_small_delta_and_a_missed_revocation_precedes_it() {
     for machine in &machines {
         given.push(machine.register(&controller, &token).await);
     }
-    let rule = |n| json!({"allow": [format!("tcp/{n}")], "from": ["any"], "to": ["any"]});
+    let rule = |n| json!({"name": format!("r{n}"), "allow": [format!("tcp/{n}")], "from": ["any"], "to": ["any"]});
     let mut rules = Vec::from_iter((1..=50).map(rule));
-    rules.push(json!({"allow": ["udp"], "from": ["any"], "to": ["subnet:192.168.7.0/24"]}));
+    rules.push(
+        json!({"name": "lan", "allow": ["udp"], "from": ["any"], "to": ["subnet:192.168.7.0/24"]}),
+    );
     admin.put("/tenants/acme/policy", json!({"rules": rules})).await.expect(200);
 
     let poll = async |features: &[&str], checkpoint: &str| {

@@ -297,11 +297,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 biased;
                 signal = self.connection.next_signal() => match signal {
                     Signal::Changed => sync.session.wake(),
-                    Signal::Probed => {
-                        // The heartbeat could not carry the nonce past a change whose round has not come yet.
-                        sync.session.wake();
-                        sync.is_probed = true;
-                    }
+                    Signal::Probed => sync.is_probed = true,
                     Signal::Redirect => break,
                 },
                 () = &mut timer => {}
@@ -357,11 +353,22 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
             }
         }
 
-        if sync.session.is_idle() && std::mem::take(&mut sync.is_probed) {
-            let heartbeat = self.encode(sync.session.keepalive(view_of(&self.app.log.head())));
+        if sync.session.is_idle() && sync.is_probed {
+            let heartbeat = self.probe_heartbeat(sync);
             write(&mut self.io, &heartbeat).await?;
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    /// Agents acknowledge only heartbeats. One that cannot pass an unsent change lacks the probe's nonce, so another follows
+    /// that change's round.
+    fn probe_heartbeat(&self, sync: &mut SyncProgress) -> Vec<u8> {
+        let head = self.app.log.head();
+        let frame = sync.session.keepalive(view_of(&head));
+        let newest = head.checkpoint().to_string();
+        sync.is_probed =
+            !matches!(&frame.frame, Some(Frame::Heartbeat(sent)) if sent.checkpoint == newest);
+        self.encode(frame)
     }
 
     /// Handles `first`, and then the complete frames in the read buffer.
