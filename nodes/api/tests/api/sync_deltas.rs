@@ -26,7 +26,8 @@ async fn a_missed_route_is_a_small_delta_and_a_missed_revocation_precedes_it() {
     admin.put("/tenants/acme/policy", json!({"rules": rules})).await.expect(200);
 
     let poll = async |features: &[&str], checkpoint: &str| {
-        let head = format!("POST /client/poll HTTP/1.1\r\ncvlan-features: {}", features.join(","));
+        // A large response to HTTP/1.1 would be chunked.
+        let head = format!("POST /client/poll HTTP/1.0\r\ncvlan-features: {}", features.join(","));
         let identity = (given[0].certificate.as_str(), &machines[0].key);
         let body = json!({"checkpoint": checkpoint}).to_string();
         let response = request_as(&controller, identity, &head, &body).await.1;
