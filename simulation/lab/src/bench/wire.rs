@@ -243,12 +243,13 @@ impl Http2 {
             (":path", path),
             (":authority", "localhost"),
         ];
-        let all: Vec<_> = pseudo.iter().chain(headers).collect();
+        let json = matches!(bodies, Bodies::Json).then_some(&("content-type", "application/json"));
+        let all: Vec<_> = pseudo.iter().chain(headers).chain(json).collect();
         let mut blocks = [Vec::new(), Vec::new()];
         let [first, others] = &mut blocks;
         for (i, (name, value)) in all.iter().enumerate() {
             first.push(0x40);
-            for text in [name, value] {
+            for text in [&*name.to_ascii_lowercase(), value] {
                 integer(first, 0, 7, text.len());
                 first.extend_from_slice(text.as_bytes());
             }
