@@ -85,12 +85,12 @@ impl ChangeIndex {
 
     /// Nodes deleted after `seq`, oldest first.
     pub fn deleted_after(&self, seq: Seq) -> impl Iterator<Item = NodeId> + '_ {
-        self.deleted.range((after(seq), NodeId::default())..).map(|(_, node)| *node)
+        rows_from(&self.deleted, (after(seq), NodeId::default())).map(|(_, node)| node)
     }
 
     /// Returns true if anything changed after `seq`.
     pub fn any_after(&self, seq: Seq) -> bool {
-        self.changed_after(seq).next().is_some() || self.deleted_after(seq).next().is_some()
+        self.last_change() > seq
     }
 
     /// The newest event that changed or deleted a resource.
@@ -108,6 +108,12 @@ impl ChangeIndex {
         self.floor = floor;
         self.deleted = deleted.into_iter().collect();
     }
+}
+
+/// Like `range`, which allocates even if it is empty. Each stream asks for each change, and mostly finds nothing.
+pub(super) fn rows_from<T: Copy + Ord>(rows: &OrdSet<T>, first: T) -> impl Iterator<Item = T> {
+    let has_any = rows.get_max().is_some_and(|last| *last >= first);
+    has_any.then(|| rows.range(first..)).into_iter().flatten().copied()
 }
 
 fn after(seq: Seq) -> Seq {

@@ -3,6 +3,7 @@
 //! The index has one row per entry and per tombstone. Tombstones are evicted by count, so that every replica agrees.
 
 use crate::id::{CvlanId, NameId, NodeId, Seq, TenantId};
+use crate::state::change_index::rows_from;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -216,6 +217,6 @@ impl NameTable {
     /// The entries that changed or were deleted after `seq`.
     pub(crate) fn changed_after(&self, seq: Seq) -> impl Iterator<Item = NameRow> + '_ {
         let first = (Seq(seq.0.saturating_add(1)), CvlanId::default(), NameId::default());
-        self.changes.range(first..).chain(self.tombstones.range(first..)).copied()
+        rows_from(&self.changes, first).chain(rows_from(&self.tombstones, first))
     }
 }

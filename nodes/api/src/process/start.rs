@@ -442,8 +442,9 @@ fn serve_all(
         }
     };
     let agent_tls = tls(app, certificate.clone(), true)?;
-    let admin_router = http::admin::router(app.clone(), options.hsts_max_age)
-        .map_err(|e| StartError::Setup(e.to_string()))?;
+    let admin_router =
+        http::admin::router(app.clone()).map_err(|e| StartError::Setup(e.to_string()))?;
+    let pages = http::admin::fallback(app.clone(), options.hsts_max_age);
     let relay = options.relay.then(|| Relay::new(app.clone(), app.metrics.relay.clone()));
     let agent_router = http::agent::router(app.clone(), relay.clone());
     let listen = |port: Port, tls, connections_max, write_timeout, address_share| {
@@ -478,20 +479,17 @@ fn serve_all(
     let agent = Listener { descriptors_max: agent_descriptors_max(), ..agent };
     let metrics = listen(metrics, None, METRICS_CONNECTIONS_MAX, None, None)?;
     routers.send_replace(Some(Routers {
-        admin: admin_router.clone(),
+        admin: admin_router.clone().fallback_service(pages.clone()),
         agent: agent_router.clone(),
         relay: relay.clone(),
         app: app.clone(),
         page: app.security.web_cert.clone(),
     }));
     let derp = relay::derp::router(app.clone(), relay.clone());
+    let pages = http::apps::serve_beside(app, pages.merge(derp.clone()));
     let draining = || app.lifecycle.draining.subscribe();
     let mut serving = vec![
-        tokio::spawn(serve(
-            admin,
-            http::apps::serve_beside(app, admin_router.merge(derp.clone())),
-            draining(),
-        )),
+        tokio::spawn(serve(admin, admin_router.fallback_service(pages), draining())),
         agent_runtime::spawn(serve(
             agent,
             http::apps::serve_beside(app, agent_router.merge(derp)),

@@ -13,8 +13,7 @@ use super::process::{Controller, headers, post};
 use super::{Bench, Sample, on_tokio};
 use crate::https::{Connection, connector};
 use anyhow::{Context, anyhow, ensure};
-use cvlan_core::sync::HEARTBEAT_MS;
-use cvlan_core::sync::network_map::{LABELS, NAMES, POLICY, SUBNETS};
+use cvlan_core::sync::{HEARTBEAT_MS, SUPPORTED_FEATURES};
 use cvlan_core::token::token_parse;
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -166,11 +165,7 @@ impl ConnectedFleet {
             address: controller.node_address(),
             tls: connector(&controller.ca(), None, b"http/1.1")?,
             ca: CertificateDer::from_pem_file(controller.ca())?,
-            features: rules
-                .iter()
-                .flat_map(|_| [POLICY, LABELS, NAMES, SUBNETS])
-                .map(str::to_owned)
-                .collect(),
+            features: rules.iter().flat_map(|_| SUPPORTED_FEATURES).map(str::to_owned).collect(),
             opened: AtomicUsize::new(0),
             resumed: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -358,7 +353,8 @@ impl Fleet {
         let upgraded = Sync::upgrade_to(tls, "/client/sync", "cvlan-sync/1").await;
         let (mut stream, _) = upgraded.map_err(|error| anyhow!("{error}"))?;
         let (checkpoint, features) = (checkpoint.to_owned(), self.features.clone());
-        let hello = v1::Hello { checkpoint, features, ..v1::Hello::default() };
+        let agent_version = if features.is_empty() { "" } else { "0" }.to_owned();
+        let hello = v1::Hello { checkpoint, features, agent_version, ..v1::Hello::default() };
         let hello = SyncFrame { frame: Some(Frame::Hello(hello)) };
         stream.write_all(&hello.encode_length_delimited_to_vec()).await?;
         self.resumed.fetch_add(usize::from(resumed), Relaxed);

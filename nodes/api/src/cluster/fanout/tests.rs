@@ -112,3 +112,50 @@ async fn streams_that_do_not_read_hold_no_turn() {
         _ = timeout(SPACING_MAX, turn.wait(|_| None)) => assert_eq!(started.elapsed(), HOLD_MAX),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn rounds_are_at_most_two_seconds_apart() {
+    let streams = open(&Arc::default(), 1, 1);
+    let fanout = &streams[0].fanout;
+    // Twice as many as reach the maximum.
+    let count = 2 * SPACING_MAX.as_micros() / SPACING_PER_STREAM.as_micros();
+    let stream = fanout.streams().remove(0);
+    (0..count as u64).for_each(|n| fanout.add(u64::MAX - n, stream.clone()));
+
+    assert_eq!(fanout.wake_all(|_| ()).await - Instant::now(), SPACING_MAX);
+}
+
+#[tokio::test]
+async fn a_large_cvlan_needs_few_rounds_of_a_scheduler_that_small_ones_keep_busy() {
+    let streams = open(&Arc::default(), 1, 10_000);
+    let mut rounds = 0;
+    let busy = async {
+        while rounds < streams.len() {
+            rounds += 1;
+            yield_now().await;
+        }
+    };
+    tokio::select! {
+        _ = streams[0].fanout.wake_all(|_| ()) => {}
+        () = busy => {}
+    }
+    assert!(rounds <= BATCHES_MAX + 1, "{rounds}");
+}
+
+#[tokio::test]
+async fn a_slow_preparation_delays_only_its_own_cvlan() {
+    let streams = Arc::default();
+    let [slow, other] = [1, 2].map(|cvlan| open(&streams, cvlan, 1).remove(0));
+    let (finish, finished) = std::sync::mpsc::channel::<()>();
+    slow.fanout.preparation.join(|| Some(move || finished.recv().unwrap()));
+
+    let mut waiting = slow.queue(Duration::ZERO);
+    let mut unaffected = other.queue(Duration::ZERO);
+    tokio::select! {
+        biased;
+        _ = waiting.wait(|_| None) => panic!("its preparation is still running"),
+        has_turn = unaffected.wait(|_| None) => assert!(has_turn),
+    }
+    finish.send(()).unwrap();
+    assert!(waiting.wait(|_| None).await);
+}

@@ -61,12 +61,8 @@ const RESPONSE_BYTES: u64 = 512 << 10;
 /// Maximum length of a request id accepted from the client.
 const REQUEST_ID_MAX: usize = 64;
 
-/// Builds the router for [`ROUTES`]. Fails on a method that axum does not support. `hsts` is the
-/// web UI's HSTS max-age.
-pub fn router(
-    app: Arc<App>,
-    hsts: Option<Duration>,
-) -> Result<Router, <MethodFilter as TryFrom<Method>>::Error> {
+/// Builds the router for [`ROUTES`], without a fallback. Fails on a method that axum does not support.
+pub fn router(app: Arc<App>) -> Result<Router, <MethodFilter as TryFrom<Method>>::Error> {
     let mut router = Router::new();
     for (at, route) in ROUTES.iter().enumerate() {
         let handler =
@@ -87,8 +83,13 @@ pub fn router(
             move |app, client, params, request| respond_scim(path, app, client, params, request);
         router = router.route(&format!("{BASE}{path}"), any(handler));
     }
+    Ok(router.with_state(app))
+}
+
+/// Serves all other paths. `hsts` is the web UI's HSTS max-age.
+pub fn fallback(app: Arc<App>, hsts: Option<Duration>) -> Router {
     let no_route = move |app, client, request| no_route(hsts, app, client, request);
-    Ok(router.fallback(no_route).with_state(app))
+    Router::new().fallback(no_route).with_state(app)
 }
 
 /// Handles a request that matches an entry of ROUTES.

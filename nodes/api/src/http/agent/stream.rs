@@ -395,8 +395,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
         // A member that was merely lagging has caught up by then.
         if !sync.was_ahead
-            && sync.now() > HEARTBEAT_MS
             && let Some(have) = sync.session.ahead(head.checkpoint())
+            && sync.now() > HEARTBEAT_MS
         {
             sync.was_ahead = true;
             check_log_reverted(&self.app, node, have);

@@ -212,9 +212,11 @@ pub async fn create(
 ) -> Result<Output<v1::Node>, Problem> {
     let item = new_node(body);
     let (tenant, id, level) = (tenant_state.record.id, item.id, app.log.head().feature_level);
-    let command = NodeCommand::add(tenant_state, level, vec![item])?;
-    await_revocations(app, caller, tenant_state, &Command::Node(command.clone())).await?;
-    write_and_read(app, caller, tenant, id, command).await
+    let command = Command::Node(NodeCommand::add(tenant_state, level, vec![item])?);
+    await_revocations(app, caller, tenant_state, &command).await?;
+    let response = app.write(caller, command).await?;
+    let created = render(app, Source::of(&app.log.head()), ReadTime::Present, tenant, id)?;
+    Ok(created.written(app, &response))
 }
 
 /// Between the rise of the level and the completion of the ledger, a key's earlier revocation is still unknown.
@@ -224,7 +226,7 @@ async fn await_revocations(
     tenant: &TenantState,
     command: &Command,
 ) -> Result<(), Problem> {
-    if app.log.head().feature_level < LEVEL_10 {
+    if tenant.has_complete_ledger() || app.log.head().feature_level < LEVEL_10 {
         return Ok(());
     }
     Box::pin(ledger::await_if_needed(app, caller, tenant.record.id, command)).await
