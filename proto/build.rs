@@ -2,8 +2,22 @@
 //! protox, so protoc is not needed.
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
-use protox::prost_reflect::prost_types::DescriptorProto;
+use protox::prost_reflect::prost_types::{DescriptorProto, FileDescriptorSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+
+/// Messages with these endings reject unknown fields, as do all that they contain. Ignoring one could drop a restriction.
+const STRICT_SUFFIXES: [&str; 9] = [
+    "Request",
+    "Requirement",
+    "Question",
+    "Claims",
+    "Ticket",
+    ".Event",
+    ".ChangeSet",
+    ".BackupRecord",
+    ".ExportRecord",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut files = Vec::new();
@@ -24,6 +38,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let messages = set.file.iter().flat_map(|file| &file.message_type);
     let events = messages.filter(|message| message.name().ends_with("Event"));
     std::fs::write(out.join("verbs.rs"), events.filter_map(verb_method).collect::<String>())?;
+
+    let responses = tolerant_messages(&set);
 
     // Box large variants, because an event is moved several times between `decide` and the entry.
     let large = [
@@ -66,82 +82,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".google.protobuf.ListValue", "crate::StringList")
         .extern_path(".google.protobuf.Timestamp", "crate::Timestamp")
         .compile_fds(set)?;
-    // Clients parse these responses as JSON, possibly from a newer controller, so they ignore
-    // unknown fields. Requests and events reject them.
-    let responses = [
-        ".cvlan.v1.AccessEnd",
-        ".cvlan.v1.AccessPrefix",
-        ".cvlan.v1.AccessRule",
-        ".cvlan.v1.AccessRules",
-        ".cvlan.v1.AccessSubnets",
-        ".cvlan.v1.AccessWarning",
-        ".cvlan.v1.AccessWarningList",
-        ".cvlan.v1.Activity",
-        ".cvlan.v1.CaPins",
-        ".cvlan.v1.Change",
-        ".cvlan.v1.ChangeList",
-        ".cvlan.v1.ChangeOrigin",
-        ".cvlan.v1.ChangePlan",
-        ".cvlan.v1.Consequence",
-        ".cvlan.v1.ConsequenceList",
-        ".cvlan.v1.DeletedName",
-        ".cvlan.v1.DeletedNameList",
-        ".cvlan.v1.Delta",
-        ".cvlan.v1.DeviceFile",
-        ".cvlan.v1.Diff",
-        ".cvlan.v1.DiffItem",
-        ".cvlan.v1.DnsDomain",
-        ".cvlan.v1.DnsDomainList",
-        ".cvlan.v1.DnsName",
-        ".cvlan.v1.DnsNameList",
-        ".cvlan.v1.ListEdit",
-        ".cvlan.v1.LogBackup",
-        ".cvlan.v1.LoginProvider",
-        ".cvlan.v1.LoginProviderList",
-        ".cvlan.v1.LogSink",
-        ".cvlan.v1.LogSnapshot",
-        ".cvlan.v1.LogStats",
-        ".cvlan.v1.Map",
-        ".cvlan.v1.Moment",
-        ".cvlan.v1.Name",
-        ".cvlan.v1.Names",
-        ".cvlan.v1.Node",
-        ".cvlan.v1.OwnJoinResponse",
-        ".cvlan.v1.Peer",
-        ".cvlan.v1.PendingChange",
-        ".cvlan.v1.PendingChangeList",
-        ".cvlan.v1.ProblemLocation",
-        ".cvlan.v1.Provider",
-        ".cvlan.v1.ProviderList",
-        ".cvlan.v1.Redirect",
-        ".cvlan.v1.Refusal",
-        ".cvlan.v1.RefusalList",
-        ".cvlan.v1.RelabelledPeer",
-        ".cvlan.v1.RelabelledPeers",
-        ".cvlan.v1.Rollout",
-        ".cvlan.v1.RolloutCounts",
-        ".cvlan.v1.RolloutList",
-        ".cvlan.v1.RolloutNode",
-        ".cvlan.v1.Self",
-        ".cvlan.v1.SelfDelta",
-        ".cvlan.v1.Sentence",
-        ".cvlan.v1.SentencePart",
-        ".cvlan.v1.TakeoverItem",
-        ".cvlan.v1.TakeoverReport",
-        ".cvlan.v1.UserSyncChange",
-        ".cvlan.v1.UserSyncPlan",
-        ".cvlan.v1.TotpEnableResponse",
-        ".cvlan.v1.TotpSecret",
-        ".cvlan.v1.TotpStatus",
-        ".cvlan.v1.Webhook",
-        ".cvlan.v1.WebhookDelivery",
-        ".cvlan.v1.WebhookList",
-    ];
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?
         .emit_fields()
         .btree_map(["."])
-        .exclude(responses)
+        .exclude(&responses)
         .build(&[".cvlan.v1"])?;
     let json = out.join("cvlan.v1.serde.rs");
     std::fs::write(&json, with_null(&std::fs::read_to_string(&json)?)?)?;
@@ -150,10 +95,32 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     pbjson_build::Builder::new()
         .register_descriptors(&bytes)?
         .emit_fields()
+        .btree_map(["."])
         .ignore_unknown_fields()
-        .out_dir(out)
+        .out_dir(&out)
         .build(&responses)?;
+    let json = out.join("cvlan.v1.serde.rs");
+    std::fs::write(&json, with_null(&std::fs::read_to_string(&json)?)?)?;
     Ok(())
+}
+
+/// The messages that ignore unknown fields: all that no request, event or stored format contains. Clients parse them as JSON,
+/// possibly from a newer controller.
+fn tolerant_messages(set: &FileDescriptorSet) -> Vec<String> {
+    let files = set.file.iter().filter(|file| file.package() == "cvlan.v1");
+    let messages = files.flat_map(|file| &file.message_type);
+    let mut tolerant =
+        BTreeMap::from_iter(messages.map(|it| (format!(".cvlan.v1.{}", it.name()), it)));
+
+    let is_strict = |name: &&String| STRICT_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+    let mut strict = Vec::from_iter(tolerant.keys().filter(is_strict).cloned());
+    while let Some(name) = strict.pop() {
+        let Some(message) = tolerant.remove(&name) else { continue };
+        // The entries of a map are a nested message.
+        let fields = message.nested_type.iter().chain([message]).flat_map(|it| &it.field);
+        strict.extend(fields.map(|field| field.type_name().to_owned()));
+    }
+    tolerant.into_keys().collect()
 }
 
 /// In proto3 JSON, null means the default value of any field. pbjson accepts it only for optional
