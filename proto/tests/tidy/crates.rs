@@ -5,12 +5,13 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates that each crate may import, besides proto and version.
-const MAY_IMPORT: [(&str, &[&str]); 25] = [
+const MAY_IMPORT: [(&str, &[&str]); 26] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
     ("cvlan-base", &[]),
     ("cvlan-core", &["cvlan-base"]),
+    ("cvlan-operations", &["cvlan-core"]),
     ("cvlan-views", &["cvlan-core"]),
     ("cvlan-raft", &["cvlan-base"]),
     ("cvlan-projections", &["cvlan-core"]),
@@ -19,6 +20,7 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
         &[
             "cvlan-apps",
             "cvlan-core",
+            "cvlan-operations",
             "cvlan-views",
             "cvlan-raft",
             "cvlan-projections",
@@ -45,7 +47,7 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
             "cvlan-system",
         ],
     ),
-    ("cvlan-cli", &["cvlan-core", "cvlan-views", "cvlan-link"]),
+    ("cvlan-cli", &["cvlan-core", "cvlan-operations", "cvlan-views", "cvlan-link"]),
     ("cvlan-testkit", &["cvlan-base"]),
     (
         "cvlan-vrouter",

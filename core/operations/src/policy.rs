@@ -1,0 +1,35 @@
+//! Access rules, and queries about the access that they give.
+
+use crate::declaration::*;
+
+operations! {
+    "policy"
+
+    /// Returns a tenant's policy.
+    PolicyGet { t }: GET(Past) "/tenants/{t}/policy" Requires(NetworkRead, Tenant), () => OK Policy;
+    /// Replaces a tenant's policy.
+    PolicySet { t }: PUT "/tenants/{t}/policy" Requires(PolicyWrite, Tenant), PolicySetRequest => OK Policy
+        [event: "policy.changed", body_limit: BodyLimit::Large];
+    /// Adds, replaces or removes single rules and subnets.
+    PolicyUpdate { t }: PATCH "/tenants/{t}/policy" Requires(PolicyWrite, Tenant), PolicyUpdateRequest => OK Policy [event: "policy.changed"];
+    /// Confirms or rolls back the rules that await confirmation.
+    PolicyConfirm { t }: POST "/tenants/{t}/policy/confirm" Requires(PolicyWrite, Tenant), PolicyConfirmRequest => OK Policy [event: "policy.changed"];
+    /// Rewrites the policy so that a router's selector excludes its subnets.
+    PolicySeparateRouters { t }: POST "/tenants/{t}/policy/separate-routers"
+        Requires(PolicyWrite, Tenant), PolicySeparateRoutersRequest => OK PolicySeparation [event: "policy.changed", replay: Replay::PolicySeparation];
+    /// Reports the access that a draft policy would add and remove.
+    PolicyPreview { t }: POST "/tenants/{t}/policy/preview" Requires(NetworkRead, Tenant), PolicySetRequest => OK PolicyPreview
+        [body_limit: BodyLimit::Large];
+    /// Converts a Tailscale or Headscale policy file into a settings document.
+    PolicyConvert { t }: POST "/tenants/{t}/policy/convert" Requires(NetworkRead, Tenant), PolicyConvertRequest => OK PolicyConversion;
+    /// Reports which rules decide a connection.
+    PolicyExplain { t }: GET(Past) "/tenants/{t}/policy/explain" Requires(NetworkRead, Tenant), () => OK PolicyExplanation [query: query::CONNECTION];
+    /// Checks each condition that a connection depends on.
+    ChainGet { t }: GET(Past) "/tenants/{t}/chain" Requires(NetworkRead, Tenant), () => OK Chain [query: query::CONNECTION];
+    /// Lists the destinations of a source, or the sources of a destination.
+    PolicyWho { t }: GET(Past) "/tenants/{t}/policy/who" Requires(NetworkRead, Tenant), () => OK PolicyReachList [query: query::REACH];
+    /// Reports failing tests and other problems of the policy.
+    PolicyCheck { t }: GET(Past) "/tenants/{t}/policy/check" Requires(NetworkRead, Tenant), () => OK PolicyCheck;
+    /// Lists the names of the deleted resources that rules refer to.
+    PolicyDeletedNameList { t }: GET(Past) "/tenants/{t}/policy/deleted" Requires(NetworkRead, Tenant), () => OK DeletedNameList;
+}
