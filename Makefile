@@ -135,7 +135,7 @@ bench: ui/node_modules/.stamp ## benchmarks, one CVLAN_BENCH line per figure; ON
 sim: ## one simulated history: make sim SEED=42
 	@$(CARGO) run -q -p cvlan-sim -- run --seed $(SEED)
 
-gen: ui/node_modules/.stamp ## generate TypeScript from the .proto files and the table of kinds
+gen: ui/node_modules/.stamp ## generate TypeScript from the .proto files, the table of kinds and docs/openapi.json
 	@cd ui && $(NPM) run --silent gen
 
 docs: build ## regenerate docs/openapi.json and the tables in docs/reference from the code

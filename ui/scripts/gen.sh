@@ -1,6 +1,6 @@
 #!/bin/sh
-# Generates src/gen from proto/ and the table of kinds. With --check it uses a temporary directory, and fails if the
-# committed files differ.
+# Generates src/gen from proto/, the table of kinds and docs/openapi.json. With --check it uses a temporary directory,
+# and fails if the committed files differ.
 set -eu
 cd "$(dirname "$0")/../.."
 buf=ui/node_modules/.bin/buf
@@ -18,6 +18,7 @@ kinds() {
 generate() {
   "$buf" generate --output "$1"
   kinds >"$1/ui/src/gen/kinds.ts"
+  node ui/scripts/api.mjs "$1/ui/src/gen" >"$1/ui/src/gen/api.ts"
 }
 
 if [ "${1:-}" != --check ]; then

@@ -2,6 +2,7 @@
  * The user's session, and authenticated requests. The access token is only in memory. The refresh token is in session
  * storage, so it survives a reload; other tabs get a copy (tabs.ts). Concurrent requests share one token refresh.
  */
+import * as api from "../gen/api";
 import type { RedeemRequest } from "../gen/cvlan/v1/login";
 import { storeCreate, useStore } from "../lib/store";
 import { checkpointForget, checkpointNewest, checkpointParse, checkpointSeen } from "./checkpoint";
@@ -22,7 +23,6 @@ import {
   type LoginResponse,
   type PasswordChangeRequest,
   type RefreshRequest,
-  USER,
   type User,
   type Wire,
 } from "./types";
@@ -157,7 +157,7 @@ function enter(reply: Wire<LoginResponse>): void {
   const before = session.get();
   if (before.state !== "in" || reply.user?.id !== before.user.id) {
     totpIsMissing.set(false);
-    session.set({ state: "in", user: filled(USER, reply.user ?? {}) });
+    session.set({ state: "in", user: filled(api.USER, reply.user ?? {}) });
   }
 }
 
@@ -185,12 +185,14 @@ async function sessionStart(path: string, body: LoginRequest | RedeemRequest): P
 
 /** `code` is a TOTP code or a recovery code. It is omitted if empty, because older controllers reject the field. */
 export const login = (name: string, password: string, tenant: string, code = "") =>
-  sessionStart("/auth/login", { name, password, tenant, ...(code && { code }) });
+  sessionStart(api.authLogin.path, { name, password, tenant, ...(code && { code }) });
 
 /** Completes a login at an identity provider. The login form shows a failure. */
 export function redeem(body: RedeemRequest): Promise<void> {
   session.set({ state: "asking" });
-  return sessionStart("/auth/redeem", body).catch((error) => leave(`The login failed: ${problemOf(error).message}`));
+  return sessionStart(api.authRedeem.path, body).catch((error) =>
+    leave(`The login failed: ${problemOf(error).message}`),
+  );
 }
 
 /** Refreshes the access token. A rejection ends the session; after a network error the next call retries. */
@@ -200,7 +202,7 @@ export function renew(): Promise<void> {
     try {
       // Both branches await: `renewing` has to be assigned before the `finally` below resets it.
       await (refreshToken
-        ? authPost("/auth/refresh", { refreshToken })
+        ? authPost(api.authRefresh.path, { refreshToken })
         : Promise.reject(new Problem(401, "session_expired", "Logged out", "")));
     } catch (error) {
       const problem = problemOf(error);
@@ -219,7 +221,7 @@ export function renew(): Promise<void> {
 export function passwordChange(oldPassword: string, newPassword: string): Promise<void> {
   const body: PasswordChangeRequest = { oldPassword, newPassword };
   const notice = "Your password has been changed. Log in with the new one.";
-  return credentialChange("/me/password", body, newPassword, notice);
+  return credentialChange(api.accountPasswordChange.path, body, newPassword, notice);
 }
 
 /**
@@ -228,7 +230,7 @@ export function passwordChange(oldPassword: string, newPassword: string): Promis
  */
 export async function credentialChange(path: string, body: object, password: string, notice: string): Promise<void> {
   // Detects an expired session before the change.
-  const me = filled(USER, (await requestJson<User>("GET", "/me", PRESENT)).body);
+  const me = filled(api.USER, (await requestJson<User>("GET", api.accountGet.path, PRESENT)).body);
   const change = async () => {
     const failed = await send("POST", path, { body }).then(
       (response) => (response.ok ? undefined : problemRead(response)),
@@ -256,7 +258,7 @@ export async function credentialChange(path: string, body: object, password: str
 export async function logout(): Promise<void> {
   const refreshToken = refreshTokenRead() ?? "";
   // The local session ends even if the controller is unreachable.
-  const sent = send("POST", "/auth/logout", { body: { refreshToken } }).catch(() => undefined);
+  const sent = send("POST", api.authLogout.path, { body: { refreshToken } }).catch(() => undefined);
   logouts += 1;
   leave();
   tabsLogOut();

@@ -1,25 +1,15 @@
 /** Re-exports the types generated from proto/ (`npm run gen`). */
 import type { Event } from "../gen/cvlan/v1/log";
 import type { Sentence } from "../gen/cvlan/v1/sentence";
-import type { User } from "../gen/cvlan/v1/user";
 
-export type { Cvlan, CvlanCreateRequest, CvlanList } from "../gen/cvlan/v1/cvlan";
-export type { Actor } from "../gen/cvlan/v1/log";
-export type { Member, MemberAddRequest, MemberAddResponse } from "../gen/cvlan/v1/member";
+export type { Cvlan } from "../gen/cvlan/v1/cvlan";
+export type { Member, MemberAddResponse } from "../gen/cvlan/v1/member";
 export type { Node, NodeCreated, NodeCreateRequest, NodeUpdated, NodeUpdateRequest } from "../gen/cvlan/v1/node";
-export type { Refusal, RefusalList } from "../gen/cvlan/v1/refusal";
+export type { Refusal } from "../gen/cvlan/v1/refusal";
 export type { ClusterStatus, LogVerification } from "../gen/cvlan/v1/system";
-export type { Tenant, TenantCreateRequest, TenantList } from "../gen/cvlan/v1/tenant";
-export type { Token, TokenCreateRequest, TokenCreateResponse, TokenList } from "../gen/cvlan/v1/token";
-export type {
-  LoginRequest,
-  LoginResponse,
-  PasswordChangeRequest,
-  RefreshRequest,
-  User,
-  UserCreateRequest,
-  UserList,
-} from "../gen/cvlan/v1/user";
+export type { Tenant } from "../gen/cvlan/v1/tenant";
+export type { Token, TokenCreateRequest, TokenCreateResponse } from "../gen/cvlan/v1/token";
+export type { LoginRequest, LoginResponse, PasswordChangeRequest, RefreshRequest, User } from "../gen/cvlan/v1/user";
 
 /** A message as sent: proto3 JSON omits fields that have their default values. */
 export type Wire<T> = Partial<T>;
@@ -28,15 +18,6 @@ export type Wire<T> = Partial<T>;
 export function filled<T>(defaults: T, wire: Wire<T>): T {
   return { ...defaults, ...wire };
 }
-
-/** The defaults of a user. The session needs them before any list of users is read. */
-export const USER: User = {
-  id: "",
-  tenantId: "",
-  name: "",
-  role: "",
-  revision: "0",
-};
 
 /** An event as `display=true` returns it. */
 export type LogEvent = Event & { sentence?: Sentence };

@@ -1,9 +1,7 @@
 import { describe, expect, it } from "vitest";
 import type { Cvlan, Node, Tenant } from "../api/types";
-import { CVLAN } from "./cvlan/model";
+import { CVLAN, NODE, TENANT } from "../gen/api";
 import { findEverywhere, type Progress, partsOf, type Sources, TARGETS_MAX } from "./find";
-import { NODE } from "./node/model";
-import { TENANT } from "./tenant/model";
 
 const tenant = (slug: string): Tenant => ({ ...TENANT, id: slug, slug, cvlanCount: 1, nodeCount: 1 });
 const cvlan = (name: string): Cvlan => ({ ...CVLAN, id: name, name, ipv4Cidr: "10.0.0.0/24" });

@@ -1,13 +1,10 @@
 import { describe, expect, it } from "vitest";
 import type { LogEvent } from "../api/types";
-import { USER } from "../api/types";
+import { CVLAN, NODE, TENANT, TOKEN, USER } from "../gen/api";
 import { type Snapshot, snapshotFold } from "../live/fold";
-import { CVLAN } from "./cvlan/model";
 import { CVLAN_ID, cvlanCreated, event, nodeCreated, nodeDeleted, TENANT_ID, TIME } from "./fixtures";
-import { NODE } from "./node/model";
 import { FOLDS } from "./registry";
-import { TENANT } from "./tenant/model";
-import { TOKEN, tokenState } from "./token/model";
+import { tokenState } from "./token/model";
 
 type Item = Record<string, unknown>;
 

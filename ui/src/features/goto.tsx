@@ -1,11 +1,13 @@
 import { type QueryClient, useQueryClient } from "@tanstack/react-query";
 import { type KeyboardEvent, useEffect, useEffectEvent, useRef, useState } from "react";
 import type { Tenant, User } from "../api/types";
+import * as api from "../gen/api";
 import { Dialog } from "../kit/dialog";
 import { count } from "../lib/format";
 import { ROUTE_CLUSTER, ROUTE_VROUTERS, routeGo, routeHref } from "../lib/route";
+import { listQuery } from "../live/queries";
 import { useQuestionResult } from "./access/question-result";
-import { cvlansOf } from "./cvlan/api";
+import { CVLANS_MAX } from "./cvlan/model";
 import { useDnsTargets } from "./dns/links";
 import {
   findEverywhere,
@@ -18,7 +20,7 @@ import {
   tenantTarget,
 } from "./find";
 import { nodesFind } from "./node/api";
-import { useTenants } from "./tenant/api";
+import { useTenants } from "./tenant/model";
 import { mayReadCluster } from "./user/model";
 import { useUserTargets } from "./user/targets";
 
@@ -31,7 +33,8 @@ const clusterPages = (): Target[] => [
 ];
 
 const sourcesOf = (client: QueryClient, signal: AbortSignal): Sources => ({
-  cvlans: async ({ id }) => (await client.fetchQuery(cvlansOf(id))).items,
+  cvlans: async ({ id }) =>
+    (await client.fetchQuery(listQuery(["cvlans", id], api.cvlanList, { tenant: id }, CVLANS_MAX))).items,
   nodes: ({ id }, part, most) => nodesFind(id, part, most, signal),
 });
 

@@ -1,15 +1,11 @@
 /** Groups: named sets of a tenant's nodes and users, shown on the Access rules page. */
-import { useQuery, useQueryClient } from "@tanstack/react-query";
+import { useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
-import { type Keys, keysCreate, request, requestJson } from "../api/session";
-import { filled, type Tenant } from "../api/types";
-import type {
-  Group,
-  GroupCreateRequest,
-  GroupMember,
-  GroupMemberList,
-  GroupUpdateRequest,
-} from "../gen/cvlan/v1/group";
+import { call, pathOf } from "../api/call";
+import { keysCreate } from "../api/session";
+import type { Tenant } from "../api/types";
+import * as api from "../gen/api";
+import type { Group, GroupMember, GroupUpdateRequest } from "../gen/cvlan/v1/group";
 import { IconButton } from "../kit/button";
 import { Dialog, FormDialog } from "../kit/dialog";
 import { useDraft } from "../kit/draft";
@@ -21,45 +17,26 @@ import { type Pickable, Picker } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
 import { plural } from "../lib/format";
 import { ROUTE_ANY, routeHref } from "../lib/route";
-import { type Fold, itemAdd, itemChange, itemRemove, type Snapshot, stamp } from "../live/fold";
-import { listRead, segment } from "../live/list";
-import { usePolling } from "../live/live";
+import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../live/fold";
+import { useList } from "../live/queries";
 import { Consequences } from "./consequences/list";
 import { nodeHint, nodesFind } from "./node/api";
 import type { Noun, SectionProps } from "./noun";
-import { useProviders } from "./provider/api";
+import { useProviders } from "./provider/model";
 import { usersFind } from "./user/api";
 import { mayManageNetworks, mayManageUsers, mayReadUsers } from "./user/model";
 
-const GROUP: Group = { id: "", tenantId: "", name: "", description: "", nodes: 0, users: 0, revision: "0" };
 const GROUPS_MAX = 5_000;
 /** Maximum number of suggestions. */
 const PICKED_FROM = 50;
 
-const groupsPath = (tenantId: string) => `/tenants/${segment(tenantId)}/groups`;
-const groupPath = ({ tenantId, id }: Group) => `${groupsPath(tenantId)}/${segment(id)}`;
+const groupParams = ({ tenantId, id }: Group) => ({ tenant: tenantId, group: id });
 
-export const useGroups = (tenantId: string) =>
-  useQuery({
-    queryKey: ["groups", tenantId],
-    queryFn: ({ signal }) => listRead(groupsPath(tenantId), {}, GROUP, GROUPS_MAX, signal),
-    refetchInterval: usePolling(),
-  });
+export const useGroups = (tenant: string) =>
+  useList(["groups", tenant], api.groupList, { tenant }, { max: GROUPS_MAX });
 
 const useMembers = (group: Group) =>
-  useQuery({
-    queryKey: ["group-members", group.tenantId, group.id],
-    queryFn: async ({ signal }): Promise<Snapshot<GroupMember>> => {
-      const { body, seq } = await requestJson<GroupMemberList>("GET", `${groupPath(group)}/members`, { signal });
-      return { seq, items: body.items ?? [], complete: true };
-    },
-    refetchInterval: usePolling(),
-  });
-
-const groupCreate = (tenantId: string, body: GroupCreateRequest, keys: Keys) =>
-  request("POST", groupsPath(tenantId), { body, keys });
-
-const groupRead = async (group: Group) => filled(GROUP, (await requestJson<Group>("GET", groupPath(group))).body);
+  useList(["group-members", group.tenantId, group.id], api.groupMemberList, groupParams(group));
 
 /** Scope: [tenant id]. */
 const groupFold: Fold<Group> = (items, event, { args: [tenantId] }) => {
@@ -72,7 +49,7 @@ const groupFold: Fold<Group> = (items, event, { args: [tenantId] }) => {
     const { groupId: id, name, description = "", nodeIds = [], userIds = [] } = created;
     const sizes = { nodes: nodeIds.length, users: userIds.length };
     return itemAdd(items, {
-      ...GROUP,
+      ...api.GROUP,
       id,
       tenantId,
       name,
@@ -206,7 +183,8 @@ function GroupCreateDialog({ user, tenant, onClose }: DialogProps) {
       ready={draft.name !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        await groupCreate(tenant.id, { ...draft, nodes: ids(picked.nodes), users: ids(picked.users) }, keys);
+        const body = { ...draft, nodes: ids(picked.nodes), users: ids(picked.users) };
+        await call(api.groupCreate, { tenant: tenant.id }, { body, keys });
         await refresh();
         onClose();
       }}
@@ -251,7 +229,7 @@ function GroupEditForm({ user, tenant, group, members, onClose }: EditProps) {
       description: description.trim(),
       source: source.trim(),
     }),
-    read: () => groupRead(group),
+    read: () => call(api.groupGet, groupParams(group)),
     save: async (base, { name, description, source }) => {
       const users = source ? before.users : picked.users;
       const body: GroupUpdateRequest = {
@@ -263,7 +241,7 @@ function GroupEditForm({ user, tenant, group, members, onClose }: EditProps) {
         addUsers: without(users, before.users),
         removeUsers: without(before.users, users),
       };
-      await request("PATCH", groupPath(group), { body, ifMatch: base.revision });
+      await call(api.groupUpdate, groupParams(group), { body, ifMatch: base.revision });
     },
   });
   return (
@@ -309,13 +287,13 @@ function GroupDeleteDialog({ group, onClose }: { group: Group; onClose: () => vo
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await request("DELETE", groupPath(group), { reason });
+        await call(api.groupDelete, groupParams(group), { reason });
         await refresh();
         onClose();
       }}
     >
       <p>Its {sizeOf(group)} are not deleted.</p>
-      <Consequences of={groupPath(group)} />
+      <Consequences of={pathOf(api.groupConsequenceList, groupParams(group))} />
     </FormDialog>
   );
 }

@@ -1,59 +1,27 @@
 /** The sidebar, and the tab bar on phones. A mark indicates that a page needs attention. */
 import type { ReactNode } from "react";
 import type { Tenant, User } from "../api/types";
-import { Icon, type IconName } from "../kit/icon";
+import { Icon } from "../kit/icon";
 import { StateMark, type Tone, toneNeedsAttention } from "../kit/state";
 import { count } from "../lib/format";
 import { useNow } from "../lib/hooks";
-import {
-  ROUTE_ACCESS,
-  ROUTE_API_KEYS,
-  ROUTE_CLUSTER,
-  ROUTE_DNS,
-  ROUTE_EVENTS,
-  ROUTE_NETWORKS,
-  ROUTE_ROLLOUTS,
-  ROUTE_USERS,
-  ROUTE_VROUTERS,
-  ROUTE_WEBHOOKS,
-  type Route,
-  routeHref,
-} from "../lib/route";
+import { type Route, routeHref } from "../lib/route";
 import { usePolicy } from "./access/api";
 import { failingText } from "./access/words";
 import { useMachines } from "./machines/api";
 import { alertsCount, alertsOf, worstOf } from "./member/alerts";
 import { usePaths } from "./network/api";
 import { worstPath } from "./network/paths";
-import { useRollouts } from "./rollout/api";
+import type { Page } from "./noun";
+import { PAGE_NAMES, PAGES, type PageName, pageNamed } from "./registry";
+import { useRollouts } from "./rollout/model";
 import { useCluster } from "./system/api";
-import { mayManageNetworks, mayReadCluster, mayReadLog, mayReadUsers } from "./user/model";
-import { useVrouters } from "./vrouter/api";
-
-export type PageName =
-  | "machines"
-  | "networks"
-  | "dns"
-  | "webhooks"
-  | "access"
-  | "rollouts"
-  | "users"
-  | "api-keys"
-  | "events"
-  | "controllers"
-  | "vrouters";
+import { mayManageNetworks, mayReadCluster } from "./user/model";
+import { useVrouters } from "./vrouter/model";
 
 /** The menu entry that a route belongs to. */
 export function pageOf({ tenant, cvlan, node }: Route): PageName {
-  const named: Readonly<Record<string, PageName>> = {
-    ...{ [ROUTE_CLUSTER]: "controllers", [ROUTE_VROUTERS]: "vrouters", [ROUTE_USERS]: "users" },
-    ...{ [ROUTE_EVENTS]: "events", [ROUTE_NETWORKS]: "networks", [ROUTE_ACCESS]: "access" },
-    [ROUTE_DNS]: "dns",
-    [ROUTE_WEBHOOKS]: "webhooks",
-    [ROUTE_API_KEYS]: "api-keys",
-    [ROUTE_ROLLOUTS]: "rollouts",
-  };
-  return named[cvlan] ?? named[tenant] ?? (cvlan && !node ? "networks" : "machines");
+  return pageNamed(cvlan) ?? pageNamed(tenant) ?? (cvlan && !node ? "networks" : "machines");
 }
 
 interface Mark {
@@ -64,22 +32,25 @@ interface Mark {
   total?: number;
 }
 
-interface Item {
-  name: PageName;
-  title: string;
-  /** For the tab bar of a phone. */
-  shortTitle?: string;
-  icon: IconName;
-  href: string;
+interface Status {
   /** The number of things on the page. A mark hides it, because it would read as the number of faults. */
   figure?: string;
   mark?: Mark | undefined;
 }
 
+type Statuses = Partial<Record<PageName, Status>>;
+
+interface Item extends Status, Pick<Page, "title" | "shortTitle" | "icon" | "scope"> {
+  name: PageName;
+  href: string;
+}
+
+const figureOf = (value: number) => (value > 0 ? count(value) : undefined);
+
 const attentionMark = (tone: Tone | undefined, label: string): Mark | undefined =>
   tone && toneNeedsAttention(tone) ? { tone, label } : undefined;
 
-function usePages(user: User, tenant: Tenant | undefined): Item[] {
+function useTenantStatuses(user: User, tenant: Tenant | undefined): Statuses {
   const { machines = [] } = useMachines(tenant);
   const { confirmBy, failingTests } = usePolicy(tenant?.id ?? "").data?.items[0] ?? {};
   const unconfirmed =
@@ -88,12 +59,9 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
   const rollout = useRollouts(tenant?.id ?? "").data?.items[0];
   const needs = machines.filter(({ facts }) => facts.trouble);
   const isBad = needs.some(({ condition }) => condition.tone === "bad");
-  const slug = tenant?.slug ?? "";
-  const figure = (value: number) => (value > 0 ? { figure: count(value) } : {});
-  const ofTenant: Item[] = [
-    {
-      ...{ name: "machines", title: "Machines", icon: "machines", href: routeHref(slug) },
-      ...figure(tenant?.nodeCount ?? 0),
+  return {
+    machines: {
+      figure: figureOf(tenant?.nodeCount ?? 0),
       mark:
         needs.length > 0
           ? {
@@ -103,74 +71,48 @@ function usePages(user: User, tenant: Tenant | undefined): Item[] {
             }
           : undefined,
     },
-    {
-      ...{ name: "networks", title: "Networks", icon: "networks", href: routeHref(slug, ROUTE_NETWORKS) },
-      ...figure(tenant?.cvlanCount ?? 0),
+    networks: {
+      figure: figureOf(tenant?.cvlanCount ?? 0),
       mark: worst && attentionMark(worst.tone, `${worst.name || worst.target}: ${worst.text}`),
     },
-    { name: "dns", title: "DNS", icon: "signpost", href: routeHref(slug, ROUTE_DNS) },
-    {
-      ...{
-        name: "access",
-        title: "Access rules",
-        shortTitle: "Access",
-        icon: "shield",
-        href: routeHref(slug, ROUTE_ACCESS),
-      },
+    access: {
       mark: failingTests ? { tone: "bad", label: failingText(failingTests), total: failingTests } : unconfirmed,
     },
-    {
-      ...{ name: "rollouts", title: "Rollouts", icon: "up", href: routeHref(slug, ROUTE_ROLLOUTS) },
-      mark: rollout?.state === "running" ? { tone: "wait", label: "a rollout is running" } : undefined,
-    },
-  ];
-  const pageHref = (page: string) => (slug ? routeHref(slug, page) : routeHref(page));
-  const users: Item = { name: "users", title: "Users", icon: "users", href: pageHref(ROUTE_USERS) };
-  const apiKeys: Item = {
-    name: "api-keys",
-    title: "API keys",
-    shortTitle: "Keys",
-    icon: "key",
-    href: pageHref(ROUTE_API_KEYS),
+    rollouts: { mark: rollout?.state === "running" ? { tone: "wait", label: "a rollout is running" } : undefined },
   };
-  const webhooks: Item = {
-    name: "webhooks",
-    title: "Webhooks",
-    shortTitle: "Hooks",
-    icon: "bell",
-    href: pageHref(ROUTE_WEBHOOKS),
-  };
-  const events: Item = { name: "events", title: "Events", icon: "changes", href: pageHref(ROUTE_EVENTS) };
-  return [
-    ...(tenant ? ofTenant : []),
-    ...(mayReadUsers(user, tenant?.id ?? "") ? [users, apiKeys] : []),
-    ...(mayReadLog(user) ? [events] : []),
-    ...(tenant && mayReadLog(user) ? [webhooks] : []),
-  ];
 }
 
-function useClusterPages(user: User): Item[] {
+function useClusterStatuses(user: User): Statuses {
   const now = useNow();
   const mayRead = mayReadCluster(user);
   const { data: cluster } = useCluster(mayRead);
   const vrouters = useVrouters(mayRead).data?.items ?? [];
-  if (!mayRead) return [];
   const alerts = cluster ? alertsOf(cluster, now) : [];
   const tone = worstOf(alerts);
   const silent = vrouters.filter(({ online }) => online === false).map(({ name }) => name);
-  return [
-    {
-      ...{ name: "controllers", title: "Controllers", icon: "controllers", href: routeHref(ROUTE_CLUSTER) },
-      ...(cluster && { figure: count(cluster.members.length) }),
+  return {
+    controllers: {
+      figure: cluster && count(cluster.members.length),
       mark: tone && tone !== "note" ? { tone, label: alertsCount(alerts) } : undefined,
     },
-    {
-      ...{ name: "vrouters", title: "Vrouters", icon: "vrouters", href: routeHref(ROUTE_VROUTERS) },
-      ...(vrouters.length > 0 && { figure: count(vrouters.length) }),
+    vrouters: {
+      figure: figureOf(vrouters.length),
       mark:
         silent.length > 0 ? { tone: "bad", label: `${silent.join(", ")} offline`, total: silent.length } : undefined,
     },
-  ];
+  };
+}
+
+function useItems(user: User, tenant: Tenant | undefined): Item[] {
+  const statuses = { ...useTenantStatuses(user, tenant), ...useClusterStatuses(user) };
+  return PAGE_NAMES.flatMap((name) => {
+    const page = PAGES[name];
+    const isListed = page.isListed?.(user, tenant?.id ?? "") ?? true;
+    if (!isListed || (page.scope === "tenant" && !tenant)) return [];
+
+    const href = tenant && page.scope !== "cluster" ? routeHref(tenant.slug, page.route) : routeHref(page.route);
+    return [{ ...page, ...statuses[name], name, href }];
+  });
 }
 
 interface NavProps {
@@ -181,7 +123,9 @@ interface NavProps {
 }
 
 export function Navigation({ user, tenant, route, onHelp }: NavProps) {
-  const [pages, cluster] = [usePages(user, tenant), useClusterPages(user)];
+  const items = useItems(user, tenant);
+  const pages = items.filter(({ scope }) => scope !== "cluster");
+  const cluster = items.filter(({ scope }) => scope === "cluster");
   const here = pageOf(route);
   const line = (item: Item) => <Line key={item.name} item={item} current={item.name === here} />;
   return (

@@ -1,30 +1,54 @@
-/** The nouns of the log. The Networks page shows their sections in this order. */
+/** The nouns of the log, and the pages. */
 
 import type { LogEvent } from "../api/types";
+import type { KeyKind } from "../gen/kinds";
+import {
+  ROUTE_ACCESS,
+  ROUTE_CLUSTER,
+  ROUTE_DNS,
+  ROUTE_EVENTS,
+  ROUTE_NETWORKS,
+  ROUTE_ROLLOUTS,
+  ROUTE_USERS,
+  ROUTE_VROUTERS,
+  ROUTE_WEBHOOKS,
+} from "../lib/route";
 import type { Folds } from "../live/fold";
+import { AccessView } from "./access/view";
 import { apiKeyFold } from "./api-key/model";
+import { ApiKeysView } from "./api-key/view";
 import { pendingFold } from "./change/model";
 import { cvlanFold } from "./cvlan/model";
 import { CvlanSection } from "./cvlan/section";
 import { domainFold, recordFold } from "./dns/model";
+import { DnsView } from "./dns/view";
 import { gatewayFold, gatewaysFold } from "./gateway";
 import { GROUP_NOUN } from "./group";
+import { EventsView } from "./log/view";
+import { MachinesView } from "./machines/view";
+import { ClusterPage } from "./member/view";
 import { nodeFold } from "./node/model";
 import { nodeGroupsFold } from "./node/related";
-import type { Noun } from "./noun";
+import type { Noun, Page } from "./noun";
 import { POLICY_NOUN } from "./policy";
 import { providerFold } from "./provider/model";
+import { RolloutsPage } from "./rollout/list";
 import { rolloutFold, rolloutsFold } from "./rollout/model";
 import { ROUTE_NOUN } from "./route";
 import { SITE_NOUN } from "./site";
 import { tenantFold } from "./tenant/model";
+import { SectionsView } from "./tenant/view";
 import { tokenFold } from "./token/model";
 import { TokenSection } from "./token/section";
 import { trustFold } from "./trust/model";
-import { totpRequirementFold, userFold } from "./user/model";
+import { mayReadCluster, mayReadLog, mayReadUsers, totpRequirementFold, userFold } from "./user/model";
+import { UsersView } from "./user/view";
 import { vrouterFold, vrouterGatewayFold } from "./vrouter/model";
+import { VRoutersView } from "./vrouter/view";
 import { webhookFold } from "./webhook/model";
+import { WebhooksView } from "./webhook/view";
 
+/** The Networks page shows their sections in this order. */
 const NOUNS = {
   system: {},
   tenant: { folds: { tenants: tenantFold } },
@@ -59,3 +83,99 @@ export const FOLDS: Folds = Object.assign({}, ...entries.map(([, { folds }]) => 
 export const SECTIONS = entries.flatMap(([name, { section }]) => (section ? [{ name, View: section }] : []));
 
 export const eventNoun = (event: LogEvent): NounName | undefined => entries.find(([name]) => event[name])?.[0];
+
+/** The navigation lists them in this order. */
+const PAGE_ENTRIES = {
+  machines: { route: "", title: "Machines", icon: "machines", kinds: ["node"], scope: "tenant", View: MachinesView },
+  networks: {
+    route: ROUTE_NETWORKS,
+    title: "Networks",
+    icon: "networks",
+    kinds: ["tenant", "cvlan", "gateway", "route", "site", "token"],
+    scope: "tenant",
+    View: SectionsView,
+  },
+  dns: { route: ROUTE_DNS, title: "DNS", icon: "signpost", kinds: ["name", "domain"], scope: "tenant", View: DnsView },
+  access: {
+    route: ROUTE_ACCESS,
+    title: "Access rules",
+    shortTitle: "Access",
+    icon: "shield",
+    kinds: ["policy", "group"],
+    scope: "tenant",
+    View: AccessView,
+  },
+  rollouts: { route: ROUTE_ROLLOUTS, title: "Rollouts", icon: "up", kinds: [], scope: "tenant", View: RolloutsPage },
+  users: {
+    route: ROUTE_USERS,
+    title: "Users",
+    icon: "users",
+    kinds: ["user", "provider", "totp"],
+    isListed: mayReadUsers,
+    scope: "both",
+    View: UsersView,
+  },
+  "api-keys": {
+    route: "~api-keys",
+    title: "API keys",
+    shortTitle: "Keys",
+    icon: "key",
+    kinds: ["api_key"],
+    isListed: mayReadUsers,
+    scope: "both",
+    View: ApiKeysView,
+  },
+  events: {
+    route: ROUTE_EVENTS,
+    title: "Events",
+    icon: "changes",
+    kinds: [],
+    isListed: mayReadLog,
+    scope: "both",
+    View: EventsView,
+  },
+  webhooks: {
+    route: ROUTE_WEBHOOKS,
+    title: "Webhooks",
+    shortTitle: "Hooks",
+    icon: "bell",
+    kinds: ["webhook"],
+    isListed: mayReadLog,
+    scope: "tenant",
+    View: WebhooksView,
+  },
+  controllers: {
+    route: ROUTE_CLUSTER,
+    title: "Controllers",
+    icon: "controllers",
+    kinds: [],
+    isListed: mayReadCluster,
+    scope: "cluster",
+    View: ClusterPage,
+  },
+  vrouters: {
+    route: ROUTE_VROUTERS,
+    title: "Vrouters",
+    icon: "vrouters",
+    kinds: [],
+    isListed: mayReadCluster,
+    scope: "cluster",
+    View: VRoutersView,
+  },
+} as const satisfies Record<string, Page>;
+
+export type PageName = keyof typeof PAGE_ENTRIES;
+
+/** A new kind fails the type check until a page has it, or this list of the kinds without settings. */
+type KindWithoutPage = Exclude<
+  KeyKind,
+  (typeof PAGE_ENTRIES)[PageName]["kinds"][number] | "member" | "vrouter" | "rollout"
+>;
+
+export const PAGES: Record<PageName | KindWithoutPage, Page> = PAGE_ENTRIES;
+
+export const PAGE_NAMES = Object.keys(PAGES) as PageName[];
+
+/** The page that a segment of the URL names. */
+export const pageNamed = (segment: string) =>
+  PAGE_NAMES.find((name) => segment !== "" && PAGES[name].route === segment);

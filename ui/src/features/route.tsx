@@ -1,8 +1,9 @@
 /** Routes through subnet routers and exit nodes. */
-import { useQuery, useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
-import { type Keys, keysCreate, request } from "../api/session";
-import type { Route, RouteCreateRequest } from "../gen/cvlan/v1/route";
+import { call, pathOf } from "../api/call";
+import { keysCreate } from "../api/session";
+import * as api from "../gen/api";
+import type { Route } from "../gen/cvlan/v1/route";
 import { Button, IconButton } from "../kit/button";
 import { FormDialog } from "../kit/dialog";
 import { Choice, Field } from "../kit/field";
@@ -14,7 +15,7 @@ import { ProblemBox } from "../kit/problem";
 import { count } from "../lib/format";
 import { ROUTE_ANY, routeHref } from "../lib/route";
 import { type Fold, itemRemove } from "../live/fold";
-import { listRead, segment } from "../live/list";
+import { useList, useRefresh } from "../live/queries";
 import { prefixSelector, whoHref } from "./access/external";
 import { WhoLink } from "./access/rule-links";
 import { Consequences } from "./consequences/list";
@@ -23,10 +24,6 @@ import { faultWords } from "./node/state";
 import type { Noun, SectionProps } from "./noun";
 import { mayManageNetworks } from "./user/model";
 
-const ROUTE: Route = {
-  ...{ id: "", tenantId: "", cvlanId: "", cvlan: "", prefix: "", viaId: "", via: "", masquerade: false },
-  ...{ description: "", state: "", revision: "0", inbound: false },
-};
 /** The controller's limit per tenant. */
 const ROUTES_MAX = 1_000;
 /** The active router depends on presence, which has no events. */
@@ -34,23 +31,12 @@ const STATE_MS = 5_000;
 /** Maximum number of suggestions. */
 const PICKED_FROM = 50;
 
-const routesPath = (tenantId: string) => `/tenants/${segment(tenantId)}/routes`;
+export const useRoutes = (tenant: string, everyMs = STATE_MS) =>
+  useList(["routes", tenant], api.routeList, { tenant }, { max: ROUTES_MAX, refetchInterval: everyMs });
 
-export const useRoutes = (tenantId: string, everyMs = STATE_MS) =>
-  useQuery({
-    queryKey: ["routes", tenantId],
-    queryFn: ({ signal }) => listRead(routesPath(tenantId), {}, ROUTE, ROUTES_MAX, signal),
-    enabled: tenantId !== "",
-    refetchInterval: everyMs,
-  });
+const useRoutesRefresh = (tenant: string) => useRefresh(["routes", tenant]);
 
-const routeCreate = (tenantId: string, body: RouteCreateRequest, keys: Keys) =>
-  request("POST", routesPath(tenantId), { body, keys });
-
-function useRoutesRefresh(tenantId: string): () => Promise<void> {
-  const client = useQueryClient();
-  return () => client.invalidateQueries({ queryKey: ["routes", tenantId] });
-}
+const routeParams = ({ tenantId, id }: Route) => ({ tenant: tenantId, route: id });
 
 /** Scope: [tenant id]. Events lack names and states, so most of them cause a refetch. */
 const routeFold: Fold<Route> = (items, { tenantId: eventTenantId, route, node }, { args: [tenantId] }) => {
@@ -103,11 +89,12 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
       ready={prefix.trim() !== "" && machine !== undefined}
       onClose={onClose}
       onSubmit={async () => {
-        const body = { prefix: prefix.trim(), via: machine?.id ?? "", masquerade: masquerade === "on" };
+        const base = { prefix: prefix.trim(), via: machine?.id ?? "", masquerade: masquerade === "on" };
         // Earlier controllers reject unknown fields.
         const more = inbound === "on" ? { inbound: true } : {};
-        const translation = published.trim() === "" ? {} : { prefix: published.trim(), localPrefix: body.prefix };
-        await routeCreate(tenant.id, { ...body, ...more, ...translation, description: description.trim() }, keys);
+        const translation = published.trim() === "" ? {} : { prefix: published.trim(), localPrefix: base.prefix };
+        const body = { ...base, ...more, ...translation, description: description.trim() };
+        await call(api.routeCreate, { tenant: tenant.id }, { body, keys });
         await refresh();
         onClose();
       }}
@@ -168,7 +155,7 @@ export function RouteApproveDialog({ route, onClose }: { route: Route; onClose: 
       onClose={onClose}
       onSubmit={async () => {
         const body = { approved: true, ...(published.trim() === "" ? {} : { prefix: published.trim() }) };
-        await request("PATCH", `${routesPath(route.tenantId)}/${segment(route.id)}`, { body });
+        await call(api.routeUpdate, routeParams(route), { body });
         await refresh();
         onClose();
       }}
@@ -194,7 +181,7 @@ function RouteTranslateDialog({ route, onClose }: { route: Route; onClose: () =>
       onClose={onClose}
       onSubmit={async () => {
         const body = { prefix: published.trim() || subnet };
-        await request("PATCH", `${routesPath(route.tenantId)}/${segment(route.id)}`, { body });
+        await call(api.routeUpdate, routeParams(route), { body });
         await refresh();
         onClose();
       }}
@@ -215,7 +202,7 @@ function RouteDeleteDialog({ route, onClose }: { route: Route; onClose: () => vo
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await request("DELETE", `${routesPath(route.tenantId)}/${segment(route.id)}`, { reason });
+        await call(api.routeDelete, routeParams(route), { reason });
         await refresh();
         onClose();
       }}
@@ -223,7 +210,7 @@ function RouteDeleteDialog({ route, onClose }: { route: Route; onClose: () => vo
       <p>
         Machines in {route.cvlan} will lose this route through {route.via}.
       </p>
-      <Consequences of={`${routesPath(route.tenantId)}/${segment(route.id)}`} />
+      <Consequences of={pathOf(api.routeConsequenceList, routeParams(route))} />
     </FormDialog>
   );
 }

@@ -5,59 +5,27 @@ import { isPast } from "../api/past";
 import type { Cvlan, Tenant, User } from "../api/types";
 import { Empty, Skeleton } from "../kit/panel";
 import { ProblemBox } from "../kit/problem";
-import {
-  ROUTE_ACCESS,
-  ROUTE_ANY,
-  ROUTE_API_KEYS,
-  ROUTE_CLUSTER,
-  ROUTE_DNS,
-  ROUTE_EVENTS,
-  ROUTE_NETWORKS,
-  ROUTE_ROLLOUTS,
-  ROUTE_USERS,
-  ROUTE_VROUTERS,
-  ROUTE_WEBHOOKS,
-  type Route,
-  routeGo,
-  routeHref,
-} from "../lib/route";
-import { AccessView } from "./access/view";
-import { ApiKeysView } from "./api-key/view";
-import { useCvlans } from "./cvlan/api";
-import { DnsView } from "./dns/view";
-import { EventsView } from "./log/view";
-import { MachinesView } from "./machines/view";
-import { ClusterView } from "./member/view";
+import { ROUTE_ANY, ROUTE_NETWORKS, type Route, routeGo, routeHref } from "../lib/route";
+import { useCvlans } from "./cvlan/model";
 import { NetworkView } from "./network/view";
 import { NodeById, NodeView } from "./node/view";
-import { RolloutsView } from "./rollout/list";
-import { RolloutView } from "./rollout/view";
-import { useTenants } from "./tenant/api";
+import type { Page } from "./noun";
+import { PAGES, pageNamed } from "./registry";
 import { FirstSteps } from "./tenant/first";
 import { landingHref, lastTenant } from "./tenant/landing";
-import { SectionsView } from "./tenant/view";
-import { NoPast } from "./time/unavailable";
-import { UsersView } from "./user/view";
-import { VRoutersView } from "./vrouter/view";
-import { WebhooksView } from "./webhook/view";
+import { useTenants } from "./tenant/model";
 
-const TITLES: Readonly<Record<string, string>> = {
-  [ROUTE_CLUSTER]: "Controllers",
-  [ROUTE_VROUTERS]: "Vrouters",
-  [ROUTE_NETWORKS]: "Networks",
-  [ROUTE_DNS]: "DNS",
-  [ROUTE_WEBHOOKS]: "Webhooks",
-  [ROUTE_ACCESS]: "Access rules",
-  [ROUTE_ROLLOUTS]: "Rollouts",
-  [ROUTE_USERS]: "Users",
-  [ROUTE_API_KEYS]: "API keys",
-  [ROUTE_EVENTS]: "Events",
-};
+function pageAt(segment: string): Page | undefined {
+  const name = pageNamed(segment);
+  return name && PAGES[name];
+}
 
 /** web · office · acme · CVLAN: the most specific part comes first. */
 export function titleOf({ tenant, cvlan, node }: Route): string {
-  const parts = [node, TITLES[cvlan] ?? cvlan, TITLES[tenant] ?? tenant].filter((part) => part && part !== ROUTE_ANY);
-  return [...(tenant && !cvlan && !TITLES[tenant] ? ["Machines"] : []), ...parts, "CVLAN"].join(" · ");
+  const parts = [node, pageAt(cvlan)?.title ?? cvlan, pageAt(tenant)?.title ?? tenant].filter(
+    (part) => part && part !== ROUTE_ANY,
+  );
+  return [...(tenant && !cvlan && !pageAt(tenant) ? [PAGES.machines.title] : []), ...parts, "CVLAN"].join(" · ");
 }
 
 interface RouterProps {
@@ -76,11 +44,8 @@ export function Router({ user, route }: RouterProps) {
     if (redirect) routeGo(redirect, true);
   }, [redirect]);
   if (redirect) return <Skeleton />;
-  if (route.tenant === ROUTE_CLUSTER) return isPast() ? <NoPast /> : <ClusterView user={user} />;
-  if (route.tenant === ROUTE_VROUTERS) return <VRoutersView user={user} />;
-  if (route.tenant === ROUTE_USERS) return <UsersView user={user} />;
-  if (route.tenant === ROUTE_API_KEYS) return <ApiKeysView user={user} />;
-  if (route.tenant === ROUTE_EVENTS) return <EventsView user={user} route={route} />;
+  const page = pageAt(route.tenant);
+  if (page && page.scope !== "tenant") return <page.View {...{ user, route }} />;
   if (tenants.isPending) return <Skeleton />;
   if (!tenants.data) return <Failed error={tenants.error} onRetry={() => void tenants.refetch()} />;
   if (!route.tenant) return <FirstSteps user={user} />;
@@ -92,32 +57,9 @@ export function Router({ user, route }: RouterProps) {
 
 function TenantRouter({ user, tenant, route }: RouterProps & { tenant: Tenant }) {
   const cvlans = useCvlans(tenant.id);
-  switch (route.cvlan) {
-    case "":
-      return <MachinesView {...{ user, tenant, route }} />;
-    case ROUTE_NETWORKS:
-      return <SectionsView {...{ user, tenant }} />;
-    case ROUTE_WEBHOOKS:
-      return <WebhooksView {...{ user, tenant }} />;
-    case ROUTE_DNS:
-      return <DnsView {...{ user, tenant, route }} />;
-    case ROUTE_ACCESS:
-      return <AccessView {...{ user, tenant, route }} />;
-    case ROUTE_ROLLOUTS:
-      return route.node ? (
-        <RolloutView key={route.node} {...{ user, tenant }} id={route.node} />
-      ) : (
-        <RolloutsView tenant={tenant} />
-      );
-    case ROUTE_USERS:
-      return <UsersView {...{ user, tenant }} />;
-    case ROUTE_API_KEYS:
-      return <ApiKeysView {...{ user, tenant }} />;
-    case ROUTE_EVENTS:
-      return <EventsView {...{ user, tenant, route }} />;
-    case ROUTE_ANY:
-      return <NodeById tenant={tenant} id={route.node} />;
-  }
+  const page = route.cvlan ? pageAt(route.cvlan) : PAGES.machines;
+  if (page && page.scope !== "cluster") return <page.View {...{ user, tenant, route }} />;
+  if (route.cvlan === ROUTE_ANY) return <NodeById tenant={tenant} id={route.node} />;
   if (cvlans.isPending) return <Skeleton />;
   if (!cvlans.data) return <Failed error={cvlans.error} onRetry={() => void cvlans.refetch()} />;
   const cvlan = cvlans.data.items.find(({ name }) => name === route.cvlan);

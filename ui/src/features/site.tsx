@@ -1,9 +1,9 @@
 /** Sites: remote subnets that a CVLAN reaches through an IPsec tunnel. */
-import { useQuery, useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
-import { type Keys, keysCreate, request, requestJson } from "../api/session";
-import { filled } from "../api/types";
-import type { Site, SiteCreateRequest } from "../gen/cvlan/v1/site";
+import { call } from "../api/call";
+import { keysCreate } from "../api/session";
+import * as api from "../gen/api";
+import type { Site } from "../gen/cvlan/v1/site";
 import { Button, IconButton } from "../kit/button";
 import { TextBlock } from "../kit/copy";
 import { Dialog, FormDialog } from "../kit/dialog";
@@ -14,38 +14,21 @@ import { ProblemBox } from "../kit/problem";
 import { count, timeFull } from "../lib/format";
 import { textSave } from "../lib/save";
 import { type Fold, itemRemove } from "../live/fold";
-import { listRead, segment } from "../live/list";
-import { useCvlans } from "./cvlan/api";
+import { useList, useRefresh } from "../live/queries";
+import { useCvlans } from "./cvlan/model";
 import type { Noun, SectionProps } from "./noun";
 import { mayManageNetworks } from "./user/model";
 
-const SITE: Site = {
-  ...{ id: "", tenantId: "", cvlanId: "", cvlan: "", name: "", remote: "", network: "", state: "", revision: "0" },
-  ...{ gateway: "", gatewayNetwork: "", identity: "", gatewayIdentity: "", strongswan: "" },
-};
 /** The controller's limit per tenant. */
 const SITES_MAX = 100;
 /** A site has no event for the loss of its gateway. */
 const STATE_MS = 5_000;
 const SECRET_BYTES = 32;
 
-const sitesPath = (tenantId: string) => `/tenants/${segment(tenantId)}/sites`;
+export const useSites = (tenant: string, everyMs = STATE_MS) =>
+  useList(["sites", tenant], api.siteList, { tenant }, { max: SITES_MAX, refetchInterval: everyMs });
 
-export const useSites = (tenantId: string, everyMs = STATE_MS) =>
-  useQuery({
-    queryKey: ["sites", tenantId],
-    queryFn: ({ signal }) => listRead(sitesPath(tenantId), {}, SITE, SITES_MAX, signal),
-    enabled: tenantId !== "",
-    refetchInterval: everyMs,
-  });
-
-const siteCreate = async (tenantId: string, body: SiteCreateRequest, keys: Keys): Promise<Site> =>
-  filled(SITE, (await requestJson<Site>("POST", sitesPath(tenantId), { body, keys })).body);
-
-function useSitesRefresh(tenantId: string): () => Promise<void> {
-  const client = useQueryClient();
-  return () => client.invalidateQueries({ queryKey: ["sites", tenantId] });
-}
+const useSitesRefresh = (tenant: string) => useRefresh(["sites", tenant]);
 
 /** The controller's configuration has a placeholder for the pre-shared key. */
 export const settingsOf = (site: Pick<Site, "strongswan" | "swanctlConf">, secret: string): string =>
@@ -87,7 +70,7 @@ function SiteAddDialog({ tenant, onClose }: DialogProps) {
       onClose={onClose}
       onSubmit={async () => {
         const body = { name, cvlan, remote: remote.trim(), network: network.trim(), secret };
-        setCreated(await siteCreate(tenant.id, body, keys));
+        setCreated(await call(api.siteCreate, { tenant: tenant.id }, { body, keys }));
         await refresh();
       }}
     >
@@ -170,7 +153,7 @@ function SiteDeleteDialog({ site, onClose }: { site: Site; onClose: () => void }
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await request("DELETE", `${sitesPath(site.tenantId)}/${segment(site.id)}`, { reason });
+        await call(api.siteDelete, { tenant: site.tenantId, site: site.id }, { reason });
         await refresh();
         onClose();
       }}

@@ -96,7 +96,7 @@ async function setUp(controller: Controller) {
   const session = await import("../api/session");
   const { live, liveStart, EVENTS_BEFORE } = await import("./live");
   const { listRead } = await import("../live/list");
-  const { NODE } = await import("../features/node/model");
+  const { nodeList } = await import("../gen/api");
   const { FOLDS } = await import("../features/registry");
   await session.login("ada", "secret", "");
   const client = new QueryClient({
@@ -104,7 +104,7 @@ async function setUp(controller: Controller) {
   });
   const observer = new QueryObserver<Snapshot<Node>>(client, {
     queryKey: KEY,
-    queryFn: ({ signal }) => listRead("/nodes", {}, NODE, 1000, signal),
+    queryFn: ({ signal }) => listRead({ ...nodeList, path: "/nodes" }, { tenant: "" }, 1000, signal),
   });
   const unsubscribe = observer.subscribe(() => {});
   const stop = liveStart(client, FOLDS);

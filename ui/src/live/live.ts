@@ -9,10 +9,12 @@
  * has no numbers. It may arrive twice, and node lists are read again after each interruption.
  */
 import type { QueryClient } from "@tanstack/react-query";
+import { call, pathOf } from "../api/call";
 import { checkpointLog, checkpointNewest } from "../api/checkpoint";
 import { problemOf } from "../api/problem";
-import { request, requestJson } from "../api/session";
+import { request } from "../api/session";
 import type { LogEvent } from "../api/types";
+import * as api from "../gen/api";
 import type { NodeStateUpdate } from "../gen/cvlan/v1/node";
 import { storeCreate, useStore } from "../lib/store";
 import { directoryClear, directoryLearnEvent } from "./directory";
@@ -70,7 +72,7 @@ function messagesParse(messages: readonly SseMessage[]) {
 async function followFrom(signal: AbortSignal): Promise<number> {
   const last = live.get().events.at(-1);
   if (last) return eventSeq(last) + 1;
-  if (!checkpointNewest()) await requestJson("GET", "/me", { signal });
+  if (!checkpointNewest()) await call(api.accountGet, {}, { signal });
   const from = Math.max(1, (checkpointNewest()?.seq ?? 1) - EVENTS_BEFORE + 1);
   live.set({ ...live.get(), from });
   return from;
@@ -96,7 +98,7 @@ export function liveStart(client: QueryClient, folds: Folds): () => void {
 
   const follow = async () => {
     otherLog();
-    const path = `/log/events?follow=true&display=true&from=${await followFrom(signal)}`;
+    const path = pathOf(api.eventList, { follow: true, display: true, from: await followFrom(signal) });
     const { body } = await request("GET", path, { accept: "text/event-stream", signal });
     if (!body || otherLog()) {
       await body?.cancel();
@@ -170,7 +172,7 @@ export async function olderLoad(): Promise<void> {
     const before = live.get().from;
     if (before <= 1 || live.get().events.length >= EVENTS_MAX) return;
     const from = Math.max(1, before - OLDER_PAGE);
-    const path = `/log/events?from=${from}&to=${before - 1}&limit=${OLDER_PAGE}&display=true`;
+    const path = pathOf(api.eventList, { from, to: before - 1, limit: OLDER_PAGE, display: true });
     const response = await request("GET", path, { accept: "application/x-ndjson" });
     const older = (await response.text())
       .split("\n")

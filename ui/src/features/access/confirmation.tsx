@@ -1,6 +1,8 @@
 /** A change of the rules is awaiting confirmation. This banner is for a change that has no entry in the pending changes. */
 import { useState } from "react";
+import { call } from "../../api/call";
 import type { Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Policy } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { ProblemBox } from "../../kit/problem";
@@ -8,7 +10,7 @@ import { StateMark } from "../../kit/state";
 import { countdown, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
-import { usePolicy, usePolicyConfirm } from "./api";
+import { usePolicy, usePolicyRefresh } from "./api";
 
 /** Seconds until an unconfirmed change is rolled back. */
 export const CONFIRM_TIMEOUT_S = 300;
@@ -25,13 +27,14 @@ export function ConfirmationBanner(props: ConfirmationProps) {
 
 function Banner({ tenant, policy, mayWrite }: ConfirmationProps & { policy: Policy }) {
   const now = useNow();
-  const confirm = usePolicyConfirm(tenant.id);
+  const refresh = usePolicyRefresh(tenant.id);
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
   const end = (takeBack: boolean) => async () => {
     setBusy(true);
     setError(undefined);
-    await confirm(takeBack, policy.revision).catch(setError);
+    const options = { body: { takeBack }, ifMatch: policy.revision };
+    await call(api.policyConfirm, { tenant: tenant.id }, options).finally(refresh).catch(setError);
     setBusy(false);
   };
   return (

@@ -1,6 +1,8 @@
 /** Imports a Tailscale or Headscale policy. The controller converts and plans it, and applies exactly that plan. */
 import { useState } from "react";
+import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
+import * as api from "../../gen/api";
 import type { ChangePlan } from "../../gen/cvlan/v1/history";
 import type { PolicyConversion, PolicyConversionNote } from "../../gen/cvlan/v1/policy_import";
 import { Button } from "../../kit/button";
@@ -10,7 +12,7 @@ import { dialogOpen } from "../../kit/open";
 import { textDecode } from "../../lib/text";
 import { changeSend } from "../change/api";
 import { Plan } from "../change/revert";
-import { policyConvert, usePolicyRefresh } from "./api";
+import { usePolicyRefresh } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { RollbackChoice } from "./preview";
 import { Warnings } from "./warnings";
@@ -36,8 +38,11 @@ function ImportDialog({ tenantId, showsUsers, onClose }: ImportProps & { onClose
   if (review) return <ReviewDialog {...{ tenantId, review, onClose }} onBack={() => setReview(undefined)} />;
 
   const preview = async () => {
-    const conversion = await policyConvert(tenantId, { text, users });
-    setReview({ ...conversion, plan: await changeSend(tenantId, "plan", { settings: conversion.settings }, {}) });
+    const conversion = await call(api.policyConvert, { tenant: tenantId }, { body: { text, users } });
+    setReview({
+      ...conversion,
+      plan: await changeSend(api.settingsPlan, tenantId, { settings: conversion.settings }, {}),
+    });
   };
   return (
     <FormDialog
@@ -107,7 +112,7 @@ function ReviewDialog({ tenantId, review: { settings, notes, warnings, plan }, o
 
   const apply = async (reason: string) => {
     const options = { keys, reason, confirmWithin: rollsBack ? CONFIRM_TIMEOUT_S : 0 };
-    await changeSend(tenantId, "apply", { settings, plannedAt: plan.plannedAt }, options);
+    await changeSend(api.settingsApply, tenantId, { settings, plannedAt: plan.plannedAt }, options);
     await refresh();
     onClose();
   };

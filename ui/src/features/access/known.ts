@@ -1,6 +1,6 @@
 import type { Tenant } from "../../api/types";
 import { remember } from "../../lib/remember";
-import { useCvlans } from "../cvlan/api";
+import { useCvlans } from "../cvlan/model";
 import { useGroups } from "../group";
 import { useNodes } from "../node/api";
 import { useDeletedNames } from "./api";

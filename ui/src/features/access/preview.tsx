@@ -1,5 +1,7 @@
 import { type FormEvent, type KeyboardEvent, type ReactNode, useEffect, useRef, useState } from "react";
+import { call } from "../../api/call";
 import { Problem, problemOf } from "../../api/problem";
+import * as api from "../../gen/api";
 import type { Policy, PolicyDifference, PolicyPreview, PolicyTestResult } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { Icon, type IconName } from "../../kit/icon";
@@ -7,7 +9,7 @@ import { ProblemBox } from "../../kit/problem";
 import { useFocusBack } from "../../lib/focus";
 import { count, plural } from "../../lib/format";
 import { useDebounced, useShortcut } from "../../lib/hooks";
-import { usePolicySave, usePreview } from "./api";
+import { usePolicyRefresh, usePreview } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
 import { Warnings } from "./warnings";
@@ -42,7 +44,7 @@ export function EditBox(props: EditBoxProps) {
   // Tests do not affect traffic, so they need no rollback.
   const mayRollBack = edit.list !== "tests";
   const [rollsBack, setRollsBack] = useState(mayRollBack);
-  const save = usePolicySave(tenantId);
+  const refresh = usePolicyRefresh(tenantId);
   const draft = JSON.stringify(edit);
   const settled = useDebounced(draft, DEBOUNCE_MS);
   const preview = usePreview(tenantId, policy, settled);
@@ -60,7 +62,8 @@ export function EditBox(props: EditBoxProps) {
     setBusy(true);
     setError(undefined);
     try {
-      await save(editApply(policy, edit, rollsBack ? CONFIRM_TIMEOUT_S : 0), policy.revision);
+      const body = editApply(policy, edit, rollsBack ? CONFIRM_TIMEOUT_S : 0);
+      await call(api.policySet, { tenant: tenantId }, { body, ifMatch: policy.revision }).finally(refresh);
       onClose();
     } catch (failed) {
       setError(changedOr(failed));

@@ -1,10 +1,8 @@
 /** The controller evaluates one machine or address at each end of a question. A user or a DNS record may have several. */
+import { call } from "../../api/call";
 import { problemOf } from "../../api/problem";
-import { listRead, segment } from "../../live/list";
-import { listPath } from "../dns/api";
-import { RECORD } from "../dns/model";
-import { nodeRead } from "../node/api";
-import { NODE } from "../node/model";
+import * as api from "../../gen/api";
+import { listRead } from "../../live/list";
 
 /** Maximum number of evaluations for one question. */
 export const EVALUATIONS_MAX = 25;
@@ -21,15 +19,15 @@ const unlessMissing = <T>(read: Promise<T>) =>
   read.catch((error) => (problemOf(error).status === 404 ? undefined : Promise.reject(error)));
 
 /** A machine's name takes precedence over a record's, and that over a user's. Any other text stands for itself. */
-export async function endsRead(tenantId: string, text: string, signal: AbortSignal): Promise<QuestionEnd[]> {
+export async function endsRead(tenant: string, text: string, signal: AbortSignal): Promise<QuestionEnd[]> {
   const itself = [{ id: text, name: text }];
   const owner = text.replace(/^user:/, "");
-  if (text === "internet" || /[:/]/.test(owner)) return itself;
+  if (owner === "" || text === "internet" || /[:/]/.test(owner)) return itself;
 
   if (owner === text) {
-    if (await unlessMissing(nodeRead(tenantId, text, signal))) return itself;
+    if (await unlessMissing(call(api.nodeGet, { tenant, node: text }, { signal }))) return itself;
 
-    const records = await listRead(listPath("names", tenantId), { name: text }, RECORD, EVALUATIONS_MAX + 1, signal);
+    const records = await listRead(api.nameList, { tenant, name: text }, EVALUATIONS_MAX + 1, signal);
     const targets = records.items.flatMap(({ nodeIds, nodes, addresses }) => [
       ...nodeIds.map((id, at) => ({ id, name: nodes[at] ?? id })),
       ...addresses.map((address) => ({ id: address, name: address })),
@@ -37,8 +35,6 @@ export async function endsRead(tenantId: string, text: string, signal: AbortSign
     if (targets.length > 0) return targets;
   }
 
-  const owned = await unlessMissing(
-    listRead(`/tenants/${segment(tenantId)}/nodes`, { owner }, NODE, EVALUATIONS_MAX + 1, signal),
-  );
+  const owned = await unlessMissing(listRead(api.nodeList, { tenant, owner }, EVALUATIONS_MAX + 1, signal));
   return owned?.items.length ? [...owned.items] : itself;
 }

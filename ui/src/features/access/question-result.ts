@@ -1,12 +1,13 @@
 import { useQuery } from "@tanstack/react-query";
 import { problemOf } from "../../api/problem";
 import type { Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import type { PolicyExplanation, PolicyReach } from "../../gen/cvlan/v1/policy";
 import { useDebounced } from "../../lib/hooks";
-import { chainRead } from "../chain/api";
+import { itemRead } from "../../live/list";
 import { chainTarget } from "../chain/target";
 import { TARGETS_MAX, type Target } from "../find";
-import { explain, type Question, type ReachQuestion, reachRead } from "./api";
+import { endParams, type Question, type ReachQuestion } from "./api";
 import { endHref, endName } from "./external";
 import { questionIsWhy, questionRead, reachQuestionRead, verdictText } from "./question";
 import { EVALUATIONS_MAX, endsRead, isAmbiguous, type QuestionEnd } from "./question-ends";
@@ -45,10 +46,11 @@ async function evaluatePair(
   isWhy: boolean,
   signal: AbortSignal,
 ): Promise<QuestionResult> {
+  const params = { tenant: tenant.id, from: question.from, to: question.to, port: question.port };
   // Enter opens the first result, so both must appear together.
   const [rules, chains] = await Promise.all([
-    explain(tenant.id, question, signal),
-    chainRead(tenant.id, question, signal),
+    itemRead(api.policyExplain, params, signal),
+    itemRead(api.chainGet, params, signal),
   ]);
   const targets = [
     ...rules.items.map((it) => ruleTarget(tenant, it)),
@@ -104,7 +106,9 @@ async function evaluateReach(
     ];
   };
   const read = async (end: QuestionEnd) => {
-    const [list] = (await reachRead(tenant.id, { ...question, end: end.id }, TARGETS_MAX + 1, signal)).items;
+    const { direction, port } = question;
+    const params = { tenant: tenant.id, ...endParams(direction, end.id), limit: TARGETS_MAX + 1, port };
+    const [list] = (await itemRead(api.policyWho, params, signal)).items;
     const lines = [...(list?.external?.items ?? []), ...(list?.items ?? [])];
     return { targets: lines.flatMap((line) => targetOf(line, end)), warnings: list?.warnings ?? [] };
   };

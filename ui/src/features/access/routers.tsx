@@ -1,7 +1,9 @@
 /** The policy's `routers` mode, and the switch to `separate`. */
 
 import { useState } from "react";
+import { call } from "../../api/call";
 import type { Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Policy, PolicySeparation } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
@@ -9,7 +11,7 @@ import { dialogOpen } from "../../kit/open";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count } from "../../lib/format";
-import { usePolicy, useSeparateRouters, useSeparation } from "./api";
+import { usePolicy, usePolicyRefresh, useSeparation } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { changedOr, Preview, RollbackChoice } from "./preview";
 import { routersNamedText, ruleText } from "./words";
@@ -57,7 +59,7 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
   const policy = usePolicy(tenantId).data?.items[0];
   const revision = policy?.revision ?? "";
   const { data, error, refetch } = useSeparation(tenantId, revision);
-  const separate = useSeparateRouters(tenantId);
+  const refresh = usePolicyRefresh(tenantId);
   const [rollsBack, setRollsBack] = useState(true);
   return (
     <FormDialog
@@ -67,10 +69,12 @@ function SeparateDialog({ tenantId, onClose }: { tenantId: string; onClose: () =
       ready={data !== undefined}
       onClose={onClose}
       onSubmit={async () => {
+        // Accepts the losses that the dry run showed.
         const force = Boolean(data?.preview?.losses.length);
-        await separate(rollsBack ? CONFIRM_TIMEOUT_S : 0, revision, force).catch((failed) =>
-          Promise.reject(changedOr(failed)),
-        );
+        const body = { confirmWithinSeconds: String(rollsBack ? CONFIRM_TIMEOUT_S : 0), force };
+        await call(api.policySeparateRouters, { tenant: tenantId }, { body, ifMatch: revision })
+          .finally(refresh)
+          .catch((failed) => Promise.reject(changedOr(failed)));
         onClose();
       }}
     >

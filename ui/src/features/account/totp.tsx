@@ -1,6 +1,10 @@
 /** TOTP, the second factor of local users: enrolment, recovery codes and removal. */
+import { useQuery } from "@tanstack/react-query";
 import { type ReactNode, useMemo, useState } from "react";
-import { logout, totpIsMissing } from "../../api/session";
+import { call } from "../../api/call";
+import { credentialChange, logout, PRESENT, totpIsMissing } from "../../api/session";
+import * as api from "../../gen/api";
+import type { TotpDisableRequest } from "../../gen/cvlan/v1/totp";
 import { Button } from "../../kit/button";
 import { CARD_BUTTON, CardPage } from "../../kit/card";
 import { CopyIcon, TextBlock } from "../../kit/copy";
@@ -14,7 +18,13 @@ import { plural } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
 import { textSave } from "../../lib/save";
 import { useStore } from "../../lib/store";
-import { totpDisable, totpEnable, useTotpSecret, useTotpStatus } from "./api";
+import { useCall } from "../../live/queries";
+
+export const useTotpStatus = () => useCall(["totp-status"], api.accountTotpGet, {}, { ...PRESENT, gcTime: 0 });
+
+/** The controller stores nothing until a code confirms the secret. */
+const useTotpSecret = () =>
+  useQuery({ queryKey: ["totp-secret"], queryFn: () => call(api.accountTotpSecretCreate, {}), gcTime: 0 });
 
 const TITLE = "Two-factor authentication";
 const OTHER_SESSIONS_END = "You stay logged in here, and are logged out everywhere else.";
@@ -87,7 +97,10 @@ function EnableDialog({ onClose }: { onClose: () => void }) {
       action="Turn on"
       ready={secret !== "" && code !== "" && password !== ""}
       onClose={onClose}
-      onSubmit={async () => setRecoveryCodes(await totpEnable({ password, secret, code: code.replaceAll(" ", "") }))}
+      onSubmit={async () => {
+        const body = { password, secret, code: code.replaceAll(" ", "") };
+        setRecoveryCodes((await call(api.accountTotpEnable, {}, { body })).recoveryCodes);
+      }}
     >
       <p>
         Scan this QR code with an authenticator app, or enter the key there. Then enter the code that the app shows.
@@ -164,7 +177,9 @@ function DisableDialog({ codesLeft, isRequired, onClose }: DisableProps) {
       ready={code !== "" && password !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        await totpDisable({ password, code: code.trim() });
+        const body: TotpDisableRequest = { password, code: code.trim() };
+        const notice = "Two-factor authentication is off. Log in again.";
+        await credentialChange(api.accountTotpDisable.path, body, password, notice);
         totpIsMissing.set(isRequired);
         onClose();
       }}

@@ -1,5 +1,6 @@
 import { expect, it } from "vitest";
-import { API_KEY, apiKeyExpiry, apiKeyFold } from "./model";
+import { API_KEY } from "../../gen/api";
+import { apiKeyExpiry, apiKeyFold } from "./model";
 
 const NOW = Date.parse("2026-03-01T12:00:00Z");
 

@@ -1,13 +1,15 @@
 import { useState } from "react";
+import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
-import type { Tenant, Wire } from "../../api/types";
+import type { Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import type { ApiKeyCreateResponse } from "../../gen/cvlan/v1/api_key";
 import { TextBlock } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
 import { Choice, Field } from "../../kit/field";
 import { timeFull } from "../../lib/format";
 import { RoleField } from "../user/fields";
-import { apiKeyCreate, useApiKeysRefresh } from "./api";
+import { useApiKeysRefresh } from "./model";
 import { DEFAULT_SCOPE, ScopeField, scopesOf } from "./scope";
 
 const LIFETIMES = [
@@ -24,7 +26,7 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
   const [role, setRole] = useState(tenant ? "readonly" : "auditor");
   const [scope, setScope] = useState(DEFAULT_SCOPE);
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("7776000");
-  const [created, setCreated] = useState<Wire<ApiKeyCreateResponse>>();
+  const [created, setCreated] = useState<ApiKeyCreateResponse>();
   const [keys] = useState(keysCreate);
   const refresh = useApiKeysRefresh(tenantId);
   if (created) return <ApiKeySecret created={created} onClose={onClose} />;
@@ -35,9 +37,8 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        setCreated(
-          await apiKeyCreate(tenantId, { name, role, expiresInSeconds: lifetime, ...scopesOf(role, scope) }, keys),
-        );
+        const body = { name, role, expiresInSeconds: lifetime, ...scopesOf(role, scope) };
+        setCreated(await call(api.apiKeyCreate, { tenant: tenantId }, { body, keys }));
         await refresh();
       }}
     >
@@ -58,8 +59,8 @@ export function ApiKeyCreateDialog({ tenant, onClose }: { tenant: Tenant | undef
   );
 }
 
-function ApiKeySecret({ created, onClose }: { created: Wire<ApiKeyCreateResponse>; onClose: () => void }) {
-  const { apiKey, secret = "", shownOnce } = created;
+function ApiKeySecret({ created, onClose }: { created: ApiKeyCreateResponse; onClose: () => void }) {
+  const { apiKey, secret, shownOnce } = created;
   const title = `API key ${apiKey?.name}`;
   if (shownOnce) return <SecretLost what="key" title={title} todo={`Delete ${title}`} onClose={onClose} />;
   return (

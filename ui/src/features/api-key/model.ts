@@ -1,9 +1,19 @@
 /** API keys: how events change their list. */
+import * as api from "../../gen/api";
 import type { ApiKey } from "../../gen/cvlan/v1/api_key";
 import { expiryOf } from "../../lib/format";
 import { type Fold, itemRemove } from "../../live/fold";
+import { useList, useRefresh } from "../../live/queries";
 
-export const API_KEY: ApiKey = { id: "", tenantId: "", name: "", role: "", status: "", revision: "0" };
+/** The controller's limit per tenant. */
+const API_KEYS_MAX = 1_000;
+
+/** An empty tenant id selects the cluster-wide keys. */
+export const useApiKeys = (tenant: string) =>
+  // The log records one use of a key a day. The controller knows later ones.
+  useList(["api-keys", tenant], api.apiKeyList, { tenant }, { max: API_KEYS_MAX, refetchOnMount: "always" });
+
+export const useApiKeysRefresh = (tenant: string) => useRefresh(["api-keys", tenant]);
 
 /** A key with fewer days left is highlighted. */
 const EXPIRY_WARNING_DAYS = 7;

@@ -1,6 +1,6 @@
 /** Chooses the scope of a new API key or trust. */
 import { Select } from "../../kit/field";
-import { useProviders } from "../provider/api";
+import { useProviders } from "../provider/model";
 
 export const DEFAULT_SCOPE = "network";
 

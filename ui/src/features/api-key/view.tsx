@@ -10,10 +10,9 @@ import { moment, naturalCompare, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { TrustList } from "../trust/list";
 import { mayManageUsers, mayReadUsers } from "../user/model";
-import { useApiKeys } from "./api";
 import { ApiKeyCreateDialog } from "./create";
 import { ApiKeyDeleteDialog } from "./delete";
-import { apiKeyExpiry } from "./model";
+import { apiKeyExpiry, useApiKeys } from "./model";
 
 /** A longer list has a search field. */
 const SEARCH_ABOVE = 10;

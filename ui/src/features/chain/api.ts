@@ -1,31 +1,26 @@
-import { keepPreviousData, useQuery } from "@tanstack/react-query";
+import { keepPreviousData } from "@tanstack/react-query";
+import { call } from "../../api/call";
 import type { Cvlan, Node } from "../../api/types";
-import type { Chain } from "../../gen/cvlan/v1/policy";
+import * as api from "../../gen/api";
 import type { Pickable } from "../../kit/picker";
-import { segment } from "../../live/list";
-import { type Question, readSnapshot } from "../access/api";
-import { nodeRead, nodesFind } from "../node/api";
+import { useItem } from "../../live/queries";
+import type { Question } from "../access/api";
+import { nodesFind } from "../node/api";
 
 /** Presence and paths have no events, so the check is polled. */
 const CHAIN_MS = 5_000;
 /** Maximum number of suggested machines. */
 const FOUND_MAX = 50;
 
-const CHAIN: Chain = { asked: "", passes: false, summary: "", links: [] };
-
-export function chainRead(tenantId: string, { from, to, port }: Question, signal: AbortSignal) {
-  const query = new URLSearchParams({ from, to, ...(port && { port }) });
-  return readSnapshot(`/tenants/${segment(tenantId)}/chain?${query}`, CHAIN, signal);
+export function useChain(tenant: string, { from, to, port }: Question) {
+  const options = { enabled: from !== "" && to !== "", placeholderData: keepPreviousData, refetchInterval: CHAIN_MS };
+  return useItem(
+    ["policy-evaluations", tenant, "chain", from, to, port],
+    api.chainGet,
+    { tenant, from, to, port },
+    options,
+  );
 }
-
-export const useChain = (tenantId: string, question: Question) =>
-  useQuery({
-    queryKey: ["policy-evaluations", tenantId, "chain", question.from, question.to, question.port],
-    queryFn: ({ signal }) => chainRead(tenantId, question, signal),
-    enabled: question.from !== "" && question.to !== "",
-    placeholderData: keepPreviousData,
-    refetchInterval: CHAIN_MS,
-  });
 
 /** The selectors in `known` that contain `text`. With `offersTyped` also the text itself, if it looks like an address. */
 export function externalFind(known: readonly string[], text: string, offersTyped: boolean) {
@@ -46,7 +41,7 @@ export async function othersFind(
   // The exact match may be beyond the first page of substring matches.
   const isCut = found.length >= FOUND_MAX && text !== "" && !found.some(({ name }) => name === text);
   const exact = isCut
-    ? await nodeRead(node.tenantId, text, signal).then(
+    ? await call(api.nodeGet, { tenant: node.tenantId, node: text }, { signal }).then(
         (one) => [one],
         () => [],
       )

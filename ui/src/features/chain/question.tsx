@@ -8,7 +8,7 @@ import { routeGo, useRoute } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
 import { usePolicy } from "../access/api";
 import { externalSelectors } from "../access/external";
-import { useCvlans } from "../cvlan/api";
+import { useCvlans } from "../cvlan/model";
 import { useNodes } from "../node/api";
 import { useRoutes } from "../route";
 import { externalFind, othersFind } from "./api";

@@ -4,7 +4,7 @@ import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark } from "../../kit/state";
 import { useRoute } from "../../lib/route";
-import { useCvlans } from "../cvlan/api";
+import { useCvlans } from "../cvlan/model";
 import { useNodes } from "../node/api";
 import { useChain } from "./api";
 import { ChainDiagram } from "./diagram";

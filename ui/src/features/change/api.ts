@@ -1,26 +1,17 @@
 /** The history of settings, reverts and pending changes. These reads are about the present, also on a page of the past. */
 
 import { useQuery } from "@tanstack/react-query";
+import { type BodyOf, call, callWithHeaders, type ParamsOf } from "../../api/call";
 import { isPast } from "../../api/past";
-import { type Keys, PRESENT, request, requestJson } from "../../api/session";
-import type { LogEvent, Wire } from "../../api/types";
-import type {
-  Change,
-  ChangeList,
-  ChangePlan,
-  Diff,
-  DiffItem,
-  PendingChange,
-  PendingChangeList,
-  RevertRequest,
-} from "../../gen/cvlan/v1/history";
-import type { EventList } from "../../gen/cvlan/v1/log";
-import type { ApplyRequest } from "../../gen/cvlan/v1/settings";
+import { type Keys, PRESENT } from "../../api/session";
+import { filled } from "../../api/types";
+import * as api from "../../gen/api";
+import type { ResourceChange } from "../../gen/cvlan/v1/change";
+import type { Change, ChangeList, ChangePlan, DiffItem, PendingChange } from "../../gen/cvlan/v1/history";
 import { READS_PRESENT } from "../../live/client";
 import type { Snapshot } from "../../live/fold";
-import { segment } from "../../live/list";
 import { usePolling } from "../../live/live";
-import { PREVIEW } from "../access/api";
+import { useCall } from "../../live/queries";
 import { POLICY_KINDS, resourceFilled } from "./model";
 
 /** Maximum number of differences in one response. */
@@ -31,31 +22,20 @@ export const EVENTS_SHOWN_MAX = 20;
 const DIFF_POLL_MS = 30_000;
 const PENDING_POLL_MS = 5_000;
 
-const tenantPath = (tenantId: string) => `/tenants/${segment(tenantId)}`;
-
-/** Leaves out empty parameters. */
-const queryOf = (params: Readonly<Record<string, string>>) =>
-  new URLSearchParams(Object.entries(params).filter(([, value]) => value !== ""));
-
-const changeFilled = (wire: Wire<Change>): Change => ({
-  ...{ firstSeq: "0", lastSeq: "0", reason: "", omitted: 0, revertible: false, tenantId: "", source: "", ...wire },
-  resources: (wire.resources ?? []).map(resourceFilled),
+const changesFilled = <Item extends { changes: ResourceChange[] }>(item: Item): Item => ({
+  ...item,
+  changes: item.changes.map(resourceFilled),
 });
 
-export async function changesRead(params: Readonly<Record<string, string>>, signal?: AbortSignal): Promise<ChangeList> {
-  const options = { ...PRESENT, ...(signal && { signal }) };
-  const { body } = await requestJson<ChangeList>("GET", `/log/changes?${queryOf(params)}`, options);
-  return { items: (body.items ?? []).map(changeFilled), nextCursor: body.nextCursor ?? "" };
+export async function changesRead(params: ParamsOf<typeof api.changeList>, signal?: AbortSignal): Promise<ChangeList> {
+  const { items, nextCursor } = await call(api.changeList, params, { ...PRESENT, signal });
+  return { items: items.map((item) => ({ ...item, resources: item.resources.map(resourceFilled) })), nextCursor };
 }
 
-export const useChangeEvents = ({ firstSeq, lastSeq }: Change) =>
-  useQuery({
-    queryKey: ["change-events", firstSeq],
-    queryFn: async ({ signal }): Promise<LogEvent[]> => {
-      const path = `/log/events?from=${firstSeq}&to=${lastSeq}&limit=${EVENTS_SHOWN_MAX}`;
-      return (await requestJson<EventList>("GET", path, { ...PRESENT, signal })).body.items ?? [];
-    },
-  });
+export function useChangeEvents({ firstSeq, lastSeq }: Change) {
+  const params = { from: firstSeq, to: lastSeq, limit: EVENTS_SHOWN_MAX };
+  return useCall(["change-events", firstSeq], api.eventList, params, PRESENT);
+}
 
 export interface DiffScope {
   /** Empty for all kinds. */
@@ -64,15 +44,14 @@ export interface DiffScope {
   id: string;
 }
 
-async function diffRead(tenantId: string, from: number, { kinds, id }: DiffScope, signal: AbortSignal) {
+async function diffRead(tenant: string, from: number, { kinds, id }: DiffScope, signal: AbortSignal) {
   const read = async (kind: string) => {
-    const path = `${tenantPath(tenantId)}/diff?${queryOf({ from: String(from), kind, id, limit: String(DIFF_MAX) })}`;
-    const { items = [], omitted = 0 } = (await requestJson<Diff>("GET", path, { ...PRESENT, signal })).body;
-    const filled = ({ change, origins = [] }: Wire<DiffItem>): DiffItem => ({
-      change: resourceFilled(change ?? {}),
-      origins,
-    });
-    return { items: items.map(filled), omitted };
+    const params = { tenant, from: String(from), kind, id, limit: DIFF_MAX };
+    const { items, omitted } = await call(api.diffGet, params, { ...PRESENT, signal });
+    return {
+      items: items.map(({ change = {}, origins }): DiffItem => ({ change: resourceFilled(change), origins })),
+      omitted,
+    };
   };
   const all = await read(kinds.length === 1 ? (kinds[0] ?? "") : "");
   if (kinds.length <= 1) return all;
@@ -104,25 +83,18 @@ export interface RevertOptions {
   confirmWithin?: number;
 }
 
-export const revert = (tenantId: string, body: Wire<RevertRequest>, options: RevertOptions) =>
-  changeSend(tenantId, "revert", body, options);
-
-export async function changeSend(
-  tenantId: string,
-  action: "revert" | "plan" | "apply",
-  body: Wire<RevertRequest> | Wire<ApplyRequest>,
-  options: RevertOptions,
+/** Plans, applies or reverts settings. */
+export async function changeSend<Body, Sent extends BodyOf<Sent, Body>>(
+  operation: api.Operation<ParamsOf<typeof api.settingsApply>, Body, ChangePlan>,
+  tenant: string,
+  body: Sent,
+  { confirmWithin = 0, keys, ...options }: RevertOptions,
 ): Promise<ChangePlan> {
-  const { confirmWithin = 0, keys, ...rest } = options;
-  const path = `${tenantPath(tenantId)}/${action}${confirmWithin > 0 ? `?confirmWithin=${confirmWithin}` : ""}`;
+  const params = { tenant, confirmWithin: confirmWithin || undefined };
   // The controller rejects a key that returns with another path.
-  const keysOfPath = keys && ((sent: unknown) => keys([path, sent]));
-  const plan = (await requestJson<ChangePlan>("POST", path, { ...rest, body, keys: keysOfPath })).body;
-  return {
-    ...{ plannedAt: "", notes: [], firstSeq: "0", lastSeq: "0", ...plan },
-    changes: (plan.changes ?? []).map(resourceFilled),
-    access: plan.access && { ...PREVIEW, ...plan.access },
-  };
+  const keysOfPath = keys && ((sent: unknown) => keys([params, sent]));
+  const plan = await call(operation, params, { ...options, body, keys: keysOfPath });
+  return { ...changesFilled(plan), access: plan.access && filled(api.POLICY_PREVIEW, plan.access) };
 }
 
 export function usePendingChanges(tenantId: string) {
@@ -130,21 +102,10 @@ export function usePendingChanges(tenantId: string) {
   return useQuery({
     queryKey: ["pending-changes", tenantId],
     queryFn: async ({ signal }): Promise<Snapshot<PendingChange>> => {
-      const path = `${tenantPath(tenantId)}/pending-changes`;
-      const { body, seq } = await requestJson<PendingChangeList>("GET", path, { ...PRESENT, signal });
-      const items = (body.items ?? []).map((item) => ({ ...item, changes: (item.changes ?? []).map(resourceFilled) }));
-      return { seq, items, complete: true };
+      const { body, seq } = await callWithHeaders(api.pendingChangeList, { tenant: tenantId }, { ...PRESENT, signal });
+      return { seq, items: body.items.map(changesFilled), complete: true };
     },
     meta: READS_PRESENT,
     refetchInterval: isPast() ? PENDING_POLL_MS : polling,
   });
-}
-
-export async function pendingEnd(
-  tenantId: string,
-  id: string,
-  action: "confirm" | "rollback",
-): Promise<Wire<PendingChange>> {
-  const response = await request("POST", `${tenantPath(tenantId)}/pending-changes/${segment(id)}/${action}`);
-  return (await response.json()) as Wire<PendingChange>;
 }

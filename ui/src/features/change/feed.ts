@@ -1,8 +1,10 @@
 /** A list of changes, newest first. It grows at the old end by cursor, and at the new end when events arrive. */
+import type { ParamsOf } from "../../api/call";
+import type * as api from "../../gen/api";
 import type { Change, ChangeList } from "../../gen/cvlan/v1/history";
 import { type Store, storeCreate } from "../../lib/store";
 
-export type Read = (params: Record<string, string>) => Promise<ChangeList>;
+export type Read = (params: Partial<Record<keyof ParamsOf<typeof api.changeList>, string>>) => Promise<ChangeList>;
 
 /** Maximum number of loaded changes. */
 export const CHANGES_MAX = 2_000;

@@ -112,10 +112,10 @@ function Events({ change }: { change: Change }) {
   const { data, error, refetch } = useChangeEvents(change);
   if (error) return <ProblemBox error={error} onRetry={() => void refetch()} />;
   if (!data) return <Skeleton rows={1} />;
-  const hidden = Number(change.lastSeq) - Number(change.firstSeq) + 1 - data.length;
+  const hidden = Number(change.lastSeq) - Number(change.firstSeq) + 1 - data.items.length;
   return (
     <>
-      {data.map((event) => (
+      {data.items.map((event) => (
         <EventJson key={event.seq} event={event} />
       ))}
       {hidden > 0 && (

@@ -12,7 +12,7 @@ import { REFRESH_MS } from "../../live/lists";
 import { live } from "../../live/live";
 import { mayRevert } from "../user/model";
 import { changesRead } from "./api";
-import { CHANGES_MAX, type Feed, type FeedState, feedCreate } from "./feed";
+import { CHANGES_MAX, type Feed, type FeedState, feedCreate, type Read } from "./feed";
 import { ChangeLine } from "./line";
 import { searchParse } from "./model";
 
@@ -66,7 +66,7 @@ function useFeed({ tenantId, search = "", kind = "", id = "" }: Filter, size: nu
   useEffect(() => {
     const stop = new AbortController();
     const params = paramsOf({ tenantId, search, kind, id });
-    const read = (page: Record<string, string>) => changesRead({ ...params, ...page }, stop.signal);
+    const read: Read = (page) => changesRead({ ...params, ...page }, stop.signal);
     const next = feedCreate(read, () => checkpointNewest()?.seq ?? 0, size);
     setFeed(next);
     void next.more();

@@ -1,5 +1,6 @@
 /** Changes of settings: their words, and the events that affect pending changes. */
-import type { Wire } from "../../api/types";
+import { filled, type Wire } from "../../api/types";
+import { FIELD_CHANGE, RESOURCE_CHANGE } from "../../gen/api";
 import type { ChangeNote, FieldChange, ResourceChange } from "../../gen/cvlan/v1/change";
 import type { Change, PendingChange } from "../../gen/cvlan/v1/history";
 import { kindOf } from "../../lib/kind";
@@ -67,10 +68,8 @@ export const offersRevert = ({
 
 /** Restores the defaults that proto3 JSON omits. */
 export const resourceFilled = (wire: Wire<ResourceChange>): ResourceChange => ({
-  ...{ kind: "", id: "", name: "", cvlan: "", action: "", ...wire },
-  fields: (wire.fields ?? []).map((field: Wire<FieldChange>) => ({
-    ...{ field: "", before: [], after: [], isSet: false, ...field },
-  })),
+  ...filled(RESOURCE_CHANGE, wire),
+  fields: (wire.fields ?? []).map((field) => filled(FIELD_CHANGE, field)),
 });
 
 const CAVEATS = ["address_changed", "restart_agent", "certificate_expired", "new_key"];

@@ -1,8 +1,10 @@
 /** Every page of a tenant shows its changes that await confirmation, with the time until their rollback. */
 import { useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
+import { call } from "../../api/call";
 import { isPast } from "../../api/past";
 import type { Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { PendingChange } from "../../gen/cvlan/v1/history";
 import { Button } from "../../kit/button";
 import { Dialog, DialogDone } from "../../kit/dialog";
@@ -15,7 +17,7 @@ import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { usePolicy } from "../access/api";
 import { ConfirmationBanner } from "../access/confirmation";
 import { mayRevert } from "../user/model";
-import { pendingEnd, usePendingChanges } from "./api";
+import { usePendingChanges } from "./api";
 import { DiffList, Notes } from "./diff";
 import { changesPolicy } from "./model";
 
@@ -59,11 +61,11 @@ function Pending({ tenant, change, mayWrite }: { tenant: Tenant; change: Pending
   const now = useWallClock();
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
-  const end = (action: "confirm" | "rollback") => async () => {
+  const end = (operation: typeof api.pendingChangeConfirm) => async () => {
     setBusy(true);
     setError(undefined);
     try {
-      const { notes = [] } = await pendingEnd(tenant.id, change.id, action);
+      const { notes = [] } = await call(operation, { tenant: tenant.id, change: change.id });
       if (notes.length > 0) dialogOpen((close) => <PartlyRolledBack notes={notes} onClose={close} />);
     } catch (problem) {
       setError(problem);
@@ -114,10 +116,10 @@ function Pending({ tenant, change, mayWrite }: { tenant: Tenant; change: Pending
       </div>
       {mayWrite && (
         <span className="flex gap-2 phone:ml-6">
-          <Button onClick={end("rollback")} disabled={busy}>
+          <Button onClick={end(api.pendingChangeRollBack)} disabled={busy}>
             Roll back
           </Button>
-          <Button variant="solid" onClick={end("confirm")} disabled={busy}>
+          <Button variant="solid" onClick={end(api.pendingChangeConfirm)} disabled={busy}>
             Confirm
           </Button>
         </span>

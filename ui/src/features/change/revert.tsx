@@ -4,6 +4,7 @@ import { type ReactNode, useState } from "react";
 import { problemOf } from "../../api/problem";
 import { keysCreate } from "../../api/session";
 import type { Wire } from "../../api/types";
+import * as api from "../../gen/api";
 import type { ChangeNote } from "../../gen/cvlan/v1/change";
 import type { ChangePlan, RevertRequest } from "../../gen/cvlan/v1/history";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
@@ -13,7 +14,7 @@ import { ProblemBox } from "../../kit/problem";
 import { plural } from "../../lib/format";
 import { CONFIRM_TIMEOUT_S } from "../access/confirmation";
 import { Checkbox, Preview, RollbackChoice } from "../access/preview";
-import { revert } from "./api";
+import { changeSend } from "./api";
 import { DiffList, Notes } from "./diff";
 import { notesSplit } from "./model";
 
@@ -51,7 +52,7 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
   };
   const dryRun = useQuery({
     queryKey: ["revert-plan", tenantId, body],
-    queryFn: ({ signal }) => revert(tenantId, { ...body, dryRun: true }, { signal }),
+    queryFn: ({ signal }) => changeSend(api.changeRevert, tenantId, { ...body, dryRun: true }, { signal }),
     placeholderData: keepPreviousData,
     gcTime: 0,
   });
@@ -62,7 +63,7 @@ function RevertDialog({ tenantId, title, verb, request, subject, onClose }: Reve
     setReplanned(false);
     try {
       const options = { keys, reason, confirmWithin: rollsBack ? CONFIRM_TIMEOUT_S : 0 };
-      const done = await revert(tenantId, { ...body, plannedAt: plan?.plannedAt ?? "" }, options);
+      const done = await changeSend(api.changeRevert, tenantId, { ...body, plannedAt: plan?.plannedAt ?? "" }, options);
       for (const noun of ["diff", "pending-changes"]) void client.invalidateQueries({ queryKey: [noun, tenantId] });
       if (notesSplit(done.notes).caveats.length > 0) setApplied(done);
       else onClose();

@@ -1,26 +1,24 @@
 import { useQuery } from "@tanstack/react-query";
+import { call } from "../../api/call";
 import { Problem, problemOf } from "../../api/problem";
 import { request, requestJson } from "../../api/session";
 import { filled } from "../../api/types";
+import * as api from "../../gen/api";
 import type { ConsequenceList, NodeConsequencesRequest } from "../../gen/cvlan/v1/consequence";
-import { segment } from "../../live/list";
 import { label, names, revocable } from "./model";
-
-const EMPTY: ConsequenceList = { items: [], omitted: 0, incomplete: false, isCaller: false };
 
 /** Maximum number of times that a list is read and revoked. One list has 1,000 items of a kind. */
 const ROUNDS_MAX = 300;
 
-/** The API path of one resource, or several machines of a tenant. */
+/** The path of one resource's consequences, or several machines of a tenant. */
 export type Subject = string | ({ tenantId: string } & NodeConsequencesRequest);
 
 async function consequencesRead(subject: Subject): Promise<ConsequenceList> {
   if (typeof subject === "string") {
-    return filled(EMPTY, (await requestJson<ConsequenceList>("GET", `${subject}/consequences`)).body);
+    return filled(api.CONSEQUENCE_LIST, (await requestJson<ConsequenceList>("GET", subject)).body);
   }
   const { tenantId, ...body } = subject;
-  const path = `/tenants/${segment(tenantId)}/nodes:consequences`;
-  return filled(EMPTY, (await requestJson<ConsequenceList>("POST", path, { body })).body);
+  return call(api.nodeConsequenceList, { tenant: tenantId }, { body });
 }
 
 /** Read again for each dialog. */
@@ -64,16 +62,16 @@ async function revokeCreated(path: string, reason: string): Promise<void> {
   throw new Error("New credentials keep appearing. Check the users, API keys and tokens, then try again.");
 }
 
-/** Calls `end`, which deletes or disables the account at `path`, and revokes all that the account created. */
+/** Calls `end`, which deletes or disables an account, and revokes all that it created. `path` lists its consequences. */
 export async function endWithCreated(path: string, reason: string, end: () => Promise<unknown>): Promise<void> {
   // An unavailable SQL view must not block the revocation of a leaked credential.
-  const { isCaller } = await consequencesRead(path).catch(() => EMPTY);
+  const { isCaller } = await consequencesRead(path).catch(() => api.CONSEQUENCE_LIST);
   // A caller can revoke nothing after its own deletion.
   if (isCaller) await revokeCreated(path, reason);
   await end();
   if (!isCaller) await revokeCreated(path, reason);
 }
 
-/** Deletes the user or API key at `path`, which ends with its id, and revokes all that it created. Can be repeated. */
-export const deleteWithCreated = (path: string, reason: string) =>
-  endWithCreated(path, reason, () => request("DELETE", path, { reason }).catch(ignoreMissing));
+/** As `endWithCreated`, for the deletion of a user or an API key. Can be repeated. */
+export const deleteWithCreated = (path: string, reason: string, remove: () => Promise<unknown>) =>
+  endWithCreated(path, reason, () => remove().catch(ignoreMissing));

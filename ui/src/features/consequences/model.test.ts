@@ -65,7 +65,7 @@ it.each([
     if (path === fails) throw new Problem(409, "last_superadmin", "", "refused");
     return new Response();
   });
-  const outcome = await deleteWithCreated("root", "").then(
+  const outcome = await deleteWithCreated("root/consequences", "", () => session.request("DELETE", "root")).then(
     () => "",
     (problem: Problem) => problem.detail,
   );

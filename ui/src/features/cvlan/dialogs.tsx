@@ -1,14 +1,15 @@
 import { useQueryClient } from "@tanstack/react-query";
 import { useState } from "react";
+import { call, pathOf } from "../../api/call";
 import { keysCreate } from "../../api/session";
 import type { Cvlan, Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox, Choice, Field } from "../../kit/field";
 import { plural } from "../../lib/format";
 import { routeGo, routeHref } from "../../lib/route";
-import { segment } from "../../live/list";
 import { Consequences } from "../consequences/list";
-import { cvlanCreate, cvlanDelete, useCvlans } from "./api";
+import { cvlanParams, useCvlans } from "./model";
 
 type Ipv6 = "none" | "auto" | "own";
 
@@ -28,11 +29,8 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
       onClose={onClose}
       onSubmit={async () => {
         const range = { none: "", auto: "auto", own: ipv6Cidr.trim() }[ipv6];
-        const cvlan = await cvlanCreate(
-          tenant.id,
-          { name, ipv4Cidr: ipv4Cidr.trim(), ipv6Cidr: range, ...(apps && { apps }) },
-          keys,
-        );
+        const body = { name, ipv4Cidr: ipv4Cidr.trim(), ipv6Cidr: range, ...(apps && { apps }) };
+        const cvlan = await call(api.cvlanCreate, { tenant: tenant.id }, { body, keys });
         // Roles without the event stream would not see the new CVLAN yet.
         await client.invalidateQueries({ queryKey: ["cvlans", tenant.id] });
         onClose();
@@ -104,7 +102,7 @@ export function CvlanDeleteDialog({ cvlan, tenant, onClose }: { cvlan: Cvlan; te
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await cvlanDelete(tenant.id, cvlan.id, reason);
+        await call(api.cvlanDelete, cvlanParams(cvlan), { reason });
         onClose();
         routeGo(routeHref(tenant.slug));
       }}
@@ -113,7 +111,7 @@ export function CvlanDeleteDialog({ cvlan, tenant, onClose }: { cvlan: Cvlan; te
         It has no machines.{" "}
         <span className="mono">{[cvlan.ipv4Cidr, cvlan.ipv6Cidr].filter(Boolean).join(" and ")}</span> will be released.
       </p>
-      <Consequences of={`/tenants/${segment(tenant.id)}/cvlans/${segment(cvlan.id)}`} />
+      <Consequences of={pathOf(api.cvlanConsequenceList, cvlanParams(cvlan))} />
       <Field label={`Type ${cvlan.name} to confirm`} value={typed} onChange={setTyped} />
     </FormDialog>
   );

@@ -1,6 +1,8 @@
 /** Whether users may add their own machines to a network, and which new machines need approval. */
 import { useState } from "react";
+import { call } from "../../api/call";
 import type { Cvlan, User } from "../../api/types";
+import * as api from "../../gen/api";
 import { IconButton } from "../../kit/button";
 import { Commands } from "../../kit/copy";
 import { FormDialog } from "../../kit/dialog";
@@ -8,7 +10,7 @@ import { Checkbox, Choice } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
 import { joinCommand } from "../own/model";
 import { mayManageNetworks } from "../user/model";
-import { cvlanUpdate, useCvlans } from "./api";
+import { cvlanParams, useCvlans } from "./model";
 
 const APPROVALS = [
   ["off", "None"],
@@ -71,7 +73,7 @@ function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => vo
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await cvlanUpdate(cvlan, body, reason);
+        await call(api.cvlanUpdate, cvlanParams(cvlan), { body, reason });
         await refetch();
         onClose();
       }}

@@ -1,5 +1,7 @@
 import { useState } from "react";
+import { call, pathOf } from "../../api/call";
 import type { Cvlan, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
 import { IconButton } from "../../kit/button";
 import { CopyIcon } from "../../kit/copy";
@@ -7,11 +9,11 @@ import { FormDialog } from "../../kit/dialog";
 import { Field, Select } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
 import { plural, words } from "../../lib/format";
-import { segment } from "../../live/list";
 import { Consequences } from "../consequences/list";
-import { gatewaySet, gatewayUnset, useGateway } from "../gateway";
+import { useGateway } from "../gateway";
 import { mayManageNetworks, mayReadCluster } from "../user/model";
-import { useVrouters } from "../vrouter/api";
+import { useVrouters } from "../vrouter/model";
+import { cvlanParams } from "./model";
 
 /** The active vrouter and its standby. */
 const VROUTERS_MAX = 2;
@@ -102,7 +104,7 @@ function GatewaySetDialog({ cvlan, user, gateway, onClose }: SetProps) {
       ready={names.length > 0 && names.length <= VROUTERS_MAX}
       onClose={onClose}
       onSubmit={async () => {
-        await gatewaySet(cvlan, names);
+        await call(api.gatewaySet, cvlanParams(cvlan), { body: { vrouters: names } });
         await refetch();
         onClose();
       }}
@@ -179,12 +181,12 @@ function GatewayUnsetDialog({ cvlan, onClose }: UnsetProps) {
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await gatewayUnset(cvlan, reason);
+        await call(api.gatewayDelete, cvlanParams(cvlan), { reason });
         await refetch();
         onClose();
       }}
     >
-      <Consequences of={`/tenants/${segment(cvlan.tenantId)}/cvlans/${segment(cvlan.id)}/gateway`} />
+      <Consequences of={pathOf(api.gatewayConsequenceList, cvlanParams(cvlan))} />
       <p>
         Its key is deleted. A new gateway for {cvlan.name} gets a new key, so each device will need a new WireGuard
         configuration.

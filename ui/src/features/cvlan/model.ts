@@ -1,16 +1,15 @@
 /** CVLANs: how events change the list. */
 import type { Cvlan } from "../../api/types";
+import * as api from "../../gen/api";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
+import { useList } from "../../live/queries";
 
-export const CVLAN: Cvlan = {
-  id: "",
-  tenantId: "",
-  name: "",
-  ipv4Cidr: "",
-  ipv6Cidr: "",
-  nodeCount: 0,
-  revision: "0",
-};
+export const CVLANS_MAX = 5_000;
+
+export const useCvlans = (tenant: string) =>
+  useList(["cvlans", tenant], api.cvlanList, { tenant }, { max: CVLANS_MAX });
+
+export const cvlanParams = ({ tenantId, id }: Cvlan) => ({ tenant: tenantId, cvlan: id });
 
 const counted = (items: Cvlan[], id: string, by: number) =>
   itemChange(items, id, (item) => ({ ...item, nodeCount: Math.max(0, item.nodeCount + by) }));
@@ -22,7 +21,7 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
   if (created) {
     const { cvlanId: id, name, ipv4Cidr = "", ipv6Cidr = "" } = created;
     return itemAdd(items, {
-      ...CVLAN,
+      ...api.CVLAN,
       id,
       tenantId,
       name,

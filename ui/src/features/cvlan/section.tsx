@@ -11,8 +11,8 @@ import { usePaths } from "../network/api";
 import { type Paths, pathsOfNetwork, worstPath } from "../network/paths";
 import type { SectionProps } from "../noun";
 import { mayManageNetworks } from "../user/model";
-import { useCvlans } from "./api";
 import { CvlanCreateDialog } from "./dialogs";
+import { useCvlans } from "./model";
 
 /** A longer list has a search field. */
 const FIND_ABOVE = 10;

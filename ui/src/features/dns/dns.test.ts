@@ -1,6 +1,7 @@
 import { expect, it } from "vitest";
-import { type LogEvent, USER } from "../../api/types";
-import { DOMAIN, domainFold, mayChangeRecord, RECORD, recordFold } from "./model";
+import type { LogEvent } from "../../api/types";
+import { DNS_DOMAIN, DNS_NAME, USER } from "../../gen/api";
+import { domainFold, mayChangeRecord, recordFold } from "./model";
 
 const SCOPE = { args: ["t"], complete: true };
 
@@ -15,8 +16,8 @@ it.each([
   ["a route is added", { route: { created: {} } }, false, true],
 ])("reads the right lists again after %s", (_, body, readsRecords, readsDomains) => {
   const event = { tenantId: "t", ...body } as LogEvent;
-  expect(recordFold([{ ...RECORD, nodeIds: ["web"] }], event, SCOPE) === undefined).toBe(readsRecords);
-  expect(domainFold([DOMAIN], event, SCOPE) === undefined).toBe(readsDomains);
+  expect(recordFold([{ ...DNS_NAME, nodeIds: ["web"] }], event, SCOPE) === undefined).toBe(readsRecords);
+  expect(domainFold([DNS_DOMAIN], event, SCOPE) === undefined).toBe(readsDomains);
 });
 
 it.each([
@@ -26,5 +27,5 @@ it.each([
   ["tenantadmin", "wiki.corp.example", true],
   ["auditor", "wiki.office.internal", false],
 ])("offers the role %s to change %s: %s", (role, name, expected) => {
-  expect(mayChangeRecord({ ...USER, role }, { ...RECORD, cvlan: "office", name })).toBe(expected);
+  expect(mayChangeRecord({ ...USER, role }, { ...DNS_NAME, cvlan: "office", name })).toBe(expected);
 });

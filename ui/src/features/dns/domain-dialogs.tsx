@@ -1,13 +1,14 @@
 /** Adds and edits a split DNS domain. */
 import { useState } from "react";
-import { keysCreate, request } from "../../api/session";
+import { call } from "../../api/call";
+import { keysCreate } from "../../api/session";
 import type { Cvlan } from "../../api/types";
+import * as api from "../../gen/api";
 import type { DnsDomain } from "../../gen/cvlan/v1/dns";
 import { FormDialog } from "../../kit/dialog";
 import { useDraft } from "../../kit/draft";
 import { Field } from "../../kit/field";
 import { words } from "../../lib/format";
-import { domainRead, entryPath, listPath } from "./api";
 import { DescriptionField, type ErrorAt, NetworkSelect, useSave } from "./form";
 
 type DomainDraft = Readonly<Record<"servers" | "description", string>>;
@@ -68,7 +69,7 @@ export function DomainAddDialog({ tenantId, cvlans, onClose }: AddProps) {
       action="Add domain"
       ready={body.name !== "" && body.servers.length > 0}
       onClose={onClose}
-      onSubmit={() => save(() => request("POST", listPath("domains", tenantId), { body, keys }))}
+      onSubmit={() => save(() => call(api.domainCreate, { tenant: tenantId }, { body, keys }))}
     >
       <NetworkSelect cvlans={cvlans} value={cvlanId} onChange={setCvlanId} />
       <Field
@@ -88,12 +89,13 @@ export function DomainAddDialog({ tenantId, cvlans, onClose }: AddProps) {
 
 export function DomainEditDialog({ domain, onClose }: { domain: DnsDomain; onClose: () => void }) {
   const { save, errorAt } = useSave("domains", domain.tenantId, ["servers", "description"], onClose);
+  const params = { tenant: domain.tenantId, domain: domain.id };
   const { draft, set, submit } = useDraft(domain, domain.name, LABELS, {
     draftOf: domainDraft,
     tidy: (typed) => domainDraft(requestOf(typed)),
-    read: () => domainRead(domain),
+    read: () => call(api.domainGet, params),
     save: async (base, typed) => {
-      await request("PATCH", entryPath("domains", base), { body: requestOf(typed), ifMatch: base.revision });
+      await call(api.domainUpdate, params, { body: requestOf(typed), ifMatch: base.revision });
     },
   });
   return (

@@ -1,16 +1,18 @@
 /** The parts that the dialogs of records and of domains share. */
 import { type ReactNode, useState } from "react";
+import { call } from "../../api/call";
 import { problemOf } from "../../api/problem";
-import { request } from "../../api/session";
 import type { Cvlan } from "../../api/types";
+import * as api from "../../gen/api";
 import type { DnsDomain, DnsName } from "../../gen/cvlan/v1/dns";
 import { FormDialog } from "../../kit/dialog";
 import { Field, Select } from "../../kit/field";
-import { type Collection, entryPath, useEntriesRefresh } from "./api";
+import { useRefresh } from "../../live/queries";
+import type { Collection } from "./model";
 
 /** Shows a rejection at the input that it is about. `fields` are the request's fields that have an input. */
 export function useSave(collection: Collection, tenantId: string, fields: readonly string[], onClose: () => void) {
-  const refresh = useEntriesRefresh(collection, tenantId);
+  const refresh = useRefresh([collection, tenantId]);
   const [fault, setFault] = useState<{ field: string; message: string }>();
   const save = async (write: () => Promise<unknown>) => {
     setFault(undefined);
@@ -54,7 +56,12 @@ interface DeleteProps {
 }
 
 export function DeleteDialog({ collection, entry, children, onClose }: DeleteProps) {
-  const { save } = useSave(collection, entry.tenantId, [], onClose);
+  const { tenantId: tenant, id } = entry;
+  const remove = (reason: string) =>
+    collection === "names"
+      ? call(api.nameDelete, { tenant, name: id }, { reason })
+      : call(api.domainDelete, { tenant, domain: id }, { reason });
+  const { save } = useSave(collection, tenant, [], onClose);
   const noun = collection === "names" ? "record" : "domain";
   return (
     <FormDialog
@@ -63,7 +70,7 @@ export function DeleteDialog({ collection, entry, children, onClose }: DeletePro
       danger
       askReason
       onClose={onClose}
-      onSubmit={(reason) => save(() => request("DELETE", entryPath(collection, entry), { reason }))}
+      onSubmit={(reason) => save(() => remove(reason))}
     >
       <p className="wrap-anywhere">{children}</p>
     </FormDialog>

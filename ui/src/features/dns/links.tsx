@@ -3,8 +3,7 @@ import type { Tenant } from "../../api/types";
 import type { DnsName } from "../../gen/cvlan/v1/dns";
 import { ROUTE_DNS, routeHref } from "../../lib/route";
 import type { Target } from "../find";
-import { useDomains, useRecords } from "./api";
-import { valuesOf } from "./model";
+import { useDomains, useRecords, valuesOf } from "./model";
 
 const entryHref = (slug: string, name: string) => routeHref(slug, ROUTE_DNS, "", { q: name });
 

@@ -1,13 +1,23 @@
 /** Custom DNS records and split DNS domains: their folds, and the actions that each role is offered. */
 import type { User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { DnsDomain, DnsName } from "../../gen/cvlan/v1/dns";
 import { words } from "../../lib/format";
 import type { Fold } from "../../live/fold";
+import { useList } from "../../live/queries";
 import { mayManageNetworks, mayRedirectDns } from "../user/model";
 
-const COMMON = { id: "", tenantId: "", cvlanId: "", cvlan: "", name: "", description: "", revision: "0" };
-export const RECORD: DnsName = { ...COMMON, nodeIds: [], nodes: [], addresses: [], state: "" };
-export const DOMAIN: DnsDomain = { ...COMMON, servers: [], warnings: [] };
+/** The controller's limit of records per tenant. That of domains is lower. */
+const ENTRIES_MAX = 1_000;
+
+/** The first word of a list's query key. */
+export type Collection = "names" | "domains";
+
+export const useRecords = (tenant: string) =>
+  useList(["names", tenant], api.nameList, { tenant }, { max: ENTRIES_MAX });
+
+export const useDomains = (tenant: string) =>
+  useList(["domains", tenant], api.domainList, { tenant }, { max: ENTRIES_MAX });
 
 export const zoneOf = (cvlan: string) => `${cvlan}.internal`;
 

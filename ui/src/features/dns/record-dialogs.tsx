@@ -1,7 +1,9 @@
 /** Adds and edits a custom DNS record. */
 import { useState } from "react";
-import { keysCreate, request } from "../../api/session";
+import { call } from "../../api/call";
+import { keysCreate } from "../../api/session";
 import type { Cvlan, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { DnsName } from "../../gen/cvlan/v1/dns";
 import { FormDialog } from "../../kit/dialog";
 import { useDraft } from "../../kit/draft";
@@ -10,7 +12,6 @@ import { Picker } from "../../kit/picker";
 import { words } from "../../lib/format";
 import { nodeHint, nodesFind } from "../node/api";
 import { mayRedirectDns } from "../user/model";
-import { entryPath, listPath, recordRead } from "./api";
 import { DescriptionField, type ErrorAt, NetworkSelect, useSave } from "./form";
 import { zoneOf } from "./model";
 
@@ -104,7 +105,7 @@ export function RecordAddDialog({ user, tenantId, cvlans, onClose }: AddProps) {
       action="Add record"
       ready={body.name !== "" && to.length > 0}
       onClose={onClose}
-      onSubmit={() => save(() => request("POST", listPath("names", tenantId), { body, keys }))}
+      onSubmit={() => save(() => call(api.nameCreate, { tenant: tenantId }, { body, keys }))}
     >
       <NetworkSelect
         cvlans={cvlans}
@@ -133,15 +134,16 @@ export function RecordEditDialog({ record, onClose }: { record: DnsName; onClose
   const { tenantId, cvlanId, nodes, nodeIds } = record;
   const [ids] = useState<MachineIds>(() => new Map(nodes.map((name, at) => [name, nodeIds[at] ?? name])));
   const { save, errorAt } = useSave("names", tenantId, ["to", "description"], onClose);
+  const params = { tenant: record.tenantId, name: record.id };
   const { draft, set, submit } = useDraft(record, record.name, LABELS, {
     draftOf: recordDraft,
     tidy: recordTidy,
-    read: () => recordRead(record),
+    read: () => call(api.nameGet, params),
     save: async (base, typed) => {
       const before = recordDraft(base);
       const hasSameTargets = before.machines === typed.machines && before.addresses === typed.addresses;
       const body = { to: hasSameTargets ? [] : targetsOf(typed, ids), description: typed.description };
-      await request("PATCH", entryPath("names", base), { body, ifMatch: base.revision });
+      await call(api.nameUpdate, params, { body, ifMatch: base.revision });
     },
   });
   return (

@@ -10,13 +10,12 @@ import { naturalCompare } from "../../lib/format";
 import { keyHint, useShortcut } from "../../lib/hooks";
 import { ROUTE_DNS, type Route, routeGo, routeHref } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
-import { useCvlans } from "../cvlan/api";
+import { useCvlans } from "../cvlan/model";
 import { useNodes } from "../node/api";
 import { mayManageNetworks, mayRedirectDns } from "../user/model";
-import { useDomains, useRecords } from "./api";
 import { DomainAddDialog } from "./domain-dialogs";
 import { DomainLine, RecordLine } from "./lines";
-import { entryMatches, zoneOf } from "./model";
+import { entryMatches, useDomains, useRecords, zoneOf } from "./model";
 import { RecordAddDialog } from "./record-dialogs";
 
 /** A page with more entries has a search field. */

@@ -3,9 +3,11 @@
  * the grant that returns in #/login?grant=.
  */
 import { useQuery } from "@tanstack/react-query";
+import { call } from "../../api/call";
 import { Problem } from "../../api/problem";
-import { PRESENT, redeem, requestJson, session } from "../../api/session";
-import type { LoginProvider, LoginProviderList } from "../../gen/cvlan/v1/login";
+import { PRESENT, redeem, session } from "../../api/session";
+import * as api from "../../gen/api";
+import type { LoginProvider } from "../../gen/cvlan/v1/login";
 import { base64Url } from "../../lib/base64";
 import { routeGo, routeParse, taskOf } from "../../lib/route";
 import { lastLoginTenantSet } from "../user/account";
@@ -20,10 +22,7 @@ export interface SsoLogin {
 }
 
 /** An empty tenant selects the providers of cluster-wide users. */
-export async function providersRead(tenant: string): Promise<LoginProviderList> {
-  const query = tenant && `?${new URLSearchParams({ tenant })}`;
-  return { items: [], ...(await requestJson<LoginProviderList>("GET", `/auth/providers${query}`, PRESENT)).body };
-}
+export const providersRead = (tenant: string) => call(api.authProviderList, { tenant }, PRESENT);
 
 export const useLoginProviders = (tenant: string, enabled = true) =>
   useQuery({

@@ -4,11 +4,11 @@ import type { Tenant } from "../../api/types";
 import { useMinute } from "../../lib/hooks";
 import { remember } from "../../lib/remember";
 import { useStore } from "../../lib/store";
-import { useCvlans } from "../cvlan/api";
+import { useCvlans } from "../cvlan/model";
 import { useGateways } from "../gateway";
 import { useNodes } from "../node/api";
 import { useRoutes } from "../route";
-import { useTokens } from "../token/api";
+import { useTokens } from "../token/model";
 import { useRefusals } from "../token/refusals";
 import { useUsers } from "../user/api";
 import { mayReadUsers } from "../user/model";
@@ -39,7 +39,7 @@ export function useMachines(tenant: Tenant | undefined, { cvlanId, text }: Serve
   const sources = {
     cvlans: useCvlans(id).data?.items ?? NONE,
     tokens: useTokens(id).data?.items ?? NONE,
-    refusals: useRefusals(id).data ?? NONE,
+    refusals: useRefusals(id).data?.items ?? NONE,
     routes: useRoutes(id, ROUTES_MS).data?.items ?? NONE,
     gateways: useGateways(id).data?.items ?? NONE,
     nowMs: useMinute(),

@@ -1,8 +1,6 @@
 import { describe, expect, it } from "vitest";
 import type { Node, Refusal } from "../../api/types";
-import { CVLAN } from "../cvlan/model";
-import { NODE } from "../node/model";
-import { REFUSAL, TOKEN } from "../token/model";
+import { CVLAN, NODE, REFUSAL, TOKEN } from "../../gen/api";
 import { groupsOf, rowBounds, rowsWithin, WIDE } from "./layout";
 import { machinesOf, machinesSort, machinesSplit, type Sources, sortParse, sortText, versionNewest } from "./model";
 

@@ -10,8 +10,7 @@ import { keyHint, useMinute, useShortcut, useStableCallback } from "../../lib/ho
 import { remember } from "../../lib/remember";
 import { type Route, routeGo } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
-import { useCvlans } from "../cvlan/api";
-import { cvlansBySize } from "../cvlan/model";
+import { cvlansBySize, useCvlans } from "../cvlan/model";
 import { NetworkNone } from "../cvlan/section";
 import { NODES_MAX } from "../node/api";
 import { DeviceAddDialog } from "../node/device";

@@ -1,14 +1,15 @@
 import { useState } from "react";
+import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
-import type { Member, MemberAddResponse, Wire } from "../../api/types";
+import type { Member, MemberAddResponse } from "../../api/types";
+import * as api from "../../gen/api";
 import { Commands } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
 import { Choice, Field, Select } from "../../kit/field";
 import { Dot } from "../../kit/panel";
 import { plural, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
-import { CLUSTER_WATCH_MS, useCluster } from "../system/api";
-import { leaderTransfer, memberAdd, memberPromote, memberRemove, useClusterRefresh } from "./api";
+import { CLUSTER_WATCH_MS, useCluster, useClusterRefresh } from "../system/api";
 import {
   joinCommand,
   leaderOf,
@@ -33,7 +34,7 @@ const LIFETIMES = [
 export function MemberAddDialog({ onClose }: { onClose: () => void }) {
   const [name, setName] = useState("");
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("3600");
-  const [created, setCreated] = useState<Wire<MemberAddResponse>>();
+  const [created, setCreated] = useState<MemberAddResponse>();
   const [keys] = useState(keysCreate);
   const refresh = useClusterRefresh();
   if (created?.shownOnce)
@@ -46,8 +47,8 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
       ready={name !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        setCreated(await memberAdd({ name, expiresInSeconds: lifetime }, keys));
-        refresh();
+        setCreated(await call(api.memberCreate, {}, { body: { name, expiresInSeconds: lifetime }, keys }));
+        void refresh();
       }}
     >
       <p className="text-muted">
@@ -69,12 +70,12 @@ export function MemberAddDialog({ onClose }: { onClose: () => void }) {
 }
 
 interface JoinTokenProps {
-  created: Wire<MemberAddResponse>;
+  created: MemberAddResponse;
   name: string;
   onClose: () => void;
 }
 
-function JoinToken({ created: { member, joinToken = "" }, name, onClose }: JoinTokenProps) {
+function JoinToken({ created: { member, joinToken }, name, onClose }: JoinTokenProps) {
   const [address, setAddress] = useState("");
   return (
     <Dialog title={`Start ${name}`} wide once onClose={onClose}>
@@ -125,8 +126,8 @@ export function MemberPromoteDialog({ member, onClose }: { member: Member; onClo
       action="Promote"
       onClose={onClose}
       onSubmit={async () => {
-        await memberPromote(member.id);
-        refresh();
+        await call(api.memberPromote, { member: member.id });
+        void refresh();
         onClose();
       }}
     >
@@ -162,8 +163,8 @@ export function LeaderTransferDialog({ member, onClose }: TransferProps) {
       action="Transfer"
       onClose={onClose}
       onSubmit={async () => {
-        await leaderTransfer(to);
-        refresh();
+        await call(api.leaderTransfer, {}, { body: { to } });
+        void refresh();
         onClose();
       }}
     >
@@ -193,8 +194,8 @@ export function MemberRemoveDialog({ member, onClose }: { member: Member; onClos
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await memberRemove(member.id, reason);
-        refresh();
+        await call(api.memberDelete, { member: member.id }, { reason });
+        void refresh();
         onClose();
       }}
     >

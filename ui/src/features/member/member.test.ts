@@ -1,12 +1,12 @@
 import { describe, expect, it } from "vitest";
 import type { Member } from "../../api/types";
+import { MEMBER } from "../../gen/api";
 import { alertsOf, alertsSentence, alertsUrgent } from "./alerts";
 import { type Box, layoutMembers } from "./layout";
 import {
   BEHIND_MAX,
   joinCommand,
   LOST_MS,
-  MEMBER,
   memberPart,
   memberReachability,
   memberSkew,

@@ -2,20 +2,6 @@
 import type { ClusterStatus, Member } from "../../api/types";
 import { millis, plural, shellWord } from "../../lib/format";
 
-export const MEMBER: Member = {
-  id: "0",
-  name: "",
-  state: "",
-  address: "",
-  version: "",
-  nodeUrls: [],
-  apiUrls: [],
-  revision: "0",
-  role: "",
-  voter: false,
-  waits: "",
-};
-
 /** A member is unreachable if its last response is older. Matches LOST_MS in raft/src/peer. */
 export const LOST_MS = 2_500;
 /** Grace period for a new member's first response. */

@@ -1,3 +1,4 @@
+import { isPast } from "../../api/past";
 import { type Problem, problemOf } from "../../api/problem";
 import type { ClusterStatus, Member, User } from "../../api/types";
 import { Button } from "../../kit/button";
@@ -10,6 +11,7 @@ import { useNow } from "../../lib/hooks";
 import { ROUTE_CLUSTER, routeHref } from "../../lib/route";
 import { CLUSTER_WATCH_MS, useCluster } from "../system/api";
 import { LogFacts } from "../system/log";
+import { NoPast } from "../time/unavailable";
 import { mayManageCluster, mayReadCluster } from "../user/model";
 import { type Alert, type AlertTone, alertsCount, alertsOf, worstOf } from "./alerts";
 import { MemberDiagram } from "./diagram";
@@ -27,7 +29,11 @@ const ACTIONS: MemberActions = {
   onRemove: (member) => dialogOpen((close) => <MemberRemoveDialog member={member} onClose={close} />),
 };
 
-export function ClusterView({ user }: { user: User }) {
+export function ClusterPage({ user }: { user: User }) {
+  return isPast() ? <NoPast /> : <ClusterView user={user} />;
+}
+
+function ClusterView({ user }: { user: User }) {
   const [mayRead, mayWrite] = [mayReadCluster(user), mayManageCluster(user)];
   const cluster = useCluster(mayRead, CLUSTER_WATCH_MS);
   const failed = cluster.failureReason ?? cluster.error;

@@ -6,7 +6,7 @@ import { useNodes } from "../node/api";
 import { useRoutes } from "../route";
 import { useSites } from "../site";
 import { mayReadCluster } from "../user/model";
-import { useVrouters } from "../vrouter/api";
+import { useVrouters } from "../vrouter/model";
 import { type Paths, pathsOf } from "./paths";
 
 const NONE: readonly never[] = [];

@@ -1,7 +1,7 @@
 import { describe, expect, it } from "vitest";
+import { VROUTER } from "../../gen/api";
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
-import { VROUTER } from "../vrouter/model";
 import { effectsOf, findHop, pathWithout } from "./failure";
 import { FAULT as fault, gateway, NOTHING, route, TWO as two } from "./fixtures";
 import { pathsOf } from "./paths";

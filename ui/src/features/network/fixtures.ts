@@ -1,7 +1,7 @@
 /** Gateways and routes for tests, as the API returns them. */
+import { GATEWAY } from "../../gen/api";
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
-import { GATEWAY } from "../gateway";
 import type { Known } from "./hops";
 
 export const KNOWN: Known = { vrouters: [], offline: new Set() };

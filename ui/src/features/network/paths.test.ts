@@ -1,8 +1,8 @@
 import { describe, expect, it } from "vitest";
+import { VROUTER } from "../../gen/api";
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Site } from "../../gen/cvlan/v1/site";
 import type { Gateway, VRouter } from "../../gen/cvlan/v1/vrouter";
-import { VROUTER } from "../vrouter/model";
 import { FAULT as fault, gateway, NOTHING, route, TWO as two } from "./fixtures";
 import type { Known } from "./hops";
 import { pathsOf, worstPath } from "./paths";

@@ -1,16 +1,21 @@
 /** The approval of a new machine, on its page. */
 import { useMutation } from "@tanstack/react-query";
+import { call } from "../../api/call";
 import type { Node } from "../../api/types";
+import * as api from "../../gen/api";
 import { Button } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
 import { ProblemBox } from "../../kit/problem";
-import { nodeApprove, useNodesRefresh } from "./api";
+import { nodeParams, useNodesRefresh } from "./api";
 import { NodeDeleteDialog } from "./delete";
 
 /** Stays in view below the machine's details, which are the basis of the decision. */
 export function ApprovalBar({ node }: { node: Node }) {
   const refresh = useNodesRefresh();
-  const approval = useMutation({ mutationFn: () => nodeApprove(node), onSuccess: () => refresh(node) });
+  const approval = useMutation({
+    mutationFn: () => call(api.nodeApprove, nodeParams(node)),
+    onSuccess: () => refresh(node),
+  });
   const reject = () => dialogOpen((close) => <NodeDeleteDialog node={node} onClose={close} />);
   const wide = "justify-center phone:flex-1";
   return (

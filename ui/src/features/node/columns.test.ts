@@ -1,7 +1,7 @@
 import { expect, it } from "vitest";
 import type { Node } from "../../api/types";
+import { NODE } from "../../gen/api";
 import { nodesOfColumns } from "./columns";
-import { NODE } from "./model";
 
 const WIRE = {
   ids: ["n1", "n2", "n3"],

@@ -1,8 +1,8 @@
 /** Decodes the columnar node list. Unchanged nodes keep their object, so derived values stay cached. Pure. */
 import type { Node, Wire } from "../../api/types";
+import { NODE } from "../../gen/api";
 import type { NodeColumns, SharedTexts } from "../../gen/cvlan/v1/node";
 import { inOrder } from "../../live/fold";
-import { NODE } from "./model";
 
 type Column<T> = (index: number) => T;
 

@@ -1,10 +1,12 @@
 import { useState } from "react";
+import { call } from "../../api/call";
 import type { Node } from "../../api/types";
+import * as api from "../../gen/api";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox } from "../../kit/field";
 import { routeGo, routeHref, useRoute } from "../../lib/route";
 import { Consequences } from "../consequences/list";
-import { nodeDelete, nodeDeleteLost, useNodesRefresh } from "./api";
+import { nodeParams, useNodesRefresh } from "./api";
 import { useOwnerSessions } from "./owner-sessions";
 
 export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () => void }) {
@@ -21,7 +23,9 @@ export function NodeDeleteDialog({ node, onClose }: { node: Node; onClose: () =>
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await (isLost ? nodeDeleteLost : nodeDelete)(node.tenantId, node.id, reason);
+        const body = { nodes: [node.id], delete: true, lost: true };
+        if (isLost) await call(api.nodeBulkUpdate, { tenant: node.tenantId }, { body, reason });
+        else await call(api.nodeDelete, nodeParams(node), { reason });
         await sessions.submit(reason);
         await refresh(node);
         onClose();

@@ -1,8 +1,10 @@
 import { useMutation } from "@tanstack/react-query";
 import { useEffect, useMemo, useState } from "react";
+import { call } from "../../api/call";
 import { Problem, problemOf } from "../../api/problem";
 import { keysCreate } from "../../api/session";
 import type { Cvlan, Node, Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import { Button } from "../../kit/button";
 import { TextBlock } from "../../kit/copy";
 import { Dialog, FormDialog } from "../../kit/dialog";
@@ -13,14 +15,12 @@ import { QrCode } from "../../kit/qr";
 import { count, ipv4Capacity, plural, words } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
 import { textSave } from "../../lib/save";
-import { CVLAN } from "../cvlan/model";
 import { useGateway } from "../gateway";
-import { nodeConfigIssue, nodeCreate, useDeviceFile, useNodesRefresh } from "./api";
+import { nodeParams, useDeviceFile, useNodesRefresh } from "./api";
 import { configBare, configText, WITHOUT_DNS, type Without } from "./config";
 import { NodeFields } from "./edit";
 import { type NodeDraft, nodeDraft, nodeTidy } from "./form";
 import { type KeyPair, keyPairMake, useKeyPair } from "./keys";
-import { NODE } from "./model";
 
 interface AddProps {
   tenant: Tenant;
@@ -30,8 +30,8 @@ interface AddProps {
 
 /** Adds a WireGuard device, then shows its configuration with the private key once. */
 export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
-  const [cvlan, setCvlan] = useState(cvlans[0] ?? CVLAN);
-  const [draft, setDraft] = useState<NodeDraft>(nodeDraft(NODE));
+  const [cvlan, setCvlan] = useState(cvlans[0] ?? api.CVLAN);
+  const [draft, setDraft] = useState<NodeDraft>(nodeDraft(api.NODE));
   const [keySource, setKeySource] = useState<"new" | "own">("new");
   const [publicKey, setPublicKey] = useState("");
   const [keys] = useState(keysCreate);
@@ -61,7 +61,8 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
         const [tags, endpoints] = [words(typed.tags), words(typed.endpoints)];
         const body = { ...typed, cvlan: cvlan.id, wgPublicKey, tags, endpoints, ...(address && { address }) };
         try {
-          setCreated({ node: await nodeCreate(tenant.id, body, keys), privateKey: mine?.privateKey });
+          const node = await call(api.nodeCreate, { tenant: tenant.id }, { body, keys });
+          setCreated({ node, privateKey: mine?.privateKey });
         } catch (error) {
           if (!mine || problemOf(error).code !== "wg_key_in_use") throw error;
           setPair((await keyPairMake()) ?? null);
@@ -135,10 +136,9 @@ export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigPro
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        if (pair)
-          setRotated(
-            await nodeConfigIssue(node, { wgPublicKey: pair.publicKey, noDns: false, ipv4Only: false }, reason),
-          );
+        if (!pair) return;
+        const body = { wgPublicKey: pair.publicKey, noDns: false, ipv4Only: false };
+        setRotated(await call(api.nodeConfigIssue, nodeParams(node), { body, reason }));
       }}
     >
       <p>
@@ -247,7 +247,8 @@ function DnsNote({ cvlan, omitsDns }: { cvlan: Cvlan; omitsDns: boolean }) {
 function useRecord(node: Node, { dns, ipv6 }: Without, isComplete: boolean) {
   const refresh = useNodesRefresh();
   const { mutate, error, isSuccess } = useMutation({
-    mutationFn: (form: Without) => nodeConfigIssue(node, { noDns: form.dns, ipv4Only: form.ipv6 }),
+    mutationFn: (form: Without) =>
+      call(api.nodeConfigIssue, nodeParams(node), { body: { noDns: form.dns, ipv4Only: form.ipv6 } }),
     onSuccess: refresh,
     // Requests for one device run in order, so the form that was chosen last is on record.
     scope: { id: node.id },

@@ -1,11 +1,13 @@
+import { call } from "../../api/call";
 import type { Cvlan, Node } from "../../api/types";
+import * as api from "../../gen/api";
 import { FormDialog } from "../../kit/dialog";
 import { useDraft } from "../../kit/draft";
 import { Field } from "../../kit/field";
 import { routeGo, routeHref, useRoute } from "../../lib/route";
 import { Consequences } from "../consequences/list";
 import { useGateway } from "../gateway";
-import { nodeRead, nodeUpdate, useNodesRefresh } from "./api";
+import { nodeParams, useNodesRefresh } from "./api";
 import { NODE_TEXTS } from "./fields";
 import { NODE_LABELS, type NodeDraft, nodeDraft, nodeTidy, nodeUpdateOf } from "./form";
 import { useOwnerSessions } from "./owner-sessions";
@@ -67,10 +69,10 @@ export function NodeEditDialog({ node, onClose }: { node: Node; onClose: () => v
   const { draft, set, submit } = useDraft(node, node.name, NODE_LABELS, {
     draftOf: nodeDraft,
     tidy: nodeTidy,
-    read: () => nodeRead(node.tenantId, node.id),
+    read: () => call(api.nodeGet, nodeParams(node)),
     save: async (base, typed) => {
       const body = nodeUpdateOf(base, typed);
-      if (body) await nodeUpdate(base, body, { ifMatch: base.revision });
+      if (body) await call(api.nodeUpdate, nodeParams(base), { body, ifMatch: base.revision });
     },
   });
   return (
@@ -103,7 +105,7 @@ export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () =>
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await nodeUpdate(node, { status: enable ? "active" : "disabled" }, { reason });
+        await call(api.nodeUpdate, nodeParams(node), { body: { status: enable ? "active" : "disabled" }, reason });
         await sessions.submit(reason);
         await refresh(node);
         onClose();
@@ -136,7 +138,7 @@ export function NodeGatewayDialog({ cvlan, node, onClose }: { cvlan: Cvlan; node
       action={throughGateway ? "Use the gateway" : "Connect directly"}
       onClose={onClose}
       onSubmit={async () => {
-        await nodeUpdate(node, { throughGateway }, {});
+        await call(api.nodeUpdate, nodeParams(node), { body: { throughGateway } });
         await refresh(node);
         onClose();
       }}

@@ -1,6 +1,6 @@
 import { describe, expect, it } from "vitest";
+import { NODE } from "../../gen/api";
 import { nodeDraft, nodeTidy, nodeUpdateOf } from "./form";
-import { NODE } from "./model";
 
 describe("the form of a node sends only what changed", () => {
   const node = {

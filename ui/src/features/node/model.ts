@@ -1,39 +1,8 @@
 /** Nodes: how events change the list. */
 import type { LogEvent, Node } from "../../api/types";
+import { NODE } from "../../gen/api";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 import { nodeTexts, nodeTextsGiven } from "./fields";
-
-export const NODE: Node = {
-  id: "",
-  tenantId: "",
-  cvlanId: "",
-  name: "",
-  wgPublicKey: "",
-  ipv4: "",
-  ipv6: "",
-  endpoints: [],
-  tags: [],
-  ownerId: "",
-  status: "active",
-  hostname: "",
-  os: "",
-  agentVersion: "",
-  revision: "0",
-  online: false,
-  presenceKnown: false,
-  tokenId: "",
-  throughGateway: false,
-  faults: [],
-  gateway: false,
-  exitId: "",
-  exit: "",
-  upgradeTo: "",
-  configState: "",
-  configChanges: [],
-  state: "",
-  attention: "",
-  ...nodeTexts({}),
-};
 
 /** An event has only the exit node's id. */
 const exitOf = (items: readonly Node[], exitId: string | undefined): Partial<Pick<Node, "exitId" | "exit">> =>

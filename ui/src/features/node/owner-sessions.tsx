@@ -1,9 +1,10 @@
 /** Offers to end the sessions of a revoked node's owner. A browser on a stolen laptop could add another device. */
 import { useState } from "react";
-import { request, useSession } from "../../api/session";
+import { call } from "../../api/call";
+import { useSession } from "../../api/session";
 import type { Node } from "../../api/types";
+import * as api from "../../gen/api";
 import { Checkbox } from "../../kit/field";
-import { segment } from "../../live/list";
 import { mayManageUsers } from "../user/model";
 
 const RISK = "A browser on a lost or stolen machine can otherwise add another device.";
@@ -25,8 +26,7 @@ export function useOwnerSessions({ tenantId, ownerId, owner }: Node) {
     </p>
   );
   const submit = async (reason: string) => {
-    if (isChosen)
-      await request("DELETE", `/tenants/${segment(tenantId)}/users/${segment(ownerId)}/sessions`, { reason });
+    if (isChosen) await call(api.userSessionsEnd, { tenant: tenantId, user: ownerId }, { reason });
   };
   return { choice: owner ? choice : null, submit };
 }

@@ -1,7 +1,8 @@
 import { expect, it } from "vitest";
+import { NODE } from "../../gen/api";
 import { event, nodeCreated, TENANT_ID } from "../fixtures";
 import { nodesOfColumns } from "./columns";
-import { NODE, nodeFold } from "./model";
+import { nodeFold } from "./model";
 import { nodeCondition } from "./state";
 
 const LAPTOP = { ...NODE, id: "n1", ownerId: "u1", owner: "ada" };

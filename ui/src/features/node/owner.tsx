@@ -1,6 +1,8 @@
 /** A machine's owner and key expiry. */
 import { useId, useState } from "react";
+import { call } from "../../api/call";
 import type { Node, Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import { FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
@@ -10,7 +12,7 @@ import { useMinute } from "../../lib/hooks";
 import { shownHref } from "../machines/views";
 import { useUsers } from "../user/api";
 import { mayManageNetworks, mayReadUsers } from "../user/model";
-import { nodeUpdate, useNodesRefresh } from "./api";
+import { nodeParams, useNodesRefresh } from "./api";
 
 /** A key with fewer days left is highlighted. `cvlancli status` starts to warn at the same time. */
 const KEY_WARNING_DAYS = 3;
@@ -80,7 +82,7 @@ function ExpiryDialog({ node, keyExpiry, onClose }: ExpiryProps) {
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await nodeUpdate(node, { keyExpiry }, { reason });
+        await call(api.nodeUpdate, nodeParams(node), { body: { keyExpiry }, reason });
         await refresh(node);
         onClose();
       }}
@@ -124,7 +126,7 @@ function OwnerDialog({ user, node, onClose }: Omit<OwnerProps, "tenant"> & { onC
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await nodeUpdate(node, { owner }, { reason });
+        await call(api.nodeUpdate, nodeParams(node), { body: { owner }, reason });
         await refresh(node);
         onClose();
       }}

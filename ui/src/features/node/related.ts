@@ -1,22 +1,12 @@
 /** The query and the fold of a node's groups. */
-import { useQuery } from "@tanstack/react-query";
-import { requestJson } from "../../api/session";
 import type { Node } from "../../api/types";
-import type { Group, GroupList } from "../../gen/cvlan/v1/group";
-import type { Fold, Snapshot } from "../../live/fold";
-import { segment } from "../../live/list";
-import { usePolling } from "../../live/live";
+import * as api from "../../gen/api";
+import type { Group } from "../../gen/cvlan/v1/group";
+import type { Fold } from "../../live/fold";
+import { useList } from "../../live/queries";
 
 export const useNodeGroups = ({ tenantId, id }: Node) =>
-  useQuery({
-    queryKey: ["node-groups", tenantId, id],
-    queryFn: async ({ signal }): Promise<Snapshot<Group>> => {
-      const path = `/tenants/${segment(tenantId)}/nodes/${segment(id)}/groups`;
-      const { body, seq } = await requestJson<GroupList>("GET", path, { signal });
-      return { seq, items: body.items ?? [], complete: true };
-    },
-    refetchInterval: usePolling(),
-  });
+  useList(["node-groups", tenantId, id], api.nodeGroupList, { tenant: tenantId, node: id });
 
 /** Scope: [tenant id, node id]. A node is also in the groups of its owner, so the controller has to decide. */
 export const nodeGroupsFold: Fold<Group> = (items, event, { args: [tenantId, nodeId] }) => {

@@ -1,6 +1,6 @@
 import { expect, it } from "vitest";
 import type { Node } from "../../api/types";
-import { NODE } from "./model";
+import { NODE } from "../../gen/api";
 import { conditionWords, nodeCondition, pathText } from "./state";
 
 const machine = { ...NODE, tokenId: "t", state: "offline" };

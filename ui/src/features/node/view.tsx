@@ -7,7 +7,7 @@ import { useShortcut } from "../../lib/hooks";
 import { routeGo, routeHref } from "../../lib/route";
 import { NodeAccess } from "../access/reach";
 import { NodeChain } from "../chain/view";
-import { useCvlans } from "../cvlan/api";
+import { useCvlans } from "../cvlan/model";
 import { useMachines } from "../machines/api";
 import { listHref } from "../machines/views";
 import { mayManageNetworks, mayReadLog } from "../user/model";

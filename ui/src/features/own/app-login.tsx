@@ -1,16 +1,18 @@
 /** The page #/app, which a Tailscale app opens. Opening a link changes nothing: only the user's click connects the app. */
 import { useMutation } from "@tanstack/react-query";
 import { Fragment, useState } from "react";
+import { call } from "../../api/call";
 import type { User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { OwnAppLogin, OwnCvlanList, OwnNode } from "../../gen/cvlan/v1/own_node";
 import { Button } from "../../kit/button";
 import { CARD_BUTTON, CardPage } from "../../kit/card";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { appLoginConfirm, useAppLogin, useOwnCvlans, useOwnNodes } from "./api";
+import { utcOffset } from "../login/sso";
 import { type OwnDraft, OwnFields, requestOf } from "./fields";
 import { OwnSummary } from "./list";
-import { forApps, nameOfHost } from "./model";
+import { forApps, nameOfHost, useAppLogin, useOwnCvlans, useOwnNodes } from "./model";
 import { OwnLink } from "./renew";
 
 export function AppLoginPage({ user, query }: { user: User; query: string }) {
@@ -54,8 +56,10 @@ function Confirmation({ user, ticket, login, options, hint }: ConfirmationProps)
   });
   const node = login.nodes?.find(({ cvlan }) => !hint || cvlan === hint);
   const confirm = useMutation({
-    mutationFn: () =>
-      appLoginConfirm(ticket, node ? { cvlan: node.cvlan, name: "", tags: [] } : requestOf(draft, options)),
+    mutationFn: () => {
+      const machine = node ? { cvlan: node.cvlan, name: "", tags: [] } : requestOf(draft, options);
+      return call(api.ownAppLoginConfirm, { ticket }, { body: { ...machine, utcOffset: utcOffset() } });
+    },
   });
 
   const confirmed = confirm.data ?? login.confirmed;

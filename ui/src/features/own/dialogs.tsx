@@ -1,13 +1,16 @@
 import { useState } from "react";
+import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
+import * as api from "../../gen/api";
 import type { OwnCvlanList, OwnDeviceResponse, OwnNode } from "../../gen/cvlan/v1/own_node";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox } from "../../kit/field";
+import { utcOffset } from "../login/sso";
 import { WITHOUT_DNS } from "../node/config";
 import { useKeyPair } from "../node/keys";
-import { ownConfigReplace, ownDeviceAdd, ownNodeDelete, useOwnNodesRefresh } from "./api";
 import { type OwnDraft, OwnFields, requestOf } from "./fields";
 import { type DeviceKind, OwnFileDialog } from "./file";
+import { useOwnNodesRefresh } from "./model";
 
 const NO_KEYS = "This browser cannot generate WireGuard keys. Use a current browser, over HTTPS.";
 
@@ -36,7 +39,9 @@ export function OwnDeviceAddDialog({ kind, options, onClose }: AddProps) {
       onClose={onClose}
       onSubmit={async () => {
         if (!pair) return;
-        setCreated(await ownDeviceAdd({ ...requestOf(draft, options), wgPublicKey: pair.publicKey }, omitsDns, keys));
+        const body = { ...requestOf(draft, options), wgPublicKey: pair.publicKey, utcOffset: utcOffset() };
+        // Earlier controllers reject the parameter.
+        setCreated(await call(api.ownNodeCreate, { noDns: omitsDns || undefined }, { body, keys }));
         void refresh();
       }}
     >
@@ -62,7 +67,7 @@ export function OwnKeyDialog({ node, onClose }: { node: OwnNode; onClose: () => 
       onClose={onClose}
       onSubmit={async () => {
         if (!pair) return;
-        setReplaced(await ownConfigReplace(node, pair.publicKey));
+        setReplaced(await call(api.ownNodeConfigReplace, { node: node.id }, { body: { wgPublicKey: pair.publicKey } }));
         void refresh();
       }}
     >
@@ -85,7 +90,7 @@ export function OwnRemoveDialog({ node, onClose }: { node: OwnNode; onClose: () 
       danger
       onClose={onClose}
       onSubmit={async () => {
-        await ownNodeDelete(node, isLost);
+        await call(api.ownNodeDelete, { node: node.id, lost: isLost || undefined });
         await refresh();
         onClose();
       }}

@@ -1,16 +1,20 @@
 /** The page #/join. Opening a link changes nothing: only the user's click creates a token. */
 import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
+import { call } from "../../api/call";
 import type { User } from "../../api/types";
+import * as api from "../../gen/api";
 import { Button } from "../../kit/button";
 import { CARD_BUTTON, CardPage } from "../../kit/card";
 import { TextBlock } from "../../kit/copy";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { loginAgain, ownJoin, renewalNeedsLogin, useOwnCvlans, useOwnNodes } from "./api";
+import { utcOffset } from "../login/sso";
 import { NO_SELF_SERVICE, type OwnDraft, OwnFields, requestOf } from "./fields";
 import { type JoinLink, joinCode, joinLinkParse, listenerUrl } from "./join-link";
 import { OwnSummary } from "./list";
+import { loginAgain, renewalNeedsLogin } from "./login";
+import { useOwnCvlans, useOwnNodes } from "./model";
 import { OwnLink, renewLabel } from "./renew";
 
 export function JoinPage({ user, query }: { user: User; query: string }) {
@@ -33,7 +37,7 @@ function Join({ user, link }: { user: User; link: JoinLink }) {
     mutationFn: async () => {
       if (node && renewalNeedsLogin(user)) return loginAgain(user, location.hash);
       const machine = options && !node ? requestOf(draft, options) : { name: "", cvlan: "", tags: [] };
-      const code = joinCode(await ownJoin({ ...machine, wgPublicKey }));
+      const code = joinCode(await call(api.ownJoin, {}, { body: { ...machine, wgPublicKey, utcOffset: utcOffset() } }));
       if (!listener) return code;
       // Browsers refuse a fetch from a public page to loopback. If nothing listens, Back returns to this page.
       location.assign(listenerUrl(listener, code));

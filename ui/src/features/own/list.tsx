@@ -1,6 +1,8 @@
 /** The page "My machines". */
 import { useMutation } from "@tanstack/react-query";
+import { call } from "../../api/call";
 import type { User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { OwnNode } from "../../gen/cvlan/v1/own_node";
 import { Button, IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
@@ -10,10 +12,21 @@ import { ProblemBox } from "../../kit/problem";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { Tags } from "../../kit/tags";
 import { useMinute } from "../../lib/hooks";
+import { utcOffset } from "../login/sso";
 import { AddSections, CARD } from "./add";
-import { loginAgain, ownNodeRenew, renewalNeedsLogin, useOwnCvlans, useOwnNodes, useOwnNodesRefresh } from "./api";
 import { OwnKeyDialog, OwnRemoveDialog } from "./dialogs";
-import { expiresSoon, expiryText, expiryWarning, ownCondition, renewHref, tenantOf } from "./model";
+import { loginAgain, renewalNeedsLogin } from "./login";
+import {
+  expiresSoon,
+  expiryText,
+  expiryWarning,
+  ownCondition,
+  renewHref,
+  tenantOf,
+  useOwnCvlans,
+  useOwnNodes,
+  useOwnNodesRefresh,
+} from "./model";
 
 export function OwnList({ user }: { user: User }) {
   const [nodes, cvlans] = [useOwnNodes(), useOwnCvlans()];
@@ -58,7 +71,7 @@ export function useRenewal(user: User, returnTo: string) {
   return useMutation({
     mutationFn: async (node: OwnNode) => {
       if (renewalNeedsLogin(user)) return loginAgain(user, returnTo).then(() => false);
-      await ownNodeRenew(node);
+      await call(api.ownNodeRenew, { node: node.id }, { body: { utcOffset: utcOffset() } });
       await refresh();
       return true;
     },

@@ -1,14 +1,29 @@
 /** A user's own machines and phones. */
 import type { User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { OwnCvlanList, OwnNode } from "../../gen/cvlan/v1/own_node";
 import type { Tone } from "../../kit/state";
 import { moment, shellWord } from "../../lib/format";
 import { ROUTE_OWN, type Route, taskOf } from "../../lib/route";
+import { useCall, useRefresh } from "../../live/queries";
 import { lastLoginTenant } from "../user/account";
 
 export const OWN_HREF = `#/${ROUTE_OWN}`;
 /** `cvlancli status` warns equally early. */
 const EXPIRY_WARNING_MS = 3 * 86_400_000;
+/** The role `basic` has no event stream. */
+const POLL_MS = 5_000;
+
+export const useOwnNodes = () =>
+  useCall(["own-nodes"], api.ownNodeList, {}, { select: ({ items }) => items, refetchInterval: POLL_MS });
+
+export const useOwnNodesRefresh = () => useRefresh(["own-nodes"]);
+
+export const useOwnCvlans = () => useCall(["own-cvlans"], api.ownCvlanList, {}, { refetchInterval: POLL_MS });
+
+/** It is read once, because the ticket expires while the page shows the result. */
+export const useAppLogin = (ticket: string) =>
+  useCall(["app-login", ticket], api.ownAppLoginGet, { ticket }, { staleTime: Infinity, gcTime: 0, retry: false });
 
 export const mayOwnNodes = (user: User) => user.tenantId !== "";
 

@@ -1,7 +1,6 @@
 import { expect, it } from "vitest";
-import { USER } from "../../api/types";
+import { OWN_NODE, USER } from "../../gen/api";
 import { routeParse } from "../../lib/route";
-import { OWN_NODE } from "./api";
 import { joinCode, joinLinkParse, listenerUrl } from "./join-link";
 import { expiresSoon, isOwnPage, joinCommand, nameOfHost, ownCondition } from "./model";
 

@@ -4,9 +4,9 @@ import { Button } from "../../kit/button";
 import { CARD_BUTTON, CardPage } from "../../kit/card";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { renewalNeedsLogin, useOwnNodes } from "./api";
 import { OwnSummary, useRenewal } from "./list";
-import { OWN_HREF } from "./model";
+import { renewalNeedsLogin } from "./login";
+import { OWN_HREF, useOwnNodes } from "./model";
 
 export const OwnLink = () => (
   <a href={OWN_HREF} className="inline-block font-medium text-accent hover:underline touch:py-3">

@@ -1,6 +1,8 @@
 import { useState } from "react";
-import { keysCreate, request } from "../../api/session";
+import { call } from "../../api/call";
+import { keysCreate } from "../../api/session";
 import type { Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Provider } from "../../gen/cvlan/v1/provider";
 import { Copyable } from "../../kit/copy";
 import { FormDialog } from "../../kit/dialog";
@@ -8,7 +10,6 @@ import { useDraft } from "../../kit/draft";
 import { Checkbox, Choice, Field, MoreFields, Select, TextArea } from "../../kit/field";
 import { plural } from "../../lib/format";
 import { mayManageCluster, rolesOf } from "../user/model";
-import { providerPath, providerRead, providersPath, useProvidersRefresh } from "./api";
 import {
   PRESETS,
   PROVIDER_LABELS,
@@ -20,6 +21,7 @@ import {
   providerRequest,
   providerTidy,
   redirectUri,
+  useProvidersRefresh,
 } from "./model";
 
 const PAIR = "grid grid-cols-2 gap-4 phone:grid-cols-1";
@@ -137,7 +139,7 @@ export function ProviderCreateDialog({ me, tenant, onClose }: DialogProps & { te
       ready={[tidy.name, tidy.issuer, tidy.clientId, tidy.clientSecret, tidy.webUrl].every(Boolean)}
       onClose={onClose}
       onSubmit={async () => {
-        await request("POST", providersPath(tenantId), { body: providerRequest(tidy), keys });
+        await call(api.providerCreate, { tenant: tenantId }, { body: providerRequest(tidy), keys });
         await refresh();
         onClose();
       }}
@@ -161,13 +163,14 @@ export function ProviderCreateDialog({ me, tenant, onClose }: DialogProps & { te
 
 export function ProviderEditDialog({ me, provider, onClose }: DialogProps & { provider: Provider }) {
   const { name, tenantId } = provider;
+  const params = { tenant: tenantId, provider: provider.id };
   const refresh = useProvidersRefresh(tenantId);
   const { draft, set, submit } = useDraft(provider, `provider ${name}`, PROVIDER_LABELS, {
     draftOf: providerDraft,
     tidy: providerTidy,
-    read: () => providerRead(provider),
+    read: () => call(api.providerGet, params),
     save: async (base, typed) => {
-      await request("PATCH", providerPath(base), { body: providerRequest(typed, base), ifMatch: base.revision });
+      await call(api.providerUpdate, params, { body: providerRequest(typed, base), ifMatch: base.revision });
     },
   });
   return (
@@ -202,7 +205,7 @@ export function ProviderDeleteDialog({ provider, onClose }: { provider: Provider
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await request("DELETE", providerPath(provider), { reason });
+        await call(api.providerDelete, { tenant: tenantId, provider: provider.id }, { reason });
         await refresh();
         onClose();
       }}

@@ -8,9 +8,8 @@ import { ProblemBox } from "../../kit/problem";
 import { SectionHead } from "../../kit/section";
 import { plural } from "../../lib/format";
 import { mayManageUsers } from "../user/model";
-import { useProviders } from "./api";
 import { ProviderCreateDialog, ProviderDeleteDialog, ProviderEditDialog } from "./dialogs";
-import { admissionText, rolesText } from "./model";
+import { admissionText, rolesText, useProviders } from "./model";
 
 interface ListProps {
   me: User;

@@ -1,15 +1,16 @@
-/** Identity providers: the form, its presets, and how events change the list. Pure. */
+/** Identity providers: the form, its presets, and how events change the list. */
+import * as api from "../../gen/api";
 import type { Provider, ProviderRequest } from "../../gen/cvlan/v1/provider";
 import { draftChanges } from "../../kit/draft";
 import { lines, words } from "../../lib/format";
 import type { Fold } from "../../live/fold";
+import { useList, useRefresh } from "../../live/queries";
 
-export const PROVIDER: Provider = {
-  ...{ id: "", tenantId: "", name: "", issuer: "", clientId: "", webUrl: "", caCertificate: "", scopes: [] },
-  ...{ subjectClaim: "", nameClaim: "", groupsClaim: "", requiredClaims: [], allowedGroups: [], roles: [] },
-  ...{ defaultRole: "", lifetimeDays: 0, maxAgeSeconds: 0, allowsPrivateAddresses: false },
-  ...{ redirectUri: "", scimUrl: "", users: 0, revision: "0" },
-};
+/** An empty tenant id selects the cluster-wide providers. */
+export const useProviders = (tenant: string, enabled = true) =>
+  useList(["providers", tenant], api.providerList, { tenant }, { enabled });
+
+export const useProvidersRefresh = (tenant: string) => useRefresh(["providers", tenant]);
 
 /** Scope: [tenant id], which is empty for cluster-wide providers. The controller counts each provider's users. */
 export const providerFold: Fold<Provider> = (items, { tenantId = "", provider, user }, { args: [scope] }) => {
@@ -105,7 +106,7 @@ export type PresetName = keyof typeof PRESETS;
 
 /** A cluster-wide provider admits no user by default. */
 export const providerDraftNew = (tenantId: string, webUrl: string): ProviderDraft => ({
-  ...providerDraft({ ...PROVIDER, webUrl, scopes: ["openid", "profile", "email"], lifetimeDays: 30 }),
+  ...providerDraft({ ...api.PROVIDER, webUrl, scopes: ["openid", "profile", "email"], lifetimeDays: 30 }),
   ...PRESETS.keycloak.fields,
   defaultRole: tenantId ? "basic" : "none",
 });

@@ -1,8 +1,8 @@
 import { expect, it } from "vitest";
+import { PROVIDER } from "../../gen/api";
 import { event, TENANT_ID } from "../fixtures";
 import {
   admissionText,
-  PROVIDER,
   presetSwitch,
   providerDraft,
   providerDraftNew,

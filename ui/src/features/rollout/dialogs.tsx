@@ -1,13 +1,14 @@
 import { useState } from "react";
+import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
 import type { Node, Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Rollout } from "../../gen/cvlan/v1/rollout";
 import { FormDialog } from "../../kit/dialog";
 import { Choice, Field } from "../../kit/field";
 import { count, plural } from "../../lib/format";
 import { ROUTE_ROLLOUTS, routeGo, routeHref } from "../../lib/route";
-import { ROLLOUT_NODES_MAX, rolloutCancel, rolloutCreate, useRollouts, useRolloutsRefresh } from "./api";
-import { parseCount } from "./model";
+import { parseCount, ROLLOUT_NODES_MAX, useRollouts, useRolloutsRefresh } from "./model";
 
 interface CreateProps {
   tenant: Tenant;
@@ -46,7 +47,8 @@ export function RolloutCreateDialog({ tenant, nodes, onClose }: CreateProps) {
           retryFailed: form.retry === "retry",
           downgrade: false,
         };
-        const { id } = await rolloutCreate(tenant.id, { nodes: nodes.map(({ id }) => id), ...options }, keys, reason);
+        const body = { nodes: nodes.map(({ id }) => id), ...options };
+        const { id } = await call(api.rolloutCreate, { tenant: tenant.id }, { body, keys, reason });
         void refresh();
         onClose();
         routeGo(routeHref(tenant.slug, ROUTE_ROLLOUTS, id));
@@ -110,7 +112,7 @@ export function RolloutCancelDialog({ rollout, onClose }: { rollout: Rollout; on
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await rolloutCancel(rollout, reason);
+        await call(api.rolloutCancel, { tenant: rollout.tenantId, rollout: rollout.id }, { reason });
         await refresh();
         onClose();
       }}

@@ -1,16 +1,21 @@
-import type { Tenant } from "../../api/types";
+import type { Tenant, User } from "../../api/types";
 import type { Rollout } from "../../gen/cvlan/v1/rollout";
 import { Empty, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { moment, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
-import { ROUTE_ROLLOUTS, routeHref } from "../../lib/route";
-import { useRollouts } from "./api";
-import { rolloutStatus } from "./model";
+import { ROUTE_ROLLOUTS, type Route, routeHref } from "../../lib/route";
+import { rolloutStatus, useRollouts } from "./model";
 import { Progress } from "./progress";
+import { RolloutView } from "./view";
 
-export function RolloutsView({ tenant }: { tenant: Tenant }) {
+/** The third segment of the URL selects one rollout. */
+export function RolloutsPage({ user, tenant, route: { node: id } }: { user: User; tenant: Tenant; route: Route }) {
+  return id ? <RolloutView key={id} {...{ user, tenant, id }} /> : <RolloutsView tenant={tenant} />;
+}
+
+function RolloutsView({ tenant }: { tenant: Tenant }) {
   const { data, error, refetch } = useRollouts(tenant.id);
   return (
     <>

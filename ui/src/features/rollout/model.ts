@@ -1,15 +1,27 @@
-/** Rollouts: their progress, the labels of their codes, and their folds. Pure. */
+/** Rollouts: their progress, the labels of their codes, and their folds. */
 
 import type { LogEvent } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Rollout, RolloutCounts, RolloutNode, RolloutTransition } from "../../gen/cvlan/v1/rollout";
 import type { Tone } from "../../kit/state";
 import { count } from "../../lib/format";
 import { type Fold, itemChange, stamp } from "../../live/fold";
+import { useItem, useList, useRefresh } from "../../live/queries";
 
-export const ROLLOUT: Rollout = {
-  ...{ id: "", tenantId: "", version: "", state: "", revision: "0" },
-  ...{ stepSize: 0, maxFailures: 0, retryFailed: false, nodes: [] },
-};
+/** The controller retains fewer. */
+const ROLLOUTS_MAX = 100;
+/** The controller's limit for one rollout. */
+export const ROLLOUT_NODES_MAX = 10_000;
+
+/** Newest first. */
+export const useRollouts = (tenant: string) =>
+  useList(["rollouts", tenant], api.rolloutList, { tenant }, { max: ROLLOUTS_MAX });
+
+export const useRollout = (tenant: string, rollout: string) =>
+  useItem(["rollout", tenant, rollout], api.rolloutGet, { tenant, rollout });
+
+/** For roles without an event stream. */
+export const useRolloutsRefresh = (tenant: string) => useRefresh(["rollouts", tenant], ["rollout", tenant]);
 
 /** In the order of the progress bar. */
 export const NODE_STATES = ["updated", "failed", "updating", "pending", "skipped"] as const;

@@ -1,11 +1,11 @@
 import { describe, expect, it } from "vitest";
+import { ROLLOUT } from "../../gen/api";
 import type { Rollout } from "../../gen/cvlan/v1/rollout";
 import { event, nodeDeleted, TENANT_ID, TIME } from "../fixtures";
 import {
   nodesSorted,
   parseCount,
   progressText,
-  ROLLOUT,
   reasonText,
   rolloutFold,
   rolloutStatus,

@@ -10,9 +10,8 @@ import { count, plural, short, timeFull } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
 import { ROUTE_ANY, ROUTE_ROLLOUTS, routeGo, routeHref } from "../../lib/route";
 import { mayManageNetworks } from "../user/model";
-import { useRollout } from "./api";
 import { RolloutCancelDialog } from "./dialogs";
-import { nodeStatus, nodesSorted, reasonText, rolloutStatus } from "./model";
+import { nodeStatus, nodesSorted, reasonText, rolloutStatus, useRollout } from "./model";
 import { Progress } from "./progress";
 
 /** Rows shown at first, and added by each "Show more". */

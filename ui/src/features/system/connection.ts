@@ -1,6 +1,6 @@
 import type { Link } from "../../live/events";
 import { useLink } from "../../live/live";
-import { useTenants } from "../tenant/api";
+import { useTenants } from "../tenant/model";
 
 /** Without an event stream, the state is inferred from other requests. */
 export function useConnection(): Link {

@@ -1,12 +1,13 @@
 import { useMutation } from "@tanstack/react-query";
+import { call } from "../../api/call";
 import type { ClusterStatus, LogVerification } from "../../api/types";
+import * as api from "../../gen/api";
 import { Button } from "../../kit/button";
 import { CopyIcon } from "../../kit/copy";
 import { Icon } from "../../kit/icon";
 import { Fact } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count, plural, seconds, short } from "../../lib/format";
-import { logVerify } from "./api";
 
 function Hash({ text, what }: { text: string; what: string }) {
   if (!text) return <span className="text-muted">–</span>;
@@ -70,7 +71,7 @@ export function LogFacts({ cluster }: { cluster: ClusterStatus }) {
 }
 
 function Verify() {
-  const verify = useMutation({ mutationFn: logVerify });
+  const verify = useMutation({ mutationFn: () => call(api.logVerify, {}) });
   return (
     <div className="grid grid-cols-1 gap-3">
       <div className="flex flex-wrap items-center gap-3">

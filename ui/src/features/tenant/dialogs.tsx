@@ -1,14 +1,15 @@
 import { useState } from "react";
+import { call, pathOf } from "../../api/call";
 import { keysCreate } from "../../api/session";
 import type { Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import { FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { plural } from "../../lib/format";
 import { routeGo, routeHref } from "../../lib/route";
-import { segment } from "../../live/list";
 import { Consequences } from "../consequences/list";
 import { useUsers } from "../user/api";
-import { tenantCreate, tenantDelete, useTenants } from "./api";
+import { useTenants } from "./model";
 
 export function TenantCreateDialog({ onClose }: { onClose: () => void }) {
   const [slug, setSlug] = useState("");
@@ -21,7 +22,7 @@ export function TenantCreateDialog({ onClose }: { onClose: () => void }) {
       ready={slug !== ""}
       onClose={onClose}
       onSubmit={async () => {
-        const tenant = await tenantCreate({ slug, name }, keys);
+        const tenant = await call(api.tenantCreate, {}, { body: { slug, name }, keys });
         onClose();
         routeGo(routeHref(tenant.slug || slug));
       }}
@@ -69,13 +70,13 @@ export function TenantDeleteDialog({ tenant, onClose }: { tenant: Tenant; onClos
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await tenantDelete(tenant.id, reason);
+        await call(api.tenantDelete, { tenant: tenant.id }, { reason });
         onClose();
         routeGo(routeHref());
       }}
     >
       <p>It has no networks and no users. Its groups and tokens are deleted with it.</p>
-      <Consequences of={`/tenants/${segment(tenant.id)}`} />
+      <Consequences of={pathOf(api.tenantConsequenceList, { tenant: tenant.id })} />
       <Field label={`Type ${tenant.slug} to confirm`} value={typed} onChange={setTyped} />
     </FormDialog>
   );

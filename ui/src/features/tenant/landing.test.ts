@@ -1,8 +1,7 @@
 import { describe, expect, it } from "vitest";
-import { USER } from "../../api/types";
+import { TENANT, USER } from "../../gen/api";
 import { routeParse } from "../../lib/route";
 import { landingHref } from "./landing";
-import { TENANT } from "./model";
 
 describe("the landing page of a user", () => {
   const tenants = ["globex", "acme"].map((slug, at) => ({ ...TENANT, id: `t${2 - at}`, slug }));

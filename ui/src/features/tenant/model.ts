@@ -1,16 +1,12 @@
 /** Tenants: how events change the list. */
 import type { LogEvent, Tenant } from "../../api/types";
+import * as api from "../../gen/api";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
+import { useList } from "../../live/queries";
 
-export const TENANT: Tenant = {
-  id: "",
-  slug: "",
-  name: "",
-  signingKeys: [],
-  revision: "0",
-  cvlanCount: 0,
-  nodeCount: 0,
-};
+const TENANTS_MAX = 5_000;
+
+export const useTenants = () => useList(["tenants"], api.tenantList, {}, { max: TENANTS_MAX });
 
 const counted = (items: Tenant[], event: LogEvent, field: "cvlanCount" | "nodeCount", by: number) =>
   itemChange(items, event.tenantId ?? "", (item) => ({ ...item, [field]: Math.max(0, item[field] + by) }));
@@ -20,7 +16,15 @@ export const tenantFold: Fold<Tenant> = (items, event) => {
   if (created) {
     const { tenantId, slug, name, signingKey } = created;
     const signingKeys = signingKey ? [signingKey] : [];
-    return itemAdd(items, { ...TENANT, id: tenantId, slug, name, signingKeys, createdAt: event.time, ...stamp(event) });
+    return itemAdd(items, {
+      ...api.TENANT,
+      id: tenantId,
+      slug,
+      name,
+      signingKeys,
+      createdAt: event.time,
+      ...stamp(event),
+    });
   }
   if (updated) {
     return itemChange(items, updated.tenantId, (item) => ({

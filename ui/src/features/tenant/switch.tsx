@@ -7,8 +7,8 @@ import { dialogOpen } from "../../kit/open";
 import { count, plural } from "../../lib/format";
 import { ROUTE_CLUSTER, ROUTE_VROUTERS, routeGo, routeHref } from "../../lib/route";
 import { mayManageTenants, mayReadCluster } from "../user/model";
-import { useTenants } from "./api";
 import { TenantCreateDialog, TenantDeleteDialog } from "./dialogs";
+import { useTenants } from "./model";
 
 /** Maximum number of rendered rows. */
 const SHOWN_MAX = 100;

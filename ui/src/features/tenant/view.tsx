@@ -1,7 +1,7 @@
 import type { Tenant, User } from "../../api/types";
 import { PageHead } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { useCvlans } from "../cvlan/api";
+import { useCvlans } from "../cvlan/model";
 import { CvlanCreateButton, NetworkNone } from "../cvlan/section";
 import { SECTIONS } from "../registry";
 import { mayManageNetworks } from "../user/model";

@@ -1,11 +1,11 @@
 /** The queries of the time bar. They all read the present. */
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
+import { call } from "../../api/call";
 import { checkpointNewest } from "../../api/checkpoint";
-import { PRESENT, requestJson } from "../../api/session";
-import type { Activity } from "../../gen/cvlan/v1/history";
-import { segment } from "../../live/list";
+import { PRESENT } from "../../api/session";
+import * as api from "../../gen/api";
 import { changesRead } from "../change/api";
-import { changeAfter } from "../change/feed";
+import { changeAfter, type Read } from "../change/feed";
 import { momentText, type Range } from "./model";
 
 /** The number of bars, and of the slider's steps. */
@@ -17,15 +17,13 @@ export interface Histogram extends Range {
 }
 
 async function histogramRead(tenant: string, spanMs: number, signal: AbortSignal): Promise<Histogram> {
-  const read = async (params: Record<string, string>) => {
-    const path = `/tenants/${segment(tenant)}/activity?${new URLSearchParams(params)}`;
-    return (await requestJson<Activity>("GET", path, { ...PRESENT, signal })).body;
-  };
+  const options = { ...PRESENT, signal };
   // The range depends on the controller's clock and on the start of the history, not on the browser's clock.
-  const { earliest = "", until: now = "" } = await read({ buckets: "1" });
+  const { earliest = "", until: now = "" } = await call(api.activityGet, { tenant, buckets: 1 }, options);
   // Date.parse drops microseconds, which would give a time before the earliest one.
   const since = Math.min(Date.parse(now), Math.max(Date.parse(earliest) + 1, Date.parse(now) - spanMs));
-  const { counts = [], until = now } = await read({ since: momentText(since), buckets: String(BUCKETS) });
+  const params = { tenant, since: momentText(since), buckets: BUCKETS };
+  const { counts, until = now } = await call(api.activityGet, params, options);
   return { since, until: Date.parse(until), counts };
 }
 
@@ -42,7 +40,7 @@ export const useHistogram = (tenant: string, spanMs: number) =>
 
 /** The changes before and after the event `seq`, which is undefined for the present. */
 export async function neighboursRead(tenant: string, seq: number | undefined, signal?: AbortSignal) {
-  const read = (params: Record<string, string>) => changesRead({ tenant, ...params }, signal);
+  const read: Read = (params) => changesRead({ tenant, ...params }, signal);
   const { items, nextCursor } = await read({ until: String(seq ?? ""), limit: "1" });
   const next = seq === undefined ? undefined : await changeAfter(read, seq, checkpointNewest()?.seq ?? seq);
   // The oldest change created the tenant or starts the history, so there is no state before it.

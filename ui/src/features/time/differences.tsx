@@ -3,7 +3,6 @@ import { useState } from "react";
 import type { Past } from "../../api/past";
 import type { Tenant, User } from "../../api/types";
 import type { DiffItem } from "../../gen/cvlan/v1/history";
-import type { KeyKind } from "../../gen/kinds";
 import { Button } from "../../kit/button";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
@@ -14,7 +13,8 @@ import { type DiffScope, useDiff } from "../change/api";
 import { ResourceDiff } from "../change/diff";
 import { POLICY_KINDS, resourceTitle, undoOf } from "../change/model";
 import { revertOpen } from "../change/revert";
-import { type PageName, pageOf } from "../nav";
+import { pageOf } from "../nav";
+import { PAGES } from "../registry";
 import { mayRevert } from "../user/model";
 import { timeLabel } from "./model";
 import { differencesAreShown } from "./state";
@@ -22,34 +22,9 @@ import { differencesAreShown } from "./state";
 /** Rows that are shown at first, and that each "Show more" adds. */
 const SHOWN_STEP = 50;
 
-/** The page that shows each kind's settings. */
-const PAGES: Record<KeyKind | "domain" | "totp", PageName | undefined> = {
-  tenant: "networks",
-  cvlan: "networks",
-  gateway: "networks",
-  route: "networks",
-  site: "networks",
-  token: "networks",
-  node: "machines",
-  name: "dns",
-  domain: "dns",
-  webhook: "webhooks",
-  policy: "access",
-  group: "access",
-  user: "users",
-  provider: "users",
-  totp: "users",
-  api_key: "api-keys",
-  member: undefined,
-  vrouter: undefined,
-  rollout: undefined,
-};
-
 function scopeOf(route: Route): DiffScope | undefined {
   const page = pageOf(route);
-  const kinds = Object.entries(PAGES)
-    .filter(([, each]) => each === page)
-    .flatMap(([kind]) => (kind === "policy" ? POLICY_KINDS : [kind]));
+  const kinds = PAGES[page].kinds.flatMap((kind) => (kind === "policy" ? POLICY_KINDS : [kind]));
   // An empty list selects every kind.
   if ((kinds.length === 0 && page !== "events") || route.cvlan === ROUTE_ANY) return undefined;
   return { kinds, id: page === "machines" ? route.node : "" };

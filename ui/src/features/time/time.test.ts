@@ -2,7 +2,7 @@ import { afterEach, expect, it, vi } from "vitest";
 import { checkpointForget, checkpointNewest } from "../../api/checkpoint";
 import { pastShown } from "../../api/past";
 import { PRESENT, request } from "../../api/session";
-import { USER } from "../../api/types";
+import { USER } from "../../gen/api";
 import { momentOf, routeAt, routeHref, routeParse } from "../../lib/route";
 import { pastClientCreate, READS_PRESENT } from "../../live/client";
 import { mayManageCluster, mayManageNetworks, mayManageTenants, mayManageUsers, mayRevert } from "../user/model";

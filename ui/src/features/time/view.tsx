@@ -5,9 +5,11 @@
  */
 import { type QueryClient, QueryClientProvider, useQuery } from "@tanstack/react-query";
 import { type ReactNode, useEffect, useLayoutEffect } from "react";
+import { pathOf } from "../../api/call";
 import { checkpointParse } from "../../api/checkpoint";
 import { type Past, pastShown } from "../../api/past";
 import { request } from "../../api/session";
+import * as api from "../../gen/api";
 import { useIsHeld } from "../../kit/hold";
 import { dialogClose } from "../../kit/open";
 import { clockPin } from "../../lib/hooks";
@@ -45,7 +47,7 @@ export function InView({ children }: { children: ReactNode }) {
 }
 
 async function momentResolve(at: string, signal: AbortSignal): Promise<Past> {
-  const response = await request("GET", "/tenants?limit=1", { at, signal });
+  const response = await request("GET", pathOf(api.tenantList, { limit: 1 }), { at, signal });
   await response.text();
   const seq = checkpointParse(response.headers.get("Cvlan-Checkpoint"))?.seq ?? 0;
   return { text: at, seq, time: response.headers.get("Cvlan-Time") ?? "" };

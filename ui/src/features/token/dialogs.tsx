@@ -1,12 +1,13 @@
 import { useState } from "react";
+import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
-import type { Tenant, Token, TokenCreateResponse, Wire } from "../../api/types";
+import type { Tenant, Token, TokenCreateResponse } from "../../api/types";
+import * as api from "../../gen/api";
 import { Commands } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
 import { Checkbox, Choice, Field, Select } from "../../kit/field";
 import { isolate, plural, short, timeFull } from "../../lib/format";
-import { useCvlans } from "../cvlan/api";
-import { tokenCreate, tokenDelete } from "./api";
+import { useCvlans } from "../cvlan/model";
 import { LIFETIMES, type Lifetime, tokenRequest } from "./form";
 import { enrolCommands } from "./model";
 
@@ -29,7 +30,7 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
   const [note, setNote] = useState("");
   const [ephemeral, setEphemeral] = useState(false);
   const [address, setAddress] = useState("");
-  const [created, setCreated] = useState<Wire<TokenCreateResponse>>();
+  const [created, setCreated] = useState<TokenCreateResponse>();
   const [keys] = useState(keysCreate);
   const maxUses = Number(uses);
   const name = cvlans.find(({ id }) => id === cvlan)?.name ?? "";
@@ -46,7 +47,7 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
       onClose={onClose}
       onSubmit={async () => {
         const body = tokenRequest({ cvlan, maxUses, lifetime, tags, note, ephemeral, address });
-        setCreated(await tokenCreate(tenant.id, body, keys));
+        setCreated(await call(api.tokenCreate, { tenant: tenant.id }, { body, keys }));
       }}
     >
       <p className="text-muted">
@@ -94,14 +95,14 @@ export function TokenCreateDialog({ tenant, cvlanId, onClose }: CreateProps) {
 
 interface SecretProps {
   title: string;
-  created: Wire<TokenCreateResponse>;
+  created: TokenCreateResponse;
   /** What happens when the machine joins. */
   outcome: string;
   onClose: () => void;
 }
 
 export function TokenSecret({ title, created, outcome, onClose }: SecretProps) {
-  const { token, secret = "", warnings = [], installLine, appCommand } = created;
+  const { token, secret, warnings = [], installLine, appCommand } = created;
   if (created.shownOnce) {
     const name = token?.note ? isolate(token.note) : short(token?.id ?? "");
     return <SecretLost title={title} todo={`Revoke token ${name}`} onClose={onClose} />;
@@ -151,7 +152,7 @@ export function TokenDeleteDialog({ token, onClose }: { token: Token; onClose: (
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await tokenDelete(token.tenantId, token.id, reason);
+        await call(api.tokenDelete, { tenant: token.tenantId, token: token.id }, { reason });
         onClose();
       }}
     >

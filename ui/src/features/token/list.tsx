@@ -6,9 +6,8 @@ import { Tags } from "../../kit/tags";
 import { count, isolate, remaining, short, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { nameOf } from "../../live/directory";
-import { TOKENS_MAX } from "./api";
 import { TokenDeleteDialog } from "./dialogs";
-import { tokenDetails, tokenState } from "./model";
+import { TOKENS_MAX, tokenDetails, tokenState } from "./model";
 
 /** Maximum number of tags in a row. */
 const TAGS_SHOWN = 1;

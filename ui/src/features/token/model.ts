@@ -1,7 +1,15 @@
 /** Registration tokens: how events change the list. */
 import type { Refusal, Token } from "../../api/types";
+import * as api from "../../gen/api";
 import { shellWord } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
+import { useList } from "../../live/queries";
+
+/** Only the newest tokens are loaded. */
+export const TOKENS_MAX = 1_000;
+
+export const useTokens = (tenant: string) =>
+  useList(["tokens", tenant], api.tokenList, { tenant, sort: "-created" }, { max: TOKENS_MAX });
 
 /** Enrols a machine that has the package. The token is in no process's arguments, and only root can read its file. */
 export const enrolCommands = (secret: string) => [
@@ -10,29 +18,6 @@ export const enrolCommands = (secret: string) => [
   "systemctl enable cvland cvlan-ctrl && systemctl restart cvland cvlan-ctrl",
   "cvlancli status",
 ];
-
-export const TOKEN: Token = {
-  id: "",
-  tenantId: "",
-  cvlanId: "",
-  tags: [],
-  maxUses: 1,
-  uses: 0,
-  revision: "0",
-  status: "active",
-  note: "",
-};
-
-export const REFUSAL: Refusal = {
-  code: "",
-  detail: "",
-  source: "",
-  hostname: "",
-  os: "",
-  agentVersion: "",
-  tokenId: "",
-  memberId: "0",
-};
 
 /** Keeps the newest refusal per machine, because agents retry. */
 export function refusalsOf(all: readonly Refusal[], tokenIds?: readonly string[]): Refusal[] {
@@ -75,7 +60,7 @@ export const tokenFold: Fold<Token> = (items, event, { args: [tenantId] }) => {
   if (created) {
     const { tokenId: id, cvlanId, maxUses = 1, expiresAt, tags = [], note = "" } = created;
     return itemAdd(items, {
-      ...TOKEN,
+      ...api.TOKEN,
       ...{ id, tenantId, cvlanId, maxUses, expiresAt, tags, note, createdAt: event.time },
       revision: stamp(event).revision,
     });

@@ -1,30 +1,21 @@
 /** Refused registrations. They have no events, so the list is polled and has no past. */
 
-import { useQuery } from "@tanstack/react-query";
 import { isPast } from "../../api/past";
-import { requestJson } from "../../api/session";
-import type { RefusalList } from "../../api/types";
+import * as api from "../../gen/api";
 import { age, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
-import { segment } from "../../live/list";
-import { REFUSAL, refusalsOf } from "./model";
+import { useCall } from "../../live/queries";
+import { refusalsOf } from "./model";
 
 const READ_MS = 10_000;
 /** All that a controller keeps for a tenant, so that refused token exchanges displace no machine. */
 const READ_MAX = 256;
 const SHOWN_MAX = 10;
 
-export const useRefusals = (tenantId: string) =>
-  useQuery({
-    enabled: tenantId !== "" && !isPast(),
-    queryKey: ["refusals", tenantId],
-    queryFn: async ({ signal }) => {
-      const path = `/tenants/${segment(tenantId)}/refusals?limit=${READ_MAX}`;
-      const { items = [] } = (await requestJson<RefusalList>("GET", path, { signal })).body;
-      return items.map((refusal) => ({ ...REFUSAL, ...refusal }));
-    },
-    refetchInterval: READ_MS,
-  });
+export function useRefusals(tenant: string) {
+  const options = { enabled: tenant !== "" && !isPast(), refetchInterval: READ_MS };
+  return useCall(["refusals", tenant], api.refusalList, { tenant, limit: READ_MAX }, options);
+}
 
 interface RefusalsProps {
   tenantId: string;
@@ -35,7 +26,7 @@ interface RefusalsProps {
 /** The newest refusals; nothing if there are none. */
 export function Refusals({ tenantId, tokenIds }: RefusalsProps) {
   const now = useNow();
-  const shown = refusalsOf(useRefusals(tenantId).data ?? [], tokenIds).slice(0, SHOWN_MAX);
+  const shown = refusalsOf(useRefusals(tenantId).data?.items ?? [], tokenIds).slice(0, SHOWN_MAX);
   if (shown.length === 0) return null;
   return (
     <>

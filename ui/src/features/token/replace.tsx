@@ -1,16 +1,17 @@
 import { useState } from "react";
+import { call } from "../../api/call";
 import { keysCreate } from "../../api/session";
-import type { Node, TokenCreateResponse, Wire } from "../../api/types";
+import type { Node, TokenCreateResponse } from "../../api/types";
+import * as api from "../../gen/api";
 import { FormDialog } from "../../kit/dialog";
 import { Choice } from "../../kit/field";
-import { tokenCreate } from "./api";
 import { TokenSecret } from "./dialogs";
 import { LIFETIMES, type Lifetime, replacementRequest } from "./form";
 
 /** Creates a token with which another machine takes over the node. */
 export function ReplaceDialog({ node, onClose }: { node: Node; onClose: () => void }) {
   const [lifetime, setLifetime] = useState<Lifetime>("3600");
-  const [created, setCreated] = useState<Wire<TokenCreateResponse>>();
+  const [created, setCreated] = useState<TokenCreateResponse>();
   const [keys] = useState(keysCreate);
   if (created) {
     const outcome = `The new machine takes over ${node.name} when it joins.`;
@@ -21,7 +22,10 @@ export function ReplaceDialog({ node, onClose }: { node: Node; onClose: () => vo
       title={`Replace ${node.name}?`}
       action="Create token"
       onClose={onClose}
-      onSubmit={async () => setCreated(await tokenCreate(node.tenantId, replacementRequest(node, lifetime), keys))}
+      onSubmit={async () => {
+        const body = replacementRequest(node, lifetime);
+        setCreated(await call(api.tokenCreate, { tenant: node.tenantId }, { body, keys }));
+      }}
     >
       <p>
         The machine that joins with this token becomes {node.name}. It keeps the addresses, tags, groups, routes and

@@ -1,13 +1,12 @@
 import { Button } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
 import { nameOf } from "../../live/directory";
-import { useCvlans } from "../cvlan/api";
-import { cvlansBySize } from "../cvlan/model";
+import { cvlansBySize, useCvlans } from "../cvlan/model";
 import type { SectionProps } from "../noun";
 import { mayManageNetworks } from "../user/model";
-import { useTokens } from "./api";
 import { TokenCreateDialog } from "./dialogs";
 import { TokenList, TokensPartial } from "./list";
+import { useTokens } from "./model";
 import { Refusals } from "./refusals";
 
 export function TokenSection({ user, tenant }: SectionProps) {

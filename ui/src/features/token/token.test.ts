@@ -1,8 +1,8 @@
 import { expect, test } from "vitest";
 import type { LogEvent } from "../../api/types";
-import { NODE } from "../node/model";
+import { NODE, REFUSAL, TOKEN } from "../../gen/api";
 import { replacementRequest, tokenRequest } from "./form";
-import { REFUSAL, refusalsOf, TOKEN, tokenDetails, tokenFold } from "./model";
+import { refusalsOf, tokenDetails, tokenFold } from "./model";
 
 test("a machine that keeps trying is listed once, with its newest refusal", () => {
   const refusal = (hostname: string, tokenId: string, time: string) => ({ ...REFUSAL, hostname, tokenId, time });

@@ -1,17 +1,17 @@
 import { useState } from "react";
-import { keysCreate, request } from "../../api/session";
+import { call } from "../../api/call";
+import { keysCreate } from "../../api/session";
 import type { Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { TrustCreateRequest } from "../../gen/cvlan/v1/trust";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox, Choice, Field, MoreFields, Select, TextArea } from "../../kit/field";
 import { words } from "../../lib/format";
 import { DEFAULT_SCOPE, ScopeField, scopesOf } from "../api-key/scope";
-import { useCvlans } from "../cvlan/api";
-import { cvlansBySize } from "../cvlan/model";
+import { cvlansBySize, useCvlans } from "../cvlan/model";
 import { RoleField } from "../user/fields";
 import { mayManageCluster } from "../user/model";
-import { trustsPath, useTrusts } from "./api";
-import { claimsParse } from "./model";
+import { claimsParse, useTrusts } from "./model";
 
 const GRANTS = [
   ["session", "An API session"],
@@ -61,7 +61,7 @@ export function TrustCreateDialog({ user, tenant, onClose }: { user: User; tenan
           caCertificate: draft.caCertificate.trim(),
           allowsPrivateAddresses,
         };
-        await request("POST", trustsPath(tenant.id), { body, keys });
+        await call(api.trustCreate, { tenant: tenant.id }, { body, keys });
         await refetch();
         onClose();
       }}

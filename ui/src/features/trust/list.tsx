@@ -1,6 +1,7 @@
 import { useState } from "react";
-import { request } from "../../api/session";
+import { call, pathOf } from "../../api/call";
 import type { Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Trust } from "../../gen/cvlan/v1/trust";
 import { IconButton } from "../../kit/button";
 import { Copyable } from "../../kit/copy";
@@ -10,14 +11,12 @@ import { Fact, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { SectionHead } from "../../kit/section";
 import { day, timeFull } from "../../lib/format";
-import { apiKeyPath } from "../api-key/api";
 import { deleteWithCreated } from "../consequences/api";
 import { Consequences } from "../consequences/list";
 import { useRefusals } from "../token/refusals";
 import { mayManageUsers } from "../user/model";
-import { trustPath, useTrusts } from "./api";
 import { TrustCreateDialog } from "./create";
-import { grantText } from "./model";
+import { grantText, useTrusts } from "./model";
 
 export function TrustList({ user, tenant }: { user: User; tenant: Tenant }) {
   const mayWrite = mayManageUsers(user, tenant.id);
@@ -48,7 +47,7 @@ export function TrustList({ user, tenant }: { user: User; tenant: Tenant }) {
 
 function TrustLine({ trust, mayWrite }: { trust: Trust; mayWrite: boolean }) {
   const { name, issuer, audience, claims, lastUsedAt, createdBy } = trust;
-  const refusal = useRefusals(trust.tenantId).data?.find((each) => each.trust === name);
+  const refusal = useRefusals(trust.tenantId).data?.items.find((each) => each.trust === name);
   const remove = () => dialogOpen((close) => <TrustDeleteDialog trust={trust} onClose={close} />);
   return (
     <li className="py-1.5 wrap-anywhere">
@@ -93,7 +92,8 @@ function TrustDeleteDialog({ trust, onClose }: { trust: Trust; onClose: () => vo
   const { refetch } = useTrusts(trust.tenantId);
   const [withCreated, setWithCreated] = useState(false);
   // The controller stores a trust as an API key, and lists its consequences there.
-  const asKey = apiKeyPath(trust);
+  const asKey = { tenant: trust.tenantId, api_key: trust.id };
+  const consequences = pathOf(api.apiKeyConsequenceList, asKey);
   return (
     <FormDialog
       title={`Delete trust ${trust.name}?`}
@@ -102,13 +102,14 @@ function TrustDeleteDialog({ trust, onClose }: { trust: Trust; onClose: () => vo
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await (withCreated ? deleteWithCreated(asKey, reason) : request("DELETE", trustPath(trust), { reason }));
+        if (withCreated) await deleteWithCreated(consequences, reason, () => call(api.apiKeyDelete, asKey, { reason }));
+        else await call(api.trustDelete, { tenant: trust.tenantId, trust: trust.id }, { reason });
         await refetch();
         onClose();
       }}
     >
       <p>Its sessions end, and jobs can no longer exchange their tokens.</p>
-      <Consequences of={asKey} revoke={{ checked: withCreated, onChange: setWithCreated }} />
+      <Consequences of={consequences} revoke={{ checked: withCreated, onChange: setWithCreated }} />
     </FormDialog>
   );
 }

@@ -1,13 +1,12 @@
-/** Trusts, with which CI jobs exchange their OIDC tokens for credentials. Pure. */
+/** Trusts, with which CI jobs exchange their OIDC tokens for credentials. */
 import { Problem } from "../../api/problem";
+import * as api from "../../gen/api";
 import type { Trust } from "../../gen/cvlan/v1/trust";
 import { lines } from "../../lib/format";
 import type { Fold } from "../../live/fold";
+import { useList } from "../../live/queries";
 
-export const TRUST: Trust = {
-  ...{ id: "", tenantId: "", name: "", issuer: "", audience: "", claims: {}, role: "", cvlan: "", tags: [] },
-  ...{ hasJwks: false, allowsPrivateAddresses: false, revision: "0" },
-};
+export const useTrusts = (tenant: string) => useList(["trusts", tenant], api.trustList, { tenant });
 
 /** Scope: [tenant id]. A trust has the events of an API key, and they lack the names of its network and creator. */
 export const trustFold: Fold<Trust> = (items, { tenantId, apiKey, cvlan }, { args: [scope] }) =>

@@ -1,5 +1,6 @@
 import { expect, it } from "vitest";
-import { REFUSAL, refusalsOf } from "../token/model";
+import { REFUSAL } from "../../gen/api";
+import { refusalsOf } from "../token/model";
 import { claimsParse } from "./model";
 
 it("a claim's value may contain spaces and equals signs", () => {

@@ -1,19 +1,24 @@
 import { useState } from "react";
+import { call, pathOf } from "../../api/call";
 import { keysCreate, passwordChange } from "../../api/session";
 import type { Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import { CopyIcon } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { Fact } from "../../kit/panel";
 import { deleteWithCreated, endWithCreated } from "../consequences/api";
 import { Consequences } from "../consequences/list";
-import { useProviders } from "../provider/api";
-import { useTenants } from "../tenant/api";
+import { useProviders } from "../provider/model";
+import { useTenants } from "../tenant/model";
 import { loginHref } from "./account";
-import { userCreate, userDelete, userDisable, userPassword, userPath, userRole, userTotpReset, useUsers } from "./api";
+import { useUsers } from "./api";
 import { PasswordField, PasswordPair, RoleField } from "./fields";
 import { isLastSuperadmin } from "./model";
 import { generatePassword, PASSWORD_NONE, passwordReady, passwordText } from "./password";
+
+const userParams = ({ tenantId, id }: User) => ({ tenant: tenantId, user: id });
+const consequencesOf = (user: User) => pathOf(api.userConsequenceList, userParams(user));
 
 export type UserAction =
   /** Without a tenant, creates a cluster-wide user. */
@@ -62,7 +67,8 @@ function CreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose
       ready={name !== "" && passwordReady(password)}
       onClose={onClose}
       onSubmit={async () => {
-        await userCreate(tenantId, { name, role, password: passwordText(password) }, keys);
+        const body = { name, role, password: passwordText(password) };
+        await call(api.userCreate, { tenant: tenantId }, { body, keys });
         if (password.generated) setCreated({ name, password: password.generated });
         else onClose();
       }}
@@ -154,7 +160,7 @@ function RoleDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) 
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await userRole(user, role, reason);
+        await call(api.userUpdate, userParams(user), { body: { role }, reason });
         onClose();
       }}
     >
@@ -183,7 +189,7 @@ function PasswordDialog({ user, onClose }: UserDialogProps) {
       ready={passwordReady(password)}
       onClose={onClose}
       onSubmit={async () => {
-        await userPassword(user, passwordText(password));
+        await call(api.userPasswordReset, userParams(user), { body: { password: passwordText(password) } });
         if (password.generated) setCreated({ name, password: password.generated });
         else onClose();
       }}
@@ -209,7 +215,8 @@ function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }
       askReason
       onSubmit={async (reason) => {
         setRevoking(withCreated);
-        await (withCreated ? deleteWithCreated(userPath(user), reason) : userDelete(user, reason));
+        const remove = () => call(api.userDelete, userParams(user), { reason });
+        await (withCreated ? deleteWithCreated(consequencesOf(user), reason, remove) : remove());
         onClose();
       }}
     >
@@ -225,7 +232,7 @@ function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }
           {user.name}, {user.role}, is logged out everywhere, and cannot log in again.
         </p>
       )}
-      <Consequences of={userPath(user)} revoke={{ checked: withCreated, onChange: setWithCreated }} />
+      <Consequences of={consequencesOf(user)} revoke={{ checked: withCreated, onChange: setWithCreated }} />
     </FormDialog>
   );
 }
@@ -242,8 +249,8 @@ function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean 
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        const disable = () => userDisable(user, true, reason);
-        await (withCreated ? endWithCreated(userPath(user), reason, disable) : disable());
+        const disable = () => call(api.userUpdate, userParams(user), { body: { disabled: true }, reason });
+        await (withCreated ? endWithCreated(consequencesOf(user), reason, disable) : disable());
         onClose();
       }}
     >
@@ -255,7 +262,7 @@ function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean 
           registration tokens are deleted.
         </p>
       )}
-      <Consequences of={userPath(user)} isDisabling revoke={{ checked: withCreated, onChange: setWithCreated }} />
+      <Consequences of={consequencesOf(user)} isDisabling revoke={{ checked: withCreated, onChange: setWithCreated }} />
     </FormDialog>
   );
 }
@@ -268,7 +275,7 @@ function EnableDialog({ user, onClose }: UserDialogProps) {
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await userDisable(user, false, reason);
+        await call(api.userUpdate, userParams(user), { body: { disabled: false }, reason });
         onClose();
       }}
     >
@@ -288,7 +295,7 @@ function TotpResetDialog({ user, onClose }: UserDialogProps) {
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await userTotpReset(user, reason);
+        await call(api.userTotpReset, userParams(user), { reason });
         onClose();
       }}
     >

@@ -1,6 +1,7 @@
 /** Users: how events change the list and what the page offers to each role. */
 import { isPast } from "../../api/past";
-import { USER, type User } from "../../api/types";
+import type { User } from "../../api/types";
+import { USER } from "../../gen/api";
 import { words } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 

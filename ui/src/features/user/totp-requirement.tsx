@@ -1,9 +1,8 @@
 /** The roles whose local users must have a second factor. */
-import { useQuery } from "@tanstack/react-query";
 import { useState } from "react";
-import { request } from "../../api/session";
+import { call } from "../../api/call";
 import type { Tenant, User } from "../../api/types";
-import type { TotpRequirement } from "../../gen/cvlan/v1/totp";
+import * as api from "../../gen/api";
 import { IconButton } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
 import { Checkbox } from "../../kit/field";
@@ -11,19 +10,10 @@ import { dialogOpen } from "../../kit/open";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { SectionHead } from "../../kit/section";
-import { segment } from "../../live/list";
-import { usePolling } from "../../live/live";
-import { readSnapshot } from "../access/api";
+import { useItem } from "../../live/queries";
 import { mayManageUsers, rolesOf } from "./model";
 
-const path = (tenantId: string) => (tenantId ? `/tenants/${segment(tenantId)}/totp` : "/totp");
-
-const useRequirement = (tenantId: string) =>
-  useQuery({
-    queryKey: ["totp-requirements", tenantId],
-    queryFn: ({ signal }) => readSnapshot<TotpRequirement>(path(tenantId), { roles: [] }, signal),
-    refetchInterval: usePolling(),
-  });
+const useRequirement = (tenant: string) => useItem(["totp-requirements", tenant], api.totpRequirementGet, { tenant });
 
 /** Without a tenant, shows the requirement for cluster-wide users. */
 export function TotpRequirementSection({ me, tenant }: { me: User; tenant?: Tenant }) {
@@ -68,7 +58,7 @@ function RequirementDialog({ title, tenantId, before, onClose }: DialogProps) {
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await request("PUT", path(tenantId), { body: { roles }, reason });
+        await call(api.totpRequirementSet, { tenant: tenantId }, { body: { roles: [...roles] }, reason });
         await refetch();
         onClose();
       }}

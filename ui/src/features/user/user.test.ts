@@ -1,5 +1,5 @@
 import { describe, expect, it } from "vitest";
-import { USER } from "../../api/types";
+import { USER } from "../../gen/api";
 import { event, TENANT_ID } from "../fixtures";
 import { isLastSuperadmin, mayManageUsers, mayReadUsers, rolesOf, userFold, userMatches } from "./model";
 import {

@@ -1,21 +1,15 @@
 /** The controller's warnings about access that offboarding missed or would miss. */
-import { useQuery } from "@tanstack/react-query";
-import { requestJson } from "../../api/session";
-import type { AccessWarningList } from "../../gen/cvlan/v1/consequence";
-import { segment } from "../../live/list";
+import { keepPreviousData } from "@tanstack/react-query";
+import * as api from "../../gen/api";
+import { useCall } from "../../live/queries";
 
 const SHOWN_MAX = 10;
 
 /** `revision` changes with the tenant's users. */
 export function AccessWarnings({ tenantId, revision }: { tenantId: string; revision: number }) {
-  const { data: items = [] } = useQuery({
-    queryKey: ["access-warnings", tenantId, revision],
-    queryFn: async ({ signal }) =>
-      (await requestJson<AccessWarningList>("GET", `/tenants/${segment(tenantId)}/access-warnings`, { signal })).body
-        .items ?? [],
-    placeholderData: (previous) => previous,
-    gcTime: 0,
-  });
+  const key = ["access-warnings", tenantId, revision];
+  const options = { placeholderData: keepPreviousData, gcTime: 0 };
+  const items = useCall(key, api.accessWarningList, { tenant: tenantId }, options).data?.items ?? [];
   if (items.length === 0) return null;
   return (
     <section aria-label="Needs attention" className="mb-4 grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5 wrap-anywhere">

@@ -1,16 +1,15 @@
 import { useState } from "react";
+import { call, pathOf } from "../../api/call";
 import { keysCreate } from "../../api/session";
-import type { Wire } from "../../api/types";
+import * as api from "../../gen/api";
 import type { VRouter, VRouterAddResponse } from "../../gen/cvlan/v1/vrouter";
 import { Commands } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog, SecretLost } from "../../kit/dialog";
 import { Choice, Field } from "../../kit/field";
 import { Dot } from "../../kit/panel";
 import { timeFull } from "../../lib/format";
-import { segment } from "../../live/list";
 import { Consequences } from "../consequences/list";
-import { useVrouters, vrouterAdd, vrouterDrain, vrouterRemove } from "./api";
-import { startCommands } from "./model";
+import { startCommands, useVrouters } from "./model";
 
 const LIFETIMES = [
   ["3600", "1 hour"],
@@ -22,7 +21,7 @@ const LIFETIMES = [
 export function VRouterAddDialog({ onClose }: { onClose: () => void }) {
   const [name, setName] = useState("");
   const [lifetime, setLifetime] = useState<(typeof LIFETIMES)[number][0]>("3600");
-  const [created, setCreated] = useState<Wire<VRouterAddResponse>>();
+  const [created, setCreated] = useState<VRouterAddResponse>();
   const [keys] = useState(keysCreate);
   if (created?.shownOnce)
     return <SecretLost title={`Start ${name}`} todo={`Remove vrouter ${name}`} onClose={onClose} />;
@@ -33,7 +32,9 @@ export function VRouterAddDialog({ onClose }: { onClose: () => void }) {
       action="Create join token"
       ready={name !== ""}
       onClose={onClose}
-      onSubmit={async () => setCreated(await vrouterAdd({ name, expiresInSeconds: lifetime }, keys))}
+      onSubmit={async () =>
+        setCreated(await call(api.vrouterCreate, {}, { body: { name, expiresInSeconds: lifetime }, keys }))
+      }
     >
       <p className="text-muted">
         A vrouter (virtual router) hosts the gateways of networks. Devices and machines must be able to reach it over
@@ -54,12 +55,12 @@ export function VRouterAddDialog({ onClose }: { onClose: () => void }) {
 }
 
 interface JoinTokenProps {
-  created: Wire<VRouterAddResponse>;
+  created: VRouterAddResponse;
   name: string;
   onClose: () => void;
 }
 
-function JoinToken({ created: { vrouter, joinToken = "" }, name, onClose }: JoinTokenProps) {
+function JoinToken({ created: { vrouter, joinToken }, name, onClose }: JoinTokenProps) {
   const [address, setAddress] = useState("");
   return (
     <Dialog title={`Start ${name}`} wide once onClose={onClose}>
@@ -107,7 +108,7 @@ export function VRouterDrainDialog({ vrouter, onClose }: { vrouter: VRouter; onC
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await vrouterDrain(id, !draining, reason);
+        await call(api.vrouterUpdate, { vrouter: id }, { body: { draining: !draining }, reason });
         onClose();
       }}
     >
@@ -132,11 +133,11 @@ export function VRouterRemoveDialog({ vrouter, onClose }: { vrouter: VRouter; on
       onClose={onClose}
       askReason
       onSubmit={async (reason) => {
-        await vrouterRemove(id, reason);
+        await call(api.vrouterDelete, { vrouter: id }, { reason });
         onClose();
       }}
     >
-      <Consequences of={`/vrouters/${segment(id)}`} />
+      <Consequences of={pathOf(api.vrouterConsequenceList, { vrouter: id })} />
       <p>
         {state === "joined"
           ? "vrouterd stops on its host. To rejoin, it needs a new join token."

@@ -1,14 +1,27 @@
-/** The folds, state and start commands of vrouters. Pure. */
+/** The queries, folds, state and start commands of vrouters. */
+import * as api from "../../gen/api";
 import type { Gateway, VRouter } from "../../gen/cvlan/v1/vrouter";
 import type { Tone } from "../../kit/state";
 import { shellWord } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove } from "../../live/fold";
+import { usePolling } from "../../live/live";
+import { useList } from "../../live/queries";
+import { GATEWAYS_MAX } from "../gateway";
 import { hostOf } from "../member/model";
 
-export const VROUTER: VRouter = {
-  ...{ id: "", name: "", state: "", endpoint: "", version: "", revision: "0", gateways: 0 },
-  ...{ draining: false, answersNames: false, connectsSites: false },
-};
+/** The controller's limit per cluster. */
+const VROUTERS_MAX = 256;
+/** No event reports that a gateway's only vrouter is offline. */
+const VROUTERS_MS = 15_000;
+
+export function useVrouters(enabled = true) {
+  const refetchInterval = usePolling() || VROUTERS_MS;
+  return useList(["vrouters"], api.vrouterList, {}, { max: VROUTERS_MAX, enabled, refetchInterval });
+}
+
+/** The gateways that a vrouter hosts, across all tenants. */
+export const useVrouterGateways = (vrouter: string) =>
+  useList(["vrouter-gateways", vrouter], api.vrouterGatewayList, { vrouter }, { max: GATEWAYS_MAX });
 
 const PORT = "51820";
 
@@ -18,7 +31,7 @@ export const vrouterFold: Fold<VRouter> = (items, event) => {
   const revision = event.seq;
   if (admitted) {
     const { vrouterId: id, name, expiresAt } = admitted;
-    return itemAdd(items, { ...VROUTER, id, name, expiresAt, revision, state: "admitted", createdAt: event.time });
+    return itemAdd(items, { ...api.VROUTER, id, name, expiresAt, revision, state: "admitted", createdAt: event.time });
   }
   if (joined) {
     const { vrouterId, endpoint, version } = joined;

@@ -11,9 +11,8 @@ import { age, plural, remaining, timeFull, versionShort } from "../../lib/format
 import { useNow } from "../../lib/hooks";
 import { routeHref } from "../../lib/route";
 import { mayManageCluster, mayReadCluster } from "../user/model";
-import { useVrouterGateways, useVrouters } from "./api";
 import { VRouterAddDialog, VRouterDrainDialog, VRouterRemoveDialog } from "./dialogs";
-import { vrouterState, vrouterTone } from "./model";
+import { useVrouterGateways, useVrouters, vrouterState, vrouterTone } from "./model";
 
 const add = () => dialogOpen((close) => <VRouterAddDialog onClose={close} />);
 

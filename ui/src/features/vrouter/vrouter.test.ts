@@ -1,9 +1,10 @@
 import { describe, expect, it } from "vitest";
 import type { LogEvent } from "../../api/types";
+import { VROUTER } from "../../gen/api";
 import { snapshotFold } from "../../live/fold";
 import { CVLAN_ID, event, nodeCreated, nodeDeleted, TENANT_ID, TIME } from "../fixtures";
 import { FOLDS } from "../registry";
-import { startCommands, VROUTER, vrouterState } from "./model";
+import { startCommands, vrouterState } from "./model";
 
 const global = { tenantId: "" };
 const vrouter = (body: Record<string, unknown>) => event(11, { vrouter: body }, global);

@@ -1,6 +1,8 @@
 import { useState } from "react";
-import { keysCreate, request, requestJson } from "../../api/session";
+import { call } from "../../api/call";
+import { keysCreate } from "../../api/session";
 import type { Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Webhook } from "../../gen/cvlan/v1/webhook";
 import { TextBlock } from "../../kit/copy";
 import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
@@ -8,14 +10,14 @@ import { useDraft } from "../../kit/draft";
 import { Checkbox, Field, MoreFields, TextArea } from "../../kit/field";
 import { words } from "../../lib/format";
 import { mayManageCluster } from "../user/model";
-import { useWebhooksRefresh, webhookPath, webhookRead, webhooksPath } from "./api";
 import {
   TOPICS,
   typesToggle,
-  WEBHOOK,
+  useWebhooksRefresh,
   WEBHOOK_LABELS,
   type WebhookDraft,
   webhookDraft,
+  webhookParams,
   webhookRequest,
   webhookTidy,
 } from "./model";
@@ -91,7 +93,7 @@ function WebhookFields({ user, draft, set, origin }: FieldsProps) {
 }
 
 /** The replay of a lost response has no secret. */
-function SecretDialog({ webhook: { name, secret }, onClose }: { webhook: Partial<Webhook>; onClose: () => void }) {
+function SecretDialog({ webhook: { name, secret }, onClose }: { webhook: Webhook; onClose: () => void }) {
   return (
     <Dialog wide once={Boolean(secret)} title={`Signing secret of ${name}`} onClose={onClose}>
       <div className="grid gap-3 px-5 py-4">
@@ -118,9 +120,9 @@ interface DialogProps {
 
 export function WebhookCreateDialog({ user, tenant, onClose }: DialogProps & { tenant: Tenant }) {
   const [draft, setDraft] = useState(
-    webhookDraft({ ...WEBHOOK, types: ["node.pending_approval", "node.key_expiring"] }),
+    webhookDraft({ ...api.WEBHOOK, types: ["node.pending_approval", "node.key_expiring"] }),
   );
-  const [created, setCreated] = useState<Partial<Webhook>>();
+  const [created, setCreated] = useState<Webhook>();
   const [keys] = useState(keysCreate);
   const refresh = useWebhooksRefresh(tenant.id);
   if (created) return <SecretDialog webhook={created} onClose={onClose} />;
@@ -134,7 +136,7 @@ export function WebhookCreateDialog({ user, tenant, onClose }: DialogProps & { t
       ready={Boolean(body.name && body.url)}
       onClose={onClose}
       onSubmit={async () => {
-        setCreated((await requestJson<Webhook>("POST", webhooksPath(tenant.id), { body, keys })).body);
+        setCreated(await call(api.webhookCreate, { tenant: tenant.id }, { body, keys }));
         await refresh();
       }}
     >
@@ -148,16 +150,16 @@ export function WebhookCreateDialog({ user, tenant, onClose }: DialogProps & { t
 
 export function WebhookEditDialog({ user, webhook, onClose }: DialogProps & { webhook: Webhook }) {
   const { name, tenantId, origin } = webhook;
-  const [rotated, setRotated] = useState<Partial<Webhook>>();
+  const [rotated, setRotated] = useState<Webhook>();
   const refresh = useWebhooksRefresh(tenantId);
   const { draft, set, submit } = useDraft(webhook, `webhook ${name}`, WEBHOOK_LABELS, {
     draftOf: webhookDraft,
     tidy: webhookTidy,
-    read: () => webhookRead(webhook),
+    read: () => call(api.webhookGet, webhookParams(webhook)),
     save: async (base, typed) => {
       const body = webhookRequest(typed, base);
-      const saved = await requestJson<Webhook>("PATCH", webhookPath(base), { body, ifMatch: base.revision });
-      if (body.rotateSecret) setRotated(saved.body);
+      const saved = await call(api.webhookUpdate, webhookParams(base), { body, ifMatch: base.revision });
+      if (body.rotateSecret) setRotated(saved);
     },
   });
   if (rotated) return <SecretDialog webhook={rotated} onClose={onClose} />;
@@ -189,7 +191,7 @@ export function WebhookDeleteDialog({ webhook, onClose }: { webhook: Webhook; on
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        await request("DELETE", webhookPath(webhook), { reason });
+        await call(api.webhookDelete, webhookParams(webhook), { reason });
         await refresh();
         onClose();
       }}

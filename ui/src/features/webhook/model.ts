@@ -1,22 +1,24 @@
+import type { Query } from "@tanstack/react-query";
+import * as api from "../../gen/api";
 import type { Webhook, WebhookDelivery, WebhookRequest } from "../../gen/cvlan/v1/webhook";
 import { draftChanges } from "../../kit/draft";
 import { words } from "../../lib/format";
-import type { Fold } from "../../live/fold";
+import type { Fold, Snapshot } from "../../live/fold";
+import { useList, useRefresh } from "../../live/queries";
 
-export const WEBHOOK: Webhook = {
-  id: "",
-  tenantId: "",
-  name: "",
-  origin: "",
-  types: [],
-  tags: [],
-  offlineAfterSeconds: 120,
-  caCertificate: "",
-  allowsPrivateAddresses: false,
-  urlSetBy: "",
-  state: "",
-  revision: "0",
-};
+/** A delivery is not an event, so the page polls for it. */
+const POLL_INTERVAL_MS = 5_000;
+
+/** A webhook of a past moment has no state. */
+const refetchInterval = ({ state: { data } }: Query<Snapshot<Webhook>>) =>
+  data?.items.some(({ state }) => state) ? POLL_INTERVAL_MS : false;
+
+export const useWebhooks = (tenant: string) =>
+  useList(["webhooks", tenant], api.webhookList, { tenant }, { refetchInterval });
+
+export const useWebhooksRefresh = (tenant: string) => useRefresh(["webhooks", tenant]);
+
+export const webhookParams = ({ tenantId, id }: Webhook) => ({ tenant: tenantId, webhook: id });
 
 export const webhookFold: Fold<Webhook> = (items, { tenantId, webhook }, { args: [scope] }) =>
   tenantId === scope && webhook ? undefined : items;
@@ -68,7 +70,7 @@ export const webhookTidy = (draft: WebhookDraft): WebhookDraft => ({
 });
 
 /** Has only the fields that differ from `base`. */
-export function webhookRequest(draft: WebhookDraft, base = WEBHOOK): WebhookRequest {
+export function webhookRequest(draft: WebhookDraft, base = api.WEBHOOK): WebhookRequest {
   const values = {
     ...draft,
     types: words(draft.types),

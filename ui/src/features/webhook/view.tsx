@@ -1,7 +1,8 @@
 /** The Webhooks page: each receiver, with its last delivery and a test button. */
 import { useMutation } from "@tanstack/react-query";
-import { request } from "../../api/session";
+import { call } from "../../api/call";
 import type { Tenant, User } from "../../api/types";
+import * as api from "../../gen/api";
 import type { Webhook } from "../../gen/cvlan/v1/webhook";
 import { Button, IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
@@ -11,9 +12,8 @@ import { SectionHead } from "../../kit/section";
 import { StateMark, TONE_TEXT, type Tone } from "../../kit/state";
 import { timeFull } from "../../lib/format";
 import { mayManageUsers } from "../user/model";
-import { useWebhooks, useWebhooksRefresh, webhookPath } from "./api";
 import { WebhookCreateDialog, WebhookDeleteDialog, WebhookEditDialog } from "./dialogs";
-import { deliveryText } from "./model";
+import { deliveryText, useWebhooks, useWebhooksRefresh, webhookParams } from "./model";
 
 const TONES: Readonly<Record<string, Tone>> = { ok: "ok", failing: "bad", paused: "bad", unused: "off" };
 
@@ -52,7 +52,7 @@ function WebhookLine({ user, webhook }: { user: User; webhook: Webhook }) {
   const { name, tenantId, origin, types, tags, state, urlSetBy, urlSetWith } = webhook;
   const author = urlSetWith ? `API key ${urlSetWith}` : urlSetBy;
   const test = useMutation({
-    mutationFn: () => request("POST", `${webhookPath(webhook)}/test`),
+    mutationFn: () => call(api.webhookTest, webhookParams(webhook)),
     onSuccess: useWebhooksRefresh(tenantId),
     networkMode: "always",
   });
