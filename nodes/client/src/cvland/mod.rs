@@ -545,7 +545,7 @@ impl<T: Tunnel> Daemon<T> {
 
     async fn configure(&mut self, config: Config, now: Instant) -> Result<(), ConfigError> {
         let mut config = RunningConfig::from(config);
-        if !std::mem::replace(&mut self.was_configured, true) {
+        if !std::mem::replace(&mut self.was_configured, true) || self.is_ahead_of(&config) {
             self.restore_endpoints(&mut config);
         }
         let is_endpoints_only =

@@ -3,6 +3,7 @@
 use super::config::Patch;
 use super::files::SavedState;
 use super::{Daemon, RunningConfig, saved_names};
+use cvlan_base::id::Checkpoint;
 use cvlan_dataplane::files::FileError;
 use cvlan_link::local::{self, Warning};
 use cvlan_link::store::ENDPOINTS_AGE_MAX;
@@ -126,7 +127,14 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
-    /// The controller's first map after a restart lacks those endpoints, so put them first again.
+    /// Returns true if the configuration is older than the running one. `cvlan-ctrl` has then lost its newest endpoints in a crash.
+    pub(super) fn is_ahead_of(&self, config: &RunningConfig) -> bool {
+        let checkpoint = |it: &RunningConfig| it.checkpoint.parse::<Checkpoint>().ok();
+        let both = self.config.as_ref().and_then(checkpoint).zip(checkpoint(config));
+        both.is_some_and(|(running, new)| running.epoch == new.epoch && running.seq > new.seq)
+    }
+
+    /// The first map after a restart of either daemon may lack the newest endpoints, so put them first again.
     pub(super) fn restore_endpoints(&self, config: &mut RunningConfig) {
         for peer in config.peers.values_mut() {
             let before = self.config.as_ref().and_then(|config| config.peers.get(&peer.node_id));

@@ -345,6 +345,23 @@ fn last_seen_endpoint_survives_a_restart() {
 }
 
 #[test]
+fn an_older_map_after_a_crash_of_the_control_daemon_keeps_the_newest_endpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = daemon(dir.path(), &Fake::default());
+    run(async {
+        for (seq, port, expected) in [(2, 2000, 2000), (1, 1000, 2000), (3, 3000, 3000)] {
+            let endpoints = vec![format!("192.0.2.1:{port}")];
+            let peers = vec![v1::Peer { endpoints, ..peer(1, 11, "10.0.0.3") }];
+            let checkpoint = format!("{}.{seq}", "0".repeat(32));
+            daemon.handle(config(&checkpoint, peers), Instant::now()).await;
+
+            let peer = daemon.config.as_ref().unwrap().peers.values().next().unwrap();
+            assert_eq!(peer.endpoints[0].port(), expected);
+        }
+    });
+}
+
+#[test]
 fn subnets_belong_to_their_router_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let fake = Fake::default();
