@@ -173,7 +173,8 @@ impl Follow {
             let since = Instant::now();
             learned = learned.resumed(SystemTime::now());
             let ended = self.stream(&url, sink, &learned, is_disabled).await?;
-            let was_disabled = std::mem::take(&mut is_disabled);
+            // A stream that opened shows that the node was enabled in between.
+            let was_disabled = std::mem::take(&mut is_disabled) && !self.live.borrow().connected;
             if !matches!(ended, StreamEnd::Broken { .. }) {
                 // A redirect may name new controllers, which only a discovery stores.
                 learned = Discovery::default();
