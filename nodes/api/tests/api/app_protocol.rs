@@ -117,6 +117,34 @@ async fn every_revocation_removes_the_peers_at_both_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_is_enabled_right_after_its_removal_returns() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let laptop = JoinedApp::new(&controller, &token, "laptop").await;
+    let mut server = JoinedApp::new(&controller, &token, "server").await;
+
+    // A removal is sent at once, and the next ordinary update covers both changes.
+    for status in ["disabled", "active"].repeat(5) {
+        admin.patch(&format!("{NODES}/laptop"), json!({"status": status})).await.expect(200);
+    }
+    let _marker = JoinedApp::new(&controller, &token, "marker").await;
+
+    let id = &laptop.first["Node"]["ID"];
+    let mut has_laptop = true;
+    loop {
+        let message = next_with(&mut server.map, "").await;
+        let items = |field| message[field].as_array().into_iter().flatten();
+        has_laptop &= !items("PeersRemoved").any(|removed| removed == id);
+        has_laptop |= items("PeersChanged").any(|peer| peer["ID"] == *id);
+        if message.to_string().contains("marker") {
+            break;
+        }
+    }
+    assert!(has_laptop);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tenants_with_one_range_learn_nothing_of_each_other() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
