@@ -64,7 +64,7 @@ select_for_crate() { # PATH
 
   # Cargo does not know which tests start a program, or include a module by its path.
   case $1 in
-    nodes/api/src/http/admin/routes/*) echo 'campaign contract' ;;&
+    core/operations/* | nodes/api/src/http/admin/handlers.rs) echo 'campaign contract' ;;&
     nodes/client/src/update/*) printf '%s\n' 'stage packages' 'campaign packages' 'campaign fleet' ;;&
     nodes/client/src/cvland/dns/* | nodes/dns/* | */resolved.rs) echo 'campaign resolvers' ;;&
     cli/src/* | nodes/vrouter/src/*) echo 'tests binary_id(=cvlan-api::reference)' ;;

@@ -13,9 +13,9 @@ operations! {
     AuthStart: GET(Live) "/auth/start" Public, () => REDIRECT () [query: query::LOGIN_START, login_page: Some(LoginPage::Start)];
     /// Receives a browser that returns from an identity provider.
     AuthCallback { tenant, provider }: GET(Live) "/auth/callback/{tenant}/{provider}" Public, () => REDIRECT_OR_PAGE ()
-        [query: query::LOGIN_CALLBACK, login_page: Some(LoginPage::Callback)];
+        [query: query::LOGIN_CALLBACK, login_page: Some(LoginPage::Callback), limits_logins: true];
     /// Starts a session with the grant of a login at an identity provider.
-    AuthRedeem: POST "/auth/redeem" Public, RedeemRequest => OK LoginResponse;
+    AuthRedeem: POST "/auth/redeem" Public, RedeemRequest => OK LoginResponse [limits_logins: true];
     /// Extends a session.
     AuthRefresh: POST "/auth/refresh" Public, RefreshRequest => OK LoginResponse;
     /// Ends a session.

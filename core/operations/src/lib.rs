@@ -3,6 +3,8 @@
 //! The controller binds a handler to each type, and `cvlanctl` calls them. The router, the metrics, the access tests, the OpenAPI
 //! document and the web UI's client are derived from [`AREAS`].
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
 mod declaration;
 pub mod query;
 mod route;

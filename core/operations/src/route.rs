@@ -1,6 +1,6 @@
 //! What a route declares.
 
-use crate::BASE;
+use crate::{BASE, Operation};
 use crate::query::Parameter;
 use crate::success::Success;
 use cvlan_core::auth::access::Permission;
@@ -177,6 +177,10 @@ impl Route {
     pub fn id(&self) -> String {
         let (first, rest) = self.name.split_at_checked(1).unwrap_or_default();
         first.to_lowercase() + rest
+    }
+
+    pub fn is<O: Operation>(&self) -> bool {
+        self.operation == O::ROUTE.operation
     }
 
     /// Returns the path including [`BASE`].

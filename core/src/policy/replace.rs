@@ -15,6 +15,26 @@ pub fn is_expired(rule: &v1::PolicyRule, now_ms: u64) -> bool {
     rule.until.as_ref().is_some_and(|until| timestamp_ms(until) <= now_ms)
 }
 
+/// Rejects an edit that would undo a deny which was set while the edit waited. Its author cannot have seen that deny.
+pub fn check_later_denies(
+    on_arrival: &Policy,
+    before: &Policy,
+    after: &Policy,
+) -> Result<(), Rejection> {
+    let later =
+        before.rules.iter().filter(|(number, rule)| on_arrival.rules.get(*number) != Some(*rule));
+    let undone = later.filter(|(_, rule)| {
+        rule.effect == Effect::Deny && !after.rules.values().any(|it| it == *rule)
+    });
+    let undone = Vec::from_iter(undone.map(|(_, rule)| &**rule));
+    let Some(rules) = list_rules(Effect::Deny, &undone) else { return Ok(()) };
+
+    let detail = format!(
+        "{rules} arrived while this change waited, and the change would delete or overwrite it; review the policy, and try again"
+    );
+    Err(Rejection::conflict("policy_stale", detail))
+}
+
 /// A request for the whole policy, and its effect.
 #[derive(Clone, Copy)]
 pub struct Replacement<'r> {
@@ -186,6 +206,22 @@ mod tests {
     fn based(tenant_id: &str, revision: u64, rules: &[&str]) -> v1::PolicySetRequest {
         let base = Some(v1::PolicyBase { tenant_id: tenant_id.to_owned(), revision });
         v1::PolicySetRequest { base, ..request(rules) }
+    }
+
+    #[test]
+    fn an_overtaken_edit_cannot_undo_the_deny() {
+        const OVERWRITTEN: &str = "stolen allow postgres from tag:ci to any";
+        let table: [(&[&str], &[&str], bool); 4] = [
+            (&[SSH], &[SSH], false),
+            (&[SSH], &[SSH, OVERWRITTEN], false),
+            (&[SSH], &[STOLEN], true),
+            (&[SSH, STOLEN], &[SSH], true),
+        ];
+        for (on_arrival, after, is_accepted) in table {
+            let checked =
+                check_later_denies(&policy(on_arrival), &policy(&[SSH, STOLEN]), &policy(after));
+            assert_eq!(checked.is_ok(), is_accepted, "{on_arrival:?} {after:?}");
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //! response comes from the state after it, never from a view. A rejection leaves nothing in the
 //! log. All external input has a named bound, and none causes a panic.
 //!
-//! Start reading at [`process::start`] (the parts of the process), then [`http::admin::routes`]
+//! Start reading at [`process::start`] (the parts of the process), then [`cvlan_operations`]
 //! (the API), then one noun in [`service`]. Deliberately absent: rules (core), SQL (projections),
 //! storage (raft).
 #![cfg_attr(

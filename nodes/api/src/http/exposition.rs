@@ -3,7 +3,6 @@
 use crate::base::clock::now_ms;
 use crate::base::counters::{CLASSES, Metrics, NON_API_ROUTES, OUTCOMES, Requests, SENT};
 use crate::base::disk::DiskSpace;
-use crate::http::admin::routes::ROUTES;
 use crate::http::gateway_metrics::{GatewayMetrics, SiteMetric, gateways, sites};
 use crate::http::health_metrics::{expiring_keys, health, policy_tests};
 use crate::http::metric_table::header;
@@ -13,6 +12,7 @@ use crate::service::{App, warnings};
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
 use cvlan_core::rules::timestamp_ms;
+use cvlan_operations::routes;
 use cvlan_projections::PostgresStatus;
 use cvlan_raft::liveness;
 use cvlan_raft::{Counts, Head, PeerStatus, Status};
@@ -216,7 +216,7 @@ fn totals(out: &mut String, metrics: &Metrics, raft: &Status) {
 
 fn requests(out: &mut String, metrics: &Metrics) {
     let labels = |method: &str, path: &str| format!("method=\"{method}\",route=\"{path}\"");
-    let routes = ROUTES.iter().zip(&metrics.routes);
+    let routes = routes().zip(&metrics.routes);
     let routes = routes.map(|(r, counts)| (labels(r.method.as_str(), &r.full_path()), counts));
     let others = NON_API_ROUTES.iter().zip(&metrics.others);
     let others = others.map(|((_, method, path), counts)| (labels(method, path), counts));
@@ -397,7 +397,7 @@ mod tests {
 
     #[test]
     fn every_series_of_a_histogram_has_the_same_buckets() {
-        let metrics = Metrics::new(ROUTES.len());
+        let metrics = Metrics::new(routes().count());
         // Fast, slow, and longer than the last bucket.
         for (route, micros) in [(0, 3), (1, 900_000), (2, 1 << 40)] {
             metrics.route(route, 200, micros);
@@ -405,7 +405,7 @@ mod tests {
         let mut text = String::new();
         requests(&mut text, &metrics);
         let buckets = |route: usize| {
-            let path = format!("route=\"{}\"", ROUTES[route].full_path());
+            let path = format!("route=\"{}\"", routes().nth(route).unwrap().full_path());
             let lines =
                 text.lines().filter(|line| line.contains("_bucket") && line.contains(&path));
             let le = lines.map(|line| line.split("le=").nth(1).unwrap().split('}').next().unwrap());

@@ -14,6 +14,7 @@ use crate::http::server::Client;
 use crate::security::auth::jwt::{Claims, plausible_claims};
 use crate::security::auth::session_ended;
 use crate::service::App;
+use crate::service::call::CallContext;
 use axum::body::Body;
 use axum::response::Response;
 use cvlan_core::id::Checkpoint;
@@ -157,4 +158,23 @@ pub async fn validate_via_voter(
             ))
         }
     }
+}
+
+/// Sends a GET below [`BASE`] to all other voters as the same caller, and returns their
+/// responses. A forwarded request is not fanned out again.
+pub async fn query_other_voters(cx: &CallContext, path: &str) -> Result<Vec<VoterAnswer>, Problem> {
+    if cx.headers.contains_key(FORWARDED) {
+        return Ok(Vec::new());
+    }
+    let forward = Forward {
+        is_agent_listener: false,
+        method: &Method::GET,
+        uri: &format!("{BASE}{path}").parse::<Uri>().map_err(Problem::internal)?,
+        headers: &cx.headers,
+        body: Vec::new(),
+        client: &Client { address: cx.source, certificate: None, is_proxied: false },
+        request_id: &cx.request_id,
+        idempotent: true,
+    };
+    Ok(cx.app.peers.voters.request_all(forward.into_voter_request()).await)
 }

@@ -2,8 +2,7 @@
 
 use http::HeaderName;
 
-/// Every route of the API is below this path.
-pub const BASE: &str = "/api/v1";
+pub use cvlan_operations::BASE;
 /// A reader's or writer's checkpoint.
 pub const CHECKPOINT: HeaderName = HeaderName::from_static("cvlan-checkpoint");
 /// The event time of a response.

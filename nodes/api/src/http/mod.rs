@@ -2,7 +2,7 @@
 //! themselves are in `service`.
 //!
 //! ```text
-//!  8443  admin    TLS, HTTP/1.1 + 2     users and scripts: ROUTES, live events, the web UI
+//!  8443  admin    TLS, HTTP/1.1 + 2     users and scripts: the API, live events, the web UI
 //!  8444  agent    TLS, HTTP/1.1         machines: discover, register, renew, sync (client certificate)
 //!  8445  peer     TLS                   other controllers: Raft, joins, requests that need the cluster's keys
 //!  9443  metrics  plain, loopback       Prometheus, probes

@@ -30,7 +30,6 @@ use crate::cluster::voter_client::VoterClient;
 use crate::http;
 use crate::http::admin::events::{AUDITS_SHARE, FOLLOWERS_MAX, FOLLOWERS_SHARE};
 use crate::http::admin::export::{BACKUPS_MAX, EXPORTS_MAX, EXPORTS_SHARE};
-use crate::http::admin::routes::ROUTES;
 use crate::http::admin::{RESPONSES_MAX, RESPONSES_SHARE};
 use crate::http::agent::stream::WRITE_TIMEOUT;
 use crate::http::peer::PeerServer;
@@ -354,7 +353,7 @@ async fn application(
         streams,
         app_maps: Default::default(),
         applied,
-        metrics: Arc::new(Metrics::new(ROUTES.len())),
+        metrics: Arc::new(Metrics::new(cvlan_operations::routes().count())),
         request_ids: RequestIds::default(),
         refusals: Refusals::default(),
         policy_findings: Arc::default(),
@@ -443,7 +442,7 @@ fn serve_all(
     };
     let agent_tls = tls(app, certificate.clone(), true)?;
     let admin_router =
-        http::admin::router(app.clone()).map_err(|e| StartError::Setup(e.to_string()))?;
+        http::admin::router(app.clone()).map_err(|e| StartError::Setup(e.detail.into()))?;
     let pages = http::admin::fallback(app.clone(), options.hsts_max_age);
     let relay = options.relay.then(|| Relay::new(app.clone(), app.metrics.relay.clone()));
     let agent_router = http::agent::router(app.clone(), relay.clone());

@@ -7,10 +7,10 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
-use crate::service::list::ListRequest;
+use crate::service::App;
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::read_time::ReadTime;
-use crate::service::render::{Rendered, Source};
-use crate::service::{App, Caller, Output};
 use cvlan_core::api_key::{
     ApiKey, ApiKeyCommand, REPORTED_MAX, api_key_encode, api_key_unknown, secret_hash,
 };
@@ -18,8 +18,8 @@ use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::{Command, Meta, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,17 +34,14 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 const SWEEP_BATCH_MAX: usize = 1_000;
 
 /// Lists a page of a tenant's keys; a nil tenant selects the cluster's keys.
-pub async fn list(
-    app: &App,
-    tenant: TenantId,
-    list_params: &ListRequest,
-) -> Result<Output<v1::ApiKeyList>, Problem> {
-    let query = list_params.query(None)?;
-    let mut page = app.page(list_params, move |views| views.api_keys(tenant, &query)).await?;
-    let head = list_params.head(app);
+pub async fn list(Call { cx, .. }: Call<op::ApiKeyList>) -> Reply<v1::ApiKeyList> {
+    let list_params = &cx.list_request();
+    let (tenant, query) = (cx.tenant_id(), list_params.query(None)?);
+    let mut page = cx.app.page(list_params, move |views| views.api_keys(tenant, &query)).await?;
+    let head = list_params.head(&cx.app);
     for item in &mut page.body.items {
         if let Some(key) = head.state.api_keys.get(ApiKeyId::of(&item.id)) {
-            *item = key_to_proto(app, &head.state, list_params.time, key);
+            *item = key_to_proto(&cx.app, &head.state, list_params.time, key);
         }
     }
     Ok(page.map(|p| v1::ApiKeyList { items: p.items, next_cursor: p.next_cursor }))
@@ -65,45 +62,34 @@ pub(super) fn key_to_proto(app: &App, state: &State, time: ReadTime, key: &ApiKe
     v1::ApiKey { created_by, last_used_at, creator_offboarded, ..key.to_proto(time.clock_ms()) }
 }
 
-fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Result<&'s Arc<ApiKey>, Problem> {
-    Ok(state.api_keys.find(tenant, name).ok_or_else(api_key_unknown)?)
-}
+impl Collection for v1::ApiKey {
+    type Id = ApiKeyId;
 
-pub fn render(
-    app: &App,
-    source: Source<'_>,
-    time: ReadTime,
-    id: ApiKeyId,
-) -> Result<Rendered<v1::ApiKey>, Problem> {
-    let key = source.state.api_keys.get(id).ok_or_else(api_key_unknown)?;
-    Ok(Rendered { body: key_to_proto(app, source.context, time, key), revision: key.revision.0 })
-}
+    fn find(cx: &CallContext, name: &str) -> Result<ApiKeyId, Problem> {
+        Ok(cx.head.state.api_keys.find(cx.tenant_id(), name).ok_or_else(api_key_unknown)?.id)
+    }
 
-/// Gets a key by ID or name.
-pub fn get(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<v1::ApiKey>, Problem> {
-    let key = find(&head.state, tenant, name)?;
-    Ok(render(app, Source::of(head), time, key.id)?.read(head))
+    fn render(source: Source<'_>, id: ApiKeyId) -> Result<Rendered<Self>, Problem> {
+        let key = source.state.api_keys.get(id).ok_or_else(api_key_unknown)?;
+        let body = key_to_proto(source.app, source.context, source.time, key);
+        Ok(Rendered { body, revision: key.revision.0 })
+    }
+
+    fn delete_command(tenant: TenantId, id: ApiKeyId) -> Command {
+        Command::ApiKey(ApiKeyCommand::Delete { tenant, id })
+    }
 }
 
 /// Creates a key and returns it with its secret.
 pub async fn create(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    body: v1::ApiKeyCreateRequest,
-) -> Result<Output<v1::ApiKeyCreateResponse>, Problem> {
-    app.require_level(LEVEL_7)?;
+    Call { cx, body, .. }: Call<op::ApiKeyCreate>,
+) -> Reply<v1::ApiKeyCreateResponse> {
+    cx.app.require_level(LEVEL_7)?;
     let v1::ApiKeyCreateRequest { name, role, expires_in_seconds, scopes } = body;
     let lifetime_s = if expires_in_seconds == 0 { DEFAULT_LIFETIME_S } else { expires_in_seconds };
     let (id, secret) = (ApiKeyId(uuid_sorted(now_ms())), bytes::<32>());
     let command = ApiKeyCommand::Create {
-        tenant,
+        tenant: cx.tenant_id(),
         id,
         name,
         role,
@@ -112,31 +98,17 @@ pub async fn create(
     };
     let command = match scopes {
         Some(scopes) => {
-            app.require_level(LEVEL_9)?;
+            cx.app.require_level(LEVEL_9)?;
             ApiKeyCommand::Scoped { scopes: scopes.into(), create: command.into() }
         }
         None => command,
     };
-    let response = app.write(caller, Command::ApiKey(command)).await?;
-    let key = render(app, Source::of(&app.log.head()), ReadTime::Present, id)?;
-    Ok(key.written(app, &response).map(|key| v1::ApiKeyCreateResponse {
+    let key = cx.write_resource(id, Command::ApiKey(command)).await?;
+    Ok(key.map(|key| v1::ApiKeyCreateResponse {
         api_key: Some(key),
         secret: api_key_encode(&secret),
         shown_once: false,
     }))
-}
-
-/// Revokes a key; every cluster member rejects it from now on.
-pub async fn delete(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    let id = find(&head.state, tenant, name)?.id;
-    let response = app.write(caller, Command::ApiKey(ApiKeyCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&response, ()))
 }
 
 /// Records in the log which keys were used on this member. Returns the number of events written.

@@ -8,8 +8,9 @@
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::security::cluster_keys::purpose;
+use crate::service::App;
 use crate::service::apps::retain_noise_key;
-use crate::service::{App, Caller, Output};
+use crate::service::call::{Call, Reply};
 use cvlan_core::crypto::ca::KEY_PURPOSE;
 use cvlan_core::crypto::cluster_key::{KeyReplacement, Secret, SecretOf};
 use cvlan_core::crypto::seal::{ClusterKey, SealError};
@@ -17,11 +18,13 @@ use cvlan_core::id::MemberId;
 use cvlan_core::rules::LEVEL_7;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, State};
+use cvlan_operations as op;
 use cvlan_proto::v1::{ClusterKeyReplaced, JwtKey, Sealed, TenantSecret};
 use http::StatusCode;
 
 /// Generates a new cluster key and reseals all of the log's secrets under it.
-pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
+pub async fn replace(Call { cx, .. }: Call<op::ClusterKeyRotate>) -> Reply {
+    let app = &cx.app;
     app.require_level(LEVEL_7)?;
     app.linearize().await?;
     let new = app.security.cluster_keys.next();
@@ -30,13 +33,13 @@ pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> 
     let stored = tokio::task::spawn_blocking(move || cluster_keys.store_additional_key(&keys, own));
     stored.await.map_err(Problem::internal)??;
     distribute_key(app, &new).await?;
-    retain_noise_key(app, caller).await?;
+    retain_noise_key(app, cx.caller()?).await?;
 
     let former = app.security.cluster_keys.require_voter(&app.log)?;
     let event = reseal_secrets(&app.log.head().state, &former.cluster, &new);
     let event = event.map_err(Problem::internal)?;
     let command = SystemCommand::KeyReplace(Box::new(KeyReplacement { event }));
-    let response = app.write(caller, Command::System(command)).await?;
+    let response = app.write(cx.caller()?, Command::System(command)).await?;
     // Another cluster member may have become a voter meanwhile.
     if let Err(problem) = distribute_key(app, &new).await {
         tracing::warn!(detail = %problem.detail, "the cluster key was replaced");

@@ -4,14 +4,13 @@
 //! resource.
 
 use crate::base::problem::Problem;
-use crate::service::{App, Caller, Output};
-use cvlan_core::State;
+use crate::service::call::{Call, Reply};
+use crate::service::{App, Caller};
 use cvlan_core::auth::access::Permission;
 use cvlan_core::id::Seq;
 use cvlan_core::policy::selector::Term;
-use cvlan_core::state::TenantState;
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use cvlan_views::sentence::name_in;
 use std::collections::BTreeMap;
 use uuid::Uuid;
@@ -20,14 +19,10 @@ use uuid::Uuid;
 const NAMES_MAX: usize = 200;
 
 /// The selectors in the tenant's rules, tests and tag owners whose resource is deleted.
-pub async fn list(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: &TenantState,
-) -> Result<Output<v1::DeletedNameList>, Problem> {
-    let (state, policy) = (&head.state, tenant.policy());
-    let shows_users = caller.has_permission(Permission::UsersRead, tenant.record.id);
+pub async fn list(Call { cx, .. }: Call<op::PolicyDeletedNameList>) -> Reply<v1::DeletedNameList> {
+    let tenant = cx.tenant()?;
+    let (state, policy) = (&cx.head.state, tenant.policy());
+    let shows_users = cx.caller()?.has_permission(Permission::UsersRead, tenant.record.id);
     let mut deleted = BTreeMap::new();
     for term in policy.terms() {
         let id = match term {
@@ -41,7 +36,7 @@ pub async fn list(
     let mut items = Vec::with_capacity(deleted.len());
     for (id, selector) in deleted {
         let name = if items.len() < NAMES_MAX {
-            last_name(app, caller, head.seq, id).await?
+            last_name(&cx.app, cx.caller()?, cx.head.seq, id).await?
         } else {
             None
         };
@@ -49,7 +44,7 @@ pub async fn list(
             selector.replace(&id.to_string(), &name.unwrap_or_else(|| id.to_string()));
         items.push(v1::DeletedName { selector, last_selector });
     }
-    Ok(Output::read(head, v1::DeletedNameList { items }))
+    Ok(cx.read(v1::DeletedNameList { items }))
 }
 
 async fn last_name(

@@ -1,65 +1,54 @@
 //! The WireGuard files of devices: rendering one, recording one, and finding the outdated ones.
 
-use crate::base::problem::Problem;
-use crate::service::list::Params;
-use crate::service::{App, Caller, Output, node};
-use cvlan_core::State;
+use crate::service::call::{Call, Reply};
+use crate::service::node;
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::device::config::{Change, ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
 use cvlan_core::node::{IssueConfig, Node, NodeCommand, Reached, Status, node_unknown};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
+use cvlan_core::{Command, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use std::net::IpAddr;
 
 /// Maximum number of devices in each list of a summary.
 const NAMES_MAX: usize = 20;
 
 /// The file of a device, without its private key. This records nothing.
-pub fn render(
-    head: &Head<State>,
-    tenant: &TenantState,
-    name: &str,
-    params: &Params,
-) -> Result<Output<v1::DeviceFile>, Problem> {
+pub async fn render(Call { cx, path, .. }: Call<op::NodeConfigGet>) -> Reply<v1::DeviceFile> {
+    let tenant = cx.tenant()?;
     let options =
-        FileOptions { no_dns: params.flag("noDns")?, ipv4_only: params.flag("ipv4Only")? };
-    let source = FileSource::of(&head.state, tenant, node::find(tenant, name)?)?;
-    Ok(Output::read(head, source.render(options)))
+        FileOptions { no_dns: cx.query.flag("noDns")?, ipv4_only: cx.query.flag("ipv4Only")? };
+    let source = FileSource::of(&cx.head.state, tenant, node::find(tenant, &path.node)?)?;
+    Ok(cx.read(source.render(options)))
 }
 
 /// Records that a device is issued a file with the current content, and replaces its key if the
 /// request has one.
-pub async fn issue(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-    request: v1::NodeConfigRequest,
-) -> Result<Output<v1::Node>, Problem> {
-    app.require_level(LEVEL_8)?;
-    let (tenant, id) = (tenant.record.id, node::find(tenant, name)?.id);
+pub async fn issue(Call { cx, path, body: request }: Call<op::NodeConfigIssue>) -> Reply<v1::Node> {
+    cx.app.require_level(LEVEL_8)?;
+    let tenant = cx.tenant_id();
+    let id = node::find(cx.tenant()?, &path.node)?.id;
     let wg_key = request.wg_public_key.as_deref().map(node::wg_key).transpose()?;
     let config = {
         // A member that lags would record an older file than the client renders.
-        let head = app.newest_head().await?;
+        let head = cx.app.newest_head().await?;
         let (tenant, device) = head.state.node_find(id).ok_or_else(node_unknown)?;
         Configs::new(&head.state, tenant).desired(device, request.no_dns, request.ipv4_only)?
     };
     let command = NodeCommand::IssueConfig(Box::new(IssueConfig { tenant, id, config, wg_key }));
-    node::write_and_read(app, caller, tenant, id, command).await
+    cx.write_resource(id, Command::Node(command)).await
 }
 
 /// The active devices of a CVLAN whose file is outdated or not on record.
-pub fn summary(
-    head: &Head<State>,
-    tenant: &TenantState,
-    cvlan: &str,
-) -> Result<Output<v1::DeviceConfigSummary>, Problem> {
-    let cvlan = tenant.cvlan_find(cvlan).ok_or_else(cvlan_unknown)?.record.id;
-    let mut configs = Configs::new(&head.state, tenant);
+pub async fn summary(
+    Call { cx, path, .. }: Call<op::CvlanConfigSummaryGet>,
+) -> Reply<v1::DeviceConfigSummary> {
+    let tenant = cx.tenant()?;
+    let cvlan = tenant.cvlan_find(&path.cvlan).ok_or_else(cvlan_unknown)?.record.id;
+    let mut configs = Configs::new(&cx.head.state, tenant);
     let mut summary = v1::DeviceConfigSummary::default();
     for node in tenant.nodes.values().filter(|it| it.cvlan == cvlan && it.status == Status::Active)
     {
@@ -73,7 +62,7 @@ pub fn summary(
             names.push(node.name.to_string());
         }
     }
-    Ok(Output::read(head, summary))
+    Ok(cx.read(summary))
 }
 
 /// The effect of a device's file on one connection.

@@ -3,85 +3,49 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::service::list::Params;
-use crate::service::render::{Rendered, Source};
-use crate::service::{App, Caller, Output, cvlan};
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Collection, Rendered, Source};
+use crate::service::{Output, collection, cvlan, dns_access};
+use cvlan_core::Command;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::dns::{NameCommand, NameEntry, NameKind};
 use cvlan_core::id::{NameId, TenantId};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
-use cvlan_core::{Command, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use std::sync::Arc;
 
 /// The API's representation of a record or of a domain.
-pub trait Resource: Sized {
+pub trait Entry: Sized {
     const KIND: NameKind;
-    type List;
-    type Create;
-    type Update;
 
     fn new(entry: &NameEntry, tenant: &TenantState) -> Self;
-    fn list(items: Vec<Self>, next_cursor: String) -> Self::List;
     /// The fields that `q` searches.
     fn search_texts(&self) -> impl Iterator<Item = &String>;
-    fn create_command(tenant: TenantId, id: NameId, request: Self::Create) -> NameCommand;
-    fn update_command(tenant: TenantId, id: NameId, request: Self::Update) -> NameCommand;
 }
 
-impl Resource for v1::DnsName {
+impl Entry for v1::DnsName {
     const KIND: NameKind = NameKind::Record;
-    type List = v1::DnsNameList;
-    type Create = v1::DnsNameCreateRequest;
-    type Update = v1::DnsNameUpdateRequest;
 
     fn new(entry: &NameEntry, tenant: &TenantState) -> Self {
         entry.to_record_proto(tenant)
     }
 
-    fn list(items: Vec<Self>, next_cursor: String) -> Self::List {
-        v1::DnsNameList { items, next_cursor }
-    }
-
     fn search_texts(&self) -> impl Iterator<Item = &String> {
         [&self.name].into_iter().chain(&self.nodes).chain(&self.addresses)
     }
-
-    fn create_command(tenant: TenantId, id: NameId, request: Self::Create) -> NameCommand {
-        NameCommand::CreateRecord { tenant, id, request }
-    }
-
-    fn update_command(tenant: TenantId, id: NameId, request: Self::Update) -> NameCommand {
-        NameCommand::UpdateRecord { tenant, id, request }
-    }
 }
 
-impl Resource for v1::DnsDomain {
+impl Entry for v1::DnsDomain {
     const KIND: NameKind = NameKind::Domain;
-    type List = v1::DnsDomainList;
-    type Create = v1::DnsDomainCreateRequest;
-    type Update = v1::DnsDomainUpdateRequest;
 
     fn new(entry: &NameEntry, tenant: &TenantState) -> Self {
         entry.to_domain_proto(tenant)
     }
 
-    fn list(items: Vec<Self>, next_cursor: String) -> Self::List {
-        v1::DnsDomainList { items, next_cursor }
-    }
-
     fn search_texts(&self) -> impl Iterator<Item = &String> {
         [&self.name].into_iter().chain(&self.servers)
-    }
-
-    fn create_command(tenant: TenantId, id: NameId, request: Self::Create) -> NameCommand {
-        NameCommand::CreateDomain { tenant, id, request }
-    }
-
-    fn update_command(tenant: TenantId, id: NameId, request: Self::Update) -> NameCommand {
-        NameCommand::UpdateDomain { tenant, id, request }
     }
 }
 
@@ -103,14 +67,11 @@ pub(super) fn find<'a>(
     }
 }
 
-/// Lists one page, sorted by name. The cursor is the sort key of the previous page's last item.
-pub fn list<R: Resource>(
-    head: &Head<State>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<R::List>, Problem> {
+/// Returns one page and the next cursor, sorted by name. The cursor is the sort key of the previous page's last item.
+fn page<R: Entry>(cx: &CallContext) -> Reply<(Vec<R>, String)> {
+    let (tenant, params) = (cx.tenant()?, &cx.query);
     let only_cvlan = params.get("cvlan").map(|name| cvlan::find(tenant, name)).transpose()?;
-    let q = params.get("q").unwrap_or_default().to_ascii_lowercase();
+    let q = cx.search().to_ascii_lowercase();
     let entries = tenant.names.iter().filter(|entry| {
         entry.kind() == R::KIND
             && only_cvlan.is_none_or(|cvlan| cvlan.record.id == entry.cvlan)
@@ -127,70 +88,79 @@ pub fn list<R: Resource>(
     items.retain(|(key, _)| key.as_str() > params.get("cursor").unwrap_or_default());
     let last = items.get(limit - 1).filter(|_| items.len() > limit);
     let next_cursor = last.map(|(key, _)| key.clone()).unwrap_or_default();
-    let page = R::list(items.into_iter().take(limit).map(|(_, item)| item).collect(), next_cursor);
-    Ok(Output { total: Some(total), ..Output::read(head, page) })
+    let items = items.into_iter().take(limit).map(|(_, item)| item).collect();
+    Ok(Output { total: Some(total), ..cx.read((items, next_cursor)) })
 }
 
-pub fn render<R: Resource>(
-    source: Source<'_>,
-    tenant: TenantId,
-    id: NameId,
-) -> Result<Rendered<R>, Problem> {
-    let tenant = source.tenant(tenant).ok_or_else(tenant_unknown)?;
-    let entry = find(tenant, R::KIND, &id.text())?;
-    Ok(Rendered { body: R::new(entry, tenant), revision: entry.revision.0 })
+impl<R: Entry> Collection for R {
+    type Id = NameId;
+    const LEVEL: u32 = LEVEL_8;
+
+    fn find(cx: &CallContext, name: &str) -> Result<NameId, Problem> {
+        Ok(find(cx.tenant()?, R::KIND, name)?.id)
+    }
+
+    fn render(source: Source<'_>, id: NameId) -> Result<Rendered<Self>, Problem> {
+        let tenant = source.tenant().ok_or_else(tenant_unknown)?;
+        let entry = find(tenant, R::KIND, &id.text())?;
+        Ok(Rendered { body: R::new(entry, tenant), revision: entry.revision.0 })
+    }
+
+    fn delete_command(tenant: TenantId, id: NameId) -> Command {
+        Command::Name(NameCommand::Delete { tenant, id })
+    }
 }
 
-pub fn get<R: Resource>(
-    head: &Head<State>,
-    tenant: &TenantState,
-    name: &str,
-) -> Result<Output<R>, Problem> {
-    let entry = find(tenant, R::KIND, name)?;
-    Ok(render(Source::of(head), tenant.record.id, entry.id)?.read(head))
+pub async fn list_records(Call { cx, .. }: Call<op::NameList>) -> Reply<v1::DnsNameList> {
+    Ok(page(&cx)?.map(|(items, next_cursor)| v1::DnsNameList { items, next_cursor }))
 }
 
-pub async fn create<R: Resource>(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    request: R::Create,
-) -> Result<Output<R>, Problem> {
-    let (tenant, id) = (tenant.record.id, NameId(uuid_sorted(now_ms())));
-    read_after_write(app, caller, tenant, id, R::create_command(tenant, id, request)).await
+pub async fn create_record(Call { cx, body, .. }: Call<op::NameCreate>) -> Reply<v1::DnsName> {
+    let id = NameId(uuid_sorted(now_ms()));
+    let command = NameCommand::CreateRecord { tenant: cx.tenant_id(), id, request: body };
+    cx.write_resource(id, Command::Name(command)).await
 }
 
-pub async fn update<R: Resource>(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-    request: R::Update,
-) -> Result<Output<R>, Problem> {
-    let (tenant, id) = (tenant.record.id, find(tenant, R::KIND, name)?.id);
-    read_after_write(app, caller, tenant, id, R::update_command(tenant, id, request)).await
+pub async fn update_record(Call { cx, path, body }: Call<op::NameUpdate>) -> Reply<v1::DnsName> {
+    let id = v1::DnsName::find(&cx, &path.name)?;
+    let command = NameCommand::UpdateRecord { tenant: cx.tenant_id(), id, request: body };
+    cx.write_resource(id, Command::Name(command)).await
 }
 
-pub async fn delete<R: Resource>(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    app.require_level(LEVEL_8)?;
-    let (tenant, id) = (tenant.record.id, find(tenant, R::KIND, name)?.id);
-    let response = app.write(caller, Command::Name(NameCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&response, ()))
+pub async fn list_domains(Call { cx, .. }: Call<op::DomainList>) -> Reply<v1::DnsDomainList> {
+    let mut page = page(&cx)?.map(|(items, next_cursor)| v1::DnsDomainList { items, next_cursor });
+    add_warnings(&cx, &mut page.body.items).await?;
+    Ok(page)
 }
 
-async fn read_after_write<R: Resource>(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    id: NameId,
-    command: NameCommand,
-) -> Result<Output<R>, Problem> {
-    app.require_level(LEVEL_8)?;
-    let response = app.write(caller, Command::Name(command)).await?;
-    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
+pub async fn get_domain(call: Call<op::DomainGet>) -> Reply<v1::DnsDomain> {
+    with_warnings(&call.cx.clone(), collection::get(call).await?).await
+}
+
+pub async fn create_domain(Call { cx, body, .. }: Call<op::DomainCreate>) -> Reply<v1::DnsDomain> {
+    let id = NameId(uuid_sorted(now_ms()));
+    let command = NameCommand::CreateDomain { tenant: cx.tenant_id(), id, request: body };
+    with_warnings(&cx, cx.write_resource(id, Command::Name(command)).await?).await
+}
+
+pub async fn update_domain(
+    Call { cx, path, body }: Call<op::DomainUpdate>,
+) -> Reply<v1::DnsDomain> {
+    let id = v1::DnsDomain::find(&cx, &path.domain)?;
+    let command = NameCommand::UpdateDomain { tenant: cx.tenant_id(), id, request: body };
+    with_warnings(&cx, cx.write_resource(id, Command::Name(command)).await?).await
+}
+
+async fn with_warnings(
+    cx: &CallContext,
+    mut domain: Output<v1::DnsDomain>,
+) -> Reply<v1::DnsDomain> {
+    add_warnings(cx, std::slice::from_mut(&mut domain.body)).await?;
+    Ok(domain)
+}
+
+async fn add_warnings(cx: &CallContext, domains: &mut [v1::DnsDomain]) -> Result<(), Problem> {
+    let now_ms = cx.read_time().present_ms(cx.head.time_ms);
+    dns_access::add_warnings(&cx.app, cx.tenant()?, now_ms, domains).await;
+    Ok(())
 }

@@ -8,10 +8,13 @@ use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::state::TenantState;
 use cvlan_core::{Rules, State};
-use cvlan_projections::{LIMIT_DEFAULT, LIMIT_MAX, ListSource, Page, Query, Views};
+use cvlan_operations::query::LIMIT_MAX;
+use cvlan_projections::{LIMIT_DEFAULT, ListSource, Page, Query, Views};
 use cvlan_proto::v1::Event;
 use cvlan_raft::{Head, HistoryError};
 use std::sync::Arc;
+
+const _: () = assert!(LIMIT_MAX <= cvlan_projections::LIMIT_MAX);
 
 /// A request's query parameters, in order.
 #[derive(Clone, Debug, Default)]
@@ -134,6 +137,6 @@ impl App {
             }
         };
         let (at, total) = (page.checkpoint, Some(page.total));
-        Ok(Output { body: page, at, time_ms: request.head(self).time_ms, revision: None, total })
+        Ok(Output { total, ..Output::new(page, at, request.head(self).time_ms) })
     }
 }

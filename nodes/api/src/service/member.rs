@@ -5,14 +5,15 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::cluster::membership_reconciler;
-use crate::service::list::Params;
-use crate::service::render::{Rendered, Source};
+use crate::service::call::{Call, Reply};
+use crate::service::collection::{Rendered, Source};
 use crate::service::{App, Caller, Output, creator, warnings};
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::{MemberId, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::member::{Member, MemberCommand, join_token_encode, member_unknown, secret_hash};
 use cvlan_core::{Actor, Command, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_raft::liveness;
 use cvlan_raft::{Head, Role, Status};
@@ -34,43 +35,38 @@ pub fn all(app: &App, head: &Head<State>) -> Vec<v1::Member> {
 
 /// Lists the cluster members on a single page. `q` matches part of a name or address, or an id
 /// prefix.
-pub async fn list(
-    app: &App,
-    head: &Head<State>,
-    params: &Params,
-) -> Result<Output<v1::MemberList>, Problem> {
-    let q = params.get("q").unwrap_or_default();
-    let mut items = all(app, head);
+pub async fn list(Call { cx, .. }: Call<op::MemberList>) -> Reply<v1::MemberList> {
+    let q = cx.search();
+    let mut items = all(&cx.app, &cx.head);
     items
         .retain(|m| m.name.contains(q) || m.address.contains(q) || m.id.to_string().starts_with(q));
-    let total = items.len() as u64;
-    items.truncate(params.limit()?);
-    let waiting = items.iter().filter(|member| member.joined_at.is_none());
+    let mut page = cx.unpaged(items)?;
+    let waiting = page.body.iter().filter(|member| member.joined_at.is_none());
     let ids = waiting.map(|member| MemberId(member.id).uuid());
-    let mut warnings = warnings::warnings(app);
+    let mut warnings = warnings::warnings(&cx.app);
     // Operators need this list most when the views are down, so their error is only a warning here.
-    let creators =
-        creator::of(app, &head.state, TenantId::default(), ids).await.unwrap_or_else(|problem| {
+    let creators = creator::of(&cx.app, &cx.head.state, TenantId::default(), ids)
+        .await
+        .unwrap_or_else(|problem| {
             warnings.push(format!(
                 "cannot show the creators of unused join tokens: {}",
                 problem.detail
             ));
             Default::default()
         });
-    for member in &mut items {
+    for member in &mut page.body {
         member.created_by = creators.get(&MemberId(member.id).uuid()).cloned();
     }
-    let list = v1::MemberList { items, warnings };
-    Ok(Output { total: Some(total), ..Output::read(head, list) })
+    Ok(page.map(|items| v1::MemberList { items, warnings }))
 }
 
 /// The response to a creation by `actor`, without the secret.
 pub fn render_created(
-    app: &App,
     source: Source<'_>,
     actor: &Actor,
     id: MemberId,
 ) -> Result<Rendered<v1::MemberAddResponse>, Problem> {
+    let app = source.app;
     let member = source.state.members.get(&id).ok_or_else(member_unknown)?;
     let mut member = describe(app, &app.log.head(), &app.log.status(), member);
     member.created_by = creator::from_actor(actor);
@@ -81,8 +77,10 @@ pub fn render_created(
 }
 
 /// Gets a cluster member by id or name.
-pub async fn get(app: &App, head: &Head<State>, name: &str) -> Result<Output<v1::Member>, Problem> {
-    let member = head.state.member_find(name).ok_or_else(member_unknown)?;
+pub async fn get(Call { cx, path, .. }: Call<op::MemberGet>) -> Reply<v1::Member> {
+    let app = &cx.app;
+    let head = &cx.head;
+    let member = head.state.member_find(&path.member).ok_or_else(member_unknown)?;
     let waiting = (!member.has_joined()).then(|| member.id.uuid());
     let created_by = creator::of_one(app, &head.state, TenantId::default(), waiting).await;
     let body = v1::Member { created_by, ..describe(app, head, &app.log.status(), member) };
@@ -133,11 +131,8 @@ fn describe_by_id(app: &App, id: MemberId) -> Result<v1::Member, Problem> {
 }
 
 /// Admits a new controller. Its join token is returned only here.
-pub async fn add(
-    app: &App,
-    caller: &Caller,
-    body: v1::MemberAddRequest,
-) -> Result<Output<v1::MemberAddResponse>, Problem> {
+pub async fn add(Call { cx, body, .. }: Call<op::MemberCreate>) -> Reply<v1::MemberAddResponse> {
+    let app = &cx.app;
     let secret = bytes::<32>();
     let life_s =
         if body.expires_in_seconds == 0 { JOIN_TOKEN_LIFETIME_S } else { body.expires_in_seconds };
@@ -146,7 +141,7 @@ pub async fn add(
         secret_hash: secret_hash(&secret),
         life_ms: life_s.saturating_mul(1000),
     };
-    let response = app.write(caller, Command::Member(command)).await?;
+    let response = app.write(cx.caller()?, Command::Member(command)).await?;
     let id = MemberId(response.first_seq.0);
     let claims = v1::JoinTokenClaims {
         member_id: id.0,
@@ -154,8 +149,8 @@ pub async fn add(
         ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
         addresses: addresses(&app.log.head()),
     };
-    let created = render_created(app, Source::of(&app.log.head()), &caller.actor(), id)?;
-    Ok(created.written(app, &response).map(|body| v1::MemberAddResponse {
+    let created = render_created(cx.source(&app.log.head()), &cx.caller()?.actor(), id)?;
+    Ok(created.written(app, &response, id).map(|body| v1::MemberAddResponse {
         join_token: join_token_encode(&claims),
         shown_once: false,
         ..body
@@ -169,8 +164,10 @@ fn addresses(head: &Head<State>) -> Vec<String> {
 
 /// Removes a cluster member, first from Raft, which rejects a change that would lose the quorum,
 /// then from the log.
-pub async fn remove(app: &App, caller: &Caller, name: &str) -> Result<Output<()>, Problem> {
-    let id = find_authorized(app, caller, name).await?.id;
+pub async fn remove(Call { cx, path, .. }: Call<op::MemberDelete>) -> Reply {
+    let app = &cx.app;
+    let caller = cx.caller()?;
+    let id = find_authorized(app, caller, &path.member).await?.id;
     // Do not change Raft for a command that the log would reject.
     app.dry_run(&app.log.head(), caller, Command::Member(MemberCommand::Remove { id }))?;
     if app.log.head().members.addresses.contains_key(&id.0) {
@@ -182,12 +179,9 @@ pub async fn remove(app: &App, caller: &Caller, name: &str) -> Result<Output<()>
 
 /// Promotes a learner that has caught up. The membership reconciler does this automatically if the
 /// number of voters stays odd.
-pub async fn promote(
-    app: &App,
-    caller: &Caller,
-    name: &str,
-) -> Result<Output<v1::Member>, Problem> {
-    let id = find_authorized(app, caller, name).await?.id;
+pub async fn promote(Call { cx, path, .. }: Call<op::MemberPromote>) -> Reply<v1::Member> {
+    let app = &cx.app;
+    let id = find_authorized(app, cx.caller()?, &path.member).await?.id;
     let timed_out = |_| outcome_unknown();
     timeout(
         CHANGE_TIMEOUT,
@@ -205,18 +199,15 @@ pub async fn promote(
 }
 
 /// Transfers leadership to the named cluster member, or to the most up-to-date one.
-pub async fn transfer(
-    app: &App,
-    caller: &Caller,
-    body: v1::LeaderTransferRequest,
-) -> Result<Output<v1::Member>, Problem> {
+pub async fn transfer(Call { cx, body, .. }: Call<op::LeaderTransfer>) -> Reply<v1::Member> {
+    let app = &cx.app;
     let to = if body.to.is_empty() {
         None
     } else {
-        Some(find_authorized(app, caller, &body.to).await?.id.0)
+        Some(find_authorized(app, cx.caller()?, &body.to).await?.id.0)
     };
     if to.is_none() {
-        authorize(app, caller).await?;
+        authorize(app, cx.caller()?).await?;
     }
     let leader = MemberId(await_change(app.log.transfer(to)).await?);
     let head = app.log.head();

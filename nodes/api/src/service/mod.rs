@@ -1,5 +1,4 @@
-//! The controller's operations, one file per resource and independent of HTTP: `fn(&App, caller,
-//! input) -> Result<Output, Problem>`.
+//! The controller's operations. A handler is `async fn(Call<Operation>) -> Reply<Message>`, and knows no HTTP.
 //!
 //! ```text
 //!  write ─► command, complete with ids and secrets ─► log (decides) ─► response from the state after it, never from a view
@@ -14,10 +13,12 @@ pub mod app_maps;
 pub mod apps;
 pub mod archive;
 pub mod backup;
+pub mod call;
 pub mod certificates;
 pub mod chain;
 pub mod change;
 pub mod cluster_key;
+pub mod collection;
 pub mod consequence;
 pub mod creator;
 pub mod cvlan;
@@ -26,6 +27,7 @@ pub mod device_config;
 pub mod disk;
 pub mod dns;
 pub mod dns_access;
+mod dry_run;
 pub mod duplicate_identity;
 pub mod ephemeral;
 pub mod event;
@@ -49,7 +51,6 @@ pub mod read_consistency;
 pub mod read_time;
 pub mod refusals;
 pub mod register;
-pub mod render;
 pub mod replay;
 pub mod rollback_timer;
 pub mod rollout;
@@ -69,13 +70,13 @@ pub mod user_details;
 pub mod vrouter;
 pub mod warnings;
 pub mod webhook;
+pub mod write;
 
 use crate::Log;
 use crate::base::analysis_pool::AnalysisPool;
-use crate::base::clock::now_ms;
 use crate::base::counters::Metrics;
 use crate::base::problem::Problem;
-use crate::base::random::{RequestIds, uuid};
+use crate::base::random::RequestIds;
 use crate::cluster::agent_streams::Streams;
 use crate::cluster::views::ViewFeed;
 use crate::security::auth::Session;
@@ -85,14 +86,11 @@ use crate::service::read_time::ReadTime;
 use crate::service::refusals::Refusals;
 use crate::service::rollback_timer::RollbackTimer;
 use cvlan_core::auth::access::Permission;
-use cvlan_core::id::{Checkpoint, CommandId, MemberId, Seq, TenantId};
+use cvlan_core::id::{Checkpoint, MemberId, TenantId};
 use cvlan_core::idempotency::Idempotency;
-use cvlan_core::machine::{Context, StateMachine};
-use cvlan_core::name::text_check;
-use cvlan_core::rejection::{Kind, level_needed};
-use cvlan_core::rules::LEVEL_8;
-use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
-use cvlan_raft::{CommandResponse, Head, WriteError};
+use cvlan_core::rejection::level_needed;
+use cvlan_core::{Actor, State};
+use cvlan_raft::Head;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -178,23 +176,33 @@ pub struct Output<T> {
     pub revision: Option<u64>,
     /// Number of items on all pages of a list.
     pub total: Option<u64>,
+    /// The resource that a write concerns. It ends the `Location` of a new one.
+    pub id: Option<String>,
 }
 
 impl<T> Output<T> {
+    pub fn new(body: T, at: Checkpoint, time_ms: u64) -> Self {
+        Self { body, at, time_ms, revision: None, total: None, id: None }
+    }
+
     /// Wraps a value read from a head.
     pub fn read(head: &Head<State>, body: T) -> Self {
-        Self { body, at: head.checkpoint(), time_ms: head.time_ms, revision: None, total: None }
+        Self::new(body, head.checkpoint(), head.time_ms)
     }
 
     /// Maps the body and keeps the metadata.
     pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Output<U> {
-        let Self { body, at, time_ms, revision, total } = self;
-        Output { body: f(body), at, time_ms, revision, total }
+        let Self { body, at, time_ms, revision, total, id } = self;
+        Output { body: f(body), at, time_ms, revision, total, id }
     }
 
     /// Sets the resource's ETag.
     pub fn revision(self, revision: u64) -> Self {
         Self { revision: Some(revision), ..self }
+    }
+
+    pub fn id(self, id: impl ToString) -> Self {
+        Self { id: Some(id.to_string()), ..self }
     }
 }
 
@@ -209,115 +217,5 @@ impl App {
     /// it cannot read.
     pub fn require_level(&self, level: u32) -> Result<(), Problem> {
         Ok(level_needed(self.log.head().feature_level, level)?)
-    }
-
-    /// Executes a caller's command, with the rollback timer that the caller requested. The policy's
-    /// tests run first if the command can change access.
-    pub async fn write(
-        &self,
-        caller: &Caller,
-        command: Command,
-    ) -> Result<CommandResponse<Rules>, Problem> {
-        if caller.timer.within_s.is_some() {
-            self.require_level(LEVEL_8)?;
-        }
-        // Boxed, or the future of every handler would contain that of the tests.
-        Box::pin(policy::checked_write::write(self, caller, command, None)).await
-    }
-
-    /// Returns the state that a caller's command would produce, without writing.
-    pub fn dry_run(
-        &self,
-        head: &Head<State>,
-        caller: &Caller,
-        command: Command,
-    ) -> Result<State, Problem> {
-        Ok(Self::dry_run_head(head, caller, command)?.state)
-    }
-
-    /// Like [`App::dry_run`], but returns a head on which the next dry run can build.
-    pub fn dry_run_head(
-        head: &Head<State>,
-        caller: &Caller,
-        command: Command,
-    ) -> Result<Head<State>, Problem> {
-        Ok(Self::dry_run_events(head, caller, command)?.0)
-    }
-
-    /// Like [`App::dry_run_head`], for a command of any actor.
-    pub fn dry_run_envelope(
-        head: &Head<State>,
-        command: &CommandEnvelope,
-    ) -> Result<Head<State>, Problem> {
-        Ok(Self::decide_and_apply(head, command)?.0)
-    }
-
-    /// Like [`App::dry_run_head`], and also returns the events.
-    pub fn dry_run_events(
-        head: &Head<State>,
-        caller: &Caller,
-        command: Command,
-    ) -> Result<(Head<State>, Vec<cvlan_proto::v1::Event>), Problem> {
-        let command =
-            CommandEnvelope { meta: Self::meta(caller)?, command: caller.timer.wrap(command) };
-        Self::decide_and_apply(head, &command)
-    }
-
-    fn decide_and_apply(
-        head: &Head<State>,
-        command: &CommandEnvelope,
-    ) -> Result<(Head<State>, Vec<cvlan_proto::v1::Event>), Problem> {
-        let context = Context {
-            epoch: head.epoch,
-            next_seq: Seq(head.seq.0 + 1),
-            time_ms: now_ms().max(head.time_ms),
-            clock_ms: now_ms(),
-            level: head.feature_level,
-            supported_level: Rules::LEVEL,
-        };
-        let mut after = head.clone();
-        let events = Rules::decide(&after.state, &context, command)?;
-        events.iter().for_each(|event| Rules::apply(&mut after.state, event));
-        after.seq = Seq(head.seq.0 + events.len() as u64);
-        Ok((after, events))
-    }
-
-    fn meta(caller: &Caller) -> Result<Meta, Problem> {
-        text_check("the reason", &caller.reason)?;
-        Ok(Meta {
-            actor: caller.actor(),
-            request_id: caller.request_id.clone(),
-            reason: caller.reason.clone(),
-            source: caller.source.to_string(),
-            if_revision: caller.if_revision,
-            idempotency: caller.idempotency.clone(),
-            ..Meta::default()
-        })
-    }
-
-    /// Assigns the command a random id and executes it through the leader. On return, the local
-    /// state includes it.
-    pub async fn command(
-        &self,
-        meta: Meta,
-        command: Command,
-    ) -> Result<CommandResponse<Rules>, Problem> {
-        let command = CommandEnvelope { meta: Meta { id: CommandId(uuid()), ..meta }, command };
-        let result = self.log.write(command).await;
-        self.metrics.write(&result);
-        if let Err(WriteError::Rejected(Rejection { kind: Kind::Repeated(seq), .. })) = &result {
-            // The listener replays the earlier response from the local state.
-            self.wait_until_applied(Checkpoint { epoch: self.log.head().epoch, seq: *seq }).await?;
-        }
-        let response = result?;
-        self.wait_until_applied(response.checkpoint).await?;
-        Ok(response)
-    }
-
-    /// Builds the response to a write, with the resource in its new state.
-    pub fn written<T>(&self, response: &CommandResponse<Rules>, body: T) -> Output<T> {
-        let time_ms =
-            response.events.last().map_or_else(|| self.log.head().time_ms, Rules::time_ms);
-        Output { body, at: response.checkpoint, time_ms, revision: None, total: None }
     }
 }

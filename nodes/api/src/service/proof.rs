@@ -4,13 +4,11 @@
 //! through exports, which filter by the caller's permissions.
 
 use crate::base::problem::Problem;
-use crate::service::list::Params;
-use crate::service::{App, Caller, Output};
-use cvlan_core::State;
+use crate::service::call::{Call, Reply};
 use cvlan_core::id::Seq;
 use cvlan_core::log::merkle::Hash;
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 
 /// The error for a sequence number that is out of range.
 pub fn seq_out_of_range(name: &str, requested: u64, head: Seq) -> Problem {
@@ -25,15 +23,12 @@ pub fn seq_out_of_range(name: &str, requested: u64, head: Seq) -> Problem {
 
 /// Returns an inclusion proof and a consistency proof for the tree of `size` events, with the
 /// signed tree head.
-pub async fn proof(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    params: &Params,
-) -> Result<Output<v1::LogProof>, Problem> {
-    let size = params.number("size", head.seq.0)?;
-    if size == 0 || size > head.seq.0 {
-        return Err(seq_out_of_range("size", size, head.seq));
+pub async fn proof(Call { cx, .. }: Call<op::LogProofGet>) -> Reply<v1::LogProof> {
+    let app = &cx.app;
+    let params = &cx.query;
+    let size = params.number("size", cx.head.seq.0)?;
+    if size == 0 || size > cx.head.seq.0 {
+        return Err(seq_out_of_range("size", size, cx.head.seq));
     }
     let within =
         |name: &'static str| match params.get(name).map(|_| params.number(name, 0)).transpose()? {
@@ -41,7 +36,7 @@ pub async fn proof(
             seq => Ok(seq.map(Seq)),
         };
     let (event, old) = (within("seq")?, within("since")?);
-    let _permit = app.peers.tree_head_signer.acquire_slot(caller.session.tenant())?;
+    let _permit = app.peers.tree_head_signer.acquire_slot(cx.caller()?.session.tenant())?;
     let signed = app.peers.tree_head_signer.collect(&app.peers.voters, Seq(size)).await?;
     let proof = app.log.prove(Seq(size), event, old).await?;
     let hexes = |path: Vec<Hash>| path.iter().map(hex::encode).collect();
@@ -61,17 +56,12 @@ pub async fn proof(
         (body.old_size, body.old_root) = (old.0, hex::encode(consistency.root));
         body.consistency = hexes(consistency.path);
     }
-    Ok(Output::read(head, body))
+    Ok(cx.read(body))
 }
 
 /// The hashes of a tile, 32 bytes each.
-pub async fn tile(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    level: &str,
-    tile: &str,
-) -> Result<Output<Vec<u8>>, Problem> {
+pub async fn tile(Call { cx, path, .. }: Call<op::LogTileGet>) -> Reply<Vec<u8>> {
+    let (app, op::LogTileGet { level, tile }) = (&cx.app, &path);
     let unknown = || {
         let detail = format!(
             "tile {level}/{tile} not found; a tile has 256 hashes and a path such as 0/x001/234, \
@@ -80,7 +70,7 @@ pub async fn tile(
         Problem::not_found("tile_not_found", detail)
     };
     let (level, (index, width)) = parse_level(level).zip(parse_tile(tile)).ok_or_else(unknown)?;
-    let _permit = app.peers.tree_head_signer.acquire_slot(caller.session.tenant())?;
+    let _permit = app.peers.tree_head_signer.acquire_slot(cx.caller()?.session.tenant())?;
     let hashes = match app.log.tile(level, index, width).await? {
         Some(hashes) => hashes,
         // The client's tree head may have come from a member that is ahead of this one.
@@ -89,7 +79,7 @@ pub async fn tile(
             app.log.tile(level, index, width).await?.ok_or_else(unknown)?
         }
     };
-    Ok(Output::read(head, hashes.concat()))
+    Ok(cx.read(hashes.concat()))
 }
 
 /// Parses a level, rejecting leading zeros.

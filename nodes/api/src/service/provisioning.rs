@@ -4,6 +4,7 @@ use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
+use crate::service::call::{Call, Reply};
 use crate::service::change::ledger;
 use crate::service::{App, Caller, Output, creator};
 use cvlan_core::id::{TenantId, UserId};
@@ -15,9 +16,9 @@ use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::kind_of;
 use cvlan_core::token::TokenCommand;
 use cvlan_core::user::{USERS_MAX, UserCommand};
-use cvlan_core::{Actor, Command, Meta, State};
+use cvlan_core::{Actor, Command, Meta};
+use cvlan_operations as op;
 use cvlan_proto::v1::{self, Event};
-use cvlan_raft::Head;
 use cvlan_raft::Limits;
 use http::StatusCode;
 use prost::Message as _;
@@ -181,14 +182,13 @@ async fn write_in_steps(
 
 /// A dry run ignores the limit on disabled users, so that its plan can name them.
 pub async fn sync(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-    request: v1::UserSyncRequest,
-) -> Result<Output<v1::UserSyncPlan>, Problem> {
-    let provider = head.state.provider_find(tenant, name).ok_or_else(provider_unknown)?;
+    Call { cx, path, body: request }: Call<op::ProviderSync>,
+) -> Reply<v1::UserSyncPlan> {
+    let app = &cx.app;
+    let caller = cx.caller()?;
+    let head = &cx.head;
+    let provider =
+        head.state.provider_find(cx.tenant_id(), &path.provider).ok_or_else(provider_unknown)?;
     let count = request.users.len().min(USERS_MAX);
     let new_ids = (0..count).map(|_| UserId(uuid_sorted(now_ms()))).collect();
     let (after, events) = if request.dry_run {

@@ -49,7 +49,7 @@ pub struct PastOutcome {
 impl PastOutcome {
     /// Builds the original response.
     pub fn output<T>(&self, body: T) -> Output<T> {
-        Output { body, at: self.at, time_ms: self.time_ms, revision: None, total: None }
+        Output::new(body, self.at, self.time_ms)
     }
 }
 
@@ -97,7 +97,7 @@ pub async fn all(app: &App, first: Seq) -> Result<Output<Vec<Event>>, Problem> {
     let (epoch, events) = (app.log.head().epoch, command_events(app, first).await?);
     let last = events.last().ok_or_else(|| response_unavailable(first))?;
     let (at, time_ms) = (Checkpoint { epoch, seq: Seq(last.seq) }, Rules::time_ms(last));
-    Ok(Output { body: events, at, time_ms, revision: None, total: None })
+    Ok(Output::new(events, at, time_ms))
 }
 
 /// The checkpoint that event `opened` began. The leader attests it in a later event.
@@ -121,7 +121,7 @@ pub async fn checkpoint(app: &App, opened: Seq) -> Result<Output<v1::CheckpointR
                 let (root, digest) = (hex::encode(root), hex::encode(digest));
                 let body = v1::CheckpointRecord { seq: seq.0, root, digest, note: String::new() };
                 let at = Checkpoint { epoch: app.log.head().epoch, seq: *at };
-                return Ok(Output { body, at, time_ms, revision: None, total: None });
+                return Ok(Output::new(body, at, time_ms));
             }
             from = Seq(at.0 + 1);
         }

@@ -3,15 +3,15 @@
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::service::list::Params;
-use crate::service::render::{Rendered, Source};
-use crate::service::{App, Caller, Output, node};
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Rendered, Source};
+use crate::service::{App, node};
 use cvlan_core::id::{RolloutId, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::rollout::{Plan, RolloutCommand, check_node_count, rollout_unknown};
 use cvlan_core::rules::LEVEL_8;
-use cvlan_core::state::TenantState;
 use cvlan_core::{Command, Meta, Rejection, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::sync::Arc;
@@ -20,75 +20,46 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Newest first. `q` matches the id, the version or the state.
-pub fn list(
-    head: &Head<State>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<v1::RolloutList>, Problem> {
-    let q = params.get("q").unwrap_or_default();
-    let mut items: Vec<_> = (tenant.rollouts.iter().rev())
-        .map(|rollout| rollout.summary(&head.state, tenant.record.id))
-        .filter(|item| [&item.id, &item.version, &item.state].iter().any(|text| text.contains(q)))
-        .collect();
-    let total = Some(items.len() as u64);
-    items.truncate(params.limit()?);
-    let body = v1::RolloutList { items, next_cursor: String::new() };
-    Ok(Output { total, ..Output::read(head, body) })
+pub async fn list(Call { cx, .. }: Call<op::RolloutList>) -> Reply<v1::RolloutList> {
+    let items = (cx.tenant()?.rollouts.iter().rev())
+        .map(|rollout| rollout.summary(&cx.head.state, cx.tenant_id()))
+        .filter(|it| [&it.id, &it.version, &it.state].iter().any(|it| it.contains(cx.search())));
+    let page = cx.unpaged(items.collect())?;
+    Ok(page.map(|items| v1::RolloutList { items, next_cursor: String::new() }))
 }
 
-pub fn render(
-    source: Source<'_>,
-    tenant: TenantId,
-    id: RolloutId,
-) -> Result<Rendered<v1::Rollout>, Problem> {
-    let rollout =
-        source.tenant(tenant).and_then(|it| it.rollout(id)).ok_or_else(rollout_unknown)?;
-    let tenant = source.context.tenants.get(&tenant).ok_or_else(rollout_unknown)?;
+pub fn render(source: Source<'_>, id: RolloutId) -> Result<Rendered<v1::Rollout>, Problem> {
+    let rollout = source.tenant().and_then(|it| it.rollout(id)).ok_or_else(rollout_unknown)?;
+    let tenant = source.tenant_in_context().ok_or_else(rollout_unknown)?;
     Ok(Rendered { body: rollout.to_proto(source.context, tenant), revision: rollout.revision.0 })
 }
 
-pub fn get(
-    head: &Head<State>,
-    tenant: &TenantState,
-    id: &str,
-) -> Result<Output<v1::Rollout>, Problem> {
-    Ok(render(Source::of(head), tenant.record.id, RolloutId::of(id))?.read(head))
+pub async fn get(Call { cx, path, .. }: Call<op::RolloutGet>) -> Reply<v1::Rollout> {
+    let rollout = render(cx.source(&cx.head), RolloutId::of(&path.rollout))?;
+    Ok(cx.read(rollout.body).revision(rollout.revision))
 }
 
 pub async fn create(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    mut request: v1::RolloutCreateRequest,
-) -> Result<Output<v1::Rollout>, Problem> {
-    app.require_level(LEVEL_8)?;
+    Call { cx, body: mut request, .. }: Call<op::RolloutCreate>,
+) -> Reply<v1::Rollout> {
+    cx.app.require_level(LEVEL_8)?;
     check_node_count(request.nodes.len())?;
-    let nodes = node::find_ids(tenant, &std::mem::take(&mut request.nodes))?;
-    request.version = packaged_version(app, &request.version).await?;
-    let (tenant, id) = (tenant.record.id, RolloutId(uuid_sorted(now_ms())));
-    write(app, caller, tenant, id, RolloutCommand::Create { tenant, id, nodes, request }).await
+    let nodes = node::find_ids(cx.tenant()?, &std::mem::take(&mut request.nodes))?;
+    request.version = packaged_version(&cx.app, &request.version).await?;
+    let tenant = cx.tenant_id();
+    let id = RolloutId(uuid_sorted(now_ms()));
+    write(&cx, id, RolloutCommand::Create { tenant, id, nodes, request }).await
 }
 
-pub async fn cancel(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    id: &str,
-) -> Result<Output<v1::Rollout>, Problem> {
-    app.require_level(LEVEL_8)?;
-    let (tenant, id) = (tenant.record.id, RolloutId::of(id));
-    write(app, caller, tenant, id, RolloutCommand::Cancel { tenant, id }).await
+pub async fn cancel(Call { cx, path, .. }: Call<op::RolloutCancel>) -> Reply<v1::Rollout> {
+    cx.app.require_level(LEVEL_8)?;
+    let id = RolloutId::of(&path.rollout);
+    write(&cx, id, RolloutCommand::Cancel { tenant: cx.tenant_id(), id }).await
 }
 
-async fn write(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    id: RolloutId,
-    command: RolloutCommand,
-) -> Result<Output<v1::Rollout>, Problem> {
-    let response = app.write(caller, Command::Rollout(command)).await?;
-    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
+async fn write(cx: &CallContext, id: RolloutId, command: RolloutCommand) -> Reply<v1::Rollout> {
+    let response = cx.app.write(cx.caller()?, Command::Rollout(command)).await?;
+    Ok(render(cx.source(&cx.app.log.head()), id)?.written(&cx.app, &response, id))
 }
 
 /// Machines download their package from a controller, so its version is the only possible target.

@@ -1,7 +1,7 @@
 //! The leader's job that approves advertised routes by the policy's `autoApprovers`.
 
 use crate::service::App;
-use crate::service::policy::checked_write::write_as_system;
+use crate::service::write::write_as_system;
 use cvlan_core::id::RouteId;
 use cvlan_core::route::RouteCommand;
 use cvlan_core::route::auto_approval::offers_to_approve;

@@ -4,87 +4,63 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::gateway::hosted_gateway;
-use crate::service::list::Params;
-use crate::service::render::{Rendered, Source};
-use crate::service::{App, Caller, Output, vrouter};
+use crate::service::{App, vrouter};
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::id::{CvlanId, RouteId, SiteId, TenantId, VRouterId};
 use cvlan_core::rules::GATEWAYS_LEVEL;
 use cvlan_core::site::{SiteCommand, secret_check, site_unknown};
 use cvlan_core::state::TenantState;
 use cvlan_core::{Command, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// Lists a tenant's sites, sorted by name.
-pub fn list(
-    head: &Head<State>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<v1::SiteList>, Problem> {
-    let q = params.get("q").unwrap_or_default();
-    let mut items: Vec<_> = tenant.sites.values().map(|site| site.to_proto(&head.state)).collect();
-    items.retain(|site| {
-        [&site.name, &site.network, &site.remote].iter().any(|text| text.contains(q))
-    });
+pub async fn list(Call { cx, .. }: Call<op::SiteList>) -> Reply<v1::SiteList> {
+    let sites = cx.tenant()?.sites.values();
+    let mut items: Vec<_> = sites.map(|site| site.to_proto(&cx.head.state)).collect();
+    items
+        .retain(|it| [&it.name, &it.network, &it.remote].iter().any(|it| it.contains(cx.search())));
     items.sort_by(|a, b| a.name.cmp(&b.name));
-    let total = items.len() as u64;
-    items.truncate(params.limit()?);
-    Ok(Output { total: Some(total), ..Output::read(head, v1::SiteList { items }) })
+    Ok(cx.unpaged(items)?.map(|items| v1::SiteList { items }))
 }
 
-pub fn render(
-    source: Source<'_>,
-    tenant: TenantId,
-    id: SiteId,
-) -> Result<Rendered<v1::Site>, Problem> {
-    let site = source.tenant(tenant).and_then(|it| it.sites.get(&id)).ok_or_else(site_unknown)?;
-    Ok(Rendered { body: site.to_proto(source.context), revision: site.revision.0 })
+impl Collection for v1::Site {
+    type Id = SiteId;
+    const LEVEL: u32 = GATEWAYS_LEVEL;
+
+    fn find(cx: &CallContext, name: &str) -> Result<SiteId, Problem> {
+        Ok(cx.tenant()?.site_find(name).ok_or_else(site_unknown)?.id)
+    }
+
+    fn render(source: Source<'_>, id: SiteId) -> Result<Rendered<Self>, Problem> {
+        let site = source.tenant().and_then(|it| it.sites.get(&id)).ok_or_else(site_unknown)?;
+        Ok(Rendered { body: site.to_proto(source.context), revision: site.revision.0 })
+    }
+
+    fn delete_command(tenant: TenantId, id: SiteId) -> Command {
+        Command::Site(SiteCommand::Delete { tenant, id })
+    }
 }
 
-/// Gets a site by id or name.
-pub fn get(
-    head: &Head<State>,
-    tenant: &TenantState,
-    name: &str,
-) -> Result<Output<v1::Site>, Problem> {
-    let site = tenant.site_find(name).ok_or_else(site_unknown)?;
-    Ok(render(Source::of(head), tenant.record.id, site.id)?.read(head))
-}
-
-pub async fn create(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    mut request: v1::SiteCreateRequest,
-) -> Result<Output<v1::Site>, Problem> {
-    app.require_level(GATEWAYS_LEVEL)?;
+pub async fn create(Call { cx, body: mut request, .. }: Call<op::SiteCreate>) -> Reply<v1::Site> {
+    cx.app.require_level(GATEWAYS_LEVEL)?;
     let secret = std::mem::take(&mut request.secret);
     secret_check(&secret)?;
-    let cluster = &app.security.cluster_keys.require()?.cluster;
+    let cluster = &cx.app.security.cluster_keys.require()?.cluster;
     let secret = cluster.seal(purpose::SITE_SECRET, bytes(), secret.as_bytes());
     let secret = secret.map_err(Problem::internal)?;
-    request.cvlan = tenant.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?.record.id.text();
-    let (tenant, id) = (tenant.record.id, SiteId(uuid_sorted(now_ms())));
+    request.cvlan =
+        cx.tenant()?.cvlan_find(&request.cvlan).ok_or_else(cvlan_unknown)?.record.id.text();
+    let tenant = cx.tenant_id();
+    let id = SiteId(uuid_sorted(now_ms()));
     let route = RouteId(uuid_sorted(now_ms()));
     let command = SiteCommand::Create { tenant, id, route, request, secret };
-    let response = app.write(caller, Command::Site(command)).await?;
-    Ok(render(Source::of(&app.log.head()), tenant, id)?.written(app, &response))
-}
-
-pub async fn delete(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    app.require_level(GATEWAYS_LEVEL)?;
-    let (tenant, id) = (tenant.record.id, tenant.site_find(name).ok_or_else(site_unknown)?.id);
-    let response = app.write(caller, Command::Site(SiteCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&response, ()))
+    cx.write_resource(id, Command::Site(command)).await
 }
 
 /// Returns a gateway's sites as sent to its vrouter. Requires the cluster keys, to open the

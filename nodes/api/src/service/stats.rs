@@ -2,18 +2,22 @@
 //! it is stopped.
 
 use crate::base::problem::Problem;
-use crate::service::{App, Output};
+use crate::service::Output;
+use crate::service::call::{Call, Reply};
+use cvlan_core::Rules;
 use cvlan_core::id::Seq;
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::timestamp;
-use cvlan_core::{Rules, State};
+use cvlan_operations as op;
 use cvlan_proto::v1::{LogSink, LogSnapshot, LogStats};
-use cvlan_raft::{Head, HistoryError, LogStore};
+use cvlan_raft::{HistoryError, LogStore};
 use std::io;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-pub async fn stats(app: &App, head: &Head<State>) -> Result<Output<LogStats>, Problem> {
+pub async fn stats(Call { cx, .. }: Call<op::LogStatsGet>) -> Reply<LogStats> {
+    let app = &cx.app;
+    let head = &cx.head;
     let raft = app.log.status();
     // The first event may be trimmed before it is read.
     let first = match app.log.history(Seq(raft.history_from), 1).await {

@@ -1,25 +1,25 @@
 //! The cluster and its log: status, checkpoints, verification.
 
 use crate::base::problem::Problem;
-use crate::service::{App, Caller, Output, warnings};
+use crate::service::call::{Call, Reply};
+use crate::service::{Output, warnings};
 use cvlan_core::gateway::offline_vpp::offline_vpp_warnings;
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::origin;
 use cvlan_core::machine::SystemFact;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, State, version};
+use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_raft::liveness;
 use cvlan_raft::{Head, Role, VerifyError};
 use http::StatusCode;
-use std::sync::Arc;
 use std::time::Instant;
 
 /// Returns the cluster status as this controller sees it.
-pub async fn status(
-    app: &App,
-    head: &Arc<Head<State>>,
-) -> Result<Output<v1::ClusterStatus>, Problem> {
+pub async fn status(Call { cx, .. }: Call<op::ClusterGet>) -> Reply<v1::ClusterStatus> {
+    let app = &cx.app;
+    let head = &cx.head;
     let failing_tests = super::policy::findings::cluster_warnings(
         &app.policy_findings,
         &app.analyses,
@@ -76,30 +76,30 @@ pub async fn status(
 }
 
 /// Lists the latest completed checkpoints, newest first, with their locally stored signed notes.
-pub async fn checkpoints(app: &App, head: &Head<State>) -> Output<v1::CheckpointList> {
-    let mut items: Vec<_> = head.state.system.checkpoints.iter().rev().cloned().collect();
+pub async fn checkpoints(Call { cx, .. }: Call<op::CheckpointList>) -> Reply<v1::CheckpointList> {
+    let mut items: Vec<_> = cx.head.state.system.checkpoints.iter().rev().cloned().collect();
     for item in &mut items {
-        let stored = app.peers.tree_head_signer.stored_note(Seq(item.seq)).await;
+        let stored = cx.app.peers.tree_head_signer.stored_note(Seq(item.seq)).await;
         // A note from another epoch has a different origin.
-        let text = format!("{}\n{}\n", origin(head.epoch), item.seq);
+        let text = format!("{}\n{}\n", origin(cx.head.epoch), item.seq);
         item.note = stored
             .filter(|n| n.text().starts_with(&text))
             .map(|note| note.to_string())
             .unwrap_or_default();
     }
-    Output::read(head, v1::CheckpointList { items })
+    Ok(cx.read(v1::CheckpointList { items }))
 }
 
 /// Opens a checkpoint on behalf of the caller and waits until it is attested. Only the leader can
 /// record the caller: a controller that has just lost leadership asks the new leader to open one
 /// without an actor.
 pub async fn checkpoint(
-    app: &App,
-    caller: &Caller,
-) -> Result<Output<v1::CheckpointRecord>, Problem> {
+    Call { cx, .. }: Call<op::CheckpointCreate>,
+) -> Reply<v1::CheckpointRecord> {
+    let app = &cx.app;
     let attested = if app.log.is_leader() {
         let open = Command::System(SystemCommand::Fact(SystemFact::CheckpointOpened));
-        let opened = app.write(caller, open).await?;
+        let opened = app.write(cx.caller()?, open).await?;
         app.log.attest(opened.checkpoint).await?
     } else {
         app.log.checkpoint().await?
@@ -114,15 +114,15 @@ pub async fn checkpoint(
 }
 
 /// Replays the retained log and compares the result with every checkpoint in it.
-pub async fn verify(app: &App) -> Result<Output<v1::LogVerification>, Problem> {
+pub async fn verify(Call { cx, .. }: Call<op::LogVerify>) -> Reply<v1::LogVerification> {
     let busy = |_| {
         let detail = "this controller is already verifying its log, which needs a second copy of the \
              state; try again later";
         Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "busy", detail, 5)
     };
-    let _permit = app.quotas.verifying.try_acquire().map_err(busy)?;
-    let (started, head) = (Instant::now(), app.log.head());
-    let report = match app.log.log_verify(Some(head.seq)).await {
+    let _permit = cx.app.quotas.verifying.try_acquire().map_err(busy)?;
+    let (started, head) = (Instant::now(), cx.app.log.head());
+    let report = match cx.app.log.log_verify(Some(head.seq)).await {
         Ok(report) => report,
         Err(e @ VerifyError::Entry { .. }) => {
             let millis = started.elapsed().as_millis() as u64;

@@ -6,17 +6,16 @@ use crate::base::random::uuid;
 use crate::base::urls::is_local;
 use crate::security::cluster_keys::purpose;
 use crate::service::apps;
-use crate::service::list::ListRequest;
-use crate::service::read_time::ReadTime;
-use crate::service::render::{Rendered, Source};
+use crate::service::call::{Call, Reply};
+use crate::service::collection::{Rendered, Source};
 use crate::service::{App, Caller, Output, creator};
-use cvlan_core::id::{KeyId, TenantId, TokenId};
+use cvlan_core::id::{KeyId, TokenId};
 use cvlan_core::install_command::{SCRIPT, install_command};
 use cvlan_core::state::TenantState;
 use cvlan_core::token::{Token, TokenCommand, token_sign, token_unknown};
-use cvlan_core::{Actor, Command, Meta, State};
+use cvlan_core::{Actor, Command, Meta};
+use cvlan_operations as op;
 use cvlan_proto::v1::{self, TokenClaims};
-use cvlan_raft::Head;
 use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,16 +27,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 const SWEEP_BATCH_MAX: usize = 1_000;
 
 /// Lists a page of the tenant's tokens.
-pub async fn list(
-    app: &App,
-    tenant: &TenantState,
-    list_params: &ListRequest,
-) -> Result<Output<v1::TokenList>, Problem> {
-    let (tenant, query) = (tenant.record.id, list_params.query(Some(tenant))?);
-    let mut page = app.page(list_params, move |v| v.tokens(tenant, &query)).await?;
+pub async fn list(Call { cx, .. }: Call<op::TokenList>) -> Reply<v1::TokenList> {
+    let list_params = &cx.list_request();
+    let tenant = cx.tenant_id();
+    let query = list_params.query(Some(cx.tenant()?))?;
+    let mut page = cx.app.page(list_params, move |v| v.tokens(tenant, &query)).await?;
     let ids = page.body.items.iter().map(|token| TokenId::of(&token.id).0);
-    let head = list_params.head(app);
-    let creators = creator::of(app, &head.state, list_params.tenant, ids).await?;
+    let head = list_params.head(&cx.app);
+    let creators = creator::of(&cx.app, &head.state, list_params.tenant, ids).await?;
     let tenant = head.state.tenants.get(&tenant);
     for token in &mut page.body.items {
         if let Some(tenant) = tenant
@@ -58,16 +55,13 @@ fn find<'a>(tenant: &'a TenantState, id: &str) -> Result<&'a Token, Problem> {
 /// The response to a creation by `actor`, without the secret.
 pub fn render_created(
     source: Source<'_>,
-    time: ReadTime,
     actor: &Actor,
-    tenant: TenantId,
     id: TokenId,
 ) -> Result<Rendered<v1::TokenCreateResponse>, Problem> {
-    let token =
-        source.tenant(tenant).and_then(|it| it.tokens.get(&id)).ok_or_else(token_unknown)?;
+    let token = source.tenant().and_then(|it| it.tokens.get(&id)).ok_or_else(token_unknown)?;
     let created_by = creator::from_actor(actor);
     let body = v1::TokenCreateResponse {
-        token: Some(v1::Token { created_by, ..token.to_proto(time.clock_ms()) }),
+        token: Some(v1::Token { created_by, ..token.to_proto(source.time.clock_ms()) }),
         shown_once: true,
         ..Default::default()
     };
@@ -75,17 +69,13 @@ pub fn render_created(
 }
 
 /// Gets a token by ID.
-pub async fn get(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    tenant: &TenantState,
-    id: &str,
-) -> Result<Output<v1::Token>, Problem> {
-    let token = find(tenant, id)?;
-    let created_by = creator::of_one(app, &head.state, tenant.record.id, Some(token.id.0)).await;
-    let body = v1::Token { created_by, ..tenant.token_proto(token, time.clock_ms()) };
-    Ok(Output::read(head, body).revision(token.revision.0))
+pub async fn get(Call { cx, path, .. }: Call<op::TokenGet>) -> Reply<v1::Token> {
+    let tenant = cx.tenant()?;
+    let token = find(tenant, &path.token)?;
+    let created_by =
+        creator::of_one(&cx.app, &cx.head.state, tenant.record.id, Some(token.id.0)).await;
+    let body = v1::Token { created_by, ..tenant.token_proto(token, cx.read_time().clock_ms()) };
+    Ok(cx.read(body).revision(token.revision.0))
 }
 
 /// The tenant's signing key that the controllers hold.
@@ -131,8 +121,14 @@ impl TokenSigner {
     }
 }
 
-/// Creates a token and returns it with its secret.
 pub async fn create(
+    Call { cx, body, .. }: Call<op::TokenCreate>,
+) -> Reply<v1::TokenCreateResponse> {
+    issue(&cx.app, cx.caller()?, cx.tenant()?, body).await
+}
+
+/// Creates a token and returns it with its secret.
+pub(super) async fn issue(
     app: &App,
     caller: &Caller,
     tenant_state: &TenantState,
@@ -163,9 +159,8 @@ pub async fn create(
         format!("tailscale up --login-server {} --auth-key {secret}", apps::login_server(app))
     });
     let install_line = command_for_install(app, &secret, &urls).await;
-    let created =
-        render_created(Source::of(&head), ReadTime::Present, &caller.actor(), tenant, id)?;
-    Ok(created.written(app, &response).map(|body| v1::TokenCreateResponse {
+    let created = render_created(Source::of(app, &head, tenant), &caller.actor(), id)?;
+    Ok(created.written(app, &response, id).map(|body| v1::TokenCreateResponse {
         install_line,
         secret,
         app_command,
@@ -185,15 +180,9 @@ async fn command_for_install(app: &App, secret: &str, urls: &[String]) -> String
 }
 
 /// Revokes a token. Nodes that enrolled with it are not affected.
-pub async fn delete(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    id: &str,
-) -> Result<Output<()>, Problem> {
-    let (tenant, id) = (tenant.record.id, find(tenant, id)?.id);
-    let response = app.write(caller, Command::Token(TokenCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&response, ()))
+pub async fn delete(Call { cx, path, .. }: Call<op::TokenDelete>) -> Reply {
+    let id = find(cx.tenant()?, &path.token)?.id;
+    cx.write(Command::Token(TokenCommand::Delete { tenant: cx.tenant_id(), id })).await
 }
 
 /// Deletes tokens that expired long before `now_ms`, with their records of the machines that they

@@ -13,8 +13,9 @@ use crate::security::auth::totp::{
     SECRET_LEN, base32_encode, code_hash, matching_step, new_recovery_code, parse_secret,
 };
 use crate::security::cluster_keys::purpose;
+use crate::service::call::{Call, Reply};
 use crate::service::{App, Caller, Output, user};
-use cvlan_core::id::{Seq, SessionId, TenantId, UserId};
+use cvlan_core::id::{Seq, SessionId, UserId};
 use cvlan_core::rules::{LEVEL_8, timestamp};
 use cvlan_core::totp::{
     RECOVERY_CODES, TotpCommand, VerifiedCode, check_enrolment, code_invalid, not_enabled,
@@ -22,8 +23,8 @@ use cvlan_core::totp::{
 };
 use cvlan_core::user::User;
 use cvlan_core::{Actor, Command, Meta, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::IpAddr;
@@ -34,6 +35,11 @@ use std::time::Duration;
 const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval for recording recovery codes that were accepted without a leader.
 const RECORD_INTERVAL: Duration = Duration::from_secs(2);
+
+pub async fn log_in(Call { cx, body, .. }: Call<op::AuthLogin>) -> Reply<v1::LoginResponse> {
+    let response = login(&cx.app, body, cx.source).await?;
+    Ok(Output::read(&cx.app.log.head(), response))
+}
 
 /// Exchanges a password, and a code if the user has a factor, for a session. No other function
 /// turns a password into a session.
@@ -122,43 +128,41 @@ fn as_forbidden(mut problem: Problem) -> Problem {
     problem
 }
 
-pub fn status(head: &Head<State>, caller: &Caller) -> Result<Output<v1::TotpStatus>, Problem> {
-    let user = caller.session.user()?;
+pub async fn status(Call { cx, .. }: Call<op::AccountTotpGet>) -> Reply<v1::TotpStatus> {
+    let user = cx.caller()?.session.user()?;
     let factor = user.totp.as_deref();
     let body = v1::TotpStatus {
         enabled: factor.is_some(),
-        required: head.state.requires_totp(user),
+        required: cx.head.state.requires_totp(user),
         recovery_codes_left: factor.map_or(0, |it| it.recovery_codes_left()),
         enabled_at: factor.map(|it| timestamp(it.enabled_ms)),
     };
-    Ok(Output::read(head, body))
+    Ok(cx.read(body))
 }
 
 /// Generates a secret for [`enable`]. Nothing is stored.
-pub fn new_secret(
-    app: &App,
-    head: &Head<State>,
-    caller: &Caller,
-) -> Result<Output<v1::TotpSecret>, Problem> {
-    let user = caller.session.user()?;
-    app.require_level(LEVEL_8)?;
+pub async fn new_secret(
+    Call { cx, .. }: Call<op::AccountTotpSecretCreate>,
+) -> Reply<v1::TotpSecret> {
+    let user = cx.caller()?.session.user()?;
+    cx.app.require_level(LEVEL_8)?;
     check_enrolment(user)?;
-    let account = match head.state.tenants.get(&user.tenant) {
+    let account = match cx.head.state.tenants.get(&user.tenant) {
         Some(tenant) => format!("{} ({})", user.name, tenant.record.slug),
         None => user.name.to_string(),
     };
     let account = utf8_percent_encode(&account, NON_ALPHANUMERIC);
     let secret = base32_encode(&bytes::<SECRET_LEN>());
     let uri = format!("otpauth://totp/CVLAN:{account}?secret={secret}&issuer=CVLAN");
-    Ok(Output::read(head, v1::TotpSecret { secret, uri }))
+    Ok(cx.read(v1::TotpSecret { secret, uri }))
 }
 
 /// Enrols the caller, and ends the caller's other sessions.
 pub async fn enable(
-    app: &App,
-    caller: &Caller,
-    body: v1::TotpEnableRequest,
-) -> Result<Output<v1::TotpEnableResponse>, Problem> {
+    Call { cx, body, .. }: Call<op::AccountTotpEnable>,
+) -> Reply<v1::TotpEnableResponse> {
+    let app = &cx.app;
+    let caller = cx.caller()?;
     let user = caller.session.user()?;
     app.require_level(LEVEL_8)?;
     check_enrolment(user)?;
@@ -186,34 +190,26 @@ pub async fn enable(
 }
 
 /// Removes the caller's own factor, and ends the caller's sessions.
-pub async fn disable(
-    app: &App,
-    caller: &Caller,
-    body: v1::TotpDisableRequest,
-) -> Result<Output<()>, Problem> {
+pub async fn disable(Call { cx, body, .. }: Call<op::AccountTotpDisable>) -> Reply {
+    let caller = cx.caller()?;
     let user = caller.session.user()?;
     user.totp.as_ref().ok_or_else(|| not_enabled(user))?;
-    user::confirm_password(app, user, body.password).await?;
-    consume_code(app, user, &body.code, caller.source).await.map_err(as_forbidden)?;
+    user::confirm_password(&cx.app, user, body.password).await?;
+    consume_code(&cx.app, user, &body.code, caller.source).await.map_err(as_forbidden)?;
     let caller = Caller { if_revision: Some(user.revision.0), ..caller.clone() };
-    write_removal(app, &caller, user.id).await
+    write_removal(&cx.app, &caller, user.id).await
 }
 
 /// Removes another user's factor, and ends that user's sessions.
-pub async fn reset(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    let id = user::find(&head.state, tenant, name)?.id;
-    if caller.session.user()?.id == id {
+pub async fn reset(Call { cx, path, .. }: Call<op::UserTotpReset>) -> Reply {
+    let tenant = cx.tenant_id();
+    let id = user::find(&cx.head.state, tenant, &path.user)?.id;
+    if cx.caller()?.session.user()?.id == id {
         let detail =
             "removing your own factor needs your password and a code; use `cvlanctl totp disable`";
         return Err(Problem::new(StatusCode::CONFLICT, "totp_own_factor", detail));
     }
-    write_removal(app, caller, id).await
+    write_removal(&cx.app, cx.caller()?, id).await
 }
 
 async fn write_removal(app: &App, caller: &Caller, user: UserId) -> Result<Output<()>, Problem> {
@@ -223,18 +219,15 @@ async fn write_removal(app: &App, caller: &Caller, user: UserId) -> Result<Outpu
 }
 
 /// A nil tenant selects the global users.
-pub fn requirement(head: &Head<State>, tenant: TenantId) -> Output<v1::TotpRequirement> {
-    Output::read(head, v1::TotpRequirement { roles: required_roles(&head.state, tenant) })
+pub async fn requirement(
+    Call { cx, .. }: Call<op::TotpRequirementGet>,
+) -> Reply<v1::TotpRequirement> {
+    Ok(cx.read(v1::TotpRequirement { roles: required_roles(&cx.head.state, cx.tenant_id()) }))
 }
 
-pub async fn require(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    body: v1::TotpRequirement,
-) -> Result<Output<()>, Problem> {
-    app.require_level(LEVEL_8)?;
+pub async fn require(Call { cx, body, .. }: Call<op::TotpRequirementSet>) -> Reply {
+    let tenant = cx.tenant_id();
+    cx.app.require_level(LEVEL_8)?;
     let command = TotpCommand::Require { tenant, roles: body.roles };
-    let response = app.write(caller, Command::Totp(command)).await?;
-    Ok(app.written(&response, ()))
+    cx.write(Command::Totp(command)).await
 }

@@ -12,9 +12,8 @@ use crate::security::auth::external_jwt::{
 use crate::security::auth::jwt::ACCESS_LIFETIME_S;
 use crate::security::auth::{Principal, Session};
 use crate::security::oidc::{IssuerConfig, TokenSource, VerifyFailure};
-use crate::service::list::Params;
-use crate::service::read_time::ReadTime;
-use crate::service::render::{Rendered, Source};
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::{App, Caller, Output, api_key, token};
 use cvlan_core::api_key::{ApiKey, ApiKeyCommand};
 use cvlan_core::id::{ApiKeyId, TenantId};
@@ -26,17 +25,18 @@ use cvlan_core::trust::{
     audience, check_customer_claim, trust_invalid, trust_to_proto, trust_unknown,
 };
 use cvlan_core::{Command, State};
+use cvlan_operations as op;
 use cvlan_proto::v1::{self, TrustTerms};
-use cvlan_raft::Head;
 use serde_json::Value;
 use std::sync::Arc;
 
 const ACCESS_TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:access_token";
 const REGISTRATION_TOKEN_TYPE: &str = "urn:cvlan:token-type:registration";
 
-fn to_proto(app: &App, state: &State, time: ReadTime, key: &ApiKey) -> Option<v1::Trust> {
-    let trust = trust_to_proto(state, key)?;
-    let v1::ApiKey { created_by, last_used_at, .. } = api_key::key_to_proto(app, state, time, key);
+fn to_proto(Source { app, context, time, .. }: Source<'_>, key: &ApiKey) -> Option<v1::Trust> {
+    let trust = trust_to_proto(context, key)?;
+    let v1::ApiKey { created_by, last_used_at, .. } =
+        api_key::key_to_proto(app, context, time, key);
     Some(v1::Trust { created_by, last_used_at, ..trust })
 }
 
@@ -44,58 +44,39 @@ fn find<'s>(state: &'s State, tenant: TenantId, name: &str) -> Option<&'s Arc<Ap
     state.api_keys.find(tenant, name).filter(|key| key.trust.is_some())
 }
 
-pub fn list(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    tenant: TenantId,
-    params: &Params,
-) -> Result<Output<v1::TrustList>, Problem> {
-    let q = params.get("q").unwrap_or_default();
-    let keys = head.state.api_keys.of(tenant).filter(|key| key.name.contains(q));
-    let mut items: Vec<_> = keys.filter_map(|key| to_proto(app, &head.state, time, key)).collect();
-    let total = Some(items.len() as u64);
-    items.truncate(params.limit()?);
-    Ok(Output { total, ..Output::read(head, v1::TrustList { items }) })
+pub async fn list(Call { cx, .. }: Call<op::TrustList>) -> Reply<v1::TrustList> {
+    let keys = cx.head.state.api_keys.of(cx.tenant_id()).filter(|it| it.name.contains(cx.search()));
+    let items = keys.filter_map(|key| to_proto(cx.source(&cx.head), key)).collect();
+    Ok(cx.unpaged(items)?.map(|items| v1::TrustList { items }))
 }
 
-pub fn render(
-    app: &App,
-    source: Source<'_>,
-    time: ReadTime,
-    id: ApiKeyId,
-) -> Result<Rendered<v1::Trust>, Problem> {
-    let key = source.state.api_keys.get(id).ok_or_else(trust_unknown)?;
-    let body = to_proto(app, source.context, time, key).ok_or_else(trust_unknown)?;
-    Ok(Rendered { body, revision: key.revision.0 })
+impl Collection for v1::Trust {
+    type Id = ApiKeyId;
+
+    fn find(cx: &CallContext, name: &str) -> Result<ApiKeyId, Problem> {
+        Ok(find(&cx.head.state, cx.tenant_id(), name).ok_or_else(trust_unknown)?.id)
+    }
+
+    fn render(source: Source<'_>, id: ApiKeyId) -> Result<Rendered<Self>, Problem> {
+        let key = source.state.api_keys.get(id).ok_or_else(trust_unknown)?;
+        Ok(Rendered {
+            body: to_proto(source, key).ok_or_else(trust_unknown)?,
+            revision: key.revision.0,
+        })
+    }
+
+    fn delete_command(tenant: TenantId, id: ApiKeyId) -> Command {
+        Command::ApiKey(ApiKeyCommand::Delete { tenant, id })
+    }
 }
 
-/// Gets a trust by ID or name.
-pub fn get(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<v1::Trust>, Problem> {
-    let key = find(&head.state, tenant, name).ok_or_else(trust_unknown)?;
-    Ok(render(app, Source::of(head), time, key.id)?.read(head))
-}
-
-pub async fn create(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    request: v1::TrustCreateRequest,
-) -> Result<Output<v1::Trust>, Problem> {
-    app.require_level(if request.scopes.is_some() { LEVEL_9 } else { LEVEL_8 })?;
+pub async fn create(Call { cx, body: request, .. }: Call<op::TrustCreate>) -> Reply<v1::Trust> {
+    let tenant = cx.tenant_id();
+    cx.app.require_level(if request.scopes.is_some() { LEVEL_9 } else { LEVEL_8 })?;
     check_jwks(&request.jwks)?;
     let id = ApiKeyId(uuid_sorted(now_ms()));
     let command = ApiKeyCommand::CreateTrust { tenant, id, request };
-    let response = app.write(caller, Command::ApiKey(command)).await?;
-    let trust = get(app, &app.log.head(), ReadTime::Present, tenant, &id.text())?.body;
-    let revision = trust.revision;
-    Ok(app.written(&response, trust).revision(revision))
+    cx.write_resource(id, Command::ApiKey(command)).await
 }
 
 /// The log is readable by auditors and must never receive a private or symmetric key.
@@ -109,18 +90,6 @@ fn check_jwks(jwks: &str) -> Result<(), Problem> {
     let detail = "the keys must be a JWK Set with a public signing key and without private keys, \
                   such as the output of `kubectl get --raw /openid/v1/jwks`";
     Err(trust_invalid(detail).into())
-}
-
-/// Deletes a trust, which ends its sessions.
-pub async fn delete(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    find(&head.state, tenant, name).ok_or_else(trust_unknown)?;
-    api_key::delete(app, caller, head, tenant, name).await
 }
 
 /// Makes a claim's value fit a note or a refusal.
@@ -164,17 +133,16 @@ fn exchange_refused() -> Problem {
     Problem::unauthorized("exchange_refused", detail)
 }
 
-/// Exchanges a JWT. `caller_of` adds the request's metadata to the trust's session.
+/// Exchanges a JWT.
 pub async fn exchange(
-    app: &App,
-    request: v1::ExchangeRequest,
-    caller_of: impl FnOnce(Session) -> Caller,
-) -> Result<Output<v1::ExchangeResponse>, Problem> {
+    Call { cx, body: request, .. }: Call<op::AuthExchange>,
+) -> Reply<v1::ExchangeResponse> {
+    let app = &cx.app;
     let head = app.log.head();
     let tenant = head.state.tenant_find(&request.tenant).ok_or_else(exchange_refused)?;
     let key = find(&head.state, tenant.record.id, &request.trust).ok_or_else(exchange_refused)?;
     let terms = key.trust.as_deref().ok_or_else(exchange_refused)?;
-    let caller = caller_of(Session {
+    let caller = cx.caller_of(Session {
         principal: Principal::ApiKey(key.clone()),
         sid: String::new(),
         expires_s: 0,
@@ -267,7 +235,7 @@ async fn issue(
             ephemeral: terms.ephemeral,
             ..v1::TokenCreateRequest::default()
         };
-        let created = token::create(app, caller, tenant, request).await?;
+        let created = token::issue(app, caller, tenant, request).await?;
         (created.map(|created| created.secret), REGISTRATION_TOKEN_TYPE, "N_A")
     };
     app.security.auth.api_key_uses.record_use(key.id, now_ms());

@@ -7,8 +7,8 @@ use crate::cluster::bootstrap::remove_if_password_changed;
 use crate::security::auth::Principal;
 use crate::security::auth::jwt::{REFRESH_LIFETIME_S, SESSION_LIFETIME_MAX_S};
 use crate::security::key_files::BOOTSTRAP;
-use crate::service::list::ListRequest;
-use crate::service::render::{Rendered, Source};
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::{App, Caller, Output, creator, user_details};
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
 use cvlan_core::rules::LEVEL_9;
@@ -17,20 +17,18 @@ use cvlan_core::user::{
     PASSWORD_MAX, REVOCATION_RETENTION_MS, User, UserCommand, check_local, password_check,
 };
 use cvlan_core::{Command, Rejection, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use std::sync::Arc;
 
 /// Lists a page of a tenant's users; a nil tenant selects the global users.
-pub async fn list(
-    app: &App,
-    tenant: TenantId,
-    list_params: &ListRequest,
-) -> Result<Output<v1::UserList>, Problem> {
+pub async fn list(Call { cx, .. }: Call<op::UserList>) -> Reply<v1::UserList> {
+    let tenant = cx.tenant_id();
+    let list_params = &cx.list_request();
     let query = list_params.query(None)?;
-    let mut page = app.page(list_params, move |v| v.users(tenant, &query)).await?;
+    let mut page = cx.app.page(list_params, move |v| v.users(tenant, &query)).await?;
     // The view has neither identities nor the status.
-    let head = list_params.head(app);
+    let head = list_params.head(&cx.app);
     for item in &mut page.body.items {
         if let Some(user) = head.state.users.get(&UserId::of(&item.id)) {
             item.totp = user.totp.is_some().then_some(true);
@@ -43,7 +41,7 @@ pub async fn list(
         && let Some(tenant) = head.state.tenants.get(&tenant)
     {
         user_details::add_groups(tenant, &mut page.body.items);
-        user_details::add_last_logins(app, &head.state, list_params.time, &mut page.body.items);
+        user_details::add_last_logins(&cx.app, &head.state, list_params.time, &mut page.body.items);
     }
     Ok(page.map(|p| v1::UserList { items: p.items, next_cursor: p.next_cursor }))
 }
@@ -64,77 +62,62 @@ Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail)
     Ok(found.ok_or_else(user_not_found)?)
 }
 
-pub fn render(source: Source<'_>, id: UserId) -> Result<Rendered<v1::User>, Problem> {
-    let user = source.state.users.get(&id).ok_or_else(user_not_found)?;
-    Ok(Rendered { body: user.to_proto_in(source.state), revision: user.revision.0 })
+impl Collection for v1::User {
+    type Id = UserId;
+
+    fn find(cx: &CallContext, name: &str) -> Result<UserId, Problem> {
+        Ok(find(&cx.head.state, cx.tenant_id(), name)?.id)
+    }
+
+    fn render(source: Source<'_>, id: UserId) -> Result<Rendered<Self>, Problem> {
+        let user = source.state.users.get(&id).ok_or_else(user_not_found)?;
+        Ok(Rendered { body: user.to_proto_in(source.state), revision: user.revision.0 })
+    }
+
+    fn delete_command(tenant: TenantId, id: UserId) -> Command {
+        Command::User(UserCommand::Delete { tenant, id })
+    }
 }
 
-/// Gets a user by ID or login name.
-pub fn get(head: &Head<State>, tenant: TenantId, name: &str) -> Result<Output<v1::User>, Problem> {
-    let user = find(&head.state, tenant, name)?;
-    Ok(render(Source::of(head), user.id)?.read(head))
-}
-
-pub async fn create(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    body: v1::UserCreateRequest,
-) -> Result<Output<v1::User>, Problem> {
+pub async fn create(Call { cx, body, .. }: Call<op::UserCreate>) -> Reply<v1::User> {
+    let tenant = cx.tenant_id();
     password_check(&body.password)?;
-    let password_hash = app.security.auth.passwords.hash(body.password).await?;
+    let password_hash = cx.app.security.auth.passwords.hash(body.password).await?;
     let id = UserId(uuid_sorted(now_ms()));
     let command =
         UserCommand::Create { tenant, id, name: body.name, role: body.role, password_hash };
-    read_after_write(app, caller, id, command).await
-}
-
-async fn read_after_write(
-    app: &App,
-    caller: &Caller,
-    id: UserId,
-    command: UserCommand,
-) -> Result<Output<v1::User>, Problem> {
-    let response = app.write(caller, Command::User(command)).await?;
-    Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
+    cx.write_resource(id, Command::User(command)).await
 }
 
 /// Changes a user's role, or disables or enables the user. Each revokes all their sessions.
-pub async fn update(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-    body: v1::UserUpdateRequest,
-) -> Result<Output<v1::User>, Problem> {
-    let id = find(&head.state, tenant, name)?.id;
+pub async fn update(Call { cx, path, body }: Call<op::UserUpdate>) -> Reply<v1::User> {
+    let tenant = cx.tenant_id();
+    let user = find(&cx.head.state, tenant, &path.user)?;
+    let id = user.id;
     let (level, command) = match (body.role, body.disabled) {
-        (None, None) => return get(head, tenant, name),
+        (None, None) => {
+            return Ok(cx.read(user.to_proto_in(&cx.head.state)).revision(user.revision.0));
+        }
         (Some(role), None) => (EDITS_LEVEL, UserCommand::Role { tenant, id, role }),
-        (None, Some(true)) => return disable(app, caller, tenant, id).await,
+        (None, Some(true)) => return disable(cx, id).await,
         (None, Some(false)) => (LEVEL_8, UserCommand::Enable { tenant, id }),
         (Some(_), Some(_)) => {
             let detail = "a request changes either `role` or `disabled`; send two requests";
             return Err(Problem::invalid("body_invalid", detail));
         }
     };
-    app.require_level(level)?;
-    read_after_write(app, caller, id, command).await
+    cx.app.require_level(level)?;
+    cx.write_resource(id, Command::User(command)).await
 }
 
 /// The user is disabled even if the audit view fails. The response then is an error, because the
 /// user's tokens may remain.
-async fn disable(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    id: UserId,
-) -> Result<Output<v1::User>, Problem> {
+async fn disable(mut cx: CallContext, id: UserId) -> Reply<v1::User> {
+    let (app, tenant) = (&cx.app, cx.tenant_id());
+    let disable = |tokens| Command::User(UserCommand::Disable { tenant, id, tokens });
     app.require_level(LEVEL_8)?;
     let tokens = created_tokens(app, tenant, id).await.unwrap_or_default();
-    let output =
-        read_after_write(app, caller, id, UserCommand::Disable { tenant, id, tokens }).await?;
+    let output = cx.write_resource(id, disable(tokens)).await?;
     // The user may have created a token between the lookup and the command.
     let tokens = created_tokens(app, tenant, id).await.map_err(|mut problem| {
         let detail = format!(
@@ -148,8 +131,8 @@ async fn disable(
     if tokens.is_empty() {
         return Ok(output);
     }
-    let caller = Caller { if_revision: None, idempotency: None, ..caller.clone() };
-    read_after_write(app, &caller, id, UserCommand::Disable { tenant, id, tokens }).await
+    cx.caller = cx.caller.map(|caller| Caller { if_revision: None, idempotency: None, ..caller });
+    cx.write_resource(id, disable(tokens)).await
 }
 
 /// The existing registration tokens that a user of this tenant created, according to the audit view.
@@ -169,54 +152,28 @@ pub(super) async fn created_tokens(
 }
 
 /// Makes a user log in at an identity provider instead of with a password.
-pub async fn link(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-    request: v1::UserLinkRequest,
-) -> Result<Output<v1::User>, Problem> {
-    app.require_level(LEVEL_8)?;
-    let id = find(&head.state, tenant, name)?.id;
-    read_after_write(app, caller, id, UserCommand::Link { tenant, id, request }).await
-}
-
-/// Deletes a user and revokes all their sessions.
-pub async fn delete(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    let id = find(&head.state, tenant, name)?.id;
-    let response = app.write(caller, Command::User(UserCommand::Delete { tenant, id })).await?;
-    Ok(app.written(&response, ()))
+pub async fn link(Call { cx, path, body: request }: Call<op::UserLink>) -> Reply<v1::User> {
+    let tenant = cx.tenant_id();
+    cx.app.require_level(LEVEL_8)?;
+    let id = find(&cx.head.state, tenant, &path.user)?.id;
+    cx.write_resource(id, Command::User(UserCommand::Link { tenant, id, request })).await
 }
 
 /// Logs a user out everywhere.
-pub async fn end_sessions(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    app.require_level(LEVEL_9)?;
-    let id = find(&head.state, tenant, name)?.id;
-    let response =
-        app.write(caller, Command::User(UserCommand::EndSessions { tenant, id })).await?;
-    Ok(app.written(&response, ()))
+pub async fn end_sessions(Call { cx, path, .. }: Call<op::UserSessionsEnd>) -> Reply {
+    let tenant = cx.tenant_id();
+    cx.app.require_level(LEVEL_9)?;
+    let id = find(&cx.head.state, tenant, &path.user)?.id;
+    cx.write(Command::User(UserCommand::EndSessions { tenant, id })).await
 }
 
 /// Returns the caller. An API key is represented as a user.
-pub fn me(head: &Head<State>, caller: &Caller) -> Output<v1::User> {
-    let (body, revision) = match &caller.session.principal {
-        Principal::User(user) => (user.to_proto_in(&head.state), user.revision),
+pub async fn me(Call { cx, .. }: Call<op::AccountGet>) -> Reply<v1::User> {
+    let (body, revision) = match &cx.caller()?.session.principal {
+        Principal::User(user) => (user.to_proto_in(&cx.head.state), user.revision),
         Principal::ApiKey(key) => (key.to_user(), key.revision),
     };
-    Output::read(head, body).revision(revision.0)
+    Ok(cx.read(body).revision(revision.0))
 }
 
 // A revoked session must expire before the state drops its revocation.
@@ -226,29 +183,33 @@ const _: () =
 
 /// Ends the session on every cluster member. If the feature level lacks this event, only this
 /// member ends it.
-pub async fn logout(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
+pub async fn logout(Call { cx, body, .. }: Call<op::AuthLogout>) -> Reply {
+    let app = &cx.app;
+    let caller =
+        cx.caller_of(app.security.auth.logout(&cx.head.state, &body.refresh_token, now_ms())?);
     let head = app.log.head();
     if head.feature_level < SESSIONS_LEVEL {
         return Ok(Output::read(&head, ()));
     }
     let (id, session) = (caller.session.user()?.id, SessionId::of(&caller.session.sid));
     let response =
-        app.write(caller, Command::User(UserCommand::EndSession { id, session })).await?;
+        app.write(&caller, Command::User(UserCommand::EndSession { id, session })).await?;
     Ok(app.written(&response, ()))
 }
 
+pub async fn refresh(Call { cx, body, .. }: Call<op::AuthRefresh>) -> Reply<v1::LoginResponse> {
+    Ok(cx.read(cx.app.security.auth.refresh(&cx.head.state, &body.refresh_token, now_ms())?))
+}
+
 /// Changes the caller's password and revokes all their sessions, including this one.
-pub async fn password(
-    app: &App,
-    caller: &Caller,
-    body: v1::PasswordChangeRequest,
-) -> Result<Output<()>, Problem> {
+pub async fn password(Call { cx, body, .. }: Call<op::AccountPasswordChange>) -> Reply {
+    let caller = cx.caller()?;
     let user = caller.session.user()?;
     check_local(user)?;
-    confirm_password(app, user, body.old_password).await?;
+    confirm_password(&cx.app, user, body.old_password).await?;
     // Replace only the password that was just verified.
     let caller = Caller { if_revision: Some(user.revision.0), ..caller.clone() };
-    set_password(app, &caller, user.id, body.new_password).await
+    set_password(&cx.app, &caller, user.id, body.new_password).await
 }
 
 /// Checks the password of a user who is logged in.
@@ -267,15 +228,10 @@ pub(super) async fn confirm_password(
 }
 
 /// Resets a user's password, revokes all their sessions, and clears any login lockout.
-pub async fn reset(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-    body: v1::PasswordResetRequest,
-) -> Result<Output<()>, Problem> {
-    set_password(app, caller, find(&head.state, tenant, name)?.id, body.password).await
+pub async fn reset(Call { cx, path, body }: Call<op::UserPasswordReset>) -> Reply {
+    let tenant = cx.tenant_id();
+    set_password(&cx.app, cx.caller()?, find(&cx.head.state, tenant, &path.user)?.id, body.password)
+        .await
 }
 
 async fn set_password(

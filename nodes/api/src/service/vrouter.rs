@@ -9,14 +9,14 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::ca::{Csr, VROUTER_LIFETIME_MS, key_sha256_of, vrouter_read};
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::certificates::ca;
 use crate::service::certificates::node::GRACE_MS;
 use crate::service::certificates::restored_ca::may_have_lost_issuer;
 use crate::service::certificates::step_ca::{Holder, issue};
-use crate::service::list::Params;
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::read_time::ReadTime;
-use crate::service::render::{Rendered, Source};
-use crate::service::{App, Caller, Output, creator};
+use crate::service::{App, Output, creator};
 use cvlan_core::crypto::ca::CaLearner;
 use cvlan_core::id::{TenantId, VRouterId};
 use cvlan_core::rules::{GATEWAYS_LEVEL, timestamp, timestamp_ms};
@@ -24,6 +24,7 @@ use cvlan_core::vrouter::{
     VRouter, VRouterCommand, secret_hash, vrouter_token_make, vrouter_token_parse, vrouter_unknown,
 };
 use cvlan_core::{Actor, Command, Meta, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use rustls::pki_types::CertificateDer;
@@ -37,32 +38,40 @@ use uuid::Uuid;
 const DEFAULT_LIFETIME_S: u64 = 3600;
 
 /// Lists all vrouters by name. There are few, so the list is not paginated.
-pub async fn list(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    params: &Params,
-) -> Result<Output<v1::VRouterList>, Problem> {
-    let (state, q) = (&head.state, params.get("q").unwrap_or_default());
+pub async fn list(Call { cx, .. }: Call<op::VrouterList>) -> Reply<v1::VRouterList> {
+    let (app, state, q) = (&cx.app, &cx.head.state, cx.search());
     let found =
         state.vrouters.values().filter(|v| v.name.contains(q) || v.id.text().starts_with(q));
-    let mut items: Vec<_> = found.map(|vrouter| vrouter_info(app, state, time, vrouter)).collect();
+    let mut items: Vec<_> = found.map(|it| vrouter_info(app, state, cx.read_time(), it)).collect();
     items.sort_by(|a, b| a.name.cmp(&b.name));
-    let total = items.len() as u64;
-    items.truncate(params.limit()?);
-    let waiting = items.iter().filter(|vrouter| vrouter.joined_at.is_none());
+
+    let mut page = cx.unpaged(items)?;
+    let waiting = page.body.iter().filter(|vrouter| vrouter.joined_at.is_none());
     let ids = waiting.map(|vrouter| VRouterId::of(&vrouter.id).0);
     let creators = creator::of(app, state, TenantId::default(), ids).await?;
-    for vrouter in &mut items {
+    for vrouter in &mut page.body {
         vrouter.created_by = creators.get(&VRouterId::of(&vrouter.id).0).cloned();
     }
-    Ok(Output { total: Some(total), ..Output::read(head, v1::VRouterList { items }) })
+    Ok(page.map(|items| v1::VRouterList { items }))
 }
 
-/// Shows the presence that the log has. Reads add the heartbeats.
-pub fn render(source: Source<'_>, id: VRouterId) -> Result<Rendered<v1::VRouter>, Problem> {
-    let vrouter = source.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
-    Ok(Rendered { body: source.context.vrouter_proto(vrouter), revision: vrouter.revision.0 })
+impl Collection for v1::VRouter {
+    type Id = VRouterId;
+    const LEVEL: u32 = GATEWAYS_LEVEL;
+
+    fn find(cx: &CallContext, name: &str) -> Result<VRouterId, Problem> {
+        Ok(cx.head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?.id)
+    }
+
+    /// Shows the presence that the log has. Reads add the heartbeats.
+    fn render(source: Source<'_>, id: VRouterId) -> Result<Rendered<Self>, Problem> {
+        let vrouter = source.state.vrouters.get(&id).ok_or_else(vrouter_unknown)?;
+        Ok(Rendered { body: source.context.vrouter_proto(vrouter), revision: vrouter.revision.0 })
+    }
+
+    fn delete_command(_: TenantId, id: VRouterId) -> Command {
+        Command::Vrouter(VRouterCommand::Remove { id })
+    }
 }
 
 /// The response to a creation by `actor`, without the secret.
@@ -72,15 +81,19 @@ pub fn render_created(
     id: VRouterId,
 ) -> Result<Rendered<v1::VRouterAddResponse>, Problem> {
     let created_by = creator::from_actor(actor);
-    Ok(render(source, id)?.map(|vrouter| v1::VRouterAddResponse {
+    Ok(v1::VRouter::render(source, id)?.map(|vrouter| v1::VRouterAddResponse {
         vrouter: Some(v1::VRouter { created_by, ..vrouter }),
         join_token: String::new(),
         shown_once: true,
     }))
 }
 
+pub async fn get(Call { cx, path, .. }: Call<op::VrouterGet>) -> Reply<v1::VRouter> {
+    read(&cx.app, &cx.head, cx.read_time(), &path.vrouter).await
+}
+
 /// Gets a vrouter by ID or name.
-pub async fn get(
+pub async fn read(
     app: &App,
     head: &Head<State>,
     time: ReadTime,
@@ -113,12 +126,8 @@ fn vrouter_info(app: &App, state: &State, time: ReadTime, vrouter: &VRouter) -> 
 }
 
 /// Admits a new vrouter. This is the only response that contains its join token.
-pub async fn add(
-    app: &App,
-    caller: &Caller,
-    body: v1::VRouterAddRequest,
-) -> Result<Output<v1::VRouterAddResponse>, Problem> {
-    app.require_level(GATEWAYS_LEVEL)?;
+pub async fn add(Call { cx, body, .. }: Call<op::VrouterCreate>) -> Reply<v1::VRouterAddResponse> {
+    cx.app.require_level(GATEWAYS_LEVEL)?;
     let (id, secret) = (VRouterId(uuid_sorted(now_ms())), bytes::<32>());
     let lifetime_s =
         if body.expires_in_seconds == 0 { DEFAULT_LIFETIME_S } else { body.expires_in_seconds };
@@ -128,16 +137,16 @@ pub async fn add(
         secret_hash: secret_hash(&secret),
         life_ms: lifetime_s.saturating_mul(1000),
     };
-    let response = app.write(caller, Command::Vrouter(command)).await?;
-    let head = app.log.head();
+    let response = cx.app.write(cx.caller()?, Command::Vrouter(command)).await?;
+    let head = cx.app.log.head();
     let claims = v1::VRouterTokenClaims {
         vrouter_id: id.0.as_bytes().to_vec(),
         secret: secret.to_vec(),
-        ca_spki_sha256: app.security.ca.now().spki_sha256().to_vec(),
+        ca_spki_sha256: cx.app.security.ca.now().spki_sha256().to_vec(),
         urls: head.state.node_urls(),
     };
-    let created = render_created(Source::of(&head), &caller.actor(), id)?;
-    Ok(created.written(app, &response).map(|body| v1::VRouterAddResponse {
+    let created = render_created(cx.source(&head), &cx.caller()?.actor(), id)?;
+    Ok(created.written(&cx.app, &response, id).map(|body| v1::VRouterAddResponse {
         join_token: vrouter_token_make(&claims),
         shown_once: false,
         ..body
@@ -146,31 +155,12 @@ pub async fn add(
 
 /// Starts or stops draining a vrouter.
 pub async fn update(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    name: &str,
-    request: v1::VRouterUpdateRequest,
-) -> Result<Output<v1::VRouter>, Problem> {
-    app.require_level(GATEWAYS_LEVEL)?;
-    let vrouter = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?;
+    Call { cx, path, body: request }: Call<op::VrouterUpdate>,
+) -> Reply<v1::VRouter> {
+    cx.app.require_level(GATEWAYS_LEVEL)?;
+    let vrouter = cx.head.state.vrouter_find(&path.vrouter).ok_or_else(vrouter_unknown)?;
     let (id, is_draining) = (vrouter.id, request.draining.unwrap_or(vrouter.is_draining));
-    let command = Command::Vrouter(VRouterCommand::Drain { id, is_draining });
-    let response = app.write(caller, command).await?;
-    Ok(render(Source::of(&app.log.head()), id)?.written(app, &response))
-}
-
-/// Removes a vrouter, and every gateway that no other vrouter can host.
-pub async fn remove(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    app.require_level(GATEWAYS_LEVEL)?;
-    let id = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
-    let response = app.write(caller, Command::Vrouter(VRouterCommand::Remove { id })).await?;
-    Ok(app.written(&response, ()))
+    cx.write_resource(id, Command::Vrouter(VRouterCommand::Drain { id, is_draining })).await
 }
 
 fn meta(vrouter: VRouterId, state: &State, source: IpAddr, request_id: String) -> Meta {

@@ -3,13 +3,14 @@
 //! warnings.
 
 use crate::base::clock::now_ms;
-use crate::base::problem::Problem;
 use crate::security::ca::{InUse, Validity};
-use crate::service::{App, Caller, Output};
+use crate::service::App;
+use crate::service::call::{Call, Reply};
 use cvlan_core::Command;
 use cvlan_core::fault::errno_strip;
 use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
 use cvlan_core::system::SystemCommand;
+use cvlan_operations as op;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -118,7 +119,6 @@ pub async fn watch(app: Arc<App>) {
 }
 
 /// Sets the log's time back to the leader's clock.
-pub async fn repair_log_time(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
-    let response = app.write(caller, Command::System(SystemCommand::RepairTime)).await?;
-    Ok(app.written(&response, ()))
+pub async fn repair_log_time(Call { cx, .. }: Call<op::LogTimeRepair>) -> Reply {
+    cx.write(Command::System(SystemCommand::RepairTime)).await
 }

@@ -5,18 +5,18 @@ use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::address_guard::{check_certificates, check_literal_address};
 use crate::security::cluster_keys::purpose;
-use crate::service::list::Params;
-use crate::service::read_time::ReadTime;
-use crate::service::render::{Rendered, Source};
+use crate::service::App;
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::sinks::webhook::settings::check_tenant_type;
 use crate::service::sinks::webhook::signature::{Secrets, generate_secret};
 use crate::service::sinks::webhook::{last_delivery, tenants};
-use crate::service::{App, Caller, Output};
 use cvlan_core::id::{TenantId, WebhookId};
 use cvlan_core::rules::{LEVEL_9, timestamp};
 use cvlan_core::webhook::request::invalid;
 use cvlan_core::webhook::{SealedUrl, Webhook, WebhookChange, WebhookCommand, webhook_unknown};
 use cvlan_core::{Command, Rejection, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use url::Url;
@@ -26,45 +26,26 @@ const SECRET_BYTES_MAX: usize = 1024;
 const GONE_PAUSE: &str =
     "its receiver returned 410 Gone; set the URL again, or test it once the receiver is back";
 
-pub async fn list(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    tenant: TenantId,
-    params: &Params,
-) -> Result<Output<v1::WebhookList>, Problem> {
-    let q = params.get("q").unwrap_or_default();
-    let mut webhooks: Vec<&Webhook> = head.state.webhooks_of(tenant).map(|it| &**it).collect();
-    webhooks.retain(|it| it.settings.name.contains(q));
+pub async fn list(Call { cx, .. }: Call<op::WebhookList>) -> Reply<v1::WebhookList> {
+    let mut webhooks = Vec::from_iter(cx.head.state.webhooks_of(cx.tenant_id()).map(|it| &**it));
+    webhooks.retain(|it| it.settings.name.contains(cx.search()));
     webhooks.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));
 
-    let total = Some(webhooks.len() as u64);
-    webhooks.truncate(params.limit()?);
-    let items = read_at(app, head, time, &webhooks).await?;
-    Ok(Output { total, ..Output::read(head, v1::WebhookList { items }) })
+    let page = cx.unpaged(webhooks)?;
+    let items = read_at(&cx, &page.body).await?;
+    Ok(page.map(|_| v1::WebhookList { items }))
 }
 
 /// Gets a webhook by id or exact name.
-pub async fn get(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<v1::Webhook>, Problem> {
-    let webhook = find(head, tenant, name)?;
-    let body = read_at(app, head, time, &[webhook]).await?.pop().ok_or_else(webhook_unknown)?;
-    Ok(Output::read(head, body).revision(webhook.revision.0))
+pub async fn get(Call { cx, path, .. }: Call<op::WebhookGet>) -> Reply<v1::Webhook> {
+    let webhook = find(&cx, &path.webhook)?;
+    let body = read_at(&cx, &[webhook]).await?.pop().ok_or_else(webhook_unknown)?;
+    Ok(cx.read(body).revision(webhook.revision.0))
 }
 
-async fn read_at(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    webhooks: &[&Webhook],
-) -> Result<Vec<v1::Webhook>, Problem> {
-    if time.is_present() {
-        with_deliveries(app, head, webhooks).await
+async fn read_at(cx: &CallContext, webhooks: &[&Webhook]) -> Result<Vec<v1::Webhook>, Problem> {
+    if cx.read_time().is_present() {
+        with_deliveries(&cx.app, &cx.head, webhooks).await
     } else {
         Ok(webhooks.iter().map(|it| it.to_proto()).collect())
     }
@@ -105,70 +86,57 @@ fn author_pause(webhook: &Webhook, state: &State) -> Option<String> {
     webhook.lost_author(state).map(|cause| format!("{cause}; set the URL again, or delete it"))
 }
 
-fn find<'s>(head: &'s Head<State>, tenant: TenantId, name: &str) -> Result<&'s Webhook, Problem> {
-    Ok(head.state.webhook_find(tenant, name).ok_or_else(webhook_unknown)?)
+fn find<'c>(cx: &'c CallContext, name: &str) -> Result<&'c Webhook, Problem> {
+    Ok(cx.head.state.webhook_find(cx.tenant_id(), name).ok_or_else(webhook_unknown)?)
 }
 
-pub fn render(
-    source: Source<'_>,
-    tenant: TenantId,
-    id: WebhookId,
-) -> Result<Rendered<v1::Webhook>, Problem> {
-    let webhook = source.state.webhooks.get(&(tenant, id)).ok_or_else(webhook_unknown)?;
-    Ok(Rendered { body: webhook.to_proto(), revision: webhook.revision.0 })
+impl Collection for v1::Webhook {
+    type Id = WebhookId;
+
+    fn find(cx: &CallContext, name: &str) -> Result<WebhookId, Problem> {
+        Ok(find(cx, name)?.id)
+    }
+
+    fn render(source: Source<'_>, id: WebhookId) -> Result<Rendered<Self>, Problem> {
+        let webhook =
+            source.state.webhooks.get(&(source.tenant, id)).ok_or_else(webhook_unknown)?;
+        Ok(Rendered { body: webhook.to_proto(), revision: webhook.revision.0 })
+    }
+
+    fn delete_command(tenant: TenantId, id: WebhookId) -> Command {
+        Command::Webhook(WebhookCommand::Delete { tenant, id })
+    }
 }
 
 /// The receiver is not contacted, because it may need the secret first.
 pub async fn create(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    mut request: v1::WebhookRequest,
-) -> Result<Output<v1::Webhook>, Problem> {
+    Call { cx, body: mut request, .. }: Call<op::WebhookCreate>,
+) -> Reply<v1::Webhook> {
+    let tenant = cx.tenant_id();
     if request.secret.is_none() {
         request.rotate_secret = Some(true);
     }
     let new = Webhook { tenant, id: WebhookId(uuid_sorted(now_ms())), ..Webhook::default() };
-    write(app, caller, &new, request, WebhookCommand::Create).await
+    write(&cx, &new, request, WebhookCommand::Create).await
 }
 
 pub async fn update(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-    request: v1::WebhookRequest,
-) -> Result<Output<v1::Webhook>, Problem> {
-    write(app, caller, find(head, tenant, name)?, request, WebhookCommand::Update).await
-}
-
-pub async fn delete(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    let delete = WebhookCommand::Delete { tenant, id: find(head, tenant, name)?.id };
-    let response = app.write(caller, Command::Webhook(delete)).await?;
-    Ok(app.written(&response, ()))
+    Call { cx, path, body: request }: Call<op::WebhookUpdate>,
+) -> Reply<v1::Webhook> {
+    write(&cx, find(&cx, &path.webhook)?, request, WebhookCommand::Update).await
 }
 
 /// A failed attempt is a successful response, which describes the failure.
-pub async fn test(
-    app: &App,
-    head: &Head<State>,
-    tenant: TenantId,
-    name: &str,
-) -> Result<Output<v1::WebhookDelivery>, Problem> {
-    let webhook = find(head, tenant, name)?;
-    if let Some(reason) = author_pause(&tenants::with_api_key(app, webhook).await?, &head.state) {
-        return Ok(Output::read(head, paused_test(&reason)));
+pub async fn test(Call { cx, path, .. }: Call<op::WebhookTest>) -> Reply<v1::WebhookDelivery> {
+    let webhook = find(&cx, &path.webhook)?;
+    if let Some(reason) =
+        author_pause(&tenants::with_api_key(&cx.app, webhook).await?, &cx.head.state)
+    {
+        return Ok(cx.read(paused_test(&reason)));
     }
 
-    app.quotas.rate.webhook_test.check_tenant(tenant, &app.metrics)?;
-    Ok(Output::read(head, tenants::send_test(app, webhook).await?))
+    cx.app.quotas.rate.webhook_test.check_tenant(cx.tenant_id(), &cx.app.metrics)?;
+    Ok(cx.read(tenants::send_test(&cx.app, webhook).await?))
 }
 
 fn paused_test(reason: &str) -> v1::WebhookDelivery {
@@ -182,12 +150,12 @@ fn paused_test(reason: &str) -> v1::WebhookDelivery {
 }
 
 async fn write(
-    app: &App,
-    caller: &Caller,
+    cx: &CallContext,
     old: &Webhook,
     mut request: v1::WebhookRequest,
     command: fn(Box<WebhookChange>) -> WebhookCommand,
-) -> Result<Output<v1::Webhook>, Problem> {
+) -> Reply<v1::Webhook> {
+    let app = &cx.app;
     app.require_level(LEVEL_9)?;
     check_request(&request)?;
 
@@ -199,9 +167,8 @@ async fn write(
     let secret = secret.map(|text| seal(app, &text)).transpose()?;
 
     let change = WebhookChange { tenant: old.tenant, id: old.id, request, url, secret };
-    let response = app.write(caller, Command::Webhook(command(Box::new(change)))).await?;
-    let rendered = render(Source::of(&app.log.head()), old.tenant, old.id)?;
-    Ok(rendered.map(|body| v1::Webhook { secret: generated, ..body }).written(app, &response))
+    let written = cx.write_resource(old.id, Command::Webhook(command(Box::new(change)))).await?;
+    Ok(written.map(|body| v1::Webhook { secret: generated, ..body }))
 }
 
 /// Checks the fields that the rules cannot read.

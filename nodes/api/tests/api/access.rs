@@ -2,7 +2,7 @@
 //! with every role.
 
 use crate::common::{Controller, Machine, PASSWORD, Response, Session, send, wg_key};
-use cvlan_api::http::admin::routes::{Access, PermissionScope, ROUTES, Route};
+use cvlan_operations::{Access, PermissionScope, routes, Route};
 use cvlan_api::service::api_key::report_uses;
 use cvlan_core::auth::access::{Permission, Role, allowed};
 use cvlan_core::id::TenantId;
@@ -80,7 +80,7 @@ async fn check_every_route(with_api_keys: bool) {
     // The first use of a key is an event, which a timer would otherwise write during the test.
     report_uses(controller.running.app()).await.unwrap();
     let seq = controller.seq();
-    for route in ROUTES.iter() {
+    for route in routes() {
         let what = format!("{} {}", route.method, route.path);
         let bare =
             controller.request(route.method.clone(), &format!("/api/v1{}", path(route, "acme")));
@@ -162,12 +162,12 @@ fn is_for_users_only(route: &Route) -> bool {
     if matches!(route.access, Access::Requires(Permission::OwnNodes, _)) {
         return !route.reads();
     }
-    let is_about_accounts = ["user.", "api_key."].iter().any(|noun| route.audit.starts_with(noun))
+    let is_about_accounts = ["user.", "api_key."].iter().any(|noun| route.event.starts_with(noun))
         || !route.reads()
             && ["/me", "/users", "/api-keys"]
                 .iter()
                 .any(|part| route.path.ends_with(part) || route.path.contains(&format!("{part}/")));
-    match route.audit {
+    match route.event {
         "api_key.created" | "user.password_changed" | "user.session_ended" => true,
         "user.linked" | "provider.created" | "provider.updated" | "provider.deleted" => true,
         "totp.enabled" | "totp.disabled" | "totp.requirement_changed" => true,
@@ -193,7 +193,7 @@ async fn no_route_lets_an_api_key_set_a_credential() {
     report_uses(controller.running.app()).await.unwrap();
     let (seq, mut refused) = (controller.seq(), 0);
     // A public route ignores the key: it takes the user's own password or refresh token.
-    let routes = ROUTES.iter().filter(|r| is_for_users_only(r) && r.access != Access::Public);
+    let routes = routes().filter(|r| is_for_users_only(r) && r.access != Access::Public);
     for route in routes {
         let path =
             route.path.replace("{t}", "acme").replace("{user}", "u").replace("{provider}", "p");
@@ -337,19 +337,19 @@ async fn every_write_emits_its_declared_event() {
     // rotates the CA, which changes what clients trust. `cluster/cluster_key.rs` rotates the
     // cluster key, which ends all sessions.
     let elsewhere = ["/log/repair-time", "/cluster/ca", "/cluster/ca/retire", "/cluster/key"];
-    let here = ROUTES.iter().filter(|r| !r.audit.is_empty() && !elsewhere.contains(&r.path));
+    let here = routes().filter(|r| !r.event.is_empty() && !elsewhere.contains(&r.path));
     // Enrolments need an authenticator: `totp.rs` checks their events.
-    let here = here.filter(|route| !["totp.enabled", "totp.disabled"].contains(&route.audit));
+    let here = here.filter(|route| !["totp.enabled", "totp.disabled"].contains(&route.event));
     // `pending_change.rs` checks the events of pending changes.
     let here = here.filter(|route| !route.path.contains("/pending-changes/"));
     // `own_nodes.rs` checks the events of self-service and approval.
     let here =
         here.filter(|route| !matches!(route.access, Access::Requires(Permission::OwnNodes, _)));
-    let here = here.filter(|route| route.audit != "node.approved");
+    let here = here.filter(|route| route.event != "node.approved");
     // A takeover needs a tenant without nodes: the tests of `cvlanctl` run it.
     let here = here.filter(|route| !route.path.ends_with("/takeover"));
     // Rollouts need packages and connected agents: `rollout.rs` checks their events.
-    for route in here.filter(|route| !route.audit.starts_with("rollout.")) {
+    for route in here.filter(|route| !route.event.starts_with("rollout.")) {
         let what = format!("{} {}", route.method, route.path);
         // Address each resource by the name from its own POST. A tenant's DELETE uses an empty
         // tenant.
@@ -397,7 +397,7 @@ async fn every_write_emits_its_declared_event() {
         );
         let event =
             admin.get(&format!("/log/events?from={}&limit=1", before + 1)).await.expect(200).json();
-        let (noun, kind) = route.audit.split_once('.').unwrap();
+        let (noun, kind) = route.event.split_once('.').unwrap();
         assert!(event[camel(noun)].get(camel(kind)).is_some(), "{what}: {event}");
         if noun != "system" {
             assert_eq!(event["reason"], "because of ä", "{what}");
@@ -422,7 +422,7 @@ fn every_route_entry_is_complete() {
         let name = [&[0x0a, name.len() as u8], name.as_bytes()].concat();
         cvlan_proto::DESCRIPTORS.windows(name.len()).any(|w| w == name)
     };
-    for route in ROUTES.iter() {
+    for route in routes() {
         let what = format!("{} {}", route.method, route.path);
         assert!(seen.insert(what.clone()), "{what} twice");
         assert!(route.request.is_empty() || declared(route.request), "{what}: {}", route.request);
@@ -446,7 +446,7 @@ fn every_route_entry_is_complete() {
             || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;
         assert_eq!(
-            route.audit.is_empty(),
+            route.event.is_empty(),
             reads,
             "{what}: a write leaves an event, a read does not"
         );

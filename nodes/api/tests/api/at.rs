@@ -3,7 +3,7 @@
 use crate::common::{Controller, Machine, PASSWORD, Response, Session, options, send, wg_key};
 use crate::site::{berlin, gateway};
 use cvlan_api::base::clock::rfc3339;
-use cvlan_api::http::admin::routes::{Access, PermissionScope, ROUTES, Route, Timeline};
+use cvlan_operations::{Access, PermissionScope, routes, Route, Timeline};
 use cvlan_api::process::start::Options;
 use cvlan_core::auth::access::{Permission, Role, allowed};
 use cvlan_core::id::TenantId;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 const ACME: &str = "/tenants/acme";
 
 fn past_routes() -> impl Iterator<Item = &'static Route> {
-    ROUTES.iter().filter(|route| route.timeline == Some(Timeline::Past))
+    routes().filter(|route| route.timeline == Some(Timeline::Past))
 }
 
 fn at(path: &str, moment: impl ToString) -> String {
@@ -300,7 +300,7 @@ async fn a_request_without_a_past_is_refused() {
     let admin = controller.admin().await;
     admin.acme().await;
     let seq = controller.seq();
-    for route in ROUTES.iter().filter(|route| route.timeline != Some(Timeline::Past)) {
+    for route in routes().filter(|route| route.timeline != Some(Timeline::Past)) {
         let request = admin.request(route.method.clone(), &at(&path(route, &[]), seq));
         assert_eq!(send(request).await.code(), "at_unsupported", "{} {}", route.method, route.path);
     }

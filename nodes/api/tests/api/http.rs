@@ -3,7 +3,7 @@
 
 use crate::common::{Controller, Machine, Response, Session, options, send};
 use crate::rest::{assert_a_write_wakes, keep_alives};
-use cvlan_api::http::admin::routes::ROUTES;
+use cvlan_operations::routes;
 use cvlan_api::http::proxied::TrustedProxies;
 use cvlan_api::process::start::Options;
 use cvlan_testkit::{TEST_TIMEOUT, until};
@@ -25,9 +25,9 @@ async fn every_route_names_its_methods() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
-    let paths: BTreeSet<&str> = ROUTES.iter().map(|r| r.path).collect();
+    let paths: BTreeSet<&str> = routes().map(|r| r.path).collect();
     for route in paths {
-        let lines = ROUTES.iter().filter(|r| r.path == route);
+        let lines = routes().filter(|r| r.path == route);
         let mut due: BTreeSet<String> = lines.map(|r| r.method.to_string()).collect();
         due.insert("OPTIONS".to_owned());
         if due.contains("GET") {

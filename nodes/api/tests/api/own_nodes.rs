@@ -2,7 +2,7 @@
 
 use crate::common::{Controller, Machine, PASSWORD, Session, options, send, wg_key};
 use cvlan_api::base::clock::now_ms;
-use cvlan_api::http::admin::routes::{Access, ROUTES};
+use cvlan_operations::{Access, routes};
 use cvlan_api::process::start::Options;
 use cvlan_api::service::node::expiry::expire_keys;
 use cvlan_api::service::user_details::report_logins;
@@ -144,7 +144,7 @@ async fn a_basic_user_is_refused_on_every_route_that_is_not_listed_here() {
     let made = bob.post("/me/nodes", json!({"name": "phone", "wgPublicKey": wg_key()})).await;
     let id = made.expect(201).json()["node"]["id"].as_str().unwrap().to_owned();
     let seq = controller.seq();
-    for route in ROUTES.iter().filter(|route| route.access != Access::Public) {
+    for route in routes().filter(|route| route.access != Access::Public) {
         let path = crate::access::path(route, "acme");
         // The status alone decides, because the body of a stream would never end.
         let status = async |session: &Session<'_>, path: String| {
@@ -183,7 +183,7 @@ async fn a_basic_user_is_refused_on_every_route_that_is_not_listed_here() {
     }
     // A rollback would restore the node later, without the checks of self-service.
     bob.delete("/me/nodes/phone?confirmWithin=60").await.problem(400, "rollback_impossible");
-    let public = ROUTES.iter().filter(|route| route.access == Access::Public);
+    let public = routes().filter(|route| route.access == Access::Public);
     assert!(
         public
             .map(|route| route.path)

@@ -1,7 +1,7 @@
 //! Tests `?confirmWithin=` and the routes of pending changes.
 
 use crate::common::{Controller, PASSWORD, Response, Session, send, wg_key};
-use cvlan_api::http::admin::routes::{Access, ROUTES};
+use cvlan_operations::{Access, routes};
 use cvlan_testkit::until;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ async fn a_timer_is_never_ignored() {
     let tokens = admin.get("/tenants/acme/tokens").await.json();
     let token = format!("/tenants/acme/tokens/{}", tokens["items"][0]["id"].as_str().unwrap());
     let seq = controller.seq();
-    let others = ROUTES.iter().filter(|route| !route.reads() && !route.accepts_rollback_timer);
+    let others = routes().filter(|route| !route.reads() && !route.accepts_rollback_timer);
     for route in others.filter(|route| route.access != Access::Public) {
         let path = timed(&route.path.replace("{t}", "acme").replace(['{', '}'], ""));
         send(admin.request(route.method.clone(), &path)).await.problem(400, "rollback_impossible");

@@ -1,7 +1,7 @@
 //! Tests the second factor of local users, and the roles that require it.
 
 use crate::common::{Controller, PASSWORD, Response, Session, send};
-use cvlan_api::http::admin::routes::{Access, ROUTES};
+use cvlan_operations::{Access, routes};
 use cvlan_testkit::credentials::totp_codes;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -176,7 +176,7 @@ async fn a_user_who_lacks_required_totp_can_only_enrol() {
     assert_eq!(key.get("/tenants/acme/totp").await.expect(200).json(), roles);
 
     let mut open = Vec::new();
-    for route in ROUTES.iter().filter(|route| route.access != Access::Public) {
+    for route in routes().filter(|route| route.access != Access::Public) {
         let path = route.path.replace("{t}", "acme").replace(['{', '}', '*'], "");
         let response = send(ann.request(route.method.clone(), &path)).await;
         if response.status != 403 || response.code() != "totp_enrolment_required" {

@@ -204,7 +204,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("policy_not_on_trial", &[409], "No policy change awaits confirmation."),
     ("policy_on_trial", &[409], "Another policy change awaits confirmation. Confirm it, or roll it back."),
     ("policy_routers_missing", &[409], "The submitted policy has to state its `routers` mode."),
-    ("policy_stale", &[409], "The policy has changed since the revision in `base`."),
+    ("policy_stale", &[409], "The policy has changed since the revision in `base`, or the change would undo a deny that overtook it."),
     ("policy_test_fails", &[409], "The change would make a policy test fail."),
     ("policy_too_complex", &[409], "The policy and the routes exceed the [analysis budget](../reference.md#analysis-budget)."),
     ("policy_too_large", &[409], "The resulting policy would exceed a [limit](../reference.md#limits)."),

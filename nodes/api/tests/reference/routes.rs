@@ -2,8 +2,8 @@
 
 use crate::openapi::path_of;
 use crate::{check_file, check_page, code, root, table};
-use cvlan_api::http::admin::routes::{AREAS, Access, PermissionScope, ROUTES, Route};
-use cvlan_api::http::admin::success::JSON;
+use cvlan_operations::{AREAS, Access, PermissionScope, routes, Route};
+use cvlan_operations::success::JSON;
 use cvlan_core::auth::access::{Role, allowed};
 use cvlan_core::id::TenantId;
 use std::collections::BTreeSet;
@@ -60,20 +60,20 @@ fn the_page_matches_the_table() {
         let target = format!("{} {}?{}", route.method, path_of(route), query.join("&"));
         let messages = format!("{} → {}", route.request, route.response);
         [
-            code(route.name),
+            code(&route.id()),
             code(target.trim_end_matches('?')),
             route.summary.to_owned(),
             allowed_roles(route),
             if messages == " → " { String::new() } else { messages.trim().to_owned() },
-            route.audit.to_owned(),
+            route.event.to_owned(),
         ]
     };
     let heads = ["operation", "request", "purpose", "roles", "messages", "event"];
     let mut page = INTRODUCTION.to_owned();
     for area in AREAS {
-        page += &format!("\n## {}\n\n{}", area.name, table(heads, area.routes.iter().map(row)));
+        page += &format!("\n## {}\n\n{}", area.name, table(heads, area.routes.iter().copied().map(row)));
     }
-    check_page("routes.md", "nodes/api/src/http/admin/routes", &page);
+    check_page("routes.md", "core/operations/src", &page);
 }
 
 /// `make docs` adds lines to the list and removes none, so a rename fails even after it.
@@ -82,8 +82,8 @@ fn no_operation_is_renamed_moved_or_removed() {
     let mut current = BTreeSet::<String>::new();
     for area in AREAS {
         let line =
-            |it: &Route| format!("{} {} {} {}\n", area.name, it.name, it.method, path_of(it));
-        current.extend(area.routes.iter().map(line));
+            |it: &Route| format!("{} {} {} {}\n", area.name, it.id(), it.method, path_of(it));
+        current.extend(area.routes.iter().copied().map(line));
     }
     let published = std::fs::read_to_string(root().join(OPERATIONS)).unwrap();
     let lost: Vec<_> =
@@ -97,8 +97,8 @@ fn no_operation_is_renamed_moved_or_removed() {
 fn every_route_is_described() {
     let is_sentence = |text: &str| text.len() > 5 && text.ends_with('.');
     let mut names = BTreeSet::new();
-    for route in ROUTES.iter() {
-        let Route { name, summary, .. } = route;
+    for route in routes() {
+        let (name, summary) = (route.id(), route.summary);
         assert!(names.insert(name.to_lowercase()), "{name} names two routes");
         let is_camel_case = name.starts_with(|c: char| c.is_ascii_lowercase())
             && name.contains(|c: char| c.is_ascii_uppercase())
@@ -111,7 +111,7 @@ fn every_route_is_described() {
         }
         let media_types: Vec<_> = route.success.iter().flat_map(|it| it.media_types).collect();
         assert!(route.response.is_empty() || !media_types.is_empty(), "{name} has no body");
-        let is_free_form = matches!(*name, "openapiGet" | "supportFilesGet");
+        let is_free_form = matches!(&*name, "openapiGet" | "supportFilesGet");
         let needs_message = media_types.contains(&&JSON) && !is_free_form;
         assert!(!needs_message || !route.response.is_empty(), "{name}: name its response message");
     }

@@ -9,7 +9,6 @@
 
 use crate::base::clock::{now_ms, rfc3339};
 use crate::base::problem::Problem;
-use crate::http::admin::query::{AT, CONSISTENCY};
 use crate::http::headers::{CHECKPOINT, TIME};
 use crate::security::auth::Session;
 use crate::service::App;
@@ -20,6 +19,7 @@ use cvlan_core::auth::access::{Permission, tenant_unknown};
 use cvlan_core::id::{Checkpoint, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::state::TenantState;
+use cvlan_operations::query::{AT, CONSISTENCY};
 use cvlan_raft::Head;
 use http::{HeaderValue, StatusCode, header};
 use std::sync::Arc;

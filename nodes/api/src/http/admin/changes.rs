@@ -1,15 +1,16 @@
 //! Serves the list of changes.
 
 use crate::base::problem::Problem;
-use crate::http::admin::call::Call;
 use crate::http::admin::reply;
 use crate::http::headers::COMPLETE_FROM;
-use crate::service::history::changes::list;
+use crate::service::call::Call;
+use crate::service::history::changes;
 use axum::response::Response;
+use cvlan_operations as op;
 
 /// GET /log/changes.
-pub async fn handle_changes(c: &Call) -> Result<Response, Problem> {
-    let page = list(&c.app, c.caller()?, &c.head, &c.query).await?;
+pub async fn list(Call { cx, .. }: Call<op::ChangeList>) -> Result<Response, Problem> {
+    let page = changes::list(&cx.app, cx.caller()?, &cx.head, &cx.query).await?;
     let complete_from = page.body.complete_from;
     let mut response = reply::ok(page.map(|page| page.list))?;
     if complete_from > 1 {

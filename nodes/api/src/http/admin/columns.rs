@@ -2,14 +2,15 @@
 //! so that it does not delay writes. Sending starts before the list is complete.
 
 use crate::base::problem::Problem;
-use crate::http::admin::call::Call;
 use crate::http::admin::reply;
 use crate::http::negotiation::accepts_gzip;
 use crate::http::streamed;
 use crate::service::Output;
+use crate::service::call::Call;
 use crate::service::node::columns::node_columns;
 use axum::response::Response;
 use bytes::Bytes;
+use cvlan_operations as op;
 use cvlan_proto::v1::NodeColumns;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -18,12 +19,12 @@ use std::io::{self, BufWriter, Write};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 /// GET /tenants/{t}/nodes:columns.
-pub async fn handle_node_columns(c: &Call) -> Result<Response, Problem> {
-    let (app, tenant) = (c.app.clone(), c.tenant()?);
+pub async fn list(Call { cx, .. }: Call<op::NodeColumnsGet>) -> Result<Response, Problem> {
+    let (app, tenant) = (cx.app.clone(), cx.tenant()?);
     let (tenant, total) = (tenant.record.id, tenant.nodes.len() as u64);
-    let tenant_permit = app.quotas.node_columns.acquire(c.caller()?.session.tenant()).await;
+    let tenant_permit = app.quotas.node_columns.acquire(cx.caller()?.session.tenant()).await;
     let permit = app.quotas.node_columns_builds.clone().acquire_owned().await;
-    let (head, time, is_gzip) = (c.head.clone(), c.read_time(), accepts_gzip(&c.headers));
+    let (head, time, is_gzip) = (cx.head.clone(), cx.read_time(), accepts_gzip(&cx.headers));
     // The queue holds at most one list, so a slow reader does not block other lists from being
     // built.
     let (queue, mut chunks) = unbounded_channel();
@@ -42,7 +43,7 @@ pub async fn handle_node_columns(c: &Call) -> Result<Response, Problem> {
             Ok(Err(_)) | Err(_) => Ok(()),
         }
     });
-    let output = Output { total: Some(total), ..Output::read(&c.head, ()) };
+    let output = Output { total: Some(total), ..cx.read(()) };
     let mut response = reply::bare(StatusCode::OK, &output, body)?;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

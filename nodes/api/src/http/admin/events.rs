@@ -18,18 +18,17 @@
 
 use crate::base::problem::Problem;
 use crate::http::admin::at::at_unsupported;
-use crate::http::admin::call::Call;
 use crate::http::admin::reply;
-use crate::http::admin::success::{EVENT_STREAM, JSON, NDJSON};
 use crate::http::drained;
 use crate::http::headers::{COMPLETE_FROM, NEXT};
 use crate::http::negotiation::preferred;
 use crate::http::streamed::{self, BodySender};
 use crate::security::auth::Session;
+use crate::service::App;
+use crate::service::call::{Call, CallContext};
 use crate::service::event::{ALL, EventQuery, may_audit, page, scan_log};
 use crate::service::node::state;
 use crate::service::sentence::{Describer, ShownEvent};
-use crate::service::{App, Output};
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -38,6 +37,8 @@ use cvlan_core::id::{NodeId, Seq, TenantId};
 use cvlan_core::presence::{devices, fault_changes, transitions};
 use cvlan_core::redact::prepare_for_output;
 use cvlan_core::rules::timestamp_ms;
+use cvlan_operations as op;
+use cvlan_operations::success::{EVENT_STREAM, JSON, NDJSON};
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{self, Event};
 use cvlan_raft::HistoryError;
@@ -79,14 +80,14 @@ async fn shown(app: &App, describer: Option<&mut Describer>, event: Event) -> Sh
 }
 
 /// GET /log/events.
-pub async fn handle_events(c: Call) -> Result<Response, Problem> {
-    let mut query = EventQuery::read(&c.query)?;
-    let media_type = preferred(&c.headers, &[EVENT_STREAM, JSON, NDJSON]);
-    let follow = match c.query.get("follow") {
+pub async fn list(Call { cx, .. }: Call<op::EventList>) -> Result<Response, Problem> {
+    let mut query = EventQuery::read(&cx.query)?;
+    let media_type = preferred(&cx.headers, &[EVENT_STREAM, JSON, NDJSON]);
+    let follow = match cx.query.get("follow") {
         None => media_type == Some(EVENT_STREAM),
-        Some(_) => c.query.flag("follow")?,
+        Some(_) => cx.query.flag("follow")?,
     };
-    if let Some(last) = c.past_seq() {
+    if let Some(last) = cx.past_seq() {
         if follow {
             return Err(at_unsupported(
                 "a stream of events cannot end at a past moment; omit at or follow",
@@ -94,33 +95,33 @@ pub async fn handle_events(c: Call) -> Result<Response, Problem> {
         }
         query.to = query.to.min(last);
     }
-    let reader = c.caller()?.session.tenant();
-    let mut describer = c.query.flag("display")?.then(|| Describer::new(reader));
-    let since = c.query.get("since").map(parse_since).transpose()?;
+    let reader = cx.caller()?.session.tenant();
+    let mut describer = cx.query.flag("display")?.then(|| Describer::new(reader));
+    let since = cx.query.get("since").map(parse_since).transpose()?;
     if let Some(since_ms) = since {
-        let before = c.app.log.seq_at_time(since_ms).await;
+        let before = cx.app.log.seq_at_time(since_ms).await;
         let before = before.or_else(|error| {
             if let HistoryError::Trimmed { .. } = error { Ok(Seq(0)) } else { Err(error) }
         })?;
-        query.from = query.from.max(Seq((before.0 + 1).max(c.app.log.status().history_from)));
+        query.from = query.from.max(Seq((before.0 + 1).max(cx.app.log.status().history_from)));
     }
-    let has_from = c.query.get("from").is_some();
+    let has_from = cx.query.get("from").is_some();
     if follow {
-        let last = last_event_id(&c)?;
+        let last = last_event_id(&cx)?;
         if let Some(last) = last {
             // If the history starts later, resume at its start.
-            query.from = Seq((last.0 + 1).max(c.app.log.status().history_from));
+            query.from = Seq((last.0 + 1).max(cx.app.log.status().history_from));
         }
-        return stream_events(&c, query, has_from || since.is_some() || last.is_some(), describer);
+        return stream_events(&cx, query, has_from || since.is_some() || last.is_some(), describer);
     }
     // Without an explicit `from`, start at the oldest retained event.
-    let first_seq = if has_from { 1 } else { c.app.log.status().history_from };
+    let first_seq = if has_from { 1 } else { cx.app.log.status().history_from };
     query.from = query.from.max(Seq(first_seq));
-    let mut found = page(&c.app, c.caller()?, &query).await?;
+    let mut found = page(&cx.app, cx.caller()?, &query).await?;
     let (next, complete_from) = (found.body.next, found.body.complete_from.max(first_seq));
     let mut items = Vec::with_capacity(found.body.items.len());
     for event in std::mem::take(&mut found.body.items) {
-        items.push(shown(&c.app, describer.as_mut(), event).await);
+        items.push(shown(&cx.app, describer.as_mut(), event).await);
     }
     let mut response = if media_type == Some(JSON) {
         reply::ok(found.map(|_| ShownList { items, next_seq: next.to_string() }))?
@@ -146,8 +147,8 @@ pub async fn handle_events(c: Call) -> Result<Response, Problem> {
 
 /// Returns the last event that a reconnecting reader has seen. After a restore the log may be
 /// shorter; such a reader gets only new events.
-fn last_event_id(c: &Call) -> Result<Option<Seq>, Problem> {
-    let Some(given) = c.headers.get(LAST_EVENT_ID) else { return Ok(None) };
+fn last_event_id(cx: &CallContext) -> Result<Option<Seq>, Problem> {
+    let Some(given) = cx.headers.get(LAST_EVENT_ID) else { return Ok(None) };
     let text = given.to_str().unwrap_or_default().trim();
     if text.is_empty() {
         return Ok(None);
@@ -157,7 +158,7 @@ fn last_event_id(c: &Call) -> Result<Option<Seq>, Problem> {
         Problem::invalid("query_invalid", detail)
     };
     let last = Seq(text.parse().map_err(invalid)?);
-    Ok(Some(last).filter(|last| *last <= c.app.log.head().seq))
+    Ok(Some(last).filter(|last| *last <= cx.app.log.head().seq))
 }
 
 /// Parses a time into Unix milliseconds, minus one so that events at exactly that time are
@@ -175,20 +176,20 @@ fn parse_since(text: &str) -> Result<u64, Problem> {
 
 /// Starts a live stream at the query's start if the caller gave one, or else at the next event.
 fn stream_events(
-    c: &Call,
+    cx: &CallContext,
     query: EventQuery,
     has_start: bool,
     describer: Option<Describer>,
 ) -> Result<Response, Problem> {
-    let caller = c.caller()?;
-    let from = if has_start { query.from } else { Seq(c.head.seq.0 + 1) };
+    let caller = cx.caller()?;
+    let from = if has_start { query.from } else { Seq(cx.head.seq.0 + 1) };
     if query.id.is_some() || !query.noun.is_empty() {
         return Err(Problem::invalid(
             "query_invalid",
             "noun and id cannot be combined with follow",
         ));
     }
-    let permit = c.app.quotas.followers.try_acquire(caller.session.tenant()).ok_or_else(|| {
+    let permit = cx.app.quotas.followers.try_acquire(caller.session.tenant()).ok_or_else(|| {
         let detail = format!(
             "too many event followers on this controller (at most {FOLLOWERS_SHARE} per \
                  tenant and {FOLLOWERS_MAX} in total); try again"
@@ -197,7 +198,7 @@ fn stream_events(
     })?;
     let (sender, body) = streamed::stream(permit);
     let follower = Follower {
-        app: c.app.clone(),
+        app: cx.app.clone(),
         session: caller.session.clone(),
         next: from,
         last_sent: Seq(from.0.saturating_sub(1)),
@@ -209,7 +210,7 @@ fn stream_events(
         // A reader that misses the last events requests them again.
         let _ = follower.run().await.end().await;
     });
-    let mut response = reply::bare(StatusCode::OK, &Output::read(&c.head, ()), body)?;
+    let mut response = reply::bare(StatusCode::OK, &cx.read(()), body)?;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     headers.insert(header::VARY, HeaderValue::from_static("accept"));

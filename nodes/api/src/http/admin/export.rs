@@ -9,15 +9,14 @@
 //! detects.
 
 use crate::base::problem::Problem;
-use crate::http::admin::call::Call;
 use crate::http::admin::reply;
-use crate::http::admin::success::{BINARY_BACKUP, BINARY_EXPORT, NDJSON};
 use crate::http::body::CHUNK_BYTES;
 use crate::http::headers::UNSIGNED;
 use crate::http::negotiation::event_level_max;
 use crate::http::streamed::{self, BodySender};
 use crate::security::auth::Session;
 use crate::service::backup::Backup;
+use crate::service::call::{Call, CallContext};
 use crate::service::event::{has_permission, is_visible};
 use crate::service::proof::seq_out_of_range;
 use crate::service::{App, Output};
@@ -33,6 +32,8 @@ use cvlan_core::log::records::write_record;
 use cvlan_core::machine::StateMachine;
 use cvlan_core::redact::redact;
 use cvlan_core::rules::{event_level_min, tenant_of};
+use cvlan_operations as op;
+use cvlan_operations::success::{BINARY_BACKUP, BINARY_EXPORT, NDJSON};
 use cvlan_proto::Message;
 use cvlan_proto::v1::export_record::Kind;
 use cvlan_proto::v1::{ExportEvent, ExportHeader, ExportRecord};
@@ -62,24 +63,24 @@ enum ExportFormat {
 }
 
 /// GET /log/export.
-pub async fn handle_export(c: Call) -> Result<Response, Problem> {
-    let (app, head, session) = (c.app.clone(), c.head.clone(), c.caller()?.session.clone());
-    let form = match c.query.get("form") {
+pub async fn handle_export(cx: CallContext) -> Result<Response, Problem> {
+    let (app, head, session) = (cx.app.clone(), cx.head.clone(), cx.caller()?.session.clone());
+    let form = match cx.query.get("form") {
         None | Some("ndjson") => ExportFormat::Ndjson,
         Some("binary") => ExportFormat::Binary,
         Some(_) => return Err(Problem::invalid("query_invalid", "form must be ndjson or binary")),
     };
-    let from = c.query.number("from", 1)?;
-    let to = c.query.number("to", head.seq.0)?;
+    let from = cx.query.number("from", 1)?;
+    let to = cx.query.number("to", head.seq.0)?;
     if to == 0 || to > head.seq.0 {
         return Err(seq_out_of_range("to", to, head.seq));
     }
     if from == 0 || from > to {
         return Err(seq_out_of_range("from", from, Seq(to)));
     }
-    let since = since(c.query.get("since").unwrap_or_default())?;
+    let since = since(cx.query.get("since").unwrap_or_default())?;
     let tenant_state = session.tenant();
-    let tenant = match c.query.get("tenant").filter(|name| !name.is_empty()) {
+    let tenant = match cx.query.get("tenant").filter(|name| !name.is_empty()) {
         Some(name) => {
             head.state.tenant_find(name).map(|t| t.record.id).ok_or_else(tenant_unknown)?
         }
@@ -112,7 +113,7 @@ pub async fn handle_export(c: Call) -> Result<Response, Problem> {
         session,
         tenant,
         form,
-        level_max: event_level_max(&c.headers),
+        level_max: event_level_max(&cx.headers),
         since,
         next: from,
         to,
@@ -136,11 +137,11 @@ pub async fn handle_export(c: Call) -> Result<Response, Problem> {
 }
 
 /// GET /cluster/backup: all retained history, including its hashes but no plaintext secrets.
-pub async fn backup(c: Call) -> Result<Response, Problem> {
-    let (app, head) = (c.app.clone(), c.head.clone());
-    let from = c.query.number("from", 1)?;
-    let to = c.query.get("to").map(|_| c.query.number("to", 0)).transpose()?;
-    let (session, draining) = (c.caller()?.session.clone(), app.lifecycle.draining.subscribe());
+pub async fn backup(Call { cx, .. }: Call<op::BackupGet>) -> Result<Response, Problem> {
+    let (app, head) = (cx.app.clone(), cx.head.clone());
+    let from = cx.query.number("from", 1)?;
+    let to = cx.query.get("to").map(|_| cx.query.number("to", 0)).transpose()?;
+    let (session, draining) = (cx.caller()?.session.clone(), app.lifecycle.draining.subscribe());
     let permit = app.quotas.backups.try_acquire(session.tenant());
     let permit = permit.ok_or_else(|| {
         busy(format!(

@@ -6,17 +6,14 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::http::admin::RESPONSE_BYTES;
 use crate::http::admin::at::{self, Moment, at_unsupported};
-use crate::http::admin::call::{Call, PathParams};
+use crate::http::admin::call::{Handler, PathParams, RawCall};
 use crate::http::admin::confirm_within::{read_timer, with_timer_headers};
+use crate::http::admin::handlers::handler_of;
 use crate::http::admin::login;
 use crate::http::admin::replay::{KeyedRequest, read_key};
 use crate::http::admin::request::{
     Credential, credential, parse_query, read_freshness, read_reason, requests_freshness,
 };
-use crate::http::admin::route::{
-    Access, BodyLimit, LOGOUT, PermissionScope, REFRESH, Route, Timeline,
-};
-use crate::http::admin::routes::ROUTES;
 use crate::http::body::{
     BODY_LARGE_MAX, BODY_MAX, BODY_UNAUTHENTICATED_MAX, CHUNK_BYTES, RESPONSE_READ_TIMEOUT,
     body_with_permit, check_object_count, parse_json, read_body, require_json,
@@ -26,6 +23,7 @@ use crate::http::headers::{FORWARDED, IDEMPOTENCY_KEY};
 use crate::http::negotiation::{Condition, etag_of, precondition_failed};
 use crate::http::server::Client;
 use crate::security::auth::{PresentedCredential, Principal, Session, session_ended};
+use crate::service::call::CallContext;
 use crate::service::list::Params;
 use crate::service::read_time::ReadTime;
 use crate::service::{App, Caller, totp};
@@ -39,6 +37,9 @@ use cvlan_core::id::{ApiKeyId, TenantId};
 use cvlan_core::machine::present_ms;
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
+use cvlan_operations::{
+    self as op, Access, BodyLimit, LoginPage, PermissionScope, Route, RunsOn, Timeline,
+};
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use http::request::Parts;
@@ -53,6 +54,7 @@ const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct RoutedRequest<'a> {
     pub app: &'a Arc<App>,
     pub route: &'static Route,
+    pub handler: &'static Handler,
     pub params: PathParams,
     pub client: &'a Client,
     pub request_id: &'a str,
@@ -124,7 +126,7 @@ impl RoutedRequest<'_> {
                 client: self.client,
                 request_id: self.request_id,
                 // A provider's code works only once.
-                idempotent: !self.route.is_login_callback(),
+                idempotent: !self.is_login_callback(),
             };
             forward.send(app, false).await
         };
@@ -135,9 +137,13 @@ impl RoutedRequest<'_> {
         self.head.uri.query().unwrap_or_default()
     }
 
+    fn is_login_callback(&self) -> bool {
+        self.route.login_page == Some(LoginPage::Callback)
+    }
+
     /// Returns true if the request writes to the replicated log.
     fn writes(&self) -> bool {
-        !self.route.reads() && !self.route.is_local()
+        !self.route.reads() && self.route.runs_on != RunsOn::Receiver
     }
 
     /// Verifies the caller's access token or API key.
@@ -188,9 +194,10 @@ impl RoutedRequest<'_> {
         body: Body,
         auth_result: &AuthResult,
     ) -> Result<Routed, Problem> {
-        let is_self_removal = self.route.removes_member() && self.is_own_removal();
+        let is_self_removal = self.route.runs_on == RunsOn::OtherMember && self.is_own_removal();
         let is_forwarded = self.head.headers.contains_key(FORWARDED);
-        let for_leader = self.route.needs_leader() && !is_forwarded && !self.app.log.is_leader();
+        let for_leader =
+            self.route.runs_on == RunsOn::Leader && !is_forwarded && !self.app.log.is_leader();
         if !self.writes() || !(is_self_removal || for_leader || !self.app.is_keyed_voter()) {
             return Ok(Routed::Local(body));
         }
@@ -211,11 +218,11 @@ impl RoutedRequest<'_> {
         // request.
         let token =
             || parse_json::<v1::RefreshRequest>(&body).map(|r| r.refresh_token).unwrap_or_default();
-        if self.route.path == REFRESH && auth.is_logged_out(&token(), now_ms()) {
+        if self.route.is::<op::AuthRefresh>() && auth.is_logged_out(&token(), now_ms()) {
             return Err(session_ended());
         }
-        let logout_token = (self.route.path == LOGOUT).then(token);
-        let changes = !self.route.audit.is_empty();
+        let logout_token = self.route.is::<op::AuthLogout>().then(token);
+        let changes = !self.route.event.is_empty();
         let forward = Forward {
             is_agent_listener: false,
             method: &self.head.method,
@@ -238,7 +245,7 @@ impl RoutedRequest<'_> {
     /// and reject its commands, before the log recorded the removal.
     fn is_own_removal(&self) -> bool {
         let (app, head) = (self.app, self.app.log.head());
-        let found = head.state.member_find(self.params.get("member"));
+        let found = head.state.member_find(self.params.get("member").unwrap_or_default());
         found.is_some_and(|member| member.id == app.member)
             && head.members.voters.iter().flatten().any(|id| *id != app.member.0)
     }
@@ -274,7 +281,7 @@ impl RoutedRequest<'_> {
             if idempotency_key.is_some() && session.is_some() { tenant } else { Ok(tenant?) };
         // The log applies the same rule. Here it precedes the lookup of a user and the password hash.
         if let (Some(session), Ok(_)) = (&session, &tenant) {
-            permit_event(&session.principal.actor(), self.route.audit)?;
+            permit_event(&session.principal.actor(), self.route.event)?;
         }
         Ok(Granted { head, session, tenant, idempotency_key, moment: None })
     }
@@ -312,7 +319,7 @@ impl RoutedRequest<'_> {
         parse_query(self.query(), true, self.route.query)?;
 
         let (moment, head) = Moment::load(app, own, moment).await?;
-        let name = (scope == PermissionScope::Tenant).then(|| self.params.get("t"));
+        let name = self.params.get("t").filter(|_| scope == PermissionScope::Tenant);
         let tenant = Ok(at::past_tenant((&head, &present.state), own, name)?);
         Ok(Granted {
             head,
@@ -332,7 +339,7 @@ impl RoutedRequest<'_> {
     ) -> Result<Session, Problem> {
         let session = self.app.security.auth.session_of(state, credential, now_ms)?;
         if let Principal::User(user) = &session.principal
-            && !self.route.is_open_before_enrolment()
+            && !self.route.is_open_before_enrolment
         {
             totp::check_enrolled(state, user)?;
         }
@@ -351,7 +358,11 @@ impl RoutedRequest<'_> {
             PermissionScope::Cluster => (None, TenantId::default()),
             PermissionScope::Own => (None, principal.tenant()),
             PermissionScope::Tenant => {
-                let tenant = state.tenant_find(self.params.get("t")).ok_or_else(tenant_unknown)?;
+                let tenant = self
+                    .params
+                    .get("t")
+                    .and_then(|name| state.tenant_find(name))
+                    .ok_or_else(tenant_unknown)?;
                 (Some(tenant.clone()), tenant.record.id)
             }
         };
@@ -370,16 +381,19 @@ impl RoutedRequest<'_> {
         let mut call = self.read_call(&granted, body).await?;
         let Granted { session, tenant, idempotency_key, moment, .. } = granted;
 
-        let keyed = KeyedRequest::attach(&mut call, self.route, &self.head, idempotency_key)?;
+        let keyed = KeyedRequest::attach(&mut call, &self.head, idempotency_key)?;
         if let Some(keyed) = &keyed
             && let Some(original) = Box::pin(keyed.find_replay(self.app)).await?
         {
             return Ok(original);
         }
 
-        let timer = call.caller.as_ref().map(|caller| caller.timer.clone());
+        let timer = call.cx.caller.as_ref().map(|caller| caller.timer.clone());
         let result = match tenant {
-            Ok(tenant) => self.run_handler(Call { tenant, ..call }, &conditions).await,
+            Ok(tenant) => {
+                call.cx.tenant = tenant;
+                self.run_handler(call, &conditions).await
+            }
             Err(problem) => Err(problem),
         };
         let mut response = match (result, keyed) {
@@ -402,20 +416,18 @@ impl RoutedRequest<'_> {
     }
 
     /// Builds the handler's input, without its tenant. The headers move into it.
-    async fn read_call(&mut self, granted: &Granted, body: Body) -> Result<Call, Problem> {
+    async fn read_call(&mut self, granted: &Granted, body: Body) -> Result<RawCall, Problem> {
         let reason = read_reason(&self.head.headers)?;
         let query = self.read_query()?;
         let timer = read_timer(self.query(), self.route.accepts_rollback_timer)?;
         let body = self.body(body).await?;
 
-        let mut call = Call {
+        let mut cx = CallContext {
             app: self.app.clone(),
             head: granted.head.clone(),
             caller: None,
             tenant: None,
-            params: self.params.clone(),
             query,
-            body,
             source: self.client.address,
             request_id: self.request_id.to_owned(),
             reason,
@@ -424,13 +436,13 @@ impl RoutedRequest<'_> {
         if let Some(session) = granted.session.clone() {
             let read_time =
                 granted.moment.map_or(ReadTime::Present, |at| ReadTime::Past(at.time_ms));
-            call.caller = Some(Caller { read_time, timer, ..call.caller_of(session) });
+            cx.caller = Some(Caller { read_time, timer, ..cx.caller_of(session) });
         }
-        Ok(call)
+        Ok(RawCall { cx, route: self.route, params: self.params.clone(), body })
     }
 
     fn read_query(&self) -> Result<Params, Problem> {
-        if self.route.is_login_callback() {
+        if self.is_login_callback() {
             // Providers add parameters of their own (RFC 6749, section 4.1.2).
             let pairs = form_urlencoded::parse(self.query().as_bytes());
             return Ok(Params(pairs.into_owned().collect()));
@@ -440,12 +452,12 @@ impl RoutedRequest<'_> {
 
     async fn run_handler(
         &self,
-        mut call: Call,
+        mut call: RawCall,
         conditions: &Conditions,
     ) -> Result<Response, Problem> {
         if !self.route.reads() {
-            let if_revision = conditions.revision(&call, self.route).await?;
-            if let Some(caller) = &mut call.caller {
+            let if_revision = conditions.revision(&call).await?;
+            if let Some(caller) = &mut call.cx.caller {
                 caller.if_revision = if_revision;
             }
         }
@@ -453,13 +465,14 @@ impl RoutedRequest<'_> {
         // After an upgrade, the log keeps its feature level until a request needs the new one.
         let log = &self.app.log;
         let retry = log.level_is_held().then(|| Box::new(call.clone()));
-        let result = (self.route.run)(call).await;
+        let result = (self.handler.run)(call).await;
         let needs_level = result.as_ref().is_err_and(|problem| problem.code == "feature_level");
-        if let Some(call) = retry
+        if let Some(mut call) = retry
             && needs_level
             && Box::pin(log.level_raise(LEVEL_RAISE_TIMEOUT)).await
         {
-            return (self.route.run)(Call { head: log.head(), ..*call }).await;
+            call.cx.head = log.head();
+            return (self.handler.run)(*call).await;
         }
         result
     }
@@ -511,14 +524,14 @@ impl Conditions {
     }
 
     /// Returns the revision that a write is conditional on. The log compares it when deciding.
-    async fn revision(&self, call: &Call, route: &Route) -> Result<Option<u64>, Problem> {
+    async fn revision(&self, call: &RawCall) -> Result<Option<u64>, Problem> {
         let single = self.if_match.as_ref().and_then(Condition::single);
         let any = self.if_match.as_ref().is_none_or(Condition::is_any);
         if self.if_none_match.is_none() && (single.is_some() || any) {
             return Ok(single);
         }
         // With several tags, or one that is not a revision, compare against the current ETag.
-        let Some(current) = Box::pin(current_etag(call, route)).await? else { return Ok(single) };
+        let Some(current) = Box::pin(current_etag(call)).await? else { return Ok(single) };
         let differs = self.if_match.as_ref().is_some_and(|tags| !tags.matches_strongly(&current));
         if differs || self.if_none_match.as_ref().is_some_and(|tags| tags.matches_weakly(&current))
         {
@@ -545,15 +558,16 @@ impl Conditions {
 }
 
 /// Returns the ETag of a write's target, or `None` if the write creates it.
-async fn current_etag(call: &Call, route: &Route) -> Result<Option<String>, Problem> {
-    if route.audit.ends_with(".created") {
+async fn current_etag(call: &RawCall) -> Result<Option<String>, Problem> {
+    let route = call.route;
+    if route.event.ends_with(".created") {
         return Ok(None);
     }
-    let read_at = |path: &str| ROUTES.iter().find(|r| r.path == path && r.reads());
+    let read_at = |path: &str| op::routes().find(|r| r.path == path && r.reads());
     // `…/nodes/{node}/tags` cannot be read itself, so use its parent `…/nodes/{node}`.
     let parent = || read_at(route.path.rsplit_once('/')?.0);
     let Some(read) = read_at(route.path).or_else(parent) else { return Ok(None) };
-    match (read.run)(call.as_read()).await {
+    match (handler_of(read)?.run)(call.as_read(read)).await {
         Ok(response) => Ok(etag_of(response.headers()).map(str::to_owned)),
         // The write reports that itself.
         Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(None),

@@ -1,10 +1,8 @@
 //! The routes of a login at an identity provider: cookies, redirects, and the pages that a browser sees.
 
 use crate::base::problem::Problem;
-use crate::http::admin::call::Call;
-use crate::http::admin::reply;
 use crate::http::headers::BASE;
-use crate::service::Output;
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::oidc::callback::Callback;
 use crate::service::oidc::grant;
 use crate::service::oidc::start::{self, LOGIN_LIFETIME_S, ReturnTo, StartRequest};
@@ -13,6 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cvlan_core::Meta;
 use cvlan_core::provider::Provider;
+use cvlan_operations as op;
+use cvlan_proto::v1;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use sha2::{Digest as _, Sha256};
 use url::Url;
@@ -28,27 +28,30 @@ const STYLE: &str = ":root{color-scheme:light dark}\
     body{font:16px/1.5 system-ui,sans-serif;max-width:40rem;margin:4rem auto;padding:0 1rem}\
     pre{white-space:pre-wrap;word-break:break-all;user-select:all;border:1px solid;padding:1rem}";
 
-pub(super) fn providers(c: &Call) -> Result<Response, Problem> {
-    let login_tenant = c.app.site.login_tenant.as_deref();
-    reply::ok(Output::read(&c.head, start::list_providers(&c.head.state, &c.query, login_tenant)))
+pub(super) async fn providers(
+    Call { cx, .. }: Call<op::AuthProviderList>,
+) -> Reply<v1::LoginProviderList> {
+    let login_tenant = cx.app.site.login_tenant.as_deref();
+    Ok(cx.read(start::list_providers(&cx.head.state, &cx.query, login_tenant)))
 }
 
-pub(super) async fn start(c: &Call) -> Result<Response, Problem> {
-    let request = StartRequest::parse(&c.query)?;
-    let provider = start::select_provider(&c.head.state, &c.query)?;
+pub(super) async fn start(Call { cx, .. }: Call<op::AuthStart>) -> Result<Response, Problem> {
+    let request = StartRequest::parse(&cx.query)?;
+    let provider = start::select_provider(&cx.head.state, &cx.query)?;
     // The cookie must be set on the host to which the provider returns the browser.
-    if c.query.get(REDIRECTED).is_none() && !is_on_origin(&c.headers, &provider.web_url) {
+    if cx.query.get(REDIRECTED).is_none() && !is_on_origin(&cx.headers, &provider.web_url) {
         let query = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(&c.query.0)
+            .extend_pairs(&cx.query.0)
             .append_key_only(REDIRECTED)
             .finish();
         return redirect(format!("{}{BASE}/auth/start?{query}", provider.web_url));
     }
-    let authorization = start::authorize(&c.app, &provider, request).await;
-    let authorization = authorization.inspect_err(|e| log_failure(c, Some(&*provider), e))?;
+    let authorization = start::authorize(&cx.app, &provider, request).await;
+    let authorization = authorization.inspect_err(|e| log_failure(&cx, Some(&*provider), e))?;
     let mut response = redirect(authorization.url)?;
     // Browsers send older cookies first.
-    for (state, _) in login_cookies(&c.headers).iter().rev().skip(COOKIES_MAX - 1).take(COOKIES_MAX)
+    for (state, _) in
+        login_cookies(&cx.headers).iter().rev().skip(COOKIES_MAX - 1).take(COOKIES_MAX)
     {
         set_cookie(&mut response, state, "")?;
     }
@@ -56,17 +59,18 @@ pub(super) async fn start(c: &Call) -> Result<Response, Problem> {
     Ok(response)
 }
 
-pub(super) async fn callback(c: &Call) -> Result<Response, Problem> {
-    c.check_rate_limit(&c.app.quotas.rate.login)?;
-    let mut cookies = login_cookies(&c.headers).into_iter();
+pub(super) async fn callback(
+    Call { cx, path, .. }: Call<op::AuthCallback>,
+) -> Result<Response, Problem> {
+    let mut cookies = login_cookies(&cx.headers).into_iter();
     let (state, cookie) =
-        cookies.find(|(state, _)| c.query.get("state") == Some(*state)).unwrap_or_default();
-    let callback = Callback::open(&c.app, &c.head.state, &c.query, cookie)
-        .inspect_err(|e| log_failure(c, None, e))?;
-    let path = format!("{BASE}/auth/callback/{}/{}", c.param("tenant"), c.param("provider"));
-    let grant = callback.finish(&c.app, &c.head.state, &path, &c.query).await;
-    let grant = grant.inspect_err(|e| log_failure(c, Some(&*callback.provider), e))?;
-    let ca = c.app.security.ca.now().fingerprint();
+        cookies.find(|(state, _)| cx.query.get("state") == Some(*state)).unwrap_or_default();
+    let callback = Callback::open(&cx.app, &cx.head.state, &cx.query, cookie)
+        .inspect_err(|e| log_failure(&cx, None, e))?;
+    let path = format!("{BASE}/auth/callback/{}/{}", path.tenant, path.provider);
+    let grant = callback.finish(&cx.app, &cx.head.state, &path, &cx.query).await;
+    let grant = grant.inspect_err(|e| log_failure(&cx, Some(&*callback.provider), e))?;
+    let ca = cx.app.security.ca.now().fingerprint();
     let mut response = match callback.return_to() {
         ReturnTo::Ui => redirect(format!("{}/#/login?grant={grant}", callback.provider.web_url))?,
         ReturnTo::Loopback { port, state } => {
@@ -78,18 +82,17 @@ pub(super) async fn callback(c: &Call) -> Result<Response, Problem> {
     Ok(response)
 }
 
-pub(super) async fn redeem(c: &Call) -> Result<Response, Problem> {
-    c.check_rate_limit(&c.app.quotas.rate.login)?;
-    let (request_id, source) = (c.request_id.clone(), c.source.to_string());
+pub(super) async fn redeem(
+    Call { cx, body, .. }: Call<op::AuthRedeem>,
+) -> Reply<v1::LoginResponse> {
+    let (request_id, source) = (cx.request_id.clone(), cx.source.to_string());
     let meta = Meta { request_id, source, ..Meta::default() };
-    reply::ok(
-        grant::redeem(&c.app, meta, c.json()?).await.inspect_err(|e| log_failure(c, None, e))?,
-    )
+    grant::redeem(&cx.app, meta, body).await.inspect_err(|e| log_failure(&cx, None, e))
 }
 
-fn log_failure(c: &Call, provider: Option<&Provider>, problem: &Problem) {
+fn log_failure(cx: &CallContext, provider: Option<&Provider>, problem: &Problem) {
     tracing::warn!(
-        source = %c.source,
+        source = %cx.source,
         tenant = provider.map(|provider| provider.tenant.text()),
         provider = provider.map(|provider| &*provider.name),
         code = problem.code,

@@ -1,33 +1,32 @@
 //! The admin API, for users and scripts. Every route shares one pipeline from request to response.
 //!
 //! ```text
-//!  path ─► ROUTES (404, 405) ─► authenticate (401) ─► route or forward ─► authorise (404, 403) ─► execute (412, 413, 415, 400)
+//!  path ─► route (404, 405) ─► authenticate (401) ─► route or forward ─► authorise (404, 403) ─► execute (412, 413, 415, 400)
 //!       ─► service ─► response with ETag, Cvlan-Checkpoint, Cvlan-Time, X-Request-Id        any error: problem+json
 //! ```
 //! A write whose `Idempotency-Key` has been executed before gets the original response
-//! ([`replay`]). Each route's requirements are declared only in [`routes::ROUTES`]. Everything
+//! ([`replay`]). Each route's requirements are declared only in [`cvlan_operations`]. Everything
 //! outside /api/v1 is the web UI. Methods and headers follow RFC 9110, and errors follow RFC 9457.
 
 mod at;
-pub mod call;
+mod call;
 mod changes;
 mod columns;
 mod confirm_within;
 pub mod events;
 pub mod export;
 mod handler;
+mod handlers;
 mod login;
+mod older_clients;
 mod openapi;
-pub mod query;
 pub mod refusals;
 pub mod replay;
 pub mod reply;
 mod request;
-mod route;
-pub mod routes;
 mod scim;
-pub mod success;
 pub mod support;
+mod tree;
 pub mod ui;
 
 use crate::base::counters::NonApiRoute;
@@ -43,12 +42,13 @@ use axum::extract::{RawPathParams, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, any, on};
 use axum::{Extension, Router};
-use call::PathParams;
+use call::{Handler, PathParams};
 use cvlan_core::rejection::Unknown;
 use cvlan_core::released_text::UNKNOWN_PATH;
+use cvlan_operations::{Route, routes};
 use handler::RoutedRequest;
+use handlers::handler_of;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use routes::{ROUTES, Route};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,19 +61,20 @@ const RESPONSE_BYTES: u64 = 512 << 10;
 /// Maximum length of a request id accepted from the client.
 const REQUEST_ID_MAX: usize = 64;
 
-/// Builds the router for [`ROUTES`], without a fallback. Fails on a method that axum does not support.
-pub fn router(app: Arc<App>) -> Result<Router, <MethodFilter as TryFrom<Method>>::Error> {
+/// Builds the router for every operation, without a fallback.
+pub fn router(app: Arc<App>) -> Result<Router, Problem> {
     let mut router = Router::new();
-    for (at, route) in ROUTES.iter().enumerate() {
+    for (at, route) in routes().enumerate() {
+        let endpoint = Endpoint { at, route, handler: handler_of(route)? };
         let handler =
-            move |app, client, params, request| respond(at, route, app, client, params, request);
-        let mut filter = MethodFilter::try_from(route.method.clone())?;
+            move |app, client, params, request| respond(endpoint, app, client, params, request);
+        let mut filter = MethodFilter::try_from(route.method.clone()).map_err(Problem::internal)?;
         if route.reads() {
             filter = filter.or(MethodFilter::HEAD);
         }
         let mut methods = on(filter, handler);
         // The first route of a path also handles the methods that none of its routes supports.
-        if ROUTES.iter().position(|r| r.path == route.path) == Some(at) {
+        if routes().position(|r| r.path == route.path) == Some(at) {
             methods = methods.fallback(move |app, request| other_method(route.path, app, request));
         }
         router = router.route(&route.full_path(), methods);
@@ -92,10 +93,17 @@ pub fn fallback(app: Arc<App>, hsts: Option<Duration>) -> Router {
     Router::new().fallback(no_route).with_state(app)
 }
 
-/// Handles a request that matches an entry of ROUTES.
-async fn respond(
+#[derive(Clone, Copy)]
+struct Endpoint {
+    /// The route's index in the metrics.
     at: usize,
     route: &'static Route,
+    handler: &'static Handler,
+}
+
+/// Handles a request that matches a route.
+async fn respond(
+    Endpoint { at, route, handler }: Endpoint,
     State(app): State<Arc<App>>,
     Extension(client): Extension<Arc<Client>>,
     params: Result<RawPathParams, RawPathParamsRejection>,
@@ -109,8 +117,8 @@ async fn respond(
             let (head, body) = request.into_parts();
             let (app, client, request_id) = (&app, &*client, request_id.as_str());
             let params = PathParams::from(&params);
-            let request = RoutedRequest { app, route, params, client, request_id, head };
-            match route.is_login_page() {
+            let request = RoutedRequest { app, route, handler, params, client, request_id, head };
+            match route.login_page.is_some() {
                 true => Box::pin(request.handle_login_page(body)).await,
                 false => request.handle(body).await,
             }
@@ -148,7 +156,7 @@ fn without_body(mut response: Response) -> Response {
 
 /// Lists the methods of a path for the `Allow` header.
 fn allowed_methods(path: &str) -> String {
-    let routes = ROUTES.iter().filter(|r| r.path == path);
+    let routes = routes().filter(|r| r.path == path);
     let mut methods: Vec<_> = routes.map(|r| r.method.as_str()).collect();
     if methods.contains(&Method::GET.as_str()) {
         methods.push(Method::HEAD.as_str());
@@ -166,7 +174,7 @@ fn options(allow: &str) -> Response {
     response
 }
 
-/// Handles a path of ROUTES with a method that none of its entries supports.
+/// Handles a path with a method that none of its routes supports.
 async fn other_method(
     path: &'static str,
     State(app): State<Arc<App>>,
@@ -182,7 +190,7 @@ async fn other_method(
     record_metrics(&app, NonApiRoute::None, started, response)
 }
 
-/// Handles a path outside ROUTES: 404, or the web UI.
+/// Handles a path without a route: 404, or the web UI.
 async fn no_route(
     hsts: Option<Duration>,
     State(app): State<Arc<App>>,

@@ -7,17 +7,18 @@
 //! A machine that contacts a cluster member without keys is rejected by a voter. Voters that do not
 //! respond are skipped.
 
-use crate::base::problem::Problem;
-use crate::http::admin::call::Call;
-use crate::service::{Output, refusals};
+use crate::http::forward::query_other_voters;
+use crate::service::call::{Call, Reply};
+use crate::service::refusals;
+use cvlan_operations as op;
 use cvlan_proto::v1::{RefusalList, VoterAnswer};
 
 /// Lists the newest rejections of a tenant's machines.
-pub async fn list(call: &Call) -> Result<Output<RefusalList>, Problem> {
-    let (tenant, limit) = (call.tenant()?, call.query.limit()?);
-    let mut output = refusals::list(&call.app, &call.head, &call.caller()?.actor(), tenant, limit);
+pub async fn list(Call { cx, .. }: Call<op::RefusalList>) -> Reply<RefusalList> {
+    let (tenant, limit) = (cx.tenant()?, cx.query.limit()?);
+    let mut output = refusals::list(&cx.app, &cx.head, &cx.caller()?.actor(), tenant, limit);
     let path = format!("/tenants/{}/refusals?limit={limit}", tenant.record.id);
-    let responses = call.query_other_voters(&path).await?;
+    let responses = query_other_voters(&cx, &path).await?;
     let items = &mut output.body.items;
     items.extend(responses.iter().filter_map(read).flat_map(|list| list.items));
     items.sort_by_key(|refusal| {

@@ -11,16 +11,15 @@
 use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::http::admin::call::Call;
+use crate::http::admin::call::RawCall;
 use crate::http::admin::confirm_within::with_timer_headers;
 use crate::http::admin::reply;
-use crate::http::admin::route::{Replay, Route};
-use crate::http::headers::{BASE, IDEMPOTENCY_KEY, REPLAYED};
+use crate::http::headers::{IDEMPOTENCY_KEY, REPLAYED};
 use crate::security::cluster_keys::purpose;
 use crate::service::change::pending::with_outcome;
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::node::own::SelfService;
 use crate::service::read_time::ReadTime;
-use crate::service::render::{Rendered, Source};
 use crate::service::replay::{PastOutcome, all, find, past_outcome, response_unavailable};
 use crate::service::rollback_timer::StartedTimer;
 use crate::service::{self, App, Output};
@@ -32,6 +31,7 @@ use cvlan_core::machine::StateMachine as _;
 use cvlan_core::provider::provisioning::sync;
 use cvlan_core::rules::{Key, tenant_of};
 use cvlan_core::{Actor, Rules};
+use cvlan_operations::{Replay, Route};
 use cvlan_proto::v1;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -57,16 +57,15 @@ impl KeyedRequest {
     /// Gives the caller the key, with a hash of the request's method, path, query and body. Returns
     /// `None` without a key or a caller.
     pub fn attach(
-        call: &mut Call,
-        route: &'static Route,
+        RawCall { cx, route, body, .. }: &mut RawCall,
         request: &Parts,
         key: Option<String>,
     ) -> Result<Option<Self>, Problem> {
-        let Some((key, caller)) = key.zip(call.caller.as_mut()) else { return Ok(None) };
+        let Some((key, caller)) = key.zip(cx.caller.as_mut()) else { return Ok(None) };
 
         let path = request.uri.path_and_query().map(|path| path.as_str()).unwrap_or_default();
-        let parts = [request.method.as_str().as_bytes(), &[0], path.as_bytes(), &[0], &call.body];
-        let keys = call.app.security.cluster_keys.require()?;
+        let parts = [request.method.as_str().as_bytes(), &[0], path.as_bytes(), &[0], body];
+        let keys = cx.app.security.cluster_keys.require()?;
         let body_hash = keys.cluster.mac(purpose::IDEMPOTENCY, &parts);
 
         let idempotency = Idempotency { key, body_hash };
@@ -179,7 +178,7 @@ fn replay_own(
         }
         (Some(Key::Node(_, id)), Replay::OwnDevice) => {
             let body = own.device(id).map_err(gone)?;
-            reply::created(format!("{BASE}/me/nodes/{id}"), events.map(|_| body))
+            reply::of_route(route, TenantId::default(), events.map(|_| body).id(id))
         }
         (Some(Key::Node(_, id)), Replay::OwnConfig) => {
             let body = own.device(id).map_err(gone)?;
@@ -220,37 +219,41 @@ async fn replay_resource(
     actor: &Actor,
     past: &PastOutcome,
 ) -> Result<Response, Problem> {
-    use service::{
-        api_key, cvlan, dns, gateway, group, member, node, provider, rollout, site, tenant, token,
-        trust, user, vrouter,
-    };
+    use service::{member, rollout, token, vrouter};
 
-    let source = Source { state: &past.state, context: &past.head.state };
-    let time = ReadTime::Past(past.time_ms);
+    let source = Source {
+        app,
+        state: &past.state,
+        context: &past.head.state,
+        tenant: past.key.tenant(),
+        time: ReadTime::Past(past.time_ms),
+    };
     let reply = ResourceReply { route, past };
     match past.key {
-        Key::Tenant(id) => reply.with(tenant::render(source, id)?),
-        Key::Cvlan(t, id) => reply.with(cvlan::render(source, t, id)?),
-        Key::Node(t, id) => reply.with(node::render(app, source, ReadTime::Present, t, id)?),
-        Key::Token(t, id) => reply.with(token::render_created(source, time, actor, t, id)?),
-        Key::User(_, id) => reply.with(user::render(source, id)?),
-        Key::Provider(_, id) => reply.with(provider::render(source, id)?),
-        Key::Group(t, id) => reply.with(group::render(source, t, id)?),
-        Key::Gateway(t, id) => reply.with(gateway::render(source, t, id)?),
-        Key::Route(t, id) => reply.with(service::route::render(source, t, id)?),
-        Key::Site(t, id) => reply.with(site::render(source, t, id)?),
-        Key::Webhook(t, id) => reply.with(service::webhook::render(source, t, id)?),
-        Key::Rollout(t, id) => reply.with(rollout::render(source, t, id)?),
-        Key::Member(id) => reply.with(member::render_created(app, source, actor, id)?),
+        Key::Tenant(id) => reply.with(v1::Tenant::render(source, id)?),
+        Key::Cvlan(_, id) => reply.with(v1::Cvlan::render(source, id)?),
+        Key::Node(_, id) => {
+            reply.with(v1::Node::render(Source { time: ReadTime::Present, ..source }, id)?)
+        }
+        Key::Token(_, id) => reply.with(token::render_created(source, actor, id)?),
+        Key::User(_, id) => reply.with(v1::User::render(source, id)?),
+        Key::Provider(_, id) => reply.with(v1::Provider::render(source, id)?),
+        Key::Group(_, id) => reply.with(v1::Group::render(source, id)?),
+        Key::Gateway(_, id) => reply.with(v1::Gateway::render(source, id)?),
+        Key::Route(_, id) => reply.with(v1::Route::render(source, id)?),
+        Key::Site(_, id) => reply.with(v1::Site::render(source, id)?),
+        Key::Webhook(_, id) => reply.with(v1::Webhook::render(source, id)?),
+        Key::Rollout(_, id) => reply.with(rollout::render(source, id)?),
+        Key::Member(id) => reply.with(member::render_created(source, actor, id)?),
         Key::Vrouter(id) if route.creates() => {
             reply.with(vrouter::render_created(source, actor, id)?)
         }
-        Key::Vrouter(id) => reply.with(vrouter::render(source, id)?),
-        Key::Name(t, id) => match dns::render::<v1::DnsName>(source, t, id) {
+        Key::Vrouter(id) => reply.with(v1::VRouter::render(source, id)?),
+        Key::Name(_, id) => match v1::DnsName::render(source, id) {
             Ok(record) => reply.with(record),
             Err(_) => {
-                let mut domain = dns::render::<v1::DnsDomain>(source, t, id)?;
-                if let Some(tenant) = source.context.tenants.get(&t) {
+                let mut domain = v1::DnsDomain::render(source, id)?;
+                if let Some(tenant) = source.tenant_in_context() {
                     let domains = std::slice::from_mut(&mut domain.body);
                     service::dns_access::add_warnings(app, tenant, past.time_ms, domains).await;
                 }
@@ -258,16 +261,11 @@ async fn replay_resource(
             }
         },
         Key::ApiKey(_, id) if past.state.api_keys.get(id).is_some_and(|it| it.trust.is_some()) => {
-            reply.with(trust::render(app, source, time, id)?)
+            reply.with(v1::Trust::render(source, id)?)
         }
-        Key::ApiKey(_, id) => {
-            let key = api_key::render(app, source, time, id)?;
-            reply.with(key.map(|key| v1::ApiKeyCreateResponse {
-                api_key: Some(key),
-                shown_once: true,
-                ..Default::default()
-            }))
-        }
+        Key::ApiKey(_, id) => reply.with(v1::ApiKey::render(source, id)?.map(|key| {
+            v1::ApiKeyCreateResponse { api_key: Some(key), shown_once: true, ..Default::default() }
+        })),
         Key::Policy(t) if route.replay == Replay::PolicySeparation => {
             let wrap = |policy| v1::PolicySeparation { policy: Some(policy), ..Default::default() };
             reply.with(render_policy(app, actor, past, t).await?.map(wrap))
@@ -284,16 +282,11 @@ struct ResourceReply<'a> {
 
 impl ResourceReply<'_> {
     fn with<T: Serialize>(&self, resource: Rendered<T>) -> Result<Response, Problem> {
-        let output = self.past.output(resource.body).revision(resource.revision);
-        if !self.route.creates() {
-            return reply::ok(output);
-        }
-
-        let collection = self.route.full_path().replace("{t}", &self.past.key.tenant().text());
         let id = match self.past.key {
             Key::Member(id) => id.to_string(),
             key => key.uuid().to_string(),
         };
-        reply::created(format!("{collection}/{id}"), output)
+        let output = self.past.output(resource.body).revision(resource.revision).id(id);
+        reply::of_route(self.route, self.past.key.tenant(), output)
     }
 }

@@ -6,7 +6,9 @@ use crate::http::headers::{CHECKPOINT, TIME, TOTAL, VERSION};
 use crate::service::Output;
 use axum::body::Body;
 use axum::response::Response;
+use cvlan_core::id::TenantId;
 use cvlan_core::version;
+use cvlan_operations::{BASE, Route};
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 
@@ -38,10 +40,26 @@ pub fn ok<T: Serialize>(output: Output<T>) -> Result<Response, Problem> {
     json(StatusCode::OK, output)
 }
 
-/// 201, with the new resource's path.
-pub fn created<T: Serialize>(path: String, output: Output<T>) -> Result<Response, Problem> {
+/// The successful response that the route declares. A new resource's `Location` is below the route's path.
+pub fn of_route<T: Serialize>(
+    route: &Route,
+    tenant: TenantId,
+    output: Output<T>,
+) -> Result<Response, Problem> {
+    if route.response.is_empty() {
+        return no_content(output.map(drop));
+    }
+    if !route.creates() {
+        return ok(output);
+    }
+
+    let id = output.id.as_deref().ok_or_else(|| Problem::internal("a new resource has no id"))?;
+    let location = match route.path.split_once("{t}") {
+        Some((tenants, collection)) => format!("{BASE}{tenants}{tenant}{collection}/{id}"),
+        None => format!("{BASE}{}/{id}", route.path),
+    };
     let mut response = json(StatusCode::CREATED, output)?;
-    response.headers_mut().insert(header::LOCATION, value(path)?);
+    response.headers_mut().insert(header::LOCATION, value(location)?);
     Ok(response)
 }
 

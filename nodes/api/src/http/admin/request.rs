@@ -1,7 +1,6 @@
 //! Parses the headers and the query of admin API requests.
 
 use crate::base::problem::Problem;
-use crate::http::admin::query::{AT, CONFIRM_WITHIN, CONSISTENCY, Parameter};
 use crate::http::headers::{API_KEY, CHECKPOINT, REASON};
 use crate::service::list::Params;
 use crate::service::read_consistency::Freshness;
@@ -9,6 +8,7 @@ use cvlan_core::api_key::PREFIX;
 use cvlan_core::id::Checkpoint;
 use cvlan_core::rejection::Unknown;
 use cvlan_core::released_text::UNKNOWN_PARAMETER;
+use cvlan_operations::query::{AT, CONFIRM_WITHIN, CONSISTENCY, Parameter};
 use http::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
 

@@ -3,10 +3,14 @@
 
 use crate::base::problem::Problem;
 use crate::base::recent_log::RecentLog;
-use crate::http::admin::call::Call;
+use crate::http::admin::reply;
 use crate::http::exposition::{Snapshot, render};
+use crate::http::forward::query_other_voters;
 use crate::http::metrics::not_ready;
-use crate::service::{App, Output, warnings};
+use crate::service::call::Call;
+use crate::service::{App, warnings};
+use axum::response::Response;
+use cvlan_operations as op;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -17,11 +21,11 @@ const REFUSALS_MAX: usize = 200;
 type Files = BTreeMap<String, String>;
 
 /// Returns the files of this controller and of every other voter that responds, by controller.
-pub async fn files(call: &Call) -> Result<Output<BTreeMap<String, Files>>, Problem> {
-    let members = &call.head.state.members;
-    let own = members.get(&call.app.member).map(|member| member.name.to_string());
-    let mut all = BTreeMap::from([(own.unwrap_or_default(), own_files(&call.app)?)]);
-    for response in call.query_other_voters("/cluster/support").await? {
+pub async fn files(Call { cx, .. }: Call<op::SupportFilesGet>) -> Result<Response, Problem> {
+    let members = &cx.head.state.members;
+    let own = members.get(&cx.app.member).map(|member| member.name.to_string());
+    let mut all = BTreeMap::from([(own.unwrap_or_default(), own_files(&cx.app)?)]);
+    for response in query_other_voters(&cx, "/cluster/support").await? {
         // Older cluster members do not have this route.
         if response.status == 200 {
             all.extend(
@@ -30,7 +34,7 @@ pub async fn files(call: &Call) -> Result<Output<BTreeMap<String, Files>>, Probl
             );
         }
     }
-    Ok(Output::read(&call.head, all))
+    reply::ok(cx.read(all))
 }
 
 fn own_files(app: &App) -> Result<Files, Problem> {

@@ -145,7 +145,7 @@ async fn about(
     let (id, request) = read_request(&app, &client, request).await?;
     let command = Command::Vrouter(VRouterCommand::About { id, request });
     vrouter::command(&app, id, client.address, app.request_ids.next(), command).await?;
-    json(&vrouter::get(&app, &app.log.head(), ReadTime::Present, &id.text()).await?.body)
+    json(&vrouter::read(&app, &app.log.head(), ReadTime::Present, &id.text()).await?.body)
 }
 
 async fn key(

@@ -10,16 +10,18 @@ use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::security::ca::Ca;
 use crate::security::cluster_keys::Secrets;
+use crate::service::call::{Call, Reply};
 use crate::service::certificates::step_ca::Issued;
-use crate::service::{App, Caller, Output, token};
+use crate::service::{App, token};
 use cvlan_core::crypto::ca::{CaLearner, CaReplacement, KEY_PURPOSE};
 use cvlan_core::member::MemberCommand;
 use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::system::SystemCommand;
 use cvlan_core::vrouter::VRouterCommand;
-use cvlan_core::{Command, Meta, Rules, State};
+use cvlan_core::{Command, Meta, Rules};
+use cvlan_operations as op;
 use cvlan_proto::v1::{self, CaPins, CaRecord, CaReplaced};
-use cvlan_raft::{CommandResponse, Head};
+use cvlan_raft::CommandResponse;
 use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,12 +34,12 @@ const RETIRE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Returns the trusted CAs, and the machines, vrouters and controllers that still depend on the
 /// former CA.
-pub fn status(app: &App, head: &Head<State>) -> Output<v1::CaStatus> {
-    let ca = &head.state.system.ca;
-    let (count, waiting) = head.state.ca_waiting(head.time_ms, LISTED_MAX);
+pub async fn status(Call { cx, .. }: Call<op::CaGet>) -> Reply<v1::CaStatus> {
+    let ca = &cx.head.state.system.ca;
+    let (count, waiting) = cx.head.state.ca_waiting(cx.head.time_ms, LISTED_MAX);
     let body = v1::CaStatus {
         fingerprint: match ca.fingerprint.is_empty() {
-            true => app.security.ca.now().fingerprint(),
+            true => cx.app.security.ca.now().fingerprint(),
             false => ca.fingerprint.clone(),
         },
         former_fingerprint: ca.former.iter().map(|f| f.ca.fingerprint.clone()).collect(),
@@ -45,7 +47,7 @@ pub fn status(app: &App, head: &Head<State>) -> Output<v1::CaStatus> {
         waiting_count: u32::try_from(count).unwrap_or(u32::MAX),
         waiting,
     };
-    Output::read(head, body)
+    Ok(cx.read(body))
 }
 
 /// Builds the log's record of a CA.
@@ -55,9 +57,9 @@ pub(crate) fn record(certificate: &[u8]) -> Result<CaRecord, Problem> {
 }
 
 /// Generates a new CA, which signs from now on.
-pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> {
-    app.require_level(LEVEL_7)?;
-    let secrets = app.security.cluster_keys.require()?;
+pub async fn replace(Call { cx, .. }: Call<op::CaRotate>) -> Reply {
+    cx.app.require_level(LEVEL_7)?;
+    let secrets = cx.app.security.cluster_keys.require()?;
     let new = secrets.signer.successor(now_ms()).map_err(Problem::internal)?;
     let key = secrets.cluster.seal(KEY_PURPOSE, bytes(), new.key_pem.as_bytes());
     let event = CaReplaced {
@@ -67,19 +69,14 @@ pub async fn replace(app: &App, caller: &Caller) -> Result<Output<()>, Problem> 
         key: Some(key.map_err(Problem::internal)?),
     };
     let command = SystemCommand::CaReplace(Box::new(CaReplacement { event }));
-    let response = app.write(caller, Command::System(command)).await?;
-    Ok(app.written(&response, ()))
+    cx.write(Command::System(command)).await
 }
 
 /// Stops trusting the former CA and deletes the tokens that pin it.
-pub async fn retire(
-    app: &App,
-    caller: &Caller,
-    body: v1::CaRetireRequest,
-) -> Result<Output<()>, Problem> {
-    app.require_level(LEVEL_7)?;
-    let response = retire_former(app, App::meta(caller)?, body.force).await?;
-    Ok(app.written(&response, ()))
+pub async fn retire(Call { cx, body, .. }: Call<op::CaRetire>) -> Reply {
+    cx.app.require_level(LEVEL_7)?;
+    let response = retire_former(&cx.app, App::meta(cx.caller()?)?, body.force).await?;
+    Ok(cx.app.written(&response, ()))
 }
 
 /// [`retire`] for any actor.

@@ -11,6 +11,7 @@ pub(crate) mod rules;
 mod shadowed;
 
 use crate::base::problem::Problem;
+use crate::service::call::{CallContext, Reply};
 use crate::service::chain::end::{Addresses, End};
 use crate::service::chain::link::{LinkStatus, broken, ok, unknown};
 use crate::service::chain::rules::Connection;
@@ -18,7 +19,7 @@ use crate::service::device_config::{Finding, check_connection};
 use crate::service::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, requested_ports};
-use crate::service::{App, Caller, Output, policy};
+use crate::service::{App, policy};
 use cvlan_core::State;
 use cvlan_core::fault::{GATEWAY_UNREACHED, SSH_INTERCEPTED};
 use cvlan_core::id::{CvlanId, NodeId};
@@ -26,19 +27,12 @@ use cvlan_core::node::Node;
 use cvlan_core::policy::reach::{External, explain_external};
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_proto::v1;
-use cvlan_raft::Head;
-use std::sync::Arc;
 
 /// The chain between the endpoints that the parameters `from` and `to` name.
-pub fn get(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<v1::Chain>, Problem> {
-    let explained = policy::explain(caller, head, tenant, params)?.body;
-    let (state, view) = (&head.state, View::new(caller, head.clone(), tenant.record.id)?);
+pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
+    let explained = policy::query::explain(cx)?.body;
+    let (state, tenant, params) = (&cx.head.state, cx.tenant()?, &cx.query);
+    let view = View::of(cx)?;
     let from = QueryEndpoint::parse(&view, params.get("from"), true)?;
     let to = QueryEndpoint::parse(&view, params.get("to"), false)?;
     let open_exits = open_exits(&view, [&from, &to], &explained, params)?;
@@ -85,7 +79,7 @@ pub fn get(
             "install the agent on one of the two hosts, or translate both subnets".to_owned(),
         ),
         false => {
-            check_path(caller.read_time.is_present().then_some(app), state, tenant, one, other)
+            check_path(cx.read_time().is_present().then_some(&cx.app), state, tenant, one, other)
         }
     };
     let sender = source.node.map(|node| {
@@ -115,10 +109,7 @@ pub fn get(
     let v1::PolicyExplanation { from, to, asked: requested, mut warnings, .. } = explained;
     warnings.extend(warning.flatten());
     let (links, warnings) = (links.collect(), Some(warnings.into()));
-    Ok(Output::read(
-        head,
-        v1::Chain { from, to, asked: requested, passes, summary, links, warnings },
-    ))
+    Ok(cx.read(v1::Chain { from, to, asked: requested, passes, summary, links, warnings }))
 }
 
 /// The name of an endpoint in a sentence. A node that is named `internet` keeps its name.

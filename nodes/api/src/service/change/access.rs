@@ -2,9 +2,9 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::service::policy::checked_write::Guard;
 use crate::service::policy::findings::has_same_inputs;
 use crate::service::policy::query::{difference_proto, test_results};
+use crate::service::write::Guard;
 use cvlan_core::State;
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::TenantId;

@@ -5,9 +5,10 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::change::access::{AccessLimits, compare};
 use crate::service::past::head_at;
-use crate::service::policy::checked_write;
 use crate::service::policy::unreached_by_change;
+use crate::service::policy::write_checks;
 use crate::service::rollback_timer::RollbackTimer;
+use crate::service::write::guarded_write;
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::change::{ChangeCommand, Origin};
@@ -149,12 +150,12 @@ pub async fn commit(
         limits.check(access)?;
     }
     if dry_run {
-        checked_write::check_dry_run(app, head.clone(), after, tenant).await?;
+        write_checks::check_dry_run(app, head.clone(), after, tenant).await?;
         return Ok(Output::read(&head, body));
     }
     app.require_level(LEVEL_8)?;
     let guard = limits.guard(tenant, &head.state);
-    let response = Box::pin(checked_write::write(app, caller, command, guard)).await?;
+    let response = Box::pin(guarded_write(app, caller, command, guard)).await?;
     body.first_seq = response.events.first().map_or(0, |event| event.seq);
     body.last_seq = response.events.last().map_or(0, |event| event.seq);
     if let Some((access, warning)) =

@@ -5,8 +5,9 @@ use crate::base::analysis_pool::Lane;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::change::commit::{Proposal, commit, planning_context, planning_head};
-use crate::service::{App, Caller, Output};
+use crate::service::{App, Caller};
 use cvlan_core::Rejection;
 use cvlan_core::State;
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
@@ -16,11 +17,9 @@ use cvlan_core::id::Seq;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::settings::Plan;
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 use cvlan_views::document;
-use http::HeaderValue;
-use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
@@ -30,15 +29,11 @@ pub(super) fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool 
 }
 
 /// Returns the settings as JSON. A blocking thread encodes them, because they list every node.
-pub async fn export(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: TenantId,
-    user_agent: Option<&HeaderValue>,
-) -> Result<Output<Vec<u8>>, Problem> {
-    let (state, shows_users) = (head.state.clone(), shows_users(app, caller, tenant));
-    let tenant = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
+pub async fn export(cx: &CallContext) -> Reply<Vec<u8>> {
+    let state = cx.head.state.clone();
+    let shows_users = shows_users(&cx.app, cx.caller()?, cx.tenant_id());
+    let tenant = state.tenants.get(&cx.tenant_id()).ok_or_else(tenant_unknown)?.clone();
+    let user_agent = cx.headers.get(http::header::USER_AGENT);
     let is_strict = user_agent.is_some_and(|it| it.as_bytes().starts_with(b"cvlanctl/0.2."));
     let json = spawn_blocking(move || {
         let mut settings = document::export(&state, &tenant, shows_users);
@@ -47,7 +42,7 @@ pub async fn export(
         }
         serde_json::to_vec(&settings)
     });
-    Ok(Output::read(head, json.await.map_err(Problem::internal)?.map_err(Problem::internal)?))
+    Ok(cx.read(json.await.map_err(Problem::internal)?.map_err(Problem::internal)?))
 }
 
 /// cvlanctl 0.2 refuses an export with a field that it does not know.
@@ -62,14 +57,20 @@ fn omit_later_fields(settings: &mut v1::Settings) {
     settings.policy.iter_mut().for_each(|policy| policy.auto_approvers = None);
 }
 
-/// Plans the request, and applies the plan unless `dry_run` is set.
-pub async fn apply(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
+pub async fn plan(Call { cx, body, .. }: Call<op::SettingsPlan>) -> Reply<v1::ChangePlan> {
+    plan_and_apply(&cx, body, true).await
+}
+
+pub async fn apply(Call { cx, body, .. }: Call<op::SettingsApply>) -> Reply<v1::ChangePlan> {
+    plan_and_apply(&cx, body, false).await
+}
+
+async fn plan_and_apply(
+    cx: &CallContext,
     request: v1::ApplyRequest,
     dry_run: bool,
-) -> Result<Output<v1::ChangePlan>, Problem> {
+) -> Reply<v1::ChangePlan> {
+    let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
     let base = planning_head(app, caller, &request.planned_at).await?;
     let v1::ApplyRequest { max_lost, max_gained, .. } = request;
     // The time is that of the base state, so that the end of a quarantine cannot change a planned address.

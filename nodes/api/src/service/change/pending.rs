@@ -2,6 +2,7 @@
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, tenant_unknown};
 use cvlan_core::change::{ChangeCommand, PendingChange, changes_of, pending_change_unknown};
@@ -11,6 +12,7 @@ use cvlan_core::rules::{LEVEL_8, timestamp};
 use cvlan_core::settings::{ResourceKind, SettingNames};
 use cvlan_core::state::TenantState;
 use cvlan_core::{Command, Meta, State};
+use cvlan_operations as op;
 use cvlan_proto::v1::{self, change_event::Kind, event::Body};
 use cvlan_raft::Head;
 use std::sync::Arc;
@@ -68,47 +70,35 @@ async fn describe_all(
     described.await.map_err(Problem::internal)
 }
 
-pub async fn list(
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: TenantId,
-) -> Result<Output<v1::PendingChangeList>, Problem> {
-    let items = describe_all(caller, head, tenant, None).await?;
+pub async fn list(Call { cx, .. }: Call<op::PendingChangeList>) -> Reply<v1::PendingChangeList> {
+    let tenant = cx.tenant_id();
+    let items = describe_all(cx.caller()?, &cx.head, tenant, None).await?;
     let total = Some(items.len() as u64);
-    Ok(Output { total, ..Output::read(head, v1::PendingChangeList { items }) })
+    Ok(Output { total, ..cx.read(v1::PendingChangeList { items }) })
 }
 
 /// Makes a pending change permanent.
 pub async fn confirm(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    (tenant, id): (TenantId, &str),
-) -> Result<Output<v1::PendingChange>, Problem> {
-    resolve(app, caller, head, (tenant, id), |tenant, id| ChangeCommand::Confirm { tenant, id })
-        .await
+    Call { cx, path, .. }: Call<op::PendingChangeConfirm>,
+) -> Reply<v1::PendingChange> {
+    resolve(&cx, &path.change, |tenant, id| ChangeCommand::Confirm { tenant, id }).await
 }
 
 /// Rolls a pending change back without waiting for its timer.
 pub async fn roll_back(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    (tenant, id): (TenantId, &str),
-) -> Result<Output<v1::PendingChange>, Problem> {
-    resolve(app, caller, head, (tenant, id), |tenant, id| ChangeCommand::Rollback { tenant, id })
-        .await
+    Call { cx, path, .. }: Call<op::PendingChangeRollBack>,
+) -> Reply<v1::PendingChange> {
+    resolve(&cx, &path.change, |tenant, id| ChangeCommand::Rollback { tenant, id }).await
 }
 
 async fn resolve(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    (tenant, id): (TenantId, &str),
+    cx: &CallContext,
+    id: &str,
     command: fn(TenantId, u64) -> ChangeCommand,
-) -> Result<Output<v1::PendingChange>, Problem> {
+) -> Reply<v1::PendingChange> {
+    let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
     let id = id.parse().map_err(|_| pending_change_unknown())?;
-    let pending = describe_all(caller, head, tenant, Some(id)).await?.pop();
+    let pending = describe_all(caller, &cx.head, tenant, Some(id)).await?.pop();
     let pending = pending.ok_or_else(pending_change_unknown)?;
     app.require_level(LEVEL_8)?;
     let command = Command::Change(command(tenant, id));

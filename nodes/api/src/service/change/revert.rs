@@ -2,13 +2,14 @@
 
 use crate::base::problem::Problem;
 use crate::security::ca::NODE_LIFETIME_MS;
+use crate::service::call::{Call, Reply};
 use crate::service::change::commit::{Proposal, commit, planning_context, planning_head};
 use crate::service::change::document::shows_users;
 use crate::service::change::ledger::with_complete_ledger;
 use crate::service::change::revert_target::Target;
 use crate::service::past::{head_at, resolve_moment};
 use crate::service::rollback_timer::StartedTimer;
-use crate::service::{App, Caller, Output, replay};
+use crate::service::{App, Caller, replay};
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::Origin;
 use cvlan_core::id::{Seq, TenantId};
@@ -17,6 +18,7 @@ use cvlan_core::moment::Moment;
 use cvlan_core::rules::{tenant_of, timestamp};
 use cvlan_core::settings::{Action, Intent, Plan, RevertScope, diff, diff_events, plan_revert};
 use cvlan_core::{Rules, State};
+use cvlan_operations as op;
 use cvlan_proto::v1::{self, Event, ResourceChange};
 use cvlan_raft::Head;
 use http::StatusCode;
@@ -45,11 +47,11 @@ struct Requested {
 
 /// Plans the revert, and applies it unless the request is a dry run.
 pub async fn revert(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    request: v1::RevertRequest,
-) -> Result<Output<v1::ChangePlan>, Problem> {
+    Call { cx, body: request, .. }: Call<op::ChangeRevert>,
+) -> Reply<v1::ChangePlan> {
+    let app = &cx.app;
+    let caller = cx.caller()?;
+    let tenant = cx.tenant_id();
     if !request.dry_run {
         permit(&app.log.head().state, &caller.actor(), Permission::NetworkWrite, tenant)?;
     }

@@ -5,14 +5,15 @@ use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
 use crate::security::auth::password;
 use crate::service::apps::{import_noise_key, noise_keys};
-use crate::service::policy::checked_write::check_dry_run;
+use crate::service::call::{Call, Reply};
+use crate::service::policy::write_checks::check_dry_run;
 use crate::service::{App, Caller, Output};
 use cvlan_core::Command;
 use cvlan_core::change::ChangeCommand;
 use cvlan_core::change::takeover::{ADDED, KEPT, execute, report_item};
-use cvlan_core::id::TenantId;
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::settings::Scratch;
+use cvlan_operations as op;
 use cvlan_proto::v1;
 
 fn parse_noise_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, Problem> {
@@ -25,11 +26,11 @@ fn parse_noise_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, Problem> {
 }
 
 pub async fn take_over(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    request: v1::TakeoverRequest,
-) -> Result<Output<v1::TakeoverReport>, Problem> {
+    Call { cx, body: request, .. }: Call<op::NetworkTakeOver>,
+) -> Reply<v1::TakeoverReport> {
+    let app = &cx.app;
+    let caller = cx.caller()?;
+    let tenant = cx.tenant_id();
     let noise_key = parse_noise_key(&request.noise_key)?;
 
     let network =

@@ -5,11 +5,11 @@ pub mod failover;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::service::list::Params;
+use crate::service::call::{Call, CallContext, Reply};
+use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::node::wg_key;
 use crate::service::register::challenge;
-use crate::service::render::{Rendered, Source};
-use crate::service::{App, Caller, Output, site, vrouter};
+use crate::service::{App, site, vrouter};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::cvlan::cvlan_unknown;
@@ -21,6 +21,7 @@ use cvlan_core::rules::{GATEWAYS_LEVEL, LEVEL_7, LEVEL_8};
 use cvlan_core::state::{CvlanState, TenantState};
 use cvlan_core::vrouter::{key_proof_check, vrouter_unknown};
 use cvlan_core::{Command, State};
+use cvlan_operations as op;
 use cvlan_proto::{Message, v1};
 use cvlan_raft::Head;
 use sha2::{Digest, Sha256};
@@ -35,104 +36,83 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns one page of gateways, sorted by CVLAN name.
 fn page<'a>(
-    head: &Head<State>,
-    params: &Params,
+    cx: &CallContext,
     gateways: impl Iterator<Item = &'a Arc<Gateway>>,
-) -> Result<Output<v1::GatewayList>, Problem> {
-    let q = params.get("q").unwrap_or_default();
-    let state = &head.state;
+) -> Reply<v1::GatewayList> {
+    let state = &cx.head.state;
     let mut found: Vec<_> = gateways.map(|gateway| (gateway, gateway.to_proto(state))).collect();
-    found.retain(|(_, item)| item.cvlan.contains(q));
+    found.retain(|(_, item)| item.cvlan.contains(cx.search()));
     found.sort_by(|(_, a), (_, b)| (&a.cvlan, &a.tenant).cmp(&(&b.cvlan, &b.tenant)));
-    let total = found.len() as u64;
-    found.truncate(params.limit()?);
     let counted = |(gateway, item): (&Arc<Gateway>, _)| v1::Gateway {
         device_count: gateway.device_count(state),
         ..item
     };
-    let items = found.into_iter().map(counted).collect();
-    Ok(Output { total: Some(total), ..Output::read(head, v1::GatewayList { items }) })
+    Ok(cx
+        .unpaged(found)?
+        .map(|it| v1::GatewayList { items: it.into_iter().map(counted).collect() }))
 }
 
 /// Lists a tenant's gateways.
-pub fn list(
-    head: &Head<State>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<v1::GatewayList>, Problem> {
-    page(head, params, tenant.gateways.values())
+pub async fn list(Call { cx, .. }: Call<op::GatewayList>) -> Reply<v1::GatewayList> {
+    page(&cx, cx.tenant()?.gateways.values())
 }
 
 /// Lists the gateways that a vrouter hosts, across all tenants.
-pub fn of_vrouter(
-    head: &Head<State>,
-    name: &str,
-    params: &Params,
-) -> Result<Output<v1::GatewayList>, Problem> {
-    let id = head.state.vrouter_find(name).ok_or_else(vrouter_unknown)?.id;
-    page(head, params, hosted_gateways(&head.state, id).map(|(_, gateway)| gateway))
+pub async fn of_vrouter(
+    Call { cx, path, .. }: Call<op::VrouterGatewayList>,
+) -> Reply<v1::GatewayList> {
+    let id = cx.head.state.vrouter_find(&path.vrouter).ok_or_else(vrouter_unknown)?.id;
+    page(&cx, hosted_gateways(&cx.head.state, id).map(|(_, gateway)| gateway))
 }
 
 fn cvlan_find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Arc<CvlanState>, Problem> {
     Ok(tenant.cvlan_find(name).ok_or_else(cvlan_unknown)?)
 }
 
-/// Omits the devices, which only [`get`] lists.
-pub fn render(
-    source: Source<'_>,
-    tenant: TenantId,
-    id: CvlanId,
-) -> Result<Rendered<v1::Gateway>, Problem> {
-    let gateway =
-        source.tenant(tenant).and_then(|it| it.gateways.get(&id)).ok_or_else(|| no_gateway(""))?;
-    Ok(Rendered { body: gateway.to_proto(source.context), revision: gateway.revision.0 })
+impl Collection for v1::Gateway {
+    type Id = CvlanId;
+    const LEVEL: u32 = GATEWAYS_LEVEL;
+
+    fn find(cx: &CallContext, name: &str) -> Result<CvlanId, Problem> {
+        Ok(cvlan_find(cx.tenant()?, name)?.record.id)
+    }
+
+    /// Omits the devices, which only [`get`] lists.
+    fn render(source: Source<'_>, id: CvlanId) -> Result<Rendered<Self>, Problem> {
+        let gateway =
+            source.tenant().and_then(|it| it.gateways.get(&id)).ok_or_else(|| no_gateway(""))?;
+        Ok(Rendered { body: gateway.to_proto(source.context), revision: gateway.revision.0 })
+    }
+
+    fn delete_command(tenant: TenantId, id: CvlanId) -> Command {
+        Command::Gateway(GatewayCommand::Unset { tenant, cvlan: id })
+    }
 }
 
 /// Gets a CVLAN's gateway, with the devices that connect through it.
-pub fn get(
-    head: &Head<State>,
-    tenant: &TenantState,
-    cvlan: &str,
-) -> Result<Output<v1::Gateway>, Problem> {
-    let record = &cvlan_find(tenant, cvlan)?.record;
+pub async fn get(Call { cx, path, .. }: Call<op::GatewayGet>) -> Reply<v1::Gateway> {
+    let tenant = cx.tenant()?;
+    let record = &cvlan_find(tenant, &path.cvlan)?.record;
     let gateway = tenant.gateways.get(&record.id).ok_or_else(|| no_gateway(&record.name))?;
-    let body = gateway.to_proto_with_devices(&head.state);
-    Ok(Output::read(head, body).revision(gateway.revision.0))
+    let body = gateway.to_proto_with_devices(&cx.head.state);
+    Ok(cx.read(body).revision(gateway.revision.0))
 }
 
 /// Assigns a CVLAN's gateway to a vrouter.
-pub async fn set(
-    app: &App,
-    caller: &Caller,
-    tenant_state: &TenantState,
-    cvlan: &str,
-    request: v1::GatewaySetRequest,
-) -> Result<Output<v1::Gateway>, Problem> {
-    app.require_level(GATEWAYS_LEVEL)?;
-    let (tenant, cvlan) = (tenant_state.record.id, cvlan_find(tenant_state, cvlan)?.record.id);
+pub async fn set(Call { cx, path, body: request }: Call<op::GatewaySet>) -> Reply<v1::Gateway> {
+    let tenant_state = cx.tenant()?;
+    cx.app.require_level(GATEWAYS_LEVEL)?;
+    let tenant = cx.tenant_id();
+    let cvlan = cvlan_find(tenant_state, &path.cvlan)?.record.id;
     let command = GatewayCommand::Set { tenant, cvlan, request };
     let is_new = !tenant_state.gateways.contains_key(&cvlan);
-    let response = app.write(caller, Command::Gateway(command)).await?;
-    if is_new && app.streams.may_have_old(&app.log.head().state, app.member) {
+    let response = cx.app.write(cx.caller()?, Command::Gateway(command)).await?;
+    if is_new && cx.app.streams.may_have_old(&cx.app.log.head().state, cx.app.member) {
         // Cluster members only now report which agents are too old for gateways, and the response
         // lists them.
         sleep(CHECK_INTERVAL).await;
     }
-    Ok(render(Source::of(&app.log.head()), tenant, cvlan)?.written(app, &response))
-}
-
-/// Removes a CVLAN's gateway.
-pub async fn unset(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    cvlan: &str,
-) -> Result<Output<()>, Problem> {
-    app.require_level(GATEWAYS_LEVEL)?;
-    let (tenant, cvlan) = (tenant.record.id, cvlan_find(tenant, cvlan)?.record.id);
-    let command = GatewayCommand::Unset { tenant, cvlan };
-    let response = app.write(caller, Command::Gateway(command)).await?;
-    Ok(app.written(&response, ()))
+    cx.written(&response, cvlan)
 }
 
 /// The revision of a gateway list that was sent to a vrouter: `CHECKPOINT-HASH`.

@@ -3,37 +3,37 @@
 use super::{audit_permit, query_invalid};
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::App;
+use crate::service::call::{Call, Reply};
 use crate::service::list::Params;
 use crate::service::past::{earliest_moment, resolve_moment};
-use crate::service::{App, Caller, Output};
+use cvlan_core::Rules;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::{StateMachine, present_ms};
 use cvlan_core::moment::Moment;
 use cvlan_core::rules::timestamp;
-use cvlan_core::state::TenantState;
-use cvlan_core::{Rules, State};
+use cvlan_operations as op;
+use cvlan_operations::query::BUCKETS_MAX;
 use cvlan_projections::{ChangeFilter, Views};
 use cvlan_proto::v1;
-use cvlan_raft::{Head, HistoryError};
+use cvlan_raft::HistoryError;
 
 const BUCKETS_DEFAULT: u64 = 60;
-pub const BUCKETS_MAX: u64 = 1000;
 
 /// GET /tenants/{t}/activity. The default range is the tenant's whole retained history.
-pub async fn get(
-    app: &App,
-    caller: &Caller,
-    head: &Head<State>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<v1::Activity>, Problem> {
-    let (reader, buckets) = (caller.session.tenant(), params.number("buckets", BUCKETS_DEFAULT)?);
+pub async fn get(Call { cx, .. }: Call<op::ActivityGet>) -> Reply<v1::Activity> {
+    let app = &cx.app;
+    let tenant = cx.tenant()?;
+    let params = &cx.query;
+    let (reader, buckets) =
+        (cx.caller()?.session.tenant(), params.number("buckets", BUCKETS_DEFAULT)?);
     if !(1..=BUCKETS_MAX).contains(&buckets) {
         return Err(query_invalid(format!("buckets must be between 1 and {BUCKETS_MAX}")));
     }
     let earliest_ms = earliest_moment(app).await?.1.max(tenant.record.created_ms);
     let until_ms = time_of(app, reader, params, "until").await?;
-    let until_ms = until_ms.unwrap_or_else(|| present_ms(head.time_ms, now_ms()).max(head.time_ms));
+    let until_ms =
+        until_ms.unwrap_or_else(|| present_ms(cx.head.time_ms, now_ms()).max(cx.head.time_ms));
     let since_ms =
         time_of(app, reader, params, "since").await?.unwrap_or(earliest_ms.min(until_ms));
     if since_ms > until_ms {
@@ -49,7 +49,7 @@ pub async fn get(
     };
     let counts = app.read_view(reader, count).await?;
     let [since, until, earliest] = [since_ms, until_ms, earliest_ms].map(|ms| Some(timestamp(ms)));
-    Ok(Output::read(head, v1::Activity { since, until, counts, earliest }))
+    Ok(cx.read(v1::Activity { since, until, counts, earliest }))
 }
 
 /// A time or an age stands for itself, even outside the retained history. An event number stands for its event's time.

@@ -3,15 +3,17 @@
 use super::origins::origins_of;
 use super::{audit_permit, query_invalid};
 use crate::base::problem::Problem;
+use crate::service::Output;
+use crate::service::call::{Call, Reply};
 use crate::service::change::commit::compare_access;
 use crate::service::list::Params;
 use crate::service::past::{head_at, resolve_moment};
-use crate::service::{App, Caller, Output};
 use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::node::Node;
 use cvlan_core::rules::timestamp;
 use cvlan_core::settings::{ResourceKind, SettingNames, diff_first_nodes, is_read_only};
+use cvlan_operations as op;
 use cvlan_proto::v1::{self, ResourceChange};
 use cvlan_raft::Head;
 use std::sync::Arc;
@@ -70,14 +72,12 @@ impl DiffFilter {
 }
 
 /// GET /tenants/{t}/diff. The tenant is compared by id, so it is absent from states before its creation.
-pub async fn get(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: TenantId,
-    params: &Params,
-) -> Result<Output<v1::Diff>, Problem> {
-    let reader = caller.session.tenant();
+pub async fn get(Call { cx, .. }: Call<op::DiffGet>) -> Reply<v1::Diff> {
+    let app = &cx.app;
+    let head = &cx.head;
+    let tenant = cx.tenant_id();
+    let params = &cx.query;
+    let reader = cx.caller()?.session.tenant();
     let (filter, limit, has_access) =
         (DiffFilter::parse(params)?, params.limit()?, params.flag("access")?);
     let from = match params.get("from") {
@@ -127,7 +127,7 @@ pub async fn get(
         true if !exists => {
             Some(v1::PolicyPreview { warnings: Some(Default::default()), ..Default::default() })
         }
-        true => Some(compare_access(app, caller, before, after, tenant).await?),
+        true => Some(compare_access(app, cx.caller()?, before, after, tenant).await?),
         false => None,
     };
     Ok(Output::read(head, v1::Diff { from, to, items, omitted, access }))

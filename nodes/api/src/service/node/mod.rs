@@ -8,11 +8,11 @@ pub mod state;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::change::ledger;
-use crate::service::list::ListRequest;
-use crate::service::policy::checked_write;
+use crate::service::collection::{Collection, Rendered, Source};
+use crate::service::policy::write_checks;
 use crate::service::read_time::ReadTime;
-use crate::service::render::{Rendered, Source};
 use crate::service::{App, Caller, Output, user};
 use cvlan_core::auth::access::Permission;
 use cvlan_core::device::config::{ConfigState, Configs};
@@ -29,23 +29,23 @@ use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, timestamp};
 use cvlan_core::rules::{Key, Rules, kind_of};
 use cvlan_core::state::{TenantState, WgKey};
 use cvlan_core::{Command, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_raft::Head;
 
 /// Lists a page of the tenant's nodes.
-pub async fn list(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    wanted: &ListRequest,
-) -> Result<Output<v1::NodeList>, Problem> {
+pub async fn list(Call { cx, .. }: Call<op::NodeList>) -> Reply<v1::NodeList> {
+    let app = &cx.app;
+    let tenant = cx.tenant()?;
+    let wanted = &cx.list_request();
     let (tenant, mut query) = (tenant.record.id, wanted.query(Some(tenant))?);
     if let Some(owner) = wanted.params.get("owner") {
         // An id also finds the nodes of a deleted user.
         let by_name = || user::find(&wanted.head(app).state, tenant, owner).map(|user| user.id);
         query.owner = Some(match owner.parse::<UserId>().or_else(|_| by_name()) {
             // An unknown name must look like a user without nodes. No node has the nil owner.
-            Err(_) if !caller.has_permission(Permission::UsersRead, tenant) => UserId::default(),
+            Err(_) if !cx.caller()?.has_permission(Permission::UsersRead, tenant) => {
+                UserId::default()
+            }
             found => found?,
         });
     }
@@ -175,27 +175,22 @@ fn find_for_tags(
     }
 }
 
-pub fn render(
-    app: &App,
-    source: Source<'_>,
-    time: ReadTime,
-    tenant: TenantId,
-    id: NodeId,
-) -> Result<Rendered<v1::Node>, Problem> {
-    let node = source.tenant(tenant).and_then(|it| it.nodes.get(&id)).ok_or_else(node_unknown)?;
-    Ok(Rendered { body: to_proto(app, source.context, time, node), revision: node.revision.0 })
-}
+impl Collection for v1::Node {
+    type Id = NodeId;
 
-/// Gets a node by ID or by a name that is unique among the tenant's CVLANs.
-pub fn get(
-    app: &App,
-    head: &Head<State>,
-    time: ReadTime,
-    tenant: &TenantState,
-    name: &str,
-) -> Result<Output<v1::Node>, Problem> {
-    let node = find(tenant, name)?;
-    Ok(render(app, Source::of(head), time, node.tenant, node.id)?.read(head))
+    fn find(cx: &CallContext, name: &str) -> Result<NodeId, Problem> {
+        Ok(find(cx.tenant()?, name)?.id)
+    }
+
+    fn render(source: Source<'_>, id: NodeId) -> Result<Rendered<Self>, Problem> {
+        let node = source.tenant().and_then(|it| it.nodes.get(&id)).ok_or_else(node_unknown)?;
+        let body = to_proto(source.app, source.context, source.time, node);
+        Ok(Rendered { body, revision: node.revision.0 })
+    }
+
+    fn delete_command(tenant: TenantId, id: NodeId) -> Command {
+        Command::Node(NodeCommand::Delete { tenant, id })
+    }
 }
 
 /// Parses a WireGuard key: 32 bytes in base64.
@@ -204,19 +199,13 @@ pub fn wg_key(text: &str) -> Result<WgKey, Problem> {
 }
 
 /// Creates a plain WireGuard device.
-pub async fn create(
-    app: &App,
-    caller: &Caller,
-    tenant_state: &TenantState,
-    body: v1::NodeCreateRequest,
-) -> Result<Output<v1::Node>, Problem> {
+pub async fn create(Call { cx, body, .. }: Call<op::NodeCreate>) -> Reply<v1::Node> {
+    let tenant_state = cx.tenant()?;
     let item = new_node(body);
-    let (tenant, id, level) = (tenant_state.record.id, item.id, app.log.head().feature_level);
+    let (id, level) = (item.id, cx.app.log.head().feature_level);
     let command = Command::Node(NodeCommand::add(tenant_state, level, vec![item])?);
-    await_revocations(app, caller, tenant_state, &command).await?;
-    let response = app.write(caller, command).await?;
-    let created = render(app, Source::of(&app.log.head()), ReadTime::Present, tenant, id)?;
-    Ok(created.written(app, &response))
+    await_revocations(&cx.app, cx.caller()?, tenant_state, &command).await?;
+    cx.write_resource(id, command).await
 }
 
 /// Between the rise of the level and the completion of the ledger, a key's earlier revocation is still unknown.
@@ -238,12 +227,10 @@ fn new_node(request: v1::NodeCreateRequest) -> NewNode {
 
 /// Creates plain WireGuard devices atomically. A dry run adds none, but is rejected if the real
 /// request would be.
-pub async fn bulk(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    body: v1::NodeBulkRequest,
-) -> Result<Output<v1::NodeBulkResponse>, Problem> {
+pub async fn bulk(Call { cx, body, .. }: Call<op::NodeBulkCreate>) -> Reply<v1::NodeBulkResponse> {
+    let app = &cx.app;
+    let caller = cx.caller()?;
+    let tenant = cx.tenant()?;
     let items = body.items.into_iter().map(new_node).collect();
     if body.dry_run {
         return bulk_dry_run(app, caller, tenant, items, body.in_batches == Some(true)).await;
@@ -281,7 +268,7 @@ async fn bulk_dry_run(
             .map_err(|problem| renumber(problem, index * DEVICES_MAX, count))?;
         tokio::task::yield_now().await;
     }
-    checked_write::check_dry_run(app, before.clone(), after.state, tenant.record.id).await?;
+    write_checks::check_dry_run(app, before.clone(), after.state, tenant.record.id).await?;
     Ok(Output::read(&before, v1::NodeBulkResponse::default()))
 }
 
@@ -318,51 +305,37 @@ pub fn created_nodes(events: &[v1::Event]) -> v1::NodeBulkResponse {
 }
 
 /// Applies all requested changes atomically.
-pub async fn update(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-    body: v1::NodeUpdateRequest,
-) -> Result<Output<v1::Node>, Problem> {
+pub async fn update(Call { cx, path, body }: Call<op::NodeUpdate>) -> Reply<v1::Node> {
     if body.address.is_some() {
-        find_for_grant(app, tenant, name)?;
+        find_for_grant(&cx.app, cx.tenant()?, &path.node)?;
     }
     let tags = body.tags.clone().map(Vec::from).unwrap_or_default();
-    let (tenant, id) = (tenant.record.id, find_for_tags(app, tenant, name, &tags)?);
-    let level = app.log.head().feature_level;
-    write_and_read(app, caller, tenant, id, NodeCommand::change(tenant, level, id, body)?).await
+    let tenant = cx.tenant_id();
+    let id = find_for_tags(&cx.app, cx.tenant()?, &path.node, &tags)?;
+    let level = cx.app.log.head().feature_level;
+    cx.write_resource(id, Command::Node(NodeCommand::change(tenant, level, id, body)?)).await
 }
 
 /// Admits a node that awaits approval. Any other node stays as it is.
-pub async fn approve(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-) -> Result<Output<v1::Node>, Problem> {
-    app.require_level(LEVEL_8)?;
-    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
-    write_and_read(app, caller, tenant, id, NodeCommand::Approve { tenant, id }).await
+pub async fn approve(Call { cx, path, .. }: Call<op::NodeApprove>) -> Reply<v1::Node> {
+    cx.app.require_level(LEVEL_8)?;
+    let tenant = cx.tenant_id();
+    let id = find(cx.tenant()?, &path.node)?.id;
+    cx.write_resource(id, Command::Node(NodeCommand::Approve { tenant, id })).await
 }
 
 /// Applies the same change to many nodes atomically.
-pub async fn bulk_change(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    mut request: v1::NodeBulkChangeRequest,
-) -> Result<Output<()>, Problem> {
-    check_bulk_change(app.log.head().feature_level, &request)?;
+pub async fn bulk_change(Call { cx, body: mut request, .. }: Call<op::NodeBulkUpdate>) -> Reply {
+    let tenant = cx.tenant()?;
+    check_bulk_change(cx.app.log.head().feature_level, &request)?;
     let names = std::mem::take(&mut request.nodes);
     let ids = find_ids(tenant, &names)?;
     for name in &names {
-        find_for_tags(app, tenant, name, &request.add_tags)?;
+        find_for_tags(&cx.app, tenant, name, &request.add_tags)?;
     }
     let tenant = tenant.record.id;
     let command = Command::Node(NodeCommand::BulkChange { tenant, ids, request });
-    let response = app.write(caller, command).await?;
-    Ok(app.written(&response, ()))
+    cx.write(command).await
 }
 
 /// Resolves names or ids. An error names the entry that failed.
@@ -377,61 +350,23 @@ pub(super) fn find_ids(tenant: &TenantState, names: &[String]) -> Result<Vec<Nod
 }
 
 /// Replaces a node's tags.
-pub async fn tags(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-    body: v1::NodeTagsRequest,
-) -> Result<Output<v1::Node>, Problem> {
-    app.require_level(EDITS_LEVEL)?;
-    let (tenant, id) = (tenant.record.id, find_for_tags(app, tenant, name, &body.tags)?);
-    write_and_read(app, caller, tenant, id, NodeCommand::Tags { tenant, id, tags: body.tags }).await
+pub async fn tags(Call { cx, path, body }: Call<op::NodeTagsSet>) -> Reply<v1::Node> {
+    cx.app.require_level(EDITS_LEVEL)?;
+    let tenant = cx.tenant_id();
+    let id = find_for_tags(&cx.app, cx.tenant()?, &path.node, &body.tags)?;
+    cx.write_resource(id, Command::Node(NodeCommand::Tags { tenant, id, tags: body.tags })).await
 }
 
 /// Sets the endpoints of a plain device.
-pub async fn endpoints(
-    app: &App,
-    caller: &Caller,
-    tenant: &TenantState,
-    name: &str,
-    body: v1::NodeEndpointsRequest,
-) -> Result<Output<v1::Node>, Problem> {
+pub async fn endpoints(Call { cx, path, body }: Call<op::NodeEndpointsSet>) -> Reply<v1::Node> {
     // The event predates this feature level, but forwarding a user's command to another member does
     // not.
-    app.require_level(EDITS_LEVEL)?;
-    let (tenant, id) = (tenant.record.id, find(tenant, name)?.id);
-    write_and_read(
-        app,
-        caller,
-        tenant,
+    cx.app.require_level(EDITS_LEVEL)?;
+    let tenant = cx.tenant_id();
+    let id = find(cx.tenant()?, &path.node)?.id;
+    cx.write_resource(
         id,
-        NodeCommand::Endpoints { tenant, id, endpoints: body.endpoints },
+        Command::Node(NodeCommand::Endpoints { tenant, id, endpoints: body.endpoints }),
     )
     .await
-}
-
-/// Deletes a node: its stream closes, its peers drop it, and its address is not reused immediately.
-pub async fn delete(
-    app: &App,
-    caller: &Caller,
-    tenant_state: &TenantState,
-    name: &str,
-) -> Result<Output<()>, Problem> {
-    let (tenant, id) = (tenant_state.record.id, find(tenant_state, name)?.id);
-    let command = Command::Node(NodeCommand::Delete { tenant, id });
-    let response = app.write(caller, command).await?;
-    Ok(app.written(&response, ()))
-}
-
-pub(super) async fn write_and_read(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    id: NodeId,
-    command: NodeCommand,
-) -> Result<Output<v1::Node>, Problem> {
-    let response = app.write(caller, Command::Node(command)).await?;
-    Ok(render(app, Source::of(&app.log.head()), ReadTime::Present, tenant, id)?
-        .written(app, &response))
 }

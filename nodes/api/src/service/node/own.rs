@@ -6,6 +6,7 @@ use crate::base::random::{uuid, uuid_sorted};
 use crate::base::rate_limits::address_key;
 use crate::service::app_maps::probe::notify_waiting;
 use crate::service::apps::Ticket;
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::read_time::ReadTime;
 use crate::service::token::TokenSigner;
 use crate::service::{App, Caller, Output, node};
@@ -24,6 +25,7 @@ use cvlan_core::rules::{LEVEL_8, LEVEL_9, LEVEL_10, timestamp};
 use cvlan_core::state::{Approval, TenantState};
 use cvlan_core::token::token_unknown;
 use cvlan_core::{Command, Rules, State};
+use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_raft::{CommandResponse, Head};
 use http::StatusCode;
@@ -41,33 +43,16 @@ pub struct SelfService<'s> {
 }
 
 impl<'s> SelfService<'s> {
-    pub fn of(app: &'s App, head: &'s Head<State>, caller: &Caller) -> Result<Self, Problem> {
-        let user = caller.session.user().map_err(|_| not_a_tenant_user())?;
-        Self::of_user(app, head, user.id)
+    /// Fails unless the caller is a user of a tenant.
+    fn of(cx: &'s CallContext) -> Result<Self, Problem> {
+        let user = cx.caller()?.session.user().map_err(|_| not_a_tenant_user())?;
+        Self::of_user(&cx.app, &cx.head, user.id)
     }
 
     pub fn of_user(app: &'s App, head: &'s Head<State>, user: UserId) -> Result<Self, Problem> {
         let tenant = head.state.users.get(&user).and_then(|it| head.state.tenants.get(&it.tenant));
         let tenant: &TenantState = tenant.ok_or_else(not_a_tenant_user)?;
         Ok(Self { app, head, tenant, user, owner: Owner::new(&head.state, tenant, user)? })
-    }
-
-    pub fn cvlans(&self) -> Output<v1::OwnCvlanList> {
-        let items = self.owner.cvlans().map(|cvlan| v1::OwnCvlan {
-            id: cvlan.id.text(),
-            name: cvlan.name.to_string(),
-            needs_approval: cvlan.approval != Approval::Off,
-            accepts_apps: cvlan.apps.then_some(true),
-            accepts_devices: self.tenant.gateways.contains_key(&cvlan.id),
-        });
-        let (tags, any_tag) = (self.owner.granted_tags(), self.owner.may_use_any_tag());
-        Output::read(self.head, v1::OwnCvlanList { items: items.collect(), tags, any_tag })
-    }
-
-    pub fn list(&self) -> Output<v1::OwnNodeList> {
-        let mut configs = Configs::new(&self.head.state, self.tenant);
-        let items = self.owner.nodes().map(|node| self.to_proto_with(&mut configs, node)).collect();
-        Output::read(self.head, v1::OwnNodeList { items })
     }
 
     /// Finds a node by id, or by a name that only one of the user's nodes has.
@@ -205,151 +190,156 @@ impl<'s> SelfService<'s> {
         let written = self.respond(response, |after| after.get(&id.text()))?;
         Ok(Output { revision: written.body.revision, ..written.map(|node| node.body) })
     }
+}
 
-    /// Creates a token for the machine with this key, or renews the machine if the user owns it.
-    pub async fn join(
-        &self,
-        caller: &Caller,
-        request: v1::OwnJoinRequest,
-    ) -> Result<Output<v1::OwnJoinResponse>, Problem> {
-        let key_expires_ms = key_expiry_ms(caller, request.utc_offset);
-        let wg_key = wg_key_parse(&request.wg_public_key)?;
-        let existing = self.owner.nodes().find(|node| node.wg_key == wg_key).map(|node| node.id);
-        if let Some(id) = existing {
-            let command = self.command(OwnAction::Renew { id, key_expires_ms })?;
-            return self
-                .respond(&self.app.write(caller, command).await?, |after| after.renewal(id));
-        }
-        let (token, key) = (TokenId(uuid()), TokenSigner::of(self.app, self.tenant)?.key);
-        let command = self.command(OwnAction::Join { token, key, request, key_expires_ms })?;
-        self.respond(&self.app.write(caller, command).await?, |after| after.token(token))
+pub async fn cvlans(Call { cx, .. }: Call<op::OwnCvlanList>) -> Reply<v1::OwnCvlanList> {
+    let SelfService { owner, tenant, .. } = SelfService::of(&cx)?;
+    let items = owner.cvlans().map(|cvlan| v1::OwnCvlan {
+        id: cvlan.id.text(),
+        name: cvlan.name.to_string(),
+        needs_approval: cvlan.approval != Approval::Off,
+        accepts_apps: cvlan.apps.then_some(true),
+        accepts_devices: tenant.gateways.contains_key(&cvlan.id),
+    });
+    let (tags, any_tag) = (owner.granted_tags(), owner.may_use_any_tag());
+    Ok(cx.read(v1::OwnCvlanList { items: items.collect(), tags, any_tag }))
+}
+
+pub async fn list(Call { cx, .. }: Call<op::OwnNodeList>) -> Reply<v1::OwnNodeList> {
+    let own = SelfService::of(&cx)?;
+    let mut configs = Configs::new(&cx.head.state, own.tenant);
+    let items = own.owner.nodes().map(|node| own.to_proto_with(&mut configs, node)).collect();
+    Ok(cx.read(v1::OwnNodeList { items }))
+}
+
+pub async fn get(Call { cx, path, .. }: Call<op::OwnNodeGet>) -> Reply<v1::OwnNode> {
+    SelfService::of(&cx)?.get(&path.node)
+}
+
+/// Creates a token for the machine with this key, or renews the machine if the user owns it.
+pub async fn join(Call { cx, body: request, .. }: Call<op::OwnJoin>) -> Reply<v1::OwnJoinResponse> {
+    let own = SelfService::of(&cx)?;
+    let key_expires_ms = key_expiry_ms(cx.caller()?, request.utc_offset);
+    let wg_key = wg_key_parse(&request.wg_public_key)?;
+    let existing = own.owner.nodes().find(|node| node.wg_key == wg_key).map(|node| node.id);
+    if let Some(id) = existing {
+        let command = own.command(OwnAction::Renew { id, key_expires_ms })?;
+        return own
+            .respond(&own.app.write(cx.caller()?, command).await?, |after| after.renewal(id));
     }
+    let (token, key) = (TokenId(uuid()), TokenSigner::of(own.app, own.tenant)?.key);
+    let command = own.command(OwnAction::Join { token, key, request, key_expires_ms })?;
+    own.respond(&own.app.write(cx.caller()?, command).await?, |after| after.token(token))
+}
 
-    /// Describes the app that waits for a confirmation.
-    pub async fn app_login(
-        &self,
-        caller: &Caller,
-        ticket: &str,
-    ) -> Result<Output<v1::OwnAppLogin>, Problem> {
-        let ticket = Ticket::to_confirm(self.app, ticket).await?;
-        let nodes = || self.owner.apps_of_machine(ticket.machine_key);
-        let confirmed = nodes().find(|it| it.wg_key == ticket.node_key);
-        let login = v1::OwnAppLogin {
-            nodes: nodes().map(|it| self.to_proto(it)).collect(),
-            confirmed: confirmed.map(|it| self.to_proto(it)),
-            hostname: ticket.machine.hostname,
-            os: ticket.machine.os,
-            version: ticket.machine.agent_version,
-            tags: (!ticket.tags.is_empty()).then(|| ticket.tags.into()),
-            source: ticket.source.to_string(),
-            other_source: address_key(ticket.source) != address_key(caller.source),
-        };
-        Ok(Output::read(self.head, login))
+/// Describes the app that waits for a confirmation.
+pub async fn app_login(Call { cx, path, .. }: Call<op::OwnAppLoginGet>) -> Reply<v1::OwnAppLogin> {
+    let own = SelfService::of(&cx)?;
+    let ticket = Ticket::to_confirm(own.app, &path.ticket).await?;
+    let nodes = || own.owner.apps_of_machine(ticket.machine_key);
+    let confirmed = nodes().find(|it| it.wg_key == ticket.node_key);
+    let login = v1::OwnAppLogin {
+        nodes: nodes().map(|it| own.to_proto(it)).collect(),
+        confirmed: confirmed.map(|it| own.to_proto(it)),
+        hostname: ticket.machine.hostname,
+        os: ticket.machine.os,
+        version: ticket.machine.agent_version,
+        tags: (!ticket.tags.is_empty()).then(|| ticket.tags.into()),
+        source: ticket.source.to_string(),
+        other_source: address_key(ticket.source) != address_key(cx.caller()?.source),
+    };
+    Ok(Output::read(own.head, login))
+}
+
+/// Connects the app of a ticket as a node of the user.
+pub async fn confirm_app_login(
+    Call { cx, path, body: mut request }: Call<op::OwnAppLoginConfirm>,
+) -> Reply<v1::OwnNode> {
+    let own = SelfService::of(&cx)?;
+    own.app.require_level(LEVEL_9)?;
+    let Ticket { machine_key, node_key, machine, tags, .. } =
+        Ticket::to_confirm(own.app, &path.ticket).await?;
+    own.app.quotas.rate.self_service.check_user(own.user, &own.app.metrics)?;
+
+    request.tags.retain(|tag| !tags.contains(tag));
+    request.tags.extend(tags.iter().cloned());
+    let key_expires_ms = key_expiry_ms(cx.caller()?, request.utc_offset);
+    let login = AppLogin {
+        id: NodeId(uuid_sorted(now_ms())),
+        tenant: own.tenant.record.id,
+        machine_key,
+        node_key,
+        machine,
+        credential: Credential::User { id: own.user, request, key_expires_ms },
+    };
+    let response =
+        own.app.write(cx.caller()?, Command::Node(NodeCommand::AppLogin(Box::new(login)))).await;
+    // The remedy is on the app's command line, so it shows the refusal too.
+    if let Some(problem) =
+        response.as_ref().err().filter(|it| it.code == TAG_NOT_OWNED && !tags.is_empty())
+    {
+        notify_waiting(own.app, node_key, Some(problem.detail.to_string())).await;
     }
+    let response = response?;
 
-    /// Connects the app of a ticket as a node of the user.
-    pub async fn confirm_app_login(
-        &self,
-        caller: &Caller,
-        ticket: &str,
-        mut request: v1::OwnAppLoginRequest,
-    ) -> Result<Output<v1::OwnNode>, Problem> {
-        self.app.require_level(LEVEL_9)?;
-        let Ticket { machine_key, node_key, machine, tags, .. } =
-            Ticket::to_confirm(self.app, ticket).await?;
-        self.app.quotas.rate.self_service.check_user(self.user, &self.app.metrics)?;
+    let id = own.app.log.head().state.app_by_keys(&machine_key, &node_key).map(|it| it.id);
+    own.respond_with_node(&response, id.ok_or_else(own_node_unknown)?)
+}
 
-        request.tags.retain(|tag| !tags.contains(tag));
-        request.tags.extend(tags.iter().cloned());
-        let key_expires_ms = key_expiry_ms(caller, request.utc_offset);
-        let login = AppLogin {
-            id: NodeId(uuid_sorted(now_ms())),
-            tenant: self.tenant.record.id,
-            machine_key,
-            node_key,
-            machine,
-            credential: Credential::User { id: self.user, request, key_expires_ms },
-        };
-        let response =
-            self.app.write(caller, Command::Node(NodeCommand::AppLogin(Box::new(login)))).await;
-        // The remedy is on the app's command line, so it shows the refusal too.
-        if let Some(problem) =
-            response.as_ref().err().filter(|it| it.code == TAG_NOT_OWNED && !tags.is_empty())
-        {
-            notify_waiting(self.app, node_key, Some(problem.detail.to_string())).await;
-        }
-        let response = response?;
+pub async fn add_device(
+    Call { cx, body: request, .. }: Call<op::OwnNodeCreate>,
+) -> Reply<v1::OwnDeviceResponse> {
+    let own = SelfService::of(&cx)?;
+    let no_dns = cx.query.flag("noDns")?;
+    let (id, key_expires_ms) =
+        (NodeId(uuid_sorted(now_ms())), key_expiry_ms(cx.caller()?, request.utc_offset));
+    let response = own
+        .write(cx.caller()?, OwnAction::AddDevice { id, request, no_dns, key_expires_ms })
+        .await?;
+    Ok(own.respond(&response, |after| after.device(id))?.id(id))
+}
 
-        let id = self.app.log.head().state.app_by_keys(&machine_key, &node_key).map(|it| it.id);
-        self.respond_with_node(&response, id.ok_or_else(own_node_unknown)?)
-    }
+pub async fn replace_config(
+    Call { cx, path, body: request }: Call<op::OwnNodeConfigReplace>,
+) -> Reply<v1::OwnDeviceResponse> {
+    let own = SelfService::of(&cx)?;
+    own.app.require_level(LEVEL_9)?;
+    let id = own.find(&path.node)?.id;
+    let wg_key = wg_key_parse(&request.wg_public_key)?;
 
-    pub async fn add_device(
-        &self,
-        caller: &Caller,
-        request: v1::OwnDeviceRequest,
-        no_dns: bool,
-    ) -> Result<Output<v1::OwnDeviceResponse>, Problem> {
-        let (id, key_expires_ms) =
-            (NodeId(uuid_sorted(now_ms())), key_expiry_ms(caller, request.utc_offset));
-        let response = self
-            .write(caller, OwnAction::AddDevice { id, request, no_dns, key_expires_ms })
-            .await?;
-        self.respond(&response, |after| after.device(id))
-    }
+    let response = own.write(cx.caller()?, OwnAction::ReplaceConfig { id, wg_key }).await?;
+    own.respond(&response, |after| after.device(id))
+}
 
-    pub async fn replace_config(
-        &self,
-        caller: &Caller,
-        name: &str,
-        request: v1::OwnConfigRequest,
-    ) -> Result<Output<v1::OwnDeviceResponse>, Problem> {
-        self.app.require_level(LEVEL_9)?;
-        let id = self.find(name)?.id;
-        let wg_key = wg_key_parse(&request.wg_public_key)?;
+pub async fn update(
+    Call { cx, path, body: request }: Call<op::OwnNodeUpdate>,
+) -> Reply<v1::OwnNode> {
+    let own = SelfService::of(&cx)?;
+    let id = own.find(&path.node)?.id;
+    let response = own.write(cx.caller()?, OwnAction::Update { id, request }).await?;
+    own.respond_with_node(&response, id)
+}
 
-        let response = self.write(caller, OwnAction::ReplaceConfig { id, wg_key }).await?;
-        self.respond(&response, |after| after.device(id))
-    }
+pub async fn renew(Call { cx, path, body: request }: Call<op::OwnNodeRenew>) -> Reply<v1::OwnNode> {
+    let own = SelfService::of(&cx)?;
+    let (id, key_expires_ms) =
+        (own.find(&path.node)?.id, key_expiry_ms(cx.caller()?, request.utc_offset));
+    let command = own.command(OwnAction::Renew { id, key_expires_ms })?;
+    own.respond_with_node(&own.app.write(cx.caller()?, command).await?, id)
+}
 
-    pub async fn update(
-        &self,
-        caller: &Caller,
-        name: &str,
-        request: v1::OwnNodeUpdateRequest,
-    ) -> Result<Output<v1::OwnNode>, Problem> {
-        let id = self.find(name)?.id;
-        let response = self.write(caller, OwnAction::Update { id, request }).await?;
-        self.respond_with_node(&response, id)
-    }
-
-    pub async fn renew(
-        &self,
-        caller: &Caller,
-        name: &str,
-        request: v1::OwnNodeRenewRequest,
-    ) -> Result<Output<v1::OwnNode>, Problem> {
-        let (id, key_expires_ms) = (self.find(name)?.id, key_expiry_ms(caller, request.utc_offset));
-        let command = self.command(OwnAction::Renew { id, key_expires_ms })?;
-        self.respond_with_node(&self.app.write(caller, command).await?, id)
-    }
-
-    pub async fn delete(
-        &self,
-        caller: &Caller,
-        name: &str,
-        is_lost: bool,
-    ) -> Result<Output<()>, Problem> {
-        let id = self.find(name)?.id;
-        let action = if is_lost {
-            self.app.require_level(LEVEL_10)?;
-            OwnAction::DeleteLost { id }
-        } else {
-            OwnAction::Delete { id }
-        };
-        let response = self.write(caller, action).await?;
-        Ok(self.app.written(&response, ()))
-    }
+pub async fn delete(Call { cx, path, .. }: Call<op::OwnNodeDelete>) -> Reply {
+    let own = SelfService::of(&cx)?;
+    let is_lost = cx.query.flag("lost")?;
+    let id = own.find(&path.node)?.id;
+    let action = if is_lost {
+        own.app.require_level(LEVEL_10)?;
+        OwnAction::DeleteLost { id }
+    } else {
+        OwnAction::Delete { id }
+    };
+    let response = own.write(cx.caller()?, action).await?;
+    Ok(own.app.written(&response, ()))
 }
 
 /// A key expires with the provider's session, so only a new login at the provider extends it.

@@ -1,21 +1,22 @@
 //! Reading and changing a tenant's access rules. Work that covers all machines runs in the analysis pool.
 
-pub mod checked_write;
 pub mod convert;
 pub mod findings;
 mod named_endpoint;
 pub(crate) mod query;
 pub mod reach_cache;
 pub mod separate;
+pub mod write_checks;
 
 use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::service::app_maps::probe::unreached_apps;
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::change::pending::NOT_CONFIRMED;
-use crate::service::list::Params;
-use crate::service::policy::checked_write::{RUNS_MAX, begin_edit, check_against_rollbacks};
 use crate::service::policy::findings::{Findings, changed_policy};
+use crate::service::policy::write_checks::{begin_edit, check_against_rollbacks};
+use crate::service::write::RUNS_MAX;
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::CONFIRM_WITHIN_MAX_S;
@@ -26,17 +27,17 @@ use cvlan_core::policy::budget::check_budget;
 use cvlan_core::policy::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
-use cvlan_core::policy::replace::Replacement;
+use cvlan_core::policy::replace::{Replacement, check_later_denies};
 use cvlan_core::policy::{EDITED, Policy, PolicyCommand};
 use cvlan_core::rules::{LEVEL_7, timestamp};
 use cvlan_core::state::TenantState;
 use cvlan_core::{Actor, Command, Meta, Rejection, State};
+use cvlan_operations as op;
+use cvlan_operations::Routed;
 use cvlan_proto::v1;
 use cvlan_raft::Head;
 use std::sync::Arc;
 use std::time::Duration;
-
-pub use super::policy::query::{explain, preview, report, who};
 
 /// Interval at which the leader checks for expired rules.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,6 +61,10 @@ impl View {
         let (policy, now_ms) = (tenant_state.policy(), caller.read_time.present_ms(head.time_ms));
         let shows_users = caller.has_permission(Permission::UsersRead, tenant);
         Ok(Self { head, tenant: tenant_state, policy, now_ms, shows_users })
+    }
+
+    pub(super) fn of(cx: &CallContext) -> Result<Self, Problem> {
+        Self::new(cx.caller()?, cx.head.clone(), cx.tenant_id())
     }
 
     pub(super) fn names(&self) -> Names<'_> {
@@ -95,24 +100,11 @@ impl View {
 }
 
 /// Runs a query about two endpoints in the analysis pool, because a subnet may have many address ranges.
-pub async fn query_off_thread<T, Q>(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: TenantId,
-    params: &Params,
-    query: Q,
-) -> Result<T, Problem>
-where
-    T: Send + 'static,
-    Q: FnOnce(&Caller, &Arc<Head<State>>, &TenantState, &Params) -> Result<T, Problem>,
-    Q: Send + 'static,
-{
-    let tenant = head.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?.clone();
-    let (caller, head, params) = (caller.clone(), head.clone(), params.clone());
-    app.analyses
-        .run(tenant.record.id, Lane::Query, move || query(&caller, &head, &tenant, &params))
-        .await?
+pub async fn query_off_thread<O: Routed<Response: 'static>>(
+    Call { cx, .. }: Call<O>,
+    query: fn(&CallContext) -> Reply<O::Response>,
+) -> Reply<O::Response> {
+    cx.app.analyses.clone().run(cx.tenant_id(), Lane::Query, move || query(&cx)).await?
 }
 
 fn shows_users(state: &State, tenant: TenantId, actor: &Actor) -> bool {
@@ -150,16 +142,11 @@ pub(super) async fn policy_response_off_thread(
 }
 
 /// Returns a tenant's access rules.
-pub async fn get(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: TenantId,
-) -> Result<Output<v1::Policy>, Problem> {
-    let (view, cache) = (View::new(caller, head.clone(), tenant)?, app.policy_findings.clone());
-    let (revision, is_present) = (view.policy.revision.0, caller.read_time.is_present());
+pub async fn get(Call { cx, .. }: Call<op::PolicyGet>) -> Reply<v1::Policy> {
+    let (view, cache) = (View::of(&cx)?, cx.app.policy_findings.clone());
+    let (revision, is_present) = (view.policy.revision.0, cx.caller()?.read_time.is_present());
     let lane = if is_present { Lane::Findings } else { Lane::Query };
-    let found = view.compute(app, lane, move |view| {
+    let found = view.compute(&cx.app, lane, move |view| {
         let mut body = view.names().policy_proto();
         // The metrics and the cluster's status read the cache, so the past must not enter it.
         match is_present {
@@ -173,7 +160,7 @@ pub async fn get(
 
 /// A requested policy change.
 #[derive(Clone, Debug)]
-pub enum PolicyRequest {
+enum PolicyRequest {
     /// Replaces the whole policy.
     Whole(v1::PolicySetRequest),
     /// Updates some of its rules.
@@ -223,41 +210,37 @@ pub(super) fn confirm_by_ms(seconds: u64, now_ms: u64) -> Result<Option<u64>, Re
 }
 
 /// Confirms the last policy change, or rolls it back.
-pub async fn confirm(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    request: v1::PolicyConfirmRequest,
-) -> Result<Output<v1::Policy>, Problem> {
-    app.require_level(LEVEL_7)?;
+pub async fn confirm(Call { cx, body: request, .. }: Call<op::PolicyConfirm>) -> Reply<v1::Policy> {
+    let tenant = cx.tenant_id();
+    cx.app.require_level(LEVEL_7)?;
     let command = PolicyCommand::Confirm { tenant, take_back: request.take_back };
-    write_command(app, caller, (tenant, Lane::Write), command).await
+    write_command(&cx.app, cx.caller()?, (tenant, Lane::Write), command).await
+}
+
+pub async fn set(Call { cx, body, .. }: Call<op::PolicySet>) -> Reply<v1::Policy> {
+    change(&cx, PolicyRequest::Whole(body)).await
+}
+
+pub async fn update(Call { cx, body, .. }: Call<op::PolicyUpdate>) -> Reply<v1::Policy> {
+    change(&cx, PolicyRequest::Part(body)).await
 }
 
 /// Changes rules, services or tests. All tests must pass afterwards.
-pub async fn change(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    request: PolicyRequest,
-) -> Result<Output<v1::Policy>, Problem> {
-    app.require_level(LEVEL_7)?;
+async fn change(cx: &CallContext, request: PolicyRequest) -> Reply<v1::Policy> {
+    cx.app.require_level(LEVEL_7)?;
     let (request, mut runs) = (Arc::new(request), 1);
     loop {
-        let _turn = begin_edit(app, tenant, request.edit(), runs - 1).await?;
-        match try_change(app, caller, tenant, request.clone()).await {
+        let _turn = begin_edit(&cx.app, cx.tenant_id(), request.edit(), runs - 1).await?;
+        match try_change(cx, request.clone()).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
         }
     }
 }
 
-async fn try_change(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    request: Arc<PolicyRequest>,
-) -> Result<Output<v1::Policy>, Problem> {
+async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::Policy> {
+    let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
+    let on_arrival = cx.tenant()?.policy();
     let view = View::new(caller, app.newest_head().await?, tenant)?;
     let head = view.head.clone();
     let lane = request.edit().lane();
@@ -274,6 +257,9 @@ async fn try_change(
             change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
             let before = PolicySnapshot { tenant: &view.tenant, policy: &view.policy };
             let after = PolicySnapshot { policy: &view.policy.with(change), ..before };
+            if request.edit() != Edit::Deny {
+                check_later_denies(&on_arrival, before.policy, after.policy)?;
+            }
             check_budget(before, after, view.now_ms)?;
             check_change(before, after, view.now_ms)?;
         }

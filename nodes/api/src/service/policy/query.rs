@@ -2,13 +2,13 @@
 
 use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
+use crate::service::call::{Call, CallContext, Reply};
 use crate::service::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::named_endpoint;
 use crate::service::policy::reach_cache::Reachable;
-use crate::service::{App, Caller, Output, node};
-use cvlan_core::State;
-use cvlan_core::id::{CvlanId, NodeId, TenantId};
+use crate::service::{Output, node};
+use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;
 use cvlan_core::policy::Policy;
@@ -32,8 +32,8 @@ use cvlan_core::rejection::level_needed;
 use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::{Reached, Status, TenantState};
+use cvlan_operations as op;
 use cvlan_proto::{StringList, v1};
-use cvlan_raft::Head;
 use http::StatusCode;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -278,13 +278,8 @@ fn unenforced(view: &View, machines: &[&Node], carriers: &[&Coverage]) -> Vec<St
 }
 
 /// Explains whether one endpoint may reach another.
-pub fn explain(
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<v1::PolicyExplanation>, Problem> {
-    let view = View::new(caller, head.clone(), tenant.record.id)?;
+pub fn explain(cx: &CallContext) -> Reply<v1::PolicyExplanation> {
+    let (view, params) = (View::of(cx)?, &cx.query);
     let from = QueryEndpoint::parse(&view, params.get("from"), true)?;
     let to = QueryEndpoint::parse(&view, params.get("to"), false)?;
     let body = match (&from, &to) {
@@ -293,7 +288,7 @@ pub fn explain(
         }
         _ => explain_addresses(&view, &from, &to, params)?,
     };
-    Ok(Output::read(head, body))
+    Ok(cx.read(body))
 }
 
 fn explain_machines(
@@ -463,13 +458,8 @@ fn external_proto(tenant: &TenantState, external: &External) -> v1::PolicyNode {
 }
 
 /// Lists a page of the endpoints that can reach `to`, or that `from` can reach.
-pub async fn who(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: &TenantState,
-    params: &Params,
-) -> Result<Output<v1::PolicyReachList>, Problem> {
+pub async fn who(Call { cx, .. }: Call<op::PolicyWho>) -> Reply<v1::PolicyReachList> {
+    let params = &cx.query;
     let (direction, name) = match (params.get("from"), params.get("to")) {
         (Some(_), Some(_)) => {
             let detail = "specify either from (to list what it can reach) or to (to list what can reach \
@@ -479,15 +469,18 @@ pub async fn who(
         (Some(name), None) => (Direction::From, Some(name)),
         (None, name) => (Direction::To, name),
     };
-    let view = View::new(caller, head.clone(), tenant.record.id)?;
+    let view = View::of(&cx)?;
     let subject = QueryEndpoint::parse(&view, name, direction == Direction::From)?;
     let page = (params.limit()?, parse_cursor(params)?);
     let requested = requested_ports(&view.policy, params)?;
     let as_approved = params.flag("asApproved")?;
     // A past state must not outlive its request, because it counts against a memory bound.
-    let cache =
-        if caller.read_time.is_present() { app.policy_reach.clone() } else { Arc::default() };
-    let found = view.compute(app, Lane::Query, move |view| {
+    let cache = if cx.caller()?.read_time.is_present() {
+        cx.app.policy_reach.clone()
+    } else {
+        Arc::default()
+    };
+    let found = view.compute(&cx.app, Lane::Query, move |view| {
         let found = cache.take_or_compute(view, subject.endpoint(), direction);
         let page = reach_page(view, &found, (&subject, as_approved), direction, &requested, page);
         if page.as_ref().is_ok_and(|(_, list)| !list.next_cursor.is_empty()) {
@@ -497,7 +490,7 @@ pub async fn who(
     });
     let found = found.await?;
     let (total, list) = found.body?;
-    Ok(Output { total: Some(total), ..Output::read(head, list) })
+    Ok(Output { total: Some(total), ..cx.read(list) })
 }
 
 /// One page, and the number of machines on all pages. With `as_approved`, a subject that awaits approval counts as active.
@@ -567,14 +560,9 @@ pub(crate) fn test_results(
 }
 
 /// Runs the policy tests against the current state.
-pub async fn report(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: TenantId,
-) -> Result<Output<v1::PolicyCheck>, Problem> {
-    let view = View::new(caller, head.clone(), tenant)?;
-    let checked = view.compute(app, Lane::Query, |view| {
+pub async fn report(Call { cx, .. }: Call<op::PolicyCheck>) -> Reply<v1::PolicyCheck> {
+    let view = View::of(&cx)?;
+    let checked = view.compute(&cx.app, Lane::Query, |view| {
         let (tests, mut warnings) = test_results(&view.names(), None, view.now_ms);
         warnings.extend(view.names().unenforced());
         Ok(v1::PolicyCheck { tests, warnings, enforced: true })
@@ -584,15 +572,11 @@ pub async fn report(
 
 /// Previews which connections another policy would open and close. Changes nothing.
 pub async fn preview(
-    app: &App,
-    caller: &Caller,
-    head: &Arc<Head<State>>,
-    tenant: TenantId,
-    request: v1::PolicySetRequest,
-) -> Result<Output<v1::PolicyPreview>, Problem> {
-    let view = View::new(caller, head.clone(), tenant)?;
-    let level = head.feature_level;
-    let found = view.compute(app, Lane::Preview, move |view| {
+    Call { cx, body: request, .. }: Call<op::PolicyPreview>,
+) -> Reply<v1::PolicyPreview> {
+    let view = View::of(&cx)?;
+    let level = cx.head.feature_level;
+    let found = view.compute(&cx.app, Lane::Preview, move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
         view.names().check_owned_names(&request.rules)?;
         let change = draft.change(&view.policy).unwrap_or_default();

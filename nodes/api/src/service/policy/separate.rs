@@ -3,9 +3,11 @@
 
 use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::problem::Problem;
-use crate::service::policy::checked_write::{RUNS_MAX, begin_edit, check_against_rollbacks};
+use crate::service::call::{Call, Reply};
 use crate::service::policy::query::preview_proto;
+use crate::service::policy::write_checks::{begin_edit, check_against_rollbacks};
 use crate::service::policy::{View, confirm_by_ms, policy_response_off_thread};
+use crate::service::write::RUNS_MAX;
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::TenantId;
 use cvlan_core::policy::budget::check_budget;
@@ -15,6 +17,7 @@ use cvlan_core::policy::separate::{Separation, separate_routers};
 use cvlan_core::policy::{EDITED, Failover, PolicyCommand};
 use cvlan_core::rules::{LEVEL_8, timestamp};
 use cvlan_core::{Command, Rejection};
+use cvlan_operations as op;
 use cvlan_proto::v1;
 
 /// Maximum number of rules that the warnings name as inexact.
@@ -25,19 +28,17 @@ const LOSSES_SHOWN_MAX: usize = 5;
 /// Switches the mode, or with `dry_run` only computes the result. A dry run is rejected if a forced
 /// switch would be.
 pub async fn separate(
-    app: &App,
-    caller: &Caller,
-    tenant: TenantId,
-    request: v1::PolicySeparateRoutersRequest,
-) -> Result<Output<v1::PolicySeparation>, Problem> {
-    app.require_level(LEVEL_8)?;
+    Call { cx, body: request, .. }: Call<op::PolicySeparateRouters>,
+) -> Reply<v1::PolicySeparation> {
+    let tenant = cx.tenant_id();
+    cx.app.require_level(LEVEL_8)?;
     let mut runs = 1;
     loop {
         let _turn = match request.dry_run {
             true => None,
-            false => Some(begin_edit(app, tenant, Edit::Rules, runs - 1).await?),
+            false => Some(begin_edit(&cx.app, tenant, Edit::Rules, runs - 1).await?),
         };
-        match attempt(app, caller, tenant, &request).await {
+        match attempt(&cx.app, cx.caller()?, tenant, &request).await {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
         }

@@ -2,9 +2,9 @@
 
 use crate::openapi::has_media_type;
 use crate::openapi::schemas::reference;
-use cvlan_api::http::admin::query::{self, Kind, Parameter};
-use cvlan_api::http::admin::routes::{Access, Route, Timeline};
-use cvlan_api::http::admin::success::JSON;
+use cvlan_operations::query::{self, Kind, Parameter};
+use cvlan_operations::{Access, Route, Timeline};
+use cvlan_operations::success::JSON;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
@@ -15,7 +15,7 @@ fn is_authenticated_read(route: &Route) -> bool {
 }
 
 fn is_audited_write(route: &Route) -> bool {
-    !route.audit.is_empty() && route.access != Access::Public
+    !route.event.is_empty() && route.access != Access::Public
 }
 
 fn header(name: &'static str, description: &'static str) -> Parameter {
@@ -37,7 +37,7 @@ fn shared_parameters() -> [(&'static str, Parameter, Applies); 10] {
         ("header", header("Cvlan-Checkpoint", "An earlier response's checkpoint. The read shows at least that state."), is_authenticated_read),
         ("header", header("If-None-Match", "An ETag. The response is 304 if the resource is unchanged."), is_conditional_read),
         ("header", header("Last-Event-ID", "Resumes a stream after this event."), |route| route.name == "eventList"),
-        ("header", header("If-Match", "An ETag. The write fails with 412 if the resource has changed."), |route| is_audited_write(route) && !route.audit.ends_with(".created")),
+        ("header", header("If-Match", "An ETag. The write fails with 412 if the resource has changed."), |route| is_audited_write(route) && !route.event.ends_with(".created")),
         ("header", header("Idempotency-Key", "1 to 255 visible ASCII characters. Repeating the request within 24 hours has no further effect."), is_audited_write),
         ("header", header("Cvlan-Reason", "The reason, for the audit log; UTF-8, percent-encoded."), is_audited_write),
         ("header", header("X-Request-Id", "The request's id in the audit log; at most 64 letters, digits, `.`, `_` and `-`."), is_audited_write),
@@ -47,9 +47,9 @@ fn shared_parameters() -> [(&'static str, Parameter, Applies); 10] {
 /// The name and meaning of each header of a successful response, and the routes that may send it.
 #[rustfmt::skip]
 const RESPONSE_HEADERS: [(&str, &str, Applies); 13] = [
-    ("Cvlan-Checkpoint", "The state that the response shows, as `EPOCH.SEQ`.", |route| !route.is_login_page()),
-    ("Cvlan-Time", "The time of the log at that state.", |route| !route.is_login_page()),
-    ("Cvlan-Version", "The version of the responding controller.", |route| !route.is_login_page()),
+    ("Cvlan-Checkpoint", "The state that the response shows, as `EPOCH.SEQ`.", |route| route.login_page.is_none()),
+    ("Cvlan-Time", "The time of the log at that state.", |route| route.login_page.is_none()),
+    ("Cvlan-Version", "The version of the responding controller.", |route| route.login_page.is_none()),
     ("X-Request-Id", "The request's id.", |_| true),
     ("ETag", "The resource's last change, if it has a revision.", |route| route.access != Access::Public && has_media_type(route, JSON) && !route.response.ends_with("List")),
     ("X-Total-Count", "The number of items on all pages, if the list counts them.", |route| route.response.ends_with("List") || route.response == "NodeColumns"),

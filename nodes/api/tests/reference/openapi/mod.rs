@@ -6,8 +6,8 @@ mod schemas;
 use crate::check_file;
 use crate::routes::allowed_roles;
 use common::component;
-use cvlan_api::http::admin::routes::{AREAS, Access, ROUTES, Route};
-use cvlan_api::http::admin::success::{EVENT_STREAM, JSON, NDJSON, Success};
+use cvlan_operations::{AREAS, Access, routes, Route};
+use cvlan_operations::success::{EVENT_STREAM, JSON, NDJSON, Success};
 use cvlan_api::http::headers::BASE;
 use schemas::reference;
 use serde_json::{Value, json};
@@ -31,8 +31,8 @@ fn document() -> String {
                 operation(area.name, route);
         }
     }
-    let requests = ROUTES.iter().map(|route| route.request).filter(|name| !name.is_empty());
-    let documents = ROUTES.iter().filter(|route| has_media_type(route, JSON));
+    let requests = routes().map(|route| route.request).filter(|name| !name.is_empty());
+    let documents = routes().filter(|route| has_media_type(route, JSON));
     let responses = documents.map(|route| route.response).filter(|name| !name.is_empty());
     let mut schemas =
         schemas::schemas(requests.collect(), responses.chain(["Problem", "Sentence"]).collect());
@@ -63,7 +63,7 @@ fn operation(area: &str, route: &Route) -> Value {
     let own = route.query.iter().map(|parameter| common::parameter("query", parameter));
     let parameters = path_parameters(route).into_iter().chain(own).chain(accept_parameter(route));
     let mut operation = json!({
-        "operationId": route.name,
+        "operationId": route.id(),
         "tags": [area],
         "summary": route.summary,
         "description": format!("Roles: {}.", allowed_roles(route)),
@@ -82,8 +82,8 @@ fn operation(area: &str, route: &Route) -> Value {
         let content = json!({JSON: {"schema": reference(route.request)}});
         operation["requestBody"] = json!({"required": true, "content": content});
     }
-    if !route.audit.is_empty() {
-        operation["x-event"] = route.audit.into();
+    if !route.event.is_empty() {
+        operation["x-event"] = route.event.into();
     }
     operation
 }

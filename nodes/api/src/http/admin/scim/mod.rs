@@ -8,10 +8,8 @@ mod parse;
 mod resources;
 
 use crate::base::problem::Problem;
-use crate::http::admin::call::PathParams;
+use crate::http::admin::call::{Handler, PathParams};
 use crate::http::admin::handler::RoutedRequest;
-use crate::http::admin::query::{CONSISTENCY, Parameter, text};
-use crate::http::admin::route::{Access, BodyLimit, PermissionScope, Replay, Route, Timeline};
 use crate::http::headers::IDEMPOTENCY_KEY;
 use crate::http::server::Client;
 use crate::service::App;
@@ -19,6 +17,8 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use cvlan_core::auth::access::Permission;
+use cvlan_operations::query::{CONSISTENCY, Parameter, text};
+use cvlan_operations::{Access, PermissionScope, Route, Timeline};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
 use resources::MEDIA_TYPE;
@@ -42,36 +42,31 @@ const QUERY: &[Parameter] = &[
 static SCIM_ROUTES: LazyLock<Vec<Route>> =
     LazyLock::new(|| PATHS.into_iter().flat_map(|(path, scope)| routes_at(path, scope)).collect());
 
+static HANDLER: LazyLock<Handler> = LazyLock::new(|| Handler {
+    operation: "",
+    run: Box::new(|call| match call.route.reads() {
+        true => Box::pin(async move { resources::get(&call) }),
+        false => Box::pin(resources::write(call)),
+    }),
+});
+
+/// RFC 7644 describes these routes, so the OpenAPI document omits them.
 fn routes_at(path: &'static str, scope: PermissionScope) -> [Route; 5] {
-    let write = |method, request, run| Route {
-        name: "scim",
-        summary: "RFC 7644 describes this route, so the OpenAPI document omits it.",
-        success: &[],
-        method,
-        path,
-        access: Access::Requires(Permission::Provision, scope),
-        commit_permission: None,
-        timeline: None,
+    let route = |method, permission| Route {
         query: QUERY,
+        ..Route::new(method, path, Access::Requires(permission, scope))
+    };
+    let write = |method, request| Route {
         request,
-        response: "",
-        audit: "user.provisioned",
-        body_limit: BodyLimit::Standard,
-        accepts_rollback_timer: false,
-        replay: Replay::NoContent,
-        run,
+        event: "user.provisioned",
+        ..route(method, Permission::Provision)
     };
     [
-        Route {
-            access: Access::Requires(Permission::UsersRead, scope),
-            timeline: Some(Timeline::Live),
-            audit: "",
-            ..write(Method::GET, "", |call| Box::pin(async move { resources::get(&call) }))
-        },
-        write(Method::POST, "scim", |call| Box::pin(resources::write(call, Method::POST))),
-        write(Method::PUT, "scim", |call| Box::pin(resources::write(call, Method::PUT))),
-        write(Method::PATCH, "scim", |call| Box::pin(resources::write(call, Method::PATCH))),
-        write(Method::DELETE, "", |call| Box::pin(resources::write(call, Method::DELETE))),
+        Route { timeline: Some(Timeline::Live), ..route(&Method::GET, Permission::UsersRead) },
+        write(&Method::POST, "scim"),
+        write(&Method::PUT, "scim"),
+        write(&Method::PATCH, "scim"),
+        write(&Method::DELETE, ""),
     ]
 }
 
@@ -90,7 +85,9 @@ pub(super) async fn respond(
             Problem::method_not_allowed(head.uri.path(), "GET, POST, PUT, PATCH, DELETE".to_owned())
         })?;
         let head = normalise(head)?;
-        RoutedRequest { app, route, params, client, request_id, head }.handle(body).await
+        RoutedRequest { app, route, handler: &HANDLER, params, client, request_id, head }
+            .handle(body)
+            .await
     };
     result.await.unwrap_or_else(error_response)
 }

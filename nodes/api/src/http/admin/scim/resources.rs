@@ -3,17 +3,18 @@
 use crate::base::clock::{now_ms, rfc3339};
 use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
-use crate::http::admin::call::Call;
+use crate::http::admin::call::RawCall;
 use crate::http::admin::reply;
 use crate::http::admin::scim::discovery::{self, CORE, PAGE_MAX};
 use crate::http::admin::scim::parse;
+use crate::http::body::parse_json;
 use crate::security::auth::Principal;
 use crate::service::{Output, provisioning};
 use axum::body::Body;
 use axum::response::Response;
 use cvlan_core::State;
 use cvlan_core::group::Group;
-use cvlan_core::id::{GroupId, TenantId, UserId};
+use cvlan_core::id::{GroupId, UserId};
 use cvlan_core::provider::provisioning::{
     Action, GroupEdit, UserEdit, find_group, find_group_by_name, find_user, find_user_by_name,
 };
@@ -30,18 +31,18 @@ const PAGE_MEMBERS_MAX: usize = 20_000;
 
 /// A provider's resources in one state, as one request selects them.
 struct View<'c> {
-    call: &'c Call,
+    call: &'c RawCall,
     state: &'c State,
     provider: &'c Provider,
     base: String,
 }
 
 impl<'c> View<'c> {
-    fn new(call: &'c Call, state: &'c State) -> Result<Self, Problem> {
-        let tenant = call.tenant.as_ref().map_or(TenantId::default(), |it| it.record.id);
-        let provider = state.provider_find(tenant, call.param("provider"));
+    fn new(call: &'c RawCall, state: &'c State) -> Result<Self, Problem> {
+        let tenant = call.cx.tenant_id();
+        let provider = state.provider_find(tenant, call.params.get("provider").unwrap_or_default());
         let provider = provider.ok_or_else(provider_unknown)?;
-        if let Principal::ApiKey(key) = &call.caller()?.session.principal {
+        if let Principal::ApiKey(key) = &call.cx.caller()?.session.principal {
             key.scopes.check_provider_read(&provider.name)?;
         }
         Ok(Self { call, state, provider, base: provider.scim_url() })
@@ -51,7 +52,7 @@ impl<'c> View<'c> {
     fn returns(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         let paths = |parameter: &str| {
-            let list = self.call.query.get(parameter).filter(|list| !list.is_empty())?;
+            let list = self.call.cx.query.get(parameter).filter(|list| !list.is_empty())?;
             Some(list.split(',').map(parse::attribute).collect::<Vec<_>>())
         };
         let selects = |path: &String| path.split('.').next() == Some(name.as_str());
@@ -116,12 +117,12 @@ impl<'c> View<'c> {
     }
 
     fn filter(&self) -> Result<Vec<(String, String)>, Problem> {
-        self.call.query.get("filter").map_or(Ok(Vec::new()), parse::filter)
+        self.call.cx.query.get("filter").map_or(Ok(Vec::new()), parse::filter)
     }
 
     /// The 1-based `startIndex` and the `count`. Values out of range are clamped (RFC 7644, section 3.4.2.4).
     fn page(&self) -> Result<(usize, usize), Problem> {
-        let number = |name: &str, default: usize| match self.call.query.get(name) {
+        let number = |name: &str, default: usize| match self.call.cx.query.get(name) {
             None => Ok(default),
             Some(text) => text.parse::<i64>().map(|n| n.max(0) as usize).map_err(|_| {
                 Problem::invalid("query_invalid", format!("{name} must be an integer"))
@@ -215,8 +216,8 @@ fn endpoint_unknown() -> Problem {
 }
 
 /// The endpoint and the id in the path; the id may be empty.
-fn target(call: &Call) -> (&str, &str) {
-    let path = call.param("resource").trim_matches('/');
+fn target(call: &RawCall) -> (&str, &str) {
+    let path = call.params.get("resource").unwrap_or_default().trim_matches('/');
     path.split_once('/').unwrap_or((path, ""))
 }
 
@@ -226,8 +227,8 @@ fn respond<T>(status: StatusCode, at: &Output<T>, body: &Value) -> Result<Respon
     Ok(response)
 }
 
-pub fn get(call: &Call) -> Result<Response, Problem> {
-    let view = View::new(call, &call.head.state)?;
+pub fn get(call: &RawCall) -> Result<Response, Problem> {
+    let view = View::new(call, &call.cx.head.state)?;
     let whole = |documents: Vec<Value>| list(documents.len(), 1, documents);
     let body = match target(call) {
         ("Users", "") => view.users()?,
@@ -237,11 +238,11 @@ pub fn get(call: &Call) -> Result<Response, Problem> {
         ("Schemas", "") => whole(discovery::schemas(&view.base)),
         (kind, id) => view.one(kind, id)?,
     };
-    respond(StatusCode::OK, &Output::read(&call.head, ()), &body)
+    respond(StatusCode::OK, &Output::read(&call.cx.head, ()), &body)
 }
 
 /// PUT clears the attributes that it lacks, except `active`: only an explicit value enables a user.
-fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
+fn action_of(call: &RawCall, method: &Method) -> Result<Action, Problem> {
     let (kind, id) = target(call);
     let allowed = match (kind, id) {
         (".search" | "Bulk" | "Me", _) | (_, ".search") => {
@@ -262,7 +263,7 @@ fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
             _ => Action::DeleteGroup(parse_id(id)),
         });
     }
-    let (body, is_whole): (Value, _) = (call.json()?, method != Method::PATCH);
+    let (body, is_whole): (Value, _) = (parse_json(&call.body)?, method != Method::PATCH);
     let operations = if is_whole { parse::resource(&body)? } else { parse::patch(&body)? };
     let (empty, new_id) = (|| is_whole.then(String::new), uuid_sorted(now_ms()));
     if kind == "Users" {
@@ -270,7 +271,7 @@ fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
         let edit = parse::user_edit(edit, &operations)?;
         return Ok(match id {
             "" => Action::CreateUser(UserId(new_id), edit),
-            id if parse::removes_active(&operations) && call.head.feature_level >= LEVEL_9 => {
+            id if parse::removes_active(&operations) && call.cx.head.feature_level >= LEVEL_9 => {
                 Action::RemoveActive(parse_id(id), edit)
             }
             id => Action::UpdateUser(parse_id(id), edit),
@@ -285,7 +286,7 @@ fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
     Ok(
         match parse::external_id(&operations)?
             .or_else(empty)
-            .filter(|_| call.head.feature_level >= LEVEL_9)
+            .filter(|_| call.cx.head.feature_level >= LEVEL_9)
         {
             Some(external_id) => Action::IdentifiedGroup { external_id, action: action.into() },
             None => action,
@@ -293,11 +294,13 @@ fn action_of(call: &Call, method: &Method) -> Result<Action, Problem> {
     )
 }
 
-pub async fn write(call: Call, method: Method) -> Result<Response, Problem> {
-    let provider = View::new(&call, &call.head.state)?.provider;
-    let (action, (kind, id)) = (action_of(&call, &method)?, target(&call));
-    let output = provisioning::write(&call.app, call.caller()?, provider, action.clone()).await?;
-    let head = call.app.log.head();
+pub async fn write(call: RawCall) -> Result<Response, Problem> {
+    let method = call.route.method;
+    let provider = View::new(&call, &call.cx.head.state)?.provider;
+    let (action, (kind, id)) = (action_of(&call, method)?, target(&call));
+    let output =
+        provisioning::write(&call.cx.app, call.cx.caller()?, provider, action.clone()).await?;
+    let head = call.cx.app.log.head();
     let view = View::new(&call, &head.state)?;
     let action = match action {
         Action::IdentifiedGroup { action, .. } => *action,
@@ -315,7 +318,7 @@ pub async fn write(call: Call, method: Method) -> Result<Response, Problem> {
         }
         // Clients add members one at a time, so the response lists them only on request.
         Action::UpdateGroup(..)
-            if method == Method::PATCH && call.query.get("attributes").is_none() =>
+            if method == Method::PATCH && call.cx.query.get("attributes").is_none() =>
         {
             return reply::no_content(output.map(drop));
         }

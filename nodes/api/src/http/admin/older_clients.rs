@@ -1,0 +1,37 @@
+//! The operations whose request or response depends on the client's version.
+
+use crate::base::problem::Problem;
+use crate::http::admin::reply;
+use crate::http::negotiation::{apply_legacy_device_defaults, policy_for_client};
+use crate::service::call::{Call, Reply};
+use crate::service::change::document;
+use crate::service::{node, policy};
+use axum::response::Response;
+use cvlan_operations as op;
+use cvlan_proto::v1;
+use http::StatusCode;
+
+pub async fn create_node(mut call: Call<op::NodeCreate>) -> Reply<v1::Node> {
+    apply_legacy_device_defaults(&call.cx.headers, [&mut call.body]);
+    node::create(call).await
+}
+
+pub async fn create_nodes(mut call: Call<op::NodeBulkCreate>) -> Result<Response, Problem> {
+    apply_legacy_device_defaults(&call.cx.headers, &mut call.body.items);
+    let status = if call.body.dry_run { StatusCode::OK } else { StatusCode::CREATED };
+    reply::json(status, node::bulk(call).await?)
+}
+
+pub async fn get_policy(call: Call<op::PolicyGet>) -> Reply<v1::Policy> {
+    let headers = call.cx.headers.clone();
+    Ok(policy::get(call).await?.map(|policy| policy_for_client(&headers, policy)))
+}
+
+pub async fn set_policy(call: Call<op::PolicySet>) -> Reply<v1::Policy> {
+    let headers = call.cx.headers.clone();
+    Ok(policy::set(call).await?.map(|policy| policy_for_client(&headers, policy)))
+}
+
+pub async fn export_settings(call: Call<op::SettingsGet>) -> Result<Response, Problem> {
+    reply::bytes(op::success::JSON, document::export(&call.cx).await?)
+}
