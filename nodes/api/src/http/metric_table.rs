@@ -1,7 +1,5 @@
 //! Every metric of the controller. `make docs` generates docs/reference/metrics.md from the table.
 
-use std::fmt::Write;
-
 pub struct Metric {
     pub name: &'static str,
     /// The Prometheus type.
@@ -181,14 +179,4 @@ metrics! {
         "Writes waiting in the queue.";
     counter "cvlan_writes_total" ["outcome"]
         "Writes by outcome: `applied`, `unchanged`, `rejected`, or the reason for a failure.";
-}
-
-/// Writes the `HELP` and `TYPE` lines that precede the samples of a metric.
-pub(super) fn header(out: &mut String, name: &str) {
-    let metric = METRICS.iter().find(|metric| metric.name == name);
-    debug_assert!(metric.is_some(), "{name} has no row in METRICS");
-    if let Some(Metric { kind, help, .. }) = metric {
-        // Writing into a String cannot fail.
-        let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-    }
 }

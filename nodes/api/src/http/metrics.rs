@@ -3,7 +3,7 @@
 
 use crate::base::disk::DISK_FULL;
 use crate::cluster::membership_reconciler::DIVERGED;
-use crate::http::exposition::{Snapshot, render};
+use crate::http::exposition::render;
 use crate::service::App;
 use axum::Router;
 use axum::extract::State;
@@ -26,7 +26,7 @@ pub fn router(app: Arc<App>) -> Router {
 async fn metrics(State(app): State<Arc<App>>) -> impl IntoResponse {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     crate::service::policy::findings::refresh(&app.policy_findings, &app.analyses, &app.log).await;
-    let text = tokio::task::spawn_blocking(move || render(&Snapshot::capture(&app))).await;
+    let text = tokio::task::spawn_blocking(move || render(&app)).await;
     text.map(|text| ([(header::CONTENT_TYPE, kind)], text))
         .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }

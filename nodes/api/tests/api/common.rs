@@ -1,6 +1,6 @@
 //! Test fixtures: a controller, user sessions and machines.
 
-use cvlan_api::http::exposition::{Snapshot, render};
+use cvlan_api::http::exposition::render;
 use cvlan_api::process::config::Settings;
 use cvlan_api::process::start::{Options, Running, start};
 use cvlan_core::id::{NodeId, Seq};
@@ -179,7 +179,7 @@ impl Controller {
 
     /// The Prometheus metrics, as text.
     pub fn metrics(&self) -> String {
-        render(&Snapshot::capture(self.running.app()))
+        render(self.running.app())
     }
 
     pub fn seq(&self) -> u64 {

@@ -2,7 +2,7 @@
 
 use crate::archive::{filled, trimming, write_until_trimmed};
 use crate::common::{Controller, Session, options};
-use cvlan_api::http::exposition::{Snapshot, render};
+use cvlan_api::http::exposition::render;
 use cvlan_api::process::start::Options;
 use cvlan_api::security::ca::CertificateFiles;
 use cvlan_api::service::sinks::Target;
@@ -386,6 +386,6 @@ async fn events_trimmed_before_delivery_are_counted() {
         path.display(),
         first - 1
     );
-    assert!(render(&Snapshot::capture(app)).contains(&line), "{line}");
+    assert!(render(app).contains(&line), "{line}");
     running.stop().await;
 }

@@ -4,7 +4,7 @@
 use crate::base::problem::Problem;
 use crate::base::recent_log::RecentLog;
 use crate::http::admin::call::Call;
-use crate::http::exposition::{Snapshot, render};
+use crate::http::exposition::render;
 use crate::http::metrics::not_ready;
 use crate::service::{App, Output, warnings};
 use serde_json::Value;
@@ -47,7 +47,7 @@ fn own_files(app: &App) -> Result<Files, Problem> {
         ("warnings.txt", warnings::warnings(app).iter().map(|line| format!("{line}\n")).collect()),
         ("refused-machines.ndjson", refusals.collect()),
         ("log.txt", RecentLog::text()),
-        ("metrics.txt", render(&Snapshot::capture(app))),
+        ("metrics.txt", render(app)),
     ];
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }
