@@ -438,14 +438,10 @@ case_restore() {
 
 [ "$suite" != user ] || { case_agent_user; exit; }
 if [ "$suite" = lifecycle ]; then
-  # The broken version also fails a short health check.
-  must good 'systemctl set-environment CVLAN_TEST_HEALTH_SECONDS=10'
   until_on good 'cvlan-ctrl status --check'
   begun=$SECONDS
   start_update good no-ctrl
-  # The old version may need longer than the short check to connect.
-  printed good "(rolled_back)\|(inconclusive)"
-  must good 'systemctl unset-environment CVLAN_TEST_HEALTH_SECONDS'
+  printed good "(rolled_back)"
   assert_rolled_back good "cvlan-ctrl does not start"
   until_on good 'cvlan-ctrl status --check'
   case_good

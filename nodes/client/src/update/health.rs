@@ -7,8 +7,6 @@ use cvlan_link::local::UNREACHED;
 use std::time::Duration;
 
 const TIMEOUT_SECONDS: u64 = 45;
-/// Shortens the timeout for the package tests.
-const TIMEOUT_VARIABLE: &str = "CVLAN_TEST_HEALTH_SECONDS";
 /// Consecutive polls, a second apart, at which the machine must be connected.
 const STABLE_POLLS: u64 = 10;
 /// Maximum number of peers that are pinged before the update.
@@ -44,12 +42,10 @@ fn reaches_peers(system: &impl System, witnesses: Option<&[String]>) -> bool {
 }
 
 pub fn check(system: &mut impl System, witnesses: Option<&[String]>) -> Result<()> {
-    let timeout = std::env::var(TIMEOUT_VARIABLE).ok().and_then(|text| text.parse::<u64>().ok());
-    let timeout = timeout.unwrap_or(TIMEOUT_SECONDS).clamp(4, TIMEOUT_SECONDS);
-    let required = STABLE_POLLS.min(timeout / 4);
-    let unstable =
-        |problem| format!("{problem} for {required} consecutive seconds within {timeout}");
-    let deadline = system.now() + Duration::from_secs(timeout);
+    let unstable = |problem| {
+        format!("{problem} for {STABLE_POLLS} consecutive seconds within {TIMEOUT_SECONDS}")
+    };
+    let deadline = system.now() + Duration::from_secs(TIMEOUT_SECONDS);
     let (mut stable, mut reason) = (0, unstable("the machine was not connected"));
     while system.now() < deadline {
         system.sleep(Duration::from_secs(1));
@@ -57,12 +53,12 @@ pub fn check(system: &mut impl System, witnesses: Option<&[String]>) -> Result<(
         let status = system.status();
         // A rollback would undo the user's `cvlancli down`, and blame the package.
         if status.as_ref().is_some_and(|status| status.connected && status.down.is_some()) {
-            if stable >= required {
+            if stable >= STABLE_POLLS {
                 return Ok(());
             }
         } else if let Some(problem) = connection_problem(status.as_ref()) {
             (stable, reason) = (0, unstable(problem));
-        } else if stable >= required {
+        } else if stable >= STABLE_POLLS {
             if reaches_peers(system, witnesses) {
                 return Ok(());
             }
