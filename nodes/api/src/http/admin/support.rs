@@ -4,7 +4,7 @@
 use crate::base::problem::Problem;
 use crate::base::recent_log::RecentLog;
 use crate::http::admin::reply;
-use crate::http::exposition::{Snapshot, render};
+use crate::http::exposition::render;
 use crate::http::forward::query_other_voters;
 use crate::http::metrics::not_ready;
 use crate::service::call::Call;
@@ -51,7 +51,7 @@ fn own_files(app: &App) -> Result<Files, Problem> {
         ("warnings.txt", warnings::warnings(app).iter().map(|line| format!("{line}\n")).collect()),
         ("refused-machines.ndjson", refusals.collect()),
         ("log.txt", RecentLog::text()),
-        ("metrics.txt", render(&Snapshot::capture(app))),
+        ("metrics.txt", render(app)),
     ];
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }
