@@ -34,14 +34,13 @@ pub fn files(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     found
 }
 
-/// The Rust files in this subdirectory of every crate, with their text.
-pub fn rust_files(subdir: &str) -> Vec<(PathBuf, String)> {
-    let dir_of = |member: &Value| {
-        Path::new(member["manifest_path"].as_str().unwrap()).with_file_name(subdir)
-    };
+/// The Rust files in `src` of every crate, with their text.
+pub fn rust_files() -> Vec<(PathBuf, String)> {
+    let dir_of =
+        |member: &Value| Path::new(member["manifest_path"].as_str().unwrap()).with_file_name("src");
     let paths = members().into_iter().flat_map(|member| files(&dir_of(&member), &["rs"]));
     let found: Vec<_> = paths.map(with_text).collect();
-    assert!(found.len() > 40, "found only {} files in {subdir}", found.len());
+    assert!(found.len() > 40, "found only {} files", found.len());
     found
 }
 
