@@ -12,7 +12,6 @@ use crate::id::{MemberId, NodeId, TenantId};
 use crate::route::is_online;
 use crate::state::fault::describe;
 use crate::state::{Node, Reached, State, TenantState};
-use crate::sync::ipv6_off::is_switched;
 use cvlan_base::sync::agent_feature::TRANSLATION;
 use cvlan_base::sync::agent_feature::{GATEWAYS, POLICY, SUBNETS};
 use cvlan_proto::v1;
@@ -87,6 +86,11 @@ impl TenantState {
             Listed::Never => false,
         };
         self.faults(node).iter().filter(concerns).map(Fault::to_response).collect()
+    }
+
+    /// Returns true if the node's machine has reported that IPv6 is disabled.
+    pub fn is_ipv6_off(&self, node: NodeId) -> bool {
+        self.faults(node).iter().any(|fault| *fault.code == *IPV6_OFF)
     }
 
     /// Returns one warning per reason about machines that do not enforce access rules, among those
@@ -252,6 +256,12 @@ pub(crate) fn reported(
         v1::NodeFaults { peer_changed, ..next }
     };
     nodes.filter_map(|(node, faults)| changed(tenant, member, node, faults)).map(marked).collect()
+}
+
+/// Returns true if these faults enable or disable IPv6 on their node.
+fn is_switched(tenant: &TenantState, next: &v1::NodeFaults) -> bool {
+    let is_off = next.faults.iter().any(|fault| fault.code == IPV6_OFF);
+    is_off != tenant.is_ipv6_off(NodeId::of(&next.node_id))
 }
 
 /// Stores a node's faults in the state. A node that has never connected has none.

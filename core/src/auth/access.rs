@@ -3,8 +3,8 @@
 //! Another tenant's resource is "not found", never "forbidden", so that its existence is not
 //! revealed.
 
-use crate::id::TenantId;
-use crate::meta::Actor;
+use crate::id::{TenantId, VRouterId};
+use crate::meta::{Actor, Meta};
 use crate::rejection::Rejection;
 use crate::state::State;
 use crate::state::api_key::ApiKey;
@@ -67,6 +67,21 @@ pub fn permit(
         return Err(tenant_unknown());
     }
     Err(forbidden(permission))
+}
+
+/// A vrouter may act only on its own behalf.
+pub(crate) fn require_same_vrouter(meta: &Meta, id: VRouterId) -> Result<(), Rejection> {
+    match &meta.actor {
+        Actor::System => Ok(()),
+        Actor::VRouter(actor, _) if *actor == id => Ok(()),
+        Actor::User(..)
+        | Actor::Node(..)
+        | Actor::Token(_)
+        | Actor::VRouter(..)
+        | Actor::ApiKey(..) => {
+            Err(Rejection::forbidden("forbidden", "only the vrouter itself may send this request"))
+        }
+    }
 }
 
 /// Events that an API key never causes, and what each would do. `auth/events.rs` decides; with this list the listener can

@@ -11,6 +11,7 @@ use crate::meta::Meta;
 use crate::name::{name_check, plural};
 use crate::net::address::{Pool, ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
 use crate::noun::Noun;
+use crate::nouns::dns::permission::permit_cvlan_delete;
 use crate::nouns::node::app_range;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
@@ -134,7 +135,7 @@ impl Noun for CvlanCommand {
             Self::Delete { id, .. } => {
                 let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
                 check_revision(meta, cvlan.record.revision)?;
-                crate::dns::permit_cvlan_delete(state, meta, tenant_state, *id)?;
+                permit_cvlan_delete(state, meta, tenant_state, *id)?;
                 if !cvlan.names.is_empty() {
                     return Err(Rejection::conflict(
                         "cvlan_not_empty",

@@ -13,6 +13,7 @@
 //! after it has moved.
 
 use super::route::choice::record_peer_change;
+use crate::auth::access::require_same_vrouter;
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
@@ -23,7 +24,6 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
 use crate::nouns::device::presence;
-use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::Rejection;
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows, id, raw};

@@ -11,7 +11,7 @@
 use super::gateway::vpp::check_vpp;
 use super::route::offer::deleted as route_deleted;
 use super::route::prefix::{is_internet, prefix_check};
-use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, require_same_vrouter, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal::clear;
@@ -25,7 +25,6 @@ use crate::meta::Meta;
 use crate::name::name_check;
 use crate::net::address::prefix_parse;
 use crate::noun::Noun;
-use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::route::ROUTES_MAX;

@@ -6,12 +6,13 @@ use crate::node::{NodeCommand, Reached};
 use crate::policy::allow_list::{
     ALLOW_ENTRIES_MAX, AllowList, AllowListCache, AllowRule, Compiler,
 };
-use crate::policy::explain::{Subject, explain};
+use crate::policy::explain::explain;
 use crate::policy::external_tests::{
     SAMPLES, add_route, base, random_request, random_world, stored, tenant_state,
 };
 use crate::policy::port::Ports;
 use crate::policy::rule::Policy;
+use crate::policy::subject::Subject;
 use crate::policy::topology::Topology;
 use crate::rng::Rng;
 use crate::route::RouteCommand;

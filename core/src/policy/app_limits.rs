@@ -3,9 +3,10 @@
 use crate::fault::list_names;
 use crate::id::NodeId;
 use crate::policy::allow_list::{ALLOW_ENTRIES_MAX, Compiler};
-use crate::policy::explain::{Subject, explain};
+use crate::policy::explain::explain;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::End;
+use crate::policy::subject::Subject;
 use crate::state::{CvlanState, Node, Reached, Status, TenantState};
 use cvlan_base::policy::port::Ports;
 use std::sync::Arc;

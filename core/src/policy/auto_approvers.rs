@@ -1,10 +1,10 @@
 //! Automatic approvers: the machines and apps whose advertised routes need no administrator.
 
 use crate::policy::auto_approver_map::{AutoApprovers, EXIT_NODE};
-use crate::policy::explain::Subject;
 use crate::policy::invalid::{FieldError, invalid};
 use crate::policy::rule::Policy;
 use crate::policy::selector::{Selector, Term};
+use crate::policy::subject::Subject;
 use crate::policy::subnet::parse_prefix;
 use crate::rejection::Rejection;
 use cvlan_proto::v1;

@@ -252,7 +252,8 @@ mod tests {
     use crate::Command;
     use crate::id::RouteId;
     use crate::node::NodeCommand;
-    use crate::policy::explain::{Subject, explain};
+    use crate::policy::explain::explain;
+    use crate::policy::subject::Subject;
     use crate::route::RouteCommand;
     use crate::testing::policy::{DBA, policy, tenant_state, world};
     use crate::testing::{node, tenant};

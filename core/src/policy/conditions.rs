@@ -2,10 +2,10 @@
 //! no scan of the rules.
 
 use crate::id::{CvlanId, NodeId, UserId};
-use crate::policy::classes::Bits;
 use crate::policy::rule::{Effect, Policy, Rule, Test, is_restricting};
 use crate::policy::selector::{Pairs, Selector, Term};
 use crate::state::{Group, Node, TenantState};
+use cvlan_base::policy::bits::Bits;
 use foldhash::HashMap;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,10 +2,11 @@
 
 use crate::id::{CvlanId, NodeId};
 use crate::name::plural;
-use crate::policy::explain::{Subject, explain};
+use crate::policy::explain::explain;
 use crate::policy::reach::{Direction, Endpoint, reach};
 use crate::policy::rule::Effect;
 use crate::policy::selector::{Selector, Term};
+use crate::policy::subject::Subject;
 use crate::policy::topology::Topology;
 use crate::state::{Node, Reached, Status, TenantState};
 use ipnet::IpNet;

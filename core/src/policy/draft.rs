@@ -12,7 +12,10 @@ use crate::policy::auto_approvers::parse_auto_approvers;
 use crate::policy::invalid::{FieldError, invalid};
 use crate::policy::names::Names;
 use crate::policy::replace::is_expired;
-use crate::policy::rule::{Effect, Policy, Rule, Services, Test, ports_of, services_proto};
+use crate::policy::rule::{
+    Effect, LIST_MAX, Policy, RULES_MAX, Rule, SERVICES_MAX, Services, TESTS_MAX, Test, ports_of,
+    services_proto,
+};
 use crate::policy::same_user::SAME_USER_RULES_MAX;
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::shorthand::Shorthand;
@@ -26,14 +29,6 @@ use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of rules per tenant.
-pub const RULES_MAX: usize = 10_000;
-/// Maximum number of tests per tenant.
-pub const TESTS_MAX: usize = 1_000;
-/// Maximum number of services per tenant.
-pub const SERVICES_MAX: usize = 1_000;
-/// Maximum number of selectors or ports in one list.
-pub const LIST_MAX: usize = 100;
 /// Port keywords, which cannot be used as service names.
 const PORT_KEYWORDS: [&str; 3] = ["all", "tcp", "udp"];
 

@@ -14,7 +14,7 @@ use crate::policy::access::{
     Label, Sides, has_both_ends, label, pack_labels, port_texts, unpack_labels,
 };
 use crate::policy::classes::Bits;
-use crate::policy::draft::{LIST_MAX, RULES_MAX};
+use crate::policy::rule::{LIST_MAX, RULES_MAX};
 use crate::policy::selector::Term;
 use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1::{AccessEnd, AccessRule};

@@ -5,12 +5,13 @@ use crate::policy::classes::{
     Bits, Class, Classes, Failover, Member, Scope, first_pair, sole_node,
 };
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::explain::{Match, Subject, Verdict, match_rule, open_ports};
+use crate::policy::explain::{Match, Verdict, match_rule, open_ports};
 use crate::policy::interrupt::yield_point;
 use crate::policy::memo::Memo;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::segments::{Addresses, Space, routed, topologies};
 use crate::policy::selector::{End, Pairs, Selector, Term};
+use crate::policy::subject::Subject;
 use crate::policy::topology::Topology;
 use crate::state::{Node, TenantState};
 use cvlan_base::policy::port::Ports;

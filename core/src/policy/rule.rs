@@ -20,6 +20,15 @@ use std::sync::Arc;
 
 pub use cvlan_base::policy::access::Effect;
 
+/// Maximum number of rules per tenant.
+pub const RULES_MAX: usize = 10_000;
+/// Maximum number of tests per tenant.
+pub const TESTS_MAX: usize = 1_000;
+/// Maximum number of services per tenant.
+pub const SERVICES_MAX: usize = 1_000;
+/// Maximum number of selectors or ports in one list.
+pub const LIST_MAX: usize = 100;
+
 /// The name of every tenant's default rule.
 pub const DEFAULT_RULE: &str = "within-cvlan";
 

@@ -10,12 +10,12 @@
 
 use crate::id::{CvlanId, NodeId};
 use crate::policy::check::check;
-use crate::policy::draft::{Draft, LIST_MAX};
-use crate::policy::explain::Subject;
-use crate::policy::rule::{Effect, Policy, Rule, Test, is_restricting};
+use crate::policy::draft::Draft;
+use crate::policy::rule::{Effect, LIST_MAX, Policy, Rule, Test, is_restricting};
 use crate::policy::segments::{DEFAULT_ROUTES, Space, routed, topologies};
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::size::Size;
+use crate::policy::subject::Subject;
 use crate::policy::subnet::{PREFIXES_MAX, Routers, SUBNETS_MAX, Subnets};
 use crate::rejection::Rejection;
 use crate::state::TenantState;

@@ -92,7 +92,8 @@ mod tests {
     use crate::event::timestamp;
     use crate::id::Seq;
     use crate::policy::PolicyCommand;
-    use crate::policy::draft::{Draft, RULES_MAX};
+    use crate::policy::draft::Draft;
+    use crate::policy::rule::RULES_MAX;
     use crate::testing::policy::{changed, names, policy_of, request, rule, world};
     use crate::testing::tenant;
     use cvlan_proto::v1;

@@ -7,24 +7,10 @@
 //! entries, so agents of every version omit the address. The node keeps its address. Lists do not
 //! show this fault.
 
-use crate::fault::IPV6_OFF;
 use crate::id::{CvlanId, NodeId};
 use crate::presence::fault_changes;
 use crate::state::TenantState;
 use cvlan_proto::v1;
-
-impl TenantState {
-    /// Returns true if the node's machine has reported that IPv6 is disabled.
-    pub fn is_ipv6_off(&self, node: NodeId) -> bool {
-        self.faults(node).iter().any(|fault| *fault.code == *IPV6_OFF)
-    }
-}
-
-/// Returns true if these faults enable or disable IPv6 on their node.
-pub(crate) fn is_switched(tenant: &TenantState, next: &v1::NodeFaults) -> bool {
-    let is_off = next.faults.iter().any(|fault| fault.code == IPV6_OFF);
-    is_off != tenant.is_ipv6_off(NodeId::of(&next.node_id))
-}
 
 /// The CVLANs in which this event enables or disables IPv6 on a machine.
 pub(crate) fn scopes_switched(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {

@@ -19,7 +19,7 @@ mod deferral;
 mod dns_only;
 mod error;
 mod history;
-pub(crate) mod ipv6_off;
+mod ipv6_off;
 mod names;
 pub mod network_map;
 mod own_entry;

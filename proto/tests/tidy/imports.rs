@@ -119,8 +119,8 @@ pub fn imports(modules: &[(String, String)]) -> Imports {
     code.iter().map(imports_of).collect()
 }
 
-/// The largest set of modules that all import each other, directly or indirectly.
-pub fn largest_cycle(imports: &Imports) -> BTreeSet<String> {
+/// The largest set of modules that all import each other, directly or indirectly, and that has a module below `dir`.
+pub fn largest_cycle(imports: &Imports, dir: &str) -> BTreeSet<String> {
     let reachable_from = |from: &String| {
         let (mut seen, mut next) = (BTreeSet::from([from.clone()]), vec![from]);
         while let Some(module) = next.pop() {
@@ -133,7 +133,8 @@ pub fn largest_cycle(imports: &Imports) -> BTreeSet<String> {
         let others = reachable[module].iter();
         others.filter(|other| reachable[*other].contains(module)).cloned().collect()
     };
-    imports.keys().map(cycle_of).max_by_key(BTreeSet::len).unwrap_or_default()
+    let inside = imports.keys().filter(|module| module.starts_with(dir));
+    inside.map(cycle_of).max_by_key(BTreeSet::len).unwrap_or_default()
 }
 
 #[test]
@@ -169,6 +170,7 @@ fn a_cycle_is_measured_in_modules() {
     for (last, expected) in [("", 1), ("use crate::b::B;", 2), ("use super::a::A;", 3)] {
         let modules = [("a", "use crate::b::B;"), ("b", "use crate::c::C;"), ("c", last)];
         let imports = imports(&modules.map(|(name, text)| (name.to_owned(), text.to_owned())));
-        assert_eq!(largest_cycle(&imports).len(), expected, "{last}");
+        assert_eq!(largest_cycle(&imports, "").len(), expected, "{last}");
+        assert_eq!(largest_cycle(&imports, "a").len() > 1, last.contains("a::A"), "{last}");
     }
 }

@@ -83,7 +83,6 @@ const CRATES: [Layers; 12] = [
                 "nouns",
                 "policy",
                 "state",
-                "sync/ipv6_off",
             ],
             &["auth/events", "event_level", "fold", "ledger_fold", "redact", "state/snapshot"],
             &["log", "settings", "sync"],
@@ -91,7 +90,7 @@ const CRATES: [Layers; 12] = [
             &["rules"],
             &["generator"],
         ],
-        cycle_max: 10,
+        cycle_max: 5,
     },
     Layers { sources: "core/views/src", layers: &[], cycle_max: 3 },
     Layers { sources: "nodes/link/src", layers: &[], cycle_max: 2 },
@@ -184,12 +183,21 @@ fn imports_point_down_and_cycles_are_small() {
         problems.extend(missing.map(|name| format!("{sources}: no module {name}")));
         let upward = upward_imports(&imports, layers);
         problems.extend(upward.iter().map(|import| format!("{sources}: upward import {import}")));
-        let cycle = largest_cycle(&imports);
+        let cycle = largest_cycle(&imports, "");
         if cycle.len() > cycle_max {
             problems.push(format!("{sources}: cycle of {} modules: {cycle:?}", cycle.len()));
         }
     }
     assert!(problems.is_empty(), "{problems:#?}");
+}
+
+#[test]
+fn the_nouns_and_the_policy_have_no_cycle() {
+    let imports = imports(&modules(&root().join("core/src")));
+    for dir in ["nouns", "policy"] {
+        let cycle = largest_cycle(&imports, dir);
+        assert_eq!(cycle.len(), 1, "{dir}: {cycle:?}");
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@
 
 mod conflict;
 mod data;
+pub(crate) mod permission;
 pub(crate) mod random;
 mod syntax;
 mod targets;
@@ -30,13 +31,14 @@ use crate::event::{Fact, Stamp, check_revision};
 use crate::id::{CvlanId, Key, NameId, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
-use crate::name::{RESERVED_LABELS, description_check};
+use crate::name::description_check;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{CvlanState, State, TenantState};
 use cvlan_proto::v1::{self, Event, event::Body, name_event::Kind, saved_row::Row};
 use data::parse_targets;
+use permission::permit_name;
 use serde::{Deserialize, Serialize};
 use targets::live_targets;
 use view::texts;
@@ -211,36 +213,6 @@ impl Decision<'_> {
             domain: entry.kind() == NameKind::Domain,
         })))
     }
-}
-
-fn permit_name(
-    state: &State,
-    meta: &Meta,
-    tenant: &TenantState,
-    name: &DnsName,
-) -> Result<(), Rejection> {
-    let cause = match name {
-        DnsName::Absolute(_) => "is outside the CVLAN's own zone",
-        DnsName::Relative(label) if RESERVED_LABELS.contains(&&**label) => {
-            "is a name that hosts trust to configure themselves"
-        }
-        DnsName::Relative(_) => return Ok(()),
-    };
-    permit(state, &meta.actor, Permission::DnsRedirect, tenant.record.id).map_err(|_| {
-        let detail =
-            format!("DNS name {:?} {cause}, so it needs the role tenantadmin", name.labels());
-        Rejection::forbidden("forbidden", detail)
-    })
-}
-
-/// Deleting a CVLAN needs the role that deleting its entries needs.
-pub(crate) fn permit_cvlan_delete(
-    state: &State,
-    meta: &Meta,
-    tenant: &TenantState,
-    cvlan: CvlanId,
-) -> Result<(), Rejection> {
-    tenant.names.in_cvlan(cvlan).try_for_each(|it| permit_name(state, meta, tenant, &it.name))
 }
 
 fn id_in_use() -> Rejection {

@@ -12,17 +12,20 @@
 
 pub(crate) mod backup_dns;
 pub(crate) mod backup_dns_record;
+mod facts;
 pub(crate) mod failover;
 pub(crate) mod flap_damping;
 pub(crate) mod key;
+pub(crate) mod lookup;
 pub mod offline_vpp;
 mod saved_key;
 pub(crate) mod standby;
 pub(crate) mod vpp;
 
-use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, require_same_vrouter, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
+use crate::crypto::public_key::check_wg_key;
 use crate::cvlan::cvlan_unknown;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
@@ -35,12 +38,9 @@ use crate::noun::Noun;
 use crate::nouns::device::{
     NODES_MAX, TENANT_NODES_MAX, fact as node_fact, key_in_use, wg_key_parse,
 };
+use crate::nouns::gateway::facts::{fact, unset};
 use crate::nouns::gateway::saved_key::{key_of, key_row};
 use crate::nouns::gateway::standby::standby_changed;
-use crate::nouns::node::deleted;
-
-use crate::crypto::public_key::check_wg_key;
-use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::{Rejection, check_limit};
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows, id, raw};
@@ -60,6 +60,7 @@ pub use crate::nouns::gateway::failover::{
     due_moves,
 };
 pub use crate::nouns::gateway::key::GatewayKey;
+pub use crate::nouns::gateway::lookup::{hosted_gateways, no_gateway};
 pub use crate::nouns::gateway::standby::{OFFLINE_MS, StandbyChange, standby_changes};
 pub use crate::state::Gateway;
 
@@ -262,18 +263,6 @@ fn dns(cvlan: &Cvlan) -> Vec<String> {
     vec![ipv4_text(dns_ipv4(cvlan.ipv4)), format!("{}.{DOMAIN}", cvlan.name)]
 }
 
-/// The gateways that a vrouter hosts, ordered by number.
-pub fn hosted_gateways(
-    state: &State,
-    vrouter: VRouterId,
-) -> impl Iterator<Item = (&Arc<TenantState>, &Arc<Gateway>)> {
-    let numbers = state.hosted.range((vrouter, 0)..=(vrouter, u32::MAX));
-    numbers.filter_map(move |(_, (tenant, cvlan))| {
-        let tenant = state.tenants.get(tenant)?;
-        Some((tenant, tenant.gateways.get(cvlan)?))
-    })
-}
-
 /// Returns the gateway of this node, if this vrouter hosts it.
 pub fn gateway_of(state: &State, vrouter: VRouterId, node: NodeId) -> Option<&Arc<Gateway>> {
     let (tenant, found) = state.node_find(node)?;
@@ -284,24 +273,6 @@ pub fn gateway_of(state: &State, vrouter: VRouterId, node: NodeId) -> Option<&Ar
 /// Returns true if this vrouter may act for a gateway's node; false while it is the standby.
 pub fn may_act_for(state: &State, vrouter: VRouterId, node: NodeId) -> bool {
     gateway_of(state, vrouter, node).is_none_or(|gateway| gateway.active() == Some(vrouter))
-}
-
-/// The rejection for a CVLAN without a gateway.
-pub fn no_gateway(cvlan: &str) -> Rejection {
-    let detail = format!("CVLAN {cvlan} has no gateway; set one first");
-    Rejection::not_found("gateway_not_found", detail)
-}
-
-/// The facts that remove a gateway and its node.
-pub(crate) fn unset(tenant: &TenantState, gateway: &Gateway) -> Vec<Fact> {
-    let unset = Kind::Unset(v1::GatewayUnset { cvlan_id: gateway.cvlan.text() });
-    let node = gateway.node.and_then(|id| tenant.nodes.get(&id));
-    let node_deleted = node.map(|node| node_fact(gateway.tenant, deleted(node)));
-    std::iter::once(fact(gateway.tenant, unset)).chain(node_deleted).collect()
-}
-
-pub(super) fn fact(tenant: TenantId, kind: Kind) -> Fact {
-    Fact { tenant, body: Body::Gateway(v1::GatewayEvent { kind: Some(kind) }) }
 }
 
 /// Creates the gateway's node. A no-op if it already exists with this key.

@@ -5,10 +5,12 @@ use crate::event::Fact;
 use crate::fault::{
     AGENT_OLD, Fault, VROUTER_DRAINING, VROUTER_FAILING, VROUTER_OFFLINE, new_fault,
 };
-use crate::gateway::{Gateway, VRouterHealth, fact, hosted_gateways};
 use crate::id::{CvlanId, TenantId, VRouterId};
+use crate::nouns::gateway::facts::fact;
+use crate::nouns::gateway::failover::VRouterHealth;
+use crate::nouns::gateway::lookup::hosted_gateways;
 use crate::state::fault::describe;
-use crate::state::{State, TenantState};
+use crate::state::{Gateway, State, TenantState};
 use cvlan_proto::v1::{self, gateway_event::Kind};
 use serde::{Deserialize, Serialize};
 

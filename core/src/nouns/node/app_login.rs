@@ -265,6 +265,6 @@ pub(super) fn record_token_use(
             nonce: node.0.as_bytes().to_vec(),
             ..Default::default()
         };
-        token::record_use(tenant, stamp, &enrolment, node);
+        token::usage::record_use(tenant, stamp, &enrolment, node);
     }
 }

@@ -6,7 +6,7 @@ use crate::meta::{Actor, Meta};
 use crate::name::{endpoints_check, name_check, tags_check};
 use crate::nouns::device::exit;
 use crate::nouns::device::normalize_tags;
-use crate::nouns::gateway::no_gateway;
+use crate::nouns::gateway::lookup::no_gateway;
 use crate::nouns::node::address::change_address;
 use crate::nouns::node::authorization::{change_expiry, change_owner};
 use crate::rejection::{Rejection, level_needed};

@@ -34,6 +34,10 @@ impl Node {
         self.kind() == NodeKind::App
     }
 
+    pub(crate) fn is_gateway(&self) -> bool {
+        self.kind() == NodeKind::Gateway
+    }
+
     /// A device has no session and no packet filter. Its key and its endpoints are settings.
     pub fn is_device(&self) -> bool {
         self.kind() == NodeKind::Device

@@ -18,6 +18,7 @@ pub mod own;
 pub mod own_config;
 mod owned_name;
 pub(crate) mod random;
+mod register_request;
 pub(crate) mod registration;
 pub(crate) mod replacement;
 pub mod revocation;
@@ -48,7 +49,7 @@ use crate::nouns::node::index::{apply_deleted, change, insert, list, node_of, re
 use crate::nouns::node::own::OwnCommand;
 use crate::nouns::node::registration::register;
 use crate::nouns::node::row::{fill_row, node_from_row};
-use crate::nouns::token::record_use;
+use crate::nouns::token::usage::record_use;
 use crate::rejection::{Rejection, level_needed};
 use crate::rng::Rng;
 use crate::state::WgKey;
@@ -66,12 +67,11 @@ pub use crate::nouns::device::{
     wg_key_parse,
 };
 pub use crate::nouns::node::bulk_change::{NODES_CHANGED_MAX, check_bulk_change};
-pub(crate) use crate::nouns::node::change::deleted;
 pub use crate::nouns::node::change::node_unknown;
 pub use crate::nouns::node::details::NodeDetails;
 pub use crate::nouns::node::ephemeral::{OfflineNode, REMOVALS_MAX};
 pub use crate::nouns::node::kind::NodeKind;
-pub use crate::nouns::node::registration::Register;
+pub use crate::nouns::node::register_request::Register;
 pub use crate::state::{Enrolment, Node, Reached, Status};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

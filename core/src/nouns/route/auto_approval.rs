@@ -8,7 +8,7 @@ use crate::id::RouteId;
 use crate::meta::Actor;
 use crate::net::address::overlap;
 use crate::policy::Policy;
-use crate::policy::explain::Subject;
+use crate::policy::subject::Subject;
 use crate::state::ledger::{Entry, EntryKind};
 use crate::state::{Node, Route, State, Status, TenantState};
 use cvlan_proto::v1::{self, route_event::Kind};

@@ -10,7 +10,7 @@ use crate::net::address::prefix_parse;
 use crate::node::node_unknown;
 use crate::nouns::gateway::vpp::{self, ForwardingOptions, check_network};
 use crate::rejection::{Rejection, check_limit};
-use crate::state::{Node, Reached, Route, State, TenantState};
+use crate::state::{Node, Route, State, TenantState};
 use cvlan_proto::v1::{self, route_event::Kind};
 use ipnet::IpNet;
 use std::sync::Arc;
@@ -25,10 +25,6 @@ pub(crate) struct RouteContext<'a> {
     pub actor: &'a Actor,
 }
 
-pub(crate) fn is_gateway(node: &Node) -> bool {
-    node.reached == Reached::AsGateway
-}
-
 fn node_find<'a>(tenant: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Rejection> {
     let node = via.parse().ok().and_then(|id: NodeId| tenant.nodes.get(&id));
     node.ok_or_else(node_unknown)
@@ -38,7 +34,7 @@ fn node_find<'a>(tenant: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Re
 pub(crate) fn machine<'a>(tenant: &'a TenantState, via: &str) -> Result<&'a Arc<Node>, Rejection> {
     let node = node_find(tenant, via)?;
     let name = &node.name;
-    if is_gateway(node) {
+    if node.is_gateway() {
         let detail =
             format!("{name} is the gateway of its CVLAN; specify a machine that runs cvlan-ctrl");
         return Err(Rejection::conflict("node_is_gateway", detail));
@@ -69,7 +65,7 @@ fn check_permanent(router: &Node, prefix: &IpNet) -> Result<(), Rejection> {
 impl RouteContext<'_> {
     /// Checks that the actor may make this node the subnet router for the prefix.
     fn router_check(&self, node: &Arc<Node>, prefix: IpNet) -> Result<(), Rejection> {
-        if is_gateway(node) {
+        if node.is_gateway() {
             check_network(self.state, self.tenant, self.actor, node, prefix)?;
         } else {
             machine(self.tenant, &node.id.text())?;
@@ -98,7 +94,7 @@ fn check_forwarding(
     prefix: &IpNet,
     passage: ForwardingOptions,
 ) -> Result<(), Rejection> {
-    if router.is_some_and(|router| is_gateway(router)) {
+    if router.is_some_and(|router| router.is_gateway()) {
         return vpp::check_forwarding_options(passage);
     }
     if passage.inbound == Some(true) && is_internet(prefix) {
@@ -118,7 +114,7 @@ pub(crate) fn create(
         request;
     let (prefix, tenant) = (prefix_parse(prefix)?, context.tenant);
     let node = node_find(tenant, via)?;
-    let inbound = inbound.filter(|inbound| *inbound || is_gateway(node));
+    let inbound = inbound.filter(|inbound| *inbound || node.is_gateway());
     description_check(description)?;
     check_forwarding(Some(node), &prefix, ForwardingOptions { masquerade: *masquerade, inbound })?;
     context.router_check(node, prefix)?;
@@ -134,11 +130,11 @@ pub(crate) fn create(
         cvlan_id: node.cvlan.text(),
         prefix: prefix.to_string(),
         node_id: node.id.text(),
-        masquerade: masquerade.unwrap_or(!is_gateway(node)),
+        masquerade: masquerade.unwrap_or(!node.is_gateway()),
         description: description.clone(),
         offered: false,
         local_prefix: (subnet != prefix).then(|| subnet.to_string()),
-        inbound: inbound.filter(|_| !is_gateway(node)),
+        inbound: inbound.filter(|_| !node.is_gateway()),
     }))
 }
 
@@ -165,10 +161,10 @@ pub(crate) fn update(
     }
     let prefix = check_publication(context, route, node, request)?;
     // A gateway does not masquerade.
-    let masquerade = masquerade.or(node.filter(|node| is_gateway(node)).map(|_| false));
+    let masquerade = masquerade.or(node.filter(|node| node.is_gateway()).map(|_| false));
     let masquerade = masquerade.filter(|masquerade| *masquerade != route.masquerade);
     let router = node.or_else(|| context.tenant.nodes.get(&route.via));
-    let is_inbound = route.inbound || router.is_some_and(|router| is_gateway(router));
+    let is_inbound = route.inbound || router.is_some_and(|router| router.is_gateway());
     let inbound = inbound.filter(|inbound| *inbound != is_inbound);
     check_forwarding(router, &route.prefix, ForwardingOptions { masquerade, inbound })?;
     let description = description.clone().filter(|text| **text != *route.description);

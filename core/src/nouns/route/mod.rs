@@ -20,7 +20,7 @@ pub(crate) mod offer;
 pub(crate) mod prefix;
 mod translation;
 
-use super::route::change::{RouteContext, create, is_gateway, machine, update};
+use super::route::change::{RouteContext, create, machine, update};
 use super::route::choice::{
     active_routes, affected_nodes, note_routes_changed, record_peer_change, select_router,
 };
@@ -119,7 +119,7 @@ impl Route {
             local_prefix: self.local_prefix.map(|it| it.to_string()),
             hint: self.hint(tenant),
             inbound: self.inbound
-                || tenant.nodes.get(&self.via).is_some_and(|node| is_gateway(node)),
+                || tenant.nodes.get(&self.via).is_some_and(|node| node.is_gateway()),
         }
     }
 }
@@ -481,7 +481,7 @@ impl Noun for RouteCommand {
         for route in tenant.routes.values() {
             let at = |what: &str| format!("{what} of route {}: {route:?}", route.id);
             let node = tenant.nodes.get(&route.via).ok_or_else(|| at("machine"))?;
-            let is_router = is_gateway(node) || node.has_client();
+            let is_router = node.is_gateway() || node.has_client();
             if node.cvlan != route.cvlan || !is_router {
                 return Err(at("machine"));
             }

@@ -3,7 +3,6 @@
 //! Only the router knows the subnet's own addresses. Routing, failover and access rules use the published prefix.
 //! A router has one name for each address behind it, so no second route leads around a rule.
 
-use super::change::is_gateway;
 use crate::cvlan::range_overlapping;
 use crate::id::{NodeId, RouteId};
 use crate::net::address::overlap;
@@ -106,7 +105,7 @@ impl Publication<'_> {
             return Err(Rejection::invalid("translation_invalid", detail));
         }
 
-        if is_gateway(router) || router.enrolment.is_none() {
+        if router.is_gateway() || router.enrolment.is_none() {
             let name = &router.name;
             let detail =
                 format!("{name} cannot translate addresses; specify a machine that runs cvland");

@@ -3,6 +3,7 @@
 //! controllers.
 
 mod lifecycle;
+pub(crate) mod usage;
 
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
@@ -408,22 +409,6 @@ fn insert(tenant: &mut TenantState, token: Token) {
     let reserved = token.address().filter(|_| token.uses == 0);
     tenant.reserved_addresses.extend(reserved.map(|it| ((token.expires_ms, token.id), it)));
     tenant.tokens.insert(token.id, Arc::new(token));
-}
-
-/// Counts a registration against its token, and records its nonce.
-pub(crate) fn record_use(
-    tenant: &mut TenantState,
-    stamp: Stamp,
-    enrolment: &v1::Enrolment,
-    node: NodeId,
-) {
-    let id = TokenId::of(&enrolment.token_id);
-    if let Some(token) = tenant.tokens.get_mut(&id).map(Arc::make_mut) {
-        token.uses += 1;
-        token.revision = stamp.seq;
-        tenant.reserved_addresses.remove(&(token.expires_ms, id));
-    }
-    tenant.nonces.insert((id, enrolment.nonce.as_slice().try_into().unwrap_or_default()), node);
 }
 
 /// Loads the row that maps a nonce to its registration.

@@ -9,7 +9,7 @@
 
 pub mod memory;
 
-use crate::auth::access::{Permission, permit};
+use crate::auth::access::{Permission, permit, require_same_vrouter};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::crypto::public_key::is_weak_x25519;
@@ -18,7 +18,7 @@ use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::id::{Key, Seq, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
 use crate::member::{TOKEN_LIFETIME_MS, address_check};
-use crate::meta::{Actor, Meta};
+use crate::meta::Meta;
 use crate::name::{name_check, text_check};
 use crate::noun::Noun;
 use crate::nouns::gateway;
@@ -144,21 +144,6 @@ pub fn vrouter_unknown() -> Rejection {
         "vrouter_not_found",
         "vrouter not found; `cvlanctl vrouter list` shows the vrouters",
     )
-}
-
-/// A vrouter may act only on its own behalf.
-pub(crate) fn require_same_vrouter(meta: &Meta, id: VRouterId) -> Result<(), Rejection> {
-    match &meta.actor {
-        Actor::System => Ok(()),
-        Actor::VRouter(actor, _) if *actor == id => Ok(()),
-        Actor::User(..)
-        | Actor::Node(..)
-        | Actor::Token(_)
-        | Actor::VRouter(..)
-        | Actor::ApiKey(..) => {
-            Err(Rejection::forbidden("forbidden", "only the vrouter itself may send this request"))
-        }
-    }
 }
 
 impl Noun for VRouterCommand {
@@ -576,6 +561,7 @@ fn endpoint_check(endpoint: &str) -> Result<(), Rejection> {
 mod tests {
     use super::*;
     use crate::Command;
+    use crate::meta::Actor;
     use crate::testing::{World, given, user, user_create, vrouter, vrouter_joined};
 
     fn admit(n: u128, name: &str) -> Command {

@@ -22,8 +22,8 @@ use crate::import::tailscale::selectors::{
     KnownNetwork, NAMED_SECTIONS, SELF, Selectors, Side, Subnet,
 };
 use crate::import::tailscale::users::{PERSONAL, TenantUser};
-use cvlan_core::policy::draft::LIST_MAX;
 use cvlan_core::policy::port::Ports;
+use cvlan_core::policy::rule::LIST_MAX;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 

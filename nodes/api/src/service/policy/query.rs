@@ -17,7 +17,7 @@ use cvlan_core::policy::budget::check_preview_budget;
 use cvlan_core::policy::check::{PolicySnapshot, check};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::enforcement;
-use cvlan_core::policy::explain::{Match, Subject, Verdict, explain as explain_pair};
+use cvlan_core::policy::explain::{Match, Verdict, explain as explain_pair};
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::preview::{Difference, Machines, Preview, preview as compare};
@@ -26,6 +26,7 @@ use cvlan_core::policy::reach::{
 };
 use cvlan_core::policy::rule::needs_level_8;
 use cvlan_core::policy::selector::{End, Selector, Term};
+use cvlan_core::policy::subject::Subject;
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
 use cvlan_core::policy::warnings::{Baseline, report_warnings};
 use cvlan_core::rejection::level_needed;
