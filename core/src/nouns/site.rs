@@ -684,7 +684,8 @@ mod tests {
 
     #[test]
     fn gateway_without_a_filter_is_listed_before_it_reports_a_fault() {
-        use crate::policy::{Policy, enforcement};
+        use crate::policy::Policy;
+        use crate::policy::analysis::enforcement;
         let mut w = world();
         w.ok(create(1, "berlin", "203.0.113.9", LAN));
         let warnings = |w: &World, policy: &Policy| {

@@ -6,7 +6,7 @@ use crate::node::{NodeCommand, Reached};
 use crate::policy::allow_list::{
     ALLOW_ENTRIES_MAX, AllowList, AllowListCache, AllowRule, Compiler,
 };
-use crate::policy::explain::explain;
+use crate::policy::analysis::explain::explain;
 use crate::policy::external_tests::{
     SAMPLES, add_route, base, random_request, random_world, stored, tenant_state,
 };

@@ -2,8 +2,8 @@
 //! the `routers` mode and the analysis budget.
 
 use crate::event::timestamp;
-use crate::policy::budget::{check_budget, check_preview_budget};
-use crate::policy::check::{PolicySnapshot, check, check_change};
+use crate::policy::analysis::budget::{check_budget, check_preview_budget};
+use crate::policy::analysis::check::{PolicySnapshot, check, check_change};
 use crate::policy::external_tests::{add_route, base, stored, tenant_state};
 use crate::policy::rule::Policy;
 use crate::testing::World;

@@ -19,63 +19,37 @@
 //! CVLAN, whatever the rules allow.
 
 pub mod access;
-mod affected;
 pub mod allow_list;
-pub mod app_limits;
+pub mod analysis;
 pub mod auto_approver_map;
 mod auto_approvers;
-pub mod budget;
-pub mod check;
-mod class_set;
 mod classes;
-pub mod compare;
 pub(crate) mod compiled;
 mod conditions;
-mod differences;
-pub mod dns_server;
 pub mod draft;
-pub mod enforcement;
-pub mod explain;
 mod fallback;
 pub mod interrupt;
 mod invalid;
-mod matrix;
-mod memo;
 pub mod names;
-mod owned_names;
 mod owned_routers;
-mod pair_counter;
-mod port_line;
-pub mod preview;
-pub mod proof;
-pub mod reach;
-mod regression;
 pub mod replace;
-mod response;
 pub(crate) mod rollback;
-mod row;
 pub mod rule;
 pub mod same_user;
 pub mod segments;
 pub mod selector;
 mod selector_index;
-pub mod separate;
 mod shorthand;
 pub mod size;
 pub mod subject;
 pub mod subnet;
-mod surplus;
-mod sweep;
 pub mod tag_owner_map;
 pub mod tag_owners;
 pub(crate) mod tenant;
-mod test_run;
 pub mod topology;
 #[cfg(test)]
 mod unconfirmed_tests;
-pub mod unmatched;
 pub(crate) mod visibility;
-pub mod warnings;
 
 #[cfg(test)]
 mod allow_list_tests;
@@ -83,8 +57,6 @@ mod allow_list_tests;
 mod external_tests;
 #[cfg(test)]
 mod guard_tests;
-#[cfg(test)]
-mod oracle;
 #[cfg(test)]
 mod owner_tests;
 #[cfg(test)]

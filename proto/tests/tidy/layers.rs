@@ -88,6 +88,8 @@ const CRATES: [Layers; 12] = [
             &["log", "settings", "sync"],
             &["change"],
             &["rules"],
+            // Above the state machine and the network maps, so it cannot affect either.
+            &["policy/analysis"],
             &["generator"],
         ],
         cycle_max: 5,

@@ -6,7 +6,7 @@ use crate::failure::Failure;
 use crate::output::print::{print_message, text, time};
 use cvlan_core::gateway::offline_vpp::offline_vpp_warning;
 use cvlan_core::name::plural;
-use cvlan_core::policy::app_limits::unreached_warning;
+use cvlan_core::policy::analysis::app_limits::unreached_warning;
 use cvlan_proto::v1::{Consequence, ConsequenceList};
 use serde_json::{Value, json};
 

@@ -275,7 +275,7 @@ fn a_plan_counts_transit_only_between_translated_subnets() {
         let before = w.first_tenant().clone();
         let request = v1::RouteUpdateRequest { inbound: Some(true), ..Default::default() };
         w.ok(Command::Route(RouteCommand::Update { tenant: tenant(1), id: route_id(1), request }));
-        crate::policy::compare::compare_states((&before, 0), (w.first_tenant(), 0))
+        crate::policy::analysis::compare::compare_states((&before, 0), (w.first_tenant(), 0))
             .unwrap()
             .pairs_gaining
     });
@@ -376,7 +376,8 @@ fn warnings_name_the_published_address() {
     let mut w = world();
     w.ok(add_translated(1, LAN, PUBLISHED, NAS));
     set_rule(&mut w, "a deny all from node:guest to subnet:192.168.1.77/32");
-    let report = crate::policy::check::check(w.first_tenant(), &w.first_tenant().policy(), 0);
+    let report =
+        crate::policy::analysis::check::check(w.first_tenant(), &w.first_tenant().policy(), 0);
     let warning = report.unmatched[0].text(|term| term.to_string());
     assert!(warning.ends_with("as 10.201.1.77/32; write subnet:10.201.1.77/32"), "{warning}");
 

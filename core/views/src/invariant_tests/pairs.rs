@@ -10,7 +10,7 @@ use cvlan_core::id::{GroupId, NodeId, RouteId, Seq};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::policy::PolicyCommand;
-use cvlan_core::policy::compare::compare_states;
+use cvlan_core::policy::analysis::compare::compare_states;
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::rng::Rng;
 use cvlan_core::route::RouteCommand;

@@ -3,7 +3,7 @@
 use crate::base::analysis_pool::Lane;
 use crate::service::App;
 use cvlan_core::id::CvlanId;
-use cvlan_core::policy::dns_server::blocked_warning;
+use cvlan_core::policy::analysis::dns_server::blocked_warning;
 use cvlan_core::state::TenantState;
 use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};

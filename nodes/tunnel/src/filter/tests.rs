@@ -9,7 +9,7 @@ use cvlan_core::generator::{Generator, Rng};
 use cvlan_core::group::GroupCommand;
 use cvlan_core::node::{Device, NodeCommand};
 use cvlan_core::policy::PolicyCommand;
-use cvlan_core::policy::explain::explain;
+use cvlan_core::policy::analysis::explain::explain;
 use cvlan_core::policy::rule::Effect;
 use cvlan_core::policy::subject::Subject;
 use cvlan_core::sync::network_map::POLICY;

@@ -23,7 +23,7 @@ use cvlan_core::State;
 use cvlan_core::fault::{GATEWAY_UNREACHED, SSH_INTERCEPTED};
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::node::Node;
-use cvlan_core::policy::reach::{External, explain_external};
+use cvlan_core::policy::analysis::reach::{External, explain_external};
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_proto::v1;
 use cvlan_raft::Head;

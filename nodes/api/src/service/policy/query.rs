@@ -12,23 +12,23 @@ use cvlan_core::id::{CvlanId, NodeId, TenantId};
 use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;
 use cvlan_core::policy::Policy;
-use cvlan_core::policy::app_limits::{open_after_change, open_connections};
-use cvlan_core::policy::budget::check_preview_budget;
-use cvlan_core::policy::check::{PolicySnapshot, check};
-use cvlan_core::policy::draft::Draft;
-use cvlan_core::policy::enforcement;
-use cvlan_core::policy::explain::{Match, Verdict, explain as explain_pair};
-use cvlan_core::policy::names::Names;
-use cvlan_core::policy::port::Ports;
-use cvlan_core::policy::preview::{Difference, Machines, Preview, preview as compare};
-use cvlan_core::policy::reach::{
+use cvlan_core::policy::analysis::app_limits::{open_after_change, open_connections};
+use cvlan_core::policy::analysis::budget::check_preview_budget;
+use cvlan_core::policy::analysis::check::{PolicySnapshot, check};
+use cvlan_core::policy::analysis::enforcement;
+use cvlan_core::policy::analysis::explain::{Match, Verdict, explain as explain_pair};
+use cvlan_core::policy::analysis::preview::{Difference, Machines, Preview, preview as compare};
+use cvlan_core::policy::analysis::reach::{
     Coverage, Direction, Endpoint, External, ExternalExplanation, OpenPorts, explain_external,
 };
+use cvlan_core::policy::analysis::warnings::{Baseline, report_warnings};
+use cvlan_core::policy::draft::Draft;
+use cvlan_core::policy::names::Names;
+use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::needs_level_8;
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subject::Subject;
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
-use cvlan_core::policy::warnings::{Baseline, report_warnings};
 use cvlan_core::rejection::level_needed;
 use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::rules::LEVEL_8;

@@ -4,7 +4,9 @@ use crate::service::policy::View;
 use crate::service::policy::findings::has_same_inputs;
 use cvlan_core::id::{NodeId, TenantId};
 use cvlan_core::node::Node;
-use cvlan_core::policy::reach::{Coverage, Direction, Endpoint, External, OpenPorts, reach};
+use cvlan_core::policy::analysis::reach::{
+    Coverage, Direction, Endpoint, External, OpenPorts, reach,
+};
 use cvlan_core::policy::selector::Selector;
 use cvlan_core::state::TenantState;
 use parking_lot::Mutex;

@@ -8,7 +8,7 @@ use cvlan_base::policy::port::{Port, Ports};
 use cvlan_base::rng::Rng;
 use cvlan_base::sync::agent_feature::{GATEWAYS, INBOUND, LABELS, POLICY, SUBNETS};
 use cvlan_core::gateway::GatewayCommand;
-use cvlan_core::policy::explain::explain;
+use cvlan_core::policy::analysis::explain::explain;
 use cvlan_core::policy::subject::Subject;
 use cvlan_core::policy::topology::Topology;
 use cvlan_core::route::RouteCommand;

@@ -9,7 +9,7 @@
 //! access.
 
 use crate::id::{CvlanId, NodeId};
-use crate::policy::check::check;
+use crate::policy::analysis::check::check;
 use crate::policy::draft::Draft;
 use crate::policy::rule::{Effect, LIST_MAX, Policy, Rule, Test, is_restricting};
 use crate::policy::segments::{DEFAULT_ROUTES, Space, routed, topologies};

@@ -3,7 +3,7 @@
 use crate::fault::list_names;
 use crate::id::NodeId;
 use crate::policy::allow_list::{ALLOW_ENTRIES_MAX, Compiler};
-use crate::policy::explain::explain;
+use crate::policy::analysis::explain::explain;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::End;
 use crate::policy::subject::Subject;

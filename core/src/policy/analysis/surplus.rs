@@ -2,15 +2,15 @@
 //!
 //! Such access lies in an allow that the other state lacks, or in a deny that only the other state has. These are the probes.
 
-use crate::policy::affected::Affected;
-use crate::policy::class_set::{ClassSet, SparseSet};
-use crate::policy::differences::{
+use crate::policy::analysis::affected::Affected;
+use crate::policy::analysis::class_set::{ClassSet, SparseSet};
+use crate::policy::analysis::differences::{
     Compared, Destinations, Difference, DifferenceCollector, Summary,
 };
-use crate::policy::matrix::{Matrix, Partners, SAME_CVLAN};
-use crate::policy::row::Layer;
+use crate::policy::analysis::matrix::{Matrix, Partners, SAME_CVLAN};
+use crate::policy::analysis::row::Layer;
+use crate::policy::analysis::sweep::{Shape, Sweep, relevant};
 use crate::policy::rule::Effect;
-use crate::policy::sweep::{Shape, Sweep, relevant};
 use cvlan_base::policy::port::Ports;
 use foldhash::HashMap;
 use std::rc::Rc;

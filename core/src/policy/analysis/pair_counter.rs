@@ -1,7 +1,7 @@
 //! Counts the pairs of endpoints between sets of classes. A node does not pair with itself, nor with its subnets.
 
 use crate::id::NodeId;
-use crate::policy::class_set::{ClassSet, SparseSet};
+use crate::policy::analysis::class_set::{ClassSet, SparseSet};
 use crate::policy::classes::Class;
 use foldhash::HashMap;
 

@@ -1,16 +1,16 @@
 //! Runs a policy's tests by visiting every pair of classes.
 
 use crate::id::{CvlanId, NodeId};
-use crate::policy::check::Report;
+use crate::policy::analysis::check::Report;
+use crate::policy::analysis::explain::open_ports;
+use crate::policy::analysis::memo::Memo;
+use crate::policy::analysis::test_run::{EXPIRIES_MAX, PolicySnapshot};
+use crate::policy::analysis::unmatched::{Owner, Unmatched, unmatched};
 use crate::policy::classes::{Bits, Class, Classes, Failover, Member, Scope, first_pair};
 use crate::policy::conditions::named_prefixes;
-use crate::policy::explain::open_ports;
-use crate::policy::memo::Memo;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::segments::{Segment, Space, routed, topologies};
-use crate::policy::test_run::{EXPIRIES_MAX, PolicySnapshot};
 use crate::policy::topology::Topology;
-use crate::policy::unmatched::{Owner, Unmatched, unmatched};
 use crate::rejection::Rejection;
 use crate::released_text::item_at;
 use crate::state::TenantState;

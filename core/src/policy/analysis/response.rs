@@ -3,8 +3,8 @@
 use crate::event::timestamp;
 use crate::id::Seq;
 use crate::net::address::overlap;
+use crate::policy::analysis::enforcement;
 use crate::policy::auto_approver_map::auto_approvers_proto;
-use crate::policy::enforcement;
 use crate::policy::names::Names;
 use crate::policy::rule::services_proto;
 use crate::policy::selector::Term;

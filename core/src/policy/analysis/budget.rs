@@ -3,7 +3,7 @@
 //! The work depends on the policy, the routes and the machines together. A policy without `subnet:`
 //! is never rejected.
 
-use crate::policy::check::PolicySnapshot;
+use crate::policy::analysis::check::PolicySnapshot;
 use crate::policy::classes::{Class, Classes, Failover, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
 use crate::policy::rule::Policy;

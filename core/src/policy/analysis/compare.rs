@@ -7,17 +7,17 @@
 //! Only pairs that can connect count: enabled nodes of one CVLAN, and the addresses that it routes.
 
 use crate::id::{CvlanId, NodeId};
-use crate::policy::budget::check_comparison_budget;
-use crate::policy::class_set::ClassSet;
+use crate::policy::analysis::budget::check_comparison_budget;
+use crate::policy::analysis::class_set::ClassSet;
+use crate::policy::analysis::differences::{Compared, Difference, Summary, open_in};
+use crate::policy::analysis::matrix::Matrix;
+use crate::policy::analysis::preview::Preview;
+use crate::policy::analysis::surplus::Surplus;
 use crate::policy::classes::{Class, Classes, Failover, Member, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::differences::{Compared, Difference, Summary, open_in};
-use crate::policy::matrix::Matrix;
-use crate::policy::preview::Preview;
 use crate::policy::rule::Policy;
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::selector::Term;
-use crate::policy::surplus::Surplus;
 use crate::rejection::Rejection;
 use crate::state::{Status, TenantState};
 use std::cell::OnceCell;
@@ -252,7 +252,7 @@ mod tests {
     use crate::Command;
     use crate::id::RouteId;
     use crate::node::NodeCommand;
-    use crate::policy::explain::explain;
+    use crate::policy::analysis::explain::explain;
     use crate::policy::subject::Subject;
     use crate::route::RouteCommand;
     use crate::testing::policy::{DBA, policy, tenant_state, world};

@@ -6,7 +6,7 @@
 //! `same-cvlan` and `same-user` depend on the pair, so an end has one set for each [`Case`].
 
 use crate::id::{CvlanId, NodeId, UserId};
-use crate::policy::class_set::{ClassSet, WORD_BITS};
+use crate::policy::analysis::class_set::{ClassSet, WORD_BITS};
 use crate::policy::classes::{Bits, Class, Classes, sole_node};
 use crate::policy::conditions::{Entry, Position, number_in_position};
 use crate::policy::interrupt::yield_point;

@@ -1,13 +1,13 @@
 //! Reachability queries: which ports are open to or from a machine or a set of external addresses.
 
 use crate::id::{CvlanId, NodeId};
+use crate::policy::analysis::explain::{Match, Verdict, match_rule, open_ports};
+use crate::policy::analysis::memo::Memo;
 use crate::policy::classes::{
     Bits, Class, Classes, Failover, Member, Scope, first_pair, sole_node,
 };
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::explain::{Match, Verdict, match_rule, open_ports};
 use crate::policy::interrupt::yield_point;
-use crate::policy::memo::Memo;
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::segments::{Addresses, Space, routed, topologies};
 use crate::policy::selector::{End, Pairs, Selector, Term};

@@ -6,7 +6,7 @@
 use crate::fault::{RULES_UNENFORCED, list_names};
 use crate::id::NodeId;
 use crate::nouns::gateway::offline_vpp::offline_vpp_warnings;
-use crate::policy::app_limits;
+use crate::policy::analysis::app_limits;
 use crate::policy::rule::Policy;
 use crate::state::{Gateway, State, TenantState, VRouter};
 use std::collections::BTreeSet;

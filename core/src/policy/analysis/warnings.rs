@@ -1,9 +1,9 @@
 //! Turns a policy's report into one warning for each rule or test, and selects those that a change causes.
 
-use crate::policy::check::{PolicySnapshot, Report, check};
+use crate::policy::analysis::check::{PolicySnapshot, Report, check};
+use crate::policy::analysis::unmatched::{Owner, Unmatched};
 use crate::policy::names::Names;
 use crate::policy::rule::Policy;
-use crate::policy::unmatched::{Owner, Unmatched};
 use crate::released_text::NO_EFFECT_YET;
 use std::collections::BTreeMap;
 use std::sync::Arc;

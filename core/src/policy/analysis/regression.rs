@@ -5,15 +5,15 @@
 //! ```
 
 use crate::id::NodeId;
-use crate::policy::affected::Affected;
-use crate::policy::class_set::ClassSet;
+use crate::policy::analysis::affected::Affected;
+use crate::policy::analysis::class_set::ClassSet;
+use crate::policy::analysis::matrix::{Area, Matrix, Partners};
+use crate::policy::analysis::memo::Memo;
+use crate::policy::analysis::row::Layer;
+use crate::policy::analysis::sweep::{Shape, Sweep, relevant};
+use crate::policy::analysis::test_run::{Failures, TestRun};
 use crate::policy::classes::{Class, Classes, first_pair};
 use crate::policy::interrupt::yield_point;
-use crate::policy::matrix::{Area, Matrix, Partners};
-use crate::policy::memo::Memo;
-use crate::policy::row::Layer;
-use crate::policy::sweep::{Shape, Sweep, relevant};
-use crate::policy::test_run::{Failures, TestRun};
 use cvlan_base::policy::port::Ports;
 use foldhash::HashMap;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //!
 //! A *probe* asks about some destinations and ports. It *hits* a destination if the answer is yes for one of the ports.
 
-use crate::policy::class_set::{ClassSet, SparseSet, WORD_BITS, Word};
+use crate::policy::analysis::class_set::{ClassSet, SparseSet, WORD_BITS, Word};
 use crate::policy::interrupt::yield_point;
 use std::ops::Range;
 use std::rc::Rc;

@@ -2,8 +2,8 @@
 
 use crate::id::{CvlanId, NodeId};
 use crate::name::plural;
-use crate::policy::explain::explain;
-use crate::policy::reach::{Direction, Endpoint, reach};
+use crate::policy::analysis::explain::explain;
+use crate::policy::analysis::reach::{Direction, Endpoint, reach};
 use crate::policy::rule::Effect;
 use crate::policy::selector::{Selector, Term};
 use crate::policy::subject::Subject;

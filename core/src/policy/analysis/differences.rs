@@ -1,10 +1,10 @@
 //! Groups pairs with equal gains or losses, and describes each group: all endpoints of one set towards all of another.
 
-use crate::policy::class_set::SparseSet;
+use crate::policy::analysis::class_set::SparseSet;
+use crate::policy::analysis::explain::open_ports;
+use crate::policy::analysis::pair_counter::PairCounter;
 use crate::policy::classes::{Bits, Class, Classes};
-use crate::policy::explain::open_ports;
 use crate::policy::interrupt::yield_point;
-use crate::policy::pair_counter::PairCounter;
 use crate::policy::rule::Rule;
 use crate::policy::segments::Space;
 use crate::policy::selector::Term;

@@ -5,15 +5,15 @@ mod compare;
 
 use crate::id::{GroupId, NodeId};
 use crate::policy::Failover;
-use crate::policy::check::{PolicySnapshot, check, check_change};
-use crate::policy::compare::compare_states;
+use crate::policy::analysis::check::{PolicySnapshot, check, check_change};
+use crate::policy::analysis::compare::compare_states;
+use crate::policy::analysis::differences::REPORTED_MAX;
+use crate::policy::analysis::preview::{Preview, preview, preview_with};
 use crate::policy::compiled::Compiled;
-use crate::policy::differences::REPORTED_MAX;
 use crate::policy::external_tests::{
     ROUTES, add_route, base, copy, pick, random_request, random_world, stored, tenant_state,
 };
 use crate::policy::interrupt::{Stopped, supervise};
-use crate::policy::preview::{Preview, preview, preview_with};
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::selector::{End, Pairs, Selector};
 use crate::policy::visibility::{MachineList, PeerVisibility, Viewer};

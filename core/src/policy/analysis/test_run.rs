@@ -2,16 +2,16 @@
 //!
 //! Single rules prove most tests. A sweep finds the failing pairs of the others, and only the first such pair is evaluated.
 
+use crate::policy::analysis::explain::open_ports;
+use crate::policy::analysis::matrix::{Matrix, Partners};
+use crate::policy::analysis::memo::Memo;
+use crate::policy::analysis::row::Layer;
+use crate::policy::analysis::sweep::{Shape, Sweep, relevant};
 use crate::policy::classes::{Bits, Classes, Failover, Member, Scope, first_pair};
 use crate::policy::conditions::Entry;
-use crate::policy::explain::open_ports;
 use crate::policy::interrupt::yield_point;
-use crate::policy::matrix::{Matrix, Partners};
-use crate::policy::memo::Memo;
-use crate::policy::row::Layer;
 use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::segments::{Segment, Space};
-use crate::policy::sweep::{Shape, Sweep, relevant};
 use crate::policy::topology::Topology;
 use crate::state::TenantState;
 use cvlan_base::policy::port::Ports;

@@ -1,8 +1,8 @@
 //! The classes that a change affects. Pairs of other classes need no evaluation, so the work follows the size of the change.
 
-use crate::policy::class_set::ClassSet;
-use crate::policy::matrix::{Area, Matrix};
-use crate::policy::sweep::Sweep;
+use crate::policy::analysis::class_set::ClassSet;
+use crate::policy::analysis::matrix::{Area, Matrix};
+use crate::policy::analysis::sweep::Sweep;
 
 /// A pair that differs between two states has one of these sources, or one of these destinations.
 pub(super) struct Affected {

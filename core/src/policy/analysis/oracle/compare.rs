@@ -1,11 +1,13 @@
 //! Previews and compares by visiting every pair of classes.
 
-use crate::policy::class_set::SparseSet;
+use crate::policy::analysis::class_set::SparseSet;
+use crate::policy::analysis::compare::{Comparison, Side, TenantAt, compare_with};
+use crate::policy::analysis::differences::{
+    Destinations, Difference, DifferenceCollector, Summary, open_in,
+};
+use crate::policy::analysis::preview::{Preview, compared};
 use crate::policy::classes::{Classes, Failover, Member, Scope, first_pair};
-use crate::policy::compare::{Comparison, Side, TenantAt, compare_with};
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::differences::{Destinations, Difference, DifferenceCollector, Summary, open_in};
-use crate::policy::preview::{Preview, compared};
 use crate::policy::rule::Policy;
 use crate::policy::segments::{Space, routed, topologies};
 use crate::rejection::Rejection;

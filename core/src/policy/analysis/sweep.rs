@@ -5,11 +5,13 @@
 //!                                                                    └─ sources that match the same ones share a row
 //! ```
 
-use crate::policy::class_set::{ClassSet, Word};
+use crate::policy::analysis::class_set::{ClassSet, Word};
+use crate::policy::analysis::matrix::{
+    Area, CASES, Case, Column, Matrix, Profile, SAME_CVLAN, SAME_OWNER,
+};
+use crate::policy::analysis::port_line::PortLine;
+use crate::policy::analysis::row::{Cell, Layer, Row, Stripe};
 use crate::policy::interrupt::yield_point;
-use crate::policy::matrix::{Area, CASES, Case, Column, Matrix, Profile, SAME_CVLAN, SAME_OWNER};
-use crate::policy::port_line::PortLine;
-use crate::policy::row::{Cell, Layer, Row, Stripe};
 use crate::policy::rule::Effect;
 use cvlan_base::policy::port::Ports;
 use foldhash::HashMap;

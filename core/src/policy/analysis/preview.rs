@@ -5,19 +5,19 @@
 //!  ─► pairs with equal gains or losses, together: all endpoints of one set towards all of another one
 //! ```
 
-use crate::policy::class_set::ClassSet;
+use crate::policy::analysis::class_set::ClassSet;
+use crate::policy::analysis::differences::{Compared, Summary, open_in};
+use crate::policy::analysis::matrix::Matrix;
+use crate::policy::analysis::surplus::Surplus;
 use crate::policy::classes::{Classes, Failover, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
-use crate::policy::differences::{Compared, Summary, open_in};
-use crate::policy::matrix::Matrix;
 use crate::policy::rule::Policy;
 use crate::policy::segments::{Space, routed, topologies};
 use crate::policy::selector::Term;
-use crate::policy::surplus::Surplus;
 use crate::state::TenantState;
 use std::collections::BTreeMap;
 
-pub use crate::policy::differences::{Difference, Machines};
+pub use crate::policy::analysis::differences::{Difference, Machines};
 
 /// The effect of a policy change.
 #[derive(Debug, PartialEq)]

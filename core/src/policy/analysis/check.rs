@@ -4,14 +4,14 @@
 //! `subnet:` and `internet`. A test must pass with every router and exit node for those addresses,
 //! so a failover cannot break it.
 
+use crate::policy::analysis::matrix::ConditionIndex;
+use crate::policy::analysis::proof::proves_all_tests;
+use crate::policy::analysis::regression::first_added_failure;
+use crate::policy::analysis::test_run::TestRun;
+use crate::policy::analysis::unmatched::{Owner, Unmatched, unmatched};
 use crate::policy::conditions::named_prefixes;
-use crate::policy::matrix::ConditionIndex;
-use crate::policy::proof::proves_all_tests;
-use crate::policy::regression::first_added_failure;
 use crate::policy::rule::{Policy, Rule};
 use crate::policy::segments::{Space, routed, topologies};
-use crate::policy::test_run::TestRun;
-use crate::policy::unmatched::{Owner, Unmatched, unmatched};
 use crate::rejection::Rejection;
 use crate::released_text::item_at;
 use crate::state::TenantState;
@@ -19,7 +19,7 @@ use cvlan_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use crate::policy::test_run::PolicySnapshot;
+pub use crate::policy::analysis::test_run::PolicySnapshot;
 
 /// The results of a policy's tests.
 #[derive(Debug, PartialEq)]
