@@ -12,6 +12,8 @@
 //!                                                                                  ├─ allow_list   the rules by address, for apps
 //!                                                                                  └─ visibility   which peers a machine receives
 //! ```
+//! Explanations, queries and tests are in [`analysis`].
+//!
 //! Rules are unordered: a deny overrides every allow, and the default is deny. A tenant without a
 //! stored policy has [`Policy::default`], in which all machines of a CVLAN can reach each other.
 //!
