@@ -12,6 +12,8 @@ CUT = $${CARGO_TARGET_DIR:-target}/debug/cvlan-lab cut --seed $(SEED)
 UI_IS_CURRENT = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/null)" ]
 # With --workspace every build has the same features: see nodes/features/Cargo.toml.
 BUILD_DEMO = $(CARGO) build --workspace --bin cvlan-api --bin cvlanctl --bin cvland --bin cvlan-ctrl --bin cvlancli
+# Only the two excluded crates, and dev-dependencies, enable the feature `test-support`.
+PRODUCT := --workspace --exclude cvlan-sim --exclude cvlan-lab
 DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny
 BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 # Each program costs minutes of link-time optimisation, so these are only the ones that benchmarks start.
@@ -30,7 +32,7 @@ build: ui cc ## build every program into target/debug
 
 release: ui ## build dist/cvlan-VERSION-linux-ARCH.tar.gz for this host's architecture; it unpacks into /usr/local
 	@deploy/tools.sh cc help2man
-	@$(CARGO) build --release --no-default-features $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
+	@$(CARGO) build --release $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
 dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; VERSION=0.4.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it
@@ -99,6 +101,7 @@ lint: cc ## the first part of `make check`: rustfmt, clippy, and whether ui/dist
 	@$(CARGO) fmt --all --check
 	@$(UI_IS_CURRENT) || { echo 'ui/dist is older than its sources: run `make ui`, and commit it'; exit 1; }
 	@$(CARGO) clippy --workspace --all-targets --test soak -- -D warnings
+	@$(CARGO) clippy $(PRODUCT) -- -D warnings
 
 check: lint check-tidy check-rest ## read-only: formatting, lints, licences, generated files, protocol compatibility
 

@@ -33,7 +33,7 @@ build() { # ARCH FLAGS ARGUMENTS…
   [[ $target = "$native"* ]] || export "$linker=${target/-unknown/}-gcc"
   # mimalloc contains the time of its compilation. The time is not the commit's, because cargo keeps mimalloc between commits.
   # Cargo hashes the path of a compiler wrapper into the symbols, and that path differs between clones.
-  RUSTC_WORKSPACE_WRAPPER='' SOURCE_DATE_EPOCH=0 CFLAGS=$c_flags RUSTFLAGS="$flags $also" cargo build --release --no-default-features --target "$target" "$@"
+  RUSTC_WORKSPACE_WRAPPER='' SOURCE_DATE_EPOCH=0 CFLAGS=$c_flags RUSTFLAGS="$flags $also" cargo build --release --target "$target" "$@"
 }
 
 archs=() missing=()

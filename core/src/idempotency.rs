@@ -200,6 +200,7 @@ impl UsedKeys {
     }
 
     /// Checks the invariants. The error describes the first violation.
+    #[cfg(feature = "test-support")]
     pub(crate) fn check(&self) -> Result<(), String> {
         let of_tenants: usize = self.by_tenant.values().map(OrdSet::len).sum();
         if self.by_key.len() != self.len()

@@ -26,6 +26,7 @@ mod event;
 mod event_level;
 pub mod fault;
 mod fold;
+#[cfg(feature = "test-support")]
 pub mod generator;
 pub mod idempotency;
 pub mod install_command;
@@ -44,6 +45,7 @@ pub mod rules;
 pub mod settings;
 pub mod state;
 pub mod sync;
+#[cfg(feature = "test-support")]
 pub mod testing;
 
 #[cfg(test)]

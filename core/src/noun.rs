@@ -9,6 +9,7 @@ use crate::id::{CvlanId, Key, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::Rows;
 use crate::state::{State, TenantState};
@@ -74,11 +75,13 @@ pub(crate) trait Noun: Sized {
     fn load(state: &mut State, tenant: TenantId, row: Self::Row) -> Result<(), Unreadable>;
 
     /// Generates a random, usually valid, command for the tenant's resources.
+    #[cfg(feature = "test-support")]
     fn random(_rng: &mut Rng, _state: &State, _tenant: &TenantState) -> Option<Self> {
         None
     }
 
     /// Checks the invariants of the tenant's resources. The error describes the first violation.
+    #[cfg(feature = "test-support")]
     fn check(_state: &State, _tenant: &TenantState) -> Result<(), String> {
         Ok(())
     }

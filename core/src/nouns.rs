@@ -47,6 +47,7 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, level_needed};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows};
 use crate::state::{State, TenantState};
@@ -174,6 +175,7 @@ macro_rules! nouns {
         }
 
         /// A random command of this noun, if it generates its own.
+        #[cfg(feature = "test-support")]
         pub(crate) fn random(
             noun: &str,
             rng: &mut Rng,
@@ -187,6 +189,7 @@ macro_rules! nouns {
         }
 
         /// Checks the invariants of a tenant's resources.
+        #[cfg(feature = "test-support")]
         pub(crate) fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
             $( $noun::$Command::check(state, tenant)?; )*
             Ok(())

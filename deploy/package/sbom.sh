@@ -12,7 +12,7 @@ export SOURCE_DATE_EPOCH
 # cargo-cyclonedx writes a file beside each Cargo.toml, so it runs on a copy. It identifies local crates by their paths.
 mkdir "$work/tree"
 git archive HEAD | tar -C "$work/tree" -x
-(cd "$work/tree" && cargo cyclonedx -q --format json --spec-version 1.5 --no-default-features --no-build-deps)
+(cd "$work/tree" && cargo cyclonedx -q --format json --spec-version 1.5 --no-build-deps)
 crate() { sed "s|path+file://$work/tree|path+file:///cvlan|g" "$work/tree/$1.cdx.json"; }
 
 # cvlan-api embeds the web UI: the npm packages that it imports, and their dependencies.

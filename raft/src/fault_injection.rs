@@ -1,5 +1,5 @@
 //! Injected bugs, with which the simulation proves that it detects them. They require the cargo
-//! feature `fault-injection`, which `make release` omits.
+//! feature `test-support`, which `make release` omits.
 
 /// Injected bugs for the simulation to find. All are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,5 +42,5 @@ pub struct FaultInjection {
 /// Returns true if the bug is injected. Always false without the feature, so the check is compiled
 /// out.
 pub(crate) const fn is_injected(bug: bool) -> bool {
-    cfg!(feature = "fault-injection") && bug
+    cfg!(feature = "test-support") && bug
 }

@@ -39,7 +39,7 @@ mod backfill;
 mod base_snapshot;
 pub mod clock;
 mod confirm;
-#[cfg(any(test, feature = "fault-injection"))]
+#[cfg(feature = "test-support")]
 pub mod counter;
 mod digests;
 pub mod disk;

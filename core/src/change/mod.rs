@@ -11,6 +11,7 @@ mod dependency;
 mod ledger_replay;
 mod pending;
 pub(crate) mod provisional;
+#[cfg(feature = "test-support")]
 mod random;
 mod revoked;
 pub mod takeover;
@@ -26,5 +27,6 @@ pub use pending::{
     rollback_impossible, states_after_rollback,
 };
 pub use provisional::check_outlasts_timers;
+#[cfg(feature = "test-support")]
 pub(crate) use random::random_change;
 pub(crate) use revoked::check_revocations;

@@ -18,9 +18,12 @@ use crate::meta::{Actor, Meta};
 use crate::name::{clean_pasted_secret, name_check};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
+#[cfg(feature = "test-support")]
+use crate::state::TenantState;
 use crate::state::saved_row::{Rows, array, corrupt, id, raw, raw_tenant, tenant_id};
-use crate::state::{Role, State, TenantState};
+use crate::state::{Role, State};
 use crate::trust::{NEVER_MS, decide_terms};
 use crate::user::role_check;
 use base64::Engine as _;
@@ -435,6 +438,7 @@ impl Noun for ApiKeyCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {
@@ -466,6 +470,7 @@ impl Noun for ApiKeyCommand {
         })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
         let (keys, tenant) = (&state.api_keys, tenant.record.id);
         let is_found = |key: &ApiKey| {

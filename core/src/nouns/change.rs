@@ -11,7 +11,9 @@ use crate::meta::Meta;
 use crate::noun::{Noun, not_nestable};
 use crate::nouns::Command;
 use crate::rejection::Rejection;
-use crate::state::pending_change::{PENDING_CHANGES_MAX, PendingChange};
+#[cfg(feature = "test-support")]
+use crate::state::pending_change::PENDING_CHANGES_MAX;
+use crate::state::pending_change::PendingChange;
 use crate::state::saved_row::{self, Rows};
 use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, change_event::Kind, event::Body, saved_row::Row};
@@ -172,6 +174,7 @@ impl Noun for ChangeCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         let changes = &tenant.pending_changes;
         let with_rules = changes.iter().filter(|change| change.has_rules()).count();

@@ -14,6 +14,7 @@ use crate::noun::Noun;
 use crate::nouns::dns::permission::permit_cvlan_delete;
 use crate::nouns::node::app_range;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::change_index::{ChangeIndex, ChangedResource};
 use crate::state::saved_row::{self, Rows, array, corrupt, id, raw};
@@ -273,6 +274,7 @@ impl Noun for CvlanCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant: &TenantState) -> Option<Self> {
         let closed = tenant.cvlans.values().find(|cvlan| !cvlan.record.self_service)?;
         let approval = rng.pick([Approval::Users, Approval::All].iter())?.if_on();

@@ -18,6 +18,7 @@ use crate::nouns::provider::account::provider_unknown;
 use crate::nouns::provider::standing::follow_deleted_group;
 use crate::policy::tenant::{check_group_unused, relabel, relabel_all, relabel_owned};
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::provider::GroupSource;
 use crate::state::saved_row::{self, Rows, id, raw};
@@ -571,6 +572,7 @@ impl Noun for GroupCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         let tenant_state = tenant.record.id;
         let name = format!("g{}", rng.below(8));
@@ -618,6 +620,7 @@ impl Noun for GroupCommand {
         })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
         let names: BTreeSet<_> = tenant.groups.values().map(|group| &group.name).collect();
         if names.len() != tenant.groups.len() || names.len() > GROUPS_MAX {

@@ -15,19 +15,24 @@ use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
-use crate::event::{Fact, Stamp, check_revision, timestamp};
+#[cfg(feature = "test-support")]
+use crate::event::timestamp;
+use crate::event::{Fact, Stamp, check_revision};
 use crate::id::{Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::noun::{Noun, not_nestable};
 use crate::nouns::node::NodeCommand;
+#[cfg(feature = "test-support")]
 use crate::policy::draft::Draft;
+#[cfg(feature = "test-support")]
 use crate::policy::names::Names;
 use crate::policy::rollback::{policy_fact, roll_back_rules, rules_are_pending};
 use crate::policy::rule::{PendingRules, Policy, RULES_MAX, SERVICES_MAX, TESTS_MAX};
 use crate::policy::selector::Term;
 use crate::policy::tenant::relabel;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows};
 use crate::state::{State, TenantState};
@@ -324,6 +329,7 @@ impl Noun for PolicyCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant_state: &TenantState) -> Option<Self> {
         let tenant = tenant_state.record.id;
         match rng.below(12) {
@@ -365,6 +371,7 @@ impl Noun for PolicyCommand {
         Some(Self::Change { tenant, tested, change })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         match &tenant.policy {
             Some(policy) => check_invariants(tenant, policy)

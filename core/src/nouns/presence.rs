@@ -19,15 +19,20 @@ use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp};
 use crate::fault::{self, Fault};
-use crate::id::{ABSENT, CvlanId, Key, MemberId, NodeId, TenantId, VRouterId};
+#[cfg(feature = "test-support")]
+use crate::id::ABSENT;
+use crate::id::{CvlanId, Key, MemberId, NodeId, TenantId, VRouterId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
 use crate::nouns::device::presence;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
+#[cfg(feature = "test-support")]
+use crate::state::Reached;
 use crate::state::saved_row::{self, Rows, id, raw};
-use crate::state::{DeviceLastSeen, Reached, State, TenantState};
+use crate::state::{DeviceLastSeen, State, TenantState};
 use cvlan_proto::v1::{self, event::Body, presence_event::Kind, saved_row::Row};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -367,6 +372,7 @@ impl Noun for PresenceCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {
@@ -390,6 +396,7 @@ impl Noun for PresenceCommand {
         Some(Self::Faults { tenant: state.node_tenant(*node)?, member: last.member, nodes })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         if let Some(node) = tenant.devices.keys().find(|node| !tenant.nodes.contains_key(*node)) {
             return Err(format!("presence of device {node}, which does not exist"));
@@ -403,6 +410,7 @@ impl Noun for PresenceCommand {
 }
 
 /// Generates a command that marks a device online or offline.
+#[cfg(feature = "test-support")]
 fn device_random(rng: &mut Rng, tenant_state: &TenantState) -> Option<PresenceCommand> {
     let devices =
         tenant_state.nodes.values().filter(|node| node.reached == Reached::ThroughGateway);

@@ -26,6 +26,7 @@ use crate::name::name_check;
 use crate::net::address::prefix_parse;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::route::ROUTES_MAX;
 use crate::state::saved_row::{self, Rows, array, corrupt, id, raw};
@@ -567,6 +568,7 @@ impl Noun for SiteCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant_state: &TenantState) -> Option<Self> {
         let tenant = tenant_state.record.id;
         let existing = rng.pick(tenant_state.sites.values().collect::<Vec<_>>().iter()).copied();
@@ -595,6 +597,7 @@ impl Noun for SiteCommand {
         Some(Self::Create { tenant, id, route, request, secret })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         for site in tenant.sites.values() {
             let route = tenant.routes.get(&site.route);

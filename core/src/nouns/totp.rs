@@ -14,9 +14,12 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
+#[cfg(feature = "test-support")]
+use crate::state::TenantState;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
-use crate::state::{Role, State, TenantState, User};
+use crate::state::{Role, State, User};
 use crate::user::{check_local, revoke_all_sessions, role_check, self_or_managed_user};
 use cvlan_proto::v1::{
     self, Event, Sealed, event::Body, saved_row::Row, tenant_event, totp_event::Kind, user_event,
@@ -347,6 +350,7 @@ impl Noun for TotpCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(4) {
@@ -377,6 +381,7 @@ impl Noun for TotpCommand {
         })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(state: &State, _: &TenantState) -> Result<(), String> {
         let is_known = |tenant: &TenantId| tenant.is_nil() || state.tenants.contains_key(tenant);
         match state.totp_roles.keys().find(|tenant| !is_known(tenant)) {

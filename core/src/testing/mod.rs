@@ -1,6 +1,6 @@
 //! A given / when / then test kit: a small world, one command and its result.
 //!
-//! It is public for the tests of the crates above this one. No program calls it.
+//! It is public for the tests of the crates above this one, which enable the feature `test-support`.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 pub mod apps;

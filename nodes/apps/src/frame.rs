@@ -34,6 +34,7 @@ fn append_peers(object: &mut Vec<u8>, field: &str, peers: &[EncodedPeer]) {
 }
 
 /// Removes the first compressed message from `received`, and returns its JSON. For tests and benchmarks: it has no limit.
+#[cfg(feature = "test-support")]
 pub fn decode(received: &mut Vec<u8>) -> io::Result<Option<Vec<u8>>> {
     let Some((length, rest)) = received.split_first_chunk() else { return Ok(None) };
     let Some((body, rest)) = rest.split_at_checked(u32::from_le_bytes(*length) as usize) else {

@@ -132,8 +132,10 @@ pub fn respond(private_keys: &[[u8; 32]], initiation: &[u8]) -> Result<Accepted,
 }
 
 /// The client's half of a handshake, for tests and benchmarks.
+#[cfg(feature = "test-support")]
 pub struct Initiator(HandshakeState);
 
+#[cfg(feature = "test-support")]
 impl Initiator {
     /// Also returns the initiation.
     pub fn new(

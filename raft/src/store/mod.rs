@@ -29,6 +29,7 @@ pub(crate) mod history;
 pub(crate) mod log;
 pub(crate) mod open;
 mod preallocate;
+#[cfg(feature = "test-support")]
 pub mod raw_log;
 pub(crate) mod regressed;
 pub mod segment;

@@ -4,11 +4,16 @@ use crate::crypto::public_key::check_wg_key;
 use crate::event::Stamp;
 use crate::id::{NodeId, TenantId};
 use crate::meta::Meta;
-use crate::nouns::device::config::{Configs, IssuedConfig};
+#[cfg(feature = "test-support")]
+use crate::nouns::device::config::Configs;
+use crate::nouns::device::config::IssuedConfig;
 use crate::nouns::device::key_in_use;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
-use crate::state::{Node, Reached, State, TenantState, WgKey};
+#[cfg(feature = "test-support")]
+use crate::state::TenantState;
+use crate::state::{Node, Reached, State, WgKey};
 use cvlan_proto::v1::{self, node_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -54,6 +59,7 @@ impl IssueConfig {
     }
 
     /// A command for random histories; half of them rotate the key.
+    #[cfg(feature = "test-support")]
     pub(crate) fn random(
         rng: &mut Rng,
         state: &State,

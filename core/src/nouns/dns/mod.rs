@@ -10,6 +10,7 @@
 mod conflict;
 mod data;
 pub(crate) mod permission;
+#[cfg(feature = "test-support")]
 pub(crate) mod random;
 mod syntax;
 mod targets;
@@ -400,6 +401,7 @@ impl Noun for NameCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         for entry in tenant.names.iter() {
             let is_unique =

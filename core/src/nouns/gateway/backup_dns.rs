@@ -12,11 +12,14 @@ use crate::member::address_check;
 use crate::net::address::backup_dns_ipv4;
 use crate::nouns::gateway::backup_dns_record::BackupDnsRecord;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::fault::describe;
 use crate::state::saved_row::{id, raw};
 use crate::state::{CvlanState, Gateway, State, TenantState, VRouter};
+#[cfg(feature = "test-support")]
 use base64::Engine as _;
+#[cfg(feature = "test-support")]
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_base::fault::new_fault;
 use cvlan_base::fault::{BACKUP_DNS_DOWN, VROUTER_OFFLINE};
@@ -156,6 +159,7 @@ pub(super) fn record_report(
     Ok(Some(Kind::BackupDnsReported(reported)))
 }
 
+#[cfg(feature = "test-support")]
 pub(super) fn random_report(rng: &mut Rng) -> v1::BackupDnsReport {
     v1::BackupDnsReport {
         wg_public_key: BASE64.encode(rng.bytes::<32>()),

@@ -42,6 +42,7 @@ use crate::nouns::gateway::facts::{fact, unset};
 use crate::nouns::gateway::saved_key::{key_of, key_row};
 use crate::nouns::gateway::standby::standby_changed;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows, id, raw};
 use crate::state::{Cvlan, CvlanState, Node, Reached, State, TenantState, VRouter, WgKey};
@@ -573,6 +574,7 @@ impl Noun for GatewayCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant_state: &TenantState) -> Option<Self> {
         let tenant = tenant_state.record.id;
         let known = rng.pick(tenant_state.gateways.values().collect::<Vec<_>>().iter()).copied();
@@ -619,6 +621,7 @@ impl Noun for GatewayCommand {
         Some(Self::Set { tenant, cvlan, request })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
         for (cvlan, gateway) in &tenant.gateways {
             let at = |what: &str| format!("{what} of the gateway of CVLAN {cvlan}: {gateway:?}");

@@ -359,6 +359,7 @@ fn move_node(
     Ok(Kind::AddressChanged(v1::NodeAddressChanged { node_id, address }))
 }
 
+#[cfg(feature = "test-support")]
 pub(super) fn check_invariants(tenant: &TenantState) -> Result<(), String> {
     let unused = tenant.tokens.values().filter(|token| token.uses == 0);
     let reserved =

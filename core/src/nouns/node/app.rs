@@ -130,6 +130,7 @@ pub(crate) fn restored_identity(
     Some(v1::AppIdentity { logged_out: app.logged_out || !is_valid, ..app })
 }
 
+#[cfg(feature = "test-support")]
 pub(super) fn check_invariants(state: &State, tenant: &TenantState) -> Result<(), String> {
     let accepting = tenant.cvlans.values().filter(|it| it.record.apps).map(|it| &it.record.id);
     if !accepting.eq(&tenant.app_cvlans) {

@@ -322,6 +322,7 @@ pub(super) fn update(
     }
 }
 
+#[cfg(feature = "test-support")]
 pub(super) fn check_invariants(state: &State, tenant: &TenantState) -> Result<(), String> {
     for (owner, id) in &tenant.owned_nodes {
         let is_consistent = tenant.nodes.get(id).is_some_and(|node| {

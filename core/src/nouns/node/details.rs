@@ -7,6 +7,7 @@ use crate::id::{NodeId, Seq};
 use crate::machine::Context;
 use crate::name::description_check;
 use crate::rejection::{Rejection, level_needed};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::app::AppIdentity;
 use crate::state::authorization::Authorization;
@@ -275,6 +276,7 @@ impl NodeDetails {
     }
 
     /// Picks a description for random requests. One of the three is invalid.
+    #[cfg(feature = "test-support")]
     pub(crate) fn random(rng: &mut Rng) -> String {
         let texts = ["", "a printer", "two\nlines"];
         texts.get(rng.below(3) as usize).copied().unwrap_or_default().to_owned()

@@ -81,6 +81,7 @@ pub(super) fn record_lapse(state: &mut State, tenant: TenantId, id: NodeId) {
     tenant.lapsed_nodes.extend(token.map(|token| (id, token)));
 }
 
+#[cfg(feature = "test-support")]
 pub(super) fn check_invariants(tenant: &TenantState) -> Result<(), String> {
     let ephemeral = tenant.nodes.values().filter(|node| node.is_ephemeral()).map(|node| &node.id);
     if !ephemeral.eq(&tenant.ephemeral_nodes) {

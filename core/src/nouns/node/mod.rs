@@ -17,6 +17,7 @@ mod kind;
 pub mod own;
 pub mod own_config;
 mod owned_name;
+#[cfg(feature = "test-support")]
 pub(crate) mod random;
 mod register_request;
 pub(crate) mod registration;
@@ -51,6 +52,7 @@ use crate::nouns::node::registration::register;
 use crate::nouns::node::row::{fill_row, node_from_row};
 use crate::nouns::token::usage::record_use;
 use crate::rejection::{Rejection, level_needed};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::WgKey;
 use crate::state::saved_row::Rows;
@@ -510,6 +512,7 @@ impl Noun for NodeCommand {
         authorization::follow_cvlan(state, tenant, event);
     }
 
+    #[cfg(feature = "test-support")]
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
         authorization::check_invariants(state, tenant)?;
         ephemeral::check_invariants(tenant)?;
@@ -614,6 +617,7 @@ impl Noun for NodeCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         let tenant_state = tenant.record.id;
         if rng.one_in(2)

@@ -23,9 +23,12 @@ use crate::meta::Meta;
 use crate::name::plural;
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
+use crate::state::State;
+#[cfg(feature = "test-support")]
+use crate::state::TenantState;
 use crate::state::saved_row::{Rows, corrupt, raw_tenant, tenant_id};
-use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, Event, Sealed, event::Body, provider_event::Kind, saved_row::Row};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -321,6 +324,7 @@ impl Noun for ProviderCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {
@@ -349,6 +353,7 @@ impl Noun for ProviderCommand {
         })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
         let id = tenant.record.id;
         let exists = |provider| state.providers.get(&provider).is_some_and(|it| it.tenant == id);

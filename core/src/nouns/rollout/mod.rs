@@ -17,6 +17,7 @@ use crate::nouns::node::change::version_check;
 use crate::nouns::node::node_unknown;
 use crate::nouns::route::choice::is_online;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows, corrupt, id, raw};
 use crate::state::{State, Status, TenantState};
@@ -398,6 +399,7 @@ impl Noun for RolloutCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant: &TenantState) -> Option<Self> {
         if !rng.one_in(6) {
             return None;
@@ -416,6 +418,7 @@ impl Noun for RolloutCommand {
         })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         let mut older = tenant.rollouts.iter().rev().skip(1);
         match older.find(|rollout| rollout.state == RolloutState::Running) {

@@ -21,14 +21,17 @@ pub(crate) mod prefix;
 mod translation;
 
 use super::route::change::{RouteContext, create, machine, update};
+#[cfg(feature = "test-support")]
+use super::route::choice::active_routes;
 use super::route::choice::{
-    active_routes, affected_nodes, note_routes_changed, record_peer_change, select_router,
+    affected_nodes, note_routes_changed, record_peer_change, select_router,
 };
 use super::route::offer::{deleted, offer};
 use super::route::prefix::is_internet;
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
+#[cfg(feature = "test-support")]
 use crate::cvlan::range_overlapping;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
@@ -38,6 +41,7 @@ use crate::meta::{Actor, Meta};
 use crate::net::address::network_parse;
 use crate::noun::Noun;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows, corrupt, id, raw};
 use crate::state::{Ambiguous, State, TenantState};
@@ -423,6 +427,7 @@ impl Noun for RouteCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant_state: &TenantState) -> Option<Self> {
         let tenant = tenant_state.record.id;
         let existing = rng.pick(tenant_state.routes.values().collect::<Vec<_>>().iter()).copied();
@@ -470,6 +475,7 @@ impl Noun for RouteCommand {
         })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         let count = tenant.routes.len();
         if count > ROUTES_MAX

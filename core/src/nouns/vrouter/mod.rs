@@ -24,9 +24,12 @@ use crate::noun::Noun;
 use crate::nouns::gateway;
 use crate::nouns::gateway::failover::remove_vrouter;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
+#[cfg(feature = "test-support")]
+use crate::state::TenantState;
 use crate::state::saved_row::{Rows, array, id, raw};
-use crate::state::{Admission, State, TenantState};
+use crate::state::{Admission, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_proto::v1::{self, event::Body, saved_row::Row, v_router_event::Kind};
@@ -304,6 +307,7 @@ impl Noun for VRouterCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, _: &TenantState) -> Option<Self> {
         let known = rng.pick(state.vrouters.values().collect::<Vec<_>>().iter()).copied();
         let Some(vrouter) = known.filter(|_| !rng.one_in(4)) else {

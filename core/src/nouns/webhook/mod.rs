@@ -13,10 +13,13 @@ use crate::machine::{Context, Unreadable};
 use crate::meta::{Actor, Meta};
 use crate::noun::Noun;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
+use crate::state::State;
+#[cfg(feature = "test-support")]
+use crate::state::TenantState;
 use crate::state::saved_row::{Rows, corrupt, raw_tenant, tenant_id};
 use crate::state::webhook::complement;
-use crate::state::{State, TenantState};
 use cvlan_proto::v1::{self, Event, Sealed, event::Body, saved_row::Row, webhook_event::Kind};
 use request::invalid;
 use serde::{Deserialize, Serialize};
@@ -383,6 +386,7 @@ impl Noun for WebhookCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         // Rarely, because the other nouns have more cases to cover.
         if !rng.one_in(6) {

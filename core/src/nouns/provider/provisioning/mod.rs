@@ -162,6 +162,7 @@ impl Provision {
     }
 
     /// A sync of a few users, for the generator.
+    #[cfg(feature = "test-support")]
     pub(crate) fn random(
         rng: &mut crate::rng::Rng,
         tenant: TenantId,

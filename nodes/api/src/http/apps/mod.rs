@@ -8,6 +8,7 @@
 //! ```
 //! While no CVLAN accepts apps, a listener treats these paths like any other that it does not know.
 
+#[cfg(feature = "test-support")]
 pub mod client;
 mod connection;
 mod map;
