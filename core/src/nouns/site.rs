@@ -11,7 +11,7 @@
 use super::gateway::vpp::check_vpp;
 use super::route::offer::deleted as route_deleted;
 use super::route::prefix::{is_internet, prefix_check};
-use crate::auth::access::{Permission, permit, tenant_unknown};
+use crate::auth::access::{Permission, permit, require_same_vrouter, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal::clear;
@@ -25,8 +25,8 @@ use crate::meta::Meta;
 use crate::name::name_check;
 use crate::net::address::prefix_parse;
 use crate::noun::Noun;
-use crate::nouns::vrouter::require_same_vrouter;
 use crate::rejection::{Rejection, check_limit};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::route::ROUTES_MAX;
 use crate::state::saved_row::{self, Rows, array, corrupt, id, raw};
@@ -568,6 +568,7 @@ impl Noun for SiteCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant_state: &TenantState) -> Option<Self> {
         let tenant = tenant_state.record.id;
         let existing = rng.pick(tenant_state.sites.values().collect::<Vec<_>>().iter()).copied();
@@ -596,6 +597,7 @@ impl Noun for SiteCommand {
         Some(Self::Create { tenant, id, route, request, secret })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         for site in tenant.sites.values() {
             let route = tenant.routes.get(&site.route);
@@ -685,7 +687,8 @@ mod tests {
 
     #[test]
     fn gateway_without_a_filter_is_listed_before_it_reports_a_fault() {
-        use crate::policy::{Policy, enforcement};
+        use crate::policy::Policy;
+        use crate::policy::analysis::enforcement;
         let mut w = world();
         w.ok(create(1, "berlin", "203.0.113.9", LAN));
         let warnings = |w: &World, policy: &Policy| {

@@ -17,7 +17,9 @@ mod kind;
 pub mod own;
 pub mod own_config;
 mod owned_name;
+#[cfg(feature = "test-support")]
 pub(crate) mod random;
+mod register_request;
 pub(crate) mod registration;
 pub(crate) mod replacement;
 pub mod revocation;
@@ -48,8 +50,9 @@ use crate::nouns::node::index::{apply_deleted, change, insert, list, node_of, re
 use crate::nouns::node::own::OwnCommand;
 use crate::nouns::node::registration::register;
 use crate::nouns::node::row::{fill_row, node_from_row};
-use crate::nouns::token::record_use;
+use crate::nouns::token::usage::record_use;
 use crate::rejection::{Rejection, level_needed};
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::WgKey;
 use crate::state::saved_row::Rows;
@@ -66,12 +69,11 @@ pub use crate::nouns::device::{
     wg_key_parse,
 };
 pub use crate::nouns::node::bulk_change::{NODES_CHANGED_MAX, check_bulk_change};
-pub(crate) use crate::nouns::node::change::deleted;
 pub use crate::nouns::node::change::node_unknown;
 pub use crate::nouns::node::details::NodeDetails;
 pub use crate::nouns::node::ephemeral::{OfflineNode, REMOVALS_MAX};
 pub use crate::nouns::node::kind::NodeKind;
-pub use crate::nouns::node::registration::Register;
+pub use crate::nouns::node::register_request::Register;
 pub use crate::state::{Enrolment, Node, Reached, Status};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -510,6 +512,7 @@ impl Noun for NodeCommand {
         authorization::follow_cvlan(state, tenant, event);
     }
 
+    #[cfg(feature = "test-support")]
     fn check(state: &State, tenant: &TenantState) -> Result<(), String> {
         authorization::check_invariants(state, tenant)?;
         ephemeral::check_invariants(tenant)?;
@@ -614,6 +617,7 @@ impl Noun for NodeCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, state: &State, tenant: &TenantState) -> Option<Self> {
         let tenant_state = tenant.record.id;
         if rng.one_in(2)

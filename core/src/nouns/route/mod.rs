@@ -20,15 +20,18 @@ pub(crate) mod offer;
 pub(crate) mod prefix;
 mod translation;
 
-use super::route::change::{RouteContext, create, is_gateway, machine, update};
+use super::route::change::{RouteContext, create, machine, update};
+#[cfg(feature = "test-support")]
+use super::route::choice::active_routes;
 use super::route::choice::{
-    active_routes, affected_nodes, note_routes_changed, record_peer_change, select_router,
+    affected_nodes, note_routes_changed, record_peer_change, select_router,
 };
 use super::route::offer::{deleted, offer};
 use super::route::prefix::is_internet;
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
+#[cfg(feature = "test-support")]
 use crate::cvlan::range_overlapping;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
@@ -38,6 +41,7 @@ use crate::meta::{Actor, Meta};
 use crate::net::address::network_parse;
 use crate::noun::Noun;
 use crate::rejection::Rejection;
+#[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows, corrupt, id, raw};
 use crate::state::{Ambiguous, State, TenantState};
@@ -119,7 +123,7 @@ impl Route {
             local_prefix: self.local_prefix.map(|it| it.to_string()),
             hint: self.hint(tenant),
             inbound: self.inbound
-                || tenant.nodes.get(&self.via).is_some_and(|node| is_gateway(node)),
+                || tenant.nodes.get(&self.via).is_some_and(|node| node.is_gateway()),
         }
     }
 }
@@ -423,6 +427,7 @@ impl Noun for RouteCommand {
         Ok(())
     }
 
+    #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant_state: &TenantState) -> Option<Self> {
         let tenant = tenant_state.record.id;
         let existing = rng.pick(tenant_state.routes.values().collect::<Vec<_>>().iter()).copied();
@@ -470,6 +475,7 @@ impl Noun for RouteCommand {
         })
     }
 
+    #[cfg(feature = "test-support")]
     fn check(_: &State, tenant: &TenantState) -> Result<(), String> {
         let count = tenant.routes.len();
         if count > ROUTES_MAX
@@ -481,7 +487,7 @@ impl Noun for RouteCommand {
         for route in tenant.routes.values() {
             let at = |what: &str| format!("{what} of route {}: {route:?}", route.id);
             let node = tenant.nodes.get(&route.via).ok_or_else(|| at("machine"))?;
-            let is_router = is_gateway(node) || node.has_client();
+            let is_router = node.is_gateway() || node.has_client();
             if node.cvlan != route.cvlan || !is_router {
                 return Err(at("machine"));
             }
