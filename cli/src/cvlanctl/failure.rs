@@ -6,7 +6,6 @@ use cvlan_link::https::RequestError;
 use cvlan_proto::v1;
 use reqwest::StatusCode;
 use serde::Deserialize;
-use serde_json::Value;
 use std::fmt;
 use std::io;
 
@@ -220,16 +219,13 @@ impl fmt::Display for Failure {
 }
 
 /// The error for a lost response that carried a secret, which the controller returns only once.
-pub fn secret_lost(delete: &str, created: Option<&Value>) -> Failure {
-    let id = created
-        .and_then(|created| created.get("id"))
-        .map(|id| id.as_str().map_or_else(|| id.to_string(), str::to_owned));
+pub fn secret_lost(delete: &str, id: &str) -> Failure {
     Failure::new(
         "secret_lost",
         "the resource was created, but the response with its secret was lost, and the secret is \
          shown only once",
     )
-    .hint(format!("{delete} {} --yes, then create a new one", id.unwrap_or_default()))
+    .hint(format!("{delete} {id} --yes, then create a new one"))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `cvlanctl`: the administration CLI, `cvlanctl <noun> <verb> [target] [--flags]`.
 //!
 //! ```text
-//!  arguments ─► clap ─► commands/ ─► api/client.rs (pinned TLS, session, checkpoints) ─► controller
+//!  arguments ─► clap ─► commands/ ─► api/client/ (pinned TLS, session, checkpoints) ─► controller
 //!                          │           └── api/context_store.rs: `contexts.json`
 //!                          └─► output/: data to stdout, messages to stderr        failure.rs: one line, a code, a hint
 //! ```
@@ -27,9 +27,11 @@ mod output;
 mod similar_name;
 
 use api::client::Client;
+use api::resource::Resource;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::env::{CompleteEnv, Shells};
 use cvlan_core::version;
+use cvlan_proto::v1::Tenant;
 use failure::Failure;
 use global::Global;
 use std::process::ExitCode;
@@ -279,7 +281,7 @@ async fn explain_missing_tenant(global: &Global, failure: Failure) -> Failure {
     if named.is_empty() || failure.names_target {
         return failure;
     }
-    api::target::unknown_name_error(&mut client, &commands::tenant::NOUN, "", &named, failure).await
+    Tenant::KIND.unknown_name_error(&mut client, None, &named, failure).await
 }
 
 fn report_result(global: &Global, result: Result<(), Failure>) -> ExitCode {

@@ -3,11 +3,10 @@
 //! The shell runs `cvlanctl` with `COMPLETE` set and the words of the command line after `--`.
 
 use crate::Global;
-use crate::api::client::{Client, encoded};
-use crate::commands::cluster::member;
+use crate::api::client::Client;
+use crate::api::target::Kind;
 use crate::failure::Failure;
-use crate::nouns::NOUNS;
-use crate::output::print::Noun;
+use crate::nouns::{NOUNS, owner};
 use clap_complete::engine::CompletionCandidate;
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -27,7 +26,7 @@ pub fn find(noun: Option<&str>, prefix: &OsStr) -> Vec<CompletionCandidate> {
     noun.map(|noun| names(noun, &words, prefix)).unwrap_or_default()
 }
 
-fn noun_of(name: &str) -> Option<&'static Noun> {
+fn noun_of(name: &str) -> Option<Kind> {
     NOUNS.into_iter().find(|noun| noun.name == name)
 }
 
@@ -62,15 +61,15 @@ impl Words {
     }
 
     /// `cvlanctl NOUN VERB` or `cvlanctl history NOUN`.
-    fn noun(&self) -> Option<&'static Noun> {
+    fn noun(&self) -> Option<Kind> {
         self.commands.iter().take(2).find_map(|word| match word.as_str() {
-            "cluster" => Some(&member::NOUN),
+            "cluster" => noun_of("member"),
             word => noun_of(word),
         })
     }
 }
 
-fn names(noun: &Noun, words: &Words, current: &OsStr) -> Vec<CompletionCandidate> {
+fn names(noun: Kind, words: &Words, current: &OsStr) -> Vec<CompletionCandidate> {
     let Some(prefix) = current.to_str() else { return Vec::new() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };
@@ -89,7 +88,7 @@ fn context_from_env() -> Option<String> {
     std::env::var("CVLAN_CONTEXT").ok().filter(|name| !name.is_empty())
 }
 
-async fn fetch_matching(noun: &Noun, words: &Words, prefix: &str) -> Result<Vec<String>, Failure> {
+async fn fetch_matching(noun: Kind, words: &Words, prefix: &str) -> Result<Vec<String>, Failure> {
     let global = Global {
         tenant: words.tenant.clone(),
         context: words.context.clone().or_else(context_from_env),
@@ -97,15 +96,9 @@ async fn fetch_matching(noun: &Noun, words: &Words, prefix: &str) -> Result<Vec<
         ..Global::default()
     };
     let mut client = Client::open(&global)?;
-    let tenant_path = match noun.name {
-        "tenant" | "member" | "vrouter" => String::new(),
-        "user" | "provider" if words.global || client.tenant(&global).is_empty() => String::new(),
-        "api-key" if words.global => String::new(),
-        _ => client.tenant_path(&global).await?,
-    };
-    let search = if prefix.is_empty() { String::new() } else { format!("?q={}", encoded(prefix)) };
-    let found = client.list(&format!("{tenant_path}/{}{search}", noun.path), NAMES_MAX).await?;
-    let names = found.iter().map(|item| noun.name_of(item));
+    let tenant = owner(&mut client, &global, noun, words.global).await?;
+    let found = noun.search(&mut client, tenant.as_deref(), prefix, NAMES_MAX).await?;
+    let names = found.into_iter().map(|item| item.name);
     Ok(names.filter(|name| name.starts_with(prefix)).collect())
 }
 

@@ -34,7 +34,7 @@ const CRATES: [Layers; 12] = [
         sources: "cli/src/cvlanctl",
         layers: &[
             &["clock", "complete", "failure", "global", "grammar", "similar_name"],
-            &["api/context_store", "file", "output"],
+            &["api/context_store", "api/parsed", "file", "output"],
             &["api"],
             &["commands", "import"],
             &["nouns"],

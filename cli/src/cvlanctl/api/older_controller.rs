@@ -3,9 +3,8 @@
 
 use crate::api::context_store::Context;
 use crate::failure::Failure;
-use crate::output::print::text;
 use cvlan_core::rejection::Unknown;
-use serde_json::Value;
+use cvlan_proto::v1::ClusterStatus;
 
 /// Returns true if the controller lacks the HTTP route or method. cvlanctl only uses those of its
 /// own version.
@@ -20,24 +19,24 @@ pub fn is_unknown_request(failure: &Failure) -> bool {
 }
 
 /// Adds to the error which cluster member is too old for the request. `status` is that member's
-/// cluster status, or null if the user may not read it.
-pub fn explain_failure(failure: Failure, context: &Context, status: &Value) -> Failure {
-    let (version, id) = (text(status, "version"), text(status, "memberId"));
+/// cluster status, or empty if the user may not read it.
+pub fn explain_failure(failure: Failure, context: &Context, status: &ClusterStatus) -> Failure {
+    let version = &status.version;
     // An unknown field may also come from the user's own file.
-    if !is_unknown_route(&failure) && !is_older(&version) {
+    if !is_unknown_route(&failure) && !is_older(version) {
         return failure;
     }
-    let members = status.get("members").and_then(Value::as_array).into_iter().flatten();
-    let (own, others): (Vec<_>, Vec<_>) = members.partition(|member| text(member, "id") == id);
+    let (own, others): (Vec<_>, Vec<_>) =
+        status.members.iter().partition(|member| member.id == status.member_id);
     let url = &context.url;
     let member = match own.first() {
         Some(member) => {
-            format!("member {} at {url} runs version {version}", text(member, "name"))
+            format!("member {} at {url} runs version {version}", member.name)
         }
         None => format!("the member at {url} runs an older version"),
     };
-    let newer = others.iter().filter(|member| !is_older(&text(member, "version")));
-    let newer = newer.filter_map(|member| member.get("apiUrls")?.get(0)?.as_str()).next();
+    let newer = others.iter().filter(|member| !is_older(&member.version));
+    let newer = newer.filter_map(|member| member.api_urls.first()).next();
     let hint = match newer {
         Some(newer) => format!(
             "upgrade that member; until then: cvlanctl login {newer} --ca-pin {}",
@@ -60,6 +59,7 @@ fn is_older(version: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::parse;
 
     #[test]
     fn error_names_the_outdated_member() {
@@ -67,15 +67,16 @@ mod tests {
             Context { url: "https://b".into(), ca_pin: "PIN".into(), ..Context::default() };
         let own = env!("CARGO_PKG_VERSION");
         let cluster = |version: &str| {
-            serde_json::json!({"version": version, "memberId": "2", "members": [
+            parse::<ClusterStatus>(&serde_json::json!({"version": version, "memberId": "2", "members": [
                 {"id": "1", "name": "a", "version": format!("{own}+c0ffee12"), "apiUrls": ["https://a"]},
                 {"id": "2", "name": "b", "version": version, "apiUrls": ["https://b"]},
-            ]})
+            ]})).unwrap()
         };
         let (old, new) = (cluster("0.1.0"), cluster(own));
+        let unreadable = ClusterStatus::default();
         for (code, detail, status, names) in [
             ("route_not_found", "there is nothing at /api/v1/x", &old, "member b at https://b"),
-            ("route_not_found", "there is nothing at /api/v1/x", &Value::Null, "at https://b"),
+            ("route_not_found", "there is nothing at /api/v1/x", &unreadable, "at https://b"),
             ("route_not_found", "there is no such route", &old, ""),
             ("method_not_allowed", "it takes GET", &old, "member b at https://b"),
             ("body_invalid", "unknown field `x`", &old, "member b at https://b"),
@@ -89,7 +90,10 @@ mod tests {
             if is_named {
                 let result = explain_failure(failure, &context, status);
                 assert!(result.code == code && result.detail.contains(names), "{result}");
-                assert_eq!(result.hint.contains("login https://a --ca-pin PIN"), !status.is_null());
+                assert_eq!(
+                    result.hint.contains("login https://a --ca-pin PIN"),
+                    *status != unreadable
+                );
             }
         }
     }

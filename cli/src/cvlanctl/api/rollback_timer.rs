@@ -1,6 +1,8 @@
 //! `--confirm-within`: adds the rollback timer to a command's write, and records the pending change.
 
+use crate::api::path::with_parameter;
 use crate::failure::Failure;
+use percent_encoding::percent_decode_str;
 use reqwest::{Method, Response};
 use std::sync::OnceLock;
 
@@ -11,8 +13,7 @@ const QUERIES: [&str; 3] = [":consequences", "/preview", "/plan"];
 static STARTED: OnceLock<StartedTimer> = OnceLock::new();
 
 pub struct StartedTimer {
-    /// `/tenants/…`, percent-encoded.
-    pub tenant_path: String,
+    pub tenant: String,
     pub change_id: u64,
     /// RFC 3339.
     pub confirm_by: String,
@@ -40,8 +41,7 @@ pub(super) fn path_with_timer(
     if started_timer().is_some() {
         return Err(several_writes("this command makes several, and stopped after the first"));
     }
-    let separator = if path.contains('?') { '&' } else { '?' };
-    Ok(format!("{path}{separator}confirmWithin={seconds}"))
+    Ok(with_parameter(path, "confirmWithin", &seconds.to_string()))
 }
 
 /// Records the pending change that a response names.
@@ -50,12 +50,8 @@ pub(super) fn record_timer(response: &Response) {
         let header = |name: &str| response.headers().get(name)?.to_str().ok();
         let change_id = header("cvlan-pending-change")?.parse().ok()?;
         let (_, below) = response.url().path().split_once("/tenants/")?;
-        let tenant_path = format!("/tenants/{}", below.split('/').next()?);
-        Some(StartedTimer {
-            tenant_path,
-            change_id,
-            confirm_by: header("cvlan-confirm-by")?.into(),
-        })
+        let tenant = percent_decode_str(below.split('/').next()?).decode_utf8_lossy().into_owned();
+        Some(StartedTimer { tenant, change_id, confirm_by: header("cvlan-confirm-by")?.into() })
     };
     if let Some(started) = find() {
         STARTED.get_or_init(|| started);

@@ -4,17 +4,19 @@
 //! CA's fingerprint comes with the grant.
 
 use crate::Global;
-use crate::api::client::{Client, encoded};
+use crate::api::client::Client;
 use crate::api::context_store::Context;
+use crate::api::parsed::Parsed;
+use crate::api::path::{Query, encoded};
 use crate::api::tls::parse_pin;
 use crate::failure::Failure;
-use crate::output::print::{print_message, text};
+use crate::output::print::print_message;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cvlan_core::name::clean_pasted_secret;
 use cvlan_link::loopback::Callback;
+use cvlan_operations::{AuthProviderList, AuthRedeem, AuthStart, BASE, Operation};
 use cvlan_proto::v1;
-use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use std::env::var_os;
 use std::io::{self, BufRead as _, Read as _};
@@ -27,12 +29,12 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const CODE_MAX: u64 = 32 << 10;
 
 /// Logs in to the controller and tenant of `context`, at its provider or else the only one. An empty pin is filled in.
-/// Returns the client with its session, and the user.
+/// Returns the client with its session, and the response.
 pub async fn login(
     mut context: Context,
     no_browser: bool,
     global: &Global,
-) -> Result<(Client, Value), Failure> {
+) -> Result<(Client, Parsed<v1::LoginResponse>), Failure> {
     if !context.ca_pin.is_empty() {
         check_provider(&context, global).await?;
     }
@@ -51,19 +53,17 @@ pub async fn login(
         context.ca_pin = pin;
     }
     let mut client = Client::for_context(context, global)?;
-    let request = serde_json::json!(v1::RedeemRequest { grant, verifier });
-    let response = client.start_session("/auth/redeem", request).await?;
-    let user = response.get("user").cloned().unwrap_or_default();
-    (client.context.user, client.context.provider) = (text(&user, "name"), text(&user, "provider"));
-    Ok((client, user))
+    let session = client.start_session(AuthRedeem, &v1::RedeemRequest { grant, verifier }).await?;
+    let user = session.user.clone().unwrap_or_default();
+    client.context.user = user.name;
+    client.context.provider = user.provider.unwrap_or_default();
+    Ok((client, session))
 }
 
 /// Reports a wrong name, or a controller that is too old, before a browser opens.
 async fn check_provider(context: &Context, global: &Global) -> Result<(), Failure> {
-    let path = format!("/auth/providers?tenant={}", encoded(&context.home));
-    let list = Client::for_context(context.clone(), global)?.get_public(&path).await?;
-    let list: v1::LoginProviderList =
-        serde_json::from_value(list).map_err(|e| Failure::new("answer_broken", e.to_string()))?;
+    let providers = AuthProviderList.query("tenant", context.home.as_str());
+    let list = Client::for_context(context.clone(), global)?.fetch(providers).await?;
     let names: Vec<_> = list.items.iter().map(|provider| provider.name.as_str()).collect();
     let hint = format!("use --provider with one of: {}", names.join(", "));
     match (names.len(), context.provider.as_str()) {
@@ -84,8 +84,9 @@ async fn check_provider(context: &Context, global: &Global) -> Result<(), Failur
 
 fn start_url(context: &Context, verifier: &str) -> String {
     let mut url = format!(
-        "{}/api/v1/auth/start?challenge={}&utcOffset={}",
+        "{}{BASE}{}?challenge={}&utcOffset={}",
         context.url,
+        AuthStart::ROUTE.path,
         URL_SAFE_NO_PAD.encode(Sha256::digest(verifier)),
         utc_offset_minutes().unwrap_or_default()
     );

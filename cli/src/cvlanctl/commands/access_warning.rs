@@ -1,23 +1,26 @@
 //! The controller's warnings about access that offboarding missed or would miss.
 
 use crate::api::client::Client;
-use crate::commands::rollout::decode;
+use crate::api::parsed::Parsed;
+use crate::api::path::path_of;
 use crate::failure::Failure;
 use crate::global::Global;
-use cvlan_proto::v1::{AccessWarning, AccessWarningList};
-use serde_json::Value;
+use cvlan_operations::{AccessWarningList, BASE};
+use cvlan_proto::v1;
 
 /// Maximum number of warnings with one code that `status` shows.
 const SHOWN_MAX: usize = 10;
 
 /// Empty for a role that may not list users, and for an older controller. The error is a warning to print.
-pub async fn fetch(client: &mut Client, tenant_path: &str) -> Result<Vec<AccessWarning>, String> {
-    read_response(client.get(&format!("{tenant_path}/access-warnings")).await)
+pub async fn fetch(client: &mut Client, t: &str) -> Result<Vec<v1::AccessWarning>, String> {
+    read_response(client.fetch(AccessWarningList { t }).await)
 }
 
-fn read_response(response: Result<Value, Failure>) -> Result<Vec<AccessWarning>, String> {
-    match response.and_then(|it| decode::<AccessWarningList>(&it)) {
-        Ok(list) => Ok(list.items),
+fn read_response(
+    response: Result<Parsed<v1::AccessWarningList>, Failure>,
+) -> Result<Vec<v1::AccessWarning>, String> {
+    match response {
+        Ok(list) => Ok(list.message.items),
         Err(failure) if ["forbidden", "route_not_found"].contains(&failure.code.as_str()) => {
             Ok(Vec::new())
         }
@@ -26,8 +29,8 @@ fn read_response(response: Result<Value, Failure>) -> Result<Vec<AccessWarning>,
 }
 
 pub async fn status_fields(client: &mut Client, global: &Global) -> Vec<(&'static str, String)> {
-    let Ok(tenant_path) = client.tenant_path(global).await else { return Vec::new() };
-    let mut warnings = match fetch(client, &tenant_path).await {
+    let Ok(t) = &client.select_tenant(global).await else { return Vec::new() };
+    let mut warnings = match fetch(client, t).await {
         Ok(warnings) => warnings,
         Err(warning) => return vec![("WARNING", warning)],
     };
@@ -38,8 +41,9 @@ pub async fn status_fields(client: &mut Client, global: &Global) -> Vec<(&'stati
         texts.extend(alike.iter().take(SHOWN_MAX).map(|it| it.detail.clone()));
         if alike.len() > SHOWN_MAX {
             texts.push(format!(
-                "and {} more of these; GET /api/v1{tenant_path}/access-warnings lists all",
-                alike.len() - SHOWN_MAX
+                "and {} more of these; GET {BASE}{} lists all",
+                alike.len() - SHOWN_MAX,
+                path_of(&AccessWarningList { t }).unwrap_or_default()
             ));
         }
     }
@@ -60,7 +64,10 @@ mod tests {
             (Err(Failure::new("view_behind", "")), None),
             (Ok(json!({"items": 1})), None),
         ] {
-            assert_eq!(read_response(response).ok().map(|it| it.len()), count);
+            assert_eq!(
+                read_response(response.and_then(Parsed::new)).ok().map(|it| it.len()),
+                count
+            );
         }
     }
 }

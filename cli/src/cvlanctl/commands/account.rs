@@ -9,11 +9,12 @@ use crate::api::tls::parse_pin;
 use crate::commands::totp::TotpCode;
 use crate::commands::trust;
 use crate::failure::Failure;
-use crate::output::print::{self, print_message, text};
+use crate::output::print::{self, print_message};
 use crate::output::prompt;
 use clap::Args;
 use cvlan_core::name::clean_pasted_secret;
-use serde_json::{Value, json};
+use cvlan_operations::{AccountGet, AccountPasswordChange, ClusterGet};
+use cvlan_proto::v1::PasswordChangeRequest;
 use std::path::PathBuf;
 
 /// `cvlanctl login`
@@ -110,7 +111,7 @@ impl Login {
             .clone()
             .or_else(|| reuse(&saved.user))
             .unwrap_or_else(|| default_user.to_owned());
-        let tenant_path = global.tenant.clone().or_else(|| reuse(&saved.home)).unwrap_or_default();
+        let tenant = global.tenant.clone().or_else(|| reuse(&saved.home)).unwrap_or_default();
 
         // Keep the other controller URLs if this is the same cluster. A login with an API key also
         // keeps the user's session.
@@ -124,19 +125,19 @@ impl Login {
             urls,
             ca_pin: pin,
             user: user.clone(),
-            home: tenant_path.clone(),
+            home: tenant.clone(),
             checkpoint: String::new(),
             ..before
         };
         let mut client;
         let me = if is_sso {
-            let former = reuse(&saved.provider).filter(|_| tenant_path == saved.home);
+            let former = reuse(&saved.provider).filter(|_| tenant == saved.home);
             let provider = self.provider.clone().or(former).unwrap_or_default();
-            let me;
-            (client, me) =
+            let session;
+            (client, session) =
                 sso::login(Context { provider, ..new_context }, self.no_browser, global).await?;
             user.clone_from(&client.context.user);
-            me
+            session.message.user.unwrap_or_default()
         } else if let (Some(name), Some(file)) = (&self.trust, &self.oidc_token_file) {
             client = Client::for_context(new_context, global)?;
             trust::login(&mut client, name.clone(), file).await?
@@ -144,26 +145,24 @@ impl Login {
             client = Client::for_context(new_context, global)?;
             client.check_connection().await?;
             let password = self.password(&user).await?;
-            let response = self.code.login(&mut client, &user, &password, &tenant_path).await?;
-            response.get("user").cloned().unwrap_or_default()
+            let response = self.code.login(&mut client, &user, &password, &tenant).await?;
+            response.message.user.unwrap_or_default()
         } else {
             client = Client::for_context(new_context, global)?.with_api_key(api_key);
-            client.get("/me").await?
+            client.fetch(AccountGet).await?.message
         };
-        if text(&me, "tenantId").is_empty() {
+        if me.tenant_id.is_empty() {
             // Discover the other controllers. Not every user may read the cluster status.
-            let cluster = client.get("/cluster").await.unwrap_or_default();
-            client.save_member_urls(&[cluster])?;
+            let cluster = client.fetch(ClusterGet).await.unwrap_or_default();
+            client.update_context(|c| c.set_controller_urls(&cluster.api_urls))?;
         }
         let mut context = client.context;
-        context.tenant = if tenant_path.is_empty() {
-            reuse(&saved.tenant).unwrap_or_default()
-        } else {
-            tenant_path
-        };
+        context.tenant =
+            if tenant.is_empty() { reuse(&saved.tenant).unwrap_or_default() } else { tenant };
         let noun = if self.trust.is_some() { "trust" } else { "API key" };
-        let who = if is_user { user } else { format!("{noun} {}", text(&me, "name")) };
-        let (role, url) = (text(&me, "role"), context.url.clone());
+        let who = if is_user { user } else { format!("{noun} {}", me.name) };
+        let role = me.role;
+        let url = context.url.clone();
         let is_overridden = global.context.is_none() && environment::overrides(&context);
         environment::warn_if_tenant_overridden(&context.tenant);
         store.change(|contexts| {
@@ -259,31 +258,32 @@ impl Passwd {
     /// Changes the caller's password and starts a new session.
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut client = Client::open(global)?;
-        let me: Value = client.get("/me").await?;
-        if me.get("apiKey") == Some(&Value::Bool(true)) {
+        let me = client.fetch(AccountGet).await?;
+        if me.api_key() {
             return Err(Failure::usage("CVLAN_API_KEY is set, and an API key has no password")
                 .hint("unset CVLAN_API_KEY to change your own password"));
         }
-        let user = text(&me, "name");
-        let (old, new) = if self.password_stdin {
+        let user = &me.name;
+        let (old_password, new_password) = if self.password_stdin {
             let [old, new] = prompt::stdin_lines()?;
             prompt::check_encoding(&new)?;
             (old, new)
         } else {
             (
                 prompt::password(&format!("Old password for {user}")).await?,
-                prompt::new_password(&user).await?,
+                prompt::new_password(user).await?,
             )
         };
+        let request = PasswordChangeRequest { old_password, new_password };
         // Known limit: if the response is lost, this reports an expired session although the new
         // password may be in effect.
-        client.post("/me/password", Some(json!({"oldPassword": old, "newPassword": new}))).await?;
-        let tenant_path = client.context.home.clone();
-        let login = self.code.login(&mut client, &user, &new, &tenant_path).await;
+        client.call(AccountPasswordChange, &request).await?;
+        let tenant = client.context.home.clone();
+        let login = self.code.login(&mut client, user, &request.new_password, &tenant).await;
         login.map_err(|f| f.hint("the new password is in effect; run `cvlanctl login`"))?;
         print_message(&format!(
             "changed the password of {}; all other sessions are revoked",
-            print::sanitize(&user)
+            print::sanitize(user)
         ));
         Ok(())
     }

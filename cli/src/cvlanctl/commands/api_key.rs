@@ -2,19 +2,21 @@
 
 use crate::Global;
 use crate::api::client::Client;
-use crate::api::target::{DeleteArgs, Target, find, find_for_delete};
+use crate::api::path::Query;
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::revocation::{Creator, Revoke};
 use crate::commands::tenant::Filter;
 use crate::commands::token::{creator, parse_seconds};
 use crate::commands::user::Role;
 use crate::failure::{Failure, secret_lost};
-use crate::output::print::{
-    Column, Format, Names, Noun, document, lines, print_message, text, time,
-};
+use crate::output::cell::Cell;
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, lines, print_message};
 use clap::{Args, Subcommand, ValueEnum};
+use cvlan_operations::{ApiKeyCreate, ApiKeyList};
 use cvlan_proto::StringList;
-use cvlan_proto::v1::ApiKeyCreateRequest;
-use serde_json::{Value, json};
+use cvlan_proto::v1::{ApiKey, ApiKeyCreateRequest};
 
 /// API key subcommands.
 #[derive(Subcommand)]
@@ -99,13 +101,10 @@ impl Scopes {
     }
 }
 
-fn maker(key: &Value) -> String {
-    let is_deleted = key.pointer("/createdBy/deleted") == Some(&Value::Bool(true));
-    if key.get("creatorOffboarded").is_some() && !is_deleted {
-        format!("{} (offboarded)", creator(key))
-    } else {
-        creator(key)
-    }
+fn maker(key: &ApiKey) -> String {
+    let maker = key.created_by.as_ref();
+    let is_offboarded = key.creator_offboarded.is_some() && !maker.is_some_and(|it| it.deleted);
+    if is_offboarded { format!("{} (offboarded)", creator(maker)) } else { creator(maker) }
 }
 
 /// Status of an API key.
@@ -135,93 +134,98 @@ pub struct KeyScope {
 }
 
 impl KeyScope {
-    /// Returns the API path prefix for keys in this scope.
-    async fn path_prefix(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
-        if self.global { Ok(String::new()) } else { client.tenant_path(global).await }
+    /// `None` for the keys of the cluster.
+    async fn tenant(
+        &self,
+        client: &mut Client,
+        global: &Global,
+    ) -> Result<Option<String>, Failure> {
+        if self.global { Ok(None) } else { client.select_tenant(global).await.map(Some) }
     }
 }
 
-fn expiry(key: &Value) -> String {
-    if key.get("trust").is_some() { "never (trust)".to_owned() } else { time(key, "expiresAt") }
+fn expiry(key: &ApiKey) -> String {
+    if key.trust.is_some() { "never (trust)".to_owned() } else { key.expires_at.cell() }
 }
 
 /// Table layout of API keys.
-pub const NOUN: Noun = Noun {
-    name: "api-key",
-    path: "api-keys",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "role", wide: false, value: |i, _| text(i, "role") },
-        Column { name: "status", wide: false, value: |i, _| text(i, "status") },
-        Column { name: "expires", wide: false, value: |i, _| expiry(i) },
-        Column { name: "used", wide: false, value: |i, _| time(i, "lastUsedAt") },
-        Column { name: "maker", wide: false, value: |i, _| maker(i) },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "tenant", wide: true, value: |i, _| text(i, "tenantId") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "scopes", wide: true, value: |i, _| text(i, "scopes") },
-    ],
+pub const NOUN: Noun<ApiKey> = Noun {
+    plural: "API keys",
+    key: |key| key.name.clone(),
+    columns: columns! { |key|
+        "name": key.name,
+        "role": key.role,
+        "status": key.status,
+        "expires": expiry(key),
+        "used": key.last_used_at,
+        "maker": maker(key),
+        "created" wide: key.created_at,
+        "tenant" wide: key.tenant_id,
+        "revision" wide: key.revision,
+        "id" wide: key.id,
+        "scopes" wide: key.scopes,
+    },
 };
+
+resource!(ApiKey, "api-key", ApiKeyList, ApiKeyGet);
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
+        let client = &mut Client::open(global)?;
+        let (Self::Create(Create { whose, .. })
+        | Self::List { whose, .. }
+        | Self::Get { whose, .. }
+        | Self::Delete { whose, .. }) = &self;
+        let tenant = whose.tenant(client, global).await?;
+        let t = tenant.as_deref();
+
         match self {
-            Self::Create(create) => create.run(client, global).await,
-            Self::List { filter, status, whose } => {
-                let tenant_path = whose.path_prefix(&mut client, global).await?;
-                let query = filter.query(&[("status", status.map(Status::name))]);
-                let items =
-                    client.list(&format!("{tenant_path}/api-keys{query}"), filter.limit).await?;
-                NOUN.list(global, items, &none)
+            Self::Create(create) => create.run(client, global, t).await,
+            Self::List { filter, status, .. } => {
+                let list = filter.apply(ApiKeyList { t }).query("status", status.map(Status::name));
+                NOUN.list(global, client.list(list, filter.limit).await?)
             }
-            Self::Get { target, whose } => {
-                let tenant_path = whose.path_prefix(&mut client, global).await?;
-                NOUN.print_details(
-                    global,
-                    &find(&mut client, &NOUN, &tenant_path, &target.target).await?,
-                    &none,
-                )
-            }
-            Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
-                let tenant_path = whose.path_prefix(&mut client, global).await?;
-                let item = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await?;
-                let name = NOUN.name_of(&item);
-                let question = format!("delete API key {name} ({})", text(&item, "role"));
-                let done = format!("deleted API key {name}; all controllers now reject it");
-                let creator = Creator::new(&tenant_path, NOUN.path, &item)?;
-                creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
+            Self::Get { target, .. } => ApiKey::print_one(client, global, t, &target).await,
+            Self::Delete { delete, revoke, .. } => {
+                let key = ApiKey::find_for_delete(client, t, &delete).await?;
+                let question = format!("delete API key {} ({})", key.name, key.role);
+                let done = format!("deleted API key {}; all controllers now reject it", key.name);
+                let creator = Creator::api_key(client, global, t, (&key.id, &key.name));
+                creator.delete((&question, &done), (revoke, delete.yes)).await
             }
         }
     }
 }
 
 impl Create {
-    async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
+    async fn run(
+        self,
+        client: &mut Client,
+        global: &Global,
+        t: Option<&str>,
+    ) -> Result<(), Failure> {
         let Self { name, role, scopes, expires, whose } = self;
-        let (tenant_path, role) = (whose.path_prefix(&mut client, global).await?, role.name());
-        let body = json!(ApiKeyCreateRequest {
+        let role = role.name();
+        let request = ApiKeyCreateRequest {
             name: name.clone(),
             role: role.to_owned(),
             expires_in_seconds: expires,
-            scopes: scopes.for_role(role)
-        });
-        let created = client.post(&format!("{tenant_path}/api-keys"), Some(body)).await?;
-        let secret = text(&created, "secret");
-        let key = created.get("apiKey").unwrap_or(&Value::Null);
+            scopes: scopes.for_role(role),
+        };
+        let created = client.call(ApiKeyCreate { t }, &request).await?;
+        let secret = created.message.secret;
+        let key = created.message.api_key.unwrap_or_default();
         if secret.is_empty() {
             let flag = if whose.global { " --global" } else { "" };
-            return Err(secret_lost(&format!("cvlanctl api-key delete{flag}"), Some(key)));
+            return Err(secret_lost(&format!("cvlanctl api-key delete{flag}"), &key.id));
         }
         match global.output {
             Format::Name => lines([secret]),
-            Format::Json | Format::Yaml => document(global.output, &created),
+            Format::Json | Format::Yaml => document(global.output, &created.json),
             Format::Table | Format::Wide => {
-                let until = time(key, "expiresAt");
+                let until = key.expires_at.cell();
                 print_message(&format!(
                     "API key {name} ({role}) is valid until {until}. It is shown only once.\nIn \
                      a script:\n"

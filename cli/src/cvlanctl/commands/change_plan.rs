@@ -1,7 +1,7 @@
 //! Prints the plan of `plan`, `apply` and `revert`.
 
 use crate::Global;
-use crate::commands::policy::output::{warn, warnings};
+use crate::commands::policy::output::{strings, warn};
 use crate::commands::policy::query::print_preview;
 use crate::failure::Failure;
 use crate::output::diff::diff_lines;
@@ -10,10 +10,8 @@ use crate::output::prompt::ask_yes_no;
 use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_core::settings::Action;
-use cvlan_proto::StringList;
-use cvlan_proto::v1;
-use serde::Serialize;
-use serde_json::Value;
+use cvlan_proto::{StringList, v1};
+use serde_json::json;
 
 const REVOCATION_KEPT: &str = "revocation_kept";
 const REVOCATION_UNDONE: &str = "revocation_undone";
@@ -118,7 +116,7 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
 /// Prints the changes, the notes, and who gains and loses access. A summary follows on stderr.
 fn print_changes(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure> {
     match global.output {
-        Format::Json | Format::Yaml => return document(global.output, &to_json(plan)?),
+        Format::Json | Format::Yaml => return document(global.output, &json!(plan)),
         Format::Name => return lines(plan.changes.iter().map(qualified_name)),
         Format::Table | Format::Wide => {}
     }
@@ -136,16 +134,11 @@ fn print_changes(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure> 
 
 /// Prints gains and losses like `policy preview`, or only the warnings if they are unknown.
 pub fn print_access(global: &Global, access: &v1::PolicyPreview) -> Result<(), Failure> {
-    let access = to_json(access)?;
-    if access.get("enforced") == Some(&Value::Bool(true)) {
-        return print_preview(global, &access);
+    if access.enforced {
+        return print_preview(global, access);
     }
-    warn(&warnings(&access));
+    warn(strings(&access.warnings));
     Ok(())
-}
-
-pub fn to_json(message: &impl Serialize) -> Result<Value, Failure> {
-    serde_json::to_value(message).map_err(|error| Failure::new("json", error.to_string()))
 }
 
 /// `node/office/db`, `group/dba`.

@@ -2,13 +2,15 @@
 //! confirmation.
 
 use crate::api::client::Client;
+use crate::api::parsed::Parsed;
 use crate::failure::Failure;
-use crate::output::print::{print_message, text, time};
+use crate::output::cell::Cell;
+use crate::output::print::print_message;
 use cvlan_core::gateway::offline_vpp::offline_vpp_warning;
 use cvlan_core::name::plural;
 use cvlan_core::policy::app_limits::unreached_warning;
-use cvlan_proto::v1::{Consequence, ConsequenceList};
-use serde_json::{Value, json};
+use cvlan_operations::{GatewayConsequenceList, NodeConsequenceList, Operation};
+use cvlan_proto::v1::{Consequence, ConsequenceList, Node, NodeConsequencesRequest};
 
 /// Maximum number of resources of one kind that a warning names.
 pub const NAMED_MAX: usize = 20;
@@ -17,16 +19,19 @@ pub const NAMED_MAX: usize = 20;
 #[derive(Debug, Default)]
 pub struct Consequences(pub ConsequenceList);
 
-/// Reads the list for the resource at `path`; `None` if the controller is too old to have one.
-pub async fn fetch(client: &mut Client, path: &str) -> Result<Option<ConsequenceList>, Failure> {
-    parse(client.get(&format!("{path}/consequences")).await)
+/// Returns `None` if the controller is too old to have the list.
+pub async fn fetch(
+    client: &mut Client,
+    list: impl Operation<Request = (), Response = ConsequenceList>,
+) -> Result<Option<ConsequenceList>, Failure> {
+    if_supported(client.fetch(list).await)
 }
 
-fn parse(response: Result<Value, Failure>) -> Result<Option<ConsequenceList>, Failure> {
+fn if_supported(
+    response: Result<Parsed<ConsequenceList>, Failure>,
+) -> Result<Option<ConsequenceList>, Failure> {
     match response {
-        Ok(list) => serde_json::from_value(list).map(Some).map_err(|error| {
-            Failure::new("not_a_controller", format!("unreadable list of consequences: {error}"))
-        }),
+        Ok(list) => Ok(Some(list.message)),
         Err(failure) if failure.code == "route_not_found" => Ok(None),
         Err(failure) => Err(failure),
     }
@@ -42,27 +47,30 @@ impl Consequences {
         Self(list.unwrap_or_default())
     }
 
-    /// Fetches the consequences of deleting the resource at `path`.
-    pub async fn of(client: &mut Client, path: &str) -> Result<Self, Failure> {
-        fetch(client, path).await.map(Self::or_warn)
+    /// Fetches the consequences of deleting one resource.
+    pub async fn of(
+        client: &mut Client,
+        list: impl Operation<Request = (), Response = ConsequenceList>,
+    ) -> Result<Self, Failure> {
+        fetch(client, list).await.map(Self::or_warn)
     }
 
     /// Fetches the consequences of deleting or disabling the nodes.
     pub async fn of_nodes(
         client: &mut Client,
-        tenant_path: &str,
-        nodes: &[Value],
+        t: &str,
+        nodes: &[Parsed<Node>],
         disable: bool,
     ) -> Result<Self, Failure> {
-        let ids: Vec<_> = nodes.iter().map(|node| text(node, "id")).collect();
-        let body = json!({"nodes": ids, "disable": disable});
-        parse(client.post(&format!("{tenant_path}/nodes:consequences"), Some(body)).await)
-            .map(Self::or_warn)
+        let nodes = nodes.iter().map(|node| node.id.clone()).collect();
+        let request = NodeConsequencesRequest { nodes, disable };
+        if_supported(client.call(NodeConsequenceList { t }, &request).await).map(Self::or_warn)
     }
 
-    /// Warns if a VPP of the gateway at `path` would not learn of a change. A failure must not prevent that change.
-    pub async fn warn_of_offline_vpps(client: &mut Client, path: &str) {
-        let mut list = fetch(client, path).await.ok().flatten().unwrap_or_default();
+    /// Warns if a VPP of the CVLAN's gateway would not learn of a change. A failure must not prevent that change.
+    pub async fn warn_of_offline_vpps(client: &mut Client, t: &str, cvlan: &str) {
+        let list = fetch(client, GatewayConsequenceList { t, cvlan }).await;
+        let mut list = list.ok().flatten().unwrap_or_default();
         list.items.retain(|item| item.effect == "still_forwards");
         Self(ConsequenceList { omitted: 0, ..list }).warn();
     }
@@ -179,14 +187,9 @@ fn sentence(item: &Consequence) -> String {
             "{cause} can enrol again: its token is active for {} until {}. This revokes it:\n    \
              cvlanctl -t {tenant} token delete {name} --yes",
             plural(item.uses_left as usize, "more machine"),
-            expiry(item)
+            item.expires_at.cell()
         ),
     }
-}
-
-/// Formats the expiry of a token or API key as tables do.
-pub fn expiry(item: &Consequence) -> String {
-    time(&json!({"expiresAt": item.expires_at}), "expiresAt")
 }
 
 fn names<'a>(items: impl Iterator<Item = &'a Consequence>) -> String {
@@ -207,6 +210,7 @@ fn names<'a>(items: impl Iterator<Item = &'a Consequence>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn deleted_resources_are_named_by_kind() {
@@ -237,9 +241,9 @@ mod tests {
 
     #[test]
     fn an_older_controller_has_no_list_and_a_newer_one_may_have_more_fields() {
-        assert_eq!(parse(Err(Failure::new("route_not_found", ""))), Ok(None));
-        assert!(parse(Err(Failure::new("view_behind", ""))).is_err());
+        assert_eq!(if_supported(Err(Failure::new("route_not_found", ""))), Ok(None));
+        assert!(if_supported(Err(Failure::new("view_behind", ""))).is_err());
         let later = json!({"items": [{"name": "db", "later": 1}], "later": 1});
-        assert_eq!(parse(Ok(later)).unwrap().unwrap().items[0].name, "db");
+        assert_eq!(if_supported(Parsed::new(later)).unwrap().unwrap().items[0].name, "db");
     }
 }

@@ -2,13 +2,16 @@
 
 use crate::Global;
 use crate::api::client::Client;
-use crate::api::context_store::Store;
+use crate::api::context_store::{Context, Store};
 use crate::api::environment::warn_if_tenant_overridden;
-use crate::api::target::find_exact;
-use crate::commands::tenant;
+use crate::api::parsed::Parsed;
+use crate::api::resource::Resource;
 use crate::failure::Failure;
-use crate::output::print::{Column, Names, Noun, print_message, text};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::print_message;
 use clap::Subcommand;
+use cvlan_proto::v1::Tenant;
+use serde::Serialize;
 use serde_json::json;
 
 /// Context subcommands.
@@ -34,42 +37,54 @@ pub enum Verb {
     },
 }
 
-/// Table layout of contexts. Tokens are never shown.
-const NOUN: Noun = Noun {
-    name: "context",
-    path: "contexts",
-    key: "name",
-    columns: &[
-        Column {
-            name: "current",
-            wide: false,
-            value: |i, _| text(i, "current").replace("true", "*").replace("false", ""),
-        },
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "url", wide: false, value: |i, _| text(i, "url") },
-        Column { name: "user", wide: false, value: |i, _| text(i, "user") },
-        Column { name: "tenant", wide: false, value: |i, _| text(i, "tenant") },
-        Column { name: "session", wide: false, value: |i, _| text(i, "session") },
-        Column { name: "others", wide: true, value: |i, _| text(i, "urls") },
-        Column { name: "pin", wide: true, value: |i, _| text(i, "caPin") },
-        Column { name: "checkpoint", wide: true, value: |i, _| text(i, "checkpoint") },
-    ],
+/// A context as it is listed. Tokens are never shown.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    current: bool,
+    name: String,
+    url: String,
+    user: String,
+    tenant: String,
+    session: &'static str,
+    urls: Vec<String>,
+    ca_pin: String,
+    checkpoint: String,
+}
+
+const NOUN: Noun<Row> = Noun {
+    plural: "contexts",
+    key: |row| row.name.clone(),
+    columns: columns! { |row|
+        "current": if row.current { "*" } else { "" },
+        "name": row.name,
+        "url": row.url,
+        "user": row.user,
+        "tenant": row.tenant,
+        "session": row.session,
+        "others" wide: row.urls,
+        "pin" wide: row.ca_pin,
+        "checkpoint" wide: row.checkpoint,
+    },
 };
+
+fn row(name: String, context: Context, current: &str) -> Parsed<Row> {
+    let current = name == current;
+    let Context { url, user, tenant, urls, ca_pin, checkpoint, refresh_token, .. } = context;
+    let session = if refresh_token.is_empty() { "logged out" } else { "logged in" };
+    let row = Row { current, name, url, user, tenant, session, urls, ca_pin, checkpoint };
+    Parsed { json: json!(row), message: row }
+}
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let store = Store::from_env()?;
         match self {
             Self::List => {
-                let contexts = store.read()?;
-                let item = |(name, c): (&String, &crate::api::context_store::Context)| {
-                    json!({
-                        "current": *name == contexts.current, "name": name, "url": c.url, "user": c.user, "tenant": c.tenant,
-                        "session": if c.refresh_token.is_empty() { "logged out" } else { "logged in" },
-                        "urls": c.urls, "caPin": c.ca_pin, "checkpoint": c.checkpoint,
-                    })
-                };
-                NOUN.list(global, contexts.contexts.iter().map(item).collect(), &Names::default())
+                let saved = store.read()?;
+                let rows =
+                    saved.contexts.into_iter().map(|(name, it)| row(name, it, &saved.current));
+                NOUN.list(global, rows.collect())
             }
             Self::Use { name } => {
                 store.change(|c| {
@@ -101,9 +116,9 @@ impl Verb {
 }
 
 async fn set_default_tenant(global: &Global, slug: Option<String>) -> Result<(), Failure> {
-    let mut client = Client::open_saved(global)?;
+    let client = &mut Client::open_saved(global)?;
     let slug = match slug {
-        Some(slug) => text(&find_exact(&mut client, &tenant::NOUN, "", &slug).await?, "slug"),
+        Some(slug) => Tenant::find_exact(client, None, &slug).await?.message.slug,
         None => String::new(),
     };
     client.update_context(|c| c.tenant.clone_from(&slug))?;

@@ -1,21 +1,23 @@
 //! `cvlanctl diff`: compares a tenant's settings between two moments.
 
 use crate::Global;
-use crate::api::client::{Client, PAGE_MAX, encoded};
+use crate::api::client::{Client, PAGE_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
 use crate::clock::moment;
-use crate::commands::history::subject::{Subject, owner_path, resolve_id};
-use crate::commands::policy::output::{DIFFERENCE, items, subnets};
+use crate::commands::history::subject::{Subject, resolve_id};
+use crate::commands::policy::output::{DIFFERENCE, subnets};
 use crate::commands::policy::query::print_preview;
 use crate::failure::{DIFFERS, Failure};
+use crate::nouns::owner;
+use crate::output::cell::Cell;
 use crate::output::diff::diff_lines;
-use crate::output::print::{Format, document, lines, print_message, sanitize, text};
+use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
 use cvlan_core::name::plural;
-use cvlan_proto::Timestamp;
-use cvlan_proto::v1::{self, ChangeOrigin, DiffItem};
+use cvlan_operations::{DiffGet, PolicyGet};
+use cvlan_proto::v1;
 use cvlan_views::sentence::render_actor;
-use serde::Deserialize;
-use serde_json::json;
 
 /// `cvlanctl diff`
 #[derive(Args)]
@@ -53,22 +55,22 @@ pub struct Diff {
 impl Diff {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         DIFFERENCE.selected_columns(global)?;
-        let mut client = Client::open(global)?;
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         let target = self.target.as_deref();
-        let mut diff = self.fetch(&mut client, &tenant_path, target).await?;
+        let mut diff = self.fetch(client, t, target).await?;
         // A misspelt name must not pass for an unchanged resource. The name may also be a prefix, or an address.
         if let (true, Some(Subject::Resource(noun)), Some(target)) =
             (diff.items.is_empty(), self.noun, target)
         {
-            let owner = owner_path(&mut client, global, noun, false).await?;
-            let id = resolve_id(&mut client, noun, &owner, target).await?;
-            diff = self.fetch(&mut client, &tenant_path, Some(&id)).await?;
+            let owner = owner(client, global, noun, false).await?;
+            let id = resolve_id(client, noun, owner.as_deref(), target).await?;
+            diff = self.fetch(client, t, Some(&id)).await?;
         }
         if let (true, Some(subject @ Subject::Policy(_)), Some(name)) =
             (diff.items.is_empty(), self.noun, target)
         {
-            check_policy_part(&mut client, &tenant_path, &subject.kind(target), name).await?;
+            check_policy_part(client, t, &subject.kind(target), name).await?;
         }
         print_diff(global, &diff)?;
         match diff.items.len() + diff.omitted as usize {
@@ -83,33 +85,35 @@ impl Diff {
     async fn fetch(
         &self,
         client: &mut Client,
-        tenant_path: &str,
+        t: &str,
         target: Option<&str>,
-    ) -> Result<v1::Diff, Failure> {
+    ) -> Result<Parsed<v1::Diff>, Failure> {
         let kind = self.noun.map(|noun| noun.kind(target));
-        let mut path = format!("{tenant_path}/diff?limit={PAGE_MAX}&access={}", self.access);
-        let (from, to) = (Some(self.from.as_str()), self.to.as_deref());
-        for (name, value) in [("from", from), ("to", to), ("kind", kind.as_deref()), ("id", target)]
-        {
-            path.extend(value.map(|value| format!("&{name}={}", encoded(value))));
-        }
-        v1::Diff::deserialize(client.get(&path).await?).map_err(|error| {
-            Failure::new("answer_broken", format!("cannot read the diff: {error}"))
-        })
+        let diff = DiffGet { t }
+            .query("limit", &*PAGE_MAX.to_string())
+            .query("access", &*self.access.to_string())
+            .query("from", &*self.from)
+            .query("to", self.to.as_deref())
+            .query("kind", kind.as_deref())
+            .query("id", target);
+        client.fetch(diff).await
     }
 }
 
 /// Fails unless the present policy has a rule, service or subnet of this name.
 async fn check_policy_part(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     kind: &str,
     name: &str,
 ) -> Result<(), Failure> {
-    let policy = client.get(&format!("{tenant_path}/policy")).await?;
-    let parts =
-        if kind == "subnet" { subnets(&policy) } else { items(&policy, &format!("{kind}s")) };
-    if parts.iter().any(|part| text(part, "name") == name) {
+    let policy = client.fetch(PolicyGet { t }).await?;
+    let exists = match kind {
+        "subnet" => subnets(&policy).iter().any(|it| it.name == name),
+        "service" => policy.services.iter().any(|it| it.name == name),
+        _ => policy.rules.iter().any(|it| it.name == name),
+    };
+    if exists {
         return Ok(());
     }
     let detail = format!("no {kind} named {name:?} exists, or changed in this period");
@@ -117,9 +121,9 @@ async fn check_policy_part(
         .hint("list them with `cvlanctl policy show`"))
 }
 
-fn print_diff(global: &Global, diff: &v1::Diff) -> Result<(), Failure> {
+fn print_diff(global: &Global, diff: &Parsed<v1::Diff>) -> Result<(), Failure> {
     match global.output {
-        Format::Json | Format::Yaml => document(global.output, &json!(diff))?,
+        Format::Json | Format::Yaml => document(global.output, &diff.json)?,
         Format::Name => {
             let changes = diff.items.iter().filter_map(|item| item.change.as_ref());
             lines(changes.map(|change| sanitize(&change.name)))?;
@@ -131,7 +135,7 @@ fn print_diff(global: &Global, diff: &v1::Diff) -> Result<(), Failure> {
             lines(diff.items.iter().flat_map(item_lines))?;
             if let Some(access) = &diff.access {
                 lines((!diff.items.is_empty()).then(String::new))?;
-                print_preview(global, &json!(access))?;
+                print_preview(global, access)?;
             }
         }
     }
@@ -151,14 +155,14 @@ fn moment_text(moment: Option<&v1::Moment>) -> String {
     }
 }
 
-fn item_lines(item: &DiffItem) -> Vec<String> {
+fn item_lines(item: &v1::DiffItem) -> Vec<String> {
     let origins = item.origins.iter().rev().map(origin_line);
     item.change.iter().flat_map(diff_lines).chain(origins).collect()
 }
 
 /// `# event 17, 2026-01-31 09:15:00Z, by ada: ticket 4711`.
-fn origin_line(origin: &ChangeOrigin) -> String {
-    let time = origin.time.map(Timestamp::to_utc_text).unwrap_or_default();
+fn origin_line(origin: &v1::ChangeOrigin) -> String {
+    let time = origin.time.cell();
     let actor = render_actor(origin.actor.as_ref()).text;
     let separator = if origin.reason.is_empty() { "" } else { ": " };
     sanitize(&format!("    # event {}, {time}, by {actor}{separator}{}", origin.seq, origin.reason))

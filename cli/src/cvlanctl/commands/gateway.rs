@@ -1,18 +1,19 @@
 //! `cvlanctl gateway …`
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{find_exact, find_only};
+use crate::api::client::{Client, LIST_MAX};
 use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
 use crate::complete::{cvlans, vrouters};
 use crate::failure::Failure;
-use crate::output::print::{
-    Column, Names, Noun, fault_label, number, print_message, text, time, with_fault,
-};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{fault_label, print_message, with_fault};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use cvlan_operations::{
+    GatewayConsequenceList, GatewayDelete, GatewayGet, GatewayList, GatewaySet,
+};
+use cvlan_proto::v1::{Cvlan, Fault, Gateway, GatewaySetRequest};
 
 /// Maximum number of devices named in a warning.
 const NAMED_MAX: usize = 20;
@@ -65,102 +66,88 @@ pub struct GatewayTarget {
 }
 
 /// Table columns of a gateway.
-const NOUN: Noun = Noun {
-    name: "gateway",
-    path: "gateways",
-    key: "cvlan",
-    columns: &[
-        Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "vrouter", wide: false, value: |i, _| text(i, "vrouters") },
-        Column { name: "active", wide: false, value: |i, _| text(i, "active") },
-        Column { name: "state", wide: false, value: |i, _| state(i) },
-        Column { name: "endpoint", wide: false, value: |i, _| text(i, "endpoint") },
-        Column { name: "faults", wide: true, value: |i, _| faults(i) },
-        Column { name: "routes", wide: true, value: |i, _| text(i, "routes") },
-        Column { name: "wg-key", wide: true, value: |i, _| text(i, "wgPublicKey") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "node", wide: true, value: |i, _| text(i, "nodeId") },
-    ],
+const NOUN: Noun<Gateway> = Noun {
+    plural: "gateways",
+    key: |gateway| gateway.cvlan.clone(),
+    columns: columns! { |gateway|
+        "cvlan": gateway.cvlan,
+        "vrouter": gateway.vrouters,
+        "active": gateway.active,
+        "state": state(gateway),
+        "endpoint": gateway.endpoint,
+        "faults" wide: faults(gateway),
+        "routes" wide: gateway.routes,
+        "wg-key" wide: gateway.wg_public_key,
+        "created" wide: gateway.created_at,
+        "revision" wide: gateway.revision,
+        "node" wide: gateway.node_id,
+    },
 };
 
 /// Fields of `gateway get`, which also shows the devices behind the gateway.
-const SHEET: Noun = Noun {
-    columns: &[
-        Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "vrouter", wide: false, value: |i, _| text(i, "vrouters") },
-        Column { name: "active", wide: false, value: |i, _| text(i, "active") },
-        Column { name: "state", wide: false, value: |i, _| state(i) },
-        Column { name: "faults", wide: false, value: |i, _| faults(i) },
-        Column { name: "old-machines", wide: false, value: |i, _| text(i, "oldMachines") },
-        Column { name: "endpoint", wide: false, value: |i, _| text(i, "endpoint") },
-        Column { name: "routes", wide: false, value: |i, _| text(i, "routes") },
-        Column { name: "backup-dns", wide: false, value: |i, _| backup_dns(i) },
-        Column { name: "devices", wide: false, value: |i, _| devices(i) },
-        Column { name: "created", wide: false, value: |i, _| time(i, "createdAt") },
-    ],
+const SHEET: Noun<Gateway> = Noun {
+    columns: columns! { |gateway|
+        "cvlan": gateway.cvlan,
+        "vrouter": gateway.vrouters,
+        "active": gateway.active,
+        "state": state(gateway),
+        "faults": faults(gateway),
+        "old-machines": gateway.old_machines,
+        "endpoint": gateway.endpoint,
+        "routes": gateway.routes,
+        "backup-dns": backup_dns(gateway),
+        "devices": devices(gateway),
+        "created": gateway.created_at,
+    },
     ..NOUN
 };
 
-fn state(gateway: &Value) -> String {
-    let vrouters = gateway.get("vrouters").and_then(Value::as_array).map_or(0, Vec::len);
-    let standby_ready = gateway.get("standbyReady").and_then(Value::as_bool).unwrap_or_default();
-    let fault = |field| gateway.get(field).filter(|fault| fault.is_object());
-    match (text(gateway, "nodeId").as_str(), fault("fault"), fault("standbyFault")) {
-        ("", _, _) => "waits for its vrouter".to_owned(),
-        (_, Some(fault), _) => with_fault("offline", fault),
-        _ if vrouters > 1 && !standby_ready => "second vrouter waits for the key".to_owned(),
-        (_, None, Some(fault)) => format!("ready, second vrouter {}", fault_label(fault)),
-        _ if gateway.pointer("/backupDns/fault/code").is_some() => {
-            "ready, backup DNS down".to_owned()
-        }
-        (_, None, None) => "ready".to_owned(),
+fn backup_dns_fault(gateway: &Gateway) -> Option<&Fault> {
+    gateway.backup_dns.as_ref()?.fault.as_ref()
+}
+
+fn state(gateway: &Gateway) -> String {
+    let lacks_key = gateway.vrouters.len() > 1 && !gateway.standby_ready;
+    match (gateway.fault.as_ref(), gateway.standby_fault.as_ref()) {
+        _ if gateway.node_id.is_empty() => "waits for its vrouter".to_owned(),
+        (fault @ Some(_), _) => with_fault("offline", fault),
+        _ if lacks_key => "second vrouter waits for the key".to_owned(),
+        (None, fault @ Some(_)) => format!("ready, second vrouter {}", fault_label(fault)),
+        _ if backup_dns_fault(gateway).is_some() => "ready, backup DNS down".to_owned(),
+        (None, None) => "ready".to_owned(),
     }
 }
 
 /// Joins the details of the gateway's faults.
-fn faults(gateway: &Value) -> String {
-    let detail = |path| gateway.pointer(path).map(|fault| text(fault, "detail"));
-    let details = ["/fault", "/standbyFault", "/backupDns/fault"].into_iter().filter_map(detail);
+fn faults(gateway: &Gateway) -> String {
+    let faults =
+        gateway.fault.iter().chain(&gateway.standby_fault).chain(backup_dns_fault(gateway));
+    let details = faults.map(|fault| fault.detail.as_str());
     details.filter(|detail| !detail.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
 /// The backup DNS server, or why there is none.
-fn backup_dns(gateway: &Value) -> String {
-    let Some(server) = gateway.get("backupDns") else {
-        let reason = text(gateway, "noBackupDnsReason");
-        return if reason.is_empty() { reason } else { format!("none: {reason}") };
-    };
-    let [address, vrouter, endpoint] =
-        ["address", "vrouter", "endpoint"].map(|it| text(server, it));
-    format!("{address} on {vrouter}, at {endpoint}")
+fn backup_dns(gateway: &Gateway) -> String {
+    match (&gateway.backup_dns, gateway.no_backup_dns_reason()) {
+        (Some(it), _) => format!("{} on {}, at {}", it.address, it.vrouter, it.endpoint),
+        (None, "") => String::new(),
+        (None, reason) => format!("none: {reason}"),
+    }
 }
 
 /// Lists the devices behind a gateway, up to `NAMED_MAX` names.
-fn devices(gateway: &Value) -> String {
-    let names = gateway.get("devices").and_then(Value::as_array).into_iter().flatten();
-    let mut names: Vec<_> = names.filter_map(Value::as_str).take(NAMED_MAX).collect();
-    let more = (number(gateway, "deviceCount") as usize).saturating_sub(names.len());
-    let more = format!("{more} more");
-    if !more.starts_with("0 ") {
-        names.push(&more);
+fn devices(gateway: &Gateway) -> String {
+    let mut names: Vec<_> = gateway.devices.iter().take(NAMED_MAX).cloned().collect();
+    let more = (gateway.device_count as usize).saturating_sub(names.len());
+    if more > 0 {
+        names.push(format!("{more} more"));
     }
     names.join(", ")
 }
 
 impl GatewayTarget {
-    /// Returns the CVLAN's name and the API path of its gateway.
-    async fn path(
-        self,
-        client: &mut Client,
-        tenant_path: &str,
-    ) -> Result<(String, String), Failure> {
-        let cvlan = match self.cvlan {
-            Some(cvlan) => find_exact(client, &cvlan::NOUN, tenant_path, &cvlan).await?,
-            None => find_only(client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?,
-        };
-        let id = segment(&text(&cvlan, "id"))?;
-        Ok((cvlan::NOUN.name_of(&cvlan), format!("{tenant_path}/cvlans/{id}/gateway")))
+    async fn find(self, client: &mut Client, t: &str) -> Result<Cvlan, Failure> {
+        Ok(cvlan::select(client, t, self.cvlan.as_deref()).await?.message)
     }
 }
 
@@ -168,30 +155,34 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         if matches!(self, Self::Get(_)) { &SHEET } else { &NOUN }.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         let may_replace = matches!(self, Self::Set(_));
         match self {
             Self::Set(hosting) | Self::Create(hosting) => {
                 let Hosting { selector: target, vrouters } = hosting;
-                let (cvlan, path) = target.path(&mut client, &tenant_path).await?;
-                let is_new = match client.get(&path).await {
+                let Cvlan { id: cvlan, name, .. } = &target.find(client, t).await?;
+                let is_new = match client.fetch(GatewayGet { t, cvlan }).await {
                     Err(failure) if failure.code == "gateway_not_found" => true,
                     existing => existing.map(|_| false)?,
                 };
                 if !is_new && !may_replace {
-                    return Err(Failure::usage(format!("{cvlan} already has a gateway"))
+                    return Err(Failure::usage(format!("{name} already has a gateway"))
                         .hint("name all its vrouters in `cvlanctl gateway set`"));
                 }
 
-                let gateway = client.put(&path, json!({ "vrouters": vrouters })).await?;
+                let request = GatewaySetRequest { vrouters };
+                let gateway = client.call(GatewaySet { t, cvlan }, &request).await?;
                 print_message(&format!(
-                    "new plain WireGuard devices in {cvlan} will use this gateway as their only \
+                    "new plain WireGuard devices in {name} will use this gateway as their only \
                      peer. To move an existing device behind it, run `cvlanctl node update NAME \
                      --through-gateway` and issue a new file"
                 ));
-                let existing =
-                    if is_new { devices(&client.get(&path).await?) } else { String::new() };
+                let existing = if is_new {
+                    devices(&*client.fetch(GatewayGet { t, cvlan }).await?)
+                } else {
+                    String::new()
+                };
                 if !existing.is_empty() {
                     print_message(&format!(
                         "warning: this gateway's key differs from the previous gateway's. These \
@@ -199,33 +190,30 @@ impl Verb {
                          config NAME --new-key`"
                     ));
                 }
-                let old = text(&gateway, "oldMachines");
+                let old = gateway.old_machines.join(",");
                 if !old.is_empty() {
                     print_message(&format!(
                         "warning: devices behind the gateway cannot reach these machines, whose \
                          agents are too old: {old}. Upgrade CVLAN on them"
                     ));
                 }
-                if vrouters.len() > 1 {
+                if request.vrouters.len() > 1 {
                     print_message(&failover_advice(&gateway));
                 }
-                NOUN.row(global, &gateway, &none)
+                NOUN.row(global, &gateway)
             }
             Self::Get(target) => {
-                let (_, path) = target.path(&mut client, &tenant_path).await?;
-                SHEET.print_details(global, &client.get(&path).await?, &none)
+                let cvlan = &target.find(client, t).await?.id;
+                SHEET.print_details(global, &client.fetch(GatewayGet { t, cvlan }).await?)
             }
-            Self::List => {
-                let items = client.list(&format!("{tenant_path}/gateways"), LIST_MAX).await?;
-                NOUN.list(global, items, &none)
-            }
-            Self::Unset { selector: target, yes } => unset(client, &tenant_path, target, yes).await,
+            Self::List => NOUN.list(global, client.list(GatewayList { t }, LIST_MAX).await?),
+            Self::Unset { selector: target, yes } => unset(client, t, target, yes).await,
         }
     }
 }
 
 /// Explains what is required for devices to stay connected after a failover.
-fn failover_advice(gateway: &Value) -> String {
+fn failover_advice(gateway: &Gateway) -> String {
     format!(
         "phone apps and site routers send only to {}, the endpoint in their configuration. For \
          failover to work for them, that address must move with the gateway: start both vrouters \
@@ -233,23 +221,23 @@ fn failover_advice(gateway: &Value) -> String {
          Otherwise devices behind NAT stay offline until the gateway fails back to the vrouter \
          with that address, once it has been stable for a minute. Their DNS queries go to the \
          other vrouter meanwhile: open the backup DNS port that `cvlanctl gateway get` shows",
-        text(gateway, "endpoint")
+        gateway.endpoint
     )
 }
 
 async fn unset(
-    mut client: Client,
-    tenant_path: &str,
+    client: &mut Client,
+    t: &str,
     target: GatewayTarget,
     yes: bool,
 ) -> Result<(), Failure> {
-    let (cvlan, path) = target.path(&mut client, tenant_path).await?;
-    let consequences = Consequences::of(&mut client, &path).await?;
+    let Cvlan { id: cvlan, name, .. } = &target.find(client, t).await?;
+    let consequences = Consequences::of(client, GatewayConsequenceList { t, cvlan }).await?;
     consequences.warn();
-    confirm(&format!("remove the gateway of CVLAN {cvlan}"), yes)?;
-    client.delete(&path).await?;
+    confirm(&format!("remove the gateway of CVLAN {name}"), yes)?;
+    client.fetch(GatewayDelete { t, cvlan }).await?;
     print_message(&format!(
-        "deleted the gateway of CVLAN {cvlan}{}",
+        "deleted the gateway of CVLAN {name}{}",
         consequences.summary_suffix("")
     ));
     Ok(())
@@ -258,6 +246,8 @@ async fn unset(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::fixture;
+    use serde_json::json;
 
     #[test]
     fn a_gateway_is_ready_once_all_its_vrouters_have_the_key() {
@@ -273,7 +263,7 @@ mod tests {
                 "ready, second vrouter offline",
             ),
         ] {
-            assert_eq!(state(&gateway), wanted, "{gateway}");
+            assert_eq!(state(&fixture(gateway.clone())), wanted, "{gateway}");
         }
     }
 
@@ -284,9 +274,9 @@ mod tests {
             (json!({"devices": [], "deviceCount": 0}), ""),
             (json!({"devices": ["phone", "tv"], "deviceCount": 2}), "phone, tv"),
         ] {
-            assert_eq!(devices(&gateway), wanted);
+            assert_eq!(devices(&fixture(gateway)), wanted);
         }
-        let many = devices(&json!({"devices": names, "deviceCount": 1030}));
+        let many = devices(&fixture(json!({"devices": names, "deviceCount": 1030})));
         assert!(many.starts_with("d0, d1, ") && many.ends_with("d19, 1010 more"), "{many}");
     }
 }

@@ -1,16 +1,23 @@
 //! `cvlanctl group …`
 
 use crate::Global;
-use crate::api::client::{Client, segment};
-use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::api::client::Client;
+use crate::api::parsed::Parsed;
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
 use crate::commands::tenant::Filter;
 use crate::failure::Failure;
-use crate::output::print::{Column, Names, Noun, number, print_message, text, time};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::print_message;
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use cvlan_link::settings::trimmed;
-use serde_json::{Map, Value, json};
+use cvlan_operations::{
+    GroupConsequenceList, GroupCreate, GroupDelete, GroupList, GroupMemberList, GroupUpdate,
+};
+use cvlan_proto::v1::{Group, GroupCreateRequest, GroupMember, GroupUpdateRequest};
+use serde_json::json;
 
 #[derive(Subcommand)]
 pub enum Verb {
@@ -74,96 +81,99 @@ pub struct Members {
 }
 
 impl Members {
-    /// Builds the body of an update, using the given field names.
-    fn into_patch(self, nodes: &str, users: &str) -> Result<Value, Failure> {
+    fn require_any(self) -> Result<Self, Failure> {
         if self.nodes.is_empty() && self.users.is_empty() {
             return Err(Failure::usage("specify members with --node or --user".to_owned()));
         }
-        Ok(Value::Object(Map::from_iter([
-            (nodes.to_owned(), json!(self.nodes)),
-            (users.to_owned(), json!(self.users)),
-        ])))
+        Ok(self)
     }
 }
 
 /// Table columns of a group.
-pub const NOUN: Noun = Noun {
-    name: "group",
-    path: "groups",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "nodes", wide: false, value: |i, _| number(i, "nodes").to_string() },
-        Column { name: "users", wide: false, value: |i, _| number(i, "users").to_string() },
-        Column { name: "description", wide: false, value: |i, _| text(i, "description") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "from", wide: true, value: |i, _| text(i, "source") },
-    ],
+pub const NOUN: Noun<Group> = Noun {
+    plural: "groups",
+    key: |group| group.name.clone(),
+    columns: columns! { |group|
+        "name": group.name,
+        "nodes": group.nodes,
+        "users": group.users,
+        "description": group.description,
+        "created" wide: group.created_at,
+        "updated" wide: group.updated_at,
+        "revision" wide: group.revision,
+        "id" wide: group.id,
+        "from" wide: group.source,
+    },
 };
+
+resource!(Group, "group", GroupList, GroupGet);
+
+struct Sheet {
+    group: Group,
+    members: Vec<GroupMember>,
+}
 
 /// Fields of `group get`, which also shows the members' names.
-const SHEET: Noun = Noun {
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "description", wide: false, value: |i, _| text(i, "description") },
-        Column { name: "nodes", wide: false, value: |i, _| members_of(i, "node") },
-        Column { name: "users", wide: false, value: |i, _| members_of(i, "user") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "from", wide: true, value: |i, _| text(i, "source") },
-    ],
-    ..NOUN
+const SHEET: Noun<Sheet> = Noun {
+    plural: NOUN.plural,
+    key: |sheet| sheet.group.name.clone(),
+    columns: columns! { |sheet|
+        "name": sheet.group.name,
+        "description": sheet.group.description,
+        "nodes": sheet.members_of("node"),
+        "users": sheet.members_of("user"),
+        "created" wide: sheet.group.created_at,
+        "updated" wide: sheet.group.updated_at,
+        "revision" wide: sheet.group.revision,
+        "id" wide: sheet.group.id,
+        "from" wide: sheet.group.source,
+    },
 };
 
-fn members_of(group: &Value, kind: &str) -> String {
-    let members = group.get("members").and_then(Value::as_array).into_iter().flatten();
-    let names = members.filter(|member| text(member, "kind") == kind).map(|m| text(m, "name"));
-    names.collect::<Vec<_>>().join(", ")
+impl Sheet {
+    fn members_of(&self, kind: &str) -> String {
+        let members = self.members.iter().filter(|member| member.kind == kind);
+        members.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+    }
 }
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         let has_new_source =
             matches!(&self, Self::Update { from: Some(from), .. } if !from.is_empty());
         let (target, change) = match self {
-            Self::Create { name, description, members } => {
-                let body = json!({
-                    "name": name, "description": description.unwrap_or_default(),
-                    "nodes": members.nodes, "users": members.users,
-                });
-                let created = client.post(&format!("{tenant_path}/groups"), Some(body)).await?;
-                return NOUN.row(global, &created, &none);
+            Self::Create { name, description, members: Members { nodes, users } } => {
+                let description = description.unwrap_or_default();
+                let request = GroupCreateRequest { name, description, nodes, users };
+                return NOUN.row(global, &client.call(GroupCreate { t }, &request).await?);
             }
             Self::List(filter) => {
-                let path = format!("{tenant_path}/groups{}", filter.query(&[]));
-                return NOUN.list(global, client.list(&path, filter.limit).await?, &none);
+                let groups = client.list(filter.apply(GroupList { t }), filter.limit).await?;
+                return NOUN.list(global, groups);
             }
             Self::Get(Target { target }) => {
-                return get(client, global, &tenant_path, &target).await;
+                return get(client, global, t, &target).await;
             }
-            Self::Delete(args) => return delete(client, &tenant_path, args).await,
-            Self::Update { target, name, description, from } => {
-                let fields = [("name", name), ("description", description), ("source", from)];
-                let given = fields.into_iter().filter_map(|(field, text)| Some((field, text?)));
-                (target, Value::from_iter(given))
+            Self::Delete(args) => return delete(client, t, args).await,
+            Self::Update { target, name, description, from } => (
+                target,
+                GroupUpdateRequest { name, description, source: from, ..Default::default() },
+            ),
+            Self::Add { target, members } => {
+                let Members { nodes: add_nodes, users: add_users } = members.require_any()?;
+                (target, GroupUpdateRequest { add_nodes, add_users, ..Default::default() })
             }
-            Self::Add { target, members } => (target, members.into_patch("addNodes", "addUsers")?),
             Self::Remove { target, members } => {
-                (target, members.into_patch("removeNodes", "removeUsers")?)
+                let Members { nodes: remove_nodes, users: remove_users } = members.require_any()?;
+                (target, GroupUpdateRequest { remove_nodes, remove_users, ..Default::default() })
             }
         };
-        let item = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?;
-        let path = format!("{tenant_path}/groups/{}", segment(&text(&item, "id"))?);
-        NOUN.row(global, &client.patch(&path, change).await?, &none)?;
+        let group = &Group::find_exact(client, t, &target.target).await?.id;
+        NOUN.row(global, &client.call(GroupUpdate { t, group }, &change).await?)?;
         if has_new_source {
             print_message("users join the group at their next login, or when they are provisioned");
         }
@@ -171,38 +181,24 @@ impl Verb {
     }
 }
 
-async fn get(
-    mut client: Client,
-    global: &Global,
-    tenant_path: &str,
-    target: &str,
-) -> Result<(), Failure> {
-    let mut group = find(&mut client, &NOUN, tenant_path, target).await?;
-    let path = format!("{tenant_path}/groups/{}/members", segment(&text(&group, "id"))?);
-    let members = client.get(&path).await?;
-    if let Some(fields) = group.as_object_mut() {
-        let items = members.get("items").cloned().unwrap_or_else(|| json!([]));
-        fields.insert("members".to_owned(), items);
-    }
-    SHEET.print_details(global, &group, &Names::default())
+async fn get(client: &mut Client, global: &Global, t: &str, target: &str) -> Result<(), Failure> {
+    let mut group = Group::find(client, t, target).await?;
+    let members = client.fetch(GroupMemberList { t, group: &group.id }).await?;
+    group.insert_json("members", members.json.get("items").cloned().unwrap_or_else(|| json!([])));
+    let sheet = Sheet { group: group.message, members: members.message.items };
+    SHEET.print_details(global, &Parsed { message: sheet, json: group.json })
 }
 
-async fn delete(
-    mut client: Client,
-    tenant_path: &str,
-    DeleteArgs { target, yes }: DeleteArgs,
-) -> Result<(), Failure> {
-    let item = find_for_delete(&mut client, &NOUN, tenant_path, &target, yes).await?;
-    let name = NOUN.name_of(&item);
-    let path = format!("{tenant_path}/groups/{}", segment(&text(&item, "id"))?);
-    let blockers = Consequences::of(&mut client, &path).await?.blockers();
+async fn delete(client: &mut Client, t: &str, args: DeleteArgs) -> Result<(), Failure> {
+    let Group { id: group, name, .. } = &*Group::find_for_delete(client, t, &args).await?;
+    let blockers = Consequences::of(client, GroupConsequenceList { t, group }).await?.blockers();
     if !blockers.is_empty() {
         let detail = format!("group {name} is used in the access rules: {blockers}");
         let hint = "change those rules first; `cvlanctl policy show` lists them";
         return Err(Failure::new("group_in_use", detail).hint(hint));
     }
-    confirm(&format!("delete group {name}"), yes)?;
-    client.delete(&path).await?;
+    confirm(&format!("delete group {name}"), args.yes)?;
+    client.fetch(GroupDelete { t, group }).await?;
     print_message(&format!("deleted group {name}; its members were not deleted"));
     Ok(())
 }

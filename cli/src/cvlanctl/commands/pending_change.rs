@@ -2,21 +2,22 @@
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::api::parsed::{Parsed, parse};
 use crate::api::rollback_timer::{StartedTimer, started_timer};
-use crate::clock::rfc_3339;
-use crate::commands::rollout::decode;
 use crate::failure::Failure;
+use crate::output::cell::Cell;
 use crate::output::diff::diff_lines;
+use crate::output::noun::{Noun, columns};
 use crate::output::print::{
-    Column, Format, Names, Noun, document, is_interactive, lines, print_details, print_message,
-    sanitize, text, time,
+    Format, document, is_interactive, lines, print_details, print_message, sanitize,
 };
 use crate::output::prompt::ask_yes_no;
 use clap::{Args, Subcommand};
 use cvlan_core::name::plural;
 use cvlan_core::rejection::Unknown;
-use cvlan_proto::v1;
-use serde_json::{Value, json};
+use cvlan_operations::{PendingChangeConfirm, PendingChangeList, PendingChangeRollBack, TenantGet};
+use cvlan_proto::{Timestamp, v1};
+use serde_json::json;
 
 /// Maximum number of resources that a row of the list names.
 const RESOURCES_SHOWN_MAX: usize = 3;
@@ -46,26 +47,26 @@ pub struct ChangeArg {
     id: Option<u64>,
 }
 
-const NOUN: Noun = Noun {
-    name: "change",
-    path: "pending-changes",
-    key: "id",
-    columns: &[
-        Column { name: "id", wide: false, value: |i, _| text(i, "id") },
-        Column { name: "confirm-by", wide: false, value: |i, _| time(i, "confirmBy") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "author", wide: false, value: |i, _| author(i) },
-        Column { name: "reason", wide: false, value: |i, _| text(i, "reason") },
-        Column { name: "changes", wide: false, value: |i, _| summary(i) },
-    ],
+type Change = Parsed<v1::PendingChange>;
+
+const NOUN: Noun<v1::PendingChange> = Noun {
+    plural: "pending changes",
+    key: |change| change.id.to_string(),
+    columns: columns! { |change|
+        "id": change.id,
+        "confirm-by": change.confirm_by,
+        "created" wide: change.created_at,
+        "author": author(change),
+        "reason": change.reason,
+        "changes": summary(change),
+    },
 };
 
-fn author(item: &Value) -> String {
-    item.get("actor").map(|actor| text(actor, "name")).unwrap_or_default()
+fn author(change: &v1::PendingChange) -> String {
+    change.actor.as_ref().map(|actor| &actor.name).cell()
 }
 
-fn summary(item: &Value) -> String {
-    let changes = decode::<v1::PendingChange>(item).unwrap_or_default().changes;
+fn summary(v1::PendingChange { changes, .. }: &v1::PendingChange) -> String {
     let shown = changes.iter().take(RESOURCES_SHOWN_MAX);
     let mut names: Vec<_> = shown.map(|it| format!("{} {}", it.kind, it.name)).collect();
     let more = changes.len() - names.len();
@@ -73,18 +74,14 @@ fn summary(item: &Value) -> String {
     names.join(", ")
 }
 
-async fn fetch(client: &mut Client, tenant_path: &str) -> Result<Vec<v1::PendingChange>, Failure> {
-    let list = client.get(&format!("{tenant_path}/pending-changes")).await?;
-    Ok(decode::<v1::PendingChangeList>(&list)?.items)
+async fn fetch(client: &mut Client, t: &str) -> Result<Vec<Change>, Failure> {
+    let list = client.fetch(PendingChangeList { t }).await?;
+    Ok(list.each(&list.items, "items"))
 }
 
 impl ChangeArg {
-    async fn find(
-        self,
-        client: &mut Client,
-        tenant_path: &str,
-    ) -> Result<v1::PendingChange, Failure> {
-        let mut found = fetch(client, tenant_path).await?;
+    async fn find(self, client: &mut Client, t: &str) -> Result<Change, Failure> {
+        let mut found = fetch(client, t).await?;
         found.retain(|change| self.id.is_none_or(|id| change.id == id));
         if found.len() > 1 {
             let ids: Vec<_> = found.iter().map(|change| change.id.to_string()).collect();
@@ -107,25 +104,18 @@ impl ChangeArg {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         NOUN.selected_columns(global)?;
-        let mut client = Client::open(global)?;
-        let tenant_path = client.tenant_path(global).await?;
-        let (change, verb) = match self {
-            Self::List => {
-                let items = fetch(&mut client, &tenant_path).await?;
-                return NOUN.list(
-                    global,
-                    items.iter().map(|it| json!(it)).collect(),
-                    &Names::default(),
-                );
-            }
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
+        let (change, roll_back) = match self {
+            Self::List => return NOUN.list(global, fetch(client, t).await?),
             Self::Show(change) => {
-                return show(global, &change.find(&mut client, &tenant_path).await?);
+                return show(global, &change.find(client, t).await?);
             }
-            Self::Confirm(change) => (change, "confirm"),
-            Self::Rollback(change) => (change, "rollback"),
+            Self::Confirm(change) => (change, false),
+            Self::Rollback(change) => (change, true),
         };
-        let id = change.find(&mut client, &tenant_path).await?.id;
-        let ended = resolve(&mut client, &tenant_path, id, verb).await?;
+        let id = change.find(client, t).await?.id;
+        let ended = resolve(client, t, id, roll_back).await?;
         match global.output {
             Format::Table | Format::Wide => lines(change_lines(&ended)),
             Format::Json | Format::Yaml | Format::Name => show(global, &ended),
@@ -137,17 +127,16 @@ fn change_lines(change: &v1::PendingChange) -> impl Iterator<Item = String> {
     change.changes.iter().flat_map(diff_lines)
 }
 
-fn show(global: &Global, change: &v1::PendingChange) -> Result<(), Failure> {
-    let item = json!(change);
+fn show(global: &Global, change: &Change) -> Result<(), Failure> {
     match global.output {
-        Format::Json | Format::Yaml => document(global.output, &item),
+        Format::Json | Format::Yaml => document(global.output, &change.json),
         Format::Name => lines([change.id.to_string()]),
         Format::Table | Format::Wide => {
             print_details(&[
                 ("id", change.id.to_string()),
-                ("created", time(&item, "createdAt")),
-                ("confirm by", time(&item, "confirmBy")),
-                ("author", author(&item)),
+                ("created", change.created_at.cell()),
+                ("confirm by", change.confirm_by.cell()),
+                ("author", author(change)),
                 ("reason", change.reason.clone()),
             ])?;
             lines([String::new()].into_iter().chain(change_lines(change)))
@@ -158,12 +147,15 @@ fn show(global: &Global, change: &v1::PendingChange) -> Result<(), Failure> {
 /// Confirms or rolls back a change, and reports the outcome on stderr.
 async fn resolve(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     id: u64,
-    verb: &str,
-) -> Result<v1::PendingChange, Failure> {
-    let path = format!("{tenant_path}/pending-changes/{id}/{verb}");
-    let change: v1::PendingChange = decode(&client.post(&path, None).await?)?;
+    roll_back: bool,
+) -> Result<Change, Failure> {
+    let change = id.to_string();
+    let change = match roll_back {
+        true => client.fetch(PendingChangeRollBack { t, change: &change }).await?,
+        false => client.fetch(PendingChangeConfirm { t, change: &change }).await?,
+    };
     for v1::ChangeNote { kind, name, detail, .. } in &change.notes {
         print_message(&sanitize(&format!("warning: {kind} {name}: {detail}")));
     }
@@ -171,18 +163,15 @@ async fn resolve(
     Ok(change)
 }
 
-fn format_time(time_text: &str) -> String {
-    time(&json!({ "time": time_text }), "time")
-}
-
 /// The lines of `cvlanctl status` for the selected tenant. There are none if the request fails, as
 /// on an older controller.
 pub async fn status_fields(client: &mut Client, global: &Global) -> Vec<(&'static str, String)> {
-    let Ok(tenant_path) = client.tenant_path(global).await else { return Vec::new() };
-    let changes = fetch(client, &tenant_path).await.unwrap_or_default();
+    let Ok(t) = &client.select_tenant(global).await else { return Vec::new() };
+    let changes = fetch(client, t).await.unwrap_or_default();
     let deadlines = changes.iter().filter_map(|change| change.confirm_by);
     let Some(next) = deadlines.min_by_key(|time| time.seconds) else { return Vec::new() };
-    let (count, next) = (plural(changes.len(), "change"), format_time(&rfc_3339(next)));
+    let count = plural(changes.len(), "change");
+    let next = next.to_utc_text();
     vec![("pending", format!("{count}; next rollback at {next}; see `cvlanctl change list`"))]
 }
 
@@ -203,7 +192,9 @@ pub async fn finish_timed_command(
             Err(failure) => Err(failure),
         };
     };
-    let (id, deadline) = (timer.change_id, format_time(&timer.confirm_by));
+    let id = timer.change_id;
+    let deadline = parse(&json!(timer.confirm_by))
+        .map_or_else(|_| timer.confirm_by.clone(), Timestamp::to_utc_text);
     print_message(&format!("change {id} will be rolled back at {deadline} unless you confirm it"));
     let confirmed = if result.is_ok() { ask_to_confirm(global, timer).await } else { Ok(false) };
     if confirmed != Ok(true) {
@@ -220,8 +211,8 @@ pub async fn finish_timed_command(
 /// confirmed the change.
 async fn ask_to_confirm(global: &Global, timer: &StartedTimer) -> Result<bool, Failure> {
     let global = Global { confirm_within: None, if_revision: None, ..global.clone() };
-    let mut client = Client::open(&global)?;
-    if let Err(failure) = client.get(&timer.tenant_path).await {
+    let client = &mut Client::open(&global)?;
+    if let Err(failure) = client.fetch(TenantGet { t: &timer.tenant }).await {
         let detail = format!("the change was made, but a new connection fails: {}", failure.detail);
         return Err(Failure { detail, ..failure }.hint("wait for the rollback"));
     }
@@ -229,6 +220,6 @@ async fn ask_to_confirm(global: &Global, timer: &StartedTimer) -> Result<bool, F
     if !is_interactive() || !ask_yes_no(&format!("confirm change {}", timer.change_id))? {
         return Ok(false);
     }
-    resolve(&mut client, &timer.tenant_path, timer.change_id, "confirm").await?;
+    resolve(client, &timer.tenant, timer.change_id, false).await?;
     Ok(true)
 }

@@ -1,17 +1,20 @@
 //! `cvlanctl provider …`: the OpenID Connect providers at which users log in.
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::api::client::Client;
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::clock::parse_seconds;
 use crate::commands::user::UserScope;
 use crate::failure::Failure;
 use crate::file::read_text;
-use crate::output::print::{Column, Names, Noun, is_interactive, print_message, text, time};
-use crate::output::prompt::{self, confirm};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{is_interactive, print_message};
+use crate::output::prompt::{self};
 use clap::{Args, Subcommand};
+use cvlan_operations::{ProviderCreate, ProviderDelete, ProviderUpdate};
 use cvlan_proto::StringList;
-use cvlan_proto::v1::ProviderRequest;
+use cvlan_proto::v1::{Provider, ProviderRequest};
 use std::path::PathBuf;
 
 const DAY_S: u64 = 86_400;
@@ -124,44 +127,35 @@ pub struct ProviderFlags {
 }
 
 /// Table columns of a provider.
-pub const NOUN: Noun = Noun {
-    name: "provider",
-    path: "providers",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "issuer", wide: false, value: |i, _| text(i, "issuer") },
-        Column { name: "default-role", wide: false, value: |i, _| text(i, "defaultRole") },
-        Column { name: "users", wide: false, value: |i, _| text(i, "users") },
-        Column { name: "client-id", wide: true, value: |i, _| text(i, "clientId") },
-        Column { name: "redirect-uri", wide: true, value: |i, _| text(i, "redirectUri") },
-        Column { name: "scim-url", wide: true, value: |i, _| text(i, "scimUrl") },
-        Column { name: "scopes", wide: true, value: |i, _| text(i, "scopes") },
-        Column { name: "subject-claim", wide: true, value: |i, _| text(i, "subjectClaim") },
-        Column { name: "name-claim", wide: true, value: |i, _| text(i, "nameClaim") },
-        Column { name: "groups-claim", wide: true, value: |i, _| text(i, "groupsClaim") },
-        Column { name: "required-claims", wide: true, value: |i, _| text(i, "requiredClaims") },
-        Column { name: "allowed-groups", wide: true, value: |i, _| text(i, "allowedGroups") },
-        Column { name: "roles", wide: true, value: |i, _| text(i, "roles") },
-        Column { name: "lifetime", wide: true, value: |i, _| text(i, "lifetimeDays") + "d" },
-        Column { name: "fresh", wide: true, value: |i, _| text(i, "maxAgeSeconds") + "s" },
-        Column {
-            name: "private-addresses",
-            wide: true,
-            value: |i, _| text(i, "allowsPrivateAddresses"),
-        },
-        Column {
-            name: "ca",
-            wide: true,
-            value: |i, _| {
-                String::from(if text(i, "caCertificate").is_empty() { "public" } else { "custom" })
-            },
-        },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+pub const NOUN: Noun<Provider> = Noun {
+    plural: "providers",
+    key: |it| it.name.clone(),
+    columns: columns! { |it|
+        "name": it.name,
+        "issuer": it.issuer,
+        "default-role": it.default_role,
+        "users": it.users,
+        "client-id" wide: it.client_id,
+        "redirect-uri" wide: it.redirect_uri,
+        "scim-url" wide: it.scim_url,
+        "scopes" wide: it.scopes,
+        "subject-claim" wide: it.subject_claim,
+        "name-claim" wide: it.name_claim,
+        "groups-claim" wide: it.groups_claim,
+        "required-claims" wide: it.required_claims,
+        "allowed-groups" wide: it.allowed_groups,
+        "roles" wide: it.roles,
+        "lifetime" wide: format!("{}d", it.lifetime_days),
+        "fresh" wide: format!("{}s", it.max_age_seconds),
+        "private-addresses" wide: it.allows_private_addresses,
+        "ca" wide: if it.ca_certificate.is_empty() { "public" } else { "custom" },
+        "created" wide: it.created_at,
+        "revision" wide: it.revision,
+        "id" wide: it.id,
+    },
 };
+
+resource!(Provider, "provider", ProviderList, ProviderGet);
 
 fn parse_days(text: &str) -> Result<u32, String> {
     let seconds = parse_seconds(text).ok().filter(|seconds| seconds.is_multiple_of(DAY_S));
@@ -218,58 +212,50 @@ impl ProviderFlags {
     }
 }
 
-fn to_json(request: &ProviderRequest) -> Result<serde_json::Value, Failure> {
-    serde_json::to_value(request).map_err(|error| Failure::new("json", error.to_string()))
-}
-
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
+        let client = &mut Client::open(global)?;
         let (Self::Create { whose, .. }
         | Self::List { whose }
         | Self::Show { whose, .. }
         | Self::Update { whose, .. }
         | Self::Delete { whose, .. }) = &self;
-        let base = whose.base_path(&mut client, global).await?;
-        let providers = format!("{base}/providers");
+        let tenant = whose.tenant(client, global).await?;
+        let t = tenant.as_deref();
+
         let (provider, has_new_uri) = match self {
             Self::Create { name, settings, .. } => {
                 let mut request = settings.into_request("").await?;
                 request.name = Some(name);
                 request.web_url.get_or_insert_with(|| client.context.url.clone());
-                (client.post(&providers, Some(to_json(&request)?)).await?, true)
+                (client.call(ProviderCreate { t }, &request).await?, true)
             }
             Self::Update { target, settings, .. } => {
-                let found = find_exact(&mut client, &NOUN, &base, &target.target).await?;
-                let request = settings.into_request(&text(&found, "issuer")).await?;
+                let found = Provider::find_exact(client, t, &target.target).await?;
+                let request = settings.into_request(&found.issuer).await?;
                 if request == ProviderRequest::default() {
                     return Err(Failure::usage("specify a setting to change")
                         .hint("`cvlanctl provider update --help` lists them"));
                 }
-                let path = format!("{providers}/{}", segment(&text(&found, "id"))?);
-                (client.patch(&path, to_json(&request)?).await?, request.web_url.is_some())
+                let updated =
+                    client.call(ProviderUpdate { t, provider: &found.id }, &request).await?;
+                (updated, request.web_url.is_some())
             }
-            Self::List { .. } => {
-                return NOUN.list(global, client.list(&providers, LIST_MAX).await?, &none);
-            }
+            Self::List { .. } => return Provider::print_all(client, global, t).await,
             Self::Show { target, .. } => {
-                let found = find(&mut client, &NOUN, &base, &target.target).await?;
-                return NOUN.print_details(global, &found, &none);
+                return Provider::print_one(client, global, t, &target).await;
             }
-            Self::Delete { delete: DeleteArgs { target, yes }, .. } => {
-                let found = find_for_delete(&mut client, &NOUN, &base, &target, yes).await?;
-                let name = NOUN.name_of(&found);
-                confirm(&format!("delete provider {name}"), yes)?;
-                client.delete(&format!("{providers}/{}", segment(&text(&found, "id"))?)).await?;
-                print_message(&format!("deleted provider {name}"));
-                return Ok(());
+            Self::Delete { delete, .. } => {
+                let found = Provider::find_for_delete(client, t, &delete).await?;
+                let subject = format!("provider {}", found.name);
+                return found.delete::<ProviderDelete>(client, t, &subject, delete.yes).await;
             }
         };
-        NOUN.row(global, &provider, &none)?;
+        NOUN.row(global, &provider)?;
         if has_new_uri {
-            let uri = text(&provider, "redirectUri");
+            let uri = &provider.redirect_uri;
             print_message(&format!("Register this redirect URI at the provider: {uri}"));
             print_message("Then log in to the web UI: only a login checks these settings.");
             let host = uri.trim_start_matches("https://");
@@ -277,7 +263,7 @@ impl Verb {
                 print_message(&format!(
                     "warning: only a browser on the controller reaches this URI; set the address that \
                      users open with `cvlanctl provider update {} --web-url URL`",
-                    NOUN.name_of(&provider)
+                    provider.name
                 ));
             }
         }

@@ -9,6 +9,7 @@ use crate::output::print::{Format, is_interactive, print_message, sanitize};
 use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::settings::ResourceKind;
+use cvlan_operations::ChangeRevert;
 use cvlan_proto::{Timestamp, v1};
 
 /// The resource types that are followed by a name.
@@ -70,12 +71,12 @@ pub struct Revert {
 impl Revert {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut request = self.request()?;
-        let mut client = Client::open(global)?;
-        let path = format!("{}/revert", client.tenant_path(global).await?);
-        let mut plan = send(&mut client, &path, &request).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
+        let mut plan = client.call(ChangeRevert { t }, &request).await?.message;
         if ask_to_keep_restrictions(&plan, !self.yes && !self.dry_run)? {
             request.keep_restrictions = Some(true);
-            plan = send(&mut client, &path, &request).await?;
+            plan = client.call(ChangeRevert { t }, &request).await?.message;
         }
         let applies = !plan.changes.is_empty() && !self.dry_run && (self.yes || is_interactive());
         // A script gets one document: the result, or the plan if nothing is applied.
@@ -100,7 +101,7 @@ impl Revert {
             to: plan.to.map(|moment| moment.seq.to_string()).unwrap_or_default(),
             ..request
         };
-        let result = send(&mut client, &path, &request).await?;
+        let result = client.call(ChangeRevert { t }, &request).await?.message;
         let number = result.first_seq;
         if prints_result {
             // A response that is replayed after a retry has no notes.
@@ -166,16 +167,6 @@ impl Revert {
             false => failure,
         })
     }
-}
-
-async fn send(
-    client: &mut Client,
-    path: &str,
-    request: &v1::RevertRequest,
-) -> Result<v1::ChangePlan, Failure> {
-    let invalid = |error: serde_json::Error| Failure::new("json", error.to_string());
-    let response = client.post(path, Some(serde_json::to_value(request).map_err(invalid)?)).await?;
-    serde_json::from_value(response).map_err(invalid)
 }
 
 /// Names the change or the moment, so that a mistyped number is noticed.

@@ -1,18 +1,22 @@
 //! `cvlanctl route …`: manages subnet routes and exit nodes.
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, encoded, segment};
-use crate::api::target::{find, find_exact, grant_target};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
+use crate::api::resource::{Resource, resource};
 use crate::commands::consequences::Consequences;
+use crate::commands::cvlan;
 use crate::commands::node::device_config::warn_after_route_change;
+use crate::commands::node::selection::grant_target;
 use crate::commands::tenant::Filter;
-use crate::commands::{cvlan, node};
 use crate::complete::{cvlans, nodes, targets};
 use crate::failure::Failure;
-use crate::output::print::{Column, Names, Noun, print_message, text, time, with_fault};
-use crate::output::prompt::confirm;
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{print_message, with_fault};
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value, json};
+use cvlan_operations::{RouteConsequenceList, RouteCreate, RouteDelete, RouteList, RouteUpdate};
+use cvlan_proto::v1::{Node, Route, RouteCreateRequest, RouteUpdateRequest};
 use std::collections::BTreeSet;
 
 /// Route subcommands.
@@ -132,94 +136,92 @@ pub struct RouteOptions {
 }
 
 impl RouteOptions {
-    /// Converts the options to request fields.
-    fn fields(self) -> Map<String, Value> {
-        let masquerade = self.masquerade.map(|masquerade| ("masquerade", masquerade.into()));
-        let inbound = self.inbound.map(|inbound| ("inbound", inbound.into()));
-        let description = self.description.map(|text| ("description", text.into()));
-        let prefix = self.published.map(|prefix| ("prefix", prefix.into()));
-        let given = masquerade.into_iter().chain(prefix).chain(inbound).chain(description);
-        given.map(|(name, value)| (name.to_owned(), value)).collect()
+    fn create_request(self, subnet: String, via: String) -> RouteCreateRequest {
+        let Self { published, masquerade, inbound, description } = self;
+        let local_prefix = published.is_some().then(|| subnet.clone());
+        let prefix = published.unwrap_or(subnet);
+        let description = description.unwrap_or_default();
+        RouteCreateRequest { prefix, via, masquerade, description, inbound, local_prefix }
+    }
+
+    fn update_request(self) -> RouteUpdateRequest {
+        let Self { published: prefix, masquerade, inbound, description } = self;
+        RouteUpdateRequest { prefix, masquerade, inbound, description, ..Default::default() }
     }
 }
 
 /// Table layout of routes.
-pub const NOUN: Noun = Noun {
-    name: "route",
-    path: "routes",
-    key: "prefix",
-    columns: &[
-        Column { name: "prefix", wide: false, value: |i, _| text(i, "prefix") },
-        Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "via", wide: false, value: |i, _| router_text(i) },
-        Column {
-            name: "state",
-            wide: false,
-            value: |i, _| with_fault(&text(i, "state"), fault(i)),
-        },
-        Column { name: "masquerade", wide: false, value: |i, _| text(i, "masquerade") },
-        Column { name: "description", wide: false, value: |i, _| text(i, "description") },
-        Column { name: "fault", wide: true, value: |i, _| text(fault(i), "detail") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "inbound", wide: true, value: |i, _| text(i, "inbound") },
-    ],
+pub const NOUN: Noun<Route> = Noun {
+    plural: "routes",
+    key: |route| route.prefix.clone(),
+    columns: columns! { |route|
+        "prefix": route.prefix,
+        "cvlan": route.cvlan,
+        "via": router_text(route),
+        "state": with_fault(&route.state, route.fault.as_ref()),
+        "masquerade": route.masquerade,
+        "description": route.description,
+        "fault" wide: fault_detail(route),
+        "created" wide: route.created_at,
+        "updated" wide: route.updated_at,
+        "revision" wide: route.revision,
+        "id" wide: route.id,
+        "inbound" wide: route.inbound,
+    },
 };
 
+resource!(Route, "route", RouteList, RouteGet);
+
 /// The router, with the subnet that it translates to.
-fn router_text(route: &Value) -> String {
-    match text(route, "localPrefix").as_str() {
-        "" => text(route, "via"),
-        local => format!("{} ({local})", text(route, "via")),
+fn router_text(route: &Route) -> String {
+    match route.local_prefix() {
+        "" => route.via.clone(),
+        local => format!("{} ({local})", route.via),
     }
 }
 
-fn print_hint(route: &Value) {
-    let hint = text(route, "hint");
+fn print_hint(route: &Route) {
+    let hint = route.hint();
     if !hint.is_empty() {
         print_message(&format!("hint: {hint}"));
     }
 }
 
 /// An exit node usually has a default route for each IP family.
-async fn warn_of_other_default_route(client: &mut Client, tenant_path: &str, deleted: &Value) {
-    let target = match text(deleted, "prefix").as_str() {
+async fn warn_of_other_default_route(client: &mut Client, t: &str, deleted: &Route) {
+    let target = match deleted.prefix.as_str() {
         "0.0.0.0/0" => "::/0",
         "::/0" => "0.0.0.0/0",
         _ => return,
     };
-    let other = RouteSelector { target: target.to_owned(), via: Some(text(deleted, "viaId")) };
-    if other.find(client, tenant_path).await.is_ok() {
-        let via = text(deleted, "via");
+    let other = RouteSelector { target: target.to_owned(), via: Some(deleted.via_id.clone()) };
+    if other.find(client, t).await.is_ok() {
+        let via = &deleted.via;
         print_message(&format!(
             "note: {via} still has a route to {target}; to delete it: cvlanctl route delete {target} --via {via}"
         ));
     }
 }
 
-fn fault(route: &Value) -> &Value {
-    route.get("fault").unwrap_or(&Value::Null)
+fn fault_detail(route: &Route) -> &str {
+    route.fault.as_ref().map_or("", |fault| &fault.detail)
 }
 
 impl RouteSelector {
-    async fn find(self, client: &mut Client, tenant_path: &str) -> Result<Value, Failure> {
+    async fn find(self, client: &mut Client, t: &str) -> Result<Parsed<Route>, Failure> {
         let Some(via) = self.via else {
-            let found = find_exact(client, &NOUN, tenant_path, &self.target).await;
+            let found = Route::find_exact(client, t, &self.target).await;
             return found.map_err(|failure| match failure.code.as_str() {
                 "name_ambiguous" => failure.hint("also specify its machine: --via NODE"),
                 _ => failure,
             });
         };
-        let machine = find(client, &node::NOUN, tenant_path, &via).await?;
-        let path = format!("{tenant_path}/routes?q={}", encoded(&self.target));
-        let mut routes = client.list(&path, LIST_MAX).await?;
+        let machine = Node::find(client, t, &via).await?;
+        let mut routes = client.list(RouteList { t }.query("q", &*self.target), LIST_MAX).await?;
         routes.retain(|route| {
-            let is_named = ["prefix", "localPrefix", "id"]
-                .map(|field| text(route, field))
-                .contains(&self.target);
-            is_named && text(route, "viaId") == text(&machine, "id")
+            let is_named =
+                [&route.prefix, route.local_prefix(), &route.id].contains(&&*self.target);
+            is_named && route.via_id == machine.id
         });
         routes.pop().ok_or_else(|| {
             let detail = format!("route to {} via {via} not found", self.target);
@@ -232,81 +234,80 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         match self {
             Self::Add { prefix, via, how } => {
-                let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
-                let mut body = how.fields();
-                let field = if body.contains_key("prefix") { "localPrefix" } else { "prefix" };
-                body.insert(field.to_owned(), prefix.into());
-                body.insert("via".to_owned(), grant_target(&machine, &via).into());
-                let path = format!("{tenant_path}/routes");
-                let route = client.post(&path, Some(Value::Object(body))).await?;
-                let detail = text(fault(&route), "detail");
+                let machine = Node::find_exact(client, t, &via).await?;
+                let request = how.create_request(prefix, grant_target(&machine, &via));
+                let route = client.call(RouteCreate { t }, &request).await?;
+                let detail = fault_detail(&route);
                 if !detail.is_empty() {
                     print_message(&format!(
                         "warning: this machine cannot forward packets to the subnet: {detail}"
                     ));
                 }
-                warn_after_route_change(&mut client, &tenant_path, &route).await;
+                warn_after_route_change(client, t, &route).await;
                 print_hint(&route);
-                NOUN.row(global, &route, &none)
+                NOUN.row(global, &route)
             }
             Self::List { filter, cvlan } => {
-                let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
-                let query = filter.query(&[("cvlan", cvlan.as_deref())]);
-                let routes =
-                    client.list(&format!("{tenant_path}/routes{query}"), filter.limit).await?;
+                let cvlan = cvlan::id(client, t, cvlan).await?;
+                let list = filter.apply(RouteList { t }).query("cvlan", cvlan.as_deref());
+                let routes = client.list(list, filter.limit).await?;
                 let mut shown = BTreeSet::new();
-                routes.iter().filter(|it| shown.insert(text(it, "hint"))).for_each(print_hint);
-                NOUN.list(global, routes, &none)
+                routes.iter().filter(|it| shown.insert(it.hint())).for_each(|it| print_hint(it));
+                NOUN.list(global, routes)
             }
             Self::Get(which) => {
-                let route = which.find(&mut client, &tenant_path).await?;
+                let route = which.find(client, t).await?;
                 print_hint(&route);
-                NOUN.print_details(global, &route, &none)
+                NOUN.print_details(global, &route)
             }
             Self::Update { which, new_via, how } => {
-                let path = path(&tenant_path, &which.find(&mut client, &tenant_path).await?)?;
-                let mut body = how.fields();
+                let route = which.find(client, t).await?;
+                let mut request = how.update_request();
                 if let Some(via) = new_via {
-                    let machine = find_exact(&mut client, &node::NOUN, &tenant_path, &via).await?;
-                    body.insert("via".to_owned(), grant_target(&machine, &via).into());
+                    let machine = Node::find_exact(client, t, &via).await?;
+                    request.via = Some(grant_target(&machine, &via));
                 }
-                let route = client.patch(&path, json!(body)).await?;
-                if body.contains_key("prefix") {
-                    warn_after_route_change(&mut client, &tenant_path, &route).await;
-                }
-                print_hint(&route);
-                NOUN.row(global, &route, &none)
+                update(client, global, t, &route.id, request).await
             }
             Self::Approve { prefix, via, published } => {
-                let which = RouteSelector { target: prefix, via: Some(via) };
-                let path = path(&tenant_path, &which.find(&mut client, &tenant_path).await?)?;
-                let body = match published {
-                    Some(prefix) => json!({"approved": true, "prefix": prefix}),
-                    None => json!({"approved": true}),
+                let route =
+                    RouteSelector { target: prefix, via: Some(via) }.find(client, t).await?;
+                let request = RouteUpdateRequest {
+                    approved: Some(true),
+                    prefix: published,
+                    ..Default::default()
                 };
-                let route = client.patch(&path, body).await?;
-                warn_after_route_change(&mut client, &tenant_path, &route).await;
-                print_hint(&route);
-                NOUN.row(global, &route, &none)
+                update(client, global, t, &route.id, request).await
             }
             Self::Delete { which, yes } => {
-                let route = which.find(&mut client, &tenant_path).await?;
-                let name = format!("{} via {}", text(&route, "prefix"), text(&route, "via"));
-                Consequences::of(&mut client, &path(&tenant_path, &route)?).await?.warn();
-                confirm(&format!("delete the route to {name}"), yes)?;
-                client.delete(&path(&tenant_path, &route)?).await?;
-                print_message(&format!("deleted the route to {name}"));
-                warn_of_other_default_route(&mut client, &tenant_path, &route).await;
+                let route = which.find(client, t).await?;
+                Consequences::of(client, RouteConsequenceList { t, route: &route.id })
+                    .await?
+                    .warn();
+                let subject = format!("the route to {} via {}", route.prefix, route.via);
+                route.delete::<RouteDelete>(client, t, &subject, yes).await?;
+                warn_of_other_default_route(client, t, &route).await;
                 Ok(())
             }
         }
     }
 }
 
-fn path(tenant_path: &str, route: &Value) -> Result<String, Failure> {
-    Ok(format!("{tenant_path}/routes/{}", segment(&text(route, "id"))?))
+async fn update(
+    client: &mut Client,
+    global: &Global,
+    t: &str,
+    route: &str,
+    request: RouteUpdateRequest,
+) -> Result<(), Failure> {
+    let route = client.call(RouteUpdate { t, route }, &request).await?;
+    if request.prefix.is_some() || request.approved() {
+        warn_after_route_change(client, t, &route).await;
+    }
+    print_hint(&route);
+    NOUN.row(global, &route)
 }

@@ -1,21 +1,22 @@
 //! `cvlanctl site …`: manages site-to-site IPsec tunnels.
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{DeleteArgs, Target, find, find_for_delete, find_only};
+use crate::api::client::Client;
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
 use crate::complete::cvlans;
 use crate::failure::Failure;
 use crate::file::io;
-use crate::output::print::{
-    Column, Format, Names, Noun, document, lines, print_message, text, time,
-};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, lines, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use cvlan_core::Rejection;
 use cvlan_core::site::secret_check;
-use serde_json::{Value, json};
+use cvlan_operations::{SiteCreate, SiteDelete};
+use cvlan_proto::v1::{Site, SiteCreateRequest};
 use std::path::{Path, PathBuf};
 
 /// The controller's placeholder for the pre-shared key.
@@ -77,26 +78,27 @@ pub struct SecretFile {
 }
 
 /// Table layout of sites.
-pub const NOUN: Noun = Noun {
-    name: "site",
-    path: "sites",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "network", wide: false, value: |i, _| text(i, "network") },
-        Column { name: "remote", wide: false, value: |i, _| text(i, "remote") },
-        Column { name: "state", wide: false, value: |i, _| text(i, "state") },
-        Column { name: "since", wide: false, value: |i, _| time(i, "changedAt") },
-        Column { name: "gateway", wide: true, value: |i, _| text(i, "gateway") },
-        Column { name: "gateway-network", wide: true, value: |i, _| text(i, "gatewayNetwork") },
-        Column { name: "identity", wide: true, value: |i, _| text(i, "identity") },
-        Column { name: "gateway-identity", wide: true, value: |i, _| text(i, "gatewayIdentity") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+pub const NOUN: Noun<Site> = Noun {
+    plural: "sites",
+    key: |site| site.name.clone(),
+    columns: columns! { |site|
+        "name": site.name,
+        "cvlan": site.cvlan,
+        "network": site.network,
+        "remote": site.remote,
+        "state": site.state,
+        "since": site.changed_at,
+        "gateway" wide: site.gateway,
+        "gateway-network" wide: site.gateway_network,
+        "identity" wide: site.identity,
+        "gateway-identity" wide: site.gateway_identity,
+        "created" wide: site.created_at,
+        "revision" wide: site.revision,
+        "id" wide: site.id,
+    },
 };
+
+resource!(Site, "site", SiteList, SiteGet);
 
 /// Reads the secret verbatim from a file, except for trailing newlines.
 fn read_secret(path: &Path) -> Result<String, Failure> {
@@ -120,9 +122,8 @@ fn generate_secret() -> Result<String, Failure> {
 }
 
 /// Returns the router's strongSwan configuration with the secret filled in.
-fn settings(site: &Value, secret: &str) -> String {
-    let settings =
-        text(site, if site.get("swanctlConf").is_some() { "swanctlConf" } else { "strongswan" });
+fn settings(site: &Site, secret: &str) -> String {
+    let settings = site.swanctl_conf.as_ref().unwrap_or(&site.strongswan);
     settings.trim_end().replace(&format!("\"{SECRET}\""), &format!("\"{secret}\""))
 }
 
@@ -130,21 +131,14 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         match self {
-            Self::Add(add) => add.run(client, global, &tenant_path).await,
-            Self::List => {
-                let items = client.list(&format!("{tenant_path}/sites"), LIST_MAX).await?;
-                NOUN.list(global, items, &none)
-            }
-            Self::Get(Target { target }) => NOUN.print_details(
-                global,
-                &find(&mut client, &NOUN, &tenant_path, &target).await?,
-                &none,
-            ),
+            Self::Add(add) => add.run(client, global, t).await,
+            Self::List => Site::print_all(client, global, t).await,
+            Self::Get(target) => Site::print_one(client, global, t, &target).await,
             Self::Config { target, secret } => {
-                let site = find(&mut client, &NOUN, &tenant_path, &target.target).await?;
+                let site = Site::find(client, t, &target.target).await?;
                 let secret = secret.secret_file.as_deref().map(read_secret).transpose()?;
                 if secret.is_none() {
                     print_message(&format!(
@@ -153,19 +147,14 @@ impl Verb {
                 }
                 lines([settings(&site, secret.as_deref().unwrap_or(SECRET))])
             }
-            Self::Delete(DeleteArgs { target, yes }) => {
-                let site = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await?;
-                let name = NOUN.name_of(&site);
-                let dependents = format!("with the route to {}", text(&site, "network"));
-                let gateway =
-                    format!("{tenant_path}/cvlans/{}/gateway", segment(&text(&site, "cvlanId"))?);
-                Consequences::warn_of_offline_vpps(&mut client, &gateway).await;
-                confirm(&format!("delete site {name}, {dependents}"), yes)?;
-                client
-                    .delete(&format!("{tenant_path}/sites/{}", segment(&text(&site, "id"))?))
-                    .await?;
+            Self::Delete(args) => {
+                let site = Site::find_for_delete(client, t, &args).await?;
+                let subject = format!("site {}, with the route to {}", site.name, site.network);
+                Consequences::warn_of_offline_vpps(client, t, &site.cvlan_id).await;
+                confirm(&format!("delete {subject}"), args.yes)?;
+                client.fetch(SiteDelete { t, site: &site.id }).await?;
                 print_message(&format!(
-                    "deleted site {name}, {dependents}; you can remove the tunnel from its router"
+                    "deleted {subject}; you can remove the tunnel from its router"
                 ));
                 Ok(())
             }
@@ -174,20 +163,8 @@ impl Verb {
 }
 
 impl Add {
-    async fn run(
-        self,
-        mut client: Client,
-        global: &Global,
-        tenant_path: &str,
-    ) -> Result<(), Failure> {
-        let cvlan = match self.cvlan {
-            Some(cvlan) => cvlan,
-            None => {
-                let only =
-                    find_only(&mut client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?;
-                cvlan::NOUN.name_of(&only)
-            }
-        };
+    async fn run(self, client: &mut Client, global: &Global, t: &str) -> Result<(), Failure> {
+        let cvlan = cvlan::name_or_only(client, t, self.cvlan).await?;
         let secret = match &self.secret.secret_file {
             Some(path) => read_secret(path)?,
             None if global.output == Format::Name => {
@@ -196,28 +173,22 @@ impl Add {
             }
             None => generate_secret()?,
         };
-        let body = json!({
-            "name": self.name,
-            "cvlan": cvlan,
-            "remote": self.remote,
-            "network": self.network.join(","),
-            "secret": secret,
-        });
-        let mut site = client.post(&format!("{tenant_path}/sites"), Some(body)).await?;
+        let network = self.network.join(",");
+        let request =
+            SiteCreateRequest { name: self.name, cvlan, remote: self.remote, network, secret };
+        let mut site = client.call(SiteCreate { t }, &request).await?;
         match global.output {
-            Format::Name => lines([text(&site, "name")]),
+            Format::Name => lines([site.message.name]),
             Format::Json | Format::Yaml => {
-                if let Value::Object(fields) = &mut site {
-                    fields.insert("secret".to_owned(), secret.into());
-                }
-                document(global.output, &site)
+                site.insert_json("secret", request.secret);
+                document(global.output, &site.json)
             }
             Format::Table | Format::Wide => {
-                lines([settings(&site, &secret)])?;
+                lines([settings(&site, &request.secret)])?;
                 print_message(&format!(
                     "\nSave this in /etc/swanctl/conf.d on the router of {}, then run `swanctl \
                      --load-all`.\nThe secret is shown only once.",
-                    self.name
+                    request.name
                 ));
                 Ok(())
             }
@@ -247,7 +218,8 @@ mod tests {
 
     #[test]
     fn only_the_secret_placeholder_is_replaced() {
-        let site = json!({"strongswan": "# SECRET\n  secret = \"SECRET\"\n"});
+        let site =
+            Site { strongswan: "# SECRET\n  secret = \"SECRET\"\n".into(), ..Site::default() };
         assert_eq!(settings(&site, "s3cret"), "# SECRET\n  secret = \"s3cret\"");
         let (one, other) = (generate_secret().unwrap(), generate_secret().unwrap());
         assert!(one != other && secret_check(&one).is_ok(), "{one}");

@@ -2,24 +2,19 @@
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::api::parsed::Parsed;
 use crate::failure::Failure;
 use crate::file::io;
-use crate::output::print::{lines, print_message, text};
+use crate::output::print::{lines, print_message};
 use clap::Args;
 use cvlan_core::version;
 use cvlan_link::support_bundle::{PRIVACY_NOTICE, SupportBundle};
+use cvlan_operations::{
+    CheckpointList, ClusterGet, LogStatsGet, MemberList, SupportFilesGet, VrouterList,
+};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-
-/// File names and API paths of the cluster status that the bundle includes.
-const API_FILES: [(&str, &str); 5] = [
-    ("cluster.json", "/cluster"),
-    ("members.json", "/cluster/members"),
-    ("log.json", "/log/stats"),
-    ("checkpoints.json", "/log/checkpoints"),
-    ("vrouters.json", "/vrouters"),
-];
 
 /// The data directory of a local controller.
 const DATA_DIR: &str = "/var/lib/cvlan-api";
@@ -85,13 +80,14 @@ async fn add_cluster_diagnostics(
     global: &Global,
 ) -> Result<(), Failure> {
     let mut client = Client::open(global)?;
-    let members = client.get("/cluster/members").await?;
-    for (name, path) in API_FILES {
-        // A failed request is useful diagnostic information too.
-        let response = client.get(path).await;
-        bundle.add(name, &response.map_or_else(|failure| format!("{failure}\n"), pretty));
-    }
-    let files = client.get("/cluster/support").await;
+    let members = client.fetch(MemberList).await?;
+    add_response(bundle, "cluster.json", client.fetch(ClusterGet).await);
+    add_response(bundle, "members.json", client.fetch(MemberList).await);
+    add_response(bundle, "log.json", client.fetch(LogStatsGet).await);
+    add_response(bundle, "checkpoints.json", client.fetch(CheckpointList).await);
+    add_response(bundle, "vrouters.json", client.fetch(VrouterList).await);
+
+    let files = client.fetch(SupportFilesGet).await.map(|files| files.json);
     let files = files.unwrap_or_else(|failure| {
         print_message(&format!("warning: the controllers' own files are missing: {failure}"));
         Value::Null
@@ -103,17 +99,18 @@ async fn add_cluster_diagnostics(
                 .add(&format!("{}/{}", safe_file_name(controller), safe_file_name(name)), content);
         }
     }
-    let members = members.get("items").and_then(Value::as_array).into_iter().flatten();
-    for name in members.filter(|m| m["voter"] == true).map(|member| text(member, "name")) {
-        if !files.is_null() && files.get(&name).is_none() {
+    for name in members.items.iter().filter(|it| it.voter).map(|it| &it.name) {
+        if !files.is_null() && files.get(name).is_none() {
             print_message(&format!("warning: {name} is not responding; its files are missing"));
         }
     }
     Ok(())
 }
 
-fn pretty(response: Value) -> String {
-    format!("{response:#}\n")
+/// A failed request is useful diagnostic information too.
+fn add_response<M>(bundle: &mut SupportBundle, name: &str, response: Result<Parsed<M>, Failure>) {
+    let text = response.map_or_else(|failure| failure.to_string(), |it| format!("{:#}", it.json));
+    bundle.add(name, &format!("{text}\n"));
 }
 
 /// Sanitises a name from the controller for use in the archive, to prevent path traversal.

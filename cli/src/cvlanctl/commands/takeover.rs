@@ -15,8 +15,10 @@ use clap::Args;
 use cvlan_core::change::takeover::{ADDED, DELETED_HERE, SKIPPED, report_item};
 use cvlan_core::name::plural;
 use cvlan_core::node::app_range::{IPV4_RANGE, IPV6_RANGE};
+use cvlan_operations::NetworkTakeOver;
 use cvlan_proto::v1;
 use ipnet::IpNet;
+use serde_json::json;
 use std::path::{Path, PathBuf};
 
 /// What Headscale enforces without a policy.
@@ -64,10 +66,6 @@ fn in_file(path: &Path) -> impl Fn(String) -> Failure + '_ {
     move |error| Failure::usage(sanitize(&format!("{}: {error}", path.display())))
 }
 
-fn invalid_json(error: serde_json::Error) -> Failure {
-    Failure::new("json", error.to_string())
-}
-
 /// In a container, Headscale has other paths than its host.
 fn with_flag(flag: &str) -> impl Fn(Failure) -> Failure + '_ {
     move |failure| failure.hint(format!("{flag} FILE reads another file"))
@@ -83,14 +81,11 @@ impl Prepared {
     async fn send(
         &self,
         client: &mut Client,
-        path: &str,
+        t: &str,
         dry_run: bool,
     ) -> Result<v1::TakeoverReport, Failure> {
         let request = v1::TakeoverRequest { dry_run, ..self.request.clone() };
-        let response =
-            client.post(path, Some(serde_json::to_value(request).map_err(invalid_json)?)).await?;
-        let mut report: v1::TakeoverReport =
-            serde_json::from_value(response).map_err(invalid_json)?;
+        let mut report = client.call(NetworkTakeOver { t }, &request).await?.message;
         report.items.extend(self.report.iter().cloned());
         report.items.sort_by_key(|item| item.action == SKIPPED);
         Ok(report)
@@ -106,10 +101,10 @@ impl Takeover {
             )
         })?;
         let prepared = self.prepare(&config)?;
-        let mut client = Client::open(global)?;
-        let path = format!("{}/takeover", client.tenant_path(global).await?);
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
 
-        let mut report = prepared.send(&mut client, &path, self.dry_run || !self.yes).await?;
+        let mut report = prepared.send(client, t, self.dry_run || !self.yes).await?;
         print_report(global, &report)?;
         advise(&report);
         if self.dry_run {
@@ -118,7 +113,7 @@ impl Takeover {
         }
         if !self.yes {
             confirm(&format!("Import {}", summary(&report)), false)?;
-            report = prepared.send(&mut client, &path, false).await?;
+            report = prepared.send(client, t, false).await?;
         }
 
         let url = config
@@ -142,8 +137,8 @@ impl Takeover {
         network.cvlan.clone_from(&self.name);
         network.ipv4_cidr = config.text("prefixes.v4").map_err(&in_config)?.to_owned();
         network.ipv6_cidr = config.text("prefixes.v6").map_err(&in_config)?.to_owned();
-        network.policy =
-            serde_json::from_value(policy_file("", &policy, &[]).body).map_err(invalid_json)?;
+        network.policy = serde_json::from_value(policy_file("", &policy, &[]).body)
+            .map_err(|error| Failure::new("json", error.to_string()))?;
         warn_of_custom_ranges(&network);
         // Headscale keeps the addresses of a range that was switched off.
         if network.ipv6_cidr.is_empty() {
@@ -257,7 +252,7 @@ fn summary(report: &v1::TakeoverReport) -> String {
 
 fn print_report(global: &Global, report: &v1::TakeoverReport) -> Result<(), Failure> {
     if matches!(global.output, Format::Json | Format::Yaml) {
-        return document(global.output, &serde_json::to_value(report).map_err(invalid_json)?);
+        return document(global.output, &json!(report));
     }
     let headers = ["ACTION", "KIND", "NAME", "DETAIL"].map(str::to_owned);
     let rows = report

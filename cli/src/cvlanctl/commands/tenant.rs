@@ -1,15 +1,19 @@
 //! `cvlanctl tenant …`
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete, find_only};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::path::{Query, WithParameter, segment};
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
 use crate::failure::Failure;
-use crate::output::print::{Column, Names, Noun, number, print_message, text, time};
-use crate::output::prompt::confirm;
+use crate::output::noun::{Noun, columns};
 use clap::Subcommand;
 use clap::builder::RangedU64ValueParser;
-use serde_json::json;
+use cvlan_operations::{
+    Operation, TenantConsequenceList, TenantCreate, TenantDelete, TenantList, TenantUpdate,
+};
+use cvlan_proto::v1::{Tenant, TenantCreateRequest, TenantUpdateRequest};
 
 #[derive(Subcommand)]
 pub enum Verb {
@@ -52,14 +56,9 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Builds the query string, including the resource-specific parameters in `more`.
-    pub fn query(&self, more: &[(&str, Option<&str>)]) -> String {
-        let own = [("q", self.q.as_deref()), ("sort", self.sort.as_deref())];
-        let set = own.iter().chain(more).filter_map(|(name, value)| Some((name, (*value)?)));
-        let pairs: Vec<_> = set
-            .map(|(name, value)| format!("{name}={}", crate::api::client::encoded(value)))
-            .collect();
-        if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
+    /// Adds `q` and `sort` to a list.
+    pub fn apply<O: Operation>(&self, list: O) -> WithParameter<WithParameter<O>> {
+        list.query("q", self.q.as_deref()).query("sort", self.sort.as_deref())
     }
 }
 
@@ -69,39 +68,44 @@ pub fn limit_range() -> RangedU64ValueParser<usize> {
 }
 
 /// Table columns of a tenant.
-pub const NOUN: Noun = Noun {
-    name: "tenant",
-    path: "tenants",
-    key: "slug",
-    columns: &[
-        Column { name: "slug", wide: false, value: |i, _| text(i, "slug") },
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "cvlans", wide: false, value: |i, _| number(i, "cvlanCount").to_string() },
-        Column { name: "nodes", wide: false, value: |i, _| number(i, "nodeCount").to_string() },
-        Column { name: "created", wide: false, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+pub const NOUN: Noun<Tenant> = Noun {
+    plural: "tenants",
+    key: |tenant| tenant.slug.clone(),
+    columns: columns! { |tenant|
+        "slug": tenant.slug,
+        "name": tenant.name,
+        "cvlans": tenant.cvlan_count,
+        "nodes": tenant.node_count,
+        "created": tenant.created_at,
+        "updated" wide: tenant.updated_at,
+        "revision" wide: tenant.revision,
+        "id" wide: tenant.id,
+    },
 };
 
-// Defined here because `api/client.rs` is independent of resource types.
+resource!(Tenant, "tenant", TenantList, TenantGet);
+
+// Defined here because `api/client` is independent of resource types.
 impl Client {
-    /// Returns the API path of the selected tenant, or of the only tenant if none is selected.
-    pub async fn tenant_path(&mut self, global: &Global) -> Result<String, Failure> {
+    /// Returns the selected tenant, or the only tenant if none is selected.
+    pub async fn select_tenant(&mut self, global: &Global) -> Result<String, Failure> {
         if self.tenant(global).is_empty() {
-            let found = find_only(self, &NOUN, "", "-t TENANT").await.map_err(|failure| {
-                match failure.hint.as_str() {
+            let found =
+                Tenant::find_only(self, None, "-t TENANT").await.map_err(
+                    |failure| {
+                        match failure.hint.as_str() {
                     "" if failure.code == "usage" => failure.hint(
                         "set a default with `cvlanctl context tenant TENANT`, or with CVLAN_TENANT",
                     ),
                     _ => failure,
                 }
-            })?;
+                    },
+                )?;
             // Applies to this command only; the context is not changed.
-            self.context.tenant = text(&found, "slug");
+            self.context.tenant = found.message.slug;
         }
-        Ok(format!("/tenants/{}", segment(self.tenant(global))?))
+        let tenant = self.tenant(global);
+        segment(tenant).map(|_| tenant.to_owned())
     }
 
     /// Returns the tenant from -t, or else from the context; empty if there is none.
@@ -114,38 +118,26 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
+        let client = &mut Client::open(global)?;
         match self {
             Self::Create { slug, display_name } => {
-                let name = display_name.unwrap_or_default();
-                let item =
-                    client.post("/tenants", Some(json!({"slug": slug, "name": name}))).await?;
-                NOUN.row(global, &item, &none)
+                let request = TenantCreateRequest { slug, name: display_name.unwrap_or_default() };
+                NOUN.row(global, &client.call(TenantCreate, &request).await?)
             }
             Self::List(filter) => {
-                let items =
-                    client.list(&format!("/tenants{}", filter.query(&[])), filter.limit).await?;
-                NOUN.list(global, items, &none)
+                NOUN.list(global, client.list(filter.apply(TenantList), filter.limit).await?)
             }
-            Self::Get(Target { target }) => {
-                NOUN.print_details(global, &find(&mut client, &NOUN, "", &target).await?, &none)
-            }
+            Self::Get(target) => Tenant::print_one(client, global, None, &target).await,
             Self::Rename { target, display_name } => {
-                let id = text(&find_exact(&mut client, &NOUN, "", &target.target).await?, "id");
-                let item = client
-                    .patch(&format!("/tenants/{}", segment(&id)?), json!({"name": display_name}))
-                    .await?;
-                NOUN.row(global, &item, &none)
+                let t = &Tenant::find_exact(client, None, &target.target).await?.id;
+                let request = TenantUpdateRequest { name: Some(display_name) };
+                NOUN.row(global, &client.call(TenantUpdate { t }, &request).await?)
             }
-            Self::Delete(DeleteArgs { target, yes }) => {
-                let item = find_for_delete(&mut client, &NOUN, "", &target, yes).await?;
-                let slug = NOUN.name_of(&item);
-                let path = format!("/tenants/{}", segment(&text(&item, "id"))?);
-                Consequences::of(&mut client, &path).await?.warn();
-                confirm(&format!("delete tenant {slug}"), yes)?;
-                client.delete(&path).await?;
-                print_message(&format!("deleted tenant {slug}"));
-                Ok(())
+            Self::Delete(args) => {
+                let tenant = Tenant::find_for_delete(client, None, &args).await?;
+                Consequences::of(client, TenantConsequenceList { t: &tenant.id }).await?.warn();
+                let subject = format!("tenant {}", tenant.slug);
+                tenant.delete::<TenantDelete>(client, None, &subject, args.yes).await
             }
         }
     }

@@ -1,18 +1,21 @@
 //! `cvlanctl totp …`: the second factor of local users.
 
 use crate::Global;
-use crate::api::client::{Client, segment};
-use crate::api::target::{Target, find_exact};
-use crate::commands::change_plan::to_json;
-use crate::commands::rollout::decode;
-use crate::commands::user::{self, Role, UserScope};
+use crate::api::client::Client;
+use crate::api::parsed::Parsed;
+use crate::api::resource::Resource;
+use crate::api::target::Target;
+use crate::commands::user::{Role, UserScope};
 use crate::failure::Failure;
-use crate::output::print::{Format, document, lines, print_details, print_message, text};
+use crate::output::print::{Format, document, lines, print_details, print_message};
 use crate::output::prompt;
 use crate::output::qr::ConfigQrCode;
 use clap::{Args, Subcommand};
+use cvlan_operations::{
+    AccountGet, AccountTotpDisable, AccountTotpEnable, AccountTotpGet, AccountTotpSecretCreate,
+    AuthLogin, TotpRequirementGet, TotpRequirementSet, UserTotpReset,
+};
 use cvlan_proto::v1;
-use serde_json::Value;
 
 /// Maximum number of attempts to enrol one secret on a terminal.
 const ENABLE_ATTEMPTS_MAX: usize = 3;
@@ -100,18 +103,23 @@ impl TotpCode {
         name: &str,
         password: &str,
         tenant: &str,
-    ) -> Result<Value, Failure> {
-        match client.login(name, password, tenant).await {
+    ) -> Result<Parsed<v1::LoginResponse>, Failure> {
+        let mut request = login_request(name, password, tenant);
+        match client.start_session(AuthLogin, &request).await {
             Err(failure) if failure.code == "totp_required" => {}
             result => return result,
         }
-        let request = v1::LoginRequest {
-            name: name.to_owned(),
-            password: password.to_owned(),
-            tenant: tenant.to_owned(),
-            code: Some(self.read().await?),
-        };
-        client.start_session("/auth/login", to_json(&request)?).await
+        request.code = Some(self.read().await?);
+        client.start_session(AuthLogin, &request).await
+    }
+}
+
+fn login_request(name: &str, password: &str, tenant: &str) -> v1::LoginRequest {
+    v1::LoginRequest {
+        name: name.into(),
+        password: password.into(),
+        tenant: tenant.into(),
+        code: None,
     }
 }
 
@@ -124,15 +132,14 @@ async fn read_password(from_stdin: bool) -> Result<String, Failure> {
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut client = Client::open(global)?;
+        let client = &mut Client::open(global)?;
         let is_document = matches!(global.output, Format::Json | Format::Yaml);
         match self {
             Self::Status => {
-                let response = client.get("/me/totp").await?;
+                let status = client.fetch(AccountTotpGet).await?;
                 if is_document {
-                    return document(global.output, &response);
+                    return document(global.output, &status.json);
                 }
-                let status: v1::TotpStatus = decode(&response)?;
                 let yes_no = |flag: bool| if flag { "yes" } else { "no" }.to_owned();
                 let left = status.enabled.then(|| status.recovery_codes_left.to_string());
                 print_details(&[
@@ -142,8 +149,7 @@ impl Verb {
                 ])
             }
             Self::Enable { password_stdin } => {
-                let response = enable(&mut client, password_stdin).await?;
-                let enabled: v1::TotpEnableResponse = decode(&response)?;
+                let enabled = enable(client, password_stdin).await?;
                 if enabled.shown_once {
                     let detail =
                         "TOTP is enabled, but the response with the recovery codes was lost";
@@ -155,43 +161,44 @@ impl Verb {
                      replaces a code once.\nStore them safely; they are shown only once.",
                 );
                 match is_document {
-                    true => document(global.output, &response),
-                    false => lines(enabled.recovery_codes),
+                    true => document(global.output, &enabled.json),
+                    false => lines(enabled.message.recovery_codes),
                 }
             }
             Self::Disable { password_stdin, code } => {
-                let me: v1::User = decode(&client.get("/me").await?)?;
+                let me = client.fetch(AccountGet).await?;
                 let password = read_password(password_stdin).await?;
                 let request = v1::TotpDisableRequest { password, code: code.read().await? };
-                client.post("/me/totp/disable", Some(to_json(&request)?)).await?;
-                let login = client.login(&me.name, &request.password, &me.tenant_id).await;
+                client.call(AccountTotpDisable, &request).await?;
+                let request = login_request(&me.name, &request.password, &me.tenant_id);
+                let login = client.start_session(AuthLogin, &request).await;
                 login.map_err(|f| f.hint("TOTP is disabled; run `cvlanctl login`"))?;
                 print_message("TOTP is disabled, and your other sessions have ended");
                 Ok(())
             }
             Self::Reset { target, yes, whose } => {
-                let base = whose.base_path(&mut client, global).await?;
-                let found = find_exact(&mut client, &user::NOUN, &base, &target.target).await?;
-                let (name, id) = (text(&found, "name"), segment(&text(&found, "id"))?);
+                let t = whose.tenant(client, global).await?;
+                let v1::User { id, name, .. } =
+                    v1::User::find_exact(client, t.as_deref(), &target.target).await?.message;
                 prompt::confirm(&format!("remove the second factor of {name}"), yes)?;
-                client.delete(&format!("{base}/users/{id}/totp")).await?;
+                client.fetch(UserTotpReset { t, user: id }).await?;
                 print_message(&format!("removed the second factor of {name}"));
                 Ok(())
             }
             Self::Require { roles, none, whose } => {
-                let path = format!("{}/totp", whose.base_path(&mut client, global).await?);
+                let t = whose.tenant(client, global).await?;
                 if none || !roles.is_empty() {
                     let roles = roles.into_iter().map(|role| role.name().to_owned()).collect();
                     let request = v1::TotpRequirement { roles };
-                    client.put(&path, to_json(&request)?).await?;
+                    client.call(TotpRequirementSet { t }, &request).await?;
                     // The caller may now have to enrol, and could not read the result.
                     print_message(&describe_requirement(&request));
                     return Ok(());
                 }
-                let response = client.get(&path).await?;
+                let response = client.fetch(TotpRequirementGet { t }).await?;
                 match is_document {
-                    true => document(global.output, &response),
-                    false => lines([describe_requirement(&decode(&response)?)]),
+                    true => document(global.output, &response.json),
+                    false => lines([describe_requirement(&response)]),
                 }
             }
         }
@@ -205,8 +212,11 @@ fn describe_requirement(requirement: &v1::TotpRequirement) -> String {
     }
 }
 
-async fn enable(client: &mut Client, from_stdin: bool) -> Result<Value, Failure> {
-    let v1::TotpSecret { secret, uri } = decode(&client.post("/me/totp/secret", None).await?)?;
+async fn enable(
+    client: &mut Client,
+    from_stdin: bool,
+) -> Result<Parsed<v1::TotpEnableResponse>, Failure> {
+    let v1::TotpSecret { secret, uri } = client.fetch(AccountTotpSecretCreate).await?.message;
     let password = read_password(from_stdin).await?;
     if let Some(qr) = ConfigQrCode::from_uri(&uri) {
         qr.show_for("your authenticator app", "type the secret");
@@ -220,7 +230,7 @@ async fn enable(client: &mut Client, from_stdin: bool) -> Result<Value, Failure>
             true => prompt::stdin_lines().map(|[code]| code)?,
             false => prompt::password("Code from the app").await?,
         };
-        let failure = match client.post("/me/totp", Some(to_json(&request)?)).await {
+        let failure = match client.call(AccountTotpEnable, &request).await {
             Err(failure) if matches!(&*failure.code, "password_wrong" | "totp_code_invalid") => {
                 failure
             }

@@ -1,22 +1,22 @@
 //! `cvlanctl trust …`: lets CI jobs authenticate with their own OIDC tokens.
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX};
+use crate::api::client::Client;
 use crate::api::context_store::{Context, validate_url};
-use crate::api::target::{DeleteArgs, Target, find, find_for_delete};
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::clock::now_s;
 use crate::commands::api_key::Scopes;
-use crate::commands::change_plan::to_json;
 use crate::commands::revocation::{Creator, Revoke};
-use crate::commands::rollout::decode;
 use crate::commands::token::creator;
 use crate::commands::user::Role;
 use crate::failure::Failure;
 use crate::file::read_text;
-use crate::output::print::{Column, Names, Noun, lines, print_message, text, time};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{lines, print_message};
 use clap::{Args, Subcommand};
-use cvlan_proto::v1;
-use serde_json::Value;
+use cvlan_operations::{AccountGet, AuthExchange, TrustCreate};
+use cvlan_proto::v1::{ExchangeRequest, ExchangeResponse, Trust, TrustCreateRequest, User};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -108,40 +108,35 @@ fn parse_claim(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-fn claims(item: &Value) -> String {
-    let claims: BTreeMap<String, String> =
-        item.get("claims").and_then(|claims| decode(claims).ok()).unwrap_or_default();
+fn claims(Trust { claims, .. }: &Trust) -> String {
     claims.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(",")
 }
 
 /// Table layout of trusts.
-pub const NOUN: Noun = Noun {
-    name: "trust",
-    path: "trusts",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "issuer", wide: false, value: |i, _| text(i, "issuer") },
-        Column { name: "claims", wide: false, value: |i, _| claims(i) },
-        Column { name: "role", wide: false, value: |i, _| text(i, "role") },
-        Column { name: "join", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "used", wide: false, value: |i, _| time(i, "lastUsedAt") },
-        Column { name: "tags", wide: true, value: |i, _| text(i, "tags") },
-        Column { name: "audience", wide: true, value: |i, _| text(i, "audience") },
-        Column { name: "uploaded-keys", wide: true, value: |i, _| text(i, "hasJwks") },
-        Column {
-            name: "private-addresses",
-            wide: true,
-            value: |i, _| text(i, "allowsPrivateAddresses"),
-        },
-        Column { name: "creator", wide: true, value: |i, _| creator(i) },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "scopes", wide: true, value: |i, _| text(i, "scopes") },
-        Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
-    ],
+pub const NOUN: Noun<Trust> = Noun {
+    plural: "trusts",
+    key: |trust| trust.name.clone(),
+    columns: columns! { |trust|
+        "name": trust.name,
+        "issuer": trust.issuer,
+        "claims": claims(trust),
+        "role": trust.role,
+        "join": trust.cvlan,
+        "used": trust.last_used_at,
+        "tags" wide: trust.tags,
+        "audience" wide: trust.audience,
+        "uploaded-keys" wide: trust.has_jwks,
+        "private-addresses" wide: trust.allows_private_addresses,
+        "creator" wide: creator(trust.created_by.as_ref()),
+        "created" wide: trust.created_at,
+        "revision" wide: trust.revision,
+        "id" wide: trust.id,
+        "scopes" wide: trust.scopes,
+        "ephemeral" wide: trust.ephemeral,
+    },
 };
+
+resource!(Trust, "trust", TrustList, TrustGet);
 
 /// To the controller, empty text means that no file was given.
 fn read_keys(path: &Path) -> Result<String, Failure> {
@@ -150,7 +145,7 @@ fn read_keys(path: &Path) -> Result<String, Failure> {
 }
 
 impl Create {
-    fn into_request(self) -> Result<v1::TrustCreateRequest, Failure> {
+    fn into_request(self) -> Result<TrustCreateRequest, Failure> {
         let read = |path: Option<PathBuf>| path.as_deref().map_or(Ok(String::new()), read_keys);
         let (count, claims) = (self.claims.len(), BTreeMap::from_iter(self.claims));
         if claims.len() < count {
@@ -162,7 +157,7 @@ impl Create {
                 "warning: * is no wildcard; the claim {name} must match exactly"
             ));
         }
-        Ok(v1::TrustCreateRequest {
+        Ok(TrustCreateRequest {
             name: self.name,
             issuer: self.issuer,
             claims,
@@ -182,8 +177,7 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let none = Names::default();
-        let mut client = match &self {
+        let client = &mut match &self {
             Self::Exchange { url: Some(url), ca_pin: Some(ca_pin), .. } => {
                 let (url, ca_pin) = (validate_url(url)?, ca_pin.clone());
                 Client::for_context(Context { url, ca_pin, ..Context::default() }, global)?
@@ -193,34 +187,34 @@ impl Verb {
         match self {
             Self::Exchange { name, oidc_token_file, .. } => {
                 let tenant = client.tenant(global).to_owned();
-                lines([exchange(&mut client, tenant, name, &oidc_token_file).await?.access_token])
+                lines([exchange(client, tenant, name, &oidc_token_file).await?.access_token])
             }
             Self::Create(create) => {
-                let request = to_json(&create.into_request()?)?;
-                let path = format!("{}/trusts", client.tenant_path(global).await?);
-                let trust = client.post(&path, Some(request)).await?;
-                NOUN.row(global, &trust, &none)?;
-                let audience = text(&trust, "audience");
+                let request = create.into_request()?;
+                let t = client.select_tenant(global).await?;
+                let trust = client.call(TrustCreate { t }, &request).await?;
+                NOUN.row(global, &trust)?;
+                let audience = &trust.audience;
                 print_message(&format!("Jobs must request tokens with the audience {audience}"));
                 Ok(())
             }
             Self::List => {
-                let path = format!("{}/trusts", client.tenant_path(global).await?);
-                NOUN.list(global, client.list(&path, LIST_MAX).await?, &none)
+                let t = &*client.select_tenant(global).await?;
+                Trust::print_all(client, global, t).await
             }
-            Self::Show(Target { target }) => {
-                let base = client.tenant_path(global).await?;
-                NOUN.print_details(global, &find(&mut client, &NOUN, &base, &target).await?, &none)
+            Self::Show(target) => {
+                let t = &*client.select_tenant(global).await?;
+                Trust::print_one(client, global, t, &target).await
             }
-            Self::Delete { delete: DeleteArgs { target, yes }, revoke } => {
-                let base = client.tenant_path(global).await?;
-                let trust = find_for_delete(&mut client, &NOUN, &base, &target, yes).await?;
-                let name = NOUN.name_of(&trust);
+            Self::Delete { delete, revoke } => {
+                let t = &*client.select_tenant(global).await?;
+                let Trust { id, name, .. } =
+                    Trust::find_for_delete(client, t, &delete).await?.message;
                 let question = format!("delete trust {name}");
                 let done = format!("deleted trust {name}; its sessions have ended");
                 // A trust is an API key, whose route lists what it created.
-                let creator = Creator::new(&base, "api-keys", &trust)?;
-                creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
+                let creator = Creator::api_key(client, global, Some(t), (&id, &name));
+                creator.delete((&question, &done), (revoke, delete.yes)).await
             }
         }
     }
@@ -231,7 +225,7 @@ async fn exchange(
     tenant: String,
     trust: String,
     token_file: &Path,
-) -> Result<v1::ExchangeResponse, Failure> {
+) -> Result<ExchangeResponse, Failure> {
     if tenant.is_empty() {
         return Err(Failure::usage("a trust belongs to a tenant; name it with -t TENANT"));
     }
@@ -241,16 +235,12 @@ async fn exchange(
         return Err(Failure::usage("the job's OIDC token is empty")
             .hint("let the job request one: `id-token: write` on GitHub, `id_tokens` on GitLab"));
     }
-    let request = v1::ExchangeRequest { tenant, trust, subject_token };
-    decode(&client.post_public("/auth/exchange", &to_json(&request)?).await?)
+    let request = ExchangeRequest { tenant, trust, subject_token };
+    Ok(client.call(AuthExchange, &request).await?.message)
 }
 
 /// Starts a trust's session in the client's context, and returns the caller.
-pub async fn login(
-    client: &mut Client,
-    trust: String,
-    token_file: &Path,
-) -> Result<Value, Failure> {
+pub async fn login(client: &mut Client, trust: String, token_file: &Path) -> Result<User, Failure> {
     let response = exchange(client, client.context.home.clone(), trust, token_file).await?;
     if response.token_type != "Bearer" {
         return Err(Failure::usage("this trust gives registration tokens, not sessions")
@@ -259,5 +249,5 @@ pub async fn login(
     client.context.clear_session();
     client.context.access_token = response.access_token;
     client.context.access_expires_s = now_s() + u64::from(response.expires_in);
-    client.get("/me").await
+    Ok(client.fetch(AccountGet).await?.message)
 }

@@ -1,16 +1,24 @@
 //! `cvlanctl user …`: a tenant's users, or the global ones.
 
 use crate::Global;
-use crate::api::client::{Client, segment};
-use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::api::client::Client;
+use crate::api::path::Query;
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::revocation::{Creator, Revoke, Scope};
 use crate::commands::tenant::Filter;
 use crate::commands::user_sync::UserSync;
 use crate::failure::Failure;
-use crate::output::print::{Column, Names, Noun, print_message, text, time};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::print_message;
 use crate::output::prompt;
 use clap::{Args, Subcommand, ValueEnum};
-use serde_json::{Value, json};
+use cvlan_operations::{
+    UserCreate, UserLink, UserList, UserPasswordReset, UserSessionsEnd, UserUpdate,
+};
+use cvlan_proto::v1::{
+    PasswordResetRequest, User, UserCreateRequest, UserLinkRequest, UserUpdateRequest,
+};
 
 #[derive(Subcommand)]
 pub enum Verb {
@@ -173,7 +181,7 @@ impl Role {
 }
 
 /// Selects tenant users or global users.
-#[derive(Args)]
+#[derive(Args, Clone, Copy)]
 pub struct UserScope {
     /// Operate on global users instead of a tenant's; this is the default if no tenant is selected
     #[arg(long)]
@@ -181,32 +189,21 @@ pub struct UserScope {
 }
 
 impl UserScope {
-    /// Returns the API path prefix of these users.
-    pub async fn base_path(&self, client: &mut Client, global: &Global) -> Result<String, Failure> {
-        match self.global || client.tenant(global).is_empty() {
-            true => Ok(String::new()),
-            false => client.tenant_path(global).await,
-        }
-    }
-
-    /// Finds a user by full name or id. Returns the path prefix and the user.
-    async fn find_user(
+    /// `None` for global users.
+    pub async fn tenant(
         &self,
         client: &mut Client,
         global: &Global,
-        verb: &str,
-        Target { target }: &Target,
-    ) -> Result<(String, Value), Failure> {
-        let base_path = self.base_path(client, global).await?;
-        let found = find_exact(client, &NOUN, &base_path, target).await;
-        let command = format!("{verb} {target}");
-        let user = found.map_err(|f| self.explain_failure(&base_path, &command, f))?;
-        Ok((base_path, user))
+    ) -> Result<Option<String>, Failure> {
+        match self.global || client.tenant(global).is_empty() {
+            true => Ok(None),
+            false => client.select_tenant(global).await.map(Some),
+        }
     }
 
     /// Adds a hint that only global users were searched. `command` is the verb and the user.
-    fn explain_failure(&self, base_path: &str, command: &str, failure: Failure) -> Failure {
-        if self.global || !base_path.is_empty() || failure.code != "user_not_found" {
+    fn explain_failure(&self, t: Option<&str>, command: &str, failure: Failure) -> Failure {
+        if self.global || t.is_some() || failure.code != "user_not_found" {
             return failure;
         }
         failure.hint(format!(
@@ -217,49 +214,46 @@ impl UserScope {
 }
 
 /// Table columns of a user.
-pub const NOUN: Noun = Noun {
-    name: "user",
-    path: "users",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "role", wide: false, value: |i, _| text(i, "role") },
-        Column { name: "created", wide: false, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "tenant", wide: true, value: |i, _| text(i, "tenantId") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "status", wide: false, value: |i, _| status(i).to_owned() },
-        Column { name: "provider", wide: false, value: |i, _| text(i, "provider") },
-        Column { name: "totp", wide: true, value: |i, _| text(i, "totp") },
-        Column { name: "external-name", wide: true, value: |i, _| identity(i, "externalName") },
-        Column { name: "subject", wide: true, value: |i, _| identity(i, "subject") },
-    ],
+pub const NOUN: Noun<User> = Noun {
+    plural: "users",
+    key: |user| user.name.clone(),
+    columns: columns! { |user|
+        "name": user.name,
+        "role": user.role,
+        "created": user.created_at,
+        "updated" wide: user.updated_at,
+        "tenant" wide: user.tenant_id,
+        "revision" wide: user.revision,
+        "id" wide: user.id,
+        "status": status(user),
+        "provider": user.provider,
+        "totp" wide: user.totp,
+        "external-name" wide: user.identity.as_ref().map(|it| &it.external_name),
+        "subject" wide: user.identity.as_ref().map(|it| &it.subject),
+    },
 };
 
+resource!(User, "user", UserList, UserGet);
+
 /// Table layout of `user list --details`.
-const DETAILS: Noun = Noun {
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "external-name", wide: false, value: |i, _| identity(i, "externalName") },
-        Column { name: "role", wide: false, value: |i, _| text(i, "role") },
-        Column { name: "status", wide: false, value: |i, _| status(i).to_owned() },
-        Column { name: "groups", wide: false, value: |i, _| text(i, "groups") },
-        Column { name: "last-login", wide: false, value: |i, _| time(i, "lastLoginAt") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+const DETAILS: Noun<User> = Noun {
+    columns: columns! { |user|
+        "name": user.name,
+        "external-name": user.identity.as_ref().map(|it| &it.external_name),
+        "role": user.role,
+        "status": status(user),
+        "groups": user.groups,
+        "last-login": user.last_login_at,
+        "id" wide: user.id,
+    },
     ..NOUN
 };
 
-fn identity(user: &Value, field: &str) -> String {
-    user.get("identity").map(|identity| text(identity, field)).unwrap_or_default()
-}
-
 /// A provisioned user has not logged in yet.
-fn status(user: &Value) -> &'static str {
-    match user.get("identity") {
-        _ if text(user, "disabled") == "true" => "disabled",
-        Some(identity) if text(identity, "subject").is_empty() => "provisioned",
+fn status(user: &User) -> &'static str {
+    match &user.identity {
+        _ if user.disabled() => "disabled",
+        Some(identity) if identity.subject.is_empty() => "provisioned",
         _ => "active",
     }
 }
@@ -279,120 +273,101 @@ impl Verb {
         let layout =
             if matches!(self, Self::List { details: true, .. }) { &DETAILS } else { &NOUN };
         layout.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
+        let client = &mut Client::open(global)?;
+        let whose = match self {
+            Self::Create { whose, .. }
+            | Self::List { whose, .. }
+            | Self::Get { whose, .. }
+            | Self::Role { whose, .. }
+            | Self::Passwd { whose, .. }
+            | Self::Link { whose, .. }
+            | Self::Disable { whose, .. }
+            | Self::Enable { whose, .. }
+            | Self::Sync { whose, .. }
+            | Self::Delete { whose, .. } => whose,
+            Self::Logout { .. } => UserScope { global: false },
+        };
+        let tenant = whose.tenant(client, global).await?;
+        let t = tenant.as_deref();
+        let explain = |command: String| move |f| whose.explain_failure(t, &command, f);
+        let find = async |client: &mut Client, verb: &str, Target { target }: Target| {
+            User::find_exact(client, t, &target).await.map_err(explain(format!("{verb} {target}")))
+        };
+
         match self {
-            Self::Create { name, role, password_stdin, whose } => {
-                let tenant_path = whose.base_path(&mut client, global).await?;
+            Self::Create { name, role, password_stdin, .. } => {
                 let password = read_password(&name, password_stdin).await?;
-                let body = json!({"name": name, "role": role.name(), "password": password});
-                NOUN.row(
-                    global,
-                    &client.post(&format!("{tenant_path}/users"), Some(body)).await?,
-                    &none,
-                )
+                let request = UserCreateRequest { name, role: role.name().into(), password };
+                NOUN.row(global, &client.call(UserCreate { t }, &request).await?)
             }
-            Self::List { filter, details, whose } => {
-                let query = filter.query(&[("details", details.then_some("true"))]);
-                let tenant_path = whose.base_path(&mut client, global).await?;
-                let items =
-                    client.list(&format!("{tenant_path}/users{query}"), filter.limit).await?;
-                layout.list(global, items, &none)
+            Self::List { filter, details, .. } => {
+                let list = filter.apply(UserList { t }).query("details", details.then_some("true"));
+                layout.list(global, client.list(list, filter.limit).await?)
             }
-            Self::Get { target, whose } => {
-                let tenant_path = whose.base_path(&mut client, global).await?;
-                let found = find(&mut client, &NOUN, &tenant_path, &target.target).await;
-                let command = format!("get {}", target.target);
-                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
-                NOUN.print_details(global, &item, &none)
+            Self::Get { target: Target { target }, .. } => {
+                let found = User::find(client, t, &target).await;
+                NOUN.print_details(global, &found.map_err(explain(format!("get {target}")))?)
             }
-            Self::Role { target, role, mut revoke, yes, whose } => {
-                let tenant_path = whose.base_path(&mut client, global).await?;
-                let found = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await;
-                let command = format!("role {} {}", target.target, role.name());
-                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
-                let path = format!("{tenant_path}/users/{}", segment(&text(&item, "id"))?);
-                let creator = Creator::new(&tenant_path, NOUN.path, &item)?;
-                if let Some(scope) = role.revoked_scope() {
-                    let question = format!(
-                        "change the role of user {} to {}",
-                        NOUN.name_of(&item),
-                        role.name()
-                    );
-                    revoke = creator
-                        .confirm_demotion(&mut client, global, (&question, scope), (revoke, yes))
-                        .await?;
-                }
-                let user = client.patch(&path, json!({"role": role.name()})).await?;
-                NOUN.row(global, &user, &none)?;
-                let Some(scope) = role.revoked_scope() else { return Ok(()) };
-                creator.review_and_revoke(&mut client, global, scope, (revoke, !yes)).await
+            Self::Role { target: Target { target }, role, revoke, yes, .. } => {
+                let found = User::find_exact(client, t, &target).await;
+                let user = found.map_err(explain(format!("role {target} {}", role.name())))?;
+                let role = (role.name(), role.revoked_scope());
+                Creator::user(client, global, t, &user).change_role(role, (revoke, yes)).await
             }
-            Self::Passwd { target, password_stdin, whose } => {
-                let tenant_path = whose.base_path(&mut client, global).await?;
-                let found = find_exact(&mut client, &NOUN, &tenant_path, &target.target).await;
-                let command = format!("passwd {}", target.target);
-                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
-                let name = NOUN.name_of(&item);
-                let body = json!({"password": read_password(&name, password_stdin).await?});
-                client
-                    .post(
-                        &format!("{tenant_path}/users/{}/password", segment(&text(&item, "id"))?),
-                        Some(body),
-                    )
-                    .await?;
+            Self::Passwd { target, password_stdin, .. } => {
+                let User { id, name, .. } = find(client, "passwd", target).await?.message;
+                let request =
+                    PasswordResetRequest { password: read_password(&name, password_stdin).await? };
+                client.call(UserPasswordReset { t, user: &id }, &request).await?;
                 print_message(&format!(
                     "changed the password of user {name} and ended all of the user's sessions"
                 ));
                 Ok(())
             }
-            Self::Link { target, provider, subject, external_name, whose } => {
-                let (base, user) = whose.find_user(&mut client, global, "link", &target).await?;
-                let path = format!("{base}/users/{}/link", segment(&text(&user, "id"))?);
-                let body = json!({"provider": provider, "subject": subject, "externalName": external_name});
-                NOUN.row(global, &client.post(&path, Some(body)).await?, &none)
+            Self::Link { target, provider, subject, external_name, .. } => {
+                let user = &find(client, "link", target).await?.id;
+                let [subject, external_name] =
+                    [subject, external_name].map(Option::unwrap_or_default);
+                let request = UserLinkRequest { provider, subject, external_name };
+                NOUN.row(global, &client.call(UserLink { t, user }, &request).await?)
             }
-            Self::Disable { target, revoke, yes, whose } => {
-                let (base, user) = whose.find_user(&mut client, global, "disable", &target).await?;
-                let creator = Creator::new(&base, NOUN.path, &user)?;
-                let print = |user: &Value| NOUN.row(global, user, &none);
-                creator.disable(&mut client, global, print, (revoke, yes)).await
+            Self::Disable { target, revoke, yes, .. } => {
+                let user = find(client, "disable", target).await?;
+                Creator::user(client, global, t, &user).disable((revoke, yes)).await
             }
-            Self::Logout { target } => {
-                let base = client.tenant_path(global).await?;
-                client
-                    .delete(&format!("{base}/users/{}/sessions", segment(&target.target)?))
-                    .await?;
-                print_message(&format!("ended the sessions of {}", target.target));
+            Self::Logout { target: Target { target } } => {
+                let t = &client.select_tenant(global).await?;
+                client.fetch(UserSessionsEnd { t, user: &target }).await?;
+                print_message(&format!("ended the sessions of {target}"));
                 Ok(())
             }
-            Self::Enable { target, whose } => {
-                let (base, user) = whose.find_user(&mut client, global, "enable", &target).await?;
-                let path = format!("{base}/users/{}", segment(&text(&user, "id"))?);
-                NOUN.row(global, &client.patch(&path, json!({"disabled": false})).await?, &none)
+            Self::Enable { target, .. } => {
+                let user = &find(client, "enable", target).await?.id;
+                let request = UserUpdateRequest { role: None, disabled: Some(false) };
+                NOUN.row(global, &client.call(UserUpdate { t, user }, &request).await?)
             }
-            Self::Sync { whose, sync } => {
-                let base = whose.base_path(&mut client, global).await?;
-                sync.run(&mut client, global, &base).await
-            }
-            Self::Delete { delete: DeleteArgs { target, yes }, revoke, whose } => {
-                let tenant_path = whose.base_path(&mut client, global).await?;
-                let found = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await;
-                let command = format!("delete {target}");
-                let item = found.map_err(|f| whose.explain_failure(&tenant_path, &command, f))?;
-                let name = NOUN.name_of(&item);
-                let stays_out = revoke.cascade || item.get("disabled") == Some(&true.into());
-                if item.get("identity").is_some() && !stays_out {
-                    print_message(&format!(
-                        "warning: a login at provider {} can create this user again; `cvlanctl \
-                         user disable {name}` prevents that",
-                        text(&item, "provider")
-                    ));
-                }
-                let question = format!("delete user {name} ({})", text(&item, "role"));
-                let done = format!("deleted user {name}");
-                let creator = Creator::new(&tenant_path, NOUN.path, &item)?;
-                creator.delete(&mut client, global, (&question, &done), (revoke, yes)).await
+            Self::Sync { sync, .. } => sync.run(client, global, t).await,
+            Self::Delete { delete, revoke, .. } => {
+                let found = User::find_for_delete(client, t, &delete).await;
+                let user = found.map_err(explain(format!("delete {}", delete.target)))?;
+                warn_of_provider(&user, revoke);
+                let question = format!("delete user {} ({})", user.name, user.role);
+                let done = format!("deleted user {}", user.name);
+                let creator = Creator::user(client, global, t, &user);
+                creator.delete((&question, &done), (revoke, delete.yes)).await
             }
         }
+    }
+}
+
+fn warn_of_provider(user: &User, revoke: Revoke) {
+    let stays_out = revoke.cascade || user.disabled();
+    if user.identity.is_some() && !stays_out {
+        print_message(&format!(
+            "warning: a login at provider {} can create this user again; `cvlanctl user disable \
+             {}` prevents that",
+            user.provider(),
+            user.name
+        ));
     }
 }

@@ -1,7 +1,7 @@
 //! `cvlanctl user sync`: sends a directory's export to the controller, and shows the controller's plan.
 
 use crate::Global;
-use crate::api::client::{Client, segment};
+use crate::api::client::Client;
 use crate::commands::access_warning;
 use crate::failure::Failure;
 use crate::file::read_input;
@@ -10,7 +10,9 @@ use crate::output::print::{Format, document, print_message, sanitize, table};
 use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::name::plural;
+use cvlan_operations::{ProviderGet, ProviderSync};
 use cvlan_proto::v1::{Provider, UserSyncChange, UserSyncPlan, UserSyncRequest};
+use serde_json::json;
 use std::collections::BTreeSet;
 
 /// Maximum file size.
@@ -49,35 +51,20 @@ pub struct UserSync {
     yes: bool,
 }
 
-fn invalid_json(error: serde_json::Error) -> Failure {
-    Failure::new("json", error.to_string())
-}
-
-async fn send(
-    client: &mut Client,
-    path: &str,
-    request: &UserSyncRequest,
-) -> Result<UserSyncPlan, Failure> {
-    let body = serde_json::to_value(request).map_err(invalid_json)?;
-    let plan = client.post(&format!("{path}/sync"), Some(body)).await?;
-    serde_json::from_value(plan).map_err(invalid_json)
-}
-
 impl UserSync {
-    /// `base` is the API path of the tenant; empty for a global provider.
+    /// `t` is `None` for a global provider.
     pub async fn run(
         self,
         client: &mut Client,
         global: &Global,
-        base: &str,
+        t: Option<&str>,
     ) -> Result<(), Failure> {
         let file = user_file::read(&read_input(&self.file, FILE_MAX)?, self.name_column.as_deref())
             .map_err(|error| Failure::usage(format!("{}: {error}", self.file)))?;
         let (count, columns) = (plural(file.users.len(), "user"), file.columns.join(", "));
         print_message(&sanitize(&format!("read {count} from these columns: {columns}")));
-        let path = format!("{base}/providers/{}", segment(&self.provider)?);
-        let provider: Provider =
-            serde_json::from_value(client.get(&path).await?).map_err(invalid_json)?;
+        let provider = client.fetch(ProviderGet { t, provider: &self.provider }).await?;
+        let sync = || ProviderSync { t, provider: &self.provider };
 
         if file.has_groups {
             warn_of_unlisted_roles(&provider, &file);
@@ -88,7 +75,7 @@ impl UserSync {
             dry_run: true,
             max_disabled: self.max_disabled,
         };
-        let mut plan = send(client, &path, &request).await?;
+        let mut plan = client.call(sync(), &request).await?.message;
         if !file.has_state {
             let kept = keep_suspended(&mut request, &plan);
             let names =
@@ -96,7 +83,7 @@ impl UserSync {
             print_message(&sanitize(&format!(
                 "warning: no column shows who is suspended, so suspended users stay disabled{names}; add a column `suspended` or `active`"
             )));
-            plan = send(client, &path, &request).await?;
+            plan = client.call(sync(), &request).await?.message;
         }
         let is_refused = plan.disabled > plan.max_disabled;
         // Standard output gets one plan: the result with --yes, and else the preview.
@@ -128,13 +115,14 @@ impl UserSync {
         (request.dry_run, request.max_disabled) = (false, Some(plan.disabled));
         let result = UserSyncPlan {
             max_disabled: plan.max_disabled,
-            ..send(client, &path, &request).await?
+            ..client.call(sync(), &request).await?.message
         };
         if prints_result {
             print_plan(global, &result)?;
         }
         print_message(&format!("applied {}", summary(&result)));
-        let warnings = access_warning::fetch(client, base).await.map_or_else(
+        let Some(t) = t else { return Ok(()) };
+        let warnings = access_warning::fetch(client, t).await.map_or_else(
             |failure| vec![failure],
             |all| {
                 all.into_iter()
@@ -193,7 +181,7 @@ fn summary(plan: &UserSyncPlan) -> String {
 
 fn print_plan(global: &Global, plan: &UserSyncPlan) -> Result<(), Failure> {
     if matches!(global.output, Format::Json | Format::Yaml) {
-        return document(global.output, &serde_json::to_value(plan).map_err(invalid_json)?);
+        return document(global.output, &json!(plan));
     }
     if !plan.changes.is_empty() {
         let headers = ["ACTION", "USER", "EXTERNAL-NAME", "GROUP"].map(str::to_owned);

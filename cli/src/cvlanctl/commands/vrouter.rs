@@ -1,17 +1,21 @@
 //! `cvlanctl vrouter …`
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
 use crate::commands::token::parse_seconds;
 use crate::failure::{Failure, secret_lost};
-use crate::output::print::{
-    Column, Format, Names, Noun, document, lines, print_message, text, time,
-};
+use crate::output::cell::Cell;
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, lines, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use cvlan_operations::{
+    VrouterConsequenceList, VrouterCreate, VrouterDelete, VrouterGatewayList, VrouterUpdate,
+};
+use cvlan_proto::v1::{VRouter, VRouterAddRequest, VRouterUpdateRequest};
 
 #[derive(Subcommand)]
 #[command(after_help = "\
@@ -53,52 +57,48 @@ pub struct Add {
 }
 
 /// Table columns of a vrouter.
-pub const NOUN: Noun = Noun {
-    name: "vrouter",
-    path: "vrouters",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "state", wide: false, value: |i, _| state(i) },
-        Column { name: "presence", wide: false, value: |i, _| presence(i) },
-        Column { name: "endpoint", wide: false, value: |i, _| text(i, "endpoint") },
-        Column { name: "gateways", wide: false, value: |i, _| text(i, "gateways") },
-        Column { name: "version", wide: false, value: |i, _| text(i, "version") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "joined", wide: true, value: |i, _| time(i, "joinedAt") },
-        Column { name: "expires", wide: true, value: |i, _| time(i, "expiresAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+pub const NOUN: Noun<VRouter> = Noun {
+    plural: "vrouters",
+    key: |vrouter| vrouter.name.clone(),
+    columns: columns! { |vrouter|
+        "name": vrouter.name,
+        "state": state(vrouter),
+        "presence": presence(vrouter),
+        "endpoint": vrouter.endpoint,
+        "gateways": vrouter.gateways,
+        "version": vrouter.version,
+        "created" wide: vrouter.created_at,
+        "joined" wide: vrouter.joined_at,
+        "expires" wide: vrouter.expires_at,
+        "revision" wide: vrouter.revision,
+        "id" wide: vrouter.id,
+    },
 };
+
+resource!(VRouter, "vrouter", VrouterList, VrouterGet);
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
+        let client = &mut Client::open(global)?;
         match self {
             Self::Add(add) => add.run(client, global).await,
-            Self::List => NOUN.list(global, client.list("/vrouters", LIST_MAX).await?, &none),
-            Self::Get(Target { target }) => {
-                NOUN.print_details(global, &find(&mut client, &NOUN, "", &target).await?, &none)
-            }
+            Self::List => VRouter::print_all(client, global, None).await,
+            Self::Get(target) => VRouter::print_one(client, global, None, &target).await,
             Self::Drain { target, off } => drain(client, &target.target, off).await,
             Self::Remove(args) => remove(client, args).await,
         }
     }
 }
 
-fn state(vrouter: &Value) -> String {
-    match vrouter.get("draining").and_then(Value::as_bool) {
-        Some(true) => "draining".to_owned(),
-        Some(false) | None => text(vrouter, "state"),
-    }
+fn state(vrouter: &VRouter) -> &str {
+    if vrouter.draining { "draining" } else { &vrouter.state }
 }
 
 /// Whether the vrouter is connected; empty if the controller does not know.
-fn presence(vrouter: &Value) -> String {
-    match (vrouter.get("online").and_then(Value::as_bool), time(vrouter, "lastSeenAt").as_str()) {
+fn presence(vrouter: &VRouter) -> String {
+    match (vrouter.online, vrouter.last_seen_at.cell().as_str()) {
         (None, _) => String::new(),
         (Some(true), _) => "online".to_owned(),
         (Some(false), "") => "offline".to_owned(),
@@ -106,25 +106,17 @@ fn presence(vrouter: &Value) -> String {
     }
 }
 
-/// Returns the gateways of this vrouter that have no standby.
-async fn without_standby(client: &mut Client, path: &str) -> Result<Vec<Value>, Failure> {
-    let mut gateways = client.list(&format!("{path}/gateways"), LIST_MAX).await?;
-    gateways.retain(|gateway| {
-        gateway.get("vrouters").and_then(Value::as_array).is_none_or(|vrouters| vrouters.len() < 2)
-    });
-    Ok(gateways)
+/// Lists the CVLANs whose gateway is on this vrouter and has no standby.
+async fn without_standby(client: &mut Client, vrouter: &str) -> Result<String, Failure> {
+    let mut gateways = client.list(VrouterGatewayList { vrouter }, LIST_MAX).await?;
+    gateways.retain(|gateway| gateway.vrouters.len() < 2);
+    let cvlans = gateways.iter().map(|gateway| format!("{} of {}", gateway.cvlan, gateway.tenant));
+    Ok(cvlans.collect::<Vec<_>>().join(", "))
 }
 
-/// Lists the CVLANs of these gateways.
-fn cvlans(gateways: &[Value]) -> String {
-    let cvlan = |gateway| format!("{} of {}", text(gateway, "cvlan"), text(gateway, "tenant"));
-    gateways.iter().map(cvlan).collect::<Vec<_>>().join(", ")
-}
-
-async fn drain(mut client: Client, target: &str, off: bool) -> Result<(), Failure> {
-    let item = find_exact(&mut client, &NOUN, "", target).await?;
-    let (name, path) = (NOUN.name_of(&item), format!("/vrouters/{}", segment(&text(&item, "id"))?));
-    client.patch(&path, json!({ "draining": !off })).await?;
+async fn drain(client: &mut Client, target: &str, off: bool) -> Result<(), Failure> {
+    let VRouter { id: vrouter, name, .. } = &*VRouter::find_exact(client, None, target).await?;
+    client.call(VrouterUpdate { vrouter }, &VRouterUpdateRequest { draining: Some(!off) }).await?;
     if off {
         print_message(&format!("vrouter {name} can host gateways again"));
         return Ok(());
@@ -133,7 +125,7 @@ async fn drain(mut client: Client, target: &str, off: bool) -> Result<(), Failur
         "vrouter {name} is draining: it accepts no new gateways, and its gateways fail over to \
          their standby vrouters"
     ));
-    let unmoved = cvlans(&without_standby(&mut client, &path).await?);
+    let unmoved = without_standby(client, vrouter).await?;
     if !unmoved.is_empty() {
         print_message(&format!(
             "warning: these gateways have no standby and will not move: {unmoved}. Add one with \
@@ -143,35 +135,35 @@ async fn drain(mut client: Client, target: &str, off: bool) -> Result<(), Failur
     Ok(())
 }
 
-async fn remove(mut client: Client, DeleteArgs { target, yes }: DeleteArgs) -> Result<(), Failure> {
-    let item = find_for_delete(&mut client, &NOUN, "", &target, yes).await?;
-    let (name, path) = (NOUN.name_of(&item), format!("/vrouters/{}", segment(&text(&item, "id"))?));
-    let consequences = Consequences::of(&mut client, &path).await?;
+async fn remove(client: &mut Client, args: DeleteArgs) -> Result<(), Failure> {
+    let VRouter { id: vrouter, name, .. } = &*VRouter::find_for_delete(client, None, &args).await?;
+    let consequences = Consequences::of(client, VrouterConsequenceList { vrouter }).await?;
     consequences.warn();
-    confirm(&format!("permanently remove vrouter {name}"), yes)?;
-    client.delete(&path).await?;
+    confirm(&format!("permanently remove vrouter {name}"), args.yes)?;
+    client.fetch(VrouterDelete { vrouter }).await?;
     print_message(&format!("removed vrouter {name}{}", consequences.summary_suffix("")));
     Ok(())
 }
 
 impl Add {
-    async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
-        let body = json!({"name": self.name, "expiresInSeconds": self.expires.to_string()});
-        let created = client.post("/vrouters", Some(body)).await?;
-        let (token, vrouter) = (text(&created, "joinToken"), created.get("vrouter"));
+    async fn run(self, client: &mut Client, global: &Global) -> Result<(), Failure> {
+        let request = VRouterAddRequest { name: self.name, expires_in_seconds: self.expires };
+        let created = client.call(VrouterCreate, &request).await?;
+        let token = created.message.join_token;
+        let vrouter = created.message.vrouter.unwrap_or_default();
         if token.is_empty() {
-            return Err(secret_lost("cvlanctl vrouter remove", vrouter));
+            return Err(secret_lost("cvlanctl vrouter remove", &vrouter.id));
         }
         match global.output {
             Format::Name => lines([token]),
-            Format::Json | Format::Yaml => document(global.output, &created),
+            Format::Json | Format::Yaml => document(global.output, &created.json),
             Format::Table | Format::Wide => {
-                let until = vrouter.map(|vrouter| time(vrouter, "expiresAt")).unwrap_or_default();
+                let until = vrouter.expires_at.cell();
                 print_message(&format!(
                     "vrouter {} can join until {until}. Its token is shown only once.\nRun this \
                      on its host, where HOST is the address at which phones and machines reach \
                      it over UDP:\n",
-                    self.name
+                    request.name
                 ));
                 lines([
                     format!("CVLAN_JOIN_TOKEN={token} \\"),
@@ -191,6 +183,8 @@ impl Add {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::fixture;
+    use serde_json::json;
 
     #[test]
     fn offline_vrouter_is_shown_as_offline() {
@@ -203,7 +197,8 @@ mod tests {
                 "offline since 2026-01-31 09:15:00Z",
             ),
         ] {
-            assert_eq!((presence(&vrouter).as_str(), state(&vrouter).as_str()), (wanted, "joined"));
+            let vrouter = fixture(vrouter);
+            assert_eq!((presence(&vrouter).as_str(), state(&vrouter)), (wanted, "joined"));
         }
     }
 }

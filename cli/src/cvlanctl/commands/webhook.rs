@@ -1,19 +1,20 @@
 //! `cvlanctl webhook …`: the URLs that receive a tenant's changes and alerts.
 
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::api::client::Client;
+use crate::api::parsed::Parsed;
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 use crate::clock::parse_seconds;
 use crate::commands::provider::list_of;
 use crate::failure::Failure;
 use crate::file::read_text;
 use crate::global::{Format, Global};
-use crate::output::print::{
-    Column, Names, Noun, document, is_interactive, lines, print_message, text, time,
-};
-use crate::output::prompt::{self, confirm};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{document, is_interactive, lines, print_message};
+use crate::output::prompt;
 use clap::{Args, Subcommand};
-use cvlan_proto::v1::WebhookRequest;
-use serde_json::{Value, json};
+use cvlan_operations::{WebhookCreate, WebhookDelete, WebhookTest, WebhookUpdate};
+use cvlan_proto::v1::{Webhook, WebhookDelivery, WebhookRequest};
 use std::path::PathBuf;
 
 const URL_HINT: &str = "pass --url-file FILE, or pipe the URL to --url-file -";
@@ -93,65 +94,43 @@ pub struct WebhookFlags {
 }
 
 /// Table columns of a webhook.
-pub const NOUN: Noun = Noun {
-    name: "webhook",
-    path: "webhooks",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "receiver", wide: false, value: |i, _| text(i, "origin") },
-        Column { name: "state", wide: false, value: |i, _| text(i, "state") },
-        Column { name: "last-delivery", wide: false, value: |i, _| time(last_delivery(i), "time") },
-        Column {
-            name: "result",
-            wide: false,
-            value: |i, _| match text(i, "pauseReason") {
-                reason if reason.is_empty() => describe_result(last_delivery(i)),
-                reason => reason,
-            },
-        },
-        Column {
-            name: "last-type",
-            wide: true,
-            value: |i, _| text(last_delivery(i), "messageType"),
-        },
-        Column { name: "types", wide: true, value: |i, _| text(i, "types") },
-        Column { name: "tags", wide: true, value: |i, _| text(i, "tags") },
-        Column {
-            name: "offline-after",
-            wide: true,
-            value: |i, _| text(i, "offlineAfterSeconds") + "s",
-        },
-        Column {
-            name: "private-addresses",
-            wide: true,
-            value: |i, _| text(i, "allowsPrivateAddresses"),
-        },
-        Column {
-            name: "ca",
-            wide: true,
-            value: |i, _| {
-                String::from(if text(i, "caCertificate").is_empty() { "public" } else { "custom" })
-            },
-        },
-        Column { name: "url-set-by", wide: true, value: |i, _| text(i, "urlSetBy") },
-        Column { name: "url-set-with", wide: true, value: |i, _| text(i, "urlSetWith") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+pub const NOUN: Noun<Webhook> = Noun {
+    plural: "webhooks",
+    key: |webhook| webhook.name.clone(),
+    columns: columns! { |webhook|
+        "name": webhook.name,
+        "receiver": webhook.origin,
+        "state": webhook.state,
+        "last-delivery": webhook.last_delivery.as_ref().and_then(|it| it.time),
+        "result": last_result(webhook),
+        "last-type" wide: webhook.last_delivery.as_ref().map(|it| &it.message_type),
+        "types" wide: webhook.types,
+        "tags" wide: webhook.tags,
+        "offline-after" wide: format!("{}s", webhook.offline_after_seconds),
+        "private-addresses" wide: webhook.allows_private_addresses,
+        "ca" wide: if webhook.ca_certificate.is_empty() { "public" } else { "custom" },
+        "url-set-by" wide: webhook.url_set_by,
+        "url-set-with" wide: webhook.url_set_with,
+        "created" wide: webhook.created_at,
+        "revision" wide: webhook.revision,
+        "id" wide: webhook.id,
+    },
 };
 
-fn last_delivery(webhook: &Value) -> &Value {
-    webhook.get("lastDelivery").unwrap_or(&Value::Null)
+resource!(Webhook, "webhook", WebhookList, WebhookGet);
+
+fn last_result(webhook: &Webhook) -> Option<String> {
+    let pause_reason = webhook.pause_reason.clone().filter(|reason| !reason.is_empty());
+    pause_reason.or_else(|| webhook.last_delivery.as_ref().map(describe_result))
 }
 
-fn describe_result(delivery: &Value) -> String {
-    let field = |name| text(delivery, name);
-    match field("result").as_str() {
+fn describe_result(delivery: &WebhookDelivery) -> String {
+    match delivery.result.as_str() {
         "" => String::new(),
-        "delivered" => format!("delivered: HTTP {} in {} ms", field("status"), field("durationMs")),
-        result => format!("{result}: {}", field("error")),
+        "delivered" => {
+            format!("delivered: HTTP {} in {} ms", delivery.status, delivery.duration_ms)
+        }
+        result => format!("{result}: {}", delivery.error),
     }
 }
 
@@ -182,11 +161,8 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let mut client = Client::open(global)?;
-        let base = client.tenant_path(global).await?;
-        let webhooks = format!("{base}/webhooks");
-        let path_of =
-            |item: &Value| segment(&text(item, "id")).map(|id| format!("{webhooks}/{id}"));
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
 
         match self {
             Self::Create { name, settings } => {
@@ -194,16 +170,11 @@ impl Verb {
                 if request.url.is_none() {
                     request.url = Some(prompt_url().await?);
                 }
-                let created = client.post(&webhooks, Some(json!(request))).await?;
+                let created = client.call(WebhookCreate { t }, &request).await?;
                 print_written(global, "created", &created, request.secret.is_none())
             }
-            Self::List => {
-                NOUN.list(global, client.list(&webhooks, LIST_MAX).await?, &Names::default())
-            }
-            Self::Get(Target { target }) => {
-                let found = find(&mut client, &NOUN, &base, &target).await?;
-                NOUN.print_details(global, &found, &Names::default())
-            }
+            Self::List => Webhook::print_all(client, global, t).await,
+            Self::Get(target) => Webhook::print_one(client, global, t, &target).await,
             Self::Update { target, settings, rotate_secret } => {
                 let mut request = settings.into_request()?;
                 request.rotate_secret = rotate_secret.then_some(true);
@@ -211,21 +182,18 @@ impl Verb {
                     return Err(Failure::usage("specify a setting to change")
                         .hint("`cvlanctl webhook update --help` lists them"));
                 }
-                let found = find_exact(&mut client, &NOUN, &base, &target.target).await?;
-                let updated = client.patch(&path_of(&found)?, json!(request)).await?;
+                let webhook = &Webhook::find_exact(client, t, &target.target).await?.id;
+                let updated = client.call(WebhookUpdate { t, webhook }, &request).await?;
                 print_written(global, "updated", &updated, rotate_secret)
             }
-            Self::Delete(DeleteArgs { target, yes }) => {
-                let found = find_for_delete(&mut client, &NOUN, &base, &target, yes).await?;
-                let name = NOUN.name_of(&found);
-                confirm(&format!("delete webhook {name}"), yes)?;
-                client.delete(&path_of(&found)?).await?;
-                print_message(&format!("deleted webhook {name}"));
-                Ok(())
+            Self::Delete(args) => {
+                let found = Webhook::find_for_delete(client, t, &args).await?;
+                let subject = format!("webhook {}", found.name);
+                found.delete::<WebhookDelete>(client, t, &subject, args.yes).await
             }
             Self::Test(Target { target }) => {
-                let found = find_exact(&mut client, &NOUN, &base, &target).await?;
-                print_test(global, &client.post(&format!("{}/test", path_of(&found)?), None).await?)
+                let webhook = &Webhook::find_exact(client, t, &target).await?.id;
+                print_test(global, &client.fetch(WebhookTest { t, webhook }).await?)
             }
         }
     }
@@ -242,11 +210,11 @@ async fn prompt_url() -> Result<String, Failure> {
 fn print_written(
     global: &Global,
     verb: &str,
-    webhook: &Value,
+    webhook: &Parsed<Webhook>,
     has_new_secret: bool,
 ) -> Result<(), Failure> {
-    let name = NOUN.name_of(webhook);
-    let secret = text(webhook, "secret");
+    let name = &webhook.name;
+    let secret = webhook.secret.clone().unwrap_or_default();
     if has_new_secret && secret.is_empty() {
         let detail =
             format!("webhook {name} was {verb}, but the response with its secret was lost");
@@ -254,10 +222,10 @@ fn print_written(
             .hint(format!("run `cvlanctl webhook update {name} --rotate-secret`")));
     }
     if matches!(global.output, Format::Json | Format::Yaml) {
-        return document(global.output, webhook);
+        return document(global.output, &webhook.json);
     }
 
-    let origin = text(webhook, "origin");
+    let origin = &webhook.origin;
     print_message(&format!(
         "{verb} webhook {name} for {origin}; try it with `cvlanctl webhook test {name}`"
     ));
@@ -268,10 +236,10 @@ fn print_written(
     lines([secret])
 }
 
-fn print_test(global: &Global, delivery: &Value) -> Result<(), Failure> {
-    let error = text(delivery, "error");
+fn print_test(global: &Global, delivery: &Parsed<WebhookDelivery>) -> Result<(), Failure> {
+    let error = &delivery.error;
     if matches!(global.output, Format::Json | Format::Yaml) {
-        document(global.output, delivery)?;
+        document(global.output, &delivery.json)?;
     } else if error.is_empty() {
         lines([describe_result(delivery)])?;
     }

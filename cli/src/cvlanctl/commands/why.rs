@@ -1,15 +1,18 @@
 //! `cvlanctl why A B`: checks each step of a connection between two endpoints, and suggests a fix
 //! for any that fails.
 
-use crate::api::client::{Client, encoded};
+use crate::api::client::Client;
+use crate::api::path::Query;
 use crate::commands::policy::endpoint::Connections;
-use crate::commands::policy::output::{items, warn, warnings};
+use crate::commands::policy::output::{strings, warn};
 use crate::complete::nodes;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::print::{Column, Format, Names, Noun, lines, text};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, lines};
 use clap::Args;
-use serde_json::Value;
+use cvlan_operations::ChainGet;
+use cvlan_proto::v1::ChainLink;
 
 /// `cvlanctl why`
 #[derive(Args)]
@@ -45,51 +48,46 @@ pub struct Why {
     port: Option<String>,
 }
 
-const LINK: Noun = Noun {
-    name: "link",
-    path: "links",
-    key: "link",
-    columns: &[
-        Column { name: "link", wide: false, value: |i, _| text(i, "kind") },
-        Column { name: "state", wide: false, value: |i, _| text(i, "state") },
-        Column { name: "what", wide: false, value: |i, _| description(i) },
-    ],
+const LINK: Noun<ChainLink> = Noun {
+    plural: "links",
+    key: |link| link.kind.clone(),
+    columns: columns! { |link|
+        "link": link.kind,
+        "state": link.state,
+        "what": description(link),
+    },
 };
 
-fn description(link: &Value) -> String {
-    match (text(link, "text"), text(link, "remedy")) {
-        (description, remedy) if remedy.is_empty() => description,
-        (description, remedy) => format!("{description}; {remedy}"),
-    }
+fn description(ChainLink { text, remedy, .. }: &ChainLink) -> String {
+    if remedy.is_empty() { text.clone() } else { format!("{text}; {remedy}") }
 }
 
 impl Why {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         LINK.selected_columns(global)?;
-        let mut client = Client::open(global)?;
-        let tenant_path = client.tenant_path(global).await?;
-        let connections =
-            Connections::find(&mut client, &tenant_path, &self.from, &self.to).await?;
-        let port = encoded(&self.port.unwrap_or_default());
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
+        let connections = Connections::find(client, t, &self.from, &self.to).await?;
+        let port = self.port.as_deref().unwrap_or_default();
 
         let mut chains = Vec::new();
         for [from, to] in &connections.pairs {
-            let query = format!("from={}&to={}&port={port}", encoded(from), encoded(to));
-            let chain = client.get(&format!("{tenant_path}/chain?{query}")).await?;
-            warn(&warnings(&chain));
+            let query = ChainGet { t }
+                .query("from", from.as_str())
+                .query("to", to.as_str())
+                .query("port", port);
+            let chain = client.fetch(query).await?;
+            warn(strings(&chain.warnings));
             match global.output {
                 Format::Json | Format::Yaml => {}
-                Format::Name => {
-                    let passes = chain.get("passes").and_then(Value::as_bool).unwrap_or_default();
-                    lines([if passes { "passes" } else { "stops" }.to_owned()])?;
-                }
+                Format::Name => lines([if chain.passes { "passes" } else { "stops" }.to_owned()])?,
                 Format::Table | Format::Wide => {
                     lines((!chains.is_empty()).then(String::new))?;
-                    lines([text(&chain, "summary")])?;
-                    LINK.list(global, items(&chain, "links"), &Names::default())?;
+                    lines([chain.summary.clone()])?;
+                    LINK.list(global, chain.each(&chain.links, "links"))?;
                 }
             }
-            chains.push(chain);
+            chains.push(chain.json);
         }
 
         match global.output {

@@ -3,18 +3,20 @@
 
 use crate::Global;
 use crate::api::client::{self, Client};
+use crate::api::path::Query;
 use crate::commands::log::file::{
     newer_version_error, progress_bar, read_keys as keys, unknown_keys,
 };
 use crate::failure::Failure;
 use crate::file::{check_target, io};
-use crate::output::print::{Format, document, print_details, print_message, text};
+use crate::output::print::{Format, document, print_details, print_message};
 use clap::Args;
 use cvlan_core::id::Seq;
 pub use cvlan_core::log::backup::MAGIC;
 use cvlan_core::log::backup::{BackupFault, BackupReport, Checker, FORMAT, end};
 use cvlan_core::log::note::Verifier;
 use cvlan_core::log::records::{Splitter, write_record};
+use cvlan_operations::{BackupGet, ClusterGet, LogProofGet};
 use cvlan_proto::v1::BackupRecord;
 use cvlan_proto::v1::backup_record::Kind;
 use serde_json::json;
@@ -53,7 +55,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
+    pub async fn run(self, client: &mut Client, global: &Global) -> Result<(), Failure> {
         check_target(&self.to)?;
         if self.to == Path::new("-") {
             return Err(Failure::usage(
@@ -75,7 +77,7 @@ impl Backup {
         file.try_lock().map_err(|e| io(&part_path)(e.into()))?;
         let mut checker = Checker::new(verifiers.clone());
         let mut valid_len = scan_partial_file(&mut file, &mut checker).map_err(io(&part_path))?;
-        if let Some(why) = mismatch_reason(&mut client, &mut file, &checker).await? {
+        if let Some(why) = mismatch_reason(client, &mut file, &checker).await? {
             let message = format!("{} {why}", part_path.display());
             if !self.force {
                 return Err(Failure::new("backup_other", format!("{message}; cannot resume it")).hint(
@@ -111,7 +113,7 @@ impl Backup {
             .map_err(io(&part_path))?;
         let (done, total) = checker.progress();
         if done < total || total == 0 {
-            match fetch(&mut client, &mut checker, &mut file, &part_path).await {
+            match fetch(client, &mut checker, &mut file, &part_path).await {
                 // The next events are no longer retained, at least by the responding member.
                 Err(f) if f.code == "history_gone" && done > 0 => {
                     print_message(&format!(
@@ -123,7 +125,7 @@ impl Backup {
                     file.set_len(0)
                         .and_then(|()| file.seek(SeekFrom::Start(0)))
                         .map_err(io(&part_path))?;
-                    fetch(&mut client, &mut checker, &mut file, &part_path).await?;
+                    fetch(client, &mut checker, &mut file, &part_path).await?;
                 }
                 fetched => fetched?,
             }
@@ -156,7 +158,7 @@ async fn mismatch_reason(
         file.take(begin.len() as u64).read_to_end(&mut found)?;
         return Ok((!begin.starts_with(&found)).then(|| "is not a backup".to_owned()));
     };
-    let epoch = text(&client.get("/cluster").await?, "epoch");
+    let epoch = client.fetch(ClusterGet).await?.message.epoch;
     if header.epoch != epoch {
         return Ok(Some(format!(
             "is from epoch {}, but the cluster is in epoch {epoch}",
@@ -174,16 +176,14 @@ async fn mismatch_reason(
     for (size, root) in
         [(done, Some(checker.root())), (to, None)].into_iter().filter(|(size, _)| *size > 0)
     {
-        match client.get(&format!("/log/proof?size={size}")).await {
+        let proof = match client.fetch(LogProofGet.query("size", &*size.to_string())).await {
             Err(f) if f.code == "seq_beyond" => return beyond(size),
-            proof => {
-                let proof = proof?;
-                if root.is_some_and(|root| text(&proof, "root") != hex::encode(root)) {
-                    return Ok(Some(format!(
-                        "begins with {size} events that differ from the cluster's history"
-                    )));
-                }
-            }
+            proof => proof?,
+        };
+        if root.is_some_and(|root| proof.root != hex::encode(root)) {
+            return Ok(Some(format!(
+                "begins with {size} events that differ from the cluster's history"
+            )));
         }
     }
     Ok(None)
@@ -198,13 +198,14 @@ async fn fetch(
     part_path: &Path,
 ) -> Result<(), Failure> {
     let resume_from = checker.header().map(|header| (header.epoch.clone(), header.to_seq));
-    let mut path = "/cluster/backup".to_owned();
-    match &resume_from {
-        Some((_, to)) => path.push_str(&format!("?from={}&to={to}", checker.progress().0 + 1)),
-        None => file.write_all(&[MAGIC.as_slice(), &[FORMAT]].concat()).map_err(io(part_path))?,
+    if resume_from.is_none() {
+        file.write_all(&[MAGIC.as_slice(), &[FORMAT]].concat()).map_err(io(part_path))?;
     }
+    let to = resume_from.as_ref().map(|(_, to)| to.to_string());
+    let from = to.is_some().then(|| (checker.progress().0 + 1).to_string());
+    let backup = BackupGet.query("from", from.as_deref()).query("to", to.as_deref());
     let (mut records, bar, mut ended) = (Splitter::new(MAGIC, FORMAT), progress_bar(), false);
-    let mut stream = client.stream(&path, "*/*").await?;
+    let mut stream = client.stream(backup, "*/*").await?;
     if stream.headers().contains_key("cvlan-no-majority") {
         print_message(
             "cvlanctl: too few voters were reachable to sign the backup, so it cannot be \

@@ -2,14 +2,16 @@
 
 use crate::Global;
 use crate::api::client::Client;
-use crate::commands::token::parse_seconds;
+use crate::api::parsed::Parsed;
+use crate::clock::parse_seconds;
 use crate::failure::Failure;
-use crate::output::print::{
-    Column, Format, Names, Noun, document, number, print_details, print_message, text, time,
-};
+use crate::output::cell::Cell;
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, print_details, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use cvlan_operations::{CaGet, CaRetire, CaRotate};
+use cvlan_proto::v1::{CaRetireRequest, CaStatus, CaWaiting};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -17,26 +19,25 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A machine, gateway or controller that trusts only the previous CA.
-const WAITING: Noun = Noun {
-    name: "machine",
-    path: "machines, gateways and controllers that need the previous CA",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "kind", wide: false, value: |i, _| text(i, "kind") },
-        Column { name: "tenant", wide: false, value: |i, _| text(i, "tenant") },
-        Column { name: "state", wide: false, value: |i, _| state(i) },
-        Column { name: "version", wide: false, value: |i, _| text(i, "version") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+const WAITING: Noun<CaWaiting> = Noun {
+    plural: "machines, gateways and controllers that need the previous CA",
+    key: |item| item.name.clone(),
+    columns: columns! { |item|
+        "name": item.name,
+        "kind": item.kind,
+        "tenant": item.tenant,
+        "state": state(item),
+        "version": item.version,
+        "id" wide: item.id,
+    },
 };
 
 /// Only machines report whether they are online.
-fn state(item: &Value) -> String {
-    match (text(item, "kind").as_str(), text(item, "online").as_str()) {
-        ("node", "true") => "online".to_owned(),
-        ("node", _) => "offline".to_owned(),
-        _ => String::new(),
+fn state(item: &CaWaiting) -> &'static str {
+    match item.kind.as_str() {
+        "node" if item.online => "online",
+        "node" => "offline",
+        _ => "",
     }
 }
 
@@ -82,19 +83,19 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate the column selection before making any change.
         WAITING.selected_columns(global)?;
-        let mut client = Client::open(global)?;
+        let client = &mut Client::open(global)?;
         match self {
-            Self::Status => show(global, &status(&mut client).await?),
+            Self::Status => show(global, &status(client).await?),
             Self::Replace(replace) => replace.run(client, global).await,
             Self::Retire { force, yes } => {
                 confirm("stop trusting the previous certificate authority", yes)?;
                 // This pins the new CA in the context. Otherwise the user's next command would
                 // fail.
-                let before = status(&mut client).await?;
-                client.post("/cluster/ca/retire", Some(json!({"force": force}))).await?;
+                let before = status(client).await?.message;
+                client.call(CaRetire, &CaRetireRequest { force }).await?;
                 // A controller that has not switched is now locked out, so it is no reason to keep
                 // the previous pin.
-                client.pin_active_ca(&json!({"fingerprint": before.get("fingerprint")}));
+                client.pin_active_ca(&CaStatus { waiting: Vec::new(), ..before });
                 print_message(
                     "retired the previous certificate authority and deleted the tokens created \
                      before the rotation; take a new backup, and copy keys/ from a voter again",
@@ -106,13 +107,13 @@ impl Verb {
 }
 
 impl Replace {
-    async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
+    async fn run(self, client: &mut Client, global: &Global) -> Result<(), Failure> {
         confirm("switch to a new certificate authority", self.yes)?;
-        client.post("/cluster/ca", None).await?;
+        client.fetch(CaRotate).await?;
         let (deadline, mut before) = (Instant::now() + Duration::from_secs(self.wait), None);
         loop {
-            let status = status(&mut client).await?;
-            let waiting = number(&status, "waitingCount");
+            let status = status(client).await?;
+            let waiting = status.waiting_count;
             if waiting == 0 || Instant::now() >= deadline {
                 show(global, &status)?;
                 print_message(match waiting {
@@ -137,33 +138,31 @@ impl Replace {
     }
 }
 
-async fn status(client: &mut Client) -> Result<Value, Failure> {
-    let status = client.get("/cluster/ca").await?;
+async fn status(client: &mut Client) -> Result<Parsed<CaStatus>, Failure> {
+    let status = client.fetch(CaGet).await?;
     client.pin_active_ca(&status);
     Ok(status)
 }
 
-fn show(global: &Global, status: &Value) -> Result<(), Failure> {
-    let items = status.get("waiting").and_then(Value::as_array).cloned().unwrap_or_default();
+fn show(global: &Global, status: &Parsed<CaStatus>) -> Result<(), Failure> {
+    let items = status.each(&status.waiting, "waiting");
     match global.output {
-        Format::Json | Format::Yaml => return document(global.output, status),
-        Format::Name => return WAITING.list(global, items, &Names::default()),
+        Format::Json | Format::Yaml => return document(global.output, &status.json),
+        Format::Name => return WAITING.list(global, items),
         Format::Table | Format::Wide => {}
     }
-    let former = text(status, "formerFingerprint");
-    if former.is_empty() {
-        return print_details(&[("signs", text(status, "fingerprint"))]);
+    if status.former_fingerprint.is_empty() {
+        return print_details(&[("signs", status.fingerprint.clone())]);
     }
-    let count = number(status, "waitingCount");
     print_details(&[
-        ("signs", text(status, "fingerprint")),
-        ("since", time(status, "replacedAt")),
-        ("former", former),
-        ("needed by", count.to_string()),
+        ("signs", status.fingerprint.clone()),
+        ("since", status.replaced_at.cell()),
+        ("former", status.former_fingerprint.clone()),
+        ("needed by", status.waiting_count.to_string()),
     ])?;
-    let more = count.saturating_sub(items.len() as u64);
+    let more = (status.waiting_count as usize).saturating_sub(items.len());
     if !items.is_empty() {
-        WAITING.list(global, items, &Names::default())?;
+        WAITING.list(global, items)?;
     }
     if more > 0 {
         print_message(&format!("and {more} more"));

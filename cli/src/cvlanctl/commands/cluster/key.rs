@@ -6,6 +6,7 @@ use crate::failure::Failure;
 use crate::output::print::print_message;
 use crate::output::prompt::confirm;
 use clap::Subcommand;
+use cvlan_operations::ClusterKeyRotate;
 
 /// Cluster key subcommands.
 #[derive(Subcommand)]
@@ -30,7 +31,7 @@ impl Verb {
         let Self::Replace { yes } = self;
         let mut client = Client::open(global)?;
         confirm("rotate the cluster key and revoke all user sessions", yes)?;
-        client.post("/cluster/key", None).await?;
+        client.fetch(ClusterKeyRotate).await?;
         print_message(
             "rotated the cluster key; log in again (cvlanctl login), take a new backup, and copy keys/ from a voter again",
         );

@@ -1,46 +1,49 @@
 //! Table columns for cluster members, the controllers of the cluster.
 
-use crate::output::print::{Column, Noun, text, time};
-use serde_json::Value;
+use crate::api::resource::resource;
+use crate::output::noun::{Noun, columns};
+use cvlan_proto::v1::Member;
+use std::net::IpAddr;
 
-pub const NOUN: Noun = Noun {
-    name: "member",
-    path: "cluster/members",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "id", wide: false, value: |i, _| text(i, "id") },
-        Column { name: "role", wide: false, value: |i, _| role(i) },
-        Column { name: "address", wide: false, value: |i, _| text(i, "address") },
-        Column { name: "heard", wide: false, value: |i, _| ms(i, "heardMs") },
-        Column { name: "behind", wide: false, value: |i, _| text(i, "behind") },
-        Column { name: "skew", wide: false, value: |i, _| ms(i, "skewMs") },
-        Column { name: "version", wide: false, value: |i, _| text(i, "version") },
-        Column { name: "waits", wide: true, value: |i, _| text(i, "waits") },
-        Column { name: "api", wide: true, value: |i, _| text(i, "apiUrls") },
-        Column { name: "machines", wide: true, value: |i, _| text(i, "nodeUrls") },
-        Column { name: "joined", wide: true, value: |i, _| time(i, "joinedAt") },
-        Column { name: "expires", wide: true, value: |i, _| time(i, "expiresAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-    ],
+pub const NOUN: Noun<Member> = Noun {
+    plural: "cluster/members",
+    key: |member| member.name.clone(),
+    columns: columns! { |member|
+        "name": member.name,
+        "id": member.id,
+        "role": role(member),
+        "address": member.address,
+        "heard": member.heard_ms.map(|ms| format!("{ms} ms")),
+        "behind": member.behind,
+        "skew": member.skew_ms.map(|ms| format!("{ms} ms")),
+        "version": member.version,
+        "waits" wide: member.waits,
+        "api" wide: member.api_urls,
+        "machines" wide: member.node_urls,
+        "joined" wide: member.joined_at,
+        "expires" wide: member.expires_at,
+        "revision" wide: member.revision,
+    },
 };
 
-/// Returns the Raft role, or the join state if the cluster member has no role yet.
-fn role(item: &Value) -> String {
-    match text(item, "role").as_str() {
-        "" => text(item, "state"),
-        // A voter waits only if its log is an outdated copy.
-        "follower" if !text(item, "waits").is_empty() => "needs rebuild".to_owned(),
-        "follower" => "voter".to_owned(),
-        role => role.to_owned(),
-    }
+resource!(Member, "member", MemberList, MemberGet, is_host);
+
+/// Returns true if this is the host name of the controller. Needed because the first controller is
+/// always named `founder`.
+fn is_host(member: &Member, wanted: &str) -> bool {
+    let host = member.address.rsplit_once(':').map_or("", |(host, _)| host);
+    let label = host.split('.').next().unwrap_or_default();
+    host.parse::<IpAddr>().is_err() && !wanted.is_empty() && [host, label].contains(&wanted)
 }
 
-/// Formats milliseconds; empty if unknown.
-fn ms(item: &Value, name: &str) -> String {
-    match text(item, name).as_str() {
-        "" => String::new(),
-        ms => format!("{ms} ms"),
+/// Returns the Raft role, or the join state if the cluster member has no role yet.
+fn role(member: &Member) -> &str {
+    match member.role.as_str() {
+        "" => &member.state,
+        // A voter waits only if its log is an outdated copy.
+        "follower" if !member.waits.is_empty() => "needs rebuild",
+        "follower" => "voter",
+        role => role,
     }
 }
 
@@ -61,7 +64,7 @@ mod tests {
             (json!({"role": "learner", "state": "joined"}), "learner"),
             (json!({"role": "", "state": "admitted"}), "admitted"),
         ] {
-            assert_eq!(role(&item), wanted);
+            assert_eq!(role(&serde_json::from_value(item).unwrap()), wanted);
         }
     }
 }

@@ -6,18 +6,19 @@ pub mod key;
 pub mod member;
 
 use crate::Global;
-
-use crate::api::client::{Client, segment};
-
-use crate::api::target::{DeleteArgs, Target, find_exact, find_for_delete};
+use crate::api::client::Client;
+use crate::api::resource::Resource;
+use crate::api::target::{DeleteArgs, Target};
+use crate::clock::parse_seconds;
 use crate::commands::cluster::member::NOUN;
-use crate::commands::token::parse_seconds;
 use crate::failure::{Failure, secret_lost};
-use crate::output::print::{Format, Names, document, lines, print_message, text, time};
+use crate::output::cell::Cell;
+use crate::output::print::{Format, document, lines, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use cvlan_core::member::join_token_parse;
-use serde_json::{Value, json};
+use cvlan_operations::{LeaderTransfer, MemberCreate, MemberDelete, MemberList, MemberPromote};
+use cvlan_proto::v1::{LeaderTransferRequest, Member, MemberAddRequest};
 
 /// Cluster subcommands.
 #[derive(Subcommand)]
@@ -91,18 +92,13 @@ impl Verb {
         }
         // Validate the column selection before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
+        let client = &mut Client::open(global)?;
         match self {
             Self::Status => {
-                let mut body = client.get("/cluster/members").await?;
-                let items = match body.get_mut("items").map(Value::take) {
-                    Some(Value::Array(items)) => items,
-                    Some(_) | None => Vec::new(),
-                };
-                client.save_member_urls(&items)?;
-                NOUN.list(global, items, &none)?;
-                let warnings = body.get("warnings").and_then(Value::as_array);
-                for warning in warnings.into_iter().flatten().filter_map(Value::as_str) {
+                let list = client.fetch(MemberList).await?;
+                client.save_member_urls(&list.items)?;
+                NOUN.list(global, list.each(&list.items, "items"))?;
+                for warning in &list.warnings {
                     print_message(&format!("warning: {warning}"));
                 }
                 Ok(())
@@ -111,35 +107,27 @@ impl Verb {
             Self::Key(verb) => verb.run(global).await,
             Self::Backup(backup) => backup.run(client, global).await,
             Self::Add(add) => add.run(client, global).await,
-            Self::Remove(DeleteArgs { target, yes }) => {
-                let item = find_for_delete(&mut client, &NOUN, "", &target, yes).await?;
-                let name = NOUN.name_of(&item);
-                confirm(
-                    &format!("permanently remove member {name} ({})", text(&item, "address")),
-                    yes,
-                )?;
-                client
-                    .delete(&format!("/cluster/members/{}", segment(&text(&item, "id"))?))
-                    .await?;
+            Self::Remove(args) => {
+                let Member { id, name, address, .. } =
+                    Member::find_for_delete(client, None, &args).await?.message;
+                confirm(&format!("permanently remove member {name} ({address})"), args.yes)?;
+                client.fetch(MemberDelete { member: id.to_string() }).await?;
                 print_message(&format!(
                     "removed member {name}; its --data-dir can no longer be used"
                 ));
                 Ok(())
             }
             Self::Promote(Target { target }) => {
-                let id = text(&find_exact(&mut client, &NOUN, "", &target).await?, "id");
-                let path = format!("/cluster/members/{}/promote", segment(&id)?);
-                NOUN.row(global, &client.post(&path, None).await?, &none)
+                let member = Member::find_exact(client, None, &target).await?.id();
+                NOUN.row(global, &client.fetch(MemberPromote { member }).await?)
             }
             Self::Transfer { target } => {
                 let to = match target {
-                    Some(target) => text(&find_exact(&mut client, &NOUN, "", &target).await?, "id"),
+                    Some(target) => Member::find_exact(client, None, &target).await?.id(),
                     None => String::new(),
                 };
                 // Known limit: without a target, a retried request may transfer leadership twice.
-                let leader =
-                    client.post("/cluster/transfer-leader", Some(json!({"to": to}))).await?;
-                NOUN.row(global, &leader, &none)
+                NOUN.row(global, &client.call(LeaderTransfer, &LeaderTransferRequest { to }).await?)
             }
         }
     }
@@ -151,16 +139,17 @@ fn is_loopback(address: &str) -> bool {
 }
 
 impl Add {
-    async fn run(self, mut client: Client, global: &Global) -> Result<(), Failure> {
-        let body = json!({"name": self.name, "expiresInSeconds": self.expires.to_string()});
-        let created = client.post("/cluster/members", Some(body)).await?;
-        let token = text(&created, "joinToken");
+    async fn run(self, client: &mut Client, global: &Global) -> Result<(), Failure> {
+        let request = MemberAddRequest { name: self.name, expires_in_seconds: self.expires };
+        let created = client.call(MemberCreate, &request).await?;
+        let token = created.message.join_token;
+        let member = created.message.member.unwrap_or_default();
         if token.is_empty() {
-            return Err(secret_lost("cvlanctl cluster remove", created.get("member")));
+            return Err(secret_lost("cvlanctl cluster remove", &member.id()));
         }
         match global.output {
             Format::Name => lines([token]),
-            Format::Json | Format::Yaml => document(global.output, &created),
+            Format::Json | Format::Yaml => document(global.output, &created.json),
             Format::Table | Format::Wide => {
                 let addresses =
                     join_token_parse(&token).map(|claims| claims.addresses).unwrap_or_default();
@@ -175,8 +164,8 @@ impl Add {
                     "member {} may join until {}. Its token grants access to the cluster and is \
                      shown only once.\nRun this on its host, where HOST is the address at which \
                      users, machines and the other members reach it:\n",
-                    self.name,
-                    created.get("member").map(|m| time(m, "expiresAt")).unwrap_or_default(),
+                    request.name,
+                    member.expires_at.cell(),
                 ));
                 lines([
                     format!("CVLAN_JOIN_TOKEN={token} \\"),

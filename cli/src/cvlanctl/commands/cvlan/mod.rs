@@ -3,22 +3,29 @@
 pub mod routes;
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
+use crate::api::resource::{Resource, resource};
 use crate::api::rollback_timer::several_writes;
-use crate::api::target::{DeleteArgs, Target, find, find_exact, find_for_delete};
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
-use crate::commands::listing::Listing;
+use crate::commands::listing::{Listing, SortValue};
 use crate::commands::tenant::Filter;
 use crate::failure::Failure;
-use crate::output::print::{Column, Format, Names, Noun, number, print_message, text, time};
+use crate::output::noun::{Names, Noun, columns};
+use crate::output::print::{Format, print_message};
 use crate::output::prompt::confirm;
 use clap::Subcommand;
 use cvlan_core::name::plural;
 use cvlan_core::net::address::network_parse;
 use cvlan_core::net::scope::AddressScope;
-use cvlan_proto::v1::CvlanCreateRequest;
-use cvlan_proto::v1::CvlanUpdateRequest;
-use serde_json::{Value, json};
+use cvlan_operations::{
+    CvlanConsequenceList, CvlanCreate, CvlanDelete, CvlanList, CvlanUpdate, GatewayDelete,
+    NodeDelete, NodeList,
+};
+use cvlan_proto::v1::{Cvlan, CvlanCreateRequest, CvlanUpdateRequest, Node, Token};
+use serde_json::Value;
 
 /// Maximum number of passes that delete a CVLAN's nodes. Machines may enrol during a pass.
 const ROUNDS_MAX: usize = 3;
@@ -91,81 +98,115 @@ Self-service and approval do not affect existing nodes. Nodes that await approva
 }
 
 /// Table columns of a CVLAN.
-pub const NOUN: Noun = Noun {
-    name: "cvlan",
-    path: "cvlans",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "ipv4", wide: false, value: |i, _| text(i, "ipv4Cidr") },
-        Column { name: "ipv6", wide: false, value: |i, _| text(i, "ipv6Cidr") },
-        Column { name: "nodes", wide: false, value: |i, _| number(i, "nodeCount").to_string() },
-        Column { name: "created", wide: false, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column {
-            name: "self-service",
-            wide: true,
-            value: |i, _| if i.get("selfService").is_some() { "on" } else { "" }.to_owned(),
-        },
-        Column { name: "approval", wide: true, value: |i, _| text(i, "approval") },
-        Column {
-            name: "apps",
-            wide: true,
-            value: |i, _| if i.get("apps").is_some() { "on" } else { "" }.to_owned(),
-        },
-        Column {
-            name: "taildrop",
-            wide: true,
-            value: |i, _| if i.get("taildrop").is_some() { "on" } else { "" }.to_owned(),
-        },
-    ],
+pub const NOUN: Noun<Cvlan> = Noun {
+    plural: "cvlans",
+    key: |cvlan| cvlan.name.clone(),
+    columns: columns! { |cvlan|
+        "name": cvlan.name,
+        "ipv4": cvlan.ipv4_cidr,
+        "ipv6": cvlan.ipv6_cidr,
+        "nodes": cvlan.node_count,
+        "created": cvlan.created_at,
+        "updated" wide: cvlan.updated_at,
+        "revision" wide: cvlan.revision,
+        "id" wide: cvlan.id,
+        "self-service" wide: cvlan.self_service.map(|_| "on"),
+        "approval" wide: cvlan.approval,
+        "apps" wide: cvlan.apps.map(|_| "on"),
+        "taildrop" wide: cvlan.taildrop.map(|_| "on"),
+    },
 };
 
-/// Fetches the names of the tenant's CVLANs, if the output format shows them.
-pub async fn names(
+resource!(Cvlan, "cvlan", CvlanList, CvlanGet);
+
+/// A resource that has only the id of its CVLAN.
+pub trait InCvlan {
+    fn cvlan_id(&self) -> &str;
+}
+
+impl InCvlan for Node {
+    fn cvlan_id(&self) -> &str {
+        &self.cvlan_id
+    }
+}
+
+impl InCvlan for Token {
+    fn cvlan_id(&self) -> &str {
+        &self.cvlan_id
+    }
+}
+
+/// Finds the CVLAN that `--cvlan` names, or else the only one.
+pub async fn select(
     client: &mut Client,
-    global: &Global,
-    tenant_path: &str,
-) -> Result<Names, Failure> {
+    t: &str,
+    name: Option<&str>,
+) -> Result<Parsed<Cvlan>, Failure> {
+    match name {
+        Some(name) => Cvlan::find_exact(client, t, name).await,
+        None => Cvlan::find_only(client, t, "--cvlan CVLAN").await,
+    }
+}
+
+/// Like `select`, for a request in which the controller resolves the name.
+pub async fn name_or_only(
+    client: &mut Client,
+    t: &str,
+    name: Option<String>,
+) -> Result<String, Failure> {
+    match name {
+        Some(name) => Ok(name),
+        None => Ok(select(client, t, None).await?.message.name),
+    }
+}
+
+pub async fn all_names(client: &mut Client, t: &str) -> Result<Names, Failure> {
+    let cvlans = Cvlan::all(client, t).await?;
+    Ok(Names(cvlans.into_iter().map(|it| (it.message.id, it.message.name)).collect()))
+}
+
+/// Fetches the names of the tenant's CVLANs, if the output format shows them.
+pub async fn names(client: &mut Client, global: &Global, t: &str) -> Result<Names, Failure> {
     if global.output == Format::Name {
         return Ok(Names::default());
     }
-    Ok(Names::from_items(&client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?))
+    all_names(client, t).await
 }
 
-/// Maps the CVLAN id of `item` to the name given on the command line, unless that was an id.
-pub fn names_for_item(item: &Value, given: &str) -> Names {
-    let id = text(item, "cvlanId");
-    if given == id { Names::default() } else { Names::single(id, given.to_owned()) }
+/// Maps the CVLAN id of `node` to the name given on the command line, unless that was an id.
+pub fn names_for_item(node: &Node, given: &str) -> Names {
+    let name = (given != node.cvlan_id).then(|| (node.cvlan_id.clone(), given.to_owned()));
+    Names(name.into_iter().collect())
 }
 
 /// Adds the name of its CVLAN to each item.
-pub fn add_names(items: Vec<Value>, names: &Names) -> Vec<Value> {
+pub fn add_names<M: InCvlan>(items: Vec<Parsed<M>>, names: &Names) -> Vec<Parsed<M>> {
     items.into_iter().map(|item| add_name(item, names)).collect()
 }
 
 /// Adds the CVLAN's name as `cvlan`, like routes, gateways and sites, and as `cvlanName` for
 /// compatibility with the first release.
-pub fn add_name(mut item: Value, names: &Names) -> Value {
-    let name = names.get(&text(&item, "cvlanId")).map(str::to_owned);
-    if let (Value::Object(fields), Some(name)) = (&mut item, name) {
-        for field in ["cvlan", "cvlanName"] {
-            fields.insert(field.to_owned(), name.as_str().into());
-        }
+pub fn add_name<M: InCvlan>(mut item: Parsed<M>, names: &Names) -> Parsed<M> {
+    if let Some(name) = names.get(item.cvlan_id()) {
+        item.insert_json("cvlan", name);
+        item.insert_json("cvlanName", name);
     }
     item
+}
+
+/// The name that `add_name` has added.
+pub fn added_name(node: &Parsed<Node>) -> &str {
+    node.json.get("cvlanName").and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Resolves the CVLAN of a filter to its id.
 pub async fn id(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     cvlan: Option<String>,
 ) -> Result<Option<String>, Failure> {
     match cvlan {
-        Some(cvlan) => Ok(Some(text(&find(client, &NOUN, tenant_path, &cvlan).await?, "id"))),
+        Some(cvlan) => Ok(Some(Cvlan::find(client, t, &cvlan).await?.message.id)),
         None => Ok(None),
     }
 }
@@ -173,14 +214,14 @@ pub async fn id(
 /// Replaces a failed CVLAN lookup with an error that names the missing CVLAN.
 pub async fn explain_failure(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     cvlan: &str,
     failure: Failure,
 ) -> Failure {
-    if !failure.is_unresolved(&NOUN.code()) {
+    if !failure.is_unresolved(&Cvlan::KIND.code()) {
         return failure;
     }
-    find_exact(client, &NOUN, tenant_path, cvlan).await.err().unwrap_or(failure)
+    Cvlan::find_exact(client, t, cvlan).await.err().unwrap_or(failure)
 }
 
 /// Warns if the range is public address space.
@@ -197,15 +238,16 @@ fn warn_if_public(cidr: &str) {
 }
 
 async fn delete(
-    mut client: Client,
-    tenant_path: &str,
-    DeleteArgs { target, yes }: DeleteArgs,
+    client: &mut Client,
+    t: &str,
+    args: DeleteArgs,
     with_nodes: bool,
 ) -> Result<(), Failure> {
-    let item = find_for_delete(&mut client, &NOUN, tenant_path, &target, yes).await?;
-    let (name, id) = (NOUN.name_of(&item), segment(&text(&item, "id"))?);
-    let nodes_path = format!("{tenant_path}/nodes?cvlan={id}");
-    let mut nodes = if with_nodes { client.list(&nodes_path, LIST_MAX).await? } else { Vec::new() };
+    let item = Cvlan::find_for_delete(client, t, &args).await?;
+    let name = &item.name;
+    let cvlan = item.id.as_str();
+    let node_list = || NodeList { t }.query("cvlan", cvlan);
+    let mut nodes = if with_nodes { client.list(node_list(), LIST_MAX).await? } else { Vec::new() };
     if client.confirm_within.is_some() && !nodes.is_empty() {
         return Err(several_writes("--with-nodes deletes each node separately")
             .hint("delete the nodes first, with `cvlanctl node delete`"));
@@ -216,23 +258,22 @@ async fn delete(
         String::new()
     };
     // Without --with-nodes the controller refuses to delete a CVLAN that has nodes.
-    let consequences = match with_nodes || number(&item, "nodeCount") == 0 {
-        true => Consequences::of(&mut client, &format!("{tenant_path}/cvlans/{id}")).await?,
+    let consequences = match with_nodes || item.node_count == 0 {
+        true => Consequences::of(client, CvlanConsequenceList { t, cvlan }).await?,
         false => Consequences::default(),
     };
     consequences.warn();
-    confirm(&format!("delete CVLAN {name} ({}){nodes_suffix}", text(&item, "ipv4Cidr")), yes)?;
+    confirm(&format!("delete CVLAN {name} ({}){nodes_suffix}", item.ipv4_cidr), args.yes)?;
     let mut deleted = 0;
     // Round 0 deletes no node, so that none is lost if the controller refuses to delete the CVLAN.
     for round in 0.. {
         for node in nodes.iter().filter(|_| round > 0) {
-            let is_gateway = node.get("gateway").and_then(Value::as_bool).unwrap_or_default();
-            let path = match is_gateway {
-                true => format!("{tenant_path}/cvlans/{id}/gateway"),
-                false => format!("{tenant_path}/nodes/{}", segment(&text(node, "id"))?),
+            let result = match node.gateway {
+                true => client.fetch(GatewayDelete { t, cvlan }).await,
+                false => client.fetch(NodeDelete { t, node: &node.id }).await,
             };
-            match client.delete(&path).await {
-                Ok(()) => deleted += 1,
+            match result {
+                Ok(_) => deleted += 1,
                 Err(failure)
                     if ["node_not_found", "gateway_not_found"].contains(&&*failure.code) => {}
                 Err(failure) => {
@@ -243,15 +284,15 @@ async fn delete(
                 }
             }
         }
-        match client.delete(&format!("{tenant_path}/cvlans/{id}")).await {
-            Ok(()) => break,
+        match client.fetch(CvlanDelete { t, cvlan }).await {
+            Ok(_) => break,
             Err(failure) if failure.code != "cvlan_not_empty" => return Err(failure),
             Err(failure) if !with_nodes => {
                 return Err(failure.hint("add --with-nodes to delete them as well"));
             }
             Err(_) if round == 0 && !nodes.is_empty() => {}
             Err(failure) if round == ROUNDS_MAX => return Err(failure),
-            Err(_) => nodes = client.list(&nodes_path, LIST_MAX).await?,
+            Err(_) => nodes = client.list(node_list(), LIST_MAX).await?,
         }
     }
     let nodes = if with_nodes { plural(deleted, "node") } else { String::new() };
@@ -263,68 +304,50 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let (mut client, none) = (Client::open(global)?, Names::default());
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         match self {
             Self::Create { name, ipv4, ipv6, apps, any_range } => {
                 let (ipv4, ipv6) = (ipv4.unwrap_or_default(), ipv6.unwrap_or_default());
                 [&ipv4, &ipv6].into_iter().for_each(|cidr| warn_if_public(cidr));
-                let body = json!(CvlanCreateRequest {
+                let request = CvlanCreateRequest {
                     name,
                     ipv4_cidr: ipv4,
                     ipv6_cidr: ipv6,
                     apps: apps.then_some(true),
-                    any_range: any_range.then_some(true)
-                });
-                NOUN.row(
-                    global,
-                    &client.post(&format!("{tenant_path}/cvlans"), Some(body)).await?,
-                    &none,
-                )
+                    any_range: any_range.then_some(true),
+                };
+                NOUN.row(global, &client.call(CvlanCreate { t }, &request).await?)
             }
             Self::List(filter) => {
-                let items = Listing {
-                    path: format!("{tenant_path}/cvlans"),
+                let listing = Listing::<Cvlan> {
                     filter,
-                    params: &[],
-                    client_sort_keys: &[("ipv4", "ipv4Cidr"), ("ipv6", "ipv6Cidr")],
-                    tags: &[],
+                    client_sort_keys: &[
+                        ("ipv4", |cvlan| SortValue::address(&cvlan.ipv4_cidr)),
+                        ("ipv6", |cvlan| SortValue::address(&cvlan.ipv6_cidr)),
+                    ],
+                    condition: None,
                 };
-                NOUN.list(global, items.fetch(&mut client).await?, &none)
+                NOUN.list(global, listing.fetch(client, CvlanList { t }).await?)
             }
-            Self::Get(Target { target }) => NOUN.print_details(
-                global,
-                &find(&mut client, &NOUN, &tenant_path, &target).await?,
-                &none,
-            ),
+            Self::Get(target) => Cvlan::print_one(client, global, t, &target).await,
             Self::Update { target, self_service, approval, apps, any_range, taildrop } => {
-                let id = text(
-                    &find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?,
-                    "id",
-                );
+                let cvlan = &Cvlan::find_exact(client, t, &target.target).await?.id;
+                let any_range = any_range.then_some(true);
                 let request = CvlanUpdateRequest {
                     name: None,
                     self_service,
                     approval,
                     apps,
                     taildrop,
-                    any_range: any_range.then_some(true),
+                    any_range,
                 };
-                let path = format!("{tenant_path}/cvlans/{}", segment(&id)?);
-                NOUN.print_details(global, &client.patch(&path, json!(request)).await?, &none)
+                NOUN.print_details(global, &client.call(CvlanUpdate { t, cvlan }, &request).await?)
             }
             Self::Rename { target, name } => {
-                let id = text(
-                    &find_exact(&mut client, &NOUN, &tenant_path, &target.target).await?,
-                    "id",
-                );
-                let renamed = client
-                    .patch(
-                        &format!("{tenant_path}/cvlans/{}", segment(&id)?),
-                        json!({"name": name}),
-                    )
-                    .await?;
-                NOUN.row(global, &renamed, &none)
+                let cvlan = &Cvlan::find_exact(client, t, &target.target).await?.id;
+                let request = CvlanUpdateRequest { name: Some(name), ..Default::default() };
+                NOUN.row(global, &client.call(CvlanUpdate { t, cvlan }, &request).await?)
             }
             Self::Delete { delete: args, with_nodes } => {
                 if with_nodes && global.if_revision.is_some() {
@@ -332,7 +355,7 @@ impl Verb {
                         "--with-nodes and --if-revision cannot be used together",
                     ));
                 }
-                delete(client, &tenant_path, args, with_nodes).await
+                delete(client, t, args, with_nodes).await
             }
         }
     }

@@ -1,17 +1,19 @@
 //! Fetches the routes of a CVLAN for other commands.
 
-use crate::api::client::{Client, LIST_MAX, encoded};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
 use crate::failure::Failure;
-use serde_json::Value;
+use cvlan_operations::RouteList;
+use cvlan_proto::v1::Route;
 
 /// Fetches the routes of a CVLAN. Returns none if the controller predates routes.
 pub async fn fetch(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     cvlan: &str,
-) -> Result<Vec<Value>, Failure> {
-    let path = format!("{tenant_path}/routes?cvlan={}", encoded(cvlan));
-    match client.list(&path, LIST_MAX).await {
+) -> Result<Vec<Parsed<Route>>, Failure> {
+    match client.list(RouteList { t }.query("cvlan", cvlan), LIST_MAX).await {
         Err(failure) if failure.code == "route_not_found" => Ok(Vec::new()),
         routes => routes,
     }

@@ -1,12 +1,14 @@
 //! `cvlanctl domain …`: manages split DNS.
 
-use super::{Collection, ListFilter, Selector};
+use super::{Collection, Entry, ListFilter, Selector};
 use crate::Global;
+use crate::api::resource::resource;
 use crate::complete::cvlans;
 use crate::failure::Failure;
-use crate::output::print::{Column, Noun, text, time};
+use crate::output::noun::{Noun, columns};
 use clap::Subcommand;
-use serde_json::json;
+use cvlan_operations::{DomainCreate, DomainDelete, DomainUpdate};
+use cvlan_proto::v1::{DnsDomain, DnsDomainCreateRequest, DnsDomainUpdateRequest};
 
 /// Domain subcommands.
 #[derive(Subcommand)]
@@ -62,37 +64,51 @@ pub enum Verb {
 }
 
 /// Table layout of domains.
-pub const NOUN: Noun = Noun {
-    name: "domain",
-    path: "domains",
-    key: "name",
-    columns: &[
-        Column { name: "domain", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "servers", wide: false, value: |i, _| text(i, "servers") },
-        Column { name: "description", wide: false, value: |i, _| text(i, "description") },
-        Column { name: "warnings", wide: false, value: |i, _| text(i, "warnings") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-    ],
+pub const NOUN: Noun<DnsDomain> = Noun {
+    plural: "domains",
+    key: |domain| domain.name.clone(),
+    columns: columns! { |domain|
+        "domain": domain.name,
+        "cvlan": domain.cvlan,
+        "servers": domain.servers,
+        "description": domain.description,
+        "warnings": domain.warnings,
+        "created" wide: domain.created_at,
+        "updated" wide: domain.updated_at,
+        "revision" wide: domain.revision,
+        "id" wide: domain.id,
+    },
 };
+
+resource!(DnsDomain, "domain", DomainList, DomainGet);
+
+impl Entry for DnsDomain {
+    type Create = DomainCreate;
+    type Update = DomainUpdate;
+    type Delete = DomainDelete;
+
+    fn cvlan(&self) -> &str {
+        &self.cvlan
+    }
+
+    fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+}
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut domains = Collection::open(&NOUN, global).await?;
+        let mut domains = Collection::<DnsDomain>::open(global).await?;
         match self {
             Self::Add { name, servers, cvlan, description } => {
                 let description = description.unwrap_or_default();
-                let body = json!({"name": name, "servers": servers, "description": description});
-                domains.add(cvlan, body).await.map(drop)
+                let request = |cvlan| DnsDomainCreateRequest { cvlan, name, servers, description };
+                domains.add(cvlan, request).await.map(drop)
             }
             Self::List(filter) => domains.list(filter).await,
             Self::Get(selector) => domains.get(selector).await,
             Self::Update { selector, servers, description } => {
-                let body = json!({"servers": servers, "description": description});
-                domains.update(selector, body).await
+                domains.update(selector, &DnsDomainUpdateRequest { servers, description }).await
             }
             Self::Delete { selector, yes } => domains.delete(selector, yes).await,
         }

@@ -1,13 +1,16 @@
 //! `cvlanctl name …`: manages custom DNS records.
 
-use super::{Collection, ListFilter, Selector};
+use super::{Collection, Entry, ListFilter, Selector};
 use crate::Global;
+use crate::api::resource::resource;
 use crate::complete::{cvlans, nodes};
 use crate::failure::Failure;
-use crate::output::print::{Column, Noun, print_message, text, time};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::print_message;
 use clap::Subcommand;
 use cvlan_core::name::DOMAIN;
-use serde_json::{Value, json};
+use cvlan_operations::{NameCreate, NameDelete, NameUpdate};
+use cvlan_proto::v1::{DnsName, DnsNameCreateRequest, DnsNameUpdateRequest};
 
 /// Record subcommands.
 #[derive(Subcommand)]
@@ -62,32 +65,43 @@ pub enum Verb {
 }
 
 /// Table layout of records.
-pub const NOUN: Noun = Noun {
-    name: "name",
-    path: "names",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "to", wide: false, value: |i, _| targets(i) },
-        Column { name: "state", wide: false, value: |i, _| text(i, "state") },
-        Column { name: "description", wide: false, value: |i, _| text(i, "description") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "warning", wide: true, value: |i, _| text(i, "warning") },
-    ],
+pub const NOUN: Noun<DnsName> = Noun {
+    plural: "names",
+    key: |record| record.name.clone(),
+    columns: columns! { |record|
+        "name": record.name,
+        "cvlan": record.cvlan,
+        "to": [&*record.nodes, &record.addresses].concat(),
+        "state": record.state,
+        "description": record.description,
+        "created" wide: record.created_at,
+        "updated" wide: record.updated_at,
+        "revision" wide: record.revision,
+        "id" wide: record.id,
+        "warning" wide: record.warning,
+    },
 };
 
-fn targets(record: &Value) -> String {
-    let both = format!("{},{}", text(record, "nodes"), text(record, "addresses"));
-    both.trim_matches(',').to_owned()
+resource!(DnsName, "name", NameList, NameGet);
+
+impl Entry for DnsName {
+    type Create = NameCreate;
+    type Update = NameUpdate;
+    type Delete = NameDelete;
+
+    fn cvlan(&self) -> &str {
+        &self.cvlan
+    }
+
+    fn warnings(&self) -> &[String] {
+        self.warning.as_slice()
+    }
 }
 
 /// `api.staging` and a mistyped zone are valid absolute names, but rarely intended.
-fn note_if_outside_zone(record: &Value) {
-    let (name, zone) = (text(record, "name"), format!("{}.{DOMAIN}", text(record, "cvlan")));
+fn note_if_outside_zone(record: &DnsName) {
+    let name = &record.name;
+    let zone = format!("{}.{DOMAIN}", record.cvlan);
     if !name.ends_with(&format!(".{zone}")) {
         print_message(&format!(
             "note: {name} is outside {zone}, and overrides that name in every other DNS server; \
@@ -98,18 +112,18 @@ fn note_if_outside_zone(record: &Value) {
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut names = Collection::open(&NOUN, global).await?;
+        let mut names = Collection::<DnsName>::open(global).await?;
         match self {
             Self::Add { name, to, cvlan, description } => {
                 let description = description.unwrap_or_default();
-                let body = json!({"name": name, "to": to, "description": description});
-                note_if_outside_zone(&names.add(cvlan, body).await?);
+                let request = |cvlan| DnsNameCreateRequest { cvlan, name, to, description };
+                note_if_outside_zone(&*names.add(cvlan, request).await?);
                 Ok(())
             }
             Self::List(filter) => names.list(filter).await,
             Self::Get(selector) => names.get(selector).await,
             Self::Update { selector, to, description } => {
-                names.update(selector, json!({"to": to, "description": description})).await
+                names.update(selector, &DnsNameUpdateRequest { to, description }).await
             }
             Self::Delete { selector, yes } => names.delete(selector, yes).await,
         }

@@ -1,24 +1,28 @@
 //! `cvlanctl events`: lists or follows the event log.
 
 pub mod row;
+pub mod selection;
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, PAGE_MAX, encoded, segment};
-use crate::clock::{moment, now_s, rfc_3339, time_text};
-use crate::commands::event::row::Rows;
+use crate::api::client::{Client, LIST_MAX, PAGE_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::{Query, WithParameter};
+use crate::clock::{moment, now_s, parse_seconds, rfc_3339, time_text};
+use crate::commands::event::row::{Row, Rows};
+use crate::commands::event::selection::Selection;
 use crate::commands::tenant::limit_range;
-use crate::commands::token::parse_seconds;
 use crate::failure::Failure;
-use crate::output::print::{
-    Column, Format, Names, Noun, document, fit_columns, lines, number, print_message, sanitize,
-    text,
-};
+use crate::output::noun::{Column, Names, Noun, columns, fit_columns};
+use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
 use cvlan_core::moment::Moment;
 use cvlan_core::rules::timestamp;
+use cvlan_operations::success::EVENT_STREAM;
+use cvlan_operations::{AccountGet, EventList, Operation, TenantGet};
 use cvlan_proto::Timestamp;
+use cvlan_proto::v1::Event;
 use reqwest::Response;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 /// Number of events shown by default.
@@ -68,27 +72,26 @@ pub struct Events {
 }
 
 /// An event as a table row, built by [`Rows::row`].
-pub const NOUN: Noun = Noun {
-    name: "event",
-    path: "events",
-    key: "seq",
-    columns: &[
-        Column { name: "seq", wide: false, value: |i, _| text(i, "seq") },
-        Column { name: "time", wide: false, value: |i, _| text(i, "time") },
-        Column { name: "tenant", wide: false, value: |i, _| text(i, "tenant") },
-        Column { name: "actor", wide: false, value: |i, _| text(i, "actor") },
-        Column { name: "what", wide: false, value: |i, _| text(i, "what") },
-        Column { name: "reason", wide: false, value: |i, _| text(i, "reason") },
-        Column { name: "source", wide: true, value: |i, _| text(i, "source") },
-        Column { name: "request", wide: true, value: |i, _| text(i, "request") },
-    ],
+pub const NOUN: Noun<Row> = Noun {
+    plural: "events",
+    key: |row| row.seq.to_string(),
+    columns: columns! { |row|
+        "seq": row.seq,
+        "time": row.time,
+        "tenant": row.tenant,
+        "actor": row.actor,
+        "what": row.what,
+        "reason": row.reason,
+        "source" wide: row.source,
+        "request" wide: row.request,
+    },
 };
 
 impl Events {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut client = Client::open(global)?;
+        let client = &mut Client::open(global)?;
         // The response's checkpoint also gives the head of the log.
-        client.get("/me").await?;
+        client.fetch(AccountGet).await?;
         let head = client
             .context
             .checkpoint
@@ -98,43 +101,34 @@ impl Events {
         let head = client.resolve_moment().await?.map_or(head, |moment| moment.seq);
         // Only -t filters by tenant; the default tenant does not.
         let tenant = match &global.tenant {
-            Some(name) => {
-                Some(text(&client.get(&format!("/tenants/{}", segment(name)?)).await?, "id"))
-            }
+            Some(t) => Some(client.fetch(TenantGet { t }).await?.message.id),
             None => None,
         };
         let matches_tenant =
-            |event: &Value| tenant.as_ref().is_none_or(|id| text(event, "tenantId") == *id);
-        let since = self.since.map(|since| format!("/log/events?since={}", encoded(&since)));
+            |event: &Event| tenant.as_ref().is_none_or(|id| event.tenant_id == *id);
         if self.follow {
-            let start = match (&since, self.from) {
-                (Some(since), _) => fetch_pages(&mut client, since, 1, false, |_| true)
-                    .await?
-                    .0
-                    .first()
-                    .map(|e| number(e, "seq")),
-                (None, from) => from,
+            let start = match self.since {
+                Some(since) => first_event_since(client, since).await?,
+                None => self.from,
             };
             let (from, limit) = (start.unwrap_or(head + 1), self.limit.unwrap_or(usize::MAX));
             return Follow::new(global, from, limit)?.run(client, matches_tenant).await;
         }
-        let start = since.or_else(|| self.from.map(|from| format!("/log/events?from={from}")));
-        let limit = self.limit.unwrap_or(if start.is_some() { LIST_MAX } else { DEFAULT_LIMIT });
+        let has_start = self.since.is_some() || self.from.is_some();
+        let limit = self.limit.unwrap_or(if has_start { LIST_MAX } else { DEFAULT_LIMIT });
         let last = match &self.until {
-            Some(until) => last_event_at(&mut client, until).await?,
+            Some(until) => last_event_at(client, until).await?,
             None => None,
         };
-        let events = match start {
-            Some(mut path) => {
-                path.extend(last.map(|last| format!("&to={last}")));
-                fetch_pages(&mut client, &path, limit, is_table(global), matches_tenant).await?.0
-            }
-            None => {
-                let last = last.unwrap_or(head).min(head);
-                fetch_latest(&mut client, last, limit, is_table(global), matches_tenant).await?
-            }
+        let events = if has_start {
+            let selection =
+                Selection { from: self.from, since: self.since, to: last, ..Default::default() };
+            fetch_pages(client, selection, limit, is_table(global), matches_tenant).await?.0
+        } else {
+            let last = last.unwrap_or(head).min(head);
+            fetch_latest(client, last, limit, is_table(global), matches_tenant).await?
         };
-        show(&mut client, global, events).await
+        show(client, global, events).await
     }
 }
 
@@ -164,9 +158,14 @@ pub async fn last_event_at(client: &mut Client, moment: &str) -> Result<Option<u
         Ok(Moment::Age(age_ms)) => (now_s() * 1000).saturating_sub(age_ms),
         Err(error) => return Err(Failure::usage(format!("{moment:?} is not a moment; {error}"))),
     };
-    let path = format!("/log/events?since={}", encoded(&rfc_3339(timestamp(time_ms + 1))));
-    let (later, _) = fetch_pages(client, &path, 1, false, |_| true).await?;
-    Ok(later.first().map(|event| number(event, "seq").saturating_sub(1)))
+    let later = first_event_since(client, rfc_3339(timestamp(time_ms + 1))).await?;
+    Ok(later.map(|seq| seq.saturating_sub(1)))
+}
+
+async fn first_event_since(client: &mut Client, time: String) -> Result<Option<u64>, Failure> {
+    let selection = Selection { since: Some(time), ..Default::default() };
+    let (events, _) = fetch_pages(client, selection, 1, false, |_| true).await?;
+    Ok(events.first().map(|event| event.seq))
 }
 
 /// Fetches the latest events visible to the caller, searching a growing window back from the head.
@@ -175,14 +174,14 @@ async fn fetch_latest(
     head: u64,
     limit: usize,
     display: bool,
-    matches_tenant: impl Fn(&Value) -> bool,
-) -> Result<Vec<Value>, Failure> {
+    matches_tenant: impl Fn(&Event) -> bool,
+) -> Result<Vec<Parsed<Event>>, Failure> {
     let mut span = limit as u64;
     loop {
         let from = head.saturating_sub(span) + 1;
-        let path = format!("/log/events?from={from}&to={head}");
+        let selection = Selection { from: Some(from), to: Some(head), ..Default::default() };
         let mut found =
-            fetch_pages(client, &path, span as usize, display, &matches_tenant).await?.0;
+            fetch_pages(client, selection, span as usize, display, &matches_tenant).await?.0;
         if found.len() >= limit || from == 1 || span >= SPAN_MAX {
             return Ok(found.split_off(found.len().saturating_sub(limit)));
         }
@@ -198,33 +197,30 @@ pub fn is_table(global: &Global) -> bool {
 /// Events, page by page, and the first that they may be complete from. `display` requests their sentences.
 pub async fn fetch_pages(
     client: &mut Client,
-    path: &str,
+    mut selection: Selection,
     limit: usize,
     display: bool,
-    matches_tenant: impl Fn(&Value) -> bool,
-) -> Result<(Vec<Value>, u64), Failure> {
-    let (mut events, mut next, mut complete_from) = (Vec::new(), 0, 1);
+    matches_tenant: impl Fn(&Event) -> bool,
+) -> Result<(Vec<Parsed<Event>>, u64), Failure> {
+    let mut events = Vec::new();
+    let mut complete_from = 1;
     loop {
-        // Later pages replace the first page's start parameter with their own.
-        let at = match next {
-            0 => path.to_owned(),
-            next => format!("{}&from={next}", without_from(path)),
-        };
-        let at = format!("{at}&limit={PAGE_MAX}");
-        let mut page = match client.read(&with_display(&at, display)).await {
-            Err(failure) if display && lacks_display(&failure) => client.read(&at).await?,
+        let list = || selection.operation().query("limit", &*PAGE_MAX.to_string());
+        let (page, first) = match client.fetch_events(with_display(list(), display)).await {
+            Err(failure) if display && lacks_display(&failure) => {
+                client.fetch_events(list()).await?
+            }
             page => page?,
         };
-        complete_from = complete_from.max(page.complete_from);
-        next = number(&page.body, "nextSeq");
-        if let Some(Value::Array(items)) = page.body.get_mut("items").map(Value::take) {
-            events.extend(items.into_iter().filter(|e| matches_tenant(e)));
-        }
+        complete_from = complete_from.max(first);
+        events.extend(page.each(&page.items, "items").into_iter().filter(|e| matches_tenant(e)));
+
+        let next = page.next_seq;
         if next == 0 || events.len() >= limit {
             let more = next > 0 || events.len() > limit;
             events.truncate(limit);
             if more && limit == LIST_MAX {
-                let last_seq = events.last().map_or(0, |event| number(event, "seq"));
+                let last_seq = events.last().map_or(0, |event| event.seq);
                 print_message(&format!(
                     "warning: showing only the first {LIST_MAX} events; continue with `events \
                      --from {}`",
@@ -233,11 +229,12 @@ pub async fn fetch_pages(
             }
             return Ok((events, complete_from));
         }
+        selection = selection.starting_at(next);
     }
 }
 
-fn with_display(path: &str, display: bool) -> String {
-    format!("{path}{}", if display { "&display=true" } else { "" })
+fn with_display<O: Operation>(operation: O, display: bool) -> WithParameter<O> {
+    operation.query("display", display.then_some("true"))
 }
 
 /// An older controller refuses the parameter `display`.
@@ -245,25 +242,24 @@ fn lacks_display(failure: &Failure) -> bool {
     failure.code == "query_invalid"
 }
 
-fn without_from(path: &str) -> String {
-    let (path, query) = path.split_once('?').unwrap_or((path, ""));
-    let is_start = |pair: &&str| pair.starts_with("from=") || pair.starts_with("since=");
-    let kept: Vec<_> =
-        query.split('&').filter(|pair| !is_start(pair) && !pair.is_empty()).collect();
-    format!("{path}?{}", kept.join("&"))
-}
-
 /// Prints events, either raw or as a table.
-pub async fn show(client: &mut Client, global: &Global, events: Vec<Value>) -> Result<(), Failure> {
+pub async fn show(
+    client: &mut Client,
+    global: &Global,
+    events: Vec<Parsed<Event>>,
+) -> Result<(), Failure> {
     match global.output {
-        Format::Json | Format::Yaml => document(global.output, &json!({ "items": events })),
-        Format::Name => lines(events.iter().map(|e| text(e, "seq"))),
+        Format::Json | Format::Yaml => {
+            let items: Vec<_> = events.into_iter().map(|event| event.json).collect();
+            document(global.output, &json!({ "items": items }))
+        }
+        Format::Name => lines(events.iter().map(|event| event.seq.to_string())),
         Format::Table | Format::Wide => {
             let (mut maker, mut rows) = (Rows::default(), Vec::with_capacity(events.len()));
             for event in &events {
                 rows.push(maker.row(client, event).await?);
             }
-            NOUN.list(global, rows, &Names::default())
+            NOUN.list(global, rows)
         }
     }
 }
@@ -271,7 +267,7 @@ pub async fn show(client: &mut Client, global: &Global, events: Vec<Value>) -> R
 /// State of `events --follow`.
 struct Follow<'a> {
     global: &'a Global,
-    columns: Vec<&'static Column>,
+    columns: Vec<&'static Column<Row>>,
     rows: Rows,
     next: u64,
     remaining: usize,
@@ -286,18 +282,18 @@ impl<'a> Follow<'a> {
 
     async fn run(
         mut self,
-        mut client: Client,
-        matches_tenant: impl Fn(&Value) -> bool,
+        client: &mut Client,
+        matches_tenant: impl Fn(&Event) -> bool,
     ) -> Result<(), Failure> {
         if is_table(self.global) && !self.global.no_headers {
             let headers: Vec<_> =
                 self.columns.iter().map(|c| (c.name, c.name.to_uppercase())).collect();
             lines([padded(&headers)])?;
         }
-        let mut stream = Some(self.connect(&mut client).await?);
+        let mut stream = Some(self.connect(client).await?);
         while self.remaining > 0 {
             match stream.take() {
-                Some(live) => self.read(&mut client, live, &matches_tenant).await?,
+                Some(live) => self.read(client, live, &matches_tenant).await?,
                 None => tokio::time::sleep(RECONNECT_DELAY).await,
             }
             if self.remaining == 0 {
@@ -305,7 +301,7 @@ impl<'a> Follow<'a> {
             }
             // The stream ended: the session expired, the controller stopped, or the network failed.
             // Resume at the next event, so that none is missed.
-            stream = match self.connect(&mut client).await {
+            stream = match self.connect(client).await {
                 Ok(live) => Some(live),
                 Err(failure)
                     if matches!(failure.code.as_str(), "unreachable" | "timeout")
@@ -321,10 +317,12 @@ impl<'a> Follow<'a> {
     }
 
     async fn connect(&self, client: &mut Client) -> Result<Response, Failure> {
-        let path = format!("/log/events?follow=true&from={}", self.next);
+        let events = || EventList.query("follow", "true").query("from", &*self.next.to_string());
         let display = is_table(self.global);
-        match client.follow(&with_display(&path, display)).await {
-            Err(failure) if display && lacks_display(&failure) => client.follow(&path).await,
+        match client.stream(with_display(events(), display), EVENT_STREAM).await {
+            Err(failure) if display && lacks_display(&failure) => {
+                client.stream(events(), EVENT_STREAM).await
+            }
             stream => stream,
         }
     }
@@ -334,13 +332,14 @@ impl<'a> Follow<'a> {
         &mut self,
         client: &mut Client,
         mut live: Response,
-        matches_tenant: impl Fn(&Value) -> bool,
+        matches_tenant: impl Fn(&Event) -> bool,
     ) -> Result<(), Failure> {
         let mut lines = SseParser::default();
         while let Ok(Ok(Some(chunk))) = tokio::time::timeout(IDLE_TIMEOUT, live.chunk()).await {
             for data in lines.events(&chunk)? {
-                let Ok(event) = serde_json::from_str::<Value>(&data) else { continue };
-                self.next = number(&event, "seq") + 1;
+                let Ok(json) = serde_json::from_str(&data) else { continue };
+                let event = Parsed::<Event>::new(json)?;
+                self.next = event.seq + 1;
                 if matches_tenant(&event) {
                     self.show(client, &event).await?;
                     self.remaining -= 1;
@@ -353,14 +352,14 @@ impl<'a> Follow<'a> {
         Ok(())
     }
 
-    async fn show(&mut self, client: &mut Client, event: &Value) -> Result<(), Failure> {
+    async fn show(&mut self, client: &mut Client, event: &Parsed<Event>) -> Result<(), Failure> {
         match self.global.output {
-            Format::Json => lines([event.to_string()]),
+            Format::Json => lines([event.json.to_string()]),
             Format::Yaml => {
                 lines(["---".to_owned()])?;
-                document(Format::Yaml, event)
+                document(Format::Yaml, &event.json)
             }
-            Format::Name => lines([text(event, "seq")]),
+            Format::Name => lines([event.seq.to_string()]),
             Format::Table | Format::Wide => {
                 let line = self.rows.row(client, event).await?;
                 let cells =
@@ -476,7 +475,15 @@ mod tests {
 
     #[test]
     fn later_page_replaces_the_start_parameter() {
-        assert_eq!(without_from("/log/events?from=1&to=9"), "/log/events?to=9");
-        assert_eq!(without_from("/log/events?noun=node&id=x"), "/log/events?noun=node&id=x");
+        let later = |first: Selection| {
+            crate::api::path::path_of(&first.starting_at(7).operation()).unwrap()
+        };
+        let range = Selection { from: Some(1), to: Some(9), ..Default::default() };
+        assert_eq!(later(range.clone()), "/log/events?from=7&to=9");
+        let since = Some("2026-01-31T09:15:00Z".into());
+        assert_eq!(later(Selection { from: None, since, ..range }), "/log/events?from=7&to=9");
+        let node =
+            Selection { noun: Some("node".into()), id: Some("x".into()), ..Default::default() };
+        assert_eq!(later(node), "/log/events?from=7&noun=node&id=x");
     }
 }

@@ -1,17 +1,31 @@
 //! An event as a table row. The controller sends its sentence; for an older controller, core renders it here.
 
 use crate::api::client::Client;
+use crate::api::parsed::{Parsed, parse};
+use crate::api::path::Query;
+use crate::commands::event::selection::Selection;
 use crate::failure::Failure;
-use crate::output::print::{text, time};
+use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{Event, Sentence};
 use cvlan_views::sentence::{Names, plain_text};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Maximum number of names that one command looks up. Further resources are shown by id.
 const LOOKUPS_MAX: usize = 500;
 /// Maximum number of a resource's events that are searched for its name.
 const LOOKUP_EVENTS: usize = 1000;
+
+/// An event or a change in a table.
+pub struct Row {
+    pub seq: u64,
+    pub time: Option<Timestamp>,
+    pub tenant: String,
+    pub actor: String,
+    pub what: String,
+    pub reason: String,
+    pub source: String,
+    pub request: String,
+}
 
 /// Makes the rows of events, in log order.
 #[derive(Debug, Default)]
@@ -21,33 +35,38 @@ pub struct Rows {
 }
 
 impl Rows {
-    pub async fn row(&mut self, client: &mut Client, event: &Value) -> Result<Value, Failure> {
-        let sentence = match event.get("sentence").and_then(|it| Sentence::deserialize(it).ok()) {
+    pub async fn row(
+        &mut self,
+        client: &mut Client,
+        event: &Parsed<Event>,
+    ) -> Result<Parsed<Row>, Failure> {
+        // The message `Event` is the log's format, which has no sentence.
+        let sentence = match event.json.get("sentence").and_then(|it| parse(it).ok()) {
             Some(sentence) => sentence,
-            None => self.render(client, &Event::deserialize(event).unwrap_or_default()).await?,
+            None => self.render(client, event).await?,
         };
-        Ok(json!({
-            "seq": text(event, "seq"),
-            "time": time(event, "time"),
-            "tenant": sentence.tenant,
-            "actor": sentence.actor.as_ref().map(|actor| &actor.text),
-            "what": plain_text(&sentence),
-            "reason": text(event, "reason"),
-            "source": text(event, "source"),
-            "request": text(event, "requestId"),
-        }))
+        let row = Row {
+            seq: event.seq,
+            time: event.time,
+            what: plain_text(&sentence),
+            tenant: sentence.tenant,
+            actor: sentence.actor.unwrap_or_default().text,
+            reason: event.reason.clone(),
+            source: event.source.clone(),
+            request: event.request_id.clone(),
+        };
+        Ok(Parsed { message: row, json: Value::Null })
     }
 
     async fn render(&mut self, client: &mut Client, event: &Event) -> Result<Sentence, Failure> {
         while let Some(id) = self.names.missing(event) {
             if self.lookups < LOOKUPS_MAX {
                 self.lookups += 1;
-                let last = event.seq.saturating_sub(1);
-                let path = format!("/log/events?id={id}&to={last}&limit={LOOKUP_EVENTS}");
-                let page = client.get(&path).await?;
-                let items = page.get("items").and_then(Value::as_array).into_iter().flatten();
-                for earlier in items.filter_map(|item| Event::deserialize(item).ok()) {
-                    self.names.learn(&earlier);
+                let to = Some(event.seq.saturating_sub(1));
+                let selection = Selection { id: Some(id.to_string()), to, ..Default::default() };
+                let list = selection.operation().query("limit", &*LOOKUP_EVENTS.to_string());
+                for earlier in &client.fetch(list).await?.items {
+                    self.names.learn(earlier);
                 }
             }
             self.names.give_up(None, event, id);

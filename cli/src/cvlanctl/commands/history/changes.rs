@@ -1,36 +1,39 @@
 //! Fetches and prints the list of changes.
 
 use crate::Global;
-use crate::api::client::{Client, PAGE_MAX, encoded};
+use crate::api::client::{Client, PAGE_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
+use crate::commands::event::row::Row;
 use crate::commands::event::{self, is_table};
 use crate::failure::Failure;
+use crate::output::cell::Cell;
 use crate::output::diff::diff_lines;
-use crate::output::print::{Format, Names, Noun, document, lines, print_message, sanitize};
+use crate::output::noun::Noun;
+use crate::output::print::{lines, print_message, sanitize};
 use cvlan_core::name::plural;
-use cvlan_proto::Timestamp;
+use cvlan_operations::Operation;
 use cvlan_proto::v1::{Change, ChangeList};
 use cvlan_views::sentence::{plain_text, render_actor};
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// Number of changes shown by default.
 const DEFAULT_LIMIT: usize = 100;
 
 /// A change has the columns of an event.
-const NOUN: Noun = Noun { name: "change", path: "changes", ..event::NOUN };
+const NOUN: Noun<Row> = Noun { plural: "changes", ..event::NOUN };
 
-/// Prints the newest changes, oldest first. Each parameter of `query` starts with `&`.
-pub async fn list(
+/// Prints the newest changes, oldest first. `filtered` returns the request for a page.
+pub async fn list<O: Operation<Request = (), Response = ChangeList>>(
     client: &mut Client,
     global: &Global,
-    query: &str,
+    filtered: impl Fn() -> O,
     limit: Option<usize>,
     with_diff: bool,
 ) -> Result<(), Failure> {
     NOUN.selected_columns(global)?;
     let wanted = limit.unwrap_or(DEFAULT_LIMIT);
     // One more reveals whether the default limit hides a change.
-    let mut changes = fetch(client, query, wanted + usize::from(limit.is_none())).await?;
+    let mut changes = fetch(client, filtered, wanted + usize::from(limit.is_none())).await?;
     if changes.len() > wanted {
         changes.truncate(wanted);
         print_message(&format!(
@@ -38,35 +41,35 @@ pub async fn list(
         ));
     }
     changes.reverse();
-    match global.output {
-        Format::Json | Format::Yaml => document(global.output, &json!({ "items": changes })),
-        _ if with_diff && is_table(global) && !changes.is_empty() => {
-            let blocks: Vec<_> = changes.iter().map(diff_block).collect();
-            lines(blocks.join(&String::new()))
-        }
-        _ => NOUN.list(global, changes.iter().map(row).collect(), &Names::default()),
+    if with_diff && is_table(global) && !changes.is_empty() {
+        let blocks: Vec<_> = changes.iter().map(|change| diff_block(change)).collect();
+        return lines(blocks.join(&String::new()));
     }
+    let rows = changes.into_iter().map(|it| Parsed { message: row(it.message), json: it.json });
+    NOUN.list(global, rows.collect())
 }
 
 /// Newest first. A search may need many requests, because each covers a bounded part of the log.
-async fn fetch(client: &mut Client, query: &str, limit: usize) -> Result<Vec<Change>, Failure> {
-    let (mut changes, mut cursor) = (Vec::new(), String::new());
+async fn fetch<O: Operation<Request = (), Response = ChangeList>>(
+    client: &mut Client,
+    filtered: impl Fn() -> O,
+    limit: usize,
+) -> Result<Vec<Parsed<Change>>, Failure> {
+    let mut changes = Vec::new();
+    let mut cursor: Option<String> = None;
     while changes.len() < limit {
         let page_size = (limit - changes.len()).min(PAGE_MAX);
-        let response =
-            client.read(&format!("/log/changes?limit={page_size}{query}{cursor}")).await?;
-        let page = ChangeList::deserialize(&response.body).map_err(|error| {
-            Failure::new("answer_broken", format!("cannot read the list of changes: {error}"))
-        })?;
-        changes.extend(page.items);
+        let list =
+            filtered().query("limit", &*page_size.to_string()).query("cursor", cursor.as_deref());
+        let (page, first) = client.fetch_events(list).await?;
+        changes.extend(page.each(&page.items, "items"));
         if page.next_cursor.is_empty() {
-            if response.complete_from > 1 {
-                let first = response.complete_from;
+            if first > 1 {
                 print_message(&format!("changes before event {first} are not available"));
             }
             break;
         }
-        cursor = format!("&cursor={}", encoded(&page.next_cursor));
+        cursor = Some(page.message.next_cursor);
     }
     Ok(changes)
 }
@@ -79,21 +82,22 @@ fn summary(change: &Change) -> String {
     }
 }
 
-fn row(change: &Change) -> Value {
-    json!({
-        "seq": change.first_seq.to_string(),
-        "time": change.time.map(Timestamp::to_utc_text),
-        "tenant": change.sentence.as_ref().map(|sentence| &sentence.tenant),
-        "actor": render_actor(change.actor.as_ref()).text,
-        "what": summary(change),
-        "reason": change.reason,
-        "source": change.source,
-    })
+fn row(change: Change) -> Row {
+    Row {
+        seq: change.first_seq,
+        time: change.time,
+        what: summary(&change),
+        tenant: change.sentence.unwrap_or_default().tenant,
+        actor: render_actor(change.actor.as_ref()).text,
+        reason: change.reason,
+        source: change.source,
+        request: String::new(),
+    }
 }
 
 /// The change's number, time, actor and sentence, then its reason and its diff.
 fn diff_block(change: &Change) -> Vec<String> {
-    let time = change.time.map(Timestamp::to_utc_text).unwrap_or_default();
+    let time = change.time.cell();
     let actor = render_actor(change.actor.as_ref()).text;
     let mut block = vec![format!("{}  {time}  {actor}  {}", change.first_seq, summary(change))];
     if !change.reason.is_empty() {

@@ -4,14 +4,19 @@ mod changes;
 pub mod subject;
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, encoded};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::path::Query;
+use crate::api::target::Kind;
 use crate::clock::moment;
+use crate::commands::event::selection::Selection;
 use crate::commands::event::{fetch_pages, is_table, last_event_at, show};
-use crate::commands::history::subject::{Subject, owner_path, resolve_id};
+use crate::commands::history::subject::{Subject, resolve_id};
 use crate::commands::tenant::limit_range;
 use crate::failure::Failure;
-use crate::output::print::{Noun, print_message};
+use crate::nouns::owner;
+use crate::output::print::print_message;
 use clap::Args;
+use cvlan_operations::ChangeList;
 
 /// `cvlanctl history`
 #[derive(Args)]
@@ -57,48 +62,47 @@ pub struct History {
 
 impl History {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut client = Client::open(global)?;
-        let mut query = Vec::new();
+        let client = &mut Client::open(global)?;
+        let mut kind = None;
+        let mut id = None;
         let mut tenant = client.tenant(global).to_owned();
         match (self.noun, self.target.as_deref()) {
             (Some(Subject::Resource(noun)), Some(target)) => {
-                let owner = owner_path(&mut client, global, noun, self.global).await?;
-                let id = resolve_id(&mut client, noun, &owner, target).await?;
+                let owner = owner(client, global, noun, self.global).await?;
+                let found = resolve_id(client, noun, owner.as_deref(), target).await?;
                 if !self.diff && self.search.is_none() {
-                    return self.show_events(&mut client, global, &id).await;
+                    return self.show_events(client, global, &found).await;
                 }
-                tenant = match noun.name {
-                    "tenant" => id.clone(),
-                    _ if owner.is_empty() => String::new(),
-                    _ => client.tenant(global).to_owned(),
-                };
+                tenant =
+                    if noun.name == "tenant" { found.clone() } else { owner.unwrap_or_default() };
                 // A gateway has the id of its CVLAN, and belongs to its history.
-                query.extend((noun.name != "cvlan").then(|| ("kind", noun.code())));
-                query.push(("id", id));
+                kind = (noun.name != "cvlan").then(|| noun.code());
+                id = Some(found);
             }
             (Some(Subject::Resource(noun)), None) => {
                 if is_cluster_wide(noun) {
                     tenant.clear();
                 }
-                query.push(("kind", noun.code()));
+                kind = Some(noun.code());
             }
             (Some(subject @ Subject::Policy(_)), target) => {
-                client.tenant_path(global).await?;
-                tenant = client.tenant(global).to_owned();
-                query.push(("kind", subject.kind(target)));
-                query.extend(target.map(|name| ("id", name.to_owned())));
+                tenant = client.select_tenant(global).await?;
+                kind = Some(subject.kind(target));
+                id = target.map(str::to_owned);
             }
             (None, _) => {}
         }
-        if !tenant.is_empty() {
-            query.push(("tenant", tenant));
-        }
-        let options = [("q", self.search), ("since", self.since), ("until", self.until)];
-        query.extend(options.into_iter().filter_map(|(name, value)| Some((name, value?))));
-        let query: String =
-            query.iter().map(|(name, value)| format!("&{name}={}", encoded(value))).collect();
+        let filtered = || {
+            ChangeList
+                .query("tenant", Some(&*tenant).filter(|tenant| !tenant.is_empty()))
+                .query("kind", kind.as_deref())
+                .query("id", id.as_deref())
+                .query("q", self.search.as_deref())
+                .query("since", self.since.as_deref())
+                .query("until", self.until.as_deref())
+        };
         let limit = self.limit.or(self.target.is_some().then_some(LIST_MAX));
-        changes::list(&mut client, global, &query, limit, self.diff).await
+        changes::list(client, global, filtered, limit, self.diff).await
     }
 
     async fn show_events(
@@ -109,20 +113,18 @@ impl History {
     ) -> Result<(), Failure> {
         // No noun filter, because cluster events carry a cluster member's addresses. Known limit:
         // if `--force-new-cluster` removed several members, only the first shows that event.
-        let mut path = format!("/log/events?id={id}");
+        let mut selection = Selection { id: Some(id.to_owned()), ..Default::default() };
         if let Some(since) = &self.since {
             let Some(last) = last_event_at(client, since).await? else {
                 return show(client, global, Vec::new()).await;
             };
-            path.push_str(&format!("&from={}", last.saturating_add(1)));
+            selection.from = Some(last.saturating_add(1));
         }
-        if let Some(until) = &self.until
-            && let Some(last) = last_event_at(client, until).await?
-        {
-            path.push_str(&format!("&to={last}"));
+        if let Some(until) = &self.until {
+            selection.to = last_event_at(client, until).await?;
         }
         let (mut events, complete_from) =
-            fetch_pages(client, &path, LIST_MAX, is_table(global), |_| true).await?;
+            fetch_pages(client, selection, LIST_MAX, is_table(global), |_| true).await?;
         if complete_from > 1 {
             print_message(&format!(
                 "warning: the audit log is being rebuilt; events before {complete_from} are not \
@@ -135,6 +137,6 @@ impl History {
 }
 
 /// Returns true if the resources of this type do not belong to one tenant.
-fn is_cluster_wide(noun: &Noun) -> bool {
+fn is_cluster_wide(noun: Kind) -> bool {
     matches!(noun.name, "tenant" | "member" | "vrouter")
 }

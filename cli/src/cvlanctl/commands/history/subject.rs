@@ -1,19 +1,17 @@
 //! The resource that `history` and `diff` are about. It may have been renamed or deleted.
 
-use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::find;
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::resource::Resource;
+use crate::api::target::Kind;
 use crate::commands::event::fetch_pages;
-use crate::commands::{rollout, user};
+use crate::commands::event::selection::Selection;
 use crate::failure::Failure;
 use crate::nouns::NOUNS;
-use crate::output::print::{Noun, text};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use cvlan_core::settings::ResourceKind;
-use cvlan_proto::v1::Event;
+use cvlan_operations::TenantGet;
+use cvlan_proto::v1::{Event, Rollout};
 use cvlan_views::sentence::{name_in, render};
-use serde::Deserialize;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The policy, and those of its parts that have a name.
@@ -24,14 +22,14 @@ const POLICY_KINDS: [ResourceKind; 4] =
 #[derive(Clone, Copy)]
 pub enum Subject {
     /// Its resources have ids.
-    Resource(&'static Noun),
+    Resource(Kind),
     /// Its resources have only names.
     Policy(ResourceKind),
 }
 
 impl Subject {
     fn all() -> impl Iterator<Item = Self> {
-        let nouns = NOUNS.into_iter().chain([&rollout::NOUN]);
+        let nouns = NOUNS.into_iter().chain([Rollout::KIND]);
         nouns.map(Self::Resource).chain(POLICY_KINDS.map(Self::Policy))
     }
 
@@ -67,69 +65,51 @@ impl Subject {
     }
 }
 
-/// The path of the tenant that owns resources of this type; empty for those of the cluster.
-pub async fn owner_path(
-    client: &mut Client,
-    global: &Global,
-    noun: &Noun,
-    is_global: bool,
-) -> Result<String, Failure> {
-    match noun.name {
-        "tenant" | "member" | "vrouter" => Ok(String::new()),
-        "api-key" if is_global => Ok(String::new()),
-        "user" | "provider" => {
-            user::UserScope { global: is_global }.base_path(client, global).await
-        }
-        _ => client.tenant_path(global).await,
-    }
-}
-
 /// Resolves a name, an id or a prefix of either to an id.
 pub async fn resolve_id(
     client: &mut Client,
-    noun: &Noun,
-    tenant_path: &str,
+    noun: Kind,
+    t: Option<&str>,
     target: &str,
 ) -> Result<String, Failure> {
     // The root domain cannot be a path segment.
     if (noun.name, target) == ("domain", ".") {
-        let id = resolve_name(client, noun, tenant_path, target).await?;
+        let id = resolve_name(client, noun, t, target).await?;
         return id.ok_or_else(|| {
             Failure::new("domain_not_found", "this tenant has never had the domain .")
         });
     }
-    match client.get(&format!("{tenant_path}/{}/{}", noun.path, segment(target)?)).await {
-        Ok(item) => Ok(text(&item, "id")),
+    match noun.get_id(client, t, target).await {
         // An exact match on a deleted resource takes precedence over a prefix match on an
         // existing one.
         Err(failure) if failure.is_unresolved(&noun.code()) => {
-            match resolve_name(client, noun, tenant_path, target).await? {
+            match resolve_name(client, noun, t, target).await? {
                 Some(id) => Ok(id),
-                None => Ok(text(&find(client, noun, tenant_path, target).await?, "id")),
+                None => noun.find_id(client, t, target).await,
             }
         }
-        Err(failure) => Err(failure),
+        result => result,
     }
 }
 
 /// Resolves a current or former name to a unique id. Falls back to a prefix match on ids and names.
 async fn resolve_name(
     client: &mut Client,
-    noun: &Noun,
-    tenant_path: &str,
+    noun: Kind,
+    t: Option<&str>,
     wanted: &str,
 ) -> Result<Option<String>, Failure> {
-    let tenant = match tenant_path {
-        "" => String::new(),
-        tenant_path => text(&client.get(tenant_path).await?, "id"),
+    let tenant = match t {
+        None => String::new(),
+        Some(t) => client.fetch(TenantGet { t }).await?.message.id,
     };
-    let in_tenant = |event: &Value| noun.name == "tenant" || text(event, "tenantId") == tenant;
+    let in_tenant = |event: &Event| noun.name == "tenant" || event.tenant_id == tenant;
     let code = noun.code();
     let event_noun = ResourceKind::parse(&code).map_or(code.as_str(), |kind| kind.event_noun());
-    let path = format!("/log/events?noun={event_noun}");
-    let (events, _) = fetch_pages(client, &path, LIST_MAX, false, in_tenant).await?;
+    let selection = Selection { noun: Some(event_noun.to_owned()), ..Default::default() };
+    let (events, _) = fetch_pages(client, selection, LIST_MAX, false, in_tenant).await?;
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for event in events.iter().filter_map(|event| Event::deserialize(event).ok()) {
+    for event in events {
         let Some(subject) = render(&event).parts.into_iter().find(|part| part.kind == noun.code())
         else {
             continue;
@@ -161,7 +141,7 @@ async fn resolve_name(
         let detail = format!(
             "{} {} are or were named {wanted:?}: {}",
             found.len(),
-            noun.plural(),
+            noun.plural,
             found.join(", ")
         );
         return Err(Failure::new("name_ambiguous", detail).hint("specify one by id"));

@@ -5,18 +5,18 @@ pub mod proof;
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::clock::duration;
 use crate::failure::Failure;
-use crate::output::print::{
-    Column, Format, Names, Noun, document, number, print_details, print_message, text,
-};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, print_details, print_message};
 use crate::output::prompt::confirm;
-
-use crate::commands::status::duration;
 use clap::Subcommand;
 use cvlan_core::log::stats;
-use cvlan_proto::v1::LogStats;
+use cvlan_operations::{
+    CheckpointCreate, CheckpointList, ClusterGet, LogStatsGet, LogTimeRepair, LogVerify,
+};
+use cvlan_proto::v1::{CheckpointRecord, LogVerification};
 use indicatif::ProgressBar;
-use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[derive(Subcommand)]
@@ -60,15 +60,14 @@ list` to find tokens from that period that expire too late.")]
     Proof(proof::Prove),
 }
 
-const CHECKPOINT: Noun = Noun {
-    name: "checkpoint",
-    path: "checkpoints",
-    key: "seq",
-    columns: &[
-        Column { name: "seq", wide: false, value: |i, _| text(i, "seq") },
-        Column { name: "digest", wide: false, value: |i, _| text(i, "digest") },
-        Column { name: "root", wide: true, value: |i, _| text(i, "root") },
-    ],
+const CHECKPOINT: Noun<CheckpointRecord> = Noun {
+    plural: "checkpoints",
+    key: |it| it.seq.to_string(),
+    columns: columns! { |it|
+        "seq": it.seq,
+        "digest": it.digest,
+        "root" wide: it.root,
+    },
 };
 
 impl Verb {
@@ -87,25 +86,18 @@ impl Verb {
             Self::Note { size } => proof::note(global, size).await,
             Self::Proof(args) => args.run(global).await,
             Self::Checkpoint => {
-                let mut client = Client::open(global)?;
-                let checkpoint = client.post("/log/checkpoint", None).await?;
-                CHECKPOINT.row(global, &checkpoint, &Names::default())
+                CHECKPOINT.row(global, &Client::open(global)?.fetch(CheckpointCreate).await?)
             }
             Self::Checkpoints => {
-                let mut client = Client::open(global)?;
-                let items =
-                    match client.get("/log/checkpoints").await?.get_mut("items").map(Value::take) {
-                        Some(Value::Array(items)) => items,
-                        Some(_) | None => Vec::new(),
-                    };
-                CHECKPOINT.list(global, items, &Names::default())
+                let list = Client::open(global)?.fetch(CheckpointList).await?;
+                CHECKPOINT.list(global, list.each(&list.items, "items"))
             }
         }
     }
 }
 
 async fn repair_time(mut client: Client, yes: bool) -> Result<(), Failure> {
-    let ahead = number(&client.get("/cluster").await?, "logAheadSeconds");
+    let ahead = client.fetch(ClusterGet).await?.log_ahead_seconds;
     if ahead == 0 {
         print_message("the log's time is not ahead of the clock; nothing to repair");
         return Ok(());
@@ -117,7 +109,7 @@ async fn repair_time(mut client: Client, yes: bool) -> Result<(), Failure> {
         duration(ahead)
     ));
     confirm("reset the log's time to the clock", yes)?;
-    client.post("/log/repair-time", None).await?;
+    client.fetch(LogTimeRepair).await?;
     print_message(
         "the log's time has been reset to the clock; check `cvlanctl token list` for tokens that \
          expire too late",
@@ -126,13 +118,10 @@ async fn repair_time(mut client: Client, yes: bool) -> Result<(), Failure> {
 }
 
 async fn stats(global: &Global) -> Result<(), Failure> {
-    let response = Client::open(global)?.get("/log/stats").await?;
+    let stats = Client::open(global)?.fetch(LogStatsGet).await?;
     if matches!(global.output, Format::Json | Format::Yaml) {
-        return document(global.output, &response);
+        return document(global.output, &stats.json);
     }
-    let stats: LogStats = serde_json::from_value(response).map_err(|e| {
-        Failure::new("answer_unknown", format!("cannot parse the controller's response: {e}"))
-    })?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
     let mut facts = vec![("member", stats.member_id.to_string())];
     facts.extend(stats::stat_rows(&stats, now));
@@ -143,60 +132,51 @@ async fn verify(mut client: Client, global: &Global, trust: &proof::Trust) -> Re
     // Drawn only if stderr is a terminal.
     let spinner = ProgressBar::new_spinner().with_message("replaying the log");
     spinner.enable_steady_tick(Duration::from_millis(100));
-    let response = client.post("/log/verify", None).await;
+    let response = client.fetch(LogVerify).await;
     spinner.finish_and_clear();
     let report = response?;
-    let (ok, problem) =
-        (report.get("ok").and_then(Value::as_bool).unwrap_or_default(), text(&report, "problem"));
+    let ok = report.ok;
     // Proofs are meaningless if the replay failed.
     let proven = match ok {
-        true => {
-            proof::verify_live_log(
-                &mut client,
-                trust,
-                number(&report, "events"),
-                &text(&report, "root"),
-            )
-            .await?
-        }
+        true => proof::verify_live_log(&mut client, trust, report.events, &report.root).await?,
         false => Vec::new(),
     };
     let result = if ok { "ok: replaying all events reproduces the live state" } else { "DIFFERS" };
     // Number of events replayed.
-    let events = (number(&report, "events") + 1).saturating_sub(number(&report, "fromSeq").max(1));
+    let events = (report.events + 1).saturating_sub(report.from_seq.max(1));
     let mut facts = vec![
         ("result", result.to_owned()),
-        ("events", format!("{events} in {} entries", number(&report, "entries"))),
+        ("events", format!("{events} in {} entries", report.entries)),
         ("replayed", replayed(&report)),
-        ("digest", text(&report, "digest")),
-        ("root", text(&report, "root")),
+        ("digest", report.digest.clone()),
+        ("root", report.root.clone()),
         ("checkpoint", checkpoint(&report)),
-        ("took", format!("{} ms", number(&report, "millis"))),
+        ("took", format!("{} ms", report.millis)),
     ];
     facts.extend(proven);
     let printed = match global.output {
-        Format::Json | Format::Yaml => document(global.output, &report),
+        Format::Json | Format::Yaml => document(global.output, &report.json),
         Format::Table | Format::Wide | Format::Name => print_details(&facts),
     };
     match ok {
         true => printed,
-        false => Err(Failure::new("log_differs", problem).hint(
+        false => Err(Failure::new("log_differs", &report.problem).hint(
             "do not modify this cluster member's data directory; another member or a backup has \
              the correct log",
         )),
     }
 }
 
-fn replayed(report: &Value) -> String {
-    match number(report, "fromSeq") {
+fn replayed(report: &LogVerification) -> String {
+    match report.from_seq {
         0 | 1 => "from the first event".to_owned(),
         from => format!("from event {from}; earlier events are kept only as a snapshot"),
     }
 }
 
-fn checkpoint(report: &Value) -> String {
-    match number(report, "checkpointSeq") {
+fn checkpoint(report: &LogVerification) -> String {
+    match report.checkpoint_seq {
         0 => "none yet; `cvlanctl log checkpoint` creates one".to_owned(),
-        seq => format!("{} at event {seq}, matches the replay", text(report, "checkpointDigest")),
+        seq => format!("{} at event {seq}, matches the replay", report.checkpoint_digest),
     }
 }

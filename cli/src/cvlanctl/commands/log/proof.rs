@@ -2,14 +2,14 @@
 //! the client, without trusting the controller.
 
 use crate::Global;
-use crate::api::client::{self, Client, encoded};
+use crate::api::client::{self, Client};
+use crate::api::path::Query;
 use crate::commands::cluster::backup;
 use crate::commands::log::file::{newer_version_error, progress_bar, read_keys, unknown_keys};
 use crate::failure::Failure;
 use crate::file::{check_target, io};
-use crate::output::print::{
-    Column, Format, Names, Noun, document, lines, number, print_details, print_message, text,
-};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, lines, print_details, print_message};
 use clap::{Args, ValueEnum};
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::{
@@ -21,9 +21,10 @@ use cvlan_core::log::proof::{check_continuation, verify_inclusion};
 use cvlan_core::log::records::{RECORD_MAX, Splitter};
 use cvlan_core::log::trusted_head::{TrustedHeadError, check_size, parse_trusted_head};
 use cvlan_link::settings::trimmed;
-use cvlan_proto::v1::ExportRecord;
+use cvlan_operations::{LogExport, LogKeyList, LogProofGet, Operation};
+use cvlan_proto::v1::{ExportRecord, LogKey, LogProof};
 use indicatif::ProgressBar;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::{Cursor, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -121,16 +122,15 @@ pub struct Prove {
     trust: Trust,
 }
 
-const KEY: Noun = Noun {
-    name: "key",
-    path: "keys",
-    key: "verifier",
-    columns: &[
-        Column { name: "member", wide: false, value: |i, _| text(i, "memberName") },
-        Column { name: "id", wide: false, value: |i, _| text(i, "memberId") },
-        Column { name: "votes", wide: false, value: |i, _| text(i, "voter") },
-        Column { name: "verifier", wide: false, value: |i, _| text(i, "verifier") },
-    ],
+const KEY: Noun<LogKey> = Noun {
+    plural: "keys",
+    key: |key| key.verifier.clone(),
+    columns: columns! { |key|
+        "member": key.member_name,
+        "id": key.member_id,
+        "votes": key.voter,
+        "verifier": key.verifier,
+    },
 };
 
 impl Trust {
@@ -152,47 +152,41 @@ impl Trust {
 
 /// Lists the signing keys of all cluster members; with `-o name`, only those of voters.
 pub async fn keys(global: &Global) -> Result<(), Failure> {
-    let mut client = Client::open(global)?;
-    let response = client.get("/log/keys").await?;
+    let client = &mut Client::open(global)?;
+    let response = client.fetch(LogKeyList).await?;
     if matches!(global.output, Format::Json | Format::Yaml) {
-        return document(global.output, &response);
+        return document(global.output, &response.json);
     }
-    let items = response.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
+    let mut items = response.each(&response.items, "items");
     // `-o name` is the input for `--keys`, where only voters count.
-    let votes = |item: &Value| item.get("voter").and_then(Value::as_bool).unwrap_or_default();
-    let items =
-        items.into_iter().filter(|item| global.output != Format::Name || votes(item)).collect();
-    KEY.list(global, items, &Names::default())
+    items.retain(|key| global.output != Format::Name || key.voter);
+    KEY.list(global, items)
+}
+
+/// The proof of a tree with `size` events, or of the whole log.
+fn proof_at(size: Option<u64>) -> impl Operation<Request = (), Response = LogProof> {
+    LogProofGet.query("size", size.map(|size| size.to_string()).as_deref())
 }
 
 /// Prints a signed tree head for safekeeping.
 pub async fn note(global: &Global, size: Option<u64>) -> Result<(), Failure> {
-    let mut client = Client::open(global)?;
-    let proof = client
-        .get(&format!("/log/proof{}", size.map(|n| format!("?size={n}")).unwrap_or_default()))
-        .await?;
-    let (signers, voters) = (
-        proof.get("signers").and_then(Value::as_array).map_or(0, Vec::len),
-        number(&proof, "voters"),
-    );
-    if signers as u64 * 2 <= voters {
+    let client = &mut Client::open(global)?;
+    let LogProof { signers, voters, note, .. } = client.fetch(proof_at(size)).await?.message;
+    let signers = signers.len();
+    if signers * 2 <= voters as usize {
         print_message(&format!(
             "cvlanctl: only {signers} of {voters} voters have signed, which is not a majority; \
              try again later"
         ));
     }
-    lines([text(&proof, "note").trim_end_matches('\n').to_owned()])
+    lines([note.trim_end_matches('\n').to_owned()])
 }
 
 impl Prove {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let (verifiers, held) = (self.trust.keys()?, self.trust.held()?);
-        let mut client = Client::open(global)?;
-        let mut path = format!("/log/proof?seq={}", self.seq);
-        if let Some(size) = self.size {
-            path.push_str(&format!("&size={size}"));
-        }
-        let proof = client.get(&path).await?;
+        let client = &mut Client::open(global)?;
+        let proof = client.fetch(proof_at(self.size).query("seq", &*self.seq.to_string())).await?;
         let (size, signed) = verify_tree_head(&proof, &verifiers)?;
         if self.size.is_some_and(|requested| requested != size.size) {
             return Err(differs(format!(
@@ -200,8 +194,9 @@ impl Prove {
                 size.size
             )));
         }
-        let (leaf, hashes) = (hash(&proof, "leaf")?, hash_path(&proof, "inclusion")?);
-        if number(&proof, "seq") != self.seq
+        let leaf = hash(&proof.leaf, "leaf")?;
+        let hashes = hash_path(&proof.inclusion, "inclusion")?;
+        if proof.seq != self.seq
             || !verify_inclusion(leaf, self.seq - 1, size.size, &size.root, &hashes)
         {
             return Err(Failure::new(
@@ -209,9 +204,9 @@ impl Prove {
                 format!("the controller's inclusion proof for event {} is invalid", self.seq),
             ));
         }
-        let consistent_with = verify_consistency(&mut client, &size, &held).await?;
+        let consistent_with = verify_consistency(client, &size, &held).await?;
         if matches!(global.output, Format::Json | Format::Yaml) {
-            return document(global.output, &proof);
+            return document(global.output, &proof.json);
         }
         print_details(&[
             ("result", format!("ok: event {} is in the log of {} events", self.seq, size.size)),
@@ -225,11 +220,14 @@ impl Prove {
 }
 
 /// Verifies a proof's note. Returns its tree head and the signers.
-fn verify_tree_head(proof: &Value, verifiers: &[Verifier]) -> Result<(TreeHead, String), Failure> {
+fn verify_tree_head(
+    proof: &LogProof,
+    verifiers: &[Verifier],
+) -> Result<(TreeHead, String), Failure> {
     let invalid = |e: &dyn ToString| Failure::new("note_invalid", e.to_string());
-    let note = Note::parse(text(proof, "note").as_bytes()).map_err(|e| invalid(&e))?;
+    let note = Note::parse(proof.note.as_bytes()).map_err(|e| invalid(&e))?;
     let head = TreeHead::parse(note.text()).map_err(|e| invalid(&e))?;
-    if head.size != number(proof, "size") || head.root != hash(proof, "root")? {
+    if head.size != proof.size || head.root != hash(&proof.root, "root")? {
         return Err(invalid(&"the note does not match the tree of the proof"));
     }
     let signers = match verifiers {
@@ -257,8 +255,8 @@ async fn verify_consistency(
             continue;
         }
         let proof =
-            client.get(&format!("/log/proof?size={}&since={}", head.size, old.size)).await?;
-        let path = hash_path(&proof, "consistency")?;
+            client.fetch(proof_at(Some(head.size)).query("since", &*old.size.to_string())).await?;
+        let path = hash_path(&proof.consistency, "consistency")?;
         if !check_continuation(old.size, &old.root, head.size, &head.root, &path) {
             return Err(fault(TrustedHeadError::Rewritten { size: old.size }));
         }
@@ -284,7 +282,7 @@ pub async fn verify_live_log(
     if verifiers.is_empty() && held.is_empty() {
         return Ok(Vec::new());
     }
-    let proof = client.get(&format!("/log/proof?size={size}")).await?;
+    let proof = client.fetch(proof_at(Some(size))).await?;
     let (head, signed) = verify_tree_head(&proof, &verifiers)?;
     if head.size != size {
         return Err(differs(format!(
@@ -301,9 +299,8 @@ pub async fn verify_live_log(
     Ok(vec![("signed by", signed), ("continues", verify_consistency(client, &head, &held).await?)])
 }
 
-fn hash(proof: &Value, name: &str) -> Result<Hash, Failure> {
-    unhex(&text(proof, name))
-        .ok_or_else(|| Failure::new("proof_wrong", format!("{name} is not a valid hash")))
+fn hash(text: &str, name: &str) -> Result<Hash, Failure> {
+    unhex(text).ok_or_else(|| Failure::new("proof_wrong", format!("{name} is not a valid hash")))
 }
 
 fn unhex(text: &str) -> Option<Hash> {
@@ -311,9 +308,8 @@ fn unhex(text: &str) -> Option<Hash> {
     hex::decode_to_slice(text, &mut hash).ok().map(|()| hash)
 }
 
-fn hash_path(proof: &Value, name: &str) -> Result<Vec<Hash>, Failure> {
-    let items = proof.get(name).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let path: Option<Vec<Hash>> = items.iter().map(|item| unhex(item.as_str()?)).collect();
+fn hash_path(items: &[String], name: &str) -> Result<Vec<Hash>, Failure> {
+    let path: Option<Vec<Hash>> = items.iter().map(|item| unhex(item)).collect();
     path.ok_or_else(|| Failure::new("proof_wrong", format!("{name} is not a valid hash path")))
 }
 
@@ -325,23 +321,20 @@ impl Export {
             return Err(Failure::usage("-t TENANT and -A are mutually exclusive"));
         }
         check_target(&self.file)?;
-        let mut client = Client::open(global)?;
+        let client = &mut Client::open(global)?;
         let form = if self.form == Form::Binary { "binary" } else { "ndjson" };
-        let mut path = format!("/log/export?form={form}");
         let since: Vec<String> = self.since.iter().map(u64::to_string).collect();
-        let tenant = Some(client.tenant(global).to_owned())
-            .filter(|name| !self.all_tenants && !name.is_empty());
-        for (name, value) in [
-            ("tenant", tenant),
-            ("from", self.from.map(|n| n.to_string())),
-            ("to", self.to.map(|n| n.to_string())),
-            ("since", (!since.is_empty()).then(|| since.join(","))),
-        ] {
-            if let Some(value) = value {
-                path.push_str(&format!("&{name}={}", encoded(&value)));
-            }
-        }
-        let mut stream = client.stream(&path, "*/*").await?;
+        let since = (!since.is_empty()).then(|| since.join(","));
+        let tenant =
+            Some(client.tenant(global)).filter(|name| !self.all_tenants && !name.is_empty());
+        let [from, to] = [self.from, self.to].map(|seq| seq.map(|seq| seq.to_string()));
+        let export = LogExport
+            .query("form", form)
+            .query("tenant", tenant)
+            .query("from", from.as_deref())
+            .query("to", to.as_deref())
+            .query("since", since.as_deref());
+        let mut stream = client.stream(export, "*/*").await?;
         let stdout = self.file == Path::new("-");
         let part_path = self.file.with_added_extension("part");
         let mut out: Box<dyn Write> = match stdout {

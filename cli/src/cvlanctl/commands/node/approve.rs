@@ -1,14 +1,16 @@
 //! `cvlanctl node approve`: admits one waiting node, or several atomically.
 
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::find_exact;
-use crate::commands::node::columns::NOUN;
-use crate::commands::node::selection::{Selection, change_all, describe_nodes};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
+use crate::api::resource::Resource;
+use crate::commands::node::selection::{Selection, describe_nodes, ids};
 use crate::failure::Failure;
-use crate::output::print::{is_interactive, print_message, sanitize, text};
+use crate::output::print::{is_interactive, print_message, sanitize};
 use crate::output::prompt::confirm;
 use clap::Args;
-use serde_json::{Value, json};
+use cvlan_operations::{NodeApprove, NodeBulkUpdate, NodeList};
+use cvlan_proto::v1::{Node, NodeBulkChangeRequest};
 
 const PENDING: &str = "pending_approval";
 
@@ -24,23 +26,18 @@ pub struct Approve {
 
 impl Approve {
     /// Returns the node if only one is named.
-    pub async fn run(
-        self,
-        client: &mut Client,
-        tenant_path: &str,
-    ) -> Result<Option<Value>, Failure> {
-        let path = format!("{tenant_path}/nodes");
+    pub async fn run(self, client: &mut Client, t: &str) -> Result<Option<Parsed<Node>>, Failure> {
         if let Some(name) = self.selection.single() {
-            let id = segment(&text(&find_exact(client, &NOUN, tenant_path, name).await?, "id"))?;
-            return client.post(&format!("{path}/{id}/approve"), None).await.map(Some);
+            let node = &Node::find_exact(client, t, name).await?.id;
+            return client.fetch(NodeApprove { t, node }).await.map(Some);
         }
 
         let selected = match self.all {
-            true => client.list(&format!("{path}?status={PENDING}"), LIST_MAX).await?,
-            false => self.selection.find(client, tenant_path).await?,
+            true => client.list(NodeList { t }.query("status", PENDING), LIST_MAX).await?,
+            false => self.selection.find(client, t).await?,
         };
         let (waiting, others): (Vec<_>, Vec<_>) =
-            selected.into_iter().partition(|node| text(node, "status") == PENDING);
+            selected.into_iter().partition(|node| node.status == PENDING);
         let is_by_name = !self.selection.nodes.is_empty();
         if is_by_name && !others.is_empty() {
             print_message(&format!("skipped {} (not {PENDING})", describe_nodes(&others)));
@@ -56,18 +53,19 @@ impl Approve {
         }
 
         // With ids, a machine that joins during the prompt keeps waiting.
-        let ids: Vec<String> = waiting.iter().map(|node| text(node, "id")).collect();
-        change_all(client, tenant_path, &ids, json!({"approve": true})).await?;
+        let nodes = ids(&waiting);
+        let request = NodeBulkChangeRequest { nodes, approve: Some(true), ..Default::default() };
+        client.call(NodeBulkUpdate { t }, &request).await?;
         print_message(&format!("approved {}", describe_nodes(&waiting)));
         Ok(None)
     }
 }
 
 /// Lists the nodes with their owners, and asks for confirmation.
-fn review(nodes: &[Value]) -> Result<(), Failure> {
+fn review(nodes: &[Parsed<Node>]) -> Result<(), Failure> {
     if is_interactive() {
         for node in nodes {
-            let cells = ["name", "ipv4", "owner", "tags", "os"].map(|field| text(node, field));
+            let cells = [&node.name, &node.ipv4, node.owner(), &node.tags.join(","), &node.os];
             print_message(&format!("  {}", sanitize(cells.join("  ").trim_end())));
         }
     }

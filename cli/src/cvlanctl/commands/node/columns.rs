@@ -1,91 +1,91 @@
 //! Table columns of a node, shared by `commands/node/mod.rs` and the commands that add devices.
 
-use crate::output::print::{Column, Names, Noun, text, time, with_fault};
+use crate::api::resource::resource;
+use crate::output::noun::{Noun, columns};
+use crate::output::print::with_fault;
 use cvlan_core::fault::Severity;
 use cvlan_core::node::Status;
 use cvlan_core::node::state::set_state;
 use cvlan_proto::v1::Node;
-use serde::Deserialize;
-use serde_json::Value;
 use std::borrow::Cow;
+use std::net::IpAddr;
 
-pub const NOUN: Noun = Noun {
-    name: "node",
-    path: "nodes",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "cvlan", wide: false, value: |i, n| n.name(&text(i, "cvlanId")) },
-        Column { name: "ipv4", wide: false, value: |i, _| text(i, "ipv4") },
-        Column { name: "ipv6", wide: false, value: |i, _| text(i, "ipv6") },
-        Column { name: "status", wide: false, value: |i, _| text(i, "status") },
-        Column { name: "presence", wide: false, value: presence_with_config },
-        Column { name: "tags", wide: false, value: |i, _| text(i, "tags") },
-        Column { name: "through", wide: true, value: |i, _| through(i).to_owned() },
-        Column { name: "exit", wide: true, value: |i, _| text(i, "exit") },
-        Column { name: "description", wide: true, value: |i, _| text(i, "description") },
-        Column { name: "endpoints", wide: true, value: |i, _| text(i, "endpoints") },
-        Column { name: "faults", wide: true, value: |i, _| faults(i) },
-        Column { name: "seen", wide: true, value: |i, _| time(i, "lastSeenAt") },
-        Column { name: "paths", wide: true, value: |i, _| paths(i) },
-        Column { name: "hostname", wide: true, value: |i, _| text(i, "hostname") },
-        Column { name: "os", wide: true, value: |i, _| text(i, "os") },
-        Column { name: "agent", wide: true, value: |i, _| version(i) },
-        Column { name: "wg-key", wide: true, value: |i, _| text(i, "wgPublicKey") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "updated", wide: true, value: |i, _| time(i, "updatedAt") },
-        Column { name: "token", wide: true, value: |i, _| text(i, "tokenId") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "config", wide: true, value: |i, _| config(i) },
-        Column { name: "severity", wide: true, value: |i, _| severity(i) },
-        Column { name: "owner", wide: true, value: |i, _| owner(i) },
-        Column { name: "key-expires", wide: true, value: |i, _| time(i, "keyExpiresAt") },
-        Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
-        Column { name: "app", wide: true, value: |i, _| text(i, "app") },
-    ],
+pub const NOUN: Noun<Node> = Noun {
+    plural: "nodes",
+    key: |node| node.name.clone(),
+    columns: columns! { |node, names|
+        "name": node.name,
+        "cvlan": names.name(&node.cvlan_id),
+        "ipv4": node.ipv4,
+        "ipv6": node.ipv6,
+        "status": node.status,
+        "presence": presence_with_config(node),
+        "tags": node.tags,
+        "through" wide: through(node),
+        "exit" wide: node.exit,
+        "description" wide: node.description,
+        "endpoints" wide: node.endpoints,
+        "faults" wide: faults(node),
+        "seen" wide: node.last_seen_at,
+        "paths" wide: paths(node),
+        "hostname" wide: node.hostname,
+        "os" wide: node.os,
+        "agent" wide: version(node),
+        "wg-key" wide: node.wg_public_key,
+        "created" wide: node.created_at,
+        "updated" wide: node.updated_at,
+        "token" wide: node.token_id,
+        "revision" wide: node.revision,
+        "id" wide: node.id,
+        "config" wide: config(node),
+        "severity" wide: severity(node),
+        "owner" wide: owner(node),
+        "key-expires" wide: node.key_expires_at,
+        "ephemeral" wide: node.ephemeral,
+        "app" wide: node.app,
+    },
 };
 
 /// The default columns of a list of users' nodes: an administrator approves or renews them by owner.
-pub const OWNED: Noun = Noun {
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "cvlan", wide: false, value: |i, n| n.name(&text(i, "cvlanId")) },
-        Column { name: "ipv4", wide: false, value: |i, _| text(i, "ipv4") },
-        Column { name: "status", wide: false, value: |i, _| text(i, "status") },
-        Column { name: "presence", wide: false, value: presence_with_config },
-        Column { name: "tags", wide: false, value: |i, _| text(i, "tags") },
-        Column { name: "owner", wide: false, value: |i, _| owner(i) },
-        Column { name: "key-expires", wide: false, value: |i, _| time(i, "keyExpiresAt") },
-    ],
+pub const OWNED: Noun<Node> = Noun {
+    columns: columns! { |node, names|
+        "name": node.name,
+        "cvlan": names.name(&node.cvlan_id),
+        "ipv4": node.ipv4,
+        "status": node.status,
+        "presence": presence_with_config(node),
+        "tags": node.tags,
+        "owner": owner(node),
+        "key-expires": node.key_expires_at,
+    },
     ..NOUN
 };
 
+resource!(Node, "node", NodeList, NodeGet, has_address);
+
+fn has_address(node: &Node, wanted: &str) -> bool {
+    let Ok(wanted) = wanted.parse::<IpAddr>() else { return false };
+    [&node.ipv4, &node.ipv6].iter().any(|address| address.parse() == Ok(wanted))
+}
+
 /// A deleted user has only an id.
-fn owner(item: &Value) -> String {
-    Some(text(item, "owner"))
-        .filter(|name| !name.is_empty())
-        .unwrap_or_else(|| text(item, "ownerId"))
+fn owner(node: &Node) -> &str {
+    if node.owner().is_empty() { &node.owner_id } else { node.owner() }
 }
 
 /// Summarises the machine's paths to its peers, if this controller has that data.
-fn paths(item: &Value) -> String {
-    let Some(health) = item.get("health").filter(|health| health.is_object()) else {
-        return String::new();
-    };
-    let count = |field| health.get(field).and_then(Value::as_u64).unwrap_or_default();
-    let list = |field| text(health, field);
-    let mut parts = vec![format!("{} direct, {} relayed", count("direct"), count("relayed"))];
-    let unreached = list("unreached");
+fn paths(node: &Node) -> String {
+    let Some(health) = &node.health else { return String::new() };
+    let mut parts = vec![format!("{} direct, {} relayed", health.direct, health.relayed)];
+    let unreached = health.unreached.join(",");
     parts.extend((!unreached.is_empty()).then(|| format!("unreachable: {unreached}")));
-    parts.extend(Some(list("warnings")).filter(|warnings| !warnings.is_empty()));
+    parts.extend(Some(health.warnings.join(",")).filter(|warnings| !warnings.is_empty()));
     parts.join("; ")
 }
 
 /// Shows whether other nodes reach this one through its CVLAN's gateway.
-fn through(item: &Value) -> &'static str {
-    let is = |field| item.get(field).and_then(Value::as_bool).unwrap_or_default();
-    match (is("gateway"), is("throughGateway")) {
+fn through(node: &Node) -> &'static str {
+    match (node.gateway, node.through_gateway) {
         (true, _) => "is the gateway",
         (false, true) => "gateway",
         (false, false) => "",
@@ -93,88 +93,77 @@ fn through(item: &Value) -> &'static str {
 }
 
 /// The running version and, if an upgrade is pending, the desired version.
-fn version(item: &Value) -> String {
-    match (text(item, "agentVersion"), text(item, "upgradeTo")) {
-        (running, _) if item.get("app").is_some() => format!("Tailscale {running}"),
-        (running, desired) if desired.is_empty() => running,
+fn version(node: &Node) -> String {
+    match (&node.agent_version, node.upgrade_to.as_str()) {
+        (running, _) if node.app.is_some() => format!("Tailscale {running}"),
+        (running, "") => running.clone(),
         (running, desired) => format!("{running}, upgrading to {desired}"),
     }
 }
 
 /// The node with `state` and `attention`. An older controller sends neither, so core derives them here.
-pub fn with_state(item: &Value, is_depended_on: bool) -> Cow<'_, Value> {
-    if item.get("state").is_some() {
-        return Cow::Borrowed(item);
+pub fn with_state(node: &Node, is_depended_on: bool) -> Cow<'_, Node> {
+    let mut node = Cow::Borrowed(node);
+    if node.state.is_empty() {
+        set_state(node.to_mut(), is_depended_on);
     }
-    let mut node = Node::deserialize(item).unwrap_or_default();
-    set_state(&mut node, is_depended_on);
-    let mut item = item.clone();
-    if let Some(fields) = item.as_object_mut() {
-        fields.insert("state".to_owned(), node.state.into());
-        fields.insert("attention".to_owned(), node.attention.into());
-    }
-    Cow::Owned(item)
+    node
 }
 
-fn presence(item: &Value, _: &Names) -> String {
-    let fault = item.pointer("/faults/0").unwrap_or(&Value::Null);
-    let is = |field| item.get(field).and_then(Value::as_bool).unwrap_or_default();
-    let state = text(&with_state(item, false), "state");
-    match if Status::parse(&state).is_some() { "disabled" } else { &state } {
+fn presence(node: &Node) -> String {
+    let fault = node.faults.first();
+    let state = &with_state(node, false).state;
+    match if Status::parse(state).is_some() { "disabled" } else { state } {
         "online" | "faulty" => with_fault("online", fault),
         // A user has taken the tunnel down.
-        "offline" if is("online") => "down".to_owned(),
+        "offline" if node.online => "down".to_owned(),
         // The column STATUS shows why it has no peers. This one shows whether it is still connected.
-        "disabled" if is("online") => with_fault("online", fault),
-        "disabled" if is("presenceKnown") || !text(item, "tokenId").is_empty() => {
-            "offline".to_owned()
-        }
+        "disabled" if node.online => with_fault("online", fault),
+        "disabled" if node.presence_known || !node.token_id.is_empty() => "offline".to_owned(),
         "device" | "disabled" => "not known".to_owned(),
         state => state.to_owned(),
     }
 }
 
-fn presence_with_config(item: &Value, names: &Names) -> String {
-    if item.get("loggedOut").is_some() {
+fn presence_with_config(node: &Node) -> String {
+    if node.logged_out.is_some() {
         return "logged out".to_owned();
     }
-    let is_outdated = text(item, "configState") == "outdated";
-    format!("{}{}", presence(item, names), if is_outdated { ", config outdated" } else { "" })
+    let is_outdated = node.config_state == "outdated";
+    format!("{}{}", presence(node), if is_outdated { ", config outdated" } else { "" })
 }
 
 /// The state of a device's WireGuard file, with the parts that have changed.
-fn config(item: &Value) -> String {
-    match text(item, "configChanges").replace(',', ", ").replace('_', " ") {
-        changes if changes.is_empty() => text(item, "configState"),
+fn config(node: &Node) -> String {
+    match node.config_changes.join(", ").replace('_', " ") {
+        changes if changes.is_empty() => node.config_state.clone(),
         changes => format!("outdated: {changes}"),
     }
 }
 
 /// Joins the details of the node's faults.
-fn faults(item: &Value) -> String {
-    let faults = item.get("faults").and_then(Value::as_array).into_iter().flatten();
-    faults.map(|fault| text(fault, "detail")).collect::<Vec<_>>().join("; ")
+fn faults(node: &Node) -> String {
+    node.faults.iter().map(|fault| fault.detail.as_str()).collect::<Vec<_>>().join("; ")
 }
 
 /// The highest severity of the node's faults. Released controllers report none.
-fn severity(item: &Value) -> String {
-    let faults = || item.get("faults").and_then(Value::as_array).into_iter().flatten();
+fn severity(node: &Node) -> &'static str {
     let levels = [Severity::Critical, Severity::Major, Severity::Warning].map(Severity::as_str);
-    let highest =
-        levels.into_iter().find(|level| faults().any(|fault| text(fault, "severity") == *level));
-    highest.unwrap_or_default().to_owned()
+    let is_present = |level: &&str| node.faults.iter().any(|fault| fault.severity() == *level);
+    levels.into_iter().find(is_present).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::fixture;
     use serde_json::json;
 
     #[test]
     fn the_highest_severity_is_shown() {
         let node = json!({"faults": [{"severity": "warning"}, {"severity": "major"}]});
         assert_eq!(
-            [node, json!({"faults": [{"code": "x"}]})].map(|node| severity(&node)),
+            [node, json!({"faults": [{"code": "x"}]})].map(|node| severity(&fixture(node))),
             ["major", ""]
         );
     }
@@ -194,7 +183,7 @@ mod tests {
             (json!({"gateway": true, "online": false}), "offline"),
             (json!({"gateway": true, "online": true, "faults": fault}), "online, tunnel down"),
         ] {
-            assert_eq!(presence(&node, &Names::default()), desired, "{node}");
+            assert_eq!(presence(&fixture(node.clone())), desired, "{node}");
         }
     }
 }

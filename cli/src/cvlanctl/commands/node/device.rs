@@ -2,23 +2,27 @@
 //! them. The controller renders the settings, and this module inserts the private key.
 
 use crate::Global;
-use crate::api::client::{Client, segment};
-use crate::api::target::{Target, find, find_exact, find_only};
+use crate::api::client::Client;
+use crate::api::parsed::Parsed;
+use crate::api::resource::Resource;
+use crate::api::target::Target;
 use crate::commands::cvlan;
 use crate::commands::node::columns::NOUN;
 use crate::commands::node::device_config::{
-    fetch, gateway_remedy, is_unsupported, record, unusable_reason,
+    fetch, gateway_remedy, is_unsupported, unusable_reason,
 };
 use crate::failure::Failure;
 use crate::file::io;
-use crate::output::print::{Format, Names, document, lines, print_message, text};
+use crate::output::noun::Names;
+use crate::output::print::{Format, document, lines, print_message};
 use crate::output::qr::ConfigQrCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 use cvlan_core::device::file::{FileOptions, TUNNEL_NAME_MAX, tunnel_name};
 use cvlan_core::name::clean_pasted_secret;
-use serde_json::{Value, json};
+use cvlan_operations::{GatewayGet, NodeConfigIssue, NodeCreate};
+use cvlan_proto::v1::{Gateway, Node, NodeConfigRequest, NodeCreateRequest};
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -50,8 +54,8 @@ pub struct ConfigOptions {
 impl ConfigOptions {
     /// Records that a file with these options was issued, and returns the device. The file also
     /// works without a record, so errors only warn.
-    async fn record(&self, client: &mut Client, tenant_path: &str, node: Value) -> Value {
-        match record(client, tenant_path, &node, self.request(None)).await {
+    async fn record(&self, client: &mut Client, t: &str, node: Parsed<Node>) -> Parsed<Node> {
+        match self.issue(client, t, &node, None).await {
             Ok(recorded) => return recorded,
             Err(failure) if is_unsupported(&failure) => {}
             Err(failure) => print_message(&format!(
@@ -62,8 +66,17 @@ impl ConfigOptions {
         node
     }
 
-    fn request(&self, new_key: Option<&str>) -> Value {
-        json!({"wgPublicKey": new_key, "noDns": self.no_dns, "ipv4Only": self.ipv4_only})
+    /// Records with the controller that this device gets a new file. Returns the device.
+    async fn issue(
+        &self,
+        client: &mut Client,
+        t: &str,
+        node: &Node,
+        wg_public_key: Option<String>,
+    ) -> Result<Parsed<Node>, Failure> {
+        let Self { no_dns, ipv4_only, .. } = *self;
+        let request = NodeConfigRequest { wg_public_key, no_dns, ipv4_only };
+        client.call(NodeConfigIssue { t, node: &node.id }, &request).await
     }
 
     fn write_qr(&self, name: &str, code: Option<&ConfigQrCode>) -> Result<(), Failure> {
@@ -99,23 +112,19 @@ pub enum Key {
     New(Option<PathBuf>),
 }
 
-/// Creates a device. `body` holds its fields, except for the CVLAN and the key.
+/// Creates a device. `request` holds its fields, except for the CVLAN and the key.
 pub async fn create(
-    mut client: Client,
+    client: &mut Client,
     global: &Global,
-    tenant_path: &str,
+    t: &str,
     (cvlan, key, options): (Option<String>, Key, ConfigOptions),
-    mut body: Value,
+    mut request: NodeCreateRequest,
 ) -> Result<(), Failure> {
     if matches!(key, Key::New(None)) && global.output == Format::Name {
         return Err(Failure::usage("-o name does not print the new private key")
             .hint("add --config-file FILE or --wg-public-key KEY"));
     }
-    let cvlan = match cvlan {
-        Some(cvlan) => cvlan,
-        None => cvlan::NOUN
-            .name_of(&find_only(&mut client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?),
-    };
+    let cvlan = cvlan::name_or_only(client, t, cvlan).await?;
     let (secret, public, path) = match key {
         Key::Existing(public) => (None, public, None),
         Key::New(path) => {
@@ -124,34 +133,32 @@ pub async fn create(
         }
     };
     if secret.is_some()
-        && let Err(failure) = wait_for_gateway(&mut client, tenant_path, &cvlan).await
+        && let Err(failure) = wait_for_gateway(client, t, &cvlan).await
         && failure.code == "gateway_not_ready"
     {
         // Fail before anything is created.
         return Err(failure);
     }
     let file = KeyFile::create(path)?;
-    if let Value::Object(fields) = &mut body {
-        fields.insert("cvlan".to_owned(), cvlan.clone().into());
-        fields.insert("wgPublicKey".to_owned(), clean_pasted_secret(&public).into());
-    }
-    let node = match client.post(&format!("{tenant_path}/nodes"), Some(body)).await {
+    request.cvlan = cvlan.clone();
+    request.wg_public_key = clean_pasted_secret(&public);
+    let node = match client.call(NodeCreate { t }, &request).await {
         Ok(node) => node,
         Err(failure) => {
             if let Some(file) = file.filter(|_| !failure.is_uncertain()) {
                 file.remove();
             }
-            return Err(cvlan::explain_failure(&mut client, tenant_path, &cvlan, failure).await);
+            return Err(cvlan::explain_failure(client, t, &cvlan, failure).await);
         }
     };
     let names = cvlan::names_for_item(&node, &cvlan);
     let Some(secret) = secret else {
-        return NOUN.row(global, &cvlan::add_name(node, &names), &names);
+        return NOUN.row_with(global, &cvlan::add_name(node, &names), &names);
     };
     // The rollback of the new device also removes the record of its file.
     client.confirm_within = None;
-    let node = options.record(&mut client, tenant_path, node).await;
-    output_config(client, global, tenant_path, (node, &names), (&secret, file, &options)).await
+    let node = options.record(client, t, node).await;
+    output_config(client, global, t, (node, &names), (&secret, file, &options)).await
 }
 
 /// The configuration file for a new private key. It is created first, so that a key that cannot be
@@ -181,18 +188,17 @@ fn rescue_key(name: &str, secret: &str, failure: Failure) -> Result<(), Failure>
 
 /// Writes or prints the configuration of a device whose key the controller has just accepted.
 async fn output_config(
-    mut client: Client,
+    client: &mut Client,
     global: &Global,
-    tenant_path: &str,
-    (node, names): (Value, &Names),
+    t: &str,
+    (node, names): (Parsed<Node>, &Names),
     (secret, file, options): (&str, Option<KeyFile>, &ConfigOptions),
 ) -> Result<(), Failure> {
     let name = NOUN.name_of(&node);
-    let settings =
-        match settings(&mut client, global, tenant_path, &node, (Some(secret), options)).await {
-            Ok(settings) => settings,
-            Err(failure) => return rescue_key(&name, secret, failure),
-        };
+    let settings = match settings(client, t, &node, (Some(secret), options)).await {
+        Ok(settings) => settings,
+        Err(failure) => return rescue_key(&name, secret, failure),
+    };
     let node = cvlan::add_name(node, names);
     match file {
         Some(KeyFile { mut file, path }) => {
@@ -205,7 +211,7 @@ async fn output_config(
             ));
             warn_if_bad_file_name(&path, &name);
             options.write_qr(&name, ConfigQrCode::new(&settings).as_ref())?;
-            NOUN.row(global, &node, names)?;
+            NOUN.row_with(global, &node, names)?;
         }
         None => print(global, node, &settings, options).map_err(|failure| {
             failure.hint(format!(
@@ -228,20 +234,15 @@ fn warn_if_unusable(name: &str, settings: &str) {
 
 /// Waits until the vrouter has started the CVLAN's gateway. No configuration can be rendered before
 /// that.
-async fn wait_for_gateway(
-    client: &mut Client,
-    tenant_path: &str,
-    cvlan: &str,
-) -> Result<Value, Failure> {
-    let path = format!("{tenant_path}/cvlans/{}/gateway", segment(cvlan)?);
+async fn wait_for_gateway(client: &mut Client, t: &str, cvlan: &str) -> Result<Gateway, Failure> {
     let deadline = Instant::now() + GATEWAY_START_TIMEOUT;
     let mut notified = false;
     loop {
-        let gateway = client.get(&path).await?;
-        if !text(&gateway, "wgPublicKey").is_empty() {
+        let gateway = client.fetch(GatewayGet { t, cvlan }).await?.message;
+        if !gateway.wg_public_key.is_empty() {
             return Ok(gateway);
         }
-        let (vrouter, cvlan) = (text(&gateway, "active"), text(&gateway, "cvlan"));
+        let Gateway { active: vrouter, cvlan, .. } = gateway;
         if Instant::now() > deadline {
             let detail =
                 format!("vrouter {vrouter} has not started the gateway of CVLAN {cvlan} yet");
@@ -267,16 +268,14 @@ fn too_long(name: &str) -> Failure {
 
 fn print(
     global: &Global,
-    mut node: Value,
+    mut node: Parsed<Node>,
     settings: &str,
     options: &ConfigOptions,
 ) -> Result<(), Failure> {
     let (name, code) = (NOUN.name_of(&node), ConfigQrCode::new(settings));
     if matches!(global.output, Format::Json | Format::Yaml) {
-        if let Value::Object(fields) = &mut node {
-            fields.insert("config".to_owned(), settings.into());
-        }
-        document(global.output, &node)?;
+        node.insert_json("config", settings);
+        document(global.output, &node.json)?;
         return options.write_qr(&name, code.as_ref());
     }
     lines([settings.trim_end().to_owned()])?;
@@ -298,7 +297,7 @@ fn print(
             false
         }
     };
-    if !is_shown && !is_set(&node, "throughGateway") && unusable_reason(settings).is_none() {
+    if !is_shown && !node.through_gateway && unusable_reason(settings).is_none() {
         print_message(&gateway_remedy(&name));
     }
     Ok(())
@@ -362,24 +361,19 @@ impl Reissue {
     }
 
     /// Prints the configuration of an existing device.
-    pub async fn run(
-        self,
-        mut client: Client,
-        global: &Global,
-        tenant_path: &str,
-    ) -> Result<(), Failure> {
+    pub async fn run(self, client: &mut Client, global: &Global, t: &str) -> Result<(), Failure> {
         if self.new_key {
-            return self.rotate_key(client, global, tenant_path).await;
+            return self.rotate_key(client, global, t).await;
         }
-        let mut node = find(&mut client, &NOUN, tenant_path, &self.target.target).await?;
+        let mut node = Node::find(client, t, &self.target.target).await?;
         let (name, form) = (NOUN.name_of(&node), &self.form);
-        if is_set(&node, "app") {
+        if node.app() {
             return Err(Failure::new(
                 "node_runs_agent",
                 format!("{name} runs a Tailscale app, which takes no WireGuard file"),
             ));
         }
-        let has_agent = !text(&node, "tokenId").is_empty();
+        let has_agent = !node.token_id.is_empty();
         if has_agent {
             print_message(&format!(
                 "warning: {name} runs cvlan-ctrl and does not need a WireGuard file"
@@ -387,18 +381,17 @@ impl Reissue {
         }
         let key =
             self.private_key.as_ref().map(|path| read_private_key(path, &node)).transpose()?;
-        check_printable(&mut client, tenant_path, &node).await?;
+        check_printable(client, t, &node).await?;
         if self.mark_current {
-            node = record(&mut client, tenant_path, &node, form.request(None)).await?;
+            node = form.issue(client, t, &node, None).await?;
         } else if self.private_key.is_some() && !has_agent {
-            node = form.record(&mut client, tenant_path, node).await;
-        } else if text(&node, "configState") == "outdated" {
+            node = form.record(client, t, node).await;
+        } else if node.config_state == "outdated" {
             print_message(&format!(
                 "{name} has an outdated file. Add --new-key for a complete one, or --mark-current if you insert the key yourself"
             ));
         }
-        let settings =
-            settings(&mut client, global, tenant_path, &node, (key.as_deref(), form)).await?;
+        let settings = settings(client, t, &node, (key.as_deref(), form)).await?;
         lines([settings.trim_end().to_owned()])?;
         let code = ConfigQrCode::new(&settings);
         if self.qr {
@@ -411,31 +404,24 @@ impl Reissue {
     /// The old key stops working at once, so every check that can fail comes before the request.
     async fn rotate_key(
         self,
-        mut client: Client,
+        client: &mut Client,
         global: &Global,
-        tenant_path: &str,
+        t: &str,
     ) -> Result<(), Failure> {
         if self.config_file.is_none() && global.output == Format::Name {
             return Err(Failure::usage("-o name does not print the new private key")
                 .hint("add --config-file FILE"));
         }
-        let node = find_exact(&mut client, &NOUN, tenant_path, &self.target.target).await?;
+        let node = Node::find_exact(client, t, &self.target.target).await?;
         let name = NOUN.name_of(&node);
-        check_printable(&mut client, tenant_path, &node).await?;
-        let names = cvlan::names(&mut client, global, tenant_path).await?;
+        check_printable(client, t, &node).await?;
+        let names = cvlan::names(client, global, t).await?;
         let (secret, public) = generate_key_pair()?;
         if let Some(image) = KeyFile::create(self.form.qr_file.clone())? {
             image.remove();
         }
         let file = KeyFile::create(self.config_file)?;
-        let failure = match record(
-            &mut client,
-            tenant_path,
-            &node,
-            self.form.request(Some(&public)),
-        )
-        .await
-        {
+        let failure = match self.form.issue(client, t, &node, Some(public)).await {
             Ok(node) => {
                 print_message(&format!(
                     "{name} has a new key, and is disconnected until it imports this configuration"
@@ -443,7 +429,7 @@ impl Reissue {
                 return output_config(
                     client,
                     global,
-                    tenant_path,
+                    t,
                     (node, &names),
                     (&secret, file, &self.form),
                 )
@@ -463,11 +449,11 @@ impl Reissue {
 }
 
 /// Reads the private key from a file, and checks that it belongs to the device.
-fn read_private_key(path: &Path, node: &Value) -> Result<String, Failure> {
+fn read_private_key(path: &Path, node: &Node) -> Result<String, Failure> {
     let key = std::fs::read(path).map_err(io(path))?;
     let key = private_key(&cvlan_link::text::decode(&key));
-    let (name, public) = (NOUN.name_of(node), text(node, "wgPublicKey"));
-    if public_key_of(&key).as_ref() != Some(&public) {
+    let Node { name, wg_public_key: public, .. } = node;
+    if public_key_of(&key).as_ref() != Some(public) {
         let detail = format!(
             "{} does not contain the private key for {name}'s public key {public}",
             path.display()
@@ -478,36 +464,28 @@ fn read_private_key(path: &Path, node: &Value) -> Result<String, Failure> {
 }
 
 /// Fails if the node has no configuration to print. Waits for a gateway that is starting.
-async fn check_printable(
-    client: &mut Client,
-    tenant_path: &str,
-    node: &Value,
-) -> Result<(), Failure> {
-    let name = NOUN.name_of(node);
-    if is_set(node, "gateway") {
+async fn check_printable(client: &mut Client, t: &str, node: &Node) -> Result<(), Failure> {
+    let name = &node.name;
+    if node.gateway {
         return Err(Failure::usage(format!(
             "{name} is a gateway; its vrouter manages its key and configuration"
         )));
     }
-    if !text(node, "exitId").is_empty() && text(node, "exit").is_empty() {
+    if !node.exit_id.is_empty() && node.exit.is_empty() {
         return Err(Failure::usage(format!("the exit node of {name} has been deleted")).hint(format!(
             "select another with `cvlanctl node update {name} --exit NODE`, or none with --exit \
              \"\""
         )));
     }
-    if is_set(node, "throughGateway") {
-        gateway_of(client, tenant_path, node).await?;
+    if node.through_gateway {
+        gateway_of(client, t, node).await?;
     }
     Ok(())
 }
 
-async fn gateway_of(
-    client: &mut Client,
-    tenant_path: &str,
-    node: &Value,
-) -> Result<Value, Failure> {
-    let name = NOUN.name_of(node);
-    let gateway = wait_for_gateway(client, tenant_path, &text(node, "cvlanId")).await;
+async fn gateway_of(client: &mut Client, t: &str, node: &Node) -> Result<Gateway, Failure> {
+    let name = &node.name;
+    let gateway = wait_for_gateway(client, t, &node.cvlan_id).await;
     gateway.map_err(|failure| match failure.code.as_str() {
         "gateway_not_found" => failure.hint(format!(
             "`cvlanctl node update {name} --through-gateway=false` lets {name} connect to the \
@@ -518,9 +496,8 @@ async fn gateway_of(
 }
 
 /// Warns during a failover, when the gateway is not at the endpoint in the file.
-fn warn_if_failed_over(gateway: &Value) {
-    let [active, at, endpoint] =
-        ["active", "activeEndpoint", "endpoint"].map(|it| text(gateway, it));
+fn warn_if_failed_over(gateway: &Gateway) {
+    let Gateway { active, active_endpoint: at, endpoint, .. } = gateway;
     if !at.is_empty() && at != endpoint {
         print_message(&format!(
             "warning: the active vrouter {active} is at {at}. The configuration has {endpoint}, the address that the gateway fails back to"
@@ -531,17 +508,15 @@ fn warn_if_failed_over(gateway: &Value) {
 /// The settings of `node` with the private key `key`, or with a placeholder for it.
 async fn settings(
     client: &mut Client,
-    global: &Global,
-    tenant_path: &str,
-    node: &Value,
+    t: &str,
+    node: &Node,
     (key, options): (Option<&str>, &ConfigOptions),
 ) -> Result<String, Failure> {
-    if is_set(node, "throughGateway") {
-        warn_if_failed_over(&gateway_of(client, tenant_path, node).await?);
+    if node.through_gateway {
+        warn_if_failed_over(&gateway_of(client, t, node).await?);
     }
     let options = FileOptions { no_dns: options.no_dns, ipv4_only: options.ipv4_only };
-    let tenant = client.tenant(global).to_owned();
-    let file = fetch(client, (tenant_path, tenant), node, options).await?;
+    let file = fetch(client, t, node, options).await?;
     Ok([&file.before_key, key.unwrap_or(&file.key_placeholder), &file.after_key].concat())
 }
 
@@ -558,10 +533,6 @@ fn private_key(text: &str) -> String {
 fn public_key_of(key: &str) -> Option<String> {
     let key: [u8; 32] = BASE64.decode(key).ok()?.try_into().ok()?;
     Some(BASE64.encode(PublicKey::from(&StaticSecret::from(key)).as_bytes()))
-}
-
-fn is_set(node: &Value, field: &str) -> bool {
-    node.get(field).and_then(Value::as_bool).unwrap_or_default()
 }
 
 #[cfg(test)]

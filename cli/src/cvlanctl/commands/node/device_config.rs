@@ -1,77 +1,65 @@
 //! WireGuard files as the controller renders and records them, and warnings about files that do not work.
 
-use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
 use crate::commands::cvlan::routes;
 use crate::failure::Failure;
-use crate::output::print::{number, print_message, text};
+use crate::output::print::print_message;
 use cvlan_core::device::file::{FileOptions, FileSource, Peers};
-use cvlan_proto::v1::DeviceFile;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use cvlan_operations::{
+    CvlanConfigSummaryGet, CvlanGet, GatewayGet, NodeConfigGet, NodeGet, NodeList,
+};
+use cvlan_proto::v1::{DeviceFile, Node, Route};
 
 /// Returns true if the cluster has a member that is too old to record files.
 pub fn is_unsupported(failure: &Failure) -> bool {
     ["feature_level", "route_not_found", "method_not_allowed"].contains(&failure.code.as_str())
 }
 
-fn parse<T: DeserializeOwned>(response: impl Into<Value>) -> Result<T, Failure> {
-    serde_json::from_value(response.into()).map_err(|error| {
-        Failure::new("answer_broken", format!("cannot read the controller's response: {error}"))
-    })
+fn messages<M>(items: Vec<Parsed<M>>) -> Vec<M> {
+    items.into_iter().map(|item| item.message).collect()
 }
 
 /// The file of a device, without its private key. For an older controller it is rendered here.
 pub async fn fetch(
     client: &mut Client,
-    (tenant_path, tenant): (&str, String),
-    node: &Value,
+    t: &str,
+    node: &Node,
     options: FileOptions,
 ) -> Result<DeviceFile, Failure> {
-    let (id, cvlan) = (segment(&text(node, "id"))?, text(node, "cvlanId"));
-    let FileOptions { no_dns, ipv4_only } = options;
-    let path = format!("{tenant_path}/nodes/{id}/config?noDns={no_dns}&ipv4Only={ipv4_only}");
-    match client.get(&path).await {
+    let file = NodeConfigGet { t, node: &node.id }.query("noDns", &*options.no_dns.to_string());
+    match client.fetch(file.query("ipv4Only", &*options.ipv4_only.to_string())).await {
         Err(failure) if is_unsupported(&failure) => {}
-        response => return parse(response?),
+        response => return Ok(response?.message),
     }
-    let cvlan_path = format!("{tenant_path}/cvlans/{}", segment(&cvlan)?);
-    let device: cvlan_proto::v1::Node =
-        parse(client.get(&format!("{tenant_path}/nodes/{id}")).await?)?;
-    let peers = if device.through_gateway {
-        Peers::Gateway(parse(client.get(&format!("{cvlan_path}/gateway")).await?)?)
-    } else {
-        let nodes = format!("{tenant_path}/nodes?cvlan={}&status=active", segment(&cvlan)?);
-        let nodes = parse(client.list(&nodes, LIST_MAX).await?)?;
-        Peers::Direct { nodes, routes: parse(routes::fetch(client, tenant_path, &cvlan).await?)? }
-    };
-    let cvlan = parse(client.get(&cvlan_path).await?)?;
-    Ok(FileSource { tenant, cvlan, device, peers }.render(options))
-}
 
-/// Records with the controller that this device gets a new file. Returns the device.
-pub async fn record(
-    client: &mut Client,
-    tenant_path: &str,
-    node: &Value,
-    request: Value,
-) -> Result<Value, Failure> {
-    client
-        .put(&format!("{tenant_path}/nodes/{}/config", segment(&text(node, "id"))?), request)
-        .await
+    let cvlan = node.cvlan_id.as_str();
+    let device = client.fetch(NodeGet { t, node: &node.id }).await?.message;
+    let peers = if device.through_gateway {
+        Peers::Gateway(client.fetch(GatewayGet { t, cvlan }).await?.message.into())
+    } else {
+        let active = NodeList { t }.query("cvlan", cvlan).query("status", "active");
+        let nodes = messages(client.list(active, LIST_MAX).await?);
+        Peers::Direct { nodes, routes: messages(routes::fetch(client, t, cvlan).await?) }
+    };
+    let cvlan = client.fetch(CvlanGet { t, cvlan }).await?.message;
+    Ok(FileSource { tenant: t.to_owned(), cvlan, device, peers }.render(options))
 }
 
 /// Names the devices that need a new file after a change of this route. A failed lookup does not
 /// affect the change.
-pub async fn warn_after_route_change(client: &mut Client, tenant_path: &str, route: &Value) {
+pub async fn warn_after_route_change(client: &mut Client, t: &str, route: &Route) {
     // A default route changes no file until a device selects the exit node.
-    if text(route, "prefix").ends_with("/0") {
+    if route.prefix.ends_with("/0") {
         return;
     }
-    let Ok(cvlan) = segment(&text(route, "cvlanId")) else { return };
-    let Ok(summary) = client.get(&format!("{tenant_path}/cvlans/{cvlan}/configs")).await else {
+    let Ok(summary) = client.fetch(CvlanConfigSummaryGet { t, cvlan: &route.cvlan_id }).await
+    else {
         return;
     };
-    let (outdated, unknown) = (names(&summary, "outdated"), names(&summary, "unknown"));
+    let outdated = names(&summary.outdated, summary.outdated_count);
+    let unknown = names(&summary.unknown, summary.unknown_count);
     if !outdated.is_empty() {
         print_message(&format!(
             "warning: these devices have an outdated WireGuard file: {outdated}"
@@ -87,10 +75,9 @@ pub async fn warn_after_route_change(client: &mut Client, tenant_path: &str, rou
     }
 }
 
-fn names(summary: &Value, field: &str) -> String {
-    let named = summary.get(field).and_then(Value::as_array).map_or(0, Vec::len);
-    let names = text(summary, field).replace(',', ", ");
-    match number(summary, &format!("{field}Count")).saturating_sub(named as u64) {
+fn names(named: &[String], count: u32) -> String {
+    let names = named.join(", ");
+    match (count as usize).saturating_sub(named.len()) {
         0 => names,
         more => format!("{names} and {more} more"),
     }
@@ -118,7 +105,6 @@ pub fn unusable_reason(settings: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn a_file_needs_a_peer_and_one_side_with_an_endpoint() {
@@ -136,11 +122,7 @@ mod tests {
 
     #[test]
     fn devices_beyond_the_list_are_counted() {
-        let summary =
-            json!({"outdated": ["a", "b"], "outdatedCount": 5, "unknown": [], "unknownCount": 0});
-        assert_eq!(
-            [names(&summary, "outdated"), names(&summary, "unknown")],
-            ["a, b and 3 more", ""]
-        );
+        let named = ["a", "b"].map(str::to_owned);
+        assert_eq!([names(&named, 5), names(&[], 0)], ["a, b and 3 more", ""]);
     }
 }

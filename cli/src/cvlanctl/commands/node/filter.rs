@@ -14,11 +14,10 @@
 //!
 //! A quoted word is a TEXT. The web UI's examples serve as tests for both implementations.
 
+use crate::api::parsed::Parsed;
 use crate::failure::Failure;
-use crate::output::print::{number, text};
-use cvlan_proto::Timestamp;
+use cvlan_proto::v1::Node;
 use serde::Deserialize;
-use serde_json::Value;
 use std::cmp::Ordering;
 
 /// The attributes of a node that a filter can match. Strings are lower case.
@@ -198,9 +197,9 @@ impl NodeFilter {
 
     /// Rejects a negated term that excludes none of `nodes`: text that matches no node, such as
     /// `not online`, or an owner who has none.
-    pub fn check_negations(&self, nodes: &[Value]) -> Result<(), Failure> {
+    pub fn check_negations(&self, nodes: &[Parsed<Node>]) -> Result<(), Failure> {
         for (_, term) in self.0.iter().filter(|(negated, _)| *negated) {
-            let is_match = |node: &Value| term.matches(&node_attributes(node), 0);
+            let is_match = |node: &Parsed<Node>| term.matches(&node_attributes(node, ""), 0);
             match term {
                 Term::Field("owner", _) if !nodes.iter().any(is_match) => {
                     let detail = "not owner: no node has this owner, so it excludes no node";
@@ -228,8 +227,8 @@ impl NodeFilter {
     }
 
     /// Returns true if a listed node matches all terms. The node needs its `state` and `attention`.
-    pub fn matches(&self, node: &Value, now_ms: u64) -> bool {
-        self.matches_attributes(&node_attributes(node), now_ms)
+    pub fn matches(&self, node: &Node, cvlan: &str, now_ms: u64) -> bool {
+        self.matches_attributes(&node_attributes(node, cvlan), now_ms)
     }
 
     fn matches_attributes(&self, facts: &NodeAttributes, now_ms: u64) -> bool {
@@ -308,46 +307,35 @@ impl Term {
     }
 }
 
-fn node_attributes(node: &Value) -> NodeAttributes {
-    let is = |field: &str| node.get(field).and_then(Value::as_bool).unwrap_or_default();
-    let lowercase = |field: &str| text(node, field).to_lowercase();
-    let list = |field: &str| -> Vec<String> {
-        let items = node.get(field).and_then(Value::as_array).into_iter().flatten();
-        items.filter_map(Value::as_str).map(str::to_owned).collect()
-    };
-    let state = text(node, "state");
-    let health = node.get("health").unwrap_or(&Value::Null);
-    let ways = match state.as_str() {
-        _ if is("throughGateway") => vec!["gateway"],
-        "online" => {
-            ["direct", "relayed"].into_iter().filter(|path| number(health, path) > 0).collect()
-        }
+/// `cvlan` is the name of the node's CVLAN.
+fn node_attributes(node: &Node, cvlan: &str) -> NodeAttributes {
+    let ways = match &node.health {
+        _ if node.through_gateway => vec![("gateway", 1)],
+        Some(it) if node.state == "online" => vec![("direct", it.direct), ("relayed", it.relayed)],
         _ => Vec::new(),
     };
-    let seen = Some(text(node, "lastSeenAt")).filter(|at| !at.is_empty());
-    let since: Option<Timestamp> =
-        serde_json::from_value(seen.unwrap_or_else(|| text(node, "createdAt")).into()).ok();
+    let ways = ways.into_iter().filter(|(_, peers)| *peers > 0);
+    let off_since = node.last_seen_at.or(node.created_at).filter(|_| node.state == "offline");
     NodeAttributes {
-        text: ["name", "ipv4", "hostname", "description"].map(lowercase).join(" "),
-        id: lowercase("id"),
-        addresses: ["ipv6", "endpoints"].map(lowercase).join(" "),
-        tags: list("tags"),
-        network: lowercase("cvlanName"),
-        owner: lowercase("owner"),
-        system: lowercase("os"),
-        state: state.clone(),
-        ways: ways.into_iter().map(str::to_owned).collect(),
-        version: text(node, "agentVersion"),
-        trouble: !text(node, "attention").is_empty(),
-        off_since_ms: since
-            .filter(|_| state == "offline")
-            .map(|since| u64::try_from(since.seconds).unwrap_or_default() * 1_000),
+        text: [&*node.name, &node.ipv4, &node.hostname, &node.description].join(" ").to_lowercase(),
+        id: node.id.to_lowercase(),
+        addresses: format!("{} {}", node.ipv6, node.endpoints.join(",")).to_lowercase(),
+        tags: node.tags.clone(),
+        network: cvlan.to_lowercase(),
+        owner: node.owner().to_lowercase(),
+        system: node.os.to_lowercase(),
+        state: node.state.clone(),
+        ways: ways.map(|(way, _)| way.to_owned()).collect(),
+        version: node.agent_version.clone(),
+        trouble: !node.attention.is_empty(),
+        off_since_ms: off_since.map(|it| u64::try_from(it.seconds).unwrap_or_default() * 1_000),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::fixture;
     use serde_json::json;
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -377,7 +365,8 @@ mod tests {
     #[test]
     fn change_rejects_a_negation_that_excludes_no_node() {
         let nodes =
-            [json!({"name": "web-1", "state": "online"}), json!({"name": "db", "owner": "ben"})];
+            [json!({"name": "web-1", "state": "online"}), json!({"name": "db", "owner": "ben"})]
+                .map(fixture);
         for (words, hint) in [
             ("not online", Some("did you mean \"state online\"?")),
             ("db not relayed", Some("did you mean \"path relayed\"?")),
@@ -425,9 +414,10 @@ mod tests {
     #[test]
     fn attributes_are_derived_from_a_listed_node() {
         let node = json!({
-            "id": "n1", "ipv6": "fdb0::1", "endpoints": ["[2001:db8::1]:7"], "name": "nas", "cvlanName": "office", "tokenId": "t", "state": "offline", "attention": "outage",
+            "id": "n1", "ipv6": "fdb0::1", "endpoints": ["[2001:db8::1]:7"], "name": "nas", "tokenId": "t", "state": "offline", "attention": "outage",
             "lastSeenAt": "2026-12-20T12:00:00Z", "tags": ["lab"], "os": "Linux 6.1", "agentVersion": "0.2.0+c0ffee12",
         });
+        let node = fixture(node);
         let now_ms = 1_797_940_800_000;
         for (text, matches) in [
             ("nas tag lab network office system linux version 0.2 off 2 days", true),
@@ -439,10 +429,12 @@ mod tests {
             ("state online", false),
         ] {
             let filter = NodeFilter::parse(text).unwrap();
-            assert_eq!(filter.matches(&node, now_ms), matches, "{text}");
+            assert_eq!(filter.matches(&node, "office", now_ms), matches, "{text}");
         }
-        assert!(
-            !NodeFilter::parse("trouble").unwrap().matches(&json!({"state": "offline"}), now_ms)
-        );
+        assert!(!NodeFilter::parse("trouble").unwrap().matches(
+            &fixture(json!({"state": "offline"})),
+            "",
+            now_ms
+        ));
     }
 }

@@ -1,21 +1,24 @@
 //! `cvlanctl node import`: creates plain WireGuard devices from a file, in batches.
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX};
+use crate::api::client::Client;
 use crate::api::older_controller::is_unknown_request;
+use crate::api::parsed::Parsed;
+use crate::api::resource::Resource;
 use crate::api::rollback_timer::several_writes;
-use crate::api::target::{find_exact, find_only};
 use crate::commands::cvlan;
 use crate::commands::node::columns::NOUN;
 use crate::failure::Failure;
 use crate::file::read_input;
 use crate::import::device_file::{self, Device};
-use crate::output::print::{Format, document, print_message, text};
+use crate::output::print::{Format, document, lines, print_message};
 use clap::Args;
 use cvlan_core::node::DRY_RUN_DEVICES_MAX;
 use cvlan_core::released_text::refuses_field;
+use cvlan_operations::NodeBulkCreate;
+use cvlan_proto::v1::Node;
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// Maximum number of devices per request. The controller accepts 1000.
@@ -56,20 +59,15 @@ pub struct Import {
 
 impl Import {
     /// Reads the file, finds the CVLANs and adds the devices.
-    pub async fn run(
-        self,
-        mut client: Client,
-        global: &Global,
-        tenant_path: &str,
-    ) -> Result<(), Failure> {
+    pub async fn run(self, client: &mut Client, global: &Global, t: &str) -> Result<(), Failure> {
         let parsed = read(&self.file)?;
         let read = parsed.len();
-        let mut devices = self.with_cvlans(&mut client, tenant_path, parsed.clone()).await?;
+        let mut devices = self.with_cvlans(client, t, parsed.clone()).await?;
         if self.skip_existing {
-            devices = without_existing(&mut client, tenant_path, devices).await?;
+            devices = without_existing(client, t, devices).await?;
         }
         if self.dry_run {
-            check(&mut client, tenant_path, devices).await?;
+            check(client, t, devices).await?;
             return show(global, parsed);
         }
         if client.confirm_within.is_some() && batches(devices.clone()).len() > 1 {
@@ -77,13 +75,13 @@ impl Import {
                 .hint(format!("split it into files of at most {BATCH_SIZE} devices")));
         }
         let skipped = read - devices.len();
-        let (created, failed) = add(&mut client, tenant_path, devices).await;
+        let (created, failed) = add(client, t, devices).await;
         let count = created.len();
         let mut printed = Ok(());
         if !matches!(global.output, Format::Table) {
             // Print the new nodes even if the CVLAN names cannot be fetched.
-            let names = cvlan::names(&mut client, global, tenant_path).await.unwrap_or_default();
-            printed = NOUN.list(global, cvlan::add_names(created, &names), &names);
+            let names = cvlan::names(client, global, t).await.unwrap_or_default();
+            printed = NOUN.list_with(global, cvlan::add_names(created, &names), &names);
         }
         if let Some(failure) = failed {
             // This takes precedence over a broken pipe while printing the list.
@@ -101,22 +99,19 @@ impl Import {
     async fn with_cvlans(
         &self,
         client: &mut Client,
-        tenant_path: &str,
+        t: &str,
         mut devices: Vec<Device>,
     ) -> Result<Vec<Device>, Failure> {
         let mut ids: BTreeMap<String, String> = BTreeMap::new();
         for device in &mut devices {
             let named = device.text("cvlan").or(self.cvlan.as_deref()).unwrap_or_default();
             if !ids.contains_key(named) {
-                let found = match named {
-                    "" => find_only(client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await,
-                    named => find_exact(client, &cvlan::NOUN, tenant_path, named).await,
-                };
+                let found = cvlan::select(client, t, Some(named).filter(|it| !it.is_empty())).await;
                 let at = |failure: Failure| Failure {
                     detail: format!("{}, {}: {}", self.file, device.location(), failure.detail),
                     ..failure
                 };
-                ids.insert(named.to_owned(), text(&found.map_err(at)?, "id"));
+                ids.insert(named.to_owned(), found.map_err(at)?.message.id);
             }
             let id = ids.get(named).cloned().unwrap_or_default();
             device.fields.insert("cvlan".to_owned(), id.into());
@@ -125,13 +120,19 @@ impl Import {
     }
 }
 
+/// The devices with only the fields that the file has, because an older controller rejects others.
+fn fields(devices: &[Device]) -> Vec<&Map<String, Value>> {
+    devices.iter().map(|device| &device.fields).collect()
+}
+
 fn show(global: &Global, devices: Vec<Device>) -> Result<(), Failure> {
     let count = devices.len();
-    let items: Vec<Value> = devices.into_iter().map(|device| device.fields.into()).collect();
     match global.output {
-        Format::Json | Format::Yaml => document(global.output, &json!({ "items": items })),
+        Format::Json | Format::Yaml => {
+            document(global.output, &json!({ "items": fields(&devices) }))
+        }
         Format::Table | Format::Wide | Format::Name => {
-            crate::output::print::lines(items.iter().map(|item| text(item, "name")))
+            lines(devices.iter().map(|device| device.text("name").unwrap_or_default().to_owned()))
         }
     }?;
     print_message(&format!("devices read: {count}; nothing was added"));
@@ -142,17 +143,15 @@ fn show(global: &Global, devices: Vec<Device>) -> Result<(), Failure> {
 /// different key is an error, because the device could not connect.
 async fn without_existing(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     devices: Vec<Device>,
 ) -> Result<Vec<Device>, Failure> {
-    let nodes = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
-    let keys: BTreeMap<_, _> = nodes
-        .iter()
-        .map(|node| ((text(node, "cvlanId"), text(node, "name")), text(node, "wgPublicKey")))
-        .collect();
+    let nodes = Node::all(client, t).await?;
+    let keys: BTreeMap<_, _> =
+        nodes.iter().map(|node| ((&*node.cvlan_id, &*node.name), &*node.wg_public_key)).collect();
     let mut remaining = Vec::new();
     for device in devices {
-        let field = |name: &str| device.text(name).unwrap_or_default().to_owned();
+        let field = |name: &str| device.text(name).unwrap_or_default();
         match keys.get(&(field("cvlan"), field("name"))) {
             None => remaining.push(device),
             Some(key) if *key == field("wgPublicKey") => {}
@@ -170,20 +169,15 @@ async fn without_existing(
 }
 
 /// Validates the devices with a dry run on the controller.
-async fn check(
-    client: &mut Client,
-    tenant_path: &str,
-    devices: Vec<Device>,
-) -> Result<(), Failure> {
+async fn check(client: &mut Client, t: &str, devices: Vec<Device>) -> Result<(), Failure> {
     let batches = batches(devices);
     if batches.len() > 1 {
         // A batch may be rejected only because of earlier ones: they fill the CVLAN, or form a pair
         // that fails a test.
         let all = batches.concat();
-        let items: Vec<_> = all.iter().map(|device| &device.fields).collect();
-        let body = json!({ "items": items, "dryRun": true, "inBatches": true });
+        let body = json!({ "items": fields(&all), "dryRun": true, "inBatches": true });
         if all.len() <= DRY_RUN_DEVICES_MAX && body.to_string().len() <= DRY_RUN_BYTES {
-            match client.post(&format!("{tenant_path}/nodes:bulk"), Some(body)).await {
+            match client.call_json(NodeBulkCreate { t }, body).await {
                 Ok(_) => return Ok(()),
                 Err(failure)
                     if is_unknown_request(&failure) || failure.code == "body_too_large" => {}
@@ -195,9 +189,8 @@ async fn check(
         ));
     }
     for batch in batches {
-        let items: Vec<_> = batch.iter().map(|device| &device.fields).collect();
-        let body = json!({ "items": items, "dryRun": true });
-        match client.post(&format!("{tenant_path}/nodes:bulk"), Some(body)).await {
+        let body = json!({ "items": fields(&batch), "dryRun": true });
+        match client.call_json(NodeBulkCreate { t }, body).await {
             Ok(_) => {}
             // Older controllers do not support this field.
             Err(failure) if refuses_field(&failure.detail, "dryRun") => {
@@ -216,9 +209,9 @@ async fn check(
 /// Adds the devices batch by batch. Returns the new nodes, and the failure if it stopped early.
 async fn add(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     devices: Vec<Device>,
-) -> (Vec<Value>, Option<Failure>) {
+) -> (Vec<Parsed<Node>>, Option<Failure>) {
     let all = devices.len();
     // Drawn only if stderr is a terminal.
     let bar = ProgressBar::new(all as u64);
@@ -229,15 +222,9 @@ async fn add(
     }
     let mut created = Vec::new();
     for batch in batches(devices) {
-        let items: Vec<_> = batch.iter().map(|device| &device.fields).collect();
-        match client
-            .post(&format!("{tenant_path}/nodes:bulk"), Some(json!({ "items": items })))
-            .await
-        {
-            Ok(mut response) => {
-                if let Some(Value::Array(items)) = response.get_mut("items").map(Value::take) {
-                    created.extend(items);
-                }
+        match client.call_json(NodeBulkCreate { t }, json!({ "items": fields(&batch) })).await {
+            Ok(response) => {
+                created.extend(response.each(&response.items, "items"));
                 bar.set_position(created.len() as u64);
             }
             Err(failure) => {

@@ -11,29 +11,49 @@ pub mod selection;
 pub mod upgrade;
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
-use crate::api::target::{Target, find, find_exact, find_for_delete, grant_target};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
+use crate::api::resource::Resource;
+use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
 use crate::commands::cvlan;
-use crate::commands::listing::Listing;
+use crate::commands::listing::{Listing, SortKey, SortValue, has_tags};
 pub use crate::commands::node::columns::NOUN;
 use crate::commands::node::device::{ConfigOptions, Key, Reissue, create};
 use crate::commands::node::filter::NodeFilter;
 use crate::commands::node::import::Import;
 use crate::commands::node::owner_sessions::OwnerSessions;
-use crate::commands::node::selection::{Selection, change_all, describe_nodes, filter_nodes};
+use crate::commands::node::selection::{
+    Selection, describe_nodes, filter_nodes, grant_target, ids,
+};
 use crate::commands::node::upgrade::Upgrade;
 use crate::commands::tenant::{Filter, limit_range};
 use crate::commands::token::{self, refusal};
 use crate::complete::{cvlans, nodes};
 use crate::failure::Failure;
-use crate::output::print::{Format, Names, number, print_message, text};
+use crate::output::print::{Format, print_message};
 use crate::output::prompt::confirm;
 use clap::{Subcommand, ValueEnum};
-use serde_json::{Value, json};
+use cvlan_operations::{
+    NodeBulkUpdate, NodeDelete, NodeEndpointsSet, NodeList, NodeTagsSet, NodeUpdate, RefusalList,
+};
+use cvlan_proto::v1::{
+    Node, NodeBulkChangeRequest, NodeCreateRequest, NodeEndpointsRequest, NodeTagsRequest,
+    NodeUpdateRequest,
+};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
+
+/// The `--sort` keys that the controller does not support.
+const CLIENT_SORT_KEYS: &[(&str, SortKey<Node>)] = &[
+    ("ipv4", |node| SortValue::address(&node.ipv4)),
+    ("ipv6", |node| SortValue::address(&node.ipv6)),
+    ("address", |node| SortValue::address(&node.ipv4)),
+    ("seen", |node| SortValue::time(node.last_seen_at)),
+    ("expires", |node| SortValue::time(node.key_expires_at)),
+];
 
 #[derive(Subcommand)]
 pub enum Verb {
@@ -288,11 +308,14 @@ impl Status {
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
-        let lists_refusals = matches!(self, Self::Refusals { .. });
         // Validate --columns before making any change.
-        if lists_refusals { &refusal::NOUN } else { &NOUN }.selected_columns(global)?;
-        let mut client = Client::open(global)?;
-        let tenant_path = client.tenant_path(global).await?;
+        if matches!(self, Self::Refusals { .. }) {
+            refusal::NOUN.selected_columns(global)?;
+        } else {
+            NOUN.selected_columns(global)?;
+        }
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         let item = match self {
             Self::List { words, mut filter, cvlan, status, owner, token, tags } => {
                 let node_filter = NodeFilter::parse(&words.join(" ")).map_err(Failure::usage)?;
@@ -305,62 +328,47 @@ impl Verb {
                 if !words.is_empty() {
                     filter.limit = LIST_MAX;
                 }
-                let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
-                let token = token::id(&mut client, &tenant_path, token).await?;
-                let items = Listing {
-                    path: format!("{tenant_path}/nodes"),
-                    filter,
-                    params: &[
-                        ("cvlan", cvlan.as_deref()),
-                        ("status", status.as_deref()),
-                        ("owner", owner.as_deref()),
-                        ("token", token.as_deref()),
-                    ],
-                    client_sort_keys: &[
-                        ("ipv4", "ipv4"),
-                        ("ipv6", "ipv6"),
-                        ("address", "ipv4"),
-                        ("seen", "lastSeenAt"),
-                        ("expires", "keyExpiresAt"),
-                    ],
-                    tags: &tags,
-                };
-                let items = items.fetch(&mut client).await?;
+                let cvlan = cvlan::id(client, t, cvlan).await?;
+                let token = token::id(client, t, token).await?;
+                let list = NodeList { t }
+                    .query("cvlan", cvlan.as_deref())
+                    .query("status", status.as_deref())
+                    .query("owner", owner.as_deref())
+                    .query("token", token.as_deref());
+                let is_tagged: &dyn Fn(&Node) -> bool = &|node| has_tags(node, &tags);
+                let condition = (!tags.is_empty()).then_some(is_tagged);
+                let listing = Listing { filter, client_sort_keys: CLIENT_SORT_KEYS, condition };
+                let items = listing.fetch(client, list).await?;
                 if words.is_empty() {
-                    let names = cvlan::names(&mut client, global, &tenant_path).await?;
-                    return noun.list(global, cvlan::add_names(items, &names), &names);
+                    let names = cvlan::names(client, global, t).await?;
+                    return noun.list_with(global, cvlan::add_names(items, &names), &names);
                 }
-                let names = Names::from_items(
-                    &client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?,
-                );
+                let names = cvlan::all_names(client, t).await?;
                 let items = cvlan::add_names(items, &names);
-                let mut items =
-                    filter_nodes(&mut client, &tenant_path, items, &node_filter).await?;
+                let mut items = filter_nodes(client, t, items, &node_filter).await?;
                 let hint = node_filter.hint().filter(|_| items.is_empty());
                 items.truncate(limit);
-                noun.list(global, items, &names)?;
+                noun.list_with(global, items, &names)?;
                 if let Some(hint) = hint {
                     print_message(&format!("hint: {hint}"));
                 }
                 return Ok(());
             }
             Self::Get(Target { target }) => {
-                let item = find(&mut client, &NOUN, &tenant_path, &target).await?;
-                let names = cvlan::names(&mut client, global, &tenant_path).await?;
-                return NOUN.print_details(global, &cvlan::add_name(item, &names), &names);
+                let item = Node::find(client, t, &target).await?;
+                let names = cvlan::names(client, global, t).await?;
+                return NOUN.print_details_with(global, &cvlan::add_name(item, &names), &names);
             }
             Self::Refusals { limit } => {
-                let items = client.list(&format!("{tenant_path}/refusals"), limit).await?;
-                return refusal::NOUN.list(global, items, &Names::default());
+                let items = client.list(RefusalList { t }, limit).await?;
+                return refusal::NOUN.list(global, items);
             }
-            Self::Import(import) => return import.run(client, global, &tenant_path).await,
-            Self::Config(reissue) => return reissue.run(client, global, &tenant_path).await,
-            Self::Upgrade(upgrade) => return upgrade.run(client, global, &tenant_path).await,
+            Self::Import(import) => return import.run(client, global, t).await,
+            Self::Config(reissue) => return reissue.run(client, global, t).await,
+            Self::Upgrade(upgrade) => return upgrade.run(client, global, t).await,
             Self::Delete { nodes, lost, sessions } => {
-                let deleted = delete(&mut client, &tenant_path, &nodes, lost).await?;
-                return sessions
-                    .review(&mut client, &tenant_path, &deleted, lost && !nodes.yes)
-                    .await;
+                let deleted = delete(client, t, &nodes, lost).await?;
+                return sessions.review(client, t, &deleted, lost && !nodes.yes).await;
             }
             Self::Create {
                 name,
@@ -375,16 +383,16 @@ impl Verb {
                 address,
             } => {
                 let key = wg_public_key.map_or(Key::New(config_file), Key::Existing);
-                let mut body = json!({"name": name, "tags": tags, "endpoints": endpoints});
-                // Older controllers reject these fields.
-                let address = address.map(|address| address.to_string());
-                let optional = [("description", description), ("exit", exit), ("address", address)];
-                for (field, text) in optional {
-                    if let (Some(text), Some(fields)) = (text, body.as_object_mut()) {
-                        fields.insert(field.to_owned(), text.into());
-                    }
-                }
-                return create(client, global, &tenant_path, (cvlan, key, form), body).await;
+                let request = NodeCreateRequest {
+                    name,
+                    tags,
+                    endpoints,
+                    exit,
+                    description: description.unwrap_or_default(),
+                    address: address.map(|address| address.to_string()),
+                    ..Default::default()
+                };
+                return create(client, global, t, (cvlan, key, form), request).await;
             }
             Self::Update {
                 nodes,
@@ -400,90 +408,84 @@ impl Verb {
                 key_expiry,
             } => {
                 let changes_tags = !add_tags.is_empty() || !remove_tags.is_empty();
-                let single_node_flags =
-                    [name.is_some(), description.is_some(), exit.is_some(), owner.is_some()];
-                let needs_single_node = single_node_flags.contains(&true)
-                    || through_gateway.is_some()
-                    || key_expiry.is_some()
-                    || address.is_some();
                 let status = status.map(|status| status.name().to_owned());
+                let address = address.map(|address| address.to_string());
+                let single = NodeUpdateRequest {
+                    name,
+                    description,
+                    through_gateway,
+                    exit,
+                    owner,
+                    address,
+                    key_expiry,
+                    ..Default::default()
+                };
                 let Some(target) = nodes.single().filter(|_| !changes_tags) else {
-                    if needs_single_node {
+                    if single != NodeUpdateRequest::default() {
                         let detail = "--name, --address, --description, --exit, --owner, --key-expiry and --through-gateway \
                              cannot be combined with tag changes or multiple nodes";
                         return Err(Failure::usage(detail)
                             .hint("use one command for each node, and another one for tags"));
                     }
-                    let change =
-                        json!({"addTags": add_tags, "removeTags": remove_tags, "status": status});
-                    let Some(node) = nodes.change(&mut client, &tenant_path, change).await? else {
+                    let change = NodeBulkChangeRequest {
+                        add_tags,
+                        remove_tags,
+                        status,
+                        ..Default::default()
+                    };
+                    let Some(node) = nodes.change(client, t, change).await? else {
                         return Ok(());
                     };
-                    return print_node(&mut client, global, &tenant_path, node).await;
+                    return print_node(client, global, t, node).await;
                 };
-                let needs_file = through_gateway.is_some() || exit.is_some();
-                let fields = [
-                    ("name", name),
-                    ("status", status),
-                    ("description", description),
-                    ("exit", exit),
-                    ("owner", owner),
-                    ("keyExpiry", key_expiry),
-                    ("address", address.map(|address| address.to_string())),
-                ];
-                let given = fields
-                    .into_iter()
-                    .filter_map(|(field, text)| Some((field, Value::from(text?))));
-                let through =
-                    through_gateway.map(|through| ("throughGateway", Value::from(through)));
-                let body = Value::from_iter(given.chain(through));
-                let node = change(&mut client, &tenant_path, target, body).await?;
-                let is_device = !text(&node, "configState").is_empty();
-                if needs_file || (address.is_some() && is_device) {
-                    let name = NOUN.name_of(&node);
+                let request = NodeUpdateRequest { status, ..single };
+                let node = change(client, t, target, &request).await?;
+                let needs_file = request.through_gateway.is_some() || request.exit.is_some();
+                let is_device = !node.config_state.is_empty();
+                if needs_file || (request.address.is_some() && is_device) {
+                    let name = &node.name;
                     print_message(&format!(
                         "{name} needs a new file: `cvlanctl node config {name} --new-key`"
                     ));
                 }
                 node
             }
-            Self::Approve(approve) => match approve.run(&mut client, &tenant_path).await? {
+            Self::Approve(approve) => match approve.run(client, t).await? {
                 Some(node) => node,
                 None => return Ok(()),
             },
             Self::Rename { target, name } => {
-                change(&mut client, &tenant_path, &target.target, json!({"name": name})).await?
+                let request = NodeUpdateRequest { name: Some(name), ..Default::default() };
+                change(client, t, &target.target, &request).await?
             }
-            Self::Tag { target, tags } => tag(&mut client, &tenant_path, &target, tags).await?,
+            Self::Tag { target, tags } => tag(client, t, &target, tags).await?,
             Self::Endpoints { target, endpoints, none: _ } => {
-                let path = path(&mut client, &tenant_path, &target.target).await?;
-                client.put(&format!("{path}/endpoints"), json!({"endpoints": endpoints})).await?
+                let node = &Node::find_exact(client, t, &target.target).await?.id;
+                let request = NodeEndpointsRequest { endpoints };
+                client.call(NodeEndpointsSet { t, node }, &request).await?
             }
             Self::Disable { nodes, sessions } => {
-                let selected = nodes.find(&mut client, &tenant_path).await?;
-                let changed =
-                    change_status(&mut client, &tenant_path, &nodes, Status::Disabled).await?;
-                sessions.review(&mut client, &tenant_path, &selected, !nodes.yes).await?;
+                let selected = nodes.find(client, t).await?;
+                let changed = change_status(client, t, &nodes, Status::Disabled).await?;
+                sessions.review(client, t, &selected, !nodes.yes).await?;
                 match changed {
                     Some(node) => node,
                     None => return Ok(()),
                 }
             }
-            Self::Enable(nodes) => {
-                match change_status(&mut client, &tenant_path, &nodes, Status::Active).await? {
-                    Some(node) => {
-                        let name = text(&node, "name");
-                        let status = cvlan_core::node::Status::parse(&text(&node, "status"));
-                        if let Some((cause, remedy)) = status.and_then(|it| it.explain(&name)) {
-                            print_message(&format!("warning: {name} {cause}; {remedy}"));
-                        }
-                        node
+            Self::Enable(nodes) => match change_status(client, t, &nodes, Status::Active).await? {
+                Some(node) => {
+                    let name = &node.name;
+                    let status = cvlan_core::node::Status::parse(&node.status);
+                    if let Some((cause, remedy)) = status.and_then(|it| it.explain(name)) {
+                        print_message(&format!("warning: {name} {cause}; {remedy}"));
                     }
-                    None => return Ok(()),
+                    node
                 }
-            }
+                None => return Ok(()),
+            },
         };
-        print_node(&mut client, global, &tenant_path, item).await
+        print_node(client, global, t, item).await
     }
 }
 
@@ -491,86 +493,73 @@ impl Verb {
 async fn print_node(
     client: &mut Client,
     global: &Global,
-    tenant_path: &str,
-    node: Value,
+    t: &str,
+    node: Parsed<Node>,
 ) -> Result<(), Failure> {
-    let names = cvlan::names(client, global, tenant_path).await.unwrap_or_default();
-    NOUN.row(global, &cvlan::add_name(node, &names), &names)
+    let names = cvlan::names(client, global, t).await.unwrap_or_default();
+    NOUN.row_with(global, &cvlan::add_name(node, &names), &names)
 }
 
 /// Returns the updated node, or `None` if several nodes were selected.
 async fn change_status(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     nodes: &Selection,
     status: Status,
-) -> Result<Option<Value>, Failure> {
-    let body = json!({"status": status.name()});
+) -> Result<Option<Parsed<Node>>, Failure> {
+    let status = Some(status.name().to_owned());
     if let Some(target) = nodes.single() {
-        return change(client, tenant_path, target, body).await.map(Some);
+        let request = NodeUpdateRequest { status, ..Default::default() };
+        return change(client, t, target, &request).await.map(Some);
     }
-    nodes.change(client, tenant_path, body).await
-}
-
-async fn path(client: &mut Client, tenant_path: &str, target: &str) -> Result<String, Failure> {
-    let id = text(&find_exact(client, &NOUN, tenant_path, target).await?, "id");
-    Ok(format!("{tenant_path}/nodes/{}", segment(&id)?))
+    nodes.change(client, t, NodeBulkChangeRequest { status, ..Default::default() }).await
 }
 
 async fn change(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     target: &str,
-    body: Value,
-) -> Result<Value, Failure> {
-    let node = find_exact(client, &NOUN, tenant_path, target).await?;
-    if text(&body, "status") == Status::Disabled.name() {
-        Consequences::of_nodes(client, tenant_path, std::slice::from_ref(&node), true)
-            .await?
-            .warn();
+    request: &NodeUpdateRequest,
+) -> Result<Parsed<Node>, Failure> {
+    let found = Node::find_exact(client, t, target).await?;
+    if request.status() == Status::Disabled.name() {
+        Consequences::of_nodes(client, t, std::slice::from_ref(&found), true).await?.warn();
     }
-    let is_grant =
-        ["address", "tags"].iter().any(|field| body.get(field).is_some_and(|it| !it.is_null()));
-    let target = if is_grant { grant_target(&node, target) } else { text(&node, "id") };
-    client.patch(&format!("{tenant_path}/nodes/{}", segment(&target)?), body).await
+    let is_grant = request.address.is_some() || request.tags.is_some();
+    let node = &if is_grant { grant_target(&found, target) } else { found.message.id };
+    client.call(NodeUpdate { t, node }, request).await
 }
 
 /// Starts again after a concurrent change of the node, unless the user has required a revision.
 async fn tag(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     target: &Target,
     changes: Vec<String>,
-) -> Result<Value, Failure> {
+) -> Result<Parsed<Node>, Failure> {
     const RETRIES_MAX: usize = 32;
     let retries = if client.expects_revision() { 0 } else { RETRIES_MAX };
     for _ in 0..retries {
-        match replace_tags(client, tenant_path, target, changes.clone()).await {
+        match replace_tags(client, t, target, changes.clone()).await {
             Err(failure) if failure.code == "revision_mismatch" => client.expect_any_revision(),
             result => return result,
         }
     }
-    replace_tags(client, tenant_path, target, changes).await
+    replace_tags(client, t, target, changes).await
 }
 
 async fn replace_tags(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     target: &Target,
     changes: Vec<String>,
-) -> Result<Value, Failure> {
-    let item = find_exact(client, &NOUN, tenant_path, &target.target).await?;
-    let current =
-        item.get("tags").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-    let tags = apply_tag_changes(current.map(str::to_owned).collect(), changes);
+) -> Result<Parsed<Node>, Failure> {
+    let item = Node::find_exact(client, t, &target.target).await?;
+    let tags = apply_tag_changes(item.tags.iter().cloned().collect(), changes);
     // Require the revision just read, so that a concurrent change is not overwritten.
-    client.expect_revision(number(&item, "revision"));
-    client
-        .put(
-            &format!("{tenant_path}/nodes/{}/tags", segment(&grant_target(&item, &target.target))?),
-            json!({"tags": tags}),
-        )
-        .await
+    client.expect_revision(item.revision);
+    let node = &grant_target(&item, &target.target);
+    client.call(NodeTagsSet { t, node }, &NodeTagsRequest { tags: Vec::from_iter(tags) }).await
 }
 
 fn apply_tag_changes(mut tags: BTreeSet<String>, changes: Vec<String>) -> BTreeSet<String> {
@@ -586,20 +575,20 @@ fn apply_tag_changes(mut tags: BTreeSet<String>, changes: Vec<String>) -> BTreeS
 /// Returns the deleted nodes.
 async fn delete(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     nodes: &Selection,
     is_lost: bool,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<Parsed<Node>>, Failure> {
     let Some(target) = nodes.single().filter(|_| !is_lost) else {
-        let found = nodes.find(client, tenant_path).await?;
+        let found = nodes.find(client, t).await?;
         nodes.preview(&found);
-        let consequences = Consequences::of_nodes(client, tenant_path, &found, false).await?;
+        let consequences = Consequences::of_nodes(client, t, &found, false).await?;
         consequences.warn();
         confirm(&format!("delete {}", describe_nodes(&found)), nodes.yes)?;
-        let ids: Vec<_> = found.iter().map(|node| text(node, "id")).collect();
+        let lost = is_lost.then_some(true);
         let request =
-            if is_lost { json!({"delete": true, "lost": true}) } else { json!({"delete": true}) };
-        change_all(client, tenant_path, &ids, request).await?;
+            NodeBulkChangeRequest { nodes: ids(&found), delete: true, lost, ..Default::default() };
+        client.call(NodeBulkUpdate { t }, &request).await?;
         print_message(&format!(
             "deleted {}{}",
             describe_nodes(&found),
@@ -607,13 +596,14 @@ async fn delete(
         ));
         return Ok(found);
     };
-    let item = find_for_delete(client, &NOUN, tenant_path, target, nodes.yes).await?;
-    let (name, id) = (NOUN.name_of(&item), text(&item, "id"));
+    let args = DeleteArgs { target: target.clone(), yes: nodes.yes };
+    let item = Node::find_for_delete(client, t, &args).await?;
+    let name = &item.name;
     let found = std::slice::from_ref(&item);
-    let consequences = Consequences::of_nodes(client, tenant_path, found, false).await?;
+    let consequences = Consequences::of_nodes(client, t, found, false).await?;
     consequences.warn();
-    confirm(&format!("delete node {name} ({})", text(&item, "ipv4")), nodes.yes)?;
-    client.delete(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await?;
+    confirm(&format!("delete node {name} ({})", item.ipv4), nodes.yes)?;
+    client.fetch(NodeDelete { t, node: &item.id }).await?;
     print_message(&format!("deleted node {name}{}", consequences.summary_suffix("")));
     Ok(vec![item])
 }

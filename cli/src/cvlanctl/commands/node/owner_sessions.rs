@@ -1,11 +1,13 @@
 //! The sessions of a revoked node's owner. A browser on a stolen laptop could add another device.
 
 use crate::api::client::Client;
+use crate::api::parsed::Parsed;
 use crate::failure::Failure;
-use crate::output::print::{is_interactive, print_message, text};
+use crate::output::print::{is_interactive, print_message};
 use crate::output::prompt::ask_yes_no;
 use clap::Args;
-use serde_json::Value;
+use cvlan_operations::UserSessionsEnd;
+use cvlan_proto::v1::Node;
 use std::collections::BTreeMap;
 
 /// Maximum number of owners that a warning names.
@@ -23,13 +25,13 @@ impl OwnerSessions {
     pub async fn review(
         self,
         client: &mut Client,
-        tenant_path: &str,
-        nodes: &[Value],
+        t: &str,
+        nodes: &[Parsed<Node>],
         may_ask: bool,
     ) -> Result<(), Failure> {
-        let owned = nodes.iter().filter(|node| !text(node, "owner").is_empty());
+        let owned = nodes.iter().filter(|node| !node.owner().is_empty());
         let owners: BTreeMap<_, _> =
-            owned.map(|node| (text(node, "owner"), text(node, "ownerId"))).collect();
+            owned.map(|node| (node.owner().to_owned(), &node.owner_id)).collect();
         if owners.is_empty() {
             return Ok(());
         }
@@ -51,8 +53,8 @@ impl OwnerSessions {
         // The revision and the timer were those of the nodes.
         client.expect_any_revision();
         client.confirm_within = None;
-        for id in owners.values() {
-            client.delete(&format!("{tenant_path}/users/{id}/sessions")).await.map_err(|failure| failure.hint(format!("the nodes are revoked, but {names} may still be logged in; run `cvlanctl user logout NAME` as a tenantadmin")))?;
+        for user in owners.values() {
+            client.fetch(UserSessionsEnd { t, user }).await.map_err(|failure| failure.hint(format!("the nodes are revoked, but {names} may still be logged in; run `cvlanctl user logout NAME` as a tenantadmin")))?;
         }
         print_message(&format!("ended the sessions of {names}"));
         Ok(())

@@ -1,19 +1,21 @@
 //! Selects the nodes for a bulk change, by name or with a `--where` filter as in `node list`. The
 //! change is all or nothing.
 
-use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
 use crate::api::past::viewed_time_s;
-use crate::api::target::{find_exact, grant_target};
+use crate::api::resource::Resource;
 use crate::commands::consequences::Consequences;
-use crate::commands::cvlan;
-use crate::commands::node::columns::{NOUN, with_state};
+use crate::commands::cvlan::{self, added_name};
+use crate::commands::node::columns::with_state;
 use crate::commands::node::filter::NodeFilter;
 use crate::complete::targets;
 use crate::failure::Failure;
-use crate::output::print::{Names, is_interactive, number, print_message, text};
+use crate::output::print::{is_interactive, print_message};
 use crate::output::prompt::confirm;
 use clap::Args;
-use serde_json::{Value, json};
+use cvlan_operations::{GatewayList, NodeBulkUpdate, NodeGet};
+use cvlan_proto::v1::{Node, NodeBulkChangeRequest, Route};
 use std::collections::BTreeSet;
 
 /// Maximum number of nodes that a message names.
@@ -43,27 +45,21 @@ impl Selection {
     }
 
     /// Resolves the selection to at least one node.
-    pub async fn find(
-        &self,
-        client: &mut Client,
-        tenant_path: &str,
-    ) -> Result<Vec<Value>, Failure> {
+    pub async fn find(&self, client: &mut Client, t: &str) -> Result<Vec<Parsed<Node>>, Failure> {
         let Some(words) = &self.wanted else {
             let mut found = Vec::with_capacity(self.nodes.len());
             for name in &self.nodes {
-                found.push(find_exact(client, &NOUN, tenant_path, name).await?);
+                found.push(Node::find_exact(client, t, name).await?);
             }
             return Ok(found);
         };
         let filter = NodeFilter::parse(words).map_err(Failure::usage)?;
-        let cvlans = client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?;
-        let cvlan_names: Vec<String> = cvlans.iter().map(|cvlan| text(cvlan, "name")).collect();
-        filter.check_for_change(&cvlan_names).map_err(Failure::usage)?;
-        let names = Names::from_items(&cvlans);
-        let all = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
+        let names = cvlan::all_names(client, t).await?;
+        let cvlans: Vec<_> = names.0.values().cloned().collect();
+        filter.check_for_change(&cvlans).map_err(Failure::usage)?;
+        let all = Node::all(client, t).await?;
         filter.check_negations(&all)?;
-        let found =
-            filter_nodes(client, tenant_path, cvlan::add_names(all, &names), &filter).await?;
+        let found = filter_nodes(client, t, cvlan::add_names(all, &names), &filter).await?;
         match found.is_empty() {
             true => Err(Failure::usage(format!("no node matches {words:?}"))
                 .hint("test the filter with `cvlanctl node list FILTER`")),
@@ -72,14 +68,12 @@ impl Selection {
     }
 
     /// Lists the nodes that `--where` selected, if a prompt will follow. Returns true if it did.
-    pub fn preview(&self, nodes: &[Value]) -> bool {
+    pub fn preview(&self, nodes: &[Parsed<Node>]) -> bool {
         if self.wanted.is_none() || self.yes || !is_interactive() {
             return false;
         }
         for node in nodes.iter().take(PREVIEWED_MAX) {
-            let [name, cvlan, address] =
-                ["name", "cvlanName", "ipv4"].map(|field| text(node, field));
-            print_message(&format!("  {name}.{cvlan}  {address}"));
+            print_message(&format!("  {}  {}", full_name(node), node.ipv4));
         }
         if nodes.len() > PREVIEWED_MAX {
             let more = nodes.len() - PREVIEWED_MAX;
@@ -93,16 +87,16 @@ impl Selection {
     pub async fn change(
         &self,
         client: &mut Client,
-        tenant_path: &str,
-        change: Value,
-    ) -> Result<Option<Value>, Failure> {
-        let found = self.find(client, tenant_path).await?;
+        t: &str,
+        change: NodeBulkChangeRequest,
+    ) -> Result<Option<Parsed<Node>>, Failure> {
+        let found = self.find(client, t).await?;
         let needs_prompt = self.preview(&found);
-        if text(&change, "status") == "disabled" {
-            Consequences::of_nodes(client, tenant_path, &found, true).await?.warn();
+        if change.status() == "disabled" {
+            Consequences::of_nodes(client, t, &found, true).await?.warn();
         }
         confirm(&format!("change {}", describe_nodes(&found)), !needs_prompt)?;
-        let mut targets: Vec<_> = found.iter().map(|node| text(node, "id")).collect();
+        let mut targets = ids(&found);
         if self.wanted.is_none() {
             targets =
                 found.iter().zip(&self.nodes).map(|(it, typed)| grant_target(it, typed)).collect();
@@ -111,59 +105,68 @@ impl Selection {
             && NodeFilter::parse(words).is_ok_and(|it| it.matches_text())
         {
             // The controller refuses to grant anything to a user's node by its name.
-            targets = found
-                .iter()
-                .map(|it| {
-                    grant_target(it, &format!("{}.{}", text(it, "name"), text(it, "cvlanName")))
-                })
-                .collect();
+            targets = found.iter().map(|it| grant_target(it, &full_name(it))).collect();
         }
-        change_all(client, tenant_path, &targets, change).await?;
+        client
+            .call(NodeBulkUpdate { t }, &NodeBulkChangeRequest { nodes: targets, ..change })
+            .await?;
         if self.single().is_none() {
             print_message(&format!("updated {}", describe_nodes(&found)));
             return Ok(None);
         }
-        let id = found.first().map(|node| text(node, "id")).unwrap_or_default();
-        client.get(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await.map(Some)
+        let node = found.first().map_or("", |node| &node.id);
+        client.fetch(NodeGet { t, node }).await.map(Some)
     }
+}
+
+/// How a request that grants something refers to a node. The controller refuses the name of a user's node, so it
+/// needs the text as typed.
+pub fn grant_target(node: &Node, typed: &str) -> String {
+    if node.owner_id.is_empty() { &node.id } else { typed }.to_owned()
+}
+
+/// `web-1.office`.
+fn full_name(node: &Parsed<Node>) -> String {
+    format!("{}.{}", node.name, added_name(node))
+}
+
+pub fn ids(nodes: &[Parsed<Node>]) -> Vec<String> {
+    nodes.iter().map(|node| node.id.clone()).collect()
 }
 
 /// Returns the listed nodes that match the filter.
 pub async fn filter_nodes(
     client: &mut Client,
-    tenant_path: &str,
-    mut items: Vec<Value>,
+    t: &str,
+    mut items: Vec<Parsed<Node>>,
     filter: &NodeFilter,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<Parsed<Node>>, Failure> {
     // An older controller does not send the state of a node.
-    let lacks_state = items.iter().any(|item| item.get("state").is_none());
+    let lacks_state = items.iter().any(|item| item.state.is_empty());
     let critical_ids = match lacks_state && filter.has_trouble_term() {
-        true => critical_node_ids(client, tenant_path).await?,
+        true => critical_node_ids(client, t).await?,
         false => BTreeSet::new(),
     };
     let now_ms = viewed_time_s() * 1_000;
     items.retain(|item| {
-        filter.matches(&with_state(item, critical_ids.contains(&text(item, "id"))), now_ms)
+        filter.matches(&with_state(item, critical_ids.contains(&item.id)), added_name(item), now_ms)
     });
     Ok(items)
 }
 
 /// Returns the ids of nodes that others depend on: offline routers, and gateways with devices.
-async fn critical_node_ids(
-    client: &mut Client,
-    tenant_path: &str,
-) -> Result<BTreeSet<String>, Failure> {
-    let mut routes = client.list(&format!("{tenant_path}/routes"), LIST_MAX).await?;
-    routes.retain(|route| text(route, "state") == "offline");
-    let mut gateways = client.list(&format!("{tenant_path}/gateways"), LIST_MAX).await?;
-    gateways.retain(|gateway| number(gateway, "deviceCount") > 0);
-    let routers = routes.iter().map(|route| text(route, "viaId"));
-    Ok(routers.chain(gateways.iter().map(|gateway| text(gateway, "nodeId"))).collect())
+async fn critical_node_ids(client: &mut Client, t: &str) -> Result<BTreeSet<String>, Failure> {
+    let mut routes = Route::all(client, t).await?;
+    routes.retain(|route| route.state == "offline");
+    let mut gateways = client.list(GatewayList { t }, LIST_MAX).await?;
+    gateways.retain(|gateway| gateway.device_count > 0);
+    let routers = routes.iter().map(|route| &route.via_id);
+    Ok(routers.chain(gateways.iter().map(|gateway| &gateway.node_id)).cloned().collect())
 }
 
 /// Summarises nodes as `3 nodes: db, web-1, web-2`.
-pub fn describe_nodes(nodes: &[Value]) -> String {
-    let mut names: Vec<_> = nodes.iter().take(NAMED_MAX).map(|node| NOUN.name_of(node)).collect();
+pub fn describe_nodes(nodes: &[Parsed<Node>]) -> String {
+    let mut names: Vec<_> = nodes.iter().take(NAMED_MAX).map(|node| node.name.clone()).collect();
     if nodes.len() > names.len() {
         names.push(format!("{} more", nodes.len() - names.len()));
     }
@@ -171,27 +174,15 @@ pub fn describe_nodes(nodes: &[Value]) -> String {
     format!("{} {noun}: {}", nodes.len(), names.join(", "))
 }
 
-/// Applies the same change to all of these nodes atomically.
-pub async fn change_all(
-    client: &mut Client,
-    tenant_path: &str,
-    nodes: &[String],
-    mut change: Value,
-) -> Result<(), Failure> {
-    if let Some(fields) = change.as_object_mut() {
-        fields.insert("nodes".to_owned(), json!(nodes));
-    }
-    client.patch(&format!("{tenant_path}/nodes"), change).await?;
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::fixture;
+    use serde_json::json;
 
     #[test]
     fn summary_names_only_a_few_nodes() {
-        let nodes: Vec<_> = (1..=7).map(|n| json!({"name": format!("web-{n}")})).collect();
+        let nodes: Vec<_> = (1..=7).map(|n| fixture(json!({"name": format!("web-{n}")}))).collect();
         assert_eq!(describe_nodes(&nodes), "7 nodes: web-1, web-2, web-3, web-4, web-5, 2 more");
         assert_eq!(describe_nodes(&nodes[..1]), "1 node: web-1");
     }

@@ -2,12 +2,14 @@
 //! itself.
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::client::Client;
+use crate::api::parsed::Parsed;
+use crate::api::resource::Resource;
 use crate::commands::node::selection::{Selection, describe_nodes};
 use crate::commands::rollout::progress::{Progress, describe};
-use crate::commands::rollout::{self, POLL_INTERVAL, STEP_TIMEOUT, decode, is_failover};
+use crate::commands::rollout::{self, POLL_INTERVAL, STEP_TIMEOUT, is_failover};
 use crate::failure::Failure;
-use crate::output::print::{Names, print_message};
+use crate::output::print::print_message;
 use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::id::NodeId;
@@ -18,8 +20,8 @@ use cvlan_core::rollout::{
     Transition, UpdateState,
 };
 use cvlan_core::state::Status;
-use cvlan_proto::v1;
-use serde_json::{Value, json};
+use cvlan_operations::{NodeBulkUpdate, NodeGet, RolloutCreate, RolloutList};
+use cvlan_proto::v1::{self, Node, NodeBulkChangeRequest};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -54,26 +56,21 @@ pub struct Upgrade {
     no_wait: bool,
 }
 
-type Nodes = BTreeMap<NodeId, v1::Node>;
+type Nodes = BTreeMap<NodeId, Node>;
 
-fn observe(node: &v1::Node) -> Observation {
+fn observe(node: &Node) -> Observation {
     let is_disabled = node.status == Status::Disabled.as_str();
     let version = if node.app() { "" } else { &node.agent_version };
     Observation::new(version, node.online, is_disabled, &node.faults)
 }
 
 impl Upgrade {
-    pub async fn run(
-        self,
-        mut client: Client,
-        global: &Global,
-        tenant_path: &str,
-    ) -> Result<(), Failure> {
+    pub async fn run(self, client: &mut Client, global: &Global, t: &str) -> Result<(), Failure> {
         if self.no_wait {
             rollout::NOUN.selected_columns(global)?;
         }
-        let found = self.nodes.find(&mut client, tenant_path).await?;
-        let version = self.target_version(&mut client).await?;
+        let found = self.nodes.find(client, t).await?;
+        let version = self.target_version(client).await?;
         let mut local = Rollout::new(&v1::RolloutCreated {
             rollout_id: String::new(),
             version: version.clone(),
@@ -83,9 +80,9 @@ impl Upgrade {
         });
         let (mut nodes, mut selected) = (Nodes::new(), Vec::new());
         let (mut due, mut settled) = (Vec::new(), Vec::new());
-        let mut skipped: BTreeMap<Reason, Vec<Value>> = BTreeMap::new();
+        let mut skipped: BTreeMap<Reason, Vec<Parsed<Node>>> = BTreeMap::new();
         for item in found {
-            let node: v1::Node = decode(&item)?;
+            let node = item.message.clone();
             let id = NodeId::of(&node.id);
             if nodes.contains_key(&id) {
                 continue;
@@ -109,22 +106,20 @@ impl Upgrade {
         }
         let asks = !due.is_empty() && self.nodes.preview(&due);
         confirm(&format!("upgrade {} to {version}", plural(due.len(), "machine")), !asks)?;
-        set_desired_version(&mut client, tenant_path, settled.iter(), "").await?;
+        set_desired_version(client, t, settled.iter(), "").await?;
         if due.is_empty() {
             print_message(&format!("no machine is left to upgrade to {version}"));
             return Ok(());
         }
-        let created = self.create(&mut client, tenant_path, selected, &version).await?;
+        let created = self.create(client, t, selected, &version).await?;
         print_message(&format!("{} to {version}", describe_nodes(&due)));
-        let Some(response) = created else {
-            return run_locally(&mut client, tenant_path, local, nodes).await;
+        let Some(created) = created else {
+            return run_locally(client, t, local, nodes).await;
         };
         if self.no_wait {
-            return rollout::NOUN.row(global, &response, &Names::default());
+            return rollout::NOUN.row(global, &created);
         }
-        let created: v1::Rollout = decode(&response)?;
-        let path = format!("{tenant_path}/rollouts/{}", segment(&created.id)?);
-        rollout::watch(&mut client, &path, Progress::ignoring_skipped(&created.nodes)).await
+        rollout::watch(client, t, &created.id, Progress::ignoring_skipped(&created.nodes)).await
     }
 
     async fn target_version(&self, client: &mut Client) -> Result<String, Failure> {
@@ -147,14 +142,14 @@ impl Upgrade {
     async fn create(
         &self,
         client: &mut Client,
-        tenant_path: &str,
+        t: &str,
         nodes: Vec<String>,
         version: &str,
-    ) -> Result<Option<Value>, Failure> {
+    ) -> Result<Option<Parsed<v1::Rollout>>, Failure> {
         let obstacle = if nodes.len() > ROLLOUT_NODES_MAX {
-            match client.get(&format!("{tenant_path}/rollouts")).await {
+            match client.fetch(RolloutList { t }).await {
                 Err(failure) if UNSUPPORTED.contains(&failure.code.as_str()) => {}
-                response => check_none_running(&decode(&response?)?)?,
+                response => check_none_running(&response?.message)?,
             }
             let detail = format!("the controller runs rollouts of up to {ROLLOUT_NODES_MAX} nodes");
             Failure::new("nodes_count", detail)
@@ -167,7 +162,7 @@ impl Upgrade {
                 retry_failed: self.again,
                 downgrade: self.to.is_some(),
             };
-            match client.post(&format!("{tenant_path}/rollouts"), Some(json!(request))).await {
+            match client.call(RolloutCreate { t }, &request).await {
                 Err(failure) if UNSUPPORTED.contains(&failure.code.as_str()) => {
                     let detail = "a controller of this cluster is too old to run rollouts";
                     Failure::new("feature_level", detail)
@@ -198,7 +193,7 @@ fn check_none_running(rollouts: &v1::RolloutList) -> Result<(), Failure> {
 /// Does the leader's job from the client.
 async fn run_locally(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     mut rollout: Rollout,
     mut nodes: Nodes,
 ) -> Result<(), Failure> {
@@ -211,7 +206,7 @@ async fn run_locally(
     let mut is_stale = true;
     loop {
         if is_stale {
-            match refresh(client, tenant_path, &rollout, &mut nodes).await {
+            match refresh(client, t, &rollout, &mut nodes).await {
                 Err(failure) if is_failover(&failure) && step_start.elapsed() < STEP_TIMEOUT => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
@@ -228,13 +223,13 @@ async fn run_locally(
                 continue;
             }
             Plan::Step(step) => {
-                set_desired_version(client, tenant_path, step.iter(), &version).await?;
+                set_desired_version(client, t, step.iter(), &version).await?;
                 step_start = Instant::now();
                 step
             }
             Plan::Record(results) => {
                 let withdrawn = results.iter().filter(|result| must_withdraw(&rollout, result));
-                set_desired_version(client, tenant_path, withdrawn, "").await?;
+                set_desired_version(client, t, withdrawn, "").await?;
                 results
             }
         };
@@ -253,19 +248,24 @@ fn must_withdraw(rollout: &Rollout, result: &Transition) -> bool {
 
 async fn set_desired_version(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     transitions: impl Iterator<Item = &Transition>,
     version: &str,
 ) -> Result<(), Failure> {
     let ids: Vec<String> = transitions.map(|transition| transition.node.text()).collect();
     for change in version_changes(&ids, version) {
-        client.patch(&format!("{tenant_path}/nodes"), change).await?;
+        client.call(NodeBulkUpdate { t }, &change).await?;
     }
     Ok(())
 }
 
-fn version_changes(ids: &[String], version: &str) -> Vec<Value> {
-    ids.chunks(NODES_CHANGED_MAX).map(|ids| json!({"nodes": ids, "upgradeTo": version})).collect()
+fn version_changes(ids: &[String], version: &str) -> Vec<NodeBulkChangeRequest> {
+    let change = |ids: &[String]| NodeBulkChangeRequest {
+        nodes: ids.to_vec(),
+        upgrade_to: Some(version.to_owned()),
+        ..Default::default()
+    };
+    ids.chunks(NODES_CHANGED_MAX).map(change).collect()
 }
 
 /// The nodes that the next plan depends on: the updating ones during a step, and the pending ones between steps.
@@ -278,27 +278,23 @@ fn nodes_to_refresh(rollout: &Rollout) -> Vec<NodeId> {
 /// Reads [`nodes_to_refresh`], and removes those that have been deleted.
 async fn refresh(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     rollout: &Rollout,
     nodes: &mut Nodes,
 ) -> Result<(), Failure> {
     let ids = nodes_to_refresh(rollout);
     let mut items = Vec::new();
     if ids.len() > SINGLE_READS_MAX {
-        items = client.list(&format!("{tenant_path}/nodes"), LIST_MAX).await?;
+        items = Node::all(client, t).await?;
     } else {
         for id in &ids {
-            match client.get(&format!("{tenant_path}/nodes/{id}")).await {
+            match client.fetch(NodeGet { t, node: &id.text() }).await {
                 Err(failure) if failure.is_unresolved("node") => {}
                 item => items.push(item?),
             }
         }
     }
-    let mut current = Nodes::new();
-    for item in &items {
-        let node: v1::Node = decode(item)?;
-        current.insert(NodeId::of(&node.id), node);
-    }
+    let mut current: Nodes = items.into_iter().map(|it| (NodeId::of(&it.id), it.message)).collect();
     for id in ids {
         match current.remove(&id) {
             Some(node) => nodes.insert(id, node),
@@ -316,7 +312,7 @@ mod tests {
     fn a_large_step_is_split_into_requests_that_the_controller_accepts() {
         let sizes = |count: usize| -> Vec<usize> {
             let changes = version_changes(&vec![String::new(); count], "2");
-            changes.iter().map(|change| change["nodes"].as_array().unwrap().len()).collect()
+            changes.iter().map(|change| change.nodes.len()).collect()
         };
         assert_eq!(sizes(NODES_CHANGED_MAX + 1), [NODES_CHANGED_MAX, 1]);
         assert!(sizes(0).is_empty());

@@ -1,30 +1,38 @@
 //! Shows `node:db (deleted)` in tables of rules and tests, where the policy has the id of a deleted
 //! resource. JSON and YAML keep the id, so that `policy apply` accepts them.
 
-use crate::api::client::Client;
-use crate::output::print::{print_message, text};
+use crate::api::parsed::{Parsed, parse};
+use crate::commands::policy::request::PolicyClient;
+use crate::failure::Failure;
+use crate::output::print::print_message;
+use cvlan_operations::PolicyDeletedNameList;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Rewrites the selectors in `rows`. `policy` is the path of the tenant's policy.
-pub async fn annotate(client: &mut Client, policy: &str, mut rows: Vec<Value>) -> Vec<Value> {
-    let list = match client.get(&format!("{policy}/deleted")).await {
-        // The controller predates this API endpoint.
-        Err(failure) if failure.code == "route_not_found" => return rows,
-        // The rules matter more than the names.
-        Err(failure) => {
-            print_message(&format!(
+impl PolicyClient<'_> {
+    /// Returns the message of a response, with all its selectors rewritten.
+    pub async fn annotate<M: DeserializeOwned>(
+        &mut self,
+        response: &Parsed<M>,
+    ) -> Result<M, Failure> {
+        let mut json = response.json.clone();
+        match self.client.fetch(PolicyDeletedNameList { t: self.t }).await {
+            Ok(list) => {
+                let names =
+                    list.message.items.into_iter().map(|it| (it.selector, it.last_selector));
+                rewrite(&mut json, &names.collect());
+            }
+            // The controller predates this API endpoint.
+            Err(failure) if failure.code == "route_not_found" => {}
+            // The rules matter more than the names.
+            Err(failure) => print_message(&format!(
                 "warning: deleted resources are shown by id: {}",
                 failure.detail
-            ));
-            return rows;
+            )),
         }
-        Ok(list) => list,
-    };
-    let items = list.get("items").and_then(Value::as_array).into_iter().flatten();
-    let names = items.map(|item| (text(item, "selector"), text(item, "lastSelector"))).collect();
-    rows.iter_mut().for_each(|row| rewrite(row, &names));
-    rows
+        parse(&json)
+    }
 }
 
 fn rewrite(value: &mut Value, names: &BTreeMap<String, String>) {

@@ -3,16 +3,20 @@
 //! The controller evaluates one pair of endpoints. A user or a DNS record may stand for several, so the
 //! commands send one query for each pair.
 
-use crate::api::client::{Client, LIST_MAX, encoded, segment};
-use crate::api::target::{find_destination, find_exact};
-use crate::commands::node;
-use crate::commands::policy::output::{field, items};
+use crate::api::client::{Client, LIST_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
+use crate::api::resource::Resource;
+use crate::commands::policy::output::subnets;
 use crate::failure::Failure;
 use crate::global::Global;
-use crate::output::print::{document, print_message, text};
+use crate::output::print::{document, print_message};
 use cvlan_core::dns::covering_names;
 use cvlan_core::policy::subnet::parse_prefix;
+use cvlan_operations::{NameList, NodeGet, NodeList, PolicyGet, UserGet};
+use cvlan_proto::v1::{DnsName, Node, User};
 use serde_json::{Value, json};
+use std::net::IpAddr;
 
 /// Maximum number of pairs that one command evaluates.
 const PAIRS_MAX: usize = 100;
@@ -27,33 +31,28 @@ pub struct Endpoints {
 
 impl Endpoints {
     /// Tries a node, a subnet, a DNS record, a user, and last the prefix of a node's name.
-    pub async fn find(
-        client: &mut Client,
-        tenant_path: &str,
-        target: &str,
-    ) -> Result<Self, Failure> {
+    pub async fn find(client: &mut Client, t: &str, target: &str) -> Result<Self, Failure> {
         if let Some(name) = target.strip_prefix("user:") {
-            let user = client.get(&format!("{tenant_path}/users/{}", segment(name)?)).await?;
-            return Self::of_user(client, tenant_path, &user).await;
+            let user = client.fetch(UserGet { t: Some(t), user: name }).await?;
+            return Self::of_user(client, t, &user).await;
         }
 
-        let found = find_node_or_subnet(client, tenant_path, target).await;
-        let name = segment(target)?;
+        let found = find_node_or_subnet(client, t, target).await;
         let may_be_other = match &found {
             Ok(value) if value == target || value.starts_with("subnet:") => false,
             Err(failure) if !failure.is_unresolved("node") => false,
             _ => {
-                let exact = client.get(&format!("{tenant_path}/nodes/{name}")).await;
+                let exact = client.fetch(NodeGet { t, node: target }).await;
                 exact.is_err_and(|failure| failure.code == "node_not_found")
             }
         };
         if may_be_other {
-            if let Some(record) = find_record(client, tenant_path, target).await? {
+            if let Some(record) = find_record(client, t, target).await? {
                 return Self::of_record(&record);
             }
             // Not every role may read users.
-            if let Ok(user) = client.get(&format!("{tenant_path}/users/{name}")).await {
-                let owned = Self::of_user(client, tenant_path, &user).await;
+            if let Ok(user) = client.fetch(UserGet { t: Some(t), user: target }).await {
+                let owned = Self::of_user(client, t, &user).await;
                 if owned.is_ok() || found.is_err() {
                     return owned;
                 }
@@ -70,31 +69,23 @@ impl Endpoints {
         }
     }
 
-    async fn of_user(
-        client: &mut Client,
-        tenant_path: &str,
-        user: &Value,
-    ) -> Result<Self, Failure> {
-        let name = text(user, "name");
-        let path = format!("{tenant_path}/nodes?owner={}", text(user, "id"));
-        let nodes = client.list(&path, LIST_MAX).await?;
+    async fn of_user(client: &mut Client, t: &str, user: &User) -> Result<Self, Failure> {
+        let name = &user.name;
+        let nodes = client.list(NodeList { t }.query("owner", &*user.id), LIST_MAX).await?;
         if nodes.is_empty() {
             return Err(Failure::new("node_not_found", format!("user {name} owns no node"))
                 .hint(format!("assign one with `cvlanctl node update NODE --owner {name}`")));
         }
 
-        let names: Vec<String> = nodes.iter().map(|node| text(node, "name")).collect();
+        let names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
         print_message(&format!("user {name} owns {}", names.join(", ")));
-        Ok(Self { values: nodes.iter().map(|node| text(node, "id")).collect(), names })
+        Ok(Self { values: nodes.iter().map(|node| node.id.clone()).collect(), names })
     }
 
-    fn of_record(record: &Value) -> Result<Self, Failure> {
-        let name = text(record, "name");
-        let targets = |nodes: &str| -> Vec<String> {
-            let all = [items(record, nodes), items(record, "addresses")].concat();
-            all.iter().filter_map(Value::as_str).map(str::to_owned).collect()
-        };
-        let names = targets("nodes");
+    fn of_record(record: &DnsName) -> Result<Self, Failure> {
+        let name = &record.name;
+        let with_addresses = |nodes: &[String]| [nodes, &record.addresses].concat();
+        let names = with_addresses(&record.nodes);
         if names.is_empty() {
             return Err(Failure::new(
                 "node_not_found",
@@ -104,7 +95,7 @@ impl Endpoints {
         }
 
         print_message(&format!("{name} resolves to {}", names.join(", ")));
-        Ok(Self { values: targets("nodeIds"), names })
+        Ok(Self { values: with_addresses(&record.node_ids), names })
     }
 }
 
@@ -117,14 +108,9 @@ pub struct Connections {
 }
 
 impl Connections {
-    pub async fn find(
-        client: &mut Client,
-        tenant_path: &str,
-        from: &str,
-        to: &str,
-    ) -> Result<Self, Failure> {
-        let sources = Endpoints::find(client, tenant_path, from).await?;
-        let destinations = Endpoints::find(client, tenant_path, to).await?;
+    pub async fn find(client: &mut Client, t: &str, from: &str, to: &str) -> Result<Self, Failure> {
+        let sources = Endpoints::find(client, t, from).await?;
+        let destinations = Endpoints::find(client, t, to).await?;
         let count = sources.values.len() * destinations.values.len();
         if count > PAIRS_MAX {
             let detail = format!("{from} and {to} form {count} pairs; the maximum is {PAIRS_MAX}");
@@ -151,17 +137,17 @@ impl Connections {
 /// The record with this name, or else the closest wildcard.
 async fn find_record(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     name: &str,
-) -> Result<Option<Value>, Failure> {
+) -> Result<Option<Parsed<DnsName>>, Failure> {
     for candidate in covering_names(name) {
-        let path = format!("{tenant_path}/names?name={}", encoded(&candidate));
+        let list = NameList { t }.query("name", &*candidate);
         // An older controller has no records.
-        let mut records = client.list(&path, LIST_MAX).await.unwrap_or_default();
+        let mut records = client.list(list, LIST_MAX).await.unwrap_or_default();
         if let [first, _, ..] = records.as_slice() {
             let detail = format!("several CVLANs have the DNS record {candidate}");
             return Err(Failure::new("name_ambiguous", detail)
-                .hint(format!("name the CVLAN, as in {}/{candidate}", text(first, "cvlan"))));
+                .hint(format!("name the CVLAN, as in {}/{candidate}", first.cvlan)));
         }
         if let Some(record) = records.pop() {
             return Ok(Some(record));
@@ -173,13 +159,13 @@ async fn find_record(
 /// Resolves an argument to a node's id. Other addresses, subnets and `internet` are left to the controller.
 async fn find_node_or_subnet(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     target: &str,
 ) -> Result<String, Failure> {
     if target == "internet" {
         // A node may have this name.
-        let node = find_exact(client, &node::NOUN, tenant_path, target).await;
-        return Ok(node.map_or_else(|_| target.to_owned(), |node| text(&node, "id")));
+        let node = Node::find_exact(client, t, target).await;
+        return Ok(node.map_or_else(|_| target.to_owned(), |node| node.message.id));
     }
     if target.starts_with("subnet:") {
         return Ok(target.to_owned());
@@ -188,13 +174,20 @@ async fn find_node_or_subnet(
         return Ok(format!("subnet:{target}"));
     }
     let name = target.strip_prefix("node:").unwrap_or(target);
-    let found = find_destination(client, &node::NOUN, tenant_path, name).await;
-    if found.as_ref().is_err_and(|failure| &*failure.code == "node_not_found") {
-        let policy = client.get(&format!("{tenant_path}/policy")).await.unwrap_or_default();
-        let subnets = items(field(&policy, "subnets"), "items");
-        if subnets.iter().any(|subnet| text(subnet, "name") == target) {
+    let failure = match Node::find(client, t, name).await {
+        Ok(node) => return Ok(node.message.id),
+        Err(failure) => failure,
+    };
+
+    // The address may be in a routed subnet.
+    if failure.is_unresolved("node") && name.parse::<IpAddr>().is_ok() {
+        return Ok(name.to_owned());
+    }
+    if failure.code == "node_not_found" {
+        let policy = client.fetch(PolicyGet { t }).await.unwrap_or_default();
+        if subnets(&policy).iter().any(|subnet| subnet.name == target) {
             return Ok(format!("subnet:{target}"));
         }
     }
-    found
+    Err(failure)
 }

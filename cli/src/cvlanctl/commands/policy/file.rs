@@ -1,10 +1,10 @@
 //! Parses a policy file in YAML or JSON, and maps the controller's errors back to line numbers.
 
+use crate::api::parsed::parse;
 use crate::failure::Failure;
-use crate::output::print::{number, text};
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_proto::Timestamp;
-use cvlan_proto::v1::ProblemLocation;
+use cvlan_proto::v1::{PolicyBase, ProblemLocation};
 use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -444,7 +444,7 @@ impl PolicyFile {
             let Some(section) = section else { continue };
             let (lines, items): (Vec<u64>, Vec<Value>) =
                 parse_lists(name, section, field)?.into_iter().unzip();
-            list_lines.extend(items.iter().map(|item| text(item, "name")).zip(lines));
+            list_lines.extend(items.iter().map(name_of).zip(lines));
             set(key, json!({ "items": items }));
         }
         if let Some(routers) = raw.routers {
@@ -494,17 +494,18 @@ impl PolicyFile {
     /// Returns true if a rule or a test has `subnet:` or `internet`.
     pub fn names_addresses(&self) -> bool {
         let items = self.items("rules").chain(self.items("tests"));
-        let mut lists =
-            items.flat_map(|item| ["from", "except", "to", "toExcept"].map(|key| text(item, key)));
-        lists.any(|list| names_external(&list))
+        let lists =
+            items.flat_map(|item| ["from", "except", "to", "toExcept"].map(|key| &item[key]));
+        lists.filter_map(Value::as_array).flatten().filter_map(Value::as_str).any(names_external)
     }
 
     /// Returns why the file must not replace `current`, for a controller that does not compare
     /// revisions itself.
     pub fn stale_reason(&self, current: &Value) -> Option<String> {
-        let base = self.body.get("base")?;
-        let (base_revision, revision) = (number(base, "revision"), number(current, "revision"));
-        let is_own = [String::new(), text(current, "tenantId")].contains(&text(base, "tenantId"));
+        let base: PolicyBase = parse(self.body.get("base")?).ok()?;
+        let base_revision = base.revision;
+        let PolicyBase { tenant_id, revision } = parse(current).ok()?;
+        let is_own = base.tenant_id.is_empty() || base.tenant_id == tenant_id;
         if !is_own || base_revision == revision {
             return None;
         }
@@ -520,7 +521,7 @@ impl PolicyFile {
         }
         let kept = set(self, "rules");
         let lost = current.items("rules").filter(|rule| !kept.contains(&rule.to_string()));
-        let lost: Vec<String> = lost.map(|rule| text(rule, "name")).collect();
+        let lost: Vec<String> = lost.map(name_of).collect();
         if !lost.is_empty() {
             detail
                 .push_str(&format!("; applying it would delete or overwrite: {}", lost.join(", ")));
@@ -615,13 +616,17 @@ fn base(name: &str, revision: &Spanned<String>, tenant: Option<String>) -> Resul
         Failure::usage(format!("{name}, line {line}: revision {text:?} is not a number"))
             .hint("keep the value that `cvlanctl policy show -o yaml` printed, or delete the line")
     })?;
-    Ok(json!({"tenantId": tenant.unwrap_or_default(), "revision": number.to_string()}))
+    Ok(json!(PolicyBase { tenant_id: tenant.unwrap_or_default(), revision: number }))
 }
 
 /// Returns true if a comma-separated list of selectors has `subnet:` or `internet`.
 pub fn names_external(selectors: &str) -> bool {
     let mut terms = selectors.split([',', '+']).map(str::trim);
     terms.any(|term| term == "internet" || term.starts_with("subnet:"))
+}
+
+fn name_of(item: &Value) -> String {
+    item["name"].as_str().unwrap_or_default().to_owned()
 }
 
 /// Splits spanned items into line numbers and values.

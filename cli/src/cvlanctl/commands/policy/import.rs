@@ -2,16 +2,17 @@
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::api::parsed::parse;
 use crate::commands::policy::file::{PolicyFile, read_text};
-use crate::commands::policy::output::items;
 use crate::failure::Failure;
-use crate::output::print::{Format, document, lines, print_message, sanitize, text};
+use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
 use cvlan_core::policy::subnet::Routers;
+use cvlan_operations::{GroupMemberList, UserList};
 use cvlan_proto::v1;
 use cvlan_views::import::tailscale::users::TenantUser;
 use cvlan_views::import::tailscale::{Converted, Rule, Test, convert};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 use serde_saphyr::{FlowMap, FlowSeq};
 use std::collections::BTreeSet;
@@ -48,13 +49,9 @@ pub struct Import {
 }
 
 /// All users of the tenant.
-pub async fn list_users(
-    client: &mut Client,
-    tenant_path: &str,
-) -> Result<Vec<TenantUser>, Failure> {
-    let users = client.list(&format!("{tenant_path}/users"), usize::MAX).await?;
-    let users = users.iter().map(TenantUser::deserialize).collect::<Result<_, _>>();
-    users.map_err(|error| Failure::new("answer_broken", format!("cannot read the users: {error}")))
+pub async fn list_users(client: &mut Client, t: &str) -> Result<Vec<TenantUser>, Failure> {
+    let users = client.list(UserList { t: Some(t) }, usize::MAX).await?;
+    users.iter().map(|user| parse(&user.json)).collect()
 }
 
 impl Import {
@@ -71,13 +68,12 @@ impl Import {
     pub async fn check_members(
         &self,
         client: &mut Client,
-        (groups_path, name): (&str, &str),
+        (t, name): (&str, &str),
         users: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let members = client.get(&format!("{groups_path}/{name}/members")).await?;
-        let members = items(&members, "items");
-        let members = members.iter().filter(|member| text(member, "kind") == "user");
-        let current: BTreeSet<String> = members.map(|member| text(member, "name")).collect();
+        let members = client.fetch(GroupMemberList { t, group: name }).await?.message.items;
+        let members = members.into_iter().filter(|member| member.kind == "user");
+        let current: BTreeSet<String> = members.map(|member| member.name).collect();
         let command = |verb: &str, users: Vec<&String>| {
             (!users.is_empty()).then(|| members_command(verb, name, users))
         };

@@ -11,30 +11,35 @@ pub mod subnet;
 pub mod yaml;
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX};
+use crate::api::client::{Client, request_body};
+use crate::api::parsed::Parsed;
+use crate::api::resource::Resource;
 use crate::api::rollback_timer::several_writes;
-use crate::commands::policy::deleted_names::annotate;
+use crate::clock::parse_seconds;
 use crate::commands::policy::file::{PolicyFile, names_external};
 use crate::commands::policy::import::{
     Import, NO_MACHINE, list_users, rejects_only_mode, without_mode,
 };
 use crate::commands::policy::output::{
-    AUTO_APPROVERS, RULE, SUBNET, TAG_OWNERS, advise_on_routers, items, print_policy, subnets,
-    tag_owners, warn, warnings,
+    AUTO_APPROVERS, RULE, SUBNET, TAG_OWNERS, advise_on_routers, print_policy, subnets, table_rows,
+    warn, warnings,
 };
-use crate::commands::policy::query::{check, explain, preview, print_preview, who};
-use crate::commands::policy::request::{
-    ChangeOptions, explain_unsupported, preview_file, put_file,
-};
+use crate::commands::policy::query::print_preview_response;
+use crate::commands::policy::request::{ChangeOptions, PolicyClient};
 use crate::commands::policy::subnet::{SeparateRouters, SubnetVerb};
-use crate::commands::token::parse_seconds;
 use crate::complete::nodes;
 use crate::failure::Failure;
-use crate::output::print::{Format, Names, document, lines, print_message, text};
+use crate::output::noun::Noun;
+use crate::output::print::{Format, lines, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
 use cvlan_core::group::REQUEST_MEMBERS_MAX;
 use cvlan_core::name::plural;
+use cvlan_operations::{GroupCreate, GroupUpdate, PolicyConfirm, PolicyUpdate};
+use cvlan_proto::v1::{
+    Group, GroupCreateRequest, GroupUpdateRequest, Policy, PolicyConfirmRequest, PolicyRule,
+    PolicyUpdateRequest,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -206,46 +211,54 @@ pub struct FromFile {
 }
 
 /// Splits a comma-separated list.
-fn split_list(text: &str) -> Vec<&str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+fn split_list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 
 impl NewRule {
-    /// Builds the API request body.
+    fn rule(&self, effect: &str) -> PolicyRule {
+        let ports = |wanted| if effect == wanted { split_list(&self.ports) } else { Vec::new() };
+        PolicyRule {
+            name: self.name.clone().unwrap_or_default(),
+            allow: ports("allow"),
+            deny: ports("deny"),
+            from: split_list(&self.from),
+            except: split_list(self.except.as_deref().unwrap_or_default()),
+            to: split_list(&self.to),
+            to_except: split_list(self.to_except.as_deref().unwrap_or_default()),
+            until: None,
+        }
+    }
+
+    /// Builds the API request body. The rule has only the fields that are set.
     fn request(&self, effect: &str) -> Value {
-        let except = self.except.as_deref().unwrap_or_default();
-        let rule = json!({
-            "name": self.name.as_deref().unwrap_or_default(),
-            effect: split_list(&self.ports),
-            "from": split_list(&self.from),
-            "except": split_list(except),
-            "to": split_list(&self.to),
-            "toExcept": split_list(self.to_except.as_deref().unwrap_or_default()),
-        });
-        let lasts = self.lasts.unwrap_or_default().to_string();
-        self.confirmation
-            .with_rollback_timer(json!({"setRules": [rule], "expiresInSeconds": lasts}))
+        let expires_in_seconds = self.lasts.unwrap_or_default();
+        let request =
+            PolicyUpdateRequest { expires_in_seconds, ..self.confirmation.update_request() };
+        let mut body = request_body(&request);
+        if let Value::Object(fields) = &mut body {
+            fields.insert("setRules".to_owned(), json!([request_body(&self.rule(effect))]));
+        }
+        body
     }
 
     /// Finds the rule that the controller created. An unnamed rule is the newest, unless an equal
     /// rule already existed.
-    fn find_created(&self, effect: &str, policy: &Value) -> Value {
-        let rules = items(policy, "rules");
-        let is_match = |rule: &&Value| match &self.name {
-            Some(name) => text(rule, "name") == *name,
+    fn find_created(&self, effect: &str, policy: &Parsed<Policy>) -> Parsed<PolicyRule> {
+        let typed = self.rule(effect);
+        let is_same = |typed: &[String], shown: &[String]| {
+            typed.len() == shown.len() && typed.iter().zip(shown).all(|(a, b)| is_spelling_of(a, b))
+        };
+        let is_match = |rule: &&Parsed<PolicyRule>| match &self.name {
+            Some(name) => rule.name == *name,
             None => {
-                let fields = [(effect, &self.ports), ("from", &self.from), ("to", &self.to)];
-                fields.iter().all(|(name, typed)| {
-                    let shown = text(rule, name);
-                    let (typed, shown) = (split_list(typed), split_list(&shown));
-                    typed.len() == shown.len()
-                        && typed
-                            .iter()
-                            .zip(shown)
-                            .all(|(typed, shown)| is_spelling_of(typed, shown))
-                })
+                is_same(&typed.allow, &rule.allow)
+                    && is_same(&typed.deny, &rule.deny)
+                    && is_same(&typed.from, &rule.from)
+                    && is_same(&typed.to, &rule.to)
             }
         };
+        let rules = policy.each(&policy.rules, "rules");
         rules.iter().rev().find(is_match).or(rules.last()).cloned().unwrap_or_default()
     }
 }
@@ -284,276 +297,262 @@ impl Verb {
         {
             return import.print(global, None);
         }
-        let mut client = Client::open(global)?;
-        let tenant_path = client.tenant_path(global).await?;
-        let path = format!("{tenant_path}/policy");
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
+        let api = &mut PolicyClient { client, global, t };
         let result = match self {
-            Self::Allow(rule) => add(&mut client, global, &path, ("allow", rule)).await,
-            Self::Deny(rule) => add(&mut client, global, &path, ("deny", rule)).await,
-            Self::Delete { rule, confirmation } => {
-                delete(&mut client, global, &path, &rule, &confirmation).await
-            }
-            Self::Show => show(&mut client, global, &path).await,
+            Self::Allow(rule) => api.add("allow", rule).await,
+            Self::Deny(rule) => api.add("deny", rule).await,
+            Self::Delete { rule, confirmation } => api.delete(&rule, &confirmation).await,
+            Self::Show => api.show().await,
             Self::Apply { from, force, confirmation } => {
                 let mut file = PolicyFile::read(&from.file)?;
                 if force {
                     file.body = file.body_without_base();
                 }
-                apply(&mut client, global, &path, &file, &confirmation).await
+                api.apply(&file, &confirmation).await
             }
-            Self::Confirm { take_back, .. } => {
-                resolve_pending(&mut client, global, &path, take_back).await
-            }
-            Self::Rollback { .. } => resolve_pending(&mut client, global, &path, true).await,
-            Self::Subnet(verb) => verb.run(&mut client, global, &path).await,
-            Self::SeparateRouters(switch) => switch.run(&mut client, global, &path).await,
-            Self::Preview(from) => {
-                preview(&mut client, global, &path, &PolicyFile::read(&from.file)?).await
-            }
-            Self::Import(from) => import(&mut client, global, &tenant_path, &from).await,
+            Self::Confirm { take_back, .. } => api.resolve_pending(take_back).await,
+            Self::Rollback { .. } => api.resolve_pending(true).await,
+            Self::Subnet(verb) => verb.run(api).await,
+            Self::SeparateRouters(switch) => switch.run(api).await,
+            Self::Preview(from) => api.preview(&PolicyFile::read(&from.file)?).await,
+            Self::Import(from) => api.import(&from).await,
             Self::Explain { from, to, port } => {
-                explain(&mut client, global, &tenant_path, [&from, &to], port).await
+                api.explain([&from, &to], &port.unwrap_or_default()).await
             }
             Self::Who { node, port, outbound } => {
                 let end = if outbound { "from" } else { "to" };
-                who(&mut client, global, &tenant_path, (end, &node), port).await
+                api.who((end, &node), &port.unwrap_or_default()).await
             }
-            Self::Check => check(&mut client, global, &path).await,
+            Self::Check => api.check().await,
         };
-        warn(&result?);
+        warn(result?);
         Ok(())
     }
 }
 
-/// Confirms or rolls back the change that is awaiting confirmation.
-async fn resolve_pending(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-    roll_back: bool,
-) -> Result<Vec<Value>, Failure> {
-    let body = Some(json!({"takeBack": roll_back}));
-    let policy = client.post(&format!("{path}/confirm"), body).await?;
-    print_policy(global, &policy)?;
-    print_message(if roll_back {
-        "rolled back to the previous rules"
-    } else {
-        "confirmed the policy change"
-    });
-    Ok(warnings(&policy))
-}
+impl PolicyClient<'_> {
+    /// Confirms or rolls back the change that is awaiting confirmation.
+    async fn resolve_pending(&mut self, roll_back: bool) -> Result<Vec<String>, Failure> {
+        let request = PolicyConfirmRequest { take_back: roll_back };
+        let policy = self.client.call(PolicyConfirm { t: self.t }, &request).await?;
+        print_policy(self.global, &policy)?;
+        print_message(if roll_back {
+            "rolled back to the previous rules"
+        } else {
+            "confirmed the policy change"
+        });
+        Ok(warnings(&policy))
+    }
 
-async fn add(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-    (effect, rule): (&str, NewRule),
-) -> Result<Vec<Value>, Failure> {
-    RULE.selected_columns(global)?;
-    let selectors =
-        [Some(&rule.from), rule.except.as_ref(), Some(&rule.to), rule.to_except.as_ref()];
-    let needs_subnets = selectors.into_iter().flatten().any(|list| names_external(list));
-    let policy = match client.patch(path, rule.request(effect)).await {
-        Err(failure) if needs_subnets => {
-            return Err(explain_unsupported(client, path, failure).await);
+    async fn add(&mut self, effect: &str, rule: NewRule) -> Result<Vec<String>, Failure> {
+        RULE.selected_columns(self.global)?;
+        let selectors =
+            [Some(&rule.from), rule.except.as_ref(), Some(&rule.to), rule.to_except.as_ref()];
+        let needs_subnets = selectors.into_iter().flatten().any(|list| names_external(list));
+        let request = rule.request(effect);
+        let policy = match self.client.call_json(PolicyUpdate { t: self.t }, request).await {
+            Err(failure) if needs_subnets => return Err(self.explain_unsupported(failure).await),
+            result => result?,
+        };
+        let created = rule.find_created(effect, &policy);
+        RULE.row(self.global, &created)?;
+        if effect == "allow" {
+            advise_on_routers(&policy);
         }
-        result => result?,
-    };
-    let created = rule.find_created(effect, &policy);
-    RULE.row(global, &created, &Names::default())?;
-    if effect == "allow" {
-        advise_on_routers(&policy);
+        Ok(warnings(&policy))
     }
-    Ok(warnings(&policy))
-}
 
-async fn delete(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-    rule: &str,
-    confirmation: &ChangeOptions,
-) -> Result<Vec<Value>, Failure> {
-    confirm(&format!("delete rule {rule}"), confirmation.yes)?;
-    let policy = client
-        .patch(path, confirmation.with_rollback_timer(json!({"removeRules": [rule]})))
-        .await?;
-    // The names of the remaining rules would look like a list of the deleted ones.
-    if global.output != Format::Name {
-        print_policy(global, &policy)?;
+    async fn delete(
+        &mut self,
+        rule: &str,
+        confirmation: &ChangeOptions,
+    ) -> Result<Vec<String>, Failure> {
+        confirm(&format!("delete rule {rule}"), confirmation.yes)?;
+        let request = PolicyUpdateRequest {
+            remove_rules: vec![rule.to_owned()],
+            ..confirmation.update_request()
+        };
+        let policy = self.client.call(PolicyUpdate { t: self.t }, &request).await?;
+        // The names of the remaining rules would look like a list of the deleted ones.
+        if self.global.output != Format::Name {
+            print_policy(self.global, &policy)?;
+        }
+        print_message(&format!("deleted rule {rule}"));
+        Ok(warnings(&policy))
     }
-    print_message(&format!("deleted rule {rule}"));
-    Ok(warnings(&policy))
-}
 
-async fn show(client: &mut Client, global: &Global, path: &str) -> Result<Vec<Value>, Failure> {
-    RULE.selected_columns(global)?;
-    let policy = client.get(path).await?;
-    print_policy(global, &policy)?;
-    if matches!(global.output, Format::Table | Format::Wide) {
-        let mut rules =
-            annotate(client, path, [tag_owners(&policy), items(&policy, "rules")].concat()).await;
-        let tags: Vec<Value> = rules.drain(..tag_owners(&policy).len()).collect();
-        RULE.list(global, rules, &Names::default())?;
-        let approvers =
-            policy.get("autoApprovers").map(|it| items(it, "items")).unwrap_or_default();
-        for (table, rows) in
-            [(&SUBNET, subnets(&policy)), (&TAG_OWNERS, tags), (&AUTO_APPROVERS, approvers)]
-        {
-            // With these options a script expects the rows of one table.
-            if !rows.is_empty() && global.columns.is_empty() && !global.no_headers {
-                lines([String::new()])?;
-                table.list(global, rows, &Names::default())?;
+    async fn show(&mut self) -> Result<Vec<String>, Failure> {
+        RULE.selected_columns(self.global)?;
+        let policy = self.fetch().await?;
+        print_policy(self.global, &policy)?;
+        if matches!(self.global.output, Format::Table | Format::Wide) {
+            let shown = self.annotate(&policy).await?;
+            RULE.list(self.global, table_rows(shown.rules))?;
+            print_section(self.global, &SUBNET, policy.subnets.clone().unwrap_or_default().items)?;
+            print_section(self.global, &TAG_OWNERS, shown.tag_owners.unwrap_or_default().items)?;
+            let approvers = policy.auto_approvers.clone().unwrap_or_default();
+            print_section(self.global, &AUTO_APPROVERS, approvers.items)?;
+            let routers = policy.routers();
+            if !routers.is_empty() {
+                print_message(&format!("routers: {routers}"));
             }
         }
-        let routers = text(&policy, "routers");
-        if !routers.is_empty() {
-            print_message(&format!("routers: {routers}"));
-        }
+        advise_on_routers(&policy);
+        Ok(warnings(&policy))
     }
-    advise_on_routers(&policy);
-    Ok(warnings(&policy))
-}
 
-async fn apply(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-    file: &PolicyFile,
-    confirmation: &ChangeOptions,
-) -> Result<Vec<Value>, Failure> {
-    // The count serves only a warning, so a failed read does not stop the change.
-    let deleted_tests = if file.has_tests() {
-        0
-    } else {
-        client.get(path).await.map_or(0, |current| items(&current, "tests").len())
-    };
-    let policy = put_file(client, path, file, confirmation).await?;
-    print_policy(global, &policy)?;
-    if matches!(global.output, Format::Table | Format::Wide) {
-        let rules = plural(items(&policy, "rules").len(), "rule");
-        let tests = plural(items(&policy, "tests").len(), "test");
-        print_message(&match subnets(&policy).len() {
-            0 => format!("the policy has {rules} and {tests}"),
-            count => format!("the policy has {rules}, {} and {tests}", plural(count, "subnet")),
-        });
-    }
-    advise_on_routers(&policy);
-    let mut findings = warnings(&policy);
-    if deleted_tests > 0 {
-        let tests = plural(deleted_tests, "test");
-        findings
-            .insert(0, format!("this change deleted {tests}, because the file has none").into());
-    }
-    Ok(findings)
-}
-
-async fn has_auto_approvers(client: &mut Client, policy_path: &str) -> Result<bool, Failure> {
-    let policy = client.get(policy_path).await?;
-    Ok(policy.get("autoApprovers").is_some_and(|it| !items(it, "items").is_empty()))
-}
-
-/// Applies a policy converted from another product, after creating the groups it needs.
-async fn import(
-    client: &mut Client,
-    global: &Global,
-    tenant_path: &str,
-    import: &Import,
-) -> Result<Vec<Value>, Failure> {
-    let (path, groups) = (format!("{tenant_path}/policy"), format!("{tenant_path}/groups"));
-    let users = match import.users {
-        true => Some(list_users(client, tenant_path).await?),
-        false => None,
-    };
-    if !import.apply {
-        return import.print(global, users.as_deref()).map(|()| Vec::new());
-    }
-    let mut converted = import.read(users.as_deref())?;
-    import.check_guesses(&converted)?;
-    // Tailscale approves nothing without the section, but an older controller rejects an empty one.
-    if converted.auto_approvers.is_none() && has_auto_approvers(client, &path).await? {
-        converted.auto_approvers = Some(BTreeMap::new());
-    }
-    let listed = client.list(&groups, LIST_MAX).await?;
-    let listed = listed.iter().map(|group| (text(group, "name"), text(group, "description")));
-    let listed: BTreeMap<String, String> = listed.collect();
-    let (existing, new): (Vec<_>, Vec<_>) =
-        converted.groups.iter().partition(|(name, _)| listed.contains_key(*name));
-    for (name, description) in existing {
-        // The existing group may contain more nodes than the file intends.
-        if import.yes && listed.get(name) != Some(description) {
-            let fault =
-                format!("group {name} already exists, and its description is not {description}");
-            return Err(Failure::usage(fault)
-                .hint("review its nodes, then set that description or omit --yes"));
-        }
-        print_message(&format!(
-            "group {name} already exists; the rules use its nodes for {description}"
-        ));
-        if let Some(users) = converted.members.get(name) {
-            import.check_members(client, (&groups, name), users).await?;
-        }
-    }
-    if global.confirm_within.is_some() && !new.is_empty() {
-        return Err(several_writes("this import also creates groups")
-            .hint("create the groups that the import without --apply names, then repeat it"));
-    }
-    let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
-    let draft = import.policy(&converted, &new_names);
-    // Preview first, so that a controller rejects an invalid policy before any group is created.
-    let mut file = import.policy(&converted, &[]);
-    let mut found = match preview_file(client, &path, &draft).await {
-        Err(failure) if rejects_only_mode(&failure, &draft) => {
-            file = without_mode(file);
-            print_message(
-                "warning: this cluster is too old for `routers: separate`, so subnets and the \
-                 internet behind a node count as that node; review the rules that allow access \
-                 to nodes with routes",
-            );
-            preview_file(client, &path, &without_mode(draft)).await?
-        }
-        found => found?,
-    };
-    if !import.yes {
-        // Hide warnings about the placeholder for new groups: that selector is not in the user's
-        // file.
-        if let Some(warnings) = found.get_mut("warnings").and_then(Value::as_array_mut) {
-            warnings.retain(|warning| !warning.as_str().is_some_and(|it| it.contains(NO_MACHINE)));
-        }
-        match global.output {
-            Format::Json | Format::Yaml => document(global.output, &found)?,
-            _ => print_preview(global, &found)?,
-        }
-        if new.iter().any(|(name, _)| converted.members.contains_key(*name)) {
-            print_message("the preview omits the access of the users in the new groups");
-        }
-        confirm("replace all rules, services and tests of the policy", false)?;
-    }
-    // The revision given on the command line applies to the policy, not to the groups.
-    client.expect_any_revision();
-    for (name, description) in new {
-        let group = json!({"name": name, "description": description});
-        client.post(&groups, Some(group)).await?;
-        let Some(users) = converted.members.get(name) else {
-            let members = if import.users { "users or nodes" } else { "nodes" };
-            print_message(&format!(
-                "created empty group {name}; add the {members} of {description}"
-            ));
-            continue;
+    async fn apply(
+        &mut self,
+        file: &PolicyFile,
+        confirmation: &ChangeOptions,
+    ) -> Result<Vec<String>, Failure> {
+        // The count serves only a warning, so a failed read does not stop the change.
+        let deleted_tests = if file.has_tests() {
+            0
+        } else {
+            self.fetch().await.map_or(0, |current| current.tests.len())
         };
-        for users in Vec::from_iter(users).chunks(REQUEST_MEMBERS_MAX) {
-            client.patch(&format!("{groups}/{name}"), json!({"addUsers": users})).await?;
+        let policy = self.put_file(file, confirmation).await?;
+        print_policy(self.global, &policy)?;
+        if matches!(self.global.output, Format::Table | Format::Wide) {
+            let rules = plural(policy.rules.len(), "rule");
+            let tests = plural(policy.tests.len(), "test");
+            print_message(&match subnets(&policy).len() {
+                0 => format!("the policy has {rules} and {tests}"),
+                count => format!("the policy has {rules}, {} and {tests}", plural(count, "subnet")),
+            });
         }
-        print_message(&format!("created group {name} with {}", plural(users.len(), "user")));
+        advise_on_routers(&policy);
+        let mut findings = warnings(&policy);
+        if deleted_tests > 0 {
+            let tests = plural(deleted_tests, "test");
+            findings.insert(0, format!("this change deleted {tests}, because the file has none"));
+        }
+        Ok(findings)
     }
-    if let Some(revision) = global.if_revision {
-        client.expect_revision(revision);
+
+    async fn has_auto_approvers(&mut self) -> Result<bool, Failure> {
+        let policy = self.fetch().await?.message;
+        Ok(policy.auto_approvers.is_some_and(|it| !it.items.is_empty()))
     }
-    let applied = apply(client, global, &path, &file, &ChangeOptions::default()).await;
-    applied.map_err(|failure| match failure.code.as_str() {
-        "policy_test_fails" => failure.hint("omit --apply to print the rules and tests as a file"),
-        _ => failure,
-    })
+
+    /// Applies a policy converted from another product, after creating the groups it needs.
+    async fn import(&mut self, import: &Import) -> Result<Vec<String>, Failure> {
+        let users = match import.users {
+            true => Some(list_users(self.client, self.t).await?),
+            false => None,
+        };
+        if !import.apply {
+            return import.print(self.global, users.as_deref()).map(|()| Vec::new());
+        }
+        let mut converted = import.read(users.as_deref())?;
+        import.check_guesses(&converted)?;
+        // Tailscale approves nothing without the section, but an older controller rejects an empty one.
+        if converted.auto_approvers.is_none() && self.has_auto_approvers().await? {
+            converted.auto_approvers = Some(BTreeMap::new());
+        }
+        let listed = Group::all(self.client, self.t).await?;
+        let listed = listed.iter().map(|group| (group.name.clone(), group.description.clone()));
+        let listed: BTreeMap<String, String> = listed.collect();
+        let (existing, new): (Vec<_>, Vec<_>) =
+            converted.groups.iter().partition(|(name, _)| listed.contains_key(*name));
+        for (name, description) in existing {
+            // The existing group may contain more nodes than the file intends.
+            if import.yes && listed.get(name) != Some(description) {
+                let fault = format!(
+                    "group {name} already exists, and its description is not {description}"
+                );
+                return Err(Failure::usage(fault)
+                    .hint("review its nodes, then set that description or omit --yes"));
+            }
+            print_message(&format!(
+                "group {name} already exists; the rules use its nodes for {description}"
+            ));
+            if let Some(users) = converted.members.get(name) {
+                import.check_members(self.client, (self.t, name), users).await?;
+            }
+        }
+        if self.global.confirm_within.is_some() && !new.is_empty() {
+            return Err(several_writes("this import also creates groups")
+                .hint("create the groups that the import without --apply names, then repeat it"));
+        }
+        let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
+        let draft = import.policy(&converted, &new_names);
+        // Preview first, so that a controller rejects an invalid policy before any group is created.
+        let mut file = import.policy(&converted, &[]);
+        let mut found = match self.preview_file(&draft).await {
+            Err(failure) if rejects_only_mode(&failure, &draft) => {
+                file = without_mode(file);
+                print_message(
+                    "warning: this cluster is too old for `routers: separate`, so subnets and the \
+                     internet behind a node count as that node; review the rules that allow access \
+                     to nodes with routes",
+                );
+                self.preview_file(&without_mode(draft)).await?
+            }
+            found => found?,
+        };
+        if !import.yes {
+            // Hide warnings about the placeholder for new groups: that selector is not in the user's
+            // file.
+            if let Some(warnings) = found.message.warnings.take() {
+                let mut warnings = Vec::from(warnings);
+                warnings.retain(|warning| !warning.contains(NO_MACHINE));
+                found.insert_json("warnings", warnings.clone());
+                found.message.warnings = Some(warnings.into());
+            }
+            print_preview_response(self.global, &found)?;
+            if new.iter().any(|(name, _)| converted.members.contains_key(*name)) {
+                print_message("the preview omits the access of the users in the new groups");
+            }
+            confirm("replace all rules, services and tests of the policy", false)?;
+        }
+        // The revision given on the command line applies to the policy, not to the groups.
+        self.client.expect_any_revision();
+        for (name, description) in new {
+            let request = GroupCreateRequest {
+                name: name.clone(),
+                description: description.clone(),
+                ..Default::default()
+            };
+            self.client.call(GroupCreate { t: self.t }, &request).await?;
+            let Some(users) = converted.members.get(name) else {
+                let members = if import.users { "users or nodes" } else { "nodes" };
+                print_message(&format!(
+                    "created empty group {name}; add the {members} of {description}"
+                ));
+                continue;
+            };
+            for users in Vec::from_iter(users.clone()).chunks(REQUEST_MEMBERS_MAX) {
+                let request =
+                    GroupUpdateRequest { add_users: users.to_vec(), ..Default::default() };
+                self.client.call(GroupUpdate { t: self.t, group: name }, &request).await?;
+            }
+            print_message(&format!("created group {name} with {}", plural(users.len(), "user")));
+        }
+        if let Some(revision) = self.global.if_revision {
+            self.client.expect_revision(revision);
+        }
+        let applied = self.apply(&file, &ChangeOptions::default()).await;
+        applied.map_err(|failure| match failure.code.as_str() {
+            "policy_test_fails" => {
+                failure.hint("omit --apply to print the rules and tests as a file")
+            }
+            _ => failure,
+        })
+    }
+}
+
+/// Prints a further table of `policy show`.
+fn print_section<M>(global: &Global, table: &Noun<M>, rows: Vec<M>) -> Result<(), Failure> {
+    // With these options a script expects the rows of one table.
+    if rows.is_empty() || !global.columns.is_empty() || global.no_headers {
+        return Ok(());
+    }
+    lines([String::new()])?;
+    table.list(global, table_rows(rows))
 }
 
 #[cfg(test)]
@@ -578,9 +577,9 @@ mod tests {
         assert_eq!(made["from"], json!(["group:dba", "tag:app+tag:eu"]));
         assert_eq!(request["expiresInSeconds"], "60");
         let other = json!({"name": "rule-9", "allow": ["all"], "from": ["any"], "to": ["any"]});
-        let policy = json!({"rules": [made, other]});
-        assert_eq!(rule.find_created("deny", &policy), *made, "there was such a rule already");
+        let policy = Parsed::new(json!({"rules": [made, other]})).unwrap();
+        assert_eq!(rule.find_created("deny", &policy).json, *made, "there was such a rule already");
         let short = NewRule { from: "dba,app+eu".into(), to: "db".into(), ..rule };
-        assert_eq!(short.find_created("deny", &policy), *made, "also with bare names");
+        assert_eq!(short.find_created("deny", &policy).json, *made, "also with bare names");
     }
 }

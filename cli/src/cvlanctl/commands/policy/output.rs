@@ -1,12 +1,18 @@
 //! Tables, warnings and documents that the `policy` commands share.
 
 use crate::Global;
+use crate::api::parsed::Parsed;
 use crate::commands::policy::yaml;
 use crate::failure::Failure;
-use crate::output::print::{
-    Column, Format, Noun, document, lines, number, print_message, text, time,
-};
+use crate::output::cell::Cell;
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, lines, print_message};
 use cvlan_core::name::plural;
+use cvlan_proto::StringList;
+use cvlan_proto::v1::{
+    Policy, PolicyAutoApprover, PolicyDifference, PolicyMachines, PolicyMatch, PolicyReach,
+    PolicyRule, PolicySubnet, PolicyTagOwner, PolicyTest,
+};
 use serde_json::Value;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,179 +21,175 @@ use std::collections::BTreeSet;
 const RULES_NAMED_MAX: usize = 5;
 
 /// Table layout of rules.
-pub const RULE: Noun = Noun {
-    name: "rule",
-    path: "rules",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "effect", wide: false, value: |i, _| effect(i).0.to_owned() },
-        Column { name: "ports", wide: false, value: |i, _| effect(i).1 },
-        Column { name: "from", wide: false, value: |i, _| describe_selectors(i, "from", "except") },
-        Column { name: "to", wide: false, value: |i, _| describe_selectors(i, "to", "toExcept") },
-        Column { name: "until", wide: false, value: |i, _| time(i, "until") },
-    ],
+pub const RULE: Noun<PolicyRule> = Noun {
+    plural: "rules",
+    key: |rule| rule.name.clone(),
+    columns: columns! { |rule|
+        "name": rule.name,
+        "effect": if rule.deny.is_empty() { "allow" } else { "deny" },
+        "ports": if rule.deny.is_empty() { rule.allow.cell() } else { rule.deny.cell() },
+        "from": describe_selectors(&rule.from, &rule.except),
+        "to": describe_selectors(&rule.to, &rule.to_except),
+        "until": rule.until,
+    },
 };
 
 /// Table layout of named subnets.
-pub const SUBNET: Noun = Noun {
-    name: "subnet",
-    path: "subnets",
-    key: "name",
-    columns: &[
-        Column { name: "subnet", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "prefixes", wide: false, value: |i, _| text(i, "prefixes") },
-    ],
+pub const SUBNET: Noun<PolicySubnet> = Noun {
+    plural: "subnets",
+    key: |subnet| subnet.name.clone(),
+    columns: columns! { |subnet|
+        "subnet": subnet.name,
+        "prefixes": subnet.prefixes,
+    },
 };
 
 /// Table layout of `autoApprovers`.
-pub const AUTO_APPROVERS: Noun = Noun {
-    columns: &[
-        Column { name: "route", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "approvers", wide: false, value: |i, _| text(i, "approvers") },
-    ],
-    ..SUBNET
+pub const AUTO_APPROVERS: Noun<PolicyAutoApprover> = Noun {
+    plural: "routes",
+    key: |route| route.name.clone(),
+    columns: columns! { |route|
+        "route": route.name,
+        "approvers": route.approvers,
+    },
 };
 
 /// Table layout of `tagOwners`.
-pub const TAG_OWNERS: Noun = Noun {
-    columns: &[
-        Column { name: "tag", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "owners", wide: false, value: |i, _| text(i, "owners") },
-    ],
-    ..SUBNET
+pub const TAG_OWNERS: Noun<PolicyTagOwner> = Noun {
+    plural: "tags",
+    key: |tag| tag.name.clone(),
+    columns: columns! { |tag|
+        "tag": tag.name,
+        "owners": tag.owners,
+    },
 };
 
 /// Table layout of the rules that decide a connection between two nodes.
-pub const DECIDING_RULE: Noun = Noun {
-    columns: &[
-        Column { name: "rule", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "effect", wide: false, value: |i, _| text(i, "effect") },
-        Column { name: "ports", wide: false, value: |i, _| text(i, "ports") },
-        Column { name: "from", wide: false, value: |i, _| text(i, "from") },
-        Column { name: "to", wide: false, value: |i, _| text(i, "to") },
-    ],
-    ..RULE
+pub const DECIDING_RULE: Noun<PolicyMatch> = Noun {
+    plural: "rules",
+    key: |rule| rule.name.clone(),
+    columns: columns! { |rule|
+        "rule": rule.name,
+        "effect": rule.effect,
+        "ports": rule.ports,
+        "from": rule.from,
+        "to": rule.to,
+    },
 };
 
 /// Table layout of the peers that `policy who` lists.
-pub const PEER: Noun = Noun {
-    name: "node",
-    path: "nodes",
-    key: "name",
-    columns: &[
-        Column { name: "name", wide: false, value: |i, _| text(i, "name") },
-        Column { name: "cvlan", wide: false, value: |i, _| text(i, "cvlan") },
-        Column { name: "open", wide: false, value: |i, _| text(i, "open") },
-        Column { name: "id", wide: true, value: |i, _| text(i, "id") },
-        Column { name: "via", wide: true, value: |i, _| text(i, "via") },
-    ],
+pub const PEER: Noun<PolicyReach> = Noun {
+    plural: "nodes",
+    key: |peer| peer.node.as_ref().map(|node| &node.name).cell(),
+    columns: columns! { |peer|
+        "name": peer.node.as_ref().map(|node| &node.name),
+        "cvlan": peer.node.as_ref().map(|node| &node.cvlan),
+        "open": peer.open.clone() + peer.partly.map_or("", |_| " (some addresses)"),
+        "id" wide: peer.node.as_ref().map(|node| &node.id),
+        "via" wide: peer.node.as_ref().map(|node| node.via.cell()),
+    },
 };
+
+pub struct DifferenceRow {
+    /// `gains` or `loses`.
+    pub change: &'static str,
+    pub access: PolicyDifference,
+}
 
 /// Table layout of the access that nodes gain or lose.
-pub const DIFFERENCE: Noun = Noun {
-    name: "difference",
-    path: "differences",
-    key: "change",
-    columns: &[
-        Column { name: "change", wide: false, value: |i, _| text(i, "change") },
-        Column { name: "from", wide: false, value: |i, _| describe_nodes(i.get("from")) },
-        Column { name: "to", wide: false, value: |i, _| describe_nodes(i.get("to")) },
-        Column { name: "ports", wide: false, value: |i, _| text(i, "ports") },
-    ],
+pub const DIFFERENCE: Noun<DifferenceRow> = Noun {
+    plural: "differences",
+    key: |row| row.change.to_owned(),
+    columns: columns! { |row|
+        "change": row.change,
+        "from": row.access.from.as_ref().map(describe_nodes),
+        "to": row.access.to.as_ref().map(describe_nodes),
+        "ports": row.access.ports,
+    },
 };
+
+pub struct TestRow {
+    /// The number by which the controller refers to the test.
+    pub number: u64,
+    pub test: PolicyTest,
+    pub holds: bool,
+    pub detail: String,
+}
 
 /// Table layout of tests and their results.
-pub const TEST: Noun = Noun {
-    name: "test",
-    path: "tests",
-    key: "number",
-    columns: &[
-        Column { name: "test", wide: false, value: |i, _| text(i, "number") },
-        Column { name: "from", wide: false, value: |i, _| text(field(i, "test"), "from") },
-        Column { name: "to", wide: false, value: |i, _| text(field(i, "test"), "to") },
-        Column { name: "ports", wide: false, value: |i, _| text(field(i, "test"), "ports") },
-        Column { name: "expect", wide: false, value: |i, _| text(field(i, "test"), "expect") },
-        Column { name: "result", wide: false, value: |i, _| result(i).to_owned() },
-        Column { name: "why", wide: false, value: |i, _| text(i, "detail") },
-    ],
+pub const TEST: Noun<TestRow> = Noun {
+    plural: "tests",
+    key: |row| row.number.to_string(),
+    columns: columns! { |row|
+        "test": row.number,
+        "from": row.test.from,
+        "to": row.test.to,
+        "ports": row.test.ports,
+        "expect": row.test.expect,
+        "result": if row.holds { "holds" } else { "fails" },
+        "why": row.detail,
+    },
 };
 
-/// A field of an object; null if it is absent.
-pub fn field<'v>(item: &'v Value, name: &str) -> &'v Value {
-    item.get(name).unwrap_or(&Value::Null)
+/// Rows for a table that is never printed as JSON or YAML.
+pub fn table_rows<M>(rows: impl IntoIterator<Item = M>) -> Vec<Parsed<M>> {
+    rows.into_iter().map(|message| Parsed { message, json: Value::Null }).collect()
 }
 
-/// The elements of an array field.
-pub fn items(of: &Value, name: &str) -> Vec<Value> {
-    field(of, name).as_array().cloned().unwrap_or_default()
+/// The items of a list that may be absent.
+pub fn strings(list: &Option<StringList>) -> Vec<String> {
+    list.clone().unwrap_or_default().into()
 }
 
-/// Returns the effect and the ports of a rule.
-fn effect(rule: &Value) -> (&'static str, String) {
-    let denied = text(rule, "deny");
-    if denied.is_empty() { ("allow", text(rule, "allow")) } else { ("deny", denied) }
-}
-
-fn describe_selectors(rule: &Value, name: &str, except: &str) -> String {
-    match (text(rule, name), text(rule, except)) {
-        (all, except) if except.is_empty() => all,
-        (all, except) => format!("{all} except {except}"),
-    }
-}
-
-/// Returns the label for a test's result.
-pub fn result(test: &Value) -> &'static str {
-    if field(test, "holds") == &Value::Bool(true) { "holds" } else { "fails" }
+fn describe_selectors(all: &[String], except: &[String]) -> String {
+    let all = all.join(",");
+    if except.is_empty() { all } else { format!("{all} except {}", except.join(",")) }
 }
 
 /// Describes a set of nodes: by name if there are few, otherwise by count and selectors.
-fn describe_nodes(set: Option<&Value>) -> String {
-    let set = set.unwrap_or(&Value::Null);
-    let (count, names) = (number(set, "count"), items(set, "names"));
+fn describe_nodes(set: &PolicyMachines) -> String {
+    let count = set.count as usize;
     // The nodes match all selectors, and a comma would mean any of them.
-    match text(set, "selectors").replace(',', "+") {
-        _ if count == names.len() as u64 => text(set, "names"),
-        _ if field(set, "external") == &Value::Bool(true) => {
-            format!("{} and {} more", text(set, "names"), count.saturating_sub(names.len() as u64))
+    match set.selectors.join("+") {
+        _ if count == set.names.len() => set.names.cell(),
+        _ if set.external() => {
+            format!("{} and {} more", set.names.cell(), count.saturating_sub(set.names.len()))
         }
-        selectors if selectors.is_empty() => plural(count as usize, "node"),
-        selectors => format!("{} ({selectors})", plural(count as usize, "node")),
+        selectors if selectors.is_empty() => plural(count, "node"),
+        selectors => format!("{} ({selectors})", plural(count, "node")),
     }
 }
 
 /// Returns one warning for each reason why rules have no effect, and one for a pending rollback.
-pub fn warnings(policy: &Value) -> Vec<Value> {
-    let mut all = items(policy, "warnings");
-    let confirm_by = time(policy, "confirmBy");
-    if !confirm_by.is_empty() {
-        let text = format!(
-            "this change will be rolled back at {confirm_by} unless you run `cvlanctl policy confirm`; \
-             `cvlanctl policy rollback` reverts it immediately"
-        );
-        all.push(text.into());
+pub fn warnings(policy: &Policy) -> Vec<String> {
+    let mut all = policy.warnings.clone();
+    if let Some(confirm_by) = policy.confirm_by {
+        all.push(format!(
+            "this change will be rolled back at {} unless you run `cvlanctl policy confirm`; \
+             `cvlanctl policy rollback` reverts it immediately",
+            confirm_by.to_utc_text()
+        ));
     }
     all
 }
 
 /// Prints warnings on stderr. Each appears once, although a preview and its change both return it.
-pub fn warn(warnings: &[Value]) {
+pub fn warn(warnings: Vec<String>) {
     thread_local! {
         static PRINTED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
     }
 
-    for warning in warnings.iter().filter_map(Value::as_str) {
-        if PRINTED.with_borrow_mut(|printed| printed.insert(warning.to_owned())) {
+    for warning in warnings {
+        if PRINTED.with_borrow_mut(|printed| printed.insert(warning.clone())) {
             print_message(&format!("warning: {warning}"));
         }
     }
 }
 
 /// Suggests `separate-routers` if an allow names a router, and so allows the addresses behind it.
-pub fn advise_on_routers(policy: &Value) {
-    let named = items(policy, "routersNamed");
-    let names: Vec<&str> = named.iter().filter_map(Value::as_str).take(RULES_NAMED_MAX).collect();
-    let names = names.join(", ");
+pub fn advise_on_routers(policy: &Policy) {
+    let named = strings(&policy.routers_named);
+    let names = named.get(..RULES_NAMED_MAX).unwrap_or(&named).join(", ");
     let rules = match named.len() {
         0 => return,
         1 => format!("rule {names} names"),
@@ -201,40 +203,41 @@ pub fn advise_on_routers(policy: &Value) {
 }
 
 /// Prints the policy if the output format is for scripts.
-pub fn print_policy(global: &Global, policy: &Value) -> Result<(), Failure> {
+pub fn print_policy(global: &Global, policy: &Parsed<Policy>) -> Result<(), Failure> {
     match global.output {
-        Format::Json => document(global.output, policy),
-        Format::Yaml => lines(yaml::lines(policy)),
-        Format::Name => lines(items(policy, "rules").iter().map(|rule| RULE.name_of(rule))),
+        Format::Json => document(global.output, &policy.json),
+        Format::Yaml => lines(yaml::lines(&policy.json)),
+        Format::Name => lines(policy.rules.iter().map(|rule| rule.name.clone())),
         Format::Table | Format::Wide => Ok(()),
     }
 }
 
 /// The named subnets of a policy.
-pub fn subnets(policy: &Value) -> Vec<Value> {
-    items(field(policy, "subnets"), "items")
-}
-
-/// The tags of a policy that have owners.
-pub fn tag_owners(policy: &Value) -> Vec<Value> {
-    items(field(policy, "tagOwners"), "items")
+pub fn subnets(policy: &Parsed<Policy>) -> Vec<Parsed<PolicySubnet>> {
+    let section = Parsed {
+        message: policy.subnets.clone().unwrap_or_default(),
+        json: policy.json.get("subnets").cloned().unwrap_or_default(),
+    };
+    section.each(&section.items, "items")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::parse;
     use serde_json::json;
 
     #[test]
     fn a_few_nodes_are_named_and_many_are_described() {
         let set = |count: usize, selectors: &[&str]| {
             let names = ["a", "b"].iter().take(count).collect::<Vec<_>>();
-            describe_nodes(Some(&json!({"count": count, "names": names, "selectors": selectors})))
+            let set = json!({"count": count, "names": names, "selectors": selectors});
+            describe_nodes(&parse(&set).unwrap())
         };
         assert_eq!(set(2, &["cvlan:lab"]), "a,b");
         assert_eq!(set(9, &["cvlan:lab", "tag:db"]), "9 nodes (cvlan:lab+tag:db)");
         assert_eq!(set(9, &[]), "9 nodes");
         let ranges = json!({"count": 7, "names": ["10.1.0.0/16", "internet"], "external": true});
-        assert_eq!(describe_nodes(Some(&ranges)), "10.1.0.0/16,internet and 5 more");
+        assert_eq!(describe_nodes(&parse(&ranges).unwrap()), "10.1.0.0/16,internet and 5 more");
     }
 }

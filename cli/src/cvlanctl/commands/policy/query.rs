@@ -2,269 +2,255 @@
 //! warnings.
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, PAGE_MAX, encoded};
-use crate::commands::policy::deleted_names::annotate;
+use crate::api::client::{LIST_MAX, PAGE_MAX};
+use crate::api::parsed::Parsed;
+use crate::api::path::Query;
 use crate::commands::policy::endpoint::{Connections, Endpoints};
 use crate::commands::policy::file::{PolicyFile, names_external};
 use crate::commands::policy::output::{
-    DECIDING_RULE, DIFFERENCE, PEER, TEST, field, items, result, warn, warnings,
+    DECIDING_RULE, DIFFERENCE, DifferenceRow, PEER, TEST, TestRow, strings, table_rows, warn,
+    warnings,
 };
-use crate::commands::policy::request::{explain_unsupported, preview_file};
+use crate::commands::policy::request::PolicyClient;
 use crate::failure::Failure;
-use crate::output::print::{Format, Names, document, lines, number, print_message, text};
+use crate::output::cell::Cell;
+use crate::output::print::{Format, document, lines, print_message};
 use cvlan_core::name::plural;
-use serde_json::{Value, json};
+use cvlan_operations::{Operation, PolicyCheck, PolicyExplain, PolicyWho};
+use cvlan_proto::v1;
+use serde_json::json;
 
-/// Shows the access that a file would add and remove.
-pub async fn preview(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-    file: &PolicyFile,
-) -> Result<Vec<Value>, Failure> {
-    DIFFERENCE.selected_columns(global)?;
-    let found = preview_file(client, path, file).await?;
-    match global.output {
-        Format::Json | Format::Yaml => document(global.output, &found)?,
-        _ => print_preview(global, &found)?,
+impl PolicyClient<'_> {
+    /// Shows the access that a file would add and remove.
+    pub async fn preview(&mut self, file: &PolicyFile) -> Result<Vec<String>, Failure> {
+        DIFFERENCE.selected_columns(self.global)?;
+        print_preview_response(self.global, &self.preview_file(file).await?)?;
+        Ok(Vec::new())
     }
-    Ok(Vec::new())
+
+    /// Sends a query about these endpoints.
+    async fn query<O: Operation<Request = ()>>(
+        &mut self,
+        operation: O,
+        endpoints: &[&str],
+    ) -> Result<Parsed<O::Response>, Failure> {
+        match self.client.fetch(operation).await {
+            Err(failure) if endpoints.iter().copied().any(names_external) => {
+                Err(self.explain_unsupported(failure).await)
+            }
+            result => result,
+        }
+    }
+
+    /// Shows whether one endpoint may reach another, and the rules that decide.
+    pub async fn explain(
+        &mut self,
+        [from, to]: [&str; 2],
+        port: &str,
+    ) -> Result<Vec<String>, Failure> {
+        DECIDING_RULE.selected_columns(self.global)?;
+        let connections = Connections::find(self.client, self.t, from, to).await?;
+
+        let mut warnings = Vec::new();
+        let mut responses = Vec::new();
+        for [from, to] in &connections.pairs {
+            let operation =
+                PolicyExplain { t: self.t }.query("from", from.as_str()).query("to", to.as_str());
+            let found = self.query(operation.query("port", port), &[from, to]).await?;
+            match self.global.output {
+                Format::Json | Format::Yaml => {}
+                Format::Name => lines([found.verdict.clone()])?,
+                Format::Table | Format::Wide => {
+                    lines((!responses.is_empty()).then(String::new))?;
+                    self.print_explanation(&found).await?;
+                }
+            }
+            warnings.extend(found.message.warnings);
+            responses.push(found.json);
+        }
+
+        if matches!(self.global.output, Format::Json | Format::Yaml) {
+            connections.print_document(self.global, &responses)?;
+        }
+        Ok(warnings)
+    }
+
+    async fn print_explanation(
+        &mut self,
+        found: &Parsed<v1::PolicyExplanation>,
+    ) -> Result<(), Failure> {
+        lines([format_verdict(found)])?;
+        match found.rules.is_empty() {
+            true => print_message("no rule allows this, so it is denied"),
+            false => {
+                DECIDING_RULE.list(self.global, table_rows(self.annotate(found).await?.rules))?
+            }
+        }
+
+        for end in found.from.iter().chain(&found.to) {
+            let via = end.via.cell();
+            if !via.is_empty() {
+                print_message(&format!("{} is routed via {via}", endpoint_name(end)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the peers of an endpoint. `end` is its role in the connections: `from` or `to`.
+    pub async fn who(
+        &mut self,
+        (end, target): (&'static str, &str),
+        port: &str,
+    ) -> Result<Vec<String>, Failure> {
+        PEER.selected_columns(self.global)?;
+        let subjects = Endpoints::find(self.client, self.t, target).await?;
+        let is_single = subjects.values.len() == 1;
+        if !is_single && !matches!(self.global.output, Format::Table | Format::Wide) {
+            let detail = format!("{target} stands for several nodes or addresses");
+            return Err(Failure::usage(detail).hint("name one of them, or omit -o"));
+        }
+
+        let mut all = Vec::new();
+        for (index, subject) in subjects.values.iter().enumerate() {
+            if let Some(name) = subjects.names.get(index).filter(|_| !is_single) {
+                lines([String::new(), format!("{end} {name}:")])?;
+            }
+            all.extend(self.list_peers((end, subject), port).await?);
+        }
+
+        let policy = self.fetch().await?;
+        all.extend(warnings(&policy));
+        Ok(all)
+    }
+
+    /// Prints all pages of one `who` query.
+    async fn list_peers(
+        &mut self,
+        (end, subject): (&'static str, &str),
+        port: &str,
+    ) -> Result<Vec<String>, Failure> {
+        let Self { t, global, .. } = *self;
+        let who = || PolicyWho { t }.query(end, subject).query("port", port);
+        let first = self.query(who().query("limit", &*PAGE_MAX.to_string()), &[subject]).await?;
+        let mut peers = first.each(&first.items, "items");
+        if !first.next_cursor.is_empty() {
+            peers = self.client.list(who(), LIST_MAX).await?;
+        }
+
+        match (global.output, first.message.external) {
+            (Format::Json | Format::Yaml, Some(_)) => {
+                let items: Vec<_> = peers.into_iter().map(|peer| peer.json).collect();
+                document(
+                    global.output,
+                    &json!({ "items": items, "external": first.json.get("external") }),
+                )?;
+            }
+            (Format::Table | Format::Wide, Some(external)) => {
+                peers.extend(table_rows(external.items));
+                PEER.list(global, peers)?;
+            }
+            // Scripts pass the names on to the `node` commands, so `-o name` has only nodes.
+            (Format::Name, _) | (_, None) => PEER.list(global, peers)?,
+        }
+        Ok(strings(&first.message.warnings))
+    }
+
+    /// Runs the tests, and fails if any of them does.
+    pub async fn check(&mut self) -> Result<Vec<String>, Failure> {
+        TEST.selected_columns(self.global)?;
+        let report = self.client.fetch(PolicyCheck { t: self.t }).await?;
+        let failed = report.tests.iter().filter(|test| !test.holds).count();
+        let count = report.tests.len();
+        match self.global.output {
+            Format::Json | Format::Yaml => document(self.global.output, &report.json)?,
+            _ => {
+                TEST.list(self.global, table_rows(numbered(&self.annotate(&report).await?.tests)))?
+            }
+        }
+        warn(report.message.warnings);
+        if failed > 0 {
+            let detail = format!("{failed} of {} in the policy failed", plural(count, "test"));
+            return Err(Failure::new("policy_test_fails", detail));
+        }
+        Ok(Vec::new())
+    }
+}
+
+/// Prints a preview in the selected format.
+pub fn print_preview_response(
+    global: &Global,
+    found: &Parsed<v1::PolicyPreview>,
+) -> Result<(), Failure> {
+    match global.output {
+        Format::Json | Format::Yaml => document(global.output, &found.json),
+        _ => print_preview(global, found),
+    }
 }
 
 /// Prints a preview as a table, with its totals and warnings.
-pub fn print_preview(global: &Global, found: &Value) -> Result<(), Failure> {
+pub fn print_preview(global: &Global, found: &v1::PolicyPreview) -> Result<(), Failure> {
     let mut all = Vec::new();
-    for (name, change) in [("gains", "gains"), ("losses", "loses")] {
-        all.extend(items(found, name).into_iter().map(|item| with_field(item, "change", change)));
+    for (list, change) in [(&found.gains, "gains"), (&found.losses, "loses")] {
+        all.extend(list.iter().cloned().map(|access| DifferenceRow { change, access }));
     }
     match all.is_empty() {
         true => print_message("no node gains or loses access"),
-        false => DIFFERENCE.list(global, all, &Names::default())?,
+        false => DIFFERENCE.list(global, table_rows(all))?,
     }
-    let (gain, lose) = (number(found, "pairsGaining"), number(found, "pairsLosing"));
+    let v1::PolicyPreview { pairs_gaining: gain, pairs_losing: lose, .. } = found;
     print_message(&format!("node pairs that gain access: {gain}; that lose access: {lose}"));
-    for test in numbered(items(found, "tests")).iter().filter(|test| result(test) == "fails") {
-        let (number, why) = (text(test, "number"), text(test, "detail"));
-        print_message(&format!("warning: test {number} fails with these rules: {why}"));
+    for TestRow { number, detail, .. } in numbered(&found.tests).filter(|test| !test.holds) {
+        print_message(&format!("warning: test {number} fails with these rules: {detail}"));
     }
-    warn(&warnings(found));
+    warn(strings(&found.warnings));
     Ok(())
-}
-
-/// Sends a query about these endpoints.
-async fn query(
-    client: &mut Client,
-    path: &str,
-    query_path: &str,
-    endpoints: &[&str],
-) -> Result<Value, Failure> {
-    match client.get(&format!("{path}/{query_path}")).await {
-        Err(failure) if endpoints.iter().copied().any(names_external) => {
-            Err(explain_unsupported(client, path, failure).await)
-        }
-        result => result,
-    }
 }
 
 /// Returns an endpoint's display name. For a single address, the response has its router's name,
 /// and the address in `external`.
-fn endpoint_name(end: &Value) -> String {
-    let external = text(end, "external");
-    match external.strip_prefix("subnet:").and_then(|prefix| prefix.split_once('/')) {
-        Some((address, _)) if !text(end, "id").is_empty() => address.to_owned(),
-        _ => text(end, "name"),
+fn endpoint_name(end: &v1::PolicyNode) -> &str {
+    match end.external().strip_prefix("subnet:").and_then(|prefix| prefix.split_once('/')) {
+        Some((address, _)) if !end.id.is_empty() => address,
+        _ => &end.name,
     }
 }
 
 /// Formats the result of `policy explain` as a sentence.
-fn format_verdict(found: &Value) -> String {
-    let [from, to] = ["from", "to"].map(|end| endpoint_name(field(found, end)));
-    let ports = |name: &str| match text(found, name) {
-        all if all.starts_with("all") => all.replacen("all", "all ports", 1),
-        some => some,
-    };
-    match text(found, "verdict").as_str() {
-        "allow" => format!("{from} may reach {to} on {}", ports("asked")),
-        "deny" if text(found, "asked") == "all" => format!("{from} may not reach {to} on any port"),
-        "deny" => format!("{from} may not reach {to} on {}", ports("asked")),
-        _ if ["from", "to"].iter().any(|end| !field(field(found, end), "external").is_null()) => {
-            format!(
-                "{from} may reach {to} in part; open for at least one address: {}",
-                ports("open")
-            )
+fn format_verdict(found: &v1::PolicyExplanation) -> String {
+    let ends = [&found.from, &found.to].map(|end| end.clone().unwrap_or_default());
+    let [from, to] = ends.each_ref().map(endpoint_name);
+    let [asked, open] = [&found.asked, &found.open].map(|ports| match ports.strip_prefix("all") {
+        Some(exceptions) => format!("all ports{exceptions}"),
+        None => ports.clone(),
+    });
+    match found.verdict.as_str() {
+        "allow" => format!("{from} may reach {to} on {asked}"),
+        "deny" if found.asked == "all" => format!("{from} may not reach {to} on any port"),
+        "deny" => format!("{from} may not reach {to} on {asked}"),
+        _ if ends.iter().any(|end| end.external.is_some()) => {
+            format!("{from} may reach {to} in part; open for at least one address: {open}")
         }
-        _ => format!("{from} may reach {to} on some of these ports; open: {}", ports("open")),
+        _ => format!("{from} may reach {to} on some of these ports; open: {open}"),
     }
 }
 
-/// Shows whether one endpoint may reach another, and the rules that decide.
-pub async fn explain(
-    client: &mut Client,
-    global: &Global,
-    tenant_path: &str,
-    [from, to]: [&str; 2],
-    port: Option<String>,
-) -> Result<Vec<Value>, Failure> {
-    DECIDING_RULE.selected_columns(global)?;
-    let (path, port) = (format!("{tenant_path}/policy"), encoded(&port.unwrap_or_default()));
-    let connections = Connections::find(client, tenant_path, from, to).await?;
-
-    let mut responses = Vec::new();
-    for [from, to] in &connections.pairs {
-        let query_path = format!("explain?from={}&to={}&port={port}", encoded(from), encoded(to));
-        let found = query(client, &path, &query_path, &[from, to]).await?;
-        match global.output {
-            Format::Json | Format::Yaml => {}
-            Format::Name => lines([text(&found, "verdict")])?,
-            Format::Table | Format::Wide => {
-                lines((!responses.is_empty()).then(String::new))?;
-                print_explanation(client, global, &path, &found).await?;
-            }
-        }
-        responses.push(found);
-    }
-
-    if matches!(global.output, Format::Json | Format::Yaml) {
-        connections.print_document(global, &responses)?;
-    }
-    Ok(responses.iter().flat_map(warnings).collect())
-}
-
-async fn print_explanation(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-    found: &Value,
-) -> Result<(), Failure> {
-    lines([format_verdict(found)])?;
-    match items(found, "rules") {
-        none if none.is_empty() => print_message("no rule allows this, so it is denied"),
-        rules => {
-            DECIDING_RULE.list(global, annotate(client, path, rules).await, &Names::default())?
-        }
-    }
-
-    for end in ["from", "to"].map(|end| field(found, end)) {
-        let via = text(end, "via");
-        if !via.is_empty() {
-            print_message(&format!("{} is routed via {via}", endpoint_name(end)));
-        }
-    }
-    Ok(())
-}
-
-/// Lists the peers of an endpoint. `end` is its role in the connections: `from` or `to`.
-pub async fn who(
-    client: &mut Client,
-    global: &Global,
-    tenant_path: &str,
-    (end, target): (&str, &str),
-    port: Option<String>,
-) -> Result<Vec<Value>, Failure> {
-    PEER.selected_columns(global)?;
-    let (path, port) = (format!("{tenant_path}/policy"), encoded(&port.unwrap_or_default()));
-    let subjects = Endpoints::find(client, tenant_path, target).await?;
-    let is_single = subjects.values.len() == 1;
-    if !is_single && !matches!(global.output, Format::Table | Format::Wide) {
-        let detail = format!("{target} stands for several nodes or addresses");
-        return Err(Failure::usage(detail).hint("name one of them, or omit -o"));
-    }
-
-    let mut all = Vec::new();
-    for (index, subject) in subjects.values.iter().enumerate() {
-        if let Some(name) = subjects.names.get(index).filter(|_| !is_single) {
-            lines([String::new(), format!("{end} {name}:")])?;
-        }
-        let query_path = format!("who?{end}={}&port={port}", encoded(subject));
-        all.extend(list_peers(client, global, &path, &query_path, subject).await?);
-    }
-
-    all.extend(warnings(&client.get(&path).await?));
-    Ok(all)
-}
-
-/// Prints all pages of one `who` query.
-async fn list_peers(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-    query_path: &str,
-    subject: &str,
-) -> Result<Vec<Value>, Failure> {
-    let first = query(client, path, &format!("{query_path}&limit={PAGE_MAX}"), &[subject]).await?;
-    let mut machines = items(&first, "items");
-    if !text(&first, "nextCursor").is_empty() {
-        machines = client.list(&format!("{path}/{query_path}"), LIST_MAX).await?;
-    }
-    let external = field(&first, "external");
-    let row = |item: Value| {
-        let scope = if field(&item, "partly").is_null() { "" } else { " (some addresses)" };
-        with_field(field(&item, "node").clone(), "open", &(text(&item, "open") + scope))
-    };
-    match global.output {
-        Format::Json | Format::Yaml if external.is_null() => {
-            document(global.output, &json!({ "items": machines }))?
-        }
-        Format::Json | Format::Yaml => {
-            document(global.output, &json!({ "items": machines, "external": external }))?
-        }
-        // Scripts pass these names on to the `node` commands.
-        Format::Name => {
-            PEER.list(global, machines.into_iter().map(row).collect(), &Names::default())?
-        }
-        Format::Table | Format::Wide => {
-            let rows = machines.into_iter().chain(items(external, "items")).map(row);
-            PEER.list(global, rows.collect(), &Names::default())?;
-        }
-    }
-    Ok(warnings(&first))
-}
-
-/// Runs the tests, and fails if any of them does.
-pub async fn check(
-    client: &mut Client,
-    global: &Global,
-    path: &str,
-) -> Result<Vec<Value>, Failure> {
-    TEST.selected_columns(global)?;
-    let report = client.get(&format!("{path}/check")).await?;
-    let tests = numbered(items(&report, "tests"));
-    let failed = tests.iter().filter(|test| result(test) == "fails").count();
-    let count = tests.len();
-    match global.output {
-        Format::Json | Format::Yaml => document(global.output, &report)?,
-        _ => TEST.list(global, annotate(client, path, tests).await, &Names::default())?,
-    }
-    warn(&warnings(&report));
-    if failed > 0 {
-        let detail = format!("{failed} of {} in the policy failed", plural(count, "test"));
-        return Err(Failure::new("policy_test_fails", detail));
-    }
-    Ok(Vec::new())
-}
-
-fn with_field(mut item: Value, name: &str, value: &str) -> Value {
-    if let Some(fields) = item.as_object_mut() {
-        fields.insert(name.to_owned(), value.into());
-    }
-    item
-}
-
-/// Adds to each test the number by which the controller refers to it.
-fn numbered(tests: Vec<Value>) -> Vec<Value> {
-    let number = |(at, test): (usize, Value)| with_field(test, "number", &(at + 1).to_string());
-    tests.into_iter().enumerate().map(number).collect()
+fn numbered(results: &[v1::PolicyTestResult]) -> impl Iterator<Item = TestRow> {
+    results.iter().cloned().zip(1..).map(|(result, number)| {
+        let v1::PolicyTestResult { test, holds, detail } = result;
+        TestRow { number, test: test.unwrap_or_default(), holds, detail }
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::parsed::parse;
 
     #[test]
     fn a_single_address_is_not_called_by_its_routers_name() {
         let to = json!({"id": "7", "name": "nas", "external": "subnet:fd00::7/128"});
         let found = json!({"from": {"name": "a"}, "to": to, "verdict": "allow", "asked": "tcp/22"});
-        assert_eq!(format_verdict(&found), "a may reach fd00::7 on tcp/22");
+        assert_eq!(format_verdict(&parse(&found).unwrap()), "a may reach fd00::7 on tcp/22");
     }
 
     #[test]
@@ -283,7 +269,7 @@ mod tests {
                 "from": {"name": "a"}, "to": {"name": "b"},
                 "verdict": verdict, "asked": asked, "open": open,
             });
-            assert_eq!(format_verdict(&found), target);
+            assert_eq!(format_verdict(&parse(&found).unwrap()), target);
         }
     }
 }

@@ -1,14 +1,18 @@
 //! Requests that the `policy` commands share, and their fallbacks for controllers of earlier versions.
 
+use crate::Global;
 use crate::api::client::Client;
 use crate::api::older_controller::is_unknown_request;
+use crate::api::parsed::Parsed;
+use crate::clock::parse_seconds;
 use crate::commands::policy::file::PolicyFile;
-use crate::commands::token::parse_seconds;
 use crate::failure::Failure;
-use crate::output::print::number;
 use clap::Args;
 use cvlan_core::released_text::refuses_field;
-use serde_json::{Value, json};
+use cvlan_operations::{PolicyGet, PolicyPreview, PolicySet};
+use cvlan_proto::v1;
+use cvlan_proto::v1::{Policy, PolicySetRequest, PolicyUpdateRequest};
+use serde_json::Value;
 
 /// Options of every command that changes the policy.
 #[derive(Args, Default)]
@@ -22,8 +26,21 @@ pub struct ChangeOptions {
 }
 
 impl ChangeOptions {
-    /// Adds the rollback timer to a request. Earlier controllers accept a request without a timer.
-    pub fn with_rollback_timer(&self, mut request: Value) -> Value {
+    /// 0 if there is no timer.
+    pub fn confirm_within_seconds(&self) -> u64 {
+        self.confirm_within.unwrap_or_default()
+    }
+
+    /// A request that has only the rollback timer.
+    pub fn update_request(&self) -> PolicyUpdateRequest {
+        PolicyUpdateRequest {
+            confirm_within_seconds: self.confirm_within_seconds(),
+            ..Default::default()
+        }
+    }
+
+    /// Adds the rollback timer to a file's request. Earlier controllers accept a request without a timer.
+    fn with_rollback_timer(&self, mut request: Value) -> Value {
         if let (Some(seconds), Some(fields)) = (self.confirm_within, request.as_object_mut()) {
             fields.insert("confirmWithinSeconds".to_owned(), seconds.to_string().into());
         }
@@ -31,56 +48,84 @@ impl ChangeOptions {
     }
 }
 
-/// Replaces the error of a request that needs subnets, if the controller does not support them.
-pub async fn explain_unsupported(client: &mut Client, path: &str, failure: Failure) -> Failure {
-    if !failure.is_rejection() || failure.is_uncertain() {
-        return failure;
-    }
-    // Builds with and without subnets can have the same version number. A newer one rejects the
-    // value, not the field.
-    match client.post(&format!("{path}/preview"), Some(json!({"routers": ""}))).await {
-        Err(probe) if is_unknown_request(&probe) => {
-            let detail = format!(
-                "the controller at {} is too old for `subnets`, `routers`, `tagOwners`, and the selectors subnet: and internet",
-                client.context.url
-            );
-            Failure { detail, ..failure }.hint("upgrade all controllers of the cluster")
-        }
-        _ => failure,
-    }
+/// A command's connection to the policy of the tenant `t`.
+pub struct PolicyClient<'a> {
+    pub client: &'a mut Client,
+    pub global: &'a Global,
+    pub t: &'a str,
 }
 
-/// Replaces the policy with a file's, and returns the new policy.
-pub async fn put_file(
-    client: &mut Client,
-    path: &str,
-    file: &PolicyFile,
-    options: &ChangeOptions,
-) -> Result<Value, Failure> {
-    let mut result = client.put(path, options.with_rollback_timer(file.body.clone())).await;
-    if result.as_ref().is_err_and(rejects_base) {
-        let current = client.get(path).await?;
-        if let Some(detail) = file.stale_reason(&current) {
-            return Err(Failure::new("policy_stale", detail).hint(STALE_HINT));
-        }
-        client.expect_revision(number(&current, "revision"));
-        result = client.put(path, options.with_rollback_timer(file.body_without_base())).await;
+impl PolicyClient<'_> {
+    pub async fn fetch(&mut self) -> Result<Parsed<Policy>, Failure> {
+        self.client.fetch(PolicyGet { t: self.t }).await
     }
-    annotate_failure(client, path, file, result).await
-}
 
-/// Returns the effect that a file would have.
-pub async fn preview_file(
-    client: &mut Client,
-    path: &str,
-    file: &PolicyFile,
-) -> Result<Value, Failure> {
-    let preview = format!("{path}/preview");
-    let mut result = client.post(&preview, Some(file.body.clone())).await;
-    if result.as_ref().is_err_and(rejects_base) {
-        result = client.post(&preview, Some(file.body_without_base())).await;
+    /// Replaces the error of a request that needs subnets, if the controller does not support them.
+    pub async fn explain_unsupported(&mut self, failure: Failure) -> Failure {
+        if !failure.is_rejection() || failure.is_uncertain() {
+            return failure;
+        }
+        let probe = PolicySetRequest { routers: Some(String::new()), ..Default::default() };
+        // Builds with and without subnets can have the same version number. A newer one rejects the
+        // value, not the field.
+        match self.client.call(PolicyPreview { t: self.t }, &probe).await {
+            Err(probe) if is_unknown_request(&probe) => {
+                let detail = format!(
+                    "the controller at {} is too old for `subnets`, `routers`, `tagOwners`, and the selectors subnet: and internet",
+                    self.client.context.url
+                );
+                Failure { detail, ..failure }.hint("upgrade all controllers of the cluster")
+            }
+            _ => failure,
+        }
     }
-    annotate_failure(client, path, file, result).await
+
+    /// Replaces the policy with a file's, and returns the new policy.
+    pub async fn put_file(
+        &mut self,
+        file: &PolicyFile,
+        options: &ChangeOptions,
+    ) -> Result<Parsed<Policy>, Failure> {
+        let t = self.t;
+        let body = options.with_rollback_timer(file.body.clone());
+        let mut result = self.client.call_json(PolicySet { t }, body).await;
+        if result.as_ref().is_err_and(rejects_base) {
+            let current = self.fetch().await?;
+            if let Some(detail) = file.stale_reason(&current.json) {
+                return Err(Failure::new("policy_stale", detail).hint(STALE_HINT));
+            }
+            self.client.expect_revision(current.revision);
+            let body = options.with_rollback_timer(file.body_without_base());
+            result = self.client.call_json(PolicySet { t }, body).await;
+        }
+        self.annotate_failure(file, result).await
+    }
+
+    /// Returns the effect that a file would have.
+    pub async fn preview_file(
+        &mut self,
+        file: &PolicyFile,
+    ) -> Result<Parsed<v1::PolicyPreview>, Failure> {
+        let t = self.t;
+        let mut result = self.client.call_json(PolicyPreview { t }, file.body.clone()).await;
+        if result.as_ref().is_err_and(rejects_base) {
+            result = self.client.call_json(PolicyPreview { t }, file.body_without_base()).await;
+        }
+        self.annotate_failure(file, result).await
+    }
+
+    /// Adds the line number, or another cause, to a failure.
+    async fn annotate_failure<M>(
+        &mut self,
+        file: &PolicyFile,
+        result: Result<M, Failure>,
+    ) -> Result<M, Failure> {
+        match result.map_err(|failure| file.with_line_number(failure)) {
+            Err(failure) if failure.code == "policy_stale" => Err(failure.hint(STALE_HINT)),
+            Err(failure) if file.needs_subnets() => Err(self.explain_unsupported(failure).await),
+            result => result,
+        }
+    }
 }
 
 const STALE_HINT: &str =
@@ -90,20 +135,4 @@ const STALE_HINT: &str =
 /// field.
 fn rejects_base(failure: &Failure) -> bool {
     is_unknown_request(failure) && refuses_field(&failure.detail, "base")
-}
-
-/// Adds the line number, or another cause, to a failure.
-async fn annotate_failure(
-    client: &mut Client,
-    path: &str,
-    file: &PolicyFile,
-    result: Result<Value, Failure>,
-) -> Result<Value, Failure> {
-    match result.map_err(|failure| file.with_line_number(failure)) {
-        Err(failure) if failure.code == "policy_stale" => Err(failure.hint(STALE_HINT)),
-        Err(failure) if file.needs_subnets() => {
-            Err(explain_unsupported(client, path, failure).await)
-        }
-        result => result,
-    }
 }

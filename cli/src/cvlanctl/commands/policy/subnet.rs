@@ -1,18 +1,18 @@
 //! `cvlanctl policy subnet …` and `cvlanctl policy separate-routers`. Each command returns its warnings.
 
 use crate::Global;
-use crate::api::client::Client;
-use crate::commands::policy::deleted_names::annotate;
-use crate::commands::policy::output::{
-    RULE, SUBNET, field, items, print_policy, subnets, warnings,
-};
+use crate::api::parsed::Parsed;
+use crate::commands::policy::output::{RULE, SUBNET, print_policy, subnets, table_rows, warnings};
 use crate::commands::policy::query::print_preview;
-use crate::commands::policy::request::{ChangeOptions, explain_unsupported};
+use crate::commands::policy::request::{ChangeOptions, PolicyClient};
 use crate::failure::Failure;
-use crate::output::print::{Format, Names, document, lines, print_message, text};
+use crate::output::print::{Format, document, lines, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use cvlan_operations::{PolicySeparateRouters, PolicyUpdate};
+use cvlan_proto::v1::{
+    Policy, PolicySeparateRoutersRequest, PolicySubnet, PolicySubnets, PolicyUpdateRequest,
+};
 use std::collections::BTreeSet;
 
 /// `cvlanctl policy subnet`
@@ -79,21 +79,16 @@ pub struct SeparateRouters {
     confirmation: ChangeOptions,
 }
 
-fn find_subnet(policy: &Value, name: &str) -> Option<Value> {
-    subnets(policy).into_iter().find(|item| text(item, "name") == unqualified(name))
+fn find_subnet(policy: &Parsed<Policy>, name: &str) -> Option<Parsed<PolicySubnet>> {
+    subnets(policy).into_iter().find(|item| item.name == unqualified(name))
 }
 
 impl SubnetVerb {
-    /// Runs the command on the policy at `path`.
-    pub async fn run(
-        self,
-        client: &mut Client,
-        global: &Global,
-        path: &str,
-    ) -> Result<Vec<Value>, Failure> {
+    pub async fn run(self, api: &mut PolicyClient<'_>) -> Result<Vec<String>, Failure> {
+        let global = api.global;
         SUBNET.selected_columns(global)?;
         if let Self::Create(Definition { name, .. }) = &self
-            && find_subnet(&client.get(path).await?, name).is_some()
+            && find_subnet(&api.fetch().await?, name).is_some()
         {
             return Err(Failure::usage(format!("subnet {name} already exists"))
                 .hint("name all its prefixes in `cvlanctl policy subnet set`"));
@@ -103,21 +98,25 @@ impl SubnetVerb {
             Self::Set(definition) | Self::Create(definition) => {
                 let Definition { name, prefixes, confirmation } = definition;
                 let prefixes = prefixes.iter().map(|prefix| prefix.trim());
-                let prefixes: Vec<&str> = prefixes.filter(|prefix| !prefix.is_empty()).collect();
+                let prefixes = prefixes.filter(|it| !it.is_empty()).map(str::to_owned).collect();
                 let name = unqualified(&name);
-                let request =
-                    json!({"setSubnets": {"items": [{"name": name, "prefixes": prefixes}]}});
-                let policy =
-                    update(client, path, confirmation.with_rollback_timer(request)).await?;
+                let items = vec![PolicySubnet { name: name.to_owned(), prefixes }];
+                let request = PolicyUpdateRequest {
+                    set_subnets: Some(PolicySubnets { items }),
+                    ..confirmation.update_request()
+                };
+                let policy = api.update(&request).await?;
                 let subnet = find_subnet(&policy, name);
-                SUBNET.row(global, &subnet.unwrap_or_default(), &Names::default())?;
+                SUBNET.row(global, &subnet.unwrap_or_default())?;
                 Ok(warnings(&policy))
             }
             Self::Delete { name, confirmation } => {
                 let name = unqualified(&name);
                 confirm(&format!("delete subnet {name}"), confirmation.yes)?;
-                let request = confirmation.with_rollback_timer(json!({"removeSubnets": [name]}));
-                let policy = update(client, path, request).await?;
+                let remove_subnets = Some(vec![name.to_owned()].into());
+                let request =
+                    PolicyUpdateRequest { remove_subnets, ..confirmation.update_request() };
+                let policy = api.update(&request).await?;
                 if global.output != Format::Name {
                     print_policy(global, &policy)?;
                 }
@@ -125,15 +124,15 @@ impl SubnetVerb {
                 Ok(warnings(&policy))
             }
             Self::Get { name } => {
-                let subnet = find_subnet(&client.get(path).await?, &name).ok_or_else(|| {
+                let subnet = find_subnet(&api.fetch().await?, &name).ok_or_else(|| {
                     Failure::new("subnet_not_found", format!("subnet {name:?} not found"))
                         .hint("`cvlanctl policy subnet list` lists them")
                 })?;
-                SUBNET.row(global, &subnet, &Names::default())?;
+                SUBNET.row(global, &subnet)?;
                 Ok(Vec::new())
             }
             Self::List => {
-                SUBNET.list(global, subnets(&client.get(path).await?), &Names::default())?;
+                SUBNET.list(global, subnets(&api.fetch().await?))?;
                 Ok(Vec::new())
             }
         }
@@ -145,46 +144,48 @@ fn unqualified(name: &str) -> &str {
     name.strip_prefix("subnet:").unwrap_or(name)
 }
 
-async fn update(client: &mut Client, path: &str, request: Value) -> Result<Value, Failure> {
-    match client.patch(path, request).await {
-        Ok(policy) => Ok(policy),
-        Err(failure) => Err(explain_unsupported(client, path, failure).await),
+impl PolicyClient<'_> {
+    async fn update(&mut self, request: &PolicyUpdateRequest) -> Result<Parsed<Policy>, Failure> {
+        match self.client.call(PolicyUpdate { t: self.t }, request).await {
+            Ok(policy) => Ok(policy),
+            Err(failure) => Err(self.explain_unsupported(failure).await),
+        }
     }
 }
 
 impl SeparateRouters {
-    /// Switches the mode of the policy at `path`, and prints the changed rules and the preview.
-    pub async fn run(
-        self,
-        client: &mut Client,
-        global: &Global,
-        path: &str,
-    ) -> Result<Vec<Value>, Failure> {
+    /// Switches the mode of the policy, and prints the changed rules and the preview.
+    pub async fn run(self, api: &mut PolicyClient<'_>) -> Result<Vec<String>, Failure> {
+        let global = api.global;
         RULE.selected_columns(global)?;
-        let request = self
-            .confirmation
-            .with_rollback_timer(json!({"dryRun": self.dry_run, "force": self.force}));
-        let found = match client.post(&format!("{path}/separate-routers"), Some(request)).await {
-            Ok(found) => found,
-            Err(failure) => return Err(explain_unsupported(client, path, failure).await),
+        let request = PolicySeparateRoutersRequest {
+            dry_run: self.dry_run,
+            force: self.force,
+            confirm_within_seconds: self.confirmation.confirm_within_seconds(),
         };
-        let (policy, changed) = (field(&found, "policy"), items(&found, "changedRules"));
-        let changed: BTreeSet<&str> = changed.iter().filter_map(Value::as_str).collect();
-        let mut rules = items(policy, "rules");
-        rules.retain(|rule| changed.contains(text(rule, "name").as_str()));
+        let found = match api.client.call(PolicySeparateRouters { t: api.t }, &request).await {
+            Ok(found) => found,
+            Err(failure) => return Err(api.explain_unsupported(failure).await),
+        };
+        let changed: BTreeSet<_> = found.changed_rules.iter().collect();
+        let changed_rules = |policy: Option<Policy>| {
+            let rules = policy.unwrap_or_default().rules.into_iter();
+            table_rows(rules.filter(|rule| changed.contains(&rule.name)))
+        };
+        let rules = changed_rules(found.policy.clone());
         match global.output {
-            Format::Json | Format::Yaml => document(global.output, &found)?,
-            Format::Name => lines(rules.iter().map(|rule| RULE.name_of(rule)))?,
+            Format::Json | Format::Yaml => document(global.output, &found.json)?,
+            Format::Name => lines(rules.iter().map(|rule| rule.name.clone()))?,
             Format::Table | Format::Wide => {
                 match rules.is_empty() {
                     true => print_message("no rule needs a change"),
                     false => {
-                        RULE.list(global, annotate(client, path, rules).await, &Names::default())?
+                        RULE.list(global, changed_rules(api.annotate(&found).await?.policy))?
                     }
                 }
                 // `--columns` refers to the table of rules.
                 let global = Global { columns: Vec::new(), ..global.clone() };
-                print_preview(&global, field(&found, "preview"))?;
+                print_preview(&global, &found.preview.clone().unwrap_or_default())?;
             }
         }
         if self.dry_run {
@@ -198,6 +199,6 @@ impl SeparateRouters {
                  changed rules",
             );
         }
-        Ok(warnings(policy))
+        Ok(found.policy.iter().flat_map(warnings).collect())
     }
 }

@@ -4,21 +4,28 @@
 pub mod lookup;
 
 use crate::Global;
-use crate::api::client::{Client, segment};
-use crate::commands::consequences::{self, Consequences, NAMED_MAX, expiry};
+use crate::api::client::{Client, request_body};
+use crate::api::parsed::Parsed;
+use crate::api::resource::Resource;
+use crate::commands::consequences::{self, Consequences, NAMED_MAX};
 use crate::failure::Failure;
-
-use crate::output::print::{is_interactive, print_message, text};
+use crate::output::cell::Cell;
+use crate::output::print::{is_interactive, print_message};
 use crate::output::prompt::{ask_yes_no, confirm};
 use clap::Args;
 use cvlan_core::kind::{Grants, KeyKind};
 use cvlan_core::name::plural;
-use cvlan_proto::v1::{Consequence, ConsequenceList};
-use serde_json::{Value, json};
+use cvlan_operations::{
+    ApiKeyConsequenceList, ApiKeyDelete, UserConsequenceList, UserDelete, UserUpdate,
+};
+use cvlan_proto::v1::{Consequence, ConsequenceList, NodeUpdateRequest, User, UserUpdateRequest};
+use reqwest::Method;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of list-and-revoke rounds. One list has at most 1,000 items of a kind.
 const ROUNDS_MAX: usize = 300;
+
+const DISABLE: UserUpdateRequest = UserUpdateRequest { role: None, disabled: Some(true) };
 
 /// Flags that revoke access without a separate prompt.
 #[derive(Args, Clone, Copy)]
@@ -81,35 +88,54 @@ impl Tier {
 }
 
 /// A user or an API key.
-pub struct Creator {
-    tenant_path: String,
-    id: String,
-    name: String,
-    path: String,
+pub struct Creator<'a> {
+    client: &'a mut Client,
+    global: &'a Global,
+    t: Option<&'a str>,
+    id: &'a str,
+    name: &'a str,
+    is_user: bool,
     /// The ids of nodes that lose their peers with their owner, and so need no revocation.
     cut_off: BTreeSet<String>,
     /// A login could create this user again.
     has_provider: bool,
 }
 
-impl Creator {
-    /// `collection` is `users` or `api-keys`, below `home`.
-    pub fn new(tenant_path: &str, collection: &str, item: &Value) -> Result<Self, Failure> {
-        let (id, name) = (text(item, "id"), text(item, "name"));
-        let path = format!("{tenant_path}/{collection}/{}", segment(&id)?);
-        Ok(Self {
-            tenant_path: tenant_path.to_owned(),
-            id,
-            name,
-            path,
-            cut_off: BTreeSet::new(),
-            has_provider: item.get("identity").is_some_and(|it| !it.is_null()),
-        })
+impl<'a> Creator<'a> {
+    pub fn api_key(
+        client: &'a mut Client,
+        global: &'a Global,
+        t: Option<&'a str>,
+        (id, name): (&'a str, &'a str),
+    ) -> Self {
+        let cut_off = BTreeSet::new();
+        Self { client, global, t, id, name, is_user: false, cut_off, has_provider: false }
     }
 
-    async fn list(&self, client: &mut Client, global: &Global) -> Result<ConsequenceList, Failure> {
-        let list = match consequences::fetch(client, &self.path).await {
-            Ok(None) => lookup::search(client, global, &self.tenant_path, &self.id).await,
+    pub fn user(
+        client: &'a mut Client,
+        global: &'a Global,
+        t: Option<&'a str>,
+        user: &'a User,
+    ) -> Self {
+        let creator = Self::api_key(client, global, t, (&user.id, &user.name));
+        Self { is_user: true, has_provider: user.identity.is_some(), ..creator }
+    }
+
+    async fn update_user(&mut self, request: UserUpdateRequest) -> Result<Parsed<User>, Failure> {
+        self.client.call(UserUpdate { t: self.t, user: self.id }, &request).await
+    }
+
+    async fn list(&mut self) -> Result<ConsequenceList, Failure> {
+        let Self { t, id, .. } = *self;
+        let found = match self.is_user {
+            true => consequences::fetch(self.client, UserConsequenceList { t, user: id }).await,
+            false => {
+                consequences::fetch(self.client, ApiKeyConsequenceList { t, api_key: id }).await
+            }
+        };
+        let list = match found {
+            Ok(None) => lookup::search(self.client, self.global, t, id).await,
             found => found.map(Option::unwrap_or_default),
         };
         let mut list = list.map_err(|f| {
@@ -130,18 +156,16 @@ impl Creator {
     /// Confirms `question`, deletes the creator, prints `done`, and handles what it created.
     pub async fn delete(
         mut self,
-        client: &mut Client,
-        global: &Global,
         (question, done): (&str, &str),
         (revoke, yes): (Revoke, bool),
     ) -> Result<(), Failure> {
-        if client.confirm_within.is_some() {
+        if self.client.confirm_within.is_some() {
             return Err(Failure::usage("a rollback cannot restore a user or an API key")
                 .hint("omit --confirm-within"));
         }
         // An unavailable view must not keep a leaked credential alive, so its error is reported
         // last.
-        let before = self.list(client, global).await.ok();
+        let before = self.list().await.ok();
         let is_caller = before.as_ref().is_some_and(|list| list.is_caller);
         self.omit_own_nodes(before.as_ref(), revoke);
         Consequences(ConsequenceList { omitted: 0, ..before.clone().unwrap_or_default() }).warn();
@@ -152,70 +176,80 @@ impl Creator {
             revoke
         };
         // The caller can revoke nothing after its own deletion.
-        let revokes_first = is_caller && global.if_revision.is_none();
+        let revokes_first = is_caller && self.global.if_revision.is_none();
         if revokes_first {
-            self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await?;
+            self.review_and_revoke(Scope::All, (revoke, !yes)).await?;
         }
         // The controller refuses the logins of a user who was disabled before the deletion.
         if revoke.cascade && self.has_provider && !is_caller {
-            client.patch(&self.path, json!({"disabled": true})).await?;
-            client.expect_any_revision();
+            self.update_user(DISABLE).await?;
+            self.client.expect_any_revision();
         }
-        client.delete(&self.path).await?;
+        match self.is_user {
+            true => self.client.fetch(UserDelete { t: self.t, user: self.id }).await?,
+            false => self.client.fetch(ApiKeyDelete { t: self.t, api_key: self.id }).await?,
+        };
         print_message(done);
         if revokes_first {
             return Ok(());
         }
-        self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await
+        self.review_and_revoke(Scope::All, (revoke, !yes)).await
     }
 
     /// Disables the user, prints the result, and handles what the user created.
-    pub async fn disable(
-        mut self,
-        client: &mut Client,
-        global: &Global,
-        print: impl FnOnce(&Value) -> Result<(), Failure>,
-        (revoke, yes): (Revoke, bool),
-    ) -> Result<(), Failure> {
-        if client.confirm_within.is_some() {
+    pub async fn disable(mut self, (revoke, yes): (Revoke, bool)) -> Result<(), Failure> {
+        if self.client.confirm_within.is_some() {
             return Err(
                 Failure::usage("a rollback never enables a user").hint("omit --confirm-within")
             );
         }
         let question = format!("disable user {}", self.name);
-        let revoke =
-            self.confirm_demotion(client, global, (&question, Scope::All), (revoke, yes)).await?;
-        let before = self.list(client, global).await.ok();
+        let revoke = self.confirm_demotion((&question, Scope::All), (revoke, yes)).await?;
+        let before = self.list().await.ok();
         self.omit_own_nodes(before.as_ref(), revoke);
         let mut before = before.unwrap_or_default();
         // A disabled caller can revoke nothing.
-        let revokes_first = before.is_caller && global.if_revision.is_none();
+        let revokes_first = before.is_caller && self.global.if_revision.is_none();
         if revokes_first {
-            self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await?;
+            self.review_and_revoke(Scope::All, (revoke, !yes)).await?;
         }
-        let user = client.patch(&self.path, json!({"disabled": true})).await?;
-        print(&user)?;
+        User::NOUN.row(self.global, &self.update_user(DISABLE).await?)?;
         // The other consequences are those of a deletion.
         before.items.retain(|item| item.effect == "cut_off");
         Consequences(ConsequenceList { items: before.items, ..Default::default() }).warn();
         if revokes_first {
             return Ok(());
         }
-        self.review_and_revoke(client, global, Scope::All, (revoke, !yes)).await
+        self.review_and_revoke(Scope::All, (revoke, !yes)).await
+    }
+
+    /// Changes the user's role, prints the result, and handles the scope `revoked`.
+    pub async fn change_role(
+        mut self,
+        (role, revoked): (&str, Option<Scope>),
+        (mut revoke, yes): (Revoke, bool),
+    ) -> Result<(), Failure> {
+        if let Some(scope) = revoked {
+            let question = format!("change the role of user {} to {role}", self.name);
+            revoke = self.confirm_demotion((&question, scope), (revoke, yes)).await?;
+        }
+
+        let request = UserUpdateRequest { role: Some(role.into()), disabled: None };
+        User::NOUN.row(self.global, &self.update_user(request).await?)?;
+        let Some(scope) = revoked else { return Ok(()) };
+        self.review_and_revoke(scope, (revoke, !yes)).await
     }
 
     /// Confirms a demotion with `--cascade` on a terminal. Returns the flags for [`Self::review_and_revoke`].
-    pub async fn confirm_demotion(
-        &self,
-        client: &mut Client,
-        global: &Global,
+    async fn confirm_demotion(
+        &mut self,
         (question, scope): (&str, Scope),
         (revoke, yes): (Revoke, bool),
     ) -> Result<Revoke, Failure> {
         if yes || !revoke.cascade || !is_interactive() {
             return Ok(revoke);
         }
-        let list = self.list(client, global).await.ok();
+        let list = self.list().await.ok();
         self.confirm_cascade(question, list.as_ref(), scope, revoke)
     }
 
@@ -258,19 +292,17 @@ impl Creator {
     }
 
     /// Lists what still grants access, and revokes what the flags or the administrator choose.
-    pub async fn review_and_revoke(
-        &self,
-        client: &mut Client,
-        global: &Global,
+    async fn review_and_revoke(
+        &mut self,
         scope: Scope,
         (revoke, may_ask): (Revoke, bool),
     ) -> Result<(), Failure> {
         // --if-revision applied only to the creator.
-        client.expect_any_revision();
-        let list = self.list(client, global).await?;
+        self.client.expect_any_revision();
+        let list = self.list().await?;
         if revoke.is_confirmed {
             let tiers = [Tier::Credentials, Tier::Users, Tier::Nodes];
-            return self.revoke(client, global, list, (scope, tiers.as_slice())).await;
+            return self.revoke(list, (scope, tiers.as_slice())).await;
         }
         let mut chosen = Vec::new();
         for tier in Tier::ALL {
@@ -280,7 +312,7 @@ impl Creator {
             }
         }
         self.warn_if_partial(&list);
-        self.revoke(client, global, list, (scope, &chosen)).await
+        self.revoke(list, (scope, &chosen)).await
     }
 
     fn warn_if_partial(&self, list: &ConsequenceList) {
@@ -347,9 +379,7 @@ impl Creator {
 
     /// Reads the list again after each round: a user may create a key while the command runs.
     async fn revoke(
-        &self,
-        client: &mut Client,
-        global: &Global,
+        &mut self,
         mut list: ConsequenceList,
         (scope, tiers): (Scope, &[Tier]),
     ) -> Result<(), Failure> {
@@ -360,13 +390,7 @@ impl Creator {
                 break;
             }
             for item in items {
-                let result = match item.remedy.as_str() {
-                    "disable" => {
-                        client.patch(&item.path, json!({"status": "disabled"})).await.map(drop)
-                    }
-                    _ => client.delete(&item.path).await,
-                };
-                match result {
+                match apply_remedy(self.client, item).await {
                     Ok(()) => *counts.entry(counted_title(item)).or_default() += 1,
                     Err(rejection) if rejection.code.ends_with("_not_found") => {}
                     // One rejected request, such as for the last superadmin, must not stop the
@@ -387,7 +411,7 @@ impl Creator {
             if failure.is_some() {
                 break;
             }
-            list = self.list(client, global).await?;
+            list = self.list().await?;
         }
         for (title, count) in counts {
             let outcome =
@@ -403,6 +427,15 @@ impl Creator {
     fn incomplete_error(&self, failure: Failure) -> Failure {
         failure.hint(format!("some access that {} granted is still valid", self.name))
     }
+}
+
+/// The controller supplies the path, because it may list a type of resource that this version does not know.
+async fn apply_remedy(client: &mut Client, item: &Consequence) -> Result<(), Failure> {
+    if item.remedy != "disable" {
+        return client.call_path(Method::DELETE, &item.path, None).await;
+    }
+    let request = NodeUpdateRequest { status: Some("disabled".into()), ..Default::default() };
+    client.call_path(Method::PATCH, &item.path, Some(request_body(&request))).await
 }
 
 fn select<'l>(list: &'l ConsequenceList, scope: Scope, tiers: &[Tier]) -> Vec<&'l Consequence> {
@@ -425,7 +458,8 @@ fn counted_title(item: &Consequence) -> &'static str {
 }
 
 fn describe(item: &Consequence) -> String {
-    let (Consequence { kind, name, role, cvlan, .. }, until) = (item, expiry(item));
+    let Consequence { kind, name, role, cvlan, .. } = item;
+    let until = item.expires_at.cell();
     match (item.effect.as_str(), kind.as_str()) {
         ("password_set", _) => format!("the password of user {name} ({role}) was set"),
         ("role_set", _) => format!("the role of user {name} was set to {role}"),

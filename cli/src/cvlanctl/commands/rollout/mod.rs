@@ -3,17 +3,17 @@
 pub mod progress;
 
 use crate::Global;
-use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::client::Client;
+use crate::api::parsed::Parsed;
+use crate::api::resource::{Resource, resource};
 use crate::commands::rollout::progress::{Progress, explain, name_of};
 use crate::failure::{Failure, INTERRUPTED};
-use crate::output::print::{
-    Column, Format, Names, Noun, lines, number, print_message, table, text, time,
-};
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, lines, print_message, table};
 use clap::{Args, Subcommand};
 use cvlan_core::rollout::{RolloutState, STEP_TIMEOUT_MS};
-use cvlan_proto::v1;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use cvlan_operations::{RolloutCancel, RolloutGet, RolloutList};
+use cvlan_proto::v1::Rollout;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -45,93 +45,72 @@ pub struct RolloutArg {
     rollout: Option<String>,
 }
 
-fn count(item: &Value, state: &str) -> String {
-    item.get("counts").map_or(0, |counts| number(counts, state)).to_string()
-}
-
-fn author(item: &Value) -> String {
-    item.get("createdBy").map(|author| text(author, "name")).unwrap_or_default()
-}
-
-pub const NOUN: Noun = Noun {
-    name: "rollout",
-    path: "rollouts",
-    key: "id",
-    columns: &[
-        Column { name: "id", wide: false, value: |i, _| text(i, "id") },
-        Column { name: "version", wide: false, value: |i, _| text(i, "version") },
-        Column { name: "state", wide: false, value: |i, _| text(i, "state") },
-        Column { name: "pending", wide: false, value: |i, _| count(i, "pending") },
-        Column { name: "updating", wide: false, value: |i, _| count(i, "updating") },
-        Column { name: "updated", wide: false, value: |i, _| count(i, "updated") },
-        Column { name: "failed", wide: false, value: |i, _| count(i, "failed") },
-        Column { name: "skipped", wide: false, value: |i, _| count(i, "skipped") },
-        Column { name: "created", wide: false, value: |i, _| time(i, "createdAt") },
-        Column { name: "finished", wide: true, value: |i, _| time(i, "finishedAt") },
-        Column { name: "author", wide: true, value: |i, _| author(i) },
-        Column { name: "step-size", wide: true, value: |i, _| text(i, "stepSize") },
-        Column { name: "max-failures", wide: true, value: |i, _| text(i, "maxFailures") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-    ],
+pub const NOUN: Noun<Rollout> = Noun {
+    plural: "rollouts",
+    key: |rollout| rollout.id.clone(),
+    columns: columns! { |rollout|
+        "id": rollout.id,
+        "version": rollout.version,
+        "state": rollout.state,
+        "pending": rollout.counts.unwrap_or_default().pending,
+        "updating": rollout.counts.unwrap_or_default().updating,
+        "updated": rollout.counts.unwrap_or_default().updated,
+        "failed": rollout.counts.unwrap_or_default().failed,
+        "skipped": rollout.counts.unwrap_or_default().skipped,
+        "created": rollout.created_at,
+        "finished" wide: rollout.finished_at,
+        "author" wide: rollout.created_by.as_ref().map(|author| &author.name),
+        "step-size" wide: rollout.step_size,
+        "max-failures" wide: rollout.max_failures,
+        "revision" wide: rollout.revision,
+    },
 };
 
-pub fn decode<T: DeserializeOwned>(response: &Value) -> Result<T, Failure> {
-    T::deserialize(response).map_err(|error| {
-        Failure::new("answer_broken", format!("cannot read the controller's response: {error}"))
-    })
-}
+resource!(Rollout, "rollout", RolloutList, RolloutGet);
 
 impl RolloutArg {
-    async fn path(self, client: &mut Client, tenant_path: &str) -> Result<String, Failure> {
-        let rollouts = format!("{tenant_path}/rollouts");
-        let id = match self.rollout {
-            Some(id) => id,
-            None => {
-                let list: v1::RolloutList = decode(&client.get(&rollouts).await?)?;
-                list.items.into_iter().next().map(|newest| newest.id).ok_or_else(|| {
-                    Failure::new("rollout_not_found", "this tenant has no rollout")
-                        .hint("`cvlanctl node upgrade` starts one")
-                })?
-            }
-        };
-        Ok(format!("{rollouts}/{}", segment(&id)?))
+    async fn id(self, client: &mut Client, t: &str) -> Result<String, Failure> {
+        if let Some(id) = self.rollout {
+            return Ok(id);
+        }
+        let list = client.fetch(RolloutList { t }).await?;
+        list.items.first().map(Rollout::id).ok_or_else(|| {
+            Failure::new("rollout_not_found", "this tenant has no rollout")
+                .hint("`cvlanctl node upgrade` starts one")
+        })
     }
 }
 
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         NOUN.selected_columns(global)?;
-        let mut client = Client::open(global)?;
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         match self {
-            Self::List => {
-                let items = client.list(&format!("{tenant_path}/rollouts"), LIST_MAX).await?;
-                NOUN.list(global, items, &Names::default())
-            }
+            Self::List => Rollout::print_all(client, global, t).await,
             Self::Show(rollout) => {
-                let path = rollout.path(&mut client, &tenant_path).await?;
-                show(global, &client.get(&path).await?)
+                let rollout = &rollout.id(client, t).await?;
+                show(global, &client.fetch(RolloutGet { t, rollout }).await?)
             }
             Self::Watch(rollout) => {
-                let path = rollout.path(&mut client, &tenant_path).await?;
-                watch(&mut client, &path, Progress::default()).await
+                let rollout = &rollout.id(client, t).await?;
+                watch(client, t, rollout, Progress::default()).await
             }
             Self::Cancel(rollout) => {
-                let path = rollout.path(&mut client, &tenant_path).await?;
-                let response = client.post(&format!("{path}/cancel"), None).await?;
+                let rollout = &rollout.id(client, t).await?;
+                let response = client.fetch(RolloutCancel { t, rollout }).await?;
                 print_message("the rollout is cancelled; an installation that has begun continues");
-                NOUN.row(global, &response, &Names::default())
+                NOUN.row(global, &response)
             }
         }
     }
 }
 
-fn show(global: &Global, response: &Value) -> Result<(), Failure> {
-    NOUN.print_details(global, response, &Names::default())?;
+fn show(global: &Global, rollout: &Parsed<Rollout>) -> Result<(), Failure> {
+    NOUN.print_details(global, rollout)?;
     if !matches!(global.output, Format::Table | Format::Wide) || !global.columns.is_empty() {
         return Ok(());
     }
-    let rollout: v1::Rollout = decode(response)?;
     let heads = ["NODE", "STATE", "REASON"].map(str::to_owned).to_vec();
     let rows = rollout
         .nodes
@@ -141,13 +120,18 @@ fn show(global: &Global, response: &Value) -> Result<(), Failure> {
     table((!global.no_headers).then_some(heads), rows)
 }
 
-/// Prints the progress of the rollout at `path` until it ends or the user presses Ctrl-C.
-pub async fn watch(client: &mut Client, path: &str, progress: Progress) -> Result<(), Failure> {
+/// Prints the progress of a rollout until it ends or the user presses Ctrl-C.
+pub async fn watch(
+    client: &mut Client,
+    t: &str,
+    id: &str,
+    progress: Progress,
+) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let hint =
         "`cvlanctl rollout watch` shows its progress, and `cvlanctl rollout cancel` stops it";
     tokio::select! {
-        result = poll(client, path, progress) => result.map_err(|failure| {
+        result = poll(client, t, id, progress) => result.map_err(|failure| {
             if failure.is_uncertain() { failure.hint(format!("the rollout continues; {hint}")) } else { failure }
         }),
         _ = interrupt.recv() => {
@@ -157,12 +141,16 @@ pub async fn watch(client: &mut Client, path: &str, progress: Progress) -> Resul
     }
 }
 
-async fn poll(client: &mut Client, path: &str, mut progress: Progress) -> Result<(), Failure> {
+async fn poll(
+    client: &mut Client,
+    t: &str,
+    id: &str,
+    mut progress: Progress,
+) -> Result<(), Failure> {
     let mut last_response = Instant::now();
     loop {
-        match client.get(path).await {
-            Ok(response) => {
-                let rollout: v1::Rollout = decode(&response)?;
+        match client.fetch(RolloutGet { t, rollout: id }).await {
+            Ok(rollout) => {
                 progress.print(&rollout.version, &rollout.nodes);
                 match RolloutState::parse(&rollout.state) {
                     Some(RolloutState::Running) | None => last_response = Instant::now(),

@@ -8,6 +8,7 @@ use crate::failure::Failure;
 use crate::file::{io, write_atomically};
 use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
+use cvlan_operations::SettingsGet;
 use cvlan_proto::v1;
 use cvlan_views::document::Section;
 use serde_json::Value;
@@ -40,8 +41,8 @@ impl Export {
             return Err(Failure::usage("--out writes YAML").hint("redirect stdout to save JSON"));
         }
         let mut client = Client::open(global)?;
-        let path = format!("{}/settings", client.tenant_path(global).await?);
-        let sections = sections(client.get(&path).await?)?;
+        let t = client.select_tenant(global).await?;
+        let sections = sections(client.fetch(SettingsGet { t }).await?.json)?;
         let filled = sections.iter().filter(is_written);
         let text = || filled.clone().map(section_text).collect::<Vec<_>>().join("\n");
         match out {

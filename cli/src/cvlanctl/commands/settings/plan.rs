@@ -2,6 +2,7 @@
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::api::resource::operation;
 use crate::commands::change_plan::{
     Safeguards, ask_to_keep_restrictions, keeps_anything, print_plan,
 };
@@ -9,11 +10,12 @@ use crate::commands::settings::files::{SourceMap, invalid, parse, read_sources};
 use crate::commands::settings::plan_file::PlanFile;
 use crate::failure::{DIFFERS, Failure};
 use crate::file::check_target;
-use crate::output::print::{Format, print_message, text};
+use crate::output::print::{Format, print_message};
 use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
+use cvlan_operations::{Routed, SettingsApply, SettingsPlan, TenantGet};
 use cvlan_proto::v1;
 use std::path::PathBuf;
 
@@ -116,10 +118,8 @@ impl Input {
         request.max_gained = self.safeguards.max_gained.or(request.max_gained);
 
         let mut client = Client::open(global)?;
-        let path = client.tenant_path(global).await?;
-        let tenant = client.get(&path).await?;
-        let (id, slug) = (text(&tenant, "id"), text(&tenant, "slug"));
-        let tenant = v1::Tenant { id, slug, ..Default::default() };
+        let t = client.select_tenant(global).await?;
+        let tenant = client.fetch(TenantGet { t }).await?.message;
         if let Some(saved) = saved {
             saved.check_target(&client.context.url, &tenant)?;
         }
@@ -129,7 +129,10 @@ impl Input {
 
 impl Submission {
     /// Posts the request to `plan` or `apply`. The next request repeats exactly the returned plan.
-    async fn send(&mut self, route: &str) -> Result<v1::ChangePlan, Failure> {
+    async fn send<O>(&mut self) -> Result<v1::ChangePlan, Failure>
+    where
+        O: Routed<Request = v1::ApplyRequest, Response = v1::ChangePlan>,
+    {
         let json = |error: serde_json::Error| Failure::new("json", error.to_string());
         let length = serde_json::to_vec(&self.request).map_err(json)?.len();
         if length > REQUEST_BYTES_MAX {
@@ -139,11 +142,9 @@ impl Submission {
                 "list only the nodes that you manage, or send them in parts without --prune",
             ));
         }
-        let path = format!("/tenants/{}/{route}", self.tenant.id);
-        let body = serde_json::to_value(&self.request).map_err(json)?;
-        let response = self.client.post(&path, Some(body)).await;
-        let response = response.map_err(|failure| self.sources.locate(failure))?;
-        let plan: v1::ChangePlan = serde_json::from_value(response).map_err(json)?;
+        let response =
+            self.client.call(operation::<O>(Some(&self.tenant.id), ""), &self.request).await;
+        let plan = response.map_err(|failure| self.sources.locate(failure))?.message;
         self.request.planned_at.clone_from(&plan.planned_at);
         Ok(plan)
     }
@@ -153,7 +154,7 @@ impl Plan {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         self.out.as_deref().map(check_target).transpose()?;
         let mut submission = self.input.open(global).await?;
-        let plan = submission.send("plan").await?;
+        let plan = submission.send::<SettingsPlan>().await?;
         let Submission { client, tenant, request, .. } = submission;
         let detail = format!("tenant {} differs from the files", tenant.slug);
         if let Some(path) = &self.out {
@@ -172,14 +173,14 @@ impl Apply {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         let mut submission = self.input.open(global).await?;
         let is_saved = !submission.request.planned_at.is_empty();
-        let mut plan = submission.send("plan").await?;
+        let mut plan = submission.send::<SettingsPlan>().await?;
         if ask_to_keep_restrictions(&plan, !self.yes && !is_saved)? {
             submission.request.keep_restrictions = Some(true);
-            plan = submission.send("plan").await?;
+            plan = submission.send::<SettingsPlan>().await?;
         }
         if plan.changes.is_empty() {
             // The controller records the revocations and the names that the files have. A reader may still run this.
-            match submission.send("apply").await {
+            match submission.send::<SettingsApply>().await {
                 Err(failure) if !["forbidden", "change_conflict"].contains(&&*failure.code) => {
                     return Err(failure);
                 }
@@ -201,7 +202,7 @@ impl Apply {
         }
         let changes = plural(plan.changes.len(), "change");
         confirm(&format!("apply {changes} to tenant {}", submission.tenant.slug), self.yes)?;
-        let applied = submission.send("apply").await?;
+        let applied = submission.send::<SettingsApply>().await?;
         if !is_table {
             return print_plan(global, &applied);
         }

@@ -1,13 +1,15 @@
 //! Displays the node that a token will create or replace, or that it has admitted.
 
-use crate::api::client::{Client, LIST_MAX, segment};
+use crate::api::client::Client;
+use crate::commands::cvlan;
 use crate::failure::Failure;
-use crate::output::print::{Names, text};
-use serde_json::Value;
+use crate::output::noun::Names;
+use cvlan_operations::NodeGet;
+use cvlan_proto::v1::Token;
 
 /// Describes what a new token will do. It is shown in every output format, because a mistyped name is no error.
-pub fn notice(token: &Value) -> Option<String> {
-    let (node, replaces) = (text(token, "node"), text(token, "replacesId"));
+pub fn notice(token: &Token) -> Option<String> {
+    let (node, replaces) = (token.node(), token.replaces_id());
     if !replaces.is_empty() {
         return Some(format!(
             "warning: the machine that enrols with this token replaces the node {node} \
@@ -20,16 +22,14 @@ pub fn notice(token: &Value) -> Option<String> {
 }
 
 /// The names of the tenant's CVLANs and of the token's nodes. A deleted node has only its id.
-pub async fn names(
-    client: &mut Client,
-    tenant_path: &str,
-    token: &Value,
-) -> Result<Names, Failure> {
-    let mut items = client.list(&format!("{tenant_path}/cvlans"), LIST_MAX).await?;
-    for id in [text(token, "nodeId"), text(token, "replacesId")] {
-        if !id.is_empty() {
-            items.extend(client.get(&format!("{tenant_path}/nodes/{}", segment(&id)?)).await.ok());
+pub async fn names(client: &mut Client, t: &str, token: &Token) -> Result<Names, Failure> {
+    let mut names = cvlan::all_names(client, t).await?;
+    for node in [token.node_id(), token.replaces_id()] {
+        if !node.is_empty()
+            && let Ok(found) = client.fetch(NodeGet { t, node }).await
+        {
+            names.0.insert(found.message.id, found.message.name);
         }
     }
-    Ok(Names::from_items(&items))
+    Ok(names)
 }

@@ -5,23 +5,25 @@ pub mod install;
 pub mod refusal;
 
 use crate::Global;
-use crate::api::client::{Client, segment};
+use crate::api::client::Client;
+use crate::api::path::Query;
+use crate::api::resource::{Resource, resource};
+use crate::api::target::{DeleteArgs, Target};
 pub use crate::clock::parse_seconds;
 use crate::commands::cvlan;
+use crate::commands::tenant::Filter;
 use crate::complete::{cvlans, nodes};
 use crate::failure::{Failure, secret_lost};
-
-use crate::api::target::{DeleteArgs, Target, find, find_for_delete, find_only};
-use crate::commands::tenant::Filter;
-use crate::output::print::{
-    Column, Format, Noun, document, lines, number, print_message, text, time,
-};
+use crate::output::cell::Cell;
+use crate::output::noun::{Noun, columns};
+use crate::output::print::{Format, document, lines, print_message};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand, ValueEnum};
 use cvlan_core::id::TokenId;
 use cvlan_core::name::plural;
 use cvlan_core::token::token_parse;
-use serde_json::{Value, json};
+use cvlan_operations::{TokenCreate, TokenDelete, TokenList};
+use cvlan_proto::v1::{Maker, Token, TokenCreateRequest, TokenCreateResponse};
 use std::net::IpAddr;
 
 /// Default lifetime of the token in an install command.
@@ -122,46 +124,42 @@ impl Status {
 }
 
 /// Table columns of a token.
-pub const NOUN: Noun = Noun {
-    name: "token",
-    path: "tokens",
-    key: "id",
-    columns: &[
-        Column { name: "id", wide: false, value: |i, _| text(i, "id") },
-        Column { name: "cvlan", wide: false, value: |i, n| n.name(&text(i, "cvlanId")) },
-        Column { name: "status", wide: false, value: |i, _| text(i, "status") },
-        Column {
-            name: "uses",
-            wide: false,
-            value: |i, _| format!("{}/{}", number(i, "uses"), number(i, "maxUses")),
-        },
-        Column { name: "expires", wide: false, value: |i, _| time(i, "expiresAt") },
-        Column { name: "maker", wide: false, value: |i, _| creator(i) },
-        Column { name: "tags", wide: false, value: |i, _| text(i, "tags") },
-        Column { name: "note", wide: false, value: |i, _| text(i, "note") },
-        Column { name: "created", wide: true, value: |i, _| time(i, "createdAt") },
-        Column { name: "revision", wide: true, value: |i, _| text(i, "revision") },
-        Column { name: "ephemeral", wide: true, value: |i, _| text(i, "ephemeral") },
-        Column { name: "node", wide: true, value: |i, _| text(i, "node") },
-        Column { name: "address", wide: true, value: |i, _| text(i, "address") },
-        Column { name: "replaces", wide: true, value: |i, n| n.name(&text(i, "replacesId")) },
-        Column { name: "admitted", wide: true, value: |i, n| n.name(&text(i, "nodeId")) },
-    ],
+pub const NOUN: Noun<Token> = Noun {
+    plural: "tokens",
+    key: |token| token.id.clone(),
+    columns: columns! { |token, names|
+        "id": token.id,
+        "cvlan": names.name(&token.cvlan_id),
+        "status": token.status,
+        "uses": format!("{}/{}", token.uses, token.max_uses),
+        "expires": token.expires_at,
+        "maker": creator(token.created_by.as_ref()),
+        "tags": token.tags,
+        "note": token.note,
+        "created" wide: token.created_at,
+        "revision" wide: token.revision,
+        "ephemeral" wide: token.ephemeral,
+        "node" wide: token.node,
+        "address" wide: token.address,
+        "replaces" wide: names.name(token.replaces_id()),
+        "admitted" wide: names.name(token.node_id()),
+    },
 };
 
+resource!(Token, "token", TokenList, TokenGet);
+
 /// Returns the name of the user or API key that created a resource.
-pub fn creator(resource: &Value) -> String {
-    let creator = resource.get("createdBy").unwrap_or(&Value::Null);
-    let name = Some(text(creator, "name")).filter(|name| !name.is_empty());
-    let name = name.unwrap_or_else(|| text(creator, "id"));
-    let name = if creator["kind"] == "api_key" { format!("API key {name}") } else { name };
-    if creator["deleted"] == true { format!("{name} (deleted)") } else { name }
+pub fn creator(creator: Option<&Maker>) -> String {
+    let Some(creator) = creator else { return String::new() };
+    let name = if creator.name.is_empty() { &creator.id } else { &creator.name };
+    let name = if creator.kind == "api_key" { format!("API key {name}") } else { name.clone() };
+    if creator.deleted { format!("{name} (deleted)") } else { name }
 }
 
 /// Resolves the token of a filter to its id. A full id also stands for a deleted token.
 pub async fn id(
     client: &mut Client,
-    tenant_path: &str,
+    t: &str,
     token: Option<String>,
 ) -> Result<Option<String>, Failure> {
     match token {
@@ -171,7 +169,7 @@ pub async fn id(
                 .hint("`cvlanctl token list` shows the ids"))
         }
         Some(prefix) if prefix.parse::<TokenId>().is_err() => {
-            Ok(Some(text(&find(client, &NOUN, tenant_path, &prefix).await?, "id")))
+            Ok(Some(Token::find(client, t, &prefix).await?.message.id))
         }
         token => Ok(token),
     }
@@ -181,29 +179,27 @@ impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
         NOUN.selected_columns(global)?;
-        let mut client = Client::open(global)?;
-        let tenant_path = client.tenant_path(global).await?;
+        let client = &mut Client::open(global)?;
+        let t = &*client.select_tenant(global).await?;
         match self {
-            Self::Create(create) => create.run(client, global, &tenant_path).await,
+            Self::Create(create) => create.run(client, global, t).await,
             Self::List { filter, cvlan, status } => {
-                let cvlan = cvlan::id(&mut client, &tenant_path, cvlan).await?;
-                let query = filter
-                    .query(&[("cvlan", cvlan.as_deref()), ("status", status.map(Status::name))]);
-                let items =
-                    client.list(&format!("{tenant_path}/tokens{query}"), filter.limit).await?;
-                let names = cvlan::names(&mut client, global, &tenant_path).await?;
-                NOUN.list(global, cvlan::add_names(items, &names), &names)
+                let cvlan = cvlan::id(client, t, cvlan).await?;
+                let list = filter.apply(TokenList { t }).query("cvlan", cvlan.as_deref());
+                let list = list.query("status", status.map(Status::name));
+                let items = client.list(list, filter.limit).await?;
+                let names = cvlan::names(client, global, t).await?;
+                NOUN.list_with(global, cvlan::add_names(items, &names), &names)
             }
             Self::Get(Target { target }) => {
-                let item = find(&mut client, &NOUN, &tenant_path, &target).await?;
-                let names = admitted::names(&mut client, &tenant_path, &item).await?;
-                NOUN.print_details(global, &cvlan::add_name(item, &names), &names)
+                let item = Token::find(client, t, &target).await?;
+                let names = admitted::names(client, t, &item).await?;
+                NOUN.print_details_with(global, &cvlan::add_name(item, &names), &names)
             }
-            Self::Delete(DeleteArgs { target, yes }) => {
-                let item = find_for_delete(&mut client, &NOUN, &tenant_path, &target, yes).await?;
-                let id = NOUN.name_of(&item);
-                confirm(&format!("delete token {id}"), yes)?;
-                client.delete(&format!("{tenant_path}/tokens/{}", segment(&id)?)).await?;
+            Self::Delete(args) => {
+                let id = &Token::find_for_delete(client, t, &args).await?.id;
+                confirm(&format!("delete token {id}"), args.yes)?;
+                client.fetch(TokenDelete { t, token: id }).await?;
                 print_message(&format!(
                     "deleted token {id}; nodes enrolled with it are not affected"
                 ));
@@ -214,66 +210,50 @@ impl Verb {
 }
 
 impl Create {
-    async fn run(
-        self,
-        mut client: Client,
-        global: &Global,
-        tenant_path: &str,
-    ) -> Result<(), Failure> {
-        let cvlan = match self.cvlan {
-            Some(cvlan) => cvlan,
-            None => cvlan::NOUN.name_of(
-                &find_only(&mut client, &cvlan::NOUN, tenant_path, "--cvlan CVLAN").await?,
-            ),
-        };
+    async fn run(self, client: &mut Client, global: &Global, t: &str) -> Result<(), Failure> {
+        let cvlan = cvlan::name_or_only(client, t, self.cvlan).await?;
         // Fetch the script first, so that a failure leaves no unused token behind.
         let script = match self.install {
-            true => Some(install::script(&mut client).await?),
+            true => Some(install::script(client).await?),
             false => None,
         };
-        let expires = self.expires.unwrap_or(INSTALL_EXPIRES_S);
-        let mut body = json!({
-            "cvlan": cvlan, "maxUses": self.max_uses, "expiresInSeconds": expires.to_string(),
-            "tags": self.tags, "note": self.note.unwrap_or_default(),
-        });
-        let optional = [
-            ("ephemeral", self.ephemeral.then_some(Value::from(true))),
-            ("node", self.node.map(Value::from)),
-            ("address", self.address.map(|address| address.to_string().into())),
-        ];
-        // Older controllers reject these fields.
-        for (field, value) in optional {
-            if let (Some(value), Some(fields)) = (value, body.as_object_mut()) {
-                fields.insert(field.to_owned(), value);
-            }
-        }
-        let created = match client.post(&format!("{tenant_path}/tokens"), Some(body)).await {
+        let request = TokenCreateRequest {
+            cvlan: cvlan.clone(),
+            max_uses: self.max_uses,
+            expires_in_seconds: self.expires.unwrap_or(INSTALL_EXPIRES_S),
+            tags: self.tags,
+            note: self.note.unwrap_or_default(),
+            ephemeral: self.ephemeral.then_some(true),
+            node: self.node,
+            address: self.address.map(|address| address.to_string()),
+        };
+        let created = match client.call(TokenCreate { t }, &request).await {
             Ok(created) => created,
             Err(failure) => {
-                return Err(cvlan::explain_failure(&mut client, tenant_path, &cvlan, failure).await);
+                return Err(cvlan::explain_failure(client, t, &cvlan, failure).await);
             }
         };
-        for warning in created.get("warnings").and_then(Value::as_array).into_iter().flatten() {
-            print_message(&format!("warning: {}", warning.as_str().unwrap_or_default()));
+        for warning in &created.warnings {
+            print_message(&format!("warning: {warning}"));
         }
-        let token = created.get("token").unwrap_or(&Value::Null);
-        if let Some(notice) = admitted::notice(token) {
+        let token = created.token.clone().unwrap_or_default();
+        if let Some(notice) = admitted::notice(&token) {
             print_message(&notice);
         }
-        let secret = text(&created, "secret");
+        let secret = created.secret.clone();
         if secret.is_empty() {
-            return Err(secret_lost("cvlanctl token delete", created.get("token")));
+            return Err(secret_lost("cvlanctl token delete", &token.id));
         }
         match global.output {
             Format::Name => lines([secret]),
-            Format::Json | Format::Yaml => document(global.output, &created),
+            Format::Json | Format::Yaml => document(global.output, &created.json),
             Format::Table | Format::Wide => {
                 print_message(&format!(
                     "created a token for {} in CVLAN {}, valid until {}. Its secret is shown \
                      only once.\nRun on each machine, as root:\n",
                     plural(self.max_uses as usize, "machine"),
                     cvlan,
-                    created.get("token").map(|t| time(t, "expiresAt")).unwrap_or_default(),
+                    token.expires_at.cell(),
                 ));
                 if let Some(script) = script {
                     lines([install::command(&script, &secret)?])?;
@@ -296,8 +276,8 @@ impl Create {
 }
 
 /// Scripts run the standard output, so the alternative goes to standard error.
-fn print_app_command(created: &Value) {
-    if let Some(command) = created.get("appCommand").and_then(Value::as_str) {
+fn print_app_command(created: &TokenCreateResponse) {
+    if let Some(command) = &created.app_command {
         print_message(&format!(
             "\nOr join with the Tailscale app, on a system that trusts this server's certificate:\n\n{command}"
         ));
