@@ -1,8 +1,8 @@
 //! What a route declares.
 
-use crate::{BASE, Operation};
 use crate::query::Parameter;
 use crate::success::Success;
+use crate::{BASE, Operation};
 use cvlan_core::auth::access::Permission;
 use http::{Method, StatusCode};
 

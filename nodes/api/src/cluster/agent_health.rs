@@ -1,5 +1,5 @@
 //! The health that an agent reports on its sync stream. Faults go to the event log (see
-//! `service/presence.rs`); the rest stays in memory.
+//! `service/agents/presence.rs`); the rest stays in memory.
 
 use cvlan_core::fault::{AGENT_OLD, HEALTH, faults_of_agent, ipv6_off, translation_fault_of_agent};
 use cvlan_core::sync::network_map::NAMES;

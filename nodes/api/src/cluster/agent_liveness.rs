@@ -1,5 +1,5 @@
 //! Checks whether the agent of a sync stream is still alive. Used by
-//! `service/duplicate_identity.rs`.
+//! `service/agents/duplicate_identity.rs`.
 //!
 //! Agents of every version acknowledge the checkpoint of a heartbeat. A checkpoint that did not exist before the probe began
 //! therefore works as a nonce: neither a half-open connection nor a delayed segment can acknowledge it.

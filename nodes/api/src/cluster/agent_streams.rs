@@ -7,7 +7,7 @@
 //!  stream ends, or an event changes its node's record ───────────────────┴─► unsettled, for `presence`
 //! ```
 //! A newer stream inherits the session of the one it supersedes, because the node has stayed on
-//! this controller. `service/duplicate_identity.rs` first decides whether the newer stream belongs
+//! this controller. `service/agents/duplicate_identity.rs` first decides whether the newer stream belongs
 //! to a clone.
 
 use crate::base::agent_runtime;

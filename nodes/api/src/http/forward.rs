@@ -14,7 +14,7 @@ use crate::http::server::Client;
 use crate::security::auth::jwt::{Claims, plausible_claims};
 use crate::security::auth::session_ended;
 use crate::service::App;
-use crate::service::call::CallContext;
+use crate::service::app::call::CallContext;
 use axum::body::Body;
 use axum::response::Response;
 use cvlan_core::id::Checkpoint;

@@ -14,10 +14,11 @@ pub use crate::process::config_error::ConfigError;
 use crate::process::external_ca::{parse_acme, parse_step_ca};
 use crate::security::acme::AcmeSettings;
 use crate::security::ca::{CertificateFiles, certificates_read, server_read};
-use crate::service::backup::Schedule;
-use crate::service::certificates::step_ca::StepCaSettings;
-use crate::service::sinks::{SINKS_MAX, Target, webhook};
-use crate::service::{ephemeral, presence};
+use crate::service::agents::presence;
+use crate::service::delivery::backup::Schedule;
+use crate::service::delivery::sinks::{SINKS_MAX, Target, webhook};
+use crate::service::maintenance::certificates::step_ca::StepCaSettings;
+use crate::service::resources::ephemeral;
 use cvlan_core::name::path_mistake;
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
@@ -479,7 +480,7 @@ impl Settings {
             log_limits,
             presence_expiry: seconds(set.presence_expiry).unwrap_or(presence::EXPIRY),
             ephemeral_timeout: seconds(set.ephemeral_timeout).unwrap_or(ephemeral::TIMEOUT),
-            login_report_interval: Some(crate::service::user_details::REPORT_INTERVAL),
+            login_report_interval: Some(crate::service::resources::user_details::REPORT_INTERVAL),
             trusted_proxies: parse_proxies(&set.trusted_proxies.unwrap_or_default())?,
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),

@@ -2,7 +2,7 @@
 
 use crate::process::config::{PROXIES_MAX, URLS_MAX};
 use crate::security::ca::CertificateError;
-use crate::service::sinks::{SINKS_MAX, SinkError};
+use crate::service::delivery::sinks::{SINKS_MAX, SinkError};
 use std::path::PathBuf;
 
 /// An error in the settings.

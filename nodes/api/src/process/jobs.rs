@@ -6,14 +6,15 @@ use crate::http::challenge;
 use crate::http::peer::certificates;
 use crate::process::config::Options;
 use crate::security::ca::LiveCertificate;
-use crate::service::certificates::{acme, ca, step_ca};
-use crate::service::change::pending;
-use crate::service::gateway::failover;
-use crate::service::node::expiry;
-use crate::service::{
-    App, api_key, archive, backup, disk, ephemeral, partition, policy, presence, rollout, sinks,
-    token, user_details, warnings,
-};
+use crate::service::agents::{partition, presence};
+use crate::service::delivery::{archive, backup, sinks};
+use crate::service::history::change::pending;
+use crate::service::maintenance::certificates::{acme, ca, step_ca};
+use crate::service::maintenance::{disk, warnings};
+use crate::service::resources::gateway::failover;
+use crate::service::resources::node::expiry;
+use crate::service::resources::{api_key, ephemeral, rollout, token, user_details};
+use crate::service::{App, policy};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -48,17 +49,17 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(token::run_sweeper(app.clone())),
         tokio::spawn(expiry::run_expiry(app.clone())),
         tokio::spawn(api_key::run_maintenance(app.clone())),
-        tokio::spawn(crate::service::totp::run_recorder(app.clone())),
+        tokio::spawn(crate::service::resources::totp::run_recorder(app.clone())),
         tokio::spawn(ca::run_retirement(app.clone())),
         tokio::spawn(step_ca::run_refresh(app.clone())),
-        tokio::spawn(crate::service::app_maps::run(app.clone())),
+        tokio::spawn(crate::service::agents::app_maps::run(app.clone())),
         tokio::spawn(presence::report(app.clone())),
         tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
         tokio::spawn(ephemeral::run_removal(app.clone(), options.ephemeral_timeout)),
         tokio::spawn(failover::run_failover(app.clone())),
         tokio::spawn(policy::run_expiry(app.clone())),
-        tokio::spawn(crate::service::change::ledger::run_completion(app.clone())),
-        tokio::spawn(crate::service::route_approval::run_approvals(app.clone())),
+        tokio::spawn(crate::service::history::change::ledger::run_completion(app.clone())),
+        tokio::spawn(crate::service::resources::route_approval::run_approvals(app.clone())),
         tokio::spawn(pending::run_timers(app.clone())),
         tokio::spawn(rollout::run_rollouts(app.clone())),
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),

@@ -44,11 +44,11 @@ use crate::security::ca::{CertificateResolver, InUse, LiveCertificate, MachineCa
 use crate::security::identity::{IdentityError, ca_publish, key_sha256, own_key};
 use crate::security::tickets::Tickets;
 use crate::service::App;
-use crate::service::certificates::restored_ca;
-use crate::service::certificates::step_ca::StepCa;
-use crate::service::parts::{Copies, Lifecycle, Peers, Quotas, Security, Site};
-use crate::service::refusals::Refusals;
-use crate::service::sinks::Sink;
+use crate::service::agents::refusals::Refusals;
+use crate::service::app::parts::{Copies, Lifecycle, Peers, Quotas, Security, Site};
+use crate::service::delivery::sinks::Sink;
+use crate::service::maintenance::certificates::restored_ca;
+use crate::service::maintenance::certificates::step_ca::StepCa;
 use cvlan_core::id::MemberId;
 use cvlan_core::member::MemberCommand;
 use cvlan_core::system::SystemCommand;

@@ -7,7 +7,7 @@
 //! A cluster member without them forwards to a voter. The keys are never removed: a former voter
 //! keeps them.
 //!
-//! The cluster key can be rotated (service/cluster_key.rs). Known limit: requests with an
+//! The cluster key can be rotated (service/maintenance/cluster_key.rs). Known limit: requests with an
 //! `Idempotency-Key` are hashed under it, so a retry across a rotation is rejected.
 
 use crate::Log;

@@ -736,7 +736,7 @@ async fn tokens_are_deleted_a_month_after_expiry() {
     let (now_ms, day_ms) = (app.log.head().time_ms, 24 * 3_600_000);
     let mut left = Vec::new();
     for days in [0, 29, 31, 39, 41] {
-        cvlan_api::service::token::sweep(app, now_ms + days * day_ms).await.unwrap();
+        cvlan_api::service::resources::token::sweep(app, now_ms + days * day_ms).await.unwrap();
         let listed = admin.get("/tenants/acme/tokens").await.expect(200).json();
         left.push(listed["items"].as_array().unwrap().len());
     }

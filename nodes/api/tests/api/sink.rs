@@ -5,7 +5,7 @@ use crate::common::{Controller, Session, options};
 use cvlan_api::http::exposition::render;
 use cvlan_api::process::start::Options;
 use cvlan_api::security::ca::CertificateFiles;
-use cvlan_api::service::sinks::Target;
+use cvlan_api::service::delivery::sinks::Target;
 use cvlan_testkit::until_true;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};

@@ -3,7 +3,7 @@
 use crate::common::{Controller, Machine, VRouter, options, tls_connect};
 use cvlan_api::process::start::Options;
 use cvlan_api::security::ca::Csr;
-use cvlan_api::service::certificates::step_ca::{Holder, StepCaSettings, token};
+use cvlan_api::service::maintenance::certificates::step_ca::{Holder, StepCaSettings, token};
 use cvlan_core::id::VRouterId;
 use cvlan_testkit::{StepCa, http_client, until};
 use reqwest::Method;

@@ -1,7 +1,7 @@
 //! Tests the webhooks of tenants: isolation, secrecy, the address guard, reverts and offboarding.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, wg_key};
-use cvlan_api::service::sinks::webhook::tenants::with_api_key;
+use cvlan_api::service::delivery::sinks::webhook::tenants::with_api_key;
 use cvlan_core::id::Seq;
 use cvlan_core::webhook::WEBHOOKS_MAX;
 use cvlan_testkit::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest, until, until_true};

@@ -3,7 +3,7 @@
 use crate::common::*;
 use cvlan_api::process::start::Options;
 use cvlan_api::security::ca::CertificateFiles;
-use cvlan_api::service::backup::Schedule;
+use cvlan_api::service::delivery::backup::Schedule;
 use cvlan_testkit::{until, until_true};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::{Value, json};

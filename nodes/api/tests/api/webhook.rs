@@ -3,7 +3,7 @@
 use crate::archive::{filled, trimming, write_until_trimmed};
 use crate::common::{Controller, Machine, PASSWORD, Session, Sync, options, wg_key};
 use cvlan_api::process::start::Options;
-use cvlan_api::service::sinks::Target;
+use cvlan_api::service::delivery::sinks::Target;
 use cvlan_core::fault::{HEALTH, TUNNEL_DOWN, new_fault};
 use cvlan_core::id::NodeId;
 use cvlan_core::presence::{PresenceCommand, Transition};

@@ -2,10 +2,10 @@
 
 use crate::openapi::path_of;
 use crate::{check_file, check_page, code, root, table};
-use cvlan_operations::{AREAS, Access, PermissionScope, routes, Route};
-use cvlan_operations::success::JSON;
 use cvlan_core::auth::access::{Role, allowed};
 use cvlan_core::id::TenantId;
+use cvlan_operations::success::JSON;
+use cvlan_operations::{AREAS, Access, PermissionScope, Route, routes};
 use std::collections::BTreeSet;
 
 const INTRODUCTION: &str = "\
@@ -71,7 +71,11 @@ fn the_page_matches_the_table() {
     let heads = ["operation", "request", "purpose", "roles", "messages", "event"];
     let mut page = INTRODUCTION.to_owned();
     for area in AREAS {
-        page += &format!("\n## {}\n\n{}", area.name, table(heads, area.routes.iter().copied().map(row)));
+        page += &format!(
+            "\n## {}\n\n{}",
+            area.name,
+            table(heads, area.routes.iter().copied().map(row))
+        );
     }
     check_page("routes.md", "core/operations/src", &page);
 }

@@ -8,7 +8,7 @@ use super::wire::Target;
 use super::write::{Fleet, START_TIMEOUT, open};
 use super::{Bench, Sample, dir_bytes, on_one_thread, on_tokio};
 use anyhow::{Context, anyhow, ensure};
-use cvlan_api::service::stats::snapshots;
+use cvlan_api::service::maintenance::stats::snapshots;
 use cvlan_core::Rules;
 use cvlan_core::generator::Rng;
 use cvlan_raft::Limits;

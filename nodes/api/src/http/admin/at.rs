@@ -12,7 +12,7 @@ use crate::base::problem::Problem;
 use crate::http::headers::{CHECKPOINT, TIME};
 use crate::security::auth::Session;
 use crate::service::App;
-use crate::service::past::{head_at, resolve_moment};
+use crate::service::history::past::{head_at, resolve_moment};
 use axum::response::Response;
 use cvlan_core::State;
 use cvlan_core::auth::access::{Permission, tenant_unknown};

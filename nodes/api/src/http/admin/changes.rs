@@ -3,7 +3,7 @@
 use crate::base::problem::Problem;
 use crate::http::admin::reply;
 use crate::http::headers::COMPLETE_FROM;
-use crate::service::call::Call;
+use crate::service::app::call::Call;
 use crate::service::history::changes;
 use axum::response::Response;
 use cvlan_operations as op;

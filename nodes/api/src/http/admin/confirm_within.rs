@@ -3,7 +3,7 @@
 use crate::base::clock::rfc3339;
 use crate::base::problem::Problem;
 use crate::http::headers::{CONFIRM_BY, PENDING_CHANGE};
-use crate::service::rollback_timer::{RollbackTimer, StartedTimer};
+use crate::service::app::rollback_timer::{RollbackTimer, StartedTimer};
 use axum::response::Response;
 use cvlan_core::change::{check_confirm_within, rollback_impossible};
 use cvlan_operations::query::CONFIRM_WITHIN;

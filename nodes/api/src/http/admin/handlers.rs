@@ -5,11 +5,13 @@ use crate::http::admin::call::Handler;
 use crate::http::admin::{
     changes, columns, events, export, login, older_clients, openapi, refusals, support, tree,
 };
-use crate::service::call::Call;
-use crate::service::change::{document, pending, revert, takeover};
-use crate::service::collection::{delete, get};
+use crate::service::app::call::Call;
+use crate::service::app::collection::{delete, get};
+use crate::service::history::change::{document, pending, revert, takeover};
+use crate::service::maintenance::*;
 use crate::service::policy::{query, query_off_thread};
-use crate::service::*;
+use crate::service::resources::*;
+use crate::service::{history, policy};
 use cvlan_operations::{self as op, Route};
 use cvlan_proto::v1;
 use std::sync::LazyLock;
@@ -43,9 +45,9 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     consequence::of_group, consequence::of_user, consequence::of_api_key, consequence::of_vrouter,
 
     older_clients::get_policy, older_clients::set_policy, policy::update, policy::confirm, policy::separate::separate,
-    policy::convert::convert, query::preview, query::who, query::report, deleted_names::list,
+    policy::convert::convert, query::preview, query::who, query::report, policy::deleted_names::list,
     |call: Call<op::PolicyExplain>| query_off_thread(call, query::explain),
-    |call: Call<op::ChainGet>| query_off_thread(call, chain::get),
+    |call: Call<op::ChainGet>| query_off_thread(call, policy::chain::get),
     older_clients::export_settings, document::plan, document::apply, revert::revert, takeover::take_over,
     pending::list, pending::confirm, pending::roll_back,
 

@@ -2,10 +2,10 @@
 
 use crate::base::problem::Problem;
 use crate::http::headers::BASE;
-use crate::service::call::{Call, CallContext, Reply};
-use crate::service::oidc::callback::Callback;
-use crate::service::oidc::grant;
-use crate::service::oidc::start::{self, LOGIN_LIFETIME_S, ReturnTo, StartRequest};
+use crate::service::app::call::{Call, CallContext, Reply};
+use crate::service::resources::oidc::callback::Callback;
+use crate::service::resources::oidc::grant;
+use crate::service::resources::oidc::start::{self, LOGIN_LIFETIME_S, ReturnTo, StartRequest};
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -3,9 +3,10 @@
 use crate::base::problem::Problem;
 use crate::http::admin::reply;
 use crate::http::negotiation::{apply_legacy_device_defaults, policy_for_client};
-use crate::service::call::{Call, Reply};
-use crate::service::change::document;
-use crate::service::{node, policy};
+use crate::service::app::call::{Call, Reply};
+use crate::service::history::change::document;
+use crate::service::policy;
+use crate::service::resources::node;
 use axum::response::Response;
 use cvlan_operations as op;
 use cvlan_proto::v1;

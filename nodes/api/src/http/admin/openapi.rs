@@ -3,7 +3,7 @@
 
 use crate::base::problem::Problem;
 use crate::http::admin::reply;
-use crate::service::call::Call;
+use crate::service::app::call::Call;
 use axum::body::Body;
 use axum::response::Response;
 use cvlan_operations as op;

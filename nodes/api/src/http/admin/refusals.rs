@@ -8,8 +8,8 @@
 //! respond are skipped.
 
 use crate::http::forward::query_other_voters;
-use crate::service::call::{Call, Reply};
-use crate::service::refusals;
+use crate::service::agents::refusals;
+use crate::service::app::call::{Call, Reply};
 use cvlan_operations as op;
 use cvlan_proto::v1::{RefusalList, VoterAnswer};
 

@@ -16,12 +16,12 @@ use crate::http::admin::confirm_within::with_timer_headers;
 use crate::http::admin::reply;
 use crate::http::headers::{IDEMPOTENCY_KEY, REPLAYED};
 use crate::security::cluster_keys::purpose;
-use crate::service::change::pending::with_outcome;
-use crate::service::collection::{Collection, Rendered, Source};
-use crate::service::node::own::SelfService;
-use crate::service::read_time::ReadTime;
-use crate::service::replay::{PastOutcome, all, find, past_outcome, response_unavailable};
-use crate::service::rollback_timer::StartedTimer;
+use crate::service::app::collection::{Collection, Rendered, Source};
+use crate::service::app::read_time::ReadTime;
+use crate::service::app::replay::{PastOutcome, all, find, past_outcome, response_unavailable};
+use crate::service::app::rollback_timer::StartedTimer;
+use crate::service::history::change::pending::with_outcome;
+use crate::service::resources::node::own::SelfService;
 use crate::service::{self, App, Output};
 use axum::response::Response;
 use cvlan_core::auth::access::tenant_unknown;
@@ -114,7 +114,7 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
     if matches!(route.replay, Replay::UserSync | Replay::UserUpdate)
         && let Some(event) = events.body.iter().find(|event| is_user_disabled(event))
     {
-        service::provisioning::delete_tokens(app, actor, tenant_of(event)).await?;
+        service::resources::provisioning::delete_tokens(app, actor, tenant_of(event)).await?;
     }
 
     let mut response = match route.replay {
@@ -128,12 +128,13 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
         Replay::UserSync => {
             reply::ok(events.map(|events| sync::describe(&app.log.head().state, &events)))
         }
-        Replay::CreatedNodes => {
-            reply::json(StatusCode::CREATED, events.map(|it| service::node::created_nodes(&it)))
-        }
-        Replay::Checkpoint => reply::ok(service::replay::checkpoint(app, first).await?),
+        Replay::CreatedNodes => reply::json(
+            StatusCode::CREATED,
+            events.map(|it| service::resources::node::created_nodes(&it)),
+        ),
+        Replay::Checkpoint => reply::ok(service::app::replay::checkpoint(app, first).await?),
         Replay::ChangePlan => {
-            reply::ok(service::change::repeat::applied_plan(app, actor, first).await?)
+            reply::ok(service::history::change::repeat::applied_plan(app, actor, first).await?)
         }
         Replay::PendingChange => reply::ok(events.map(|it| with_outcome(Default::default(), &it))),
         Replay::TotpEnabled => {
@@ -219,7 +220,7 @@ async fn replay_resource(
     actor: &Actor,
     past: &PastOutcome,
 ) -> Result<Response, Problem> {
-    use service::{member, rollout, token, vrouter};
+    use service::resources::{member, rollout, token, vrouter};
 
     let source = Source {
         app,
@@ -255,7 +256,13 @@ async fn replay_resource(
                 let mut domain = v1::DnsDomain::render(source, id)?;
                 if let Some(tenant) = source.tenant_in_context() {
                     let domains = std::slice::from_mut(&mut domain.body);
-                    service::dns_access::add_warnings(app, tenant, past.time_ms, domains).await;
+                    service::resources::dns_access::add_warnings(
+                        app,
+                        tenant,
+                        past.time_ms,
+                        domains,
+                    )
+                    .await;
                 }
                 reply.with(domain)
             }

@@ -2,8 +2,8 @@
 
 use crate::base::problem::Problem;
 use crate::http::headers::{API_KEY, CHECKPOINT, REASON};
-use crate::service::list::Params;
-use crate::service::read_consistency::Freshness;
+use crate::service::app::list::Params;
+use crate::service::app::read_consistency::Freshness;
 use cvlan_core::api_key::PREFIX;
 use cvlan_core::id::Checkpoint;
 use cvlan_core::rejection::Unknown;

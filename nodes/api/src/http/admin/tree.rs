@@ -3,8 +3,8 @@
 use crate::base::problem::Problem;
 use crate::cluster::tree_head_signer;
 use crate::http::admin::{export, reply};
-use crate::service::call::{Call, Reply};
-use crate::service::proof;
+use crate::service::app::call::{Call, Reply};
+use crate::service::history::proof;
 use axum::response::Response;
 use cvlan_operations as op;
 use cvlan_proto::v1;

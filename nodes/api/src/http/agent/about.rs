@@ -4,7 +4,7 @@
 use crate::base::clock::now_ms;
 use crate::cluster::agent_streams::Stream;
 use crate::service::App;
-use crate::service::certificates::node::enrolled_key;
+use crate::service::maintenance::certificates::node::enrolled_key;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::fault::{errno_strip, faults_read};

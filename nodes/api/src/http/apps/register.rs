@@ -5,7 +5,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::http::agent::json;
 use crate::service::App;
-use crate::service::apps::{self, Outcome, Registration};
+use crate::service::agents::apps::{self, Outcome, Registration};
 use axum::response::Response;
 use cvlan_apps::peer::own_profile;
 use cvlan_apps::request::RegisterRequest;

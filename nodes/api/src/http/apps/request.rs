@@ -3,7 +3,7 @@
 use crate::base::problem::Problem;
 use crate::base::quota::Slot;
 use crate::service::App;
-use crate::service::app_maps::quota::AppQuota;
+use crate::service::agents::app_maps::quota::AppQuota;
 use cvlan_apps::key::{MachineKey, NodeKey};
 use cvlan_core::state::{Node, State, TenantState};
 use parking_lot::Mutex;

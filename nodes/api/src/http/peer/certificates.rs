@@ -21,7 +21,7 @@ use crate::security::identity::{
 };
 use crate::security::key_files::KeysError;
 use crate::service::App;
-use crate::service::certificates::ca;
+use crate::service::maintenance::certificates::ca;
 use cvlan_core::crypto::ca::CaLearner;
 use cvlan_proto::v1::CertificateRequest;
 use cvlan_proto::v1::voter_question::Kind;

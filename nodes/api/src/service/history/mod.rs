@@ -3,11 +3,16 @@
 //! Every reader has `AuditRead`, and every role with that permission may also list users. Responses therefore name users.
 
 pub mod activity;
+pub mod change;
 pub mod changes;
 pub mod diff;
+pub mod event;
 mod origins;
+pub mod past;
+pub mod proof;
 mod reader;
 mod selection;
+pub mod sentence;
 
 use crate::base::problem::Problem;
 use crate::cluster::views::WAIT_TIMEOUT;

@@ -2,7 +2,7 @@
 
 use crate::base::problem::Problem;
 use crate::service::App;
-use crate::service::event::is_visible;
+use crate::service::history::event::is_visible;
 use cvlan_core::Rules;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;

@@ -2,7 +2,7 @@
 
 use super::query_invalid;
 use crate::base::problem::Problem;
-use crate::service::list::Params;
+use crate::service::app::list::Params;
 use cvlan_core::Rules;
 use cvlan_core::id::{MemberId, TenantId};
 use cvlan_core::machine::StateMachine;

@@ -1,7 +1,7 @@
 //! Converts a Tailscale or Headscale policy for a client that has no converter, such as the web UI.
 
 use crate::base::analysis_pool::Lane;
-use crate::service::call::{Call, Reply};
+use crate::service::app::call::{Call, Reply};
 use crate::service::policy::View;
 use cvlan_core::Rejection;
 use cvlan_core::auth::access::Permission;

@@ -1,6 +1,8 @@
 //! Reading and changing a tenant's access rules. Work that covers all machines runs in the analysis pool.
 
+pub mod chain;
 pub mod convert;
+pub mod deleted_names;
 pub mod findings;
 mod named_endpoint;
 pub(crate) mod query;
@@ -11,12 +13,12 @@ pub mod write_checks;
 use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
-use crate::service::app_maps::probe::unreached_apps;
-use crate::service::call::{Call, CallContext, Reply};
-use crate::service::change::pending::NOT_CONFIRMED;
+use crate::service::agents::app_maps::probe::unreached_apps;
+use crate::service::app::call::{Call, CallContext, Reply};
+use crate::service::app::write::RUNS_MAX;
+use crate::service::history::change::pending::NOT_CONFIRMED;
 use crate::service::policy::findings::{Findings, changed_policy};
 use crate::service::policy::write_checks::{begin_edit, check_against_rollbacks};
-use crate::service::write::RUNS_MAX;
 use crate::service::{App, Caller, Output};
 use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
 use cvlan_core::change::CONFIRM_WITHIN_MAX_S;

@@ -2,12 +2,13 @@
 
 use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
-use crate::service::call::{Call, CallContext, Reply};
-use crate::service::list::Params;
+use crate::service::Output;
+use crate::service::app::call::{Call, CallContext, Reply};
+use crate::service::app::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::named_endpoint;
 use crate::service::policy::reach_cache::Reachable;
-use crate::service::{Output, node};
+use crate::service::resources::node;
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::net::translation::PrefixMap;
 use cvlan_core::node::Node;

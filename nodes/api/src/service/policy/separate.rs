@@ -3,11 +3,11 @@
 
 use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::problem::Problem;
-use crate::service::call::{Call, Reply};
+use crate::service::app::call::{Call, Reply};
+use crate::service::app::write::RUNS_MAX;
 use crate::service::policy::query::preview_proto;
 use crate::service::policy::write_checks::{begin_edit, check_against_rollbacks};
 use crate::service::policy::{View, confirm_by_ms, policy_response_off_thread};
-use crate::service::write::RUNS_MAX;
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::TenantId;
 use cvlan_core::policy::analysis::budget::check_budget;

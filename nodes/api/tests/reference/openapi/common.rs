@@ -3,8 +3,8 @@
 use crate::openapi::has_media_type;
 use crate::openapi::schemas::reference;
 use cvlan_operations::query::{self, Kind, Parameter};
-use cvlan_operations::{Access, Route, Timeline};
 use cvlan_operations::success::JSON;
+use cvlan_operations::{Access, Route, Timeline};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 

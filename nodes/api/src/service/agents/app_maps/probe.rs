@@ -1,0 +1,90 @@
+//! Asks the other voters about their apps: whether they have a change, and whether a client waits for a login.
+
+use crate::base::problem::Problem;
+use crate::service::App;
+use crate::service::agents::app_maps::sharing::other_voters;
+use cvlan_core::id::{MemberId, WgKey};
+use cvlan_core::rules::LEVEL_10;
+use cvlan_core::state::{Node, Status, TenantState};
+use cvlan_proto::v1::voter_question::Kind;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A silent voter delays the response to an administrator by this much.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response is a boolean.
+#[derive(Serialize, Deserialize)]
+enum Probe {
+    HasApplied { checkpoint: String },
+    IsWaiting { node_key: WgKey, refusal: Option<String> },
+}
+
+/// Responds to another member's probe.
+pub async fn respond(app: &App, request: &[u8]) -> Result<Vec<u8>, Problem> {
+    let probe = serde_json::from_slice(request)
+        .map_err(|error| Problem::invalid("request_invalid", format!("invalid probe: {error}")))?;
+    serde_json::to_vec(&evaluate(app, &probe).await).map_err(Problem::internal)
+}
+
+async fn evaluate(app: &App, probe: &Probe) -> bool {
+    match probe {
+        Probe::HasApplied { checkpoint } => match checkpoint.parse() {
+            Ok(checkpoint) => app.wait_until_applied(checkpoint).await.is_ok(),
+            Err(_) => false,
+        },
+        Probe::IsWaiting { node_key, refusal } => {
+            app.app_maps.waiting.notify(node_key, refusal.as_ref())
+        }
+    }
+}
+
+/// Returns those of `members` that confirm the probe in time.
+async fn confirming(
+    app: &App,
+    mut members: BTreeSet<MemberId>,
+    probe: &Probe,
+) -> BTreeSet<MemberId> {
+    let is_confirmed_here = members.remove(&app.member) && evaluate(app, probe).await;
+    let request = serde_json::to_vec(probe).unwrap_or_default();
+    let send = |member: MemberId| {
+        let response = app.peers.voters.poll_member(member, Kind::AppProbe(request.clone()));
+        async move { (timeout(PROBE_TIMEOUT, response).await.ok()??.body == b"true").then_some(member) }
+    };
+    let others = join_all(members.into_iter().map(send)).await;
+    others.into_iter().flatten().chain(is_confirmed_here.then_some(app.member)).collect()
+}
+
+/// Returns true if the client with this node key waits at any voter. It then gets the refusal, if there is one.
+pub async fn notify_waiting(app: &App, node_key: WgKey, refusal: Option<String>) -> bool {
+    let voters = other_voters(app).into_iter().chain([app.member]).collect();
+    !confirming(app, voters, &Probe::IsWaiting { node_key, refusal }).await.is_empty()
+}
+
+/// The active apps that no controller with the newest state serves. An app acknowledges nothing, so a connected one counts
+/// as reached.
+pub async fn unreached_apps<'t>(app: &App, tenant: &'t TenantState) -> Vec<&'t Node> {
+    if tenant.app_cvlans.is_empty() {
+        return Vec::new();
+    }
+
+    let apps = tenant.nodes.values().filter(|it| it.is_app() && it.status == Status::Active);
+    let mut apps: Vec<&Node> =
+        apps.map(|node| &**node).filter(|it| app.streams.session(it.id).is_none()).collect();
+    let member_of =
+        |node: &Node| tenant.presence.get(&node.id).filter(|it| it.online).map(|it| it.member);
+    let mut members: BTreeSet<MemberId> = apps.iter().filter_map(|node| member_of(node)).collect();
+    members.remove(&app.member);
+
+    // An older member cannot be probed.
+    let head = app.log.head();
+    if head.feature_level >= LEVEL_10 {
+        let checkpoint = head.checkpoint().to_string();
+        members = confirming(app, members, &Probe::HasApplied { checkpoint }).await;
+    }
+    apps.retain(|node| member_of(node).is_none_or(|member| !members.contains(&member)));
+    apps
+}

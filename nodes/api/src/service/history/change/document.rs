@@ -1,0 +1,133 @@
+//! Exports a tenant's settings as a document, and plans or applies such a document.
+
+use super::ledger::with_complete_ledger;
+use crate::base::analysis_pool::Lane;
+use crate::base::clock::now_ms;
+use crate::base::problem::Problem;
+use crate::base::random::uuid_sorted;
+use crate::service::app::call::{Call, CallContext, Reply};
+use crate::service::history::change::commit::{Proposal, commit, planning_context, planning_head};
+use crate::service::{App, Caller};
+use cvlan_core::Rejection;
+use cvlan_core::State;
+use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
+use cvlan_core::change::Origin;
+use cvlan_core::change::check_outlasts_timers;
+use cvlan_core::id::Seq;
+use cvlan_core::id::TenantId;
+use cvlan_core::machine::Context;
+use cvlan_core::settings::Plan;
+use cvlan_operations as op;
+use cvlan_proto::v1;
+use cvlan_views::document;
+use tokio::task::spawn_blocking;
+use uuid::Uuid;
+
+/// Judged by the caller's current role, also for a past state.
+pub(super) fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool {
+    permit(&app.log.head().state, &caller.actor(), Permission::UsersRead, tenant).is_ok()
+}
+
+/// Returns the settings as JSON. A blocking thread encodes them, because they list every node.
+pub async fn export(cx: &CallContext) -> Reply<Vec<u8>> {
+    let state = cx.head.state.clone();
+    let shows_users = shows_users(&cx.app, cx.caller()?, cx.tenant_id());
+    let tenant = state.tenants.get(&cx.tenant_id()).ok_or_else(tenant_unknown)?.clone();
+    let user_agent = cx.headers.get(http::header::USER_AGENT);
+    let is_strict = user_agent.is_some_and(|it| it.as_bytes().starts_with(b"cvlanctl/0.2."));
+    let json = spawn_blocking(move || {
+        let mut settings = document::export(&state, &tenant, shows_users);
+        if is_strict {
+            omit_later_fields(&mut settings);
+        }
+        serde_json::to_vec(&settings)
+    });
+    Ok(cx.read(json.await.map_err(Problem::internal)?.map_err(Problem::internal)?))
+}
+
+/// cvlanctl 0.2 refuses an export with a field that it does not know.
+fn omit_later_fields(settings: &mut v1::Settings) {
+    settings.nodes.values_mut().for_each(|node| node.seen = None);
+    settings.users.values_mut().for_each(|user| user.seen = None);
+    for cvlan in settings.cvlans.values_mut() {
+        cvlan.self_service = None;
+        cvlan.approval = None;
+        cvlan.taildrop = None;
+    }
+    settings.policy.iter_mut().for_each(|policy| policy.auto_approvers = None);
+}
+
+pub async fn plan(Call { cx, body, .. }: Call<op::SettingsPlan>) -> Reply<v1::ChangePlan> {
+    plan_and_apply(&cx, body, true).await
+}
+
+pub async fn apply(Call { cx, body, .. }: Call<op::SettingsApply>) -> Reply<v1::ChangePlan> {
+    plan_and_apply(&cx, body, false).await
+}
+
+async fn plan_and_apply(
+    cx: &CallContext,
+    request: v1::ApplyRequest,
+    dry_run: bool,
+) -> Reply<v1::ChangePlan> {
+    let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
+    let base = planning_head(app, caller, &request.planned_at).await?;
+    let v1::ApplyRequest { max_lost, max_gained, .. } = request;
+    // The time is that of the base state, so that the end of a quarantine cannot change a planned address.
+    let context = Context { time_ms: base.time_ms, ..planning_context(app, &base) };
+    let job = PlanJob {
+        context,
+        tenant,
+        request,
+        shows_users: shows_users(app, caller, tenant),
+        first_id: uuid_sorted(now_ms()),
+        is_permanent: !dry_run && caller.timer.within_s.is_none(),
+    };
+
+    let state = with_complete_ledger(app, caller.session.tenant(), &base, tenant, Seq(0)).await?;
+    let plan = job.run(app, Lane::of_change(dry_run), state).await?;
+
+    commit(
+        app,
+        caller,
+        Proposal { tenant, base, plan, origin: Origin::Apply, dry_run, max_lost, max_gained },
+    )
+    .await
+}
+
+struct PlanJob {
+    context: Context,
+    tenant: TenantId,
+    request: v1::ApplyRequest,
+    shows_users: bool,
+    first_id: Uuid,
+    /// The caller expects the result to stay.
+    is_permanent: bool,
+}
+
+impl PlanJob {
+    async fn run(self, app: &App, lane: Lane, state: State) -> Result<Plan, Problem> {
+        let planned = app.analyses.run(self.tenant, lane, move || {
+            let plan = self.plan(&state, &self.context)?;
+            if self.is_permanent {
+                // The rollback's own events precede this context.
+                let later = Context { next_seq: Seq(1 << 62), ..self.context };
+                let repeat =
+                    |state: &State| self.plan(state, &later).map(|it| it.items).unwrap_or_default();
+                check_outlasts_timers(
+                    &state,
+                    &self.context,
+                    self.tenant,
+                    plan.items.is_empty(),
+                    repeat,
+                )?;
+            }
+            Ok(plan)
+        });
+        planned.await?
+    }
+
+    fn plan(&self, state: &State, context: &Context) -> Result<Plan, Rejection> {
+        document::plan(state, context, self.tenant, &self.request, self.shows_users, self.first_id)
+    }
+}
