@@ -64,11 +64,11 @@ select_for_crate() { # PATH
 
   # Cargo does not know which tests start a program, or include a module by its path.
   case $1 in
-    core/operations/* | nodes/api/src/http/admin/handlers.rs) echo 'campaign contract' ;;&
+    core/operations/* | nodes/controller/src/http/admin/handlers.rs) echo 'campaign contract' ;;&
     nodes/client/src/update/*) printf '%s\n' 'stage packages' 'campaign packages' 'campaign fleet' ;;&
     nodes/client/src/cvland/dns/* | nodes/dns/* | */resolved.rs) echo 'campaign resolvers' ;;&
     cli/src/* | nodes/vrouter/src/*) echo 'tests binary_id(=cvlan-api::reference)' ;;
-    core/* | projections/* | raft/* | nodes/api/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;&
+    core/* | projections/* | raft/* | nodes/controller/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;&
     nodes/client/src/*) printf 'tests package(=%s)\n' cvlan-api cvlan-cli cvlan-vrouter ;;
     raft/* | simulation/lab/*) printf 'stage %s\n' cuts torture ;;
     simulation/tests/soak.rs | simulation/tests/corpus/*) echo 'campaign simulation' ;;

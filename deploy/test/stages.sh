@@ -88,7 +88,7 @@ stage_tools() {
     deploy/test/install.sh debian-kernel
   fi
   # The tests cannot reach the network, so the Go program that checks proofs gets its modules here.
-  (cd nodes/api/tests/cluster/go && go build -o /dev/null .)
+  (cd nodes/controller/tests/cluster/go && go build -o /dev/null .)
 
   if is_selected contract; then deploy/test/install.sh schemathesis; fi
   if is_selected recipes; then deploy/test/install.sh ansible; fi

@@ -44,7 +44,7 @@ fn named_in_sources(prefix: &str, dirs: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn every_metric_that_is_named_exists() {
-    let exposed = named_in_sources("cvlan_", &["nodes/api/src/http"]);
+    let exposed = named_in_sources("cvlan_", &["nodes/controller/src/http"]);
     for file in [ALERTS, "deploy/monitoring/grafana.json", "docs/monitoring.md"] {
         // That is a part of the program.
         let text = read(file).replace("cvlan_raft=debug", "");
@@ -74,8 +74,12 @@ fn every_alert_is_tested_and_has_a_remedy() {
 
 #[test]
 fn every_setting_that_a_container_has_exists() {
-    let sources =
-        ["nodes/api/src", "nodes/api/src/process", "nodes/client/src/bin", "nodes/vrouter/src"];
+    let sources = [
+        "nodes/controller/src",
+        "nodes/controller/src/process",
+        "nodes/client/src/bin",
+        "nodes/vrouter/src",
+    ];
     let known = named_in_sources("CVLAN_", &sources);
     // These belong to the compose file itself.
     let own = ["CVLAN_IMAGE", "CVLAN_HOST", "CVLAN_M1_TOKEN", "CVLAN_M2_TOKEN", "CVLAN_M3_TOKEN"];

@@ -1,4 +1,4 @@
-//! The test kit that starts real controllers, for the tests of `nodes/api` and `cli` and for the
+//! The test kit that starts real controllers, for the tests of `nodes/controller` and `cli` and for the
 //! simulation's torture tests and benchmarks.
 //!
 //! ```text

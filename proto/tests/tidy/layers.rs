@@ -15,7 +15,7 @@ struct Layers {
 
 const CRATES: [Layers; 12] = [
     Layers {
-        sources: "nodes/api/src",
+        sources: "nodes/controller/src",
         layers: &[&["base"], &["security"], &["cluster"], &["service"], &["http"], &["process"]],
         cycle_max: 6,
     },
@@ -94,7 +94,7 @@ const CRATES: [Layers; 12] = [
         ],
         cycle_max: 5,
     },
-    Layers { sources: "core/views/src", layers: &[], cycle_max: 3 },
+    Layers { sources: "core/describe/src", layers: &[], cycle_max: 3 },
     Layers { sources: "nodes/link/src", layers: &[], cycle_max: 2 },
     Layers {
         sources: "nodes/tunnel/src",

@@ -17,7 +17,7 @@ their parameters and messages.
 ";
 
 /// Every operation that has been published, with its area, method and path.
-const OPERATIONS: &str = "nodes/api/tests/reference/operations.txt";
+const OPERATIONS: &str = "nodes/controller/tests/reference/operations.txt";
 
 /// Lists the roles with access, as tenant users or global ones.
 pub fn allowed_roles(route: &Route) -> String {

@@ -28,8 +28,8 @@ fn controller_code() -> String {
     let paths = [
         "core/base/src",
         "core/src",
-        "core/views/src",
-        "nodes/api/src",
+        "core/describe/src",
+        "nodes/controller/src",
         "raft/src/error.rs",
         "projections/src/error.rs",
     ];
@@ -43,7 +43,7 @@ fn the_page_matches_the_table() {
         [code(name), statuses.join(", "), (*meaning).to_owned()]
     });
     let table = table(["code", "status", "meaning"], rows);
-    let source = "nodes/api/tests/reference/error_codes.rs";
+    let source = "nodes/controller/tests/reference/error_codes.rs";
     check_page("errors.md", source, &format!("{INTRODUCTION}\n{table}"));
 }
 
