@@ -23,8 +23,10 @@ use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
 use cvlan_proto::v1::{Event, Fault, Health};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -51,6 +53,8 @@ pub struct Stream {
     scope: Scope,
     /// Notified when its scope changes or it is superseded.
     pub wake: Notify,
+    /// It was woken as a [`Wake`], or is new.
+    is_signalled: AtomicBool,
     pub(super) fanout: Arc<Fanout>,
     superseded: AtomicBool,
     /// The log has a later session of the node on another cluster member.
@@ -80,6 +84,13 @@ impl Stream {
     /// Returns true if the node has since connected to another cluster member.
     pub fn is_displaced(&self) -> bool {
         self.displaced.load(Relaxed)
+    }
+}
+
+impl Wake for Stream {
+    fn wake(self: Arc<Self>) {
+        self.is_signalled.store(true, SeqCst);
+        self.wake.notify_one();
     }
 }
 
@@ -188,6 +199,7 @@ impl Streams {
             node,
             scope,
             wake: Notify::new(),
+            is_signalled: AtomicBool::new(true),
             superseded: AtomicBool::new(false),
             displaced: AtomicBool::new(false),
             liveness,
@@ -515,6 +527,11 @@ pub struct StreamGuard {
 }
 
 impl StreamGuard {
+    /// Returns a waker of the stream, if the previous one has been used.
+    pub fn take_signal_waker(&self) -> Option<Waker> {
+        self.is_signalled.swap(false, SeqCst).then(|| self.stream.clone().into())
+    }
+
     /// Queues the stream for a slow update, after `delay`.
     pub fn queue(&self, delay: Duration) -> Turn {
         Turn::new(self.stream.clone(), self.streams.peers.clone(), delay)

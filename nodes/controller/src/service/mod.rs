@@ -47,7 +47,7 @@ pub struct App {
     /// The sync streams of connected machines.
     pub streams: Arc<Streams>,
     /// The soft state of apps.
-    pub app_maps: app_maps::soft_state::AppMaps,
+    pub app_maps: agents::app_maps::soft_state::AppMaps,
     /// The last applied event. Tasks that follow the log wait on it.
     pub applied: watch::Sender<u64>,
     pub metrics: Arc<Metrics>,
@@ -58,7 +58,7 @@ pub struct App {
     /// The results of each tenant's policy tests.
     pub policy_findings: Arc<FindingsCache>,
     pub policy_reach: Arc<policy::reach_cache::ReachCache>,
-    pub ledger_replay: change::ledger::ReplayCache,
+    pub ledger_replay: history::change::ledger::ReplayCache,
     /// Runs the policy analyses of all tenants.
     pub analyses: Arc<AnalysisPool>,
     /// Authenticates users and machines.

@@ -86,10 +86,12 @@ async fn check_every_route(with_api_keys: bool) {
             controller.request(route.method.clone(), &format!("/api/v1{}", path(route, "acme")));
         let response = send(with_invalid_input(route, bare)).await;
         match route.access {
-            Access::Public if route.reads() && !route.is_login_page() => {
+            Access::Public if route.reads() && route.login_page.is_none() => {
                 assert_eq!(response.status, 200)
             }
-            Access::Public if route.is_login_page() => assert_eq!(response.status, 400, "{what}"),
+            Access::Public if route.login_page.is_some() => {
+                assert_eq!(response.status, 400, "{what}")
+            }
             Access::Public => assert_eq!(response.code(), "body_invalid", "{what}"),
             Access::Session | Access::Requires(..) => {
                 assert_eq!(

@@ -36,7 +36,10 @@ use cvlan_core::sync::{
 use cvlan_core::{Actor, Command, Meta};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
+use cvlan_raft::Head;
+use futures_util::future::poll_immediate;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::ops::ControlFlow;
@@ -44,7 +47,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tokio_rustls::server::TlsStream;
 
 /// The protocol name in the Upgrade header.
 pub const PROTOCOL: &str = "cvlan-sync/1";
@@ -79,13 +84,15 @@ pub async fn upgrade(
     let upgraded_at = Instant::now();
     tokio::spawn(async move {
         let Ok(upgraded) = upgrading.await else { return };
+        let Some((io, read)) = unwrap_tls(upgraded) else {
+            return tracing::error!("a sync stream is not on a TLS connection");
+        };
         let node = view.node.id;
         let connection =
             AgentConnection::open(&app, &view.node, vrouter_of(&client), client.address);
         // This snapshot was only for the checks; the session reads the latest state.
         drop(view);
-        let mut stream =
-            Stream { app, connection, io: TokioIo::new(upgraded), read: BytesMut::new() };
+        let mut stream = Stream { app, connection, io, read };
         if let Err(error) = stream.run(upgraded_at).await {
             tracing::debug!(%node, %error, "sync stream ended");
         }
@@ -93,6 +100,13 @@ pub async fn upgrade(
         let _ = tokio::time::timeout(WRITE_TIMEOUT, stream.io.shutdown()).await;
     });
     Ok(switching_protocols(PROTOCOL))
+}
+
+/// Removes hyper's wrappers, which each read and write would pass. Also returns the bytes that hyper has read ahead.
+fn unwrap_tls(upgraded: Upgraded) -> Option<(Box<TlsStream<TcpStream>>, BytesMut)> {
+    let parts = upgraded.downcast::<TokioIo<TlsStream<TcpStream>>>().ok()?;
+    // A copy, so that hyper's larger buffer is freed.
+    Some((Box::new(parts.io.into_inner()), BytesMut::from(&*parts.read_buf)))
 }
 
 /// Returns once the client's node is not disabled, or the hold has ended.
@@ -206,10 +220,14 @@ impl SyncProgress {
 
 /// Writes and flushes all bytes, with a timeout.
 async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    let written = async {
+    let mut written = pin!(async {
         io.write_all(bytes).await?;
         io.flush().await
-    };
+    });
+    // Most writes do not wait, and need no timer.
+    if let Some(result) = poll_immediate(&mut written).await {
+        return result;
+    }
     let written = tokio::time::timeout(WRITE_TIMEOUT, written).await;
     written.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
@@ -281,11 +299,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
             self.handle_frames(&mut sync, first.take().map(|hello| *hello))?;
             // An acknowledgement or a heartbeat of the agent needs no look at the state.
-            if !std::mem::take(&mut has_only_read) || sync.session.has_output(sync.now()) {
-                self.run_due_checks(&mut sync);
-                if self.write_pending(&mut sync).await?.is_break() {
-                    return Ok(());
-                }
+            let is_due = !std::mem::take(&mut has_only_read) || sync.session.has_output(sync.now());
+            if is_due && self.write_pending(&mut sync).await?.is_break() {
+                return Ok(());
             }
 
             let deadline = sync.started + Duration::from_millis(sync.session.deadline());
@@ -310,9 +326,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
         self.send(redirect(&self.app)).await
     }
 
-    fn needs_turn(&self, session: &Session) -> bool {
-        let head = self.app.log.head();
-        session.needs_turn(view_of(&head)) && !self.connection.is_replaced(&head.state)
+    fn needs_turn(&self, session: &Session, head: &Head<cvlan_core::State>) -> bool {
+        session.needs_turn(view_of(head)) && !self.connection.is_replaced(&head.state)
     }
 
     /// Waits until the session may build a slow update, and sends the revocations meanwhile.
@@ -326,7 +341,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 turn.keep_during(self.send(frame)).await?;
             }
             let preparation = |view: View<'_>, peers: &_| session.preparation(view, peers);
-            if self.connection.wait_turn(&mut turn, preparation).await || !self.needs_turn(session)
+            if self.connection.wait_turn(&mut turn, preparation).await
+                || !self.needs_turn(session, &self.app.log.head())
             {
                 break;
             }
@@ -337,7 +353,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
 
     /// Writes the due frames and a probe's heartbeat. Breaks if the stream has ended.
     async fn write_pending(&mut self, sync: &mut SyncProgress) -> io::Result<ControlFlow<()>> {
-        if self.needs_turn(&sync.session) {
+        let needs_turn = {
+            let head = self.app.log.head();
+            self.run_due_checks(sync, &head);
+            self.needs_turn(&sync.session, &head)
+        };
+        if needs_turn {
             Box::pin(self.wait_turn(sync)).await?;
         }
 
@@ -389,9 +410,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
     }
 
     /// Checks for a reverted log, new endpoints and a lost relay.
-    fn run_due_checks(&self, sync: &mut SyncProgress) {
+    fn run_due_checks(&self, sync: &mut SyncProgress, head: &Head<cvlan_core::State>) {
         let node = self.connection.node();
-        let head = self.app.log.head();
 
         // A member that was merely lagging has caught up by then.
         if !sync.was_ahead

@@ -6,6 +6,7 @@
 //! ```
 //! Listeners only encode.
 
+use crate::cluster::agent_liveness::Liveness;
 use crate::cluster::agent_streams::StreamGuard;
 use crate::cluster::fanout::Turn;
 use crate::service::App;
@@ -17,11 +18,11 @@ use cvlan_core::id::{NodeId, VRouterId};
 use cvlan_core::node::Node;
 use cvlan_core::sync::{Preparation, SharedPeers, View};
 use cvlan_raft::Head;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt as _, stream};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// Why a connection's task was woken.
@@ -46,21 +47,26 @@ pub struct AgentConnection {
     pub source: IpAddr,
     is_primary: bool,
     is_contested: bool,
-    /// All connections share its channels. In this set it stays registered, and is polled only after a notification.
-    redirected: FuturesUnordered<Redirected>,
+    /// Redirects and probes. They are polled only after they have woken the stream, so a delivery touches none of their memory.
+    rare_signals: Signals,
 }
 
-type Redirected = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+type Signals = Pin<Box<dyn Stream<Item = Signal> + Send + Sync>>;
 
-fn redirected(app: &App) -> Redirected {
+fn rare_signals(app: &App, liveness: Arc<Liveness>) -> Signals {
     let mut draining = app.lifecycle.draining.subscribe();
     let mut redirects = app.lifecycle.redirects.subscribe();
-    Box::pin(async move {
+    let redirect = stream::once(async move {
         tokio::select! {
-            _ = draining.wait_for(|is_draining| *is_draining) => {}
-            Ok(()) = redirects.changed() => {}
+            _ = draining.wait_for(|is_draining| *is_draining) => Signal::Redirect,
+            Ok(()) = redirects.changed() => Signal::Redirect,
         }
-    })
+    });
+    let probes = stream::unfold(liveness, |liveness| async move {
+        liveness.probed.notified().await;
+        Some((Signal::Probed, liveness))
+    });
+    Box::pin(stream::select(redirect, probes))
 }
 
 /// The state that sessions read from.
@@ -79,16 +85,17 @@ impl AgentConnection {
         let represents_node = represents_node(app, vrouter, node.id);
         let is_contested = represents_node && duplicate_identity::is_contested(app, node.id);
         let is_primary = represents_node && !is_contested;
+        let stream = app.streams.open_as((node.tenant, node.cvlan), node.id, is_primary);
 
         Self {
             app: app.clone(),
-            stream: app.streams.open_as((node.tenant, node.cvlan), node.id, is_primary),
+            rare_signals: rare_signals(app, stream.liveness.clone()),
+            stream,
             vrouter,
             key: enrolled_key(node),
             source,
             is_primary,
             is_contested,
-            redirected: FuturesUnordered::from_iter([redirected(app)]),
         }
     }
 
@@ -150,11 +157,19 @@ impl AgentConnection {
 
     /// Waits for the next signal. Cancelling it loses none.
     pub async fn next_signal(&mut self) -> Signal {
-        tokio::select! {
-            biased;
-            _ = self.redirected.next() => Signal::Redirect,
-            () = self.stream.wake.notified() => Signal::Changed,
-            () = self.stream.liveness.probed.notified() => Signal::Probed,
+        if let Some(signal) = self.take_rare_signal() {
+            return signal;
         }
+        self.stream.wake.notified().await;
+        self.take_rare_signal().unwrap_or(Signal::Changed)
+    }
+
+    fn take_rare_signal(&mut self) -> Option<Signal> {
+        let waker = self.stream.take_signal_waker()?;
+        let polled = self.rare_signals.poll_next_unpin(&mut Context::from_waker(&waker));
+        let Poll::Ready(signal) = polled else { return None };
+        // Another signal may follow, and the same wake-up may have reported a change.
+        waker.wake();
+        signal
     }
 }
