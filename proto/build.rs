@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Messages with these endings reject unknown fields, as do all that they contain. Ignoring one could drop a restriction.
-const STRICT_SUFFIXES: [&str; 9] = [
+const STRICT_SUFFIXES: [&str; 11] = [
     "Request",
     "Requirement",
     "Question",
     "Claims",
     "Ticket",
+    ".RouteOffers",
+    ".SitesConnected",
     ".Event",
     ".ChangeSet",
     ".BackupRecord",

@@ -33,6 +33,24 @@ mod tests {
     use super::v1::{NodeUpdateRequest, TokenCreateRequest};
 
     #[test]
+    fn only_responses_ignore_unknown_fields() {
+        fn is_tolerant<M: serde::de::DeserializeOwned>() -> bool {
+            serde_json::from_str::<M>(r#"{"later": 1}"#).is_ok()
+        }
+        assert!(
+            is_tolerant::<crate::v1::AccessWarningList>()
+                && is_tolerant::<crate::v1::PollResponse>()
+        );
+        // Agents send these two without a wrapper.
+        assert!(
+            !is_tolerant::<crate::v1::RouteOffers>() && !is_tolerant::<crate::v1::SitesConnected>()
+        );
+        assert!(
+            !is_tolerant::<crate::v1::Settings>() && !is_tolerant::<crate::v1::TotpRequirement>()
+        );
+    }
+
+    #[test]
     fn null_is_the_default_of_a_field() {
         let fields = ["cvlan", "maxUses", "expiresInSeconds", "tags", "note"];
         let body = fields.map(|field| format!("\"{field}\": null")).join(", ");

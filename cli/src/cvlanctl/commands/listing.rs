@@ -13,14 +13,18 @@ use std::net::IpAddr;
 /// A value that the controller cannot sort by.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub enum SortValue {
-    Address(IpAddr),
-    Time { seconds: i64, nanos: i32 },
+    /// The text orders the prefixes of one address.
+    Address(IpAddr, String),
+    Time {
+        seconds: i64,
+        nanos: i32,
+    },
 }
 
 impl SortValue {
     /// Accepts an address or a prefix.
     pub fn address(text: &str) -> Option<Self> {
-        text.split('/').next()?.parse().ok().map(Self::Address)
+        Some(Self::Address(text.split('/').next()?.parse().ok()?, text.to_owned()))
     }
 
     pub fn time(time: Option<Timestamp>) -> Option<Self> {

@@ -166,7 +166,8 @@ pub const NOUN: Noun<Route> = Noun {
         "updated" wide: route.updated_at,
         "revision" wide: route.revision,
         "id" wide: route.id,
-        "inbound" wide: route.inbound,
+        // An older controller lacks it.
+        "inbound" wide: route.json.get("inbound").map(|_| route.inbound),
     },
 };
 

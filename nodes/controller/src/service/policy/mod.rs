@@ -242,6 +242,8 @@ async fn change(cx: &CallContext, request: PolicyRequest) -> Reply<v1::Policy> {
 
 async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::Policy> {
     let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
+    // The log refuses an overtaken request that names a revision.
+    let can_undo_deny = request.edit() != Edit::Deny && caller.if_revision.is_none();
     let on_arrival = cx.tenant()?.policy();
     let view = View::new(caller, app.newest_head().await?, tenant)?;
     let head = view.head.clone();
@@ -259,7 +261,7 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
             change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
             let before = PolicySnapshot { tenant: &view.tenant, policy: &view.policy };
             let after = PolicySnapshot { policy: &view.policy.with(change), ..before };
-            if request.edit() != Edit::Deny {
+            if can_undo_deny {
                 check_later_denies(&on_arrival, before.policy, after.policy)?;
             }
             check_budget(before, after, view.now_ms)?;
