@@ -204,7 +204,7 @@ async fn no_route_lets_an_api_key_set_a_credential() {
             for (name, value) in headers {
                 request = request.header(*name, *value);
             }
-            send(request.json(&sample(&route.method, route.path))).await.problem(403, "forbidden");
+            send(request.json(&sample(route.method, route.path))).await.problem(403, "forbidden");
         }
         refused += 1;
     }
@@ -384,7 +384,7 @@ async fn every_write_emits_its_declared_event() {
         let body = match route.path {
             "/auth/logout" => json!({"refreshToken": ended}),
             "/tenants/{t}/revert" => json!({"event": before}),
-            path => sample(&route.method, path),
+            path => sample(route.method, path),
         };
         let session = if route.path == "/me/password" { &own } else { &admin };
         let request = session
