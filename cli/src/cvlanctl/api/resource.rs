@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::noun::Noun;
 use crate::output::print::{is_interactive, print_message};
 use crate::output::prompt::confirm;
-use cvlan_operations::Routed;
+use cvlan_operations::{Operation as _, Routed};
 use serde::de::DeserializeOwned;
 
 /// A tenant's slug or id; `None` for the resources of the cluster, and for global ones.
@@ -107,6 +107,10 @@ pub trait Resource: DeserializeOwned + 'static {
         subject: &str,
         yes: bool,
     ) -> Result<(), Failure> {
+        const {
+            let is_own = D::ROUTE.path.eq_ignore_ascii_case(Self::Get::ROUTE.path);
+            assert!(is_own, "the operation deletes another kind of resource");
+        }
         confirm(&format!("delete {subject}"), yes)?;
         client.fetch(operation::<D>(t.into(), &self.id())).await?;
         print_message(&format!("deleted {subject}"));

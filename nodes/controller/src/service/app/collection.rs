@@ -14,6 +14,7 @@ use std::fmt::Display;
 /// Implemented by the message that shows one resource. A nil tenant means the cluster.
 pub trait Collection: Sized {
     type Id: Copy + Display + Send;
+    type Delete: Routed;
     /// The feature level that has the resource's commands.
     const LEVEL: u32 = 0;
 
@@ -29,7 +30,7 @@ pub async fn get<O: Routed<Response: Collection>>(call: Call<O>) -> Reply<O::Res
     Ok(call.cx.read(rendered.body).revision(rendered.revision))
 }
 
-pub async fn delete<O: Routed, C: Collection>(call: Call<O>) -> Reply {
+pub async fn delete<C: Collection>(call: Call<C::Delete>) -> Reply {
     call.cx.app.require_level(C::LEVEL)?;
     call.cx.write(C::delete_command(call.cx.tenant_id(), find::<C>(&call)?)).await
 }

@@ -69,6 +69,7 @@ pub(in crate::service) fn key_to_proto(
 
 impl Collection for v1::ApiKey {
     type Id = ApiKeyId;
+    type Delete = op::ApiKeyDelete;
 
     fn find(cx: &CallContext, name: &str) -> Result<ApiKeyId, Problem> {
         Ok(cx.head.state.api_keys.find(cx.tenant_id(), name).ok_or_else(api_key_unknown)?.id)

@@ -42,6 +42,7 @@ pub(in crate::service) fn find<'a>(
 
 impl Collection for v1::Cvlan {
     type Id = CvlanId;
+    type Delete = op::CvlanDelete;
 
     fn find(cx: &CallContext, name: &str) -> Result<CvlanId, Problem> {
         Ok(find(cx.tenant()?, name)?.record.id)

@@ -21,6 +21,7 @@ use std::sync::Arc;
 /// The API's representation of a record or of a domain.
 pub trait Entry: Sized {
     const KIND: NameKind;
+    type Delete: op::Routed;
 
     fn new(entry: &NameEntry, tenant: &TenantState) -> Self;
     /// The fields that `q` searches.
@@ -29,6 +30,7 @@ pub trait Entry: Sized {
 
 impl Entry for v1::DnsName {
     const KIND: NameKind = NameKind::Record;
+    type Delete = op::NameDelete;
 
     fn new(entry: &NameEntry, tenant: &TenantState) -> Self {
         entry.to_record_proto(tenant)
@@ -41,6 +43,7 @@ impl Entry for v1::DnsName {
 
 impl Entry for v1::DnsDomain {
     const KIND: NameKind = NameKind::Domain;
+    type Delete = op::DomainDelete;
 
     fn new(entry: &NameEntry, tenant: &TenantState) -> Self {
         entry.to_domain_proto(tenant)
@@ -96,6 +99,7 @@ fn page<R: Entry>(cx: &CallContext) -> Reply<(Vec<R>, String)> {
 
 impl<R: Entry> Collection for R {
     type Id = NameId;
+    type Delete = <R as Entry>::Delete;
     const LEVEL: u32 = LEVEL_8;
 
     fn find(cx: &CallContext, name: &str) -> Result<NameId, Problem> {

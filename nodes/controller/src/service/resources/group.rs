@@ -42,6 +42,7 @@ pub(in crate::service) fn find<'a>(
 
 impl Collection for v1::Group {
     type Id = GroupId;
+    type Delete = op::GroupDelete;
     const LEVEL: u32 = DETAILS_LEVEL;
 
     fn find(cx: &CallContext, name: &str) -> Result<GroupId, Problem> {

@@ -27,6 +27,7 @@ pub async fn list(Call { cx, .. }: Call<op::ProviderList>) -> Reply<v1::Provider
 
 impl Collection for v1::Provider {
     type Id = ProviderId;
+    type Delete = op::ProviderDelete;
 
     fn find(cx: &CallContext, name: &str) -> Result<ProviderId, Problem> {
         Ok(cx.head.state.provider_find(cx.tenant_id(), name).ok_or_else(provider_unknown)?.id)

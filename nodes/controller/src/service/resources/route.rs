@@ -62,6 +62,7 @@ pub(in crate::service) fn find<'a>(
 
 impl Collection for v1::Route {
     type Id = RouteId;
+    type Delete = op::RouteDelete;
     const LEVEL: u32 = GATEWAYS_LEVEL;
 
     fn find(cx: &CallContext, name: &str) -> Result<RouteId, Problem> {

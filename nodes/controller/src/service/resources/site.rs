@@ -32,6 +32,7 @@ pub async fn list(Call { cx, .. }: Call<op::SiteList>) -> Reply<v1::SiteList> {
 
 impl Collection for v1::Site {
     type Id = SiteId;
+    type Delete = op::SiteDelete;
     const LEVEL: u32 = GATEWAYS_LEVEL;
 
     fn find(cx: &CallContext, name: &str) -> Result<SiteId, Problem> {

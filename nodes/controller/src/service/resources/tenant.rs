@@ -25,6 +25,7 @@ pub async fn list(Call { cx, .. }: Call<op::TenantList>) -> Reply<v1::TenantList
 
 impl Collection for v1::Tenant {
     type Id = TenantId;
+    type Delete = op::TenantDelete;
 
     fn find(cx: &CallContext, _: &str) -> Result<TenantId, Problem> {
         Ok(cx.tenant()?.record.id)

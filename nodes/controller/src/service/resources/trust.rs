@@ -53,6 +53,7 @@ pub async fn list(Call { cx, .. }: Call<op::TrustList>) -> Reply<v1::TrustList> 
 
 impl Collection for v1::Trust {
     type Id = ApiKeyId;
+    type Delete = op::TrustDelete;
 
     fn find(cx: &CallContext, name: &str) -> Result<ApiKeyId, Problem> {
         Ok(find(&cx.head.state, cx.tenant_id(), name).ok_or_else(trust_unknown)?.id)

@@ -65,6 +65,7 @@ Problem::new(http::StatusCode::CONFLICT, "name_ambiguous", detail)
 
 impl Collection for v1::User {
     type Id = UserId;
+    type Delete = op::UserDelete;
 
     fn find(cx: &CallContext, name: &str) -> Result<UserId, Problem> {
         Ok(find(&cx.head.state, cx.tenant_id(), name)?.id)

@@ -58,6 +58,7 @@ pub async fn list(Call { cx, .. }: Call<op::VrouterList>) -> Reply<v1::VRouterLi
 
 impl Collection for v1::VRouter {
     type Id = VRouterId;
+    type Delete = op::VrouterDelete;
     const LEVEL: u32 = GATEWAYS_LEVEL;
 
     fn find(cx: &CallContext, name: &str) -> Result<VRouterId, Problem> {

@@ -92,6 +92,7 @@ fn find<'c>(cx: &'c CallContext, name: &str) -> Result<&'c Webhook, Problem> {
 
 impl Collection for v1::Webhook {
     type Id = WebhookId;
+    type Delete = op::WebhookDelete;
 
     fn find(cx: &CallContext, name: &str) -> Result<WebhookId, Problem> {
         Ok(find(cx, name)?.id)

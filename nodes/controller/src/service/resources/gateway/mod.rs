@@ -72,6 +72,7 @@ fn cvlan_find<'a>(tenant: &'a TenantState, name: &str) -> Result<&'a Arc<CvlanSt
 
 impl Collection for v1::Gateway {
     type Id = CvlanId;
+    type Delete = op::GatewayDelete;
     const LEVEL: u32 = GATEWAYS_LEVEL;
 
     fn find(cx: &CallContext, name: &str) -> Result<CvlanId, Problem> {

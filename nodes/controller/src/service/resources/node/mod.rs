@@ -181,6 +181,7 @@ fn find_for_tags(
 
 impl Collection for v1::Node {
     type Id = NodeId;
+    type Delete = op::NodeDelete;
 
     fn find(cx: &CallContext, name: &str) -> Result<NodeId, Problem> {
         Ok(find(cx.tenant()?, name)?.id)
