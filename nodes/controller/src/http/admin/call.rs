@@ -6,9 +6,11 @@ use crate::http::body::parse_json;
 use crate::service::Output;
 use crate::service::app::call::{Call, CallContext};
 use crate::service::app::list::Params;
+use crate::service::resources::node::own::SelfService;
 use axum::extract::RawPathParams;
 use axum::response::Response;
 use bytes::Bytes;
+use cvlan_core::auth::access::Permission;
 use cvlan_core::id::TenantId;
 use cvlan_operations::{Access, PermissionScope, Route, Routed};
 use futures_util::future::BoxFuture;
@@ -53,9 +55,11 @@ impl RawCall {
         if route.limits_logins {
             cx.app.quotas.rate.login.check(cx.source, &cx.app.metrics)?;
         }
-        // Otherwise a handler that has a global twin would act for the cluster.
-        if matches!(route.access, Access::Requires(_, PermissionScope::Tenant)) {
-            cx.tenant()?;
+        match route.access {
+            // Otherwise a handler that has a global twin would act for the cluster.
+            Access::Requires(_, PermissionScope::Tenant) => cx.tenant().map(drop)?,
+            Access::Requires(Permission::OwnNodes, _) => SelfService::of(&cx).map(drop)?,
+            Access::Requires(..) | Access::Session | Access::Public => {}
         }
 
         let body = if route.request.is_empty() { Default::default() } else { parse_json(&body)? };

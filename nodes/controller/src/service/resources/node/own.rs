@@ -45,7 +45,7 @@ pub struct SelfService<'s> {
 
 impl<'s> SelfService<'s> {
     /// Fails unless the caller is a user of a tenant.
-    fn of(cx: &'s CallContext) -> Result<Self, Problem> {
+    pub fn of(cx: &'s CallContext) -> Result<Self, Problem> {
         let user = cx.caller()?.session.user().map_err(|_| not_a_tenant_user())?;
         Self::of_user(&cx.app, &cx.head, user.id)
     }
