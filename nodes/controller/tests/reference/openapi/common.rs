@@ -4,7 +4,9 @@ use crate::openapi::has_media_type;
 use crate::openapi::schemas::reference;
 use cvlan_operations::query::{self, Kind, Parameter};
 use cvlan_operations::success::JSON;
-use cvlan_operations::{Access, Route, Timeline};
+use cvlan_operations::{
+    Access, BackupGet, ChangeList, EventList, LogExport, Route, Timeline, TreeHeadGet,
+};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
@@ -36,7 +38,7 @@ fn shared_parameters() -> [(&'static str, Parameter, Applies); 10] {
         ("query", query::CONFIRM_WITHIN, |route| route.accepts_rollback_timer),
         ("header", header("Cvlan-Checkpoint", "An earlier response's checkpoint. The read shows at least that state."), is_authenticated_read),
         ("header", header("If-None-Match", "An ETag. The response is 304 if the resource is unchanged."), is_conditional_read),
-        ("header", header("Last-Event-ID", "Resumes a stream after this event."), |route| route.name == "eventList"),
+        ("header", header("Last-Event-ID", "Resumes a stream after this event."), |route| route.is::<EventList>()),
         ("header", header("If-Match", "An ETag. The write fails with 412 if the resource has changed."), |route| is_audited_write(route) && !route.event.ends_with(".created")),
         ("header", header("Idempotency-Key", "1 to 255 visible ASCII characters. Repeating the request within 24 hours has no further effect."), is_audited_write),
         ("header", header("Cvlan-Reason", "The reason, for the audit log; UTF-8, percent-encoded."), is_audited_write),
@@ -57,9 +59,9 @@ const RESPONSE_HEADERS: [(&str, &str, Applies); 13] = [
     ("Idempotency-Replayed", "`true` if an earlier request with this `Idempotency-Key` made the change.", is_audited_write),
     ("Cvlan-Pending-Change", "The id of the change, if it has a rollback timer.", |route| route.accepts_rollback_timer),
     ("Cvlan-Confirm-By", "The time at which that change is rolled back.", |route| route.accepts_rollback_timer),
-    ("Cvlan-Next-Seq", "The first event of the next page; absent on the last page.", |route| route.name == "eventList"),
-    ("Cvlan-Complete-From", "The oldest available event, if earlier history is missing.", |route| matches!(route.name, "eventList" | "changeList")),
-    ("Cvlan-No-Majority", "Present if fewer than a majority of the voters signed the tree head.", |route| matches!(route.name, "logExport" | "backupGet" | "treeHeadGet")),
+    ("Cvlan-Next-Seq", "The first event of the next page; absent on the last page.", |route| route.is::<EventList>()),
+    ("Cvlan-Complete-From", "The oldest available event, if earlier history is missing.", |route| route.is::<EventList>() || route.is::<ChangeList>()),
+    ("Cvlan-No-Majority", "Present if fewer than a majority of the voters signed the tree head.", |route| route.is::<LogExport>() || route.is::<BackupGet>() || route.is::<TreeHeadGet>()),
 ];
 
 pub fn component(section: &str, name: &str) -> Value {
