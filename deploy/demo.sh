@@ -132,10 +132,10 @@ if [ -n "$cluster" ]; then
   others_join
   ok "two more controllers have joined as voters: the cluster survives the failure of any one"
 fi
-ctl tenant create acme >/dev/null && ctl context tenant acme >/dev/null 2>&1
-ctl -t acme cvlan create office --ipv4 10.20.0.0/24 --ipv6 auto >/dev/null || fail "cvlan create"
-token=$(ctl -t acme token create --cvlan office --expires 24h --max-uses 10 -o name) || fail "token create"
-ok "tenant acme, CVLAN office (10.20.0.0/24 and an IPv6 /64), a token for ten machines"
+ctl tenant create main >/dev/null && ctl context tenant main >/dev/null 2>&1
+ctl cvlan create office --ipv4 10.20.0.0/24 --ipv6 auto >/dev/null || fail "cvlan create"
+token=$(ctl token create --cvlan office --expires 24h --max-uses 10 -o name) || fail "token create"
+ok "tenant main, CVLAN office (10.20.0.0/24 and an IPv6 /64), a token for ten machines"
 
 # ---- Machines
 start_cvland() {
@@ -148,7 +148,7 @@ start_ctrl() {
     --state-dir "$work/$1/ctrl" --cvland-socket "$work/$1/cvland.sock" --ctrl-socket "$work/$1/ctrl.sock"
 }
 agent() { in_ns "$1" "$bin/cvlan-ctrl" status --state-dir "$work/$1/ctrl" --ctrl-socket "$work/$1/ctrl.sock" -o json; }
-node_json() { ctl -t acme node get "$1" -o json; }
+node_json() { ctl node get "$1" -o json; }
 one_ping() { in_ns "$1" ping -n -c 1 -W 1 "$2"; }
 
 step "Machines: each generates its keys, joins with the token, and receives its peers as deltas"
@@ -204,7 +204,7 @@ member_kill "$victim"
 at=$(now_ms)
 ok "kill -9 of the controller"
 create() {
-  ctl -t acme node create --cvlan office "$1" --wg-public-key "$(head -c 32 /dev/urandom | base64)" >/dev/null 2>>"$work/ctl.log"
+  ctl node create --cvlan office "$1" --wg-public-key "$(head -c 32 /dev/urandom | base64)" >/dev/null 2>>"$work/ctl.log"
 }
 if [ -n "$cluster" ]; then
   until_true "a write without the killed leader" create scanner
@@ -239,7 +239,7 @@ ok "cvlanctl log verify: a replay of all events gives the same digest, ${digest_
 step "Machine c is deleted"
 has_removed_c() { ! agent "$1" | grep -q "${ipv4[c]}"; }
 at=$(now_ms)
-ctl -t acme node delete c --yes >/dev/null || fail "node delete"
+ctl node delete c --yes >/dev/null || fail "node delete"
 for ns in a b; do until_true "$ns removes c" has_removed_c $ns; done
 took=$(($(now_ms) - at))
 one_ping a "${ipv4[c]}" >/dev/null 2>&1 && fail "c still replies"
@@ -259,14 +259,14 @@ ok "a ↔ b: $sent pings during the demo, 0 lost"
 # ---- Revert
 step "A rule blocks a from b by mistake, and is reverted"
 is_blocked() { ! one_ping a "${ipv4[b]}"; }
-ctl -t acme policy deny node:a node:b all --name mistake --reason "meant for another machine" >/dev/null 2>>"$work/ctl.log" || fail "policy deny"
+ctl policy deny node:a node:b all --name mistake --reason "meant for another machine" >/dev/null 2>>"$work/ctl.log" || fail "policy deny"
 until_true "the rule blocks the ping" is_blocked
-change=$(ctl -t acme history --search mistake -o json | field firstSeq)
+change=$(ctl history --search mistake -o json | field firstSeq)
 [ -n "$change" ] || fail "history does not list the change"
 ok "a no longer reaches b; cvlanctl history has the change, with its author and reason:"
-ctl -t acme history --search mistake 2>>"$work/ctl.log" | sed 's/^/    /'
+ctl history --search mistake 2>>"$work/ctl.log" | sed 's/^/    /'
 at=$(now_ms)
-plan=$(ctl -t acme revert "$change" --yes --reason "restore access to b" 2>&1) || fail "revert: $plan"
+plan=$(ctl revert "$change" --yes --reason "restore access to b" 2>&1) || fail "revert: $plan"
 until_true "a reaches b again" one_ping a "${ipv4[b]}"
 ok "cvlanctl revert $change: b replied again $(($(now_ms) - at)) ms after the command"
 printf '%s\n' "$plan" | sed 's/^/    /'
@@ -284,8 +284,8 @@ cat <<TXT
   Try, in another terminal:
     export CVLAN_CONTEXT_DIR=$CVLAN_CONTEXT_DIR PATH=$bin:\$PATH
     cvlanctl status
-    cvlanctl -t acme node list -o wide
-    cvlanctl -t acme history node c
+    cvlanctl node list -o wide
+    cvlanctl history node c
   And on machine a, as root:
     ip netns exec $id-a ping b.office.internal
     ip netns exec $id-a $bin/cvlancli --state-dir $work/a/ctrl status

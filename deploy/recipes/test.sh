@@ -38,12 +38,12 @@ has_state() { [ "$(ctl node get "$1" -o json | jq -r .state)" = "$2" ]; } # NAME
 job_nodes_are() { [ "$(ctl node list --tag ci -o json | jq '.items | length')" = "$1" ]; } # COUNT
 
 founder_start
-ctl tenant create acme >/dev/null
+ctl tenant create main >/dev/null
 ctl cvlan create office --ipv4 10.64.0.0/16 >/dev/null
 reader=$(ctl api-key create ansible --role readonly -o name)
 CVLAN_API_KEY=$(ctl api-key create ci --role member -o name)
 unset CVLAN_CONTEXT_DIR XDG_CONFIG_HOME
-export CVLAN_URL=$url CVLAN_CA_PIN=$pin CVLAN_TENANT=acme CVLAN_API_KEY HOME=$work/missing
+export CVLAN_URL=$url CVLAN_CA_PIN=$pin CVLAN_TENANT=main CVLAN_API_KEY HOME=$work/missing
 
 machine_start db 1
 kill $!

@@ -10,8 +10,8 @@ const REVERTED: u64 = 4790;
 /// Only app may reach the database.
 fn office(controller: &Controller) -> Shell {
     let shell = Shell::admin(controller);
-    shell.run("tenant create acme").ok();
-    shell.run("context tenant acme").ok();
+    shell.run("tenant create main").ok();
+    shell.run("context tenant main").ok();
     shell.run("cvlan create office --ipv4 10.20.0.0/24").ok();
     for (name, key) in ["app", "ci", "db", "laptop"].into_iter().zip(1..) {
         shell.args(&["node", "create", name, "--tag", name, "--wg-public-key", &wg_key(key)]).ok();

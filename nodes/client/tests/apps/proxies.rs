@@ -141,11 +141,11 @@ fn an_app_logs_in_through_nginx_in_soak() {
     let file = |name: &str| dir.path().join(name);
     let mut controller =
         Controller { net: &net, dir: dir.path(), host: "192.0.2.1", port: 8444, process: None };
-    controller.start_with(&["--advertise-api", "https://127.0.0.1:8443,https://vpn.example"]);
+    controller.start_with(&["--advertise-api", "https://127.0.0.1:8443,https://ctl.example.net"]);
     controller.login();
     let token = controller.create_app_tenant("acme");
 
-    let web = rcgen::generate_simple_self_signed(["vpn.example".to_owned()]).unwrap();
+    let web = rcgen::generate_simple_self_signed(["ctl.example.net".to_owned()]).unwrap();
     std::fs::write(file("web.crt"), web.cert.pem()).unwrap();
     std::fs::write(file("web.key"), web.signing_key.serialize_pem()).unwrap();
     let block = manual_block("nginx")
@@ -169,11 +169,12 @@ fn an_app_logs_in_through_nginx_in_soak() {
 
     let laptop = host(&net, "laptop", "192.0.2.50");
     let mut app = Tailscale::start(&release, &laptop, &file("web.crt"));
-    std::fs::write(app.file("etc/hosts"), "192.0.2.1 vpn.example\n").unwrap();
+    std::fs::write(app.file("etc/hosts"), "192.0.2.1 ctl.example.net\n").unwrap();
     app.restart();
 
     let nginx = start_nginx(&block.replace("$http_upgrade", "\"\""));
-    let waiting = Running(app.command("login --login-server https://vpn.example").spawn().unwrap());
+    let waiting =
+        Running(app.command("login --login-server https://ctl.example.net").spawn().unwrap());
     wait_for("a refusal names the proxy", || {
         controller.ctl("-t acme node refusals -o json").contains("upgrade_required")
     });
@@ -181,6 +182,6 @@ fn an_app_logs_in_through_nginx_in_soak() {
 
     let _nginx = start_nginx(&block);
     app.restart();
-    app.up("https://vpn.example", &token, "laptop").unwrap();
+    app.up("https://ctl.example.net", &token, "laptop").unwrap();
     wait_for("the app has a relay", || app.log().contains("derp-1 connected"));
 }
