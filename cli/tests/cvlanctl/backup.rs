@@ -20,16 +20,18 @@ fn drill() -> Vec<Vec<String>> {
     blocks.map(lines).collect()
 }
 
-/// Adapts the manual's command to a controller that is not a service. The session from before the
-/// backup needs no login.
+/// Adapts the manual's command to a controller that is not a service, and has no settings file or
+/// gateway. The session from before the backup needs no login.
 fn without_systemd(line: &str) -> Option<String> {
     let line = line.trim_start_matches("sudo ");
     if line.starts_with("cvlan-api setup ") {
         return Some("cvlan-api --data-dir restored &".to_owned());
     }
+    let omitted = ["/etc/cvlan", "/var/lib/cvlan-vrouter", "cvlanctl login "];
+    let is_omitted = omitted.iter().any(|part| line.contains(part));
     let line =
         line.replace("/var/lib/cvlan-api/", "data/").replace("/var/lib/cvlan-api", "restored");
-    (!line.starts_with("cvlanctl login ")).then_some(line)
+    (!is_omitted).then_some(line)
 }
 
 fn bash(line: &str, at: &Path, shell: &Shell, ports: [u16; 4]) -> Command {
