@@ -1,4 +1,4 @@
-//! The manual: the length of its guides, its links, and the distance from the README to common tasks.
+//! The manual: the length of its guides and reference, its links, and the distance from the README to common tasks.
 
 use crate::source::{files, root};
 use std::collections::BTreeSet;
@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 /// As `wc -w` counts them, with tables and examples.
 const GUIDE_WORDS_MAX: usize = 25_000;
+/// Counts paragraphs and lists, but no headings, tables or examples.
+const REFERENCE_PROSE_WORDS_MAX: usize = 25_000;
 /// Maximum number of words before a guide's first example or numbered step.
 const INTRODUCTION_WORDS_MAX: usize = 150;
 
@@ -21,6 +23,12 @@ fn read(page: &Path) -> String {
 
 fn without_examples(text: &str) -> String {
     text.split("```").step_by(2).collect()
+}
+
+fn count_prose_words(page: &Path) -> usize {
+    let text = without_examples(&read(page));
+    let prose = text.lines().filter(|line| !line.trim_start().starts_with(['#', '|']));
+    prose.flat_map(str::split_whitespace).count()
 }
 
 /// The relative links in a part of `page`.
@@ -62,6 +70,14 @@ fn guides() -> BTreeSet<PathBuf> {
 fn the_guides_are_short() {
     let words: usize = guides().iter().map(|page| read(page).split_whitespace().count()).sum();
     assert!(words <= GUIDE_WORDS_MAX, "{words} words; move corner cases to docs/reference");
+}
+
+#[test]
+fn the_reference_is_short() {
+    let mut pages = files(&root().join("docs/reference"), &["md"]);
+    pages.push(root().join("docs/reference.md"));
+    let words: usize = pages.iter().map(|page| count_prose_words(page)).sum();
+    assert!(words <= REFERENCE_PROSE_WORDS_MAX, "{words} words; state each fact on one page");
 }
 
 #[test]
