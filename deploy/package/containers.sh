@@ -11,22 +11,26 @@ lan=cvlan-$(basename "$work" | tr -cd '[:alnum:]')
 # The cgroup hierarchies in which systemd tracks its services.
 cgroup_roots() { findmnt -rn -t cgroup2 -o TARGET; findmnt -rn -t cgroup -O name=systemd -o TARGET || true; }
 
-container_add() { # NAME ADDRESS/LENGTH
-  local directory=$work/containers/$1
+# Creates the network namespace $lan-NAME. It has no route beyond the LAN.
+lan_join() { # NAME ADDRESS/LENGTH
   if [ ! -e "/run/netns/$lan" ]; then
     ip netns add "$lan" && ip -n "$lan" link add lan up type bridge || return
   fi
+  ip netns add "$lan-$1"
+  ip -n "$lan-$1" link add eth0 up type veth peer name "to-$1" netns "$lan"
+  ip -n "$lan-$1" address add "$2" dev eth0
+  ip -n "$lan" link set "to-$1" master lan up
+}
+
+container_add() { # NAME ADDRESS/LENGTH
+  local directory=$work/containers/$1
   mkdir -p "$directory"/{changes,overlay,root} "$work/shared"
   mount -t overlay overlay -o "lowerdir=$debian,upperdir=$directory/changes,workdir=$directory/overlay" "$directory/root" || return
   echo "$1" >"$directory/root/etc/hostname"
   echo "127.0.0.1 localhost" >"$directory/root/etc/hosts"
   : >"$directory/root/etc/resolv.conf"
   tr -d - </proc/sys/kernel/random/uuid >"$directory/root/etc/machine-id"
-  ip netns add "$lan-$1"
-  ip -n "$lan-$1" link add eth0 up type veth peer name "to-$1" netns "$lan"
-  ip -n "$lan-$1" address add "$2" dev eth0
-  ip -n "$lan" link set "to-$1" master lan up
-  container_start "$1"
+  lan_join "$1" "$2" && container_start "$1"
 }
 
 container_start() { # NAME
@@ -83,8 +87,8 @@ container_remove() { # NAME
 }
 
 containers_remove() {
-  local directory
+  local directory namespace
   for directory in "$work"/containers/*/; do container_remove "$(basename "$directory")"; done
-  ip netns delete "$lan" 2>/dev/null || true
+  for namespace in "/run/netns/$lan"{-*,}; do ip netns delete "${namespace##*/}" 2>/dev/null || true; done
   rm -rf --one-file-system "$work/containers"
 }
