@@ -2,7 +2,8 @@
 # Builds the release files for each architecture that this host supports: deploy/dist.sh OUT
 # These are archives, packages, software bills of materials and checksums. The build is reproducible.
 # VERSION=0.4.1 names a release. Without it, the package version contains the date and the commit, and sorts before the release.
-# ARCH=x86_64 builds only the native architecture. RELEASE_KEY=FILE signs the files: see docs/install.md.
+# ARCH=x86_64 builds only the native architecture. RELEASE_KEY=FILE signs the files.
+# REPO_KEY=FILE and REPO_URL=URL add the packages to the apt and rpm repositories in OUT/repo. See docs/install.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$1 native=$(uname -m)
@@ -16,8 +17,9 @@ done
 
 for key in ${RELEASE_KEY:+"$RELEASE_KEY"} ${NEXT_KEY:+"$NEXT_KEY"}; do
   openssl pkey -in "$key" -noout -text | grep ^ED25519 >/dev/null ||
-    { echo "$key is not a private Ed25519 key in PEM format; generate one with: openssl genpkey -algorithm ed25519 -out release.pem" >&2; exit 2; }
+    { echo "$key is not a private Ed25519 key in PEM format; create one with: deploy/package/new-key.sh release release.pem" >&2; exit 2; }
 done
+[ -z "${REPO_KEY-}${REPO_URL-}" ] || deploy/package/repo.sh "$out/repo"
 
 [[ ${VERSION-} =~ ^([0-9]+(\.[0-9]+)*)?$ ]] || { echo "VERSION=$VERSION: use numbers separated by dots, such as 0.4.1" >&2; exit 2; }
 export CVLAN_VERSION=${VERSION-}
@@ -55,7 +57,7 @@ for arch in "${archs[@]}"; do
   archives+=("$(deploy/release.sh "$built/$arch-unknown-linux-gnu/release" "$out" "$archive")")
   archive=${archives[0]}
 done
-version=${VERSION:-$(basename "$archive" | sed 's/^cvlan-//; s/[+-].*//')~$(TZ=UTC git log -1 --format='%cd.%h' --date=format-local:%Y%m%d%H%M)}
+version=${VERSION:-$(basename "$archive" | sed 's/^cvlan-//; s/[+-].*//')~$(TZ=UTC git log -1 --abbrev=8 --format='%cd.%h' --date=format-local:%Y%m%d%H%M)}
 for i in "${!archs[@]}"; do
   deploy/package/build.sh machine "${archives[i]}" "$version" "$out" "$built/static/${archs[i]}-unknown-linux-gnu/release/cvlan-machine"
 done
@@ -66,6 +68,11 @@ deploy/package/sbom.sh "$version" "$out" static
 if [ -n "${RELEASE_KEY-}" ]; then
   deploy/package/sign.sh "$out/SHA256SUMS"
   openssl pkey -in "$RELEASE_KEY" -pubout -out "$out/release.pub"
+fi
+if [ -n "${REPO_KEY-}" ]; then
+  deploy/package/repo.sh "$out/repo" "$out"/cvlan*.{deb,rpm}
+else
+  echo "No apt or rpm repository has these packages, because repositories are always signed. Set REPO_KEY and REPO_URL: see docs/install.md."
 fi
 
 echo "These files are for ${archs[*]}. Systems with musl, such as Alpine, need the archives that end with -static."

@@ -10,6 +10,7 @@ packages=()
 for tool in "$@"; do
   command -v "$tool" >/dev/null && continue
   [ "$tool" != python3-venv ] || ! python3 -c 'import ensurepip' 2>/dev/null || continue
+  [[ $tool != fonts-* ]] || ! dpkg-query -s "$tool" 2>/dev/null | grep -x 'Status: install ok installed' >/dev/null || continue
   case $tool in
     ip) packages+=(iproute2) ;;
     ping) packages+=(iputils-ping) ;;
@@ -23,6 +24,8 @@ for tool in "$@"; do
     wg) packages+=(wireguard-tools) ;;
     swanctl) packages+=(strongswan-{charon,swanctl} libcharon-extra-plugins libstrongswan-{standard,extra}-plugins) ;;
     rpmbuild) packages+=(rpm) ;;
+    apt-ftparchive) packages+=(apt-utils) ;;
+    createrepo_c) packages+=(createrepo-c) ;;
     dpkg-deb) packages+=(dpkg) ;;
     systemd-nspawn) packages+=(systemd-container) ;;
     postgres) packages+=(postgresql) ;;

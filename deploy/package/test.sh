@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release archive and the packages: deploy/package/test.sh PROGRAMS [SUITE [BUILD]]
 # It installs, upgrades and removes them in an overlay of this host's files. Then test-fleet.sh runs SUITE under systemd.
-# The suite `install` also runs the commands of docs/getting-started.md.
+# The suite `install` also installs from the apt and rpm repositories, and runs the commands of docs/getting-started.md.
 # Runs with the same directory BUILD share one build of the packages.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -26,6 +26,7 @@ fi
 exec 9>&-
 archive=$(cat "$build/archive-path")
 
+[ "$suite" != story ] || { deploy/package/test-story.sh "$build/packages"; exit; }
 # The other suites test the maintainer scripts.
 if [ "$suite" = fleet ]; then
   deploy/package/test-fleet.sh "$build/packages" "$suite"
@@ -40,5 +41,6 @@ cp "$build"/packages/cvlan* "$work/root/tmp"
 tar -C "$work/root/usr/local" --strip-components=1 -xzf "$archive"
 cp deploy/package/{test-inside,machine}.sh nodes/client/src/update/linux.rs "$work/root/tmp"
 chroot "$work/root" /bin/bash /tmp/test-inside.sh || fail "see above"
+[ "$suite" != install ] || deploy/package/test-repo.sh "$build/packages"
 deploy/package/test-fleet.sh "$build/packages" "$suite"
 [ "$suite" != install ] || deploy/package/test-getting-started.sh "$build/packages"
