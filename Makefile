@@ -20,7 +20,7 @@ BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 BENCH_BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli -p cvlan-lab --bin cvlanctl --bin cvlan-api --bin cvlan-machine --bin vrouterd --bin cvlan-lab
 
 .DEFAULT_GOAL := help
-.PHONY: help build release dist demo demo-ready cluster test changed soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same lint check check-tidy check-rest fix bench sim gen docs sqlx released ui audit clean
+.PHONY: help build release dist dist-images demo demo-ready cluster test changed soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same lint check check-tidy check-rest fix bench sim gen docs picture sqlx released ui audit clean
 
 # Each target works in a fresh clone: its prerequisites list everything that it needs.
 
@@ -35,11 +35,15 @@ release: ui ## build dist/cvlan-VERSION-linux-ARCH.tar.gz for this host's archit
 	@$(CARGO) build --release $(BINS) --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
 	@deploy/release.sh $${CARGO_TARGET_DIR:-target}/release dist
 
-dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; VERSION=0.4.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it
+dist: ui ## build .deb and .rpm packages, archives, SBOMs and checksums in dist/; VERSION=0.4.1 names a release and runs `make soak` first, RELEASE_KEY=FILE signs it, REPO_KEY=FILE REPO_URL=URL add apt and rpm repositories
 	@$(if $(VERSION),env -u VERSION -u MAKEFLAGS -u ONLY deploy/test/soak.sh)
-	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl
+	@deploy/tools.sh cc dpkg-deb rpmbuild help2man jq openssl $(if $(REPO_KEY)$(REPO_URL),gpg gpg-agent apt-ftparchive createrepo_c)
 	@$(CARGO) cyclonedx --version >/dev/null 2>&1 || $(CARGO) install -q --locked cargo-cyclonedx
-	@VERSION=$(VERSION) ARCH=$(ARCH) RELEASE_KEY=$(RELEASE_KEY) NEXT_KEY=$(NEXT_KEY) deploy/dist.sh dist
+	@VERSION=$(VERSION) ARCH=$(ARCH) RELEASE_KEY=$(RELEASE_KEY) NEXT_KEY=$(NEXT_KEY) REPO_KEY=$(REPO_KEY) deploy/dist.sh dist
+
+# Make exports the variables of its command line.
+dist-images: ## build dist/ and the container images with only Docker or Podman; the same as deploy/container/dist.sh
+	@deploy/container/dist.sh
 
 demo: demo-ready ui ## a controller and three machines that ping through the tunnel; ONCE=1 exits at the end, CLUSTER=1 has three controllers
 	@$(BUILD_DEMO)
@@ -143,6 +147,10 @@ gen: ui/node_modules/.stamp ## generate TypeScript from the .proto files, the ta
 
 docs: build ## regenerate docs/openapi.json and the tables in docs/reference from the code
 	@CVLAN_WRITE_DOCS=1 $(CARGO) test -q -p cvlan-api --test reference
+
+picture: build ui/node_modules/.stamp ## regenerate the pictures of the web UI in docs/images
+	@deploy/tools.sh chromium fonts-inter
+	@cd ui && $(NPM) run --silent screenshot
 
 sqlx: cc ## regenerate projections/.sqlx after a change of a PostgreSQL query or of its table
 	@CARGO=$(CARGO) deploy/sqlx.sh

@@ -147,6 +147,40 @@ install_debian_kernel() {
   mv "$root" "$TOOLS/debian-kernel"
 }
 
+# The toolchain image of deploy/container/dist.sh, built without a container registry. Its three parent images are imported:
+# a minimal Debian, and this host's Rust and Node.js in the layout of their official images.
+install_builder() {
+  local rust toolchain proxy tree=$TOOLS/builder/rust
+  . deploy/container/test-engine.sh
+  rust=$(rustc -V | cut -d' ' -f2)
+  toolchain=usr/local/rustup/toolchains/$rust-$(rustc -vV | sed -n 's/^host: //p')
+  if ! podman image exists "$BASE_IMAGE"; then
+    # A host behind a TLS proxy needs its CA certificates in the container too.
+    mmdebstrap --quiet --variant=apt --skip=output/dev --customize-hook='copy-in /usr/local/share/ca-certificates /usr/local/share' \
+      bookworm "$TOOLS/builder/base.tar"
+    podman import -q "$TOOLS/builder/base.tar" "$BASE_IMAGE" >/dev/null
+    rm "$TOOLS/builder/base.tar"
+  fi
+  if ! podman image exists "$RUST_IMAGE"; then
+    mkdir -p "$tree/usr/local/cargo/bin" "$tree/$toolchain"
+    cp -L "$(command -v rustup)" "$tree/usr/local/cargo/bin"
+    for proxy in cargo rustc; do ln -sf rustup "$tree/usr/local/cargo/bin/$proxy"; done
+    cp -a "$(rustc --print sysroot)"/{bin,lib} "$tree/$toolchain"
+    import_directory "$tree" "$RUST_IMAGE"
+  fi
+  if ! podman image exists "$NODE_IMAGE"; then
+    install -D "$(command -v node)" "$tree/usr/local/bin/node"
+    mkdir -p "$tree/usr/local/lib/node_modules"
+    cp -aL "$(dirname "$(realpath "$(command -v npm)")")/.." "$tree/usr/local/lib/node_modules/npm"
+    import_directory "$tree" "$NODE_IMAGE"
+  fi
+  # On a host that cannot run containers, the test reports that it is skipped.
+  ! podman run --rm --network none "$BASE_IMAGE" true || deploy/container/dist.sh toolchain
+  # Removes the layers of earlier toolchains.
+  podman image prune -f >/dev/null
+}
+import_directory() { tar -C "$1" -c . | podman import -q - "$2" >/dev/null && rm -r "$1"; } # DIRECTORY IMAGE
+
 # An image from an older checkout lacks this program.
 [[ " $* " != *" debian-host "* || -e $TOOLS/debian-host/usr/sbin/haproxy ]] || rm -rf --one-file-system "$TOOLS/debian-host"
 
@@ -170,6 +204,7 @@ for program in "$@"; do
     debian) install_debian ;;
     debian-host) install_debian_host ;;
     debian-kernel) (install_debian_kernel) ;;
+    builder) (install_builder) ;;
     systemd-resolved) (install_resolved) ;;
     promtool) command -v promtool >/dev/null || (install_promtool) ;;
     *) echo "$0: unknown tool $program" >&2; exit 2 ;;

@@ -90,6 +90,12 @@ stage_tools() {
   # The tests cannot reach the network, so the Go program that checks proofs gets its modules here.
   (cd nodes/controller/tests/cluster/go && go build -o /dev/null .)
 
+  if [ "$(id -u)" = 0 ] && is_selected packages; then deploy/tools.sh gpg gpg-agent gpgv apt-ftparchive createrepo_c dnf; fi
+  if [ "$(id -u)" = 0 ] && is_selected builder; then
+    deploy/tools.sh podman runc gpg gpg-agent apt-ftparchive createrepo_c
+    deploy/test/install.sh builder
+  fi
+  if is_selected story; then deploy/tools.sh pebble openssl; fi
   if is_selected contract; then deploy/test/install.sh schemathesis; fi
   if is_selected recipes; then deploy/test/install.sh ansible; fi
   if is_selected resolvers; then deploy/tools.sh musl-gcc dbus-daemon; fi
