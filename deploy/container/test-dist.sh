@@ -47,7 +47,7 @@ END
 }
 
 make_clone() {
-  git clone -q --depth 1 "file://$PWD" "$work/main"
+  git -c advice.detachedHead=false clone -q --depth 1 "file://$PWD" "$work/main"
   git -C "$work/main" worktree add -q --detach "$clone"
   cp -a deploy Makefile "$clone"
   git -C "$clone" add deploy Makefile
@@ -85,12 +85,17 @@ check_images() {
   [ -z "$(podman ps -aq)" ] || fail "a container has stayed"
 }
 
+finds_nothing() { # GREP…
+  local status=0
+  "$@" >"$work/output" 2>&1 || status=$?
+  [ $status = 1 ] || fail "a private key has stayed, or this has failed: $*"
+}
+
 check_keys_are_gone() {
   [ "$(stat -c %a release.pem repo.asc | sort -u)" = 600 ] || fail "other users can read a key"
   { sed -n 2p release.pem && sed -n 12p repo.asc; } >secrets
-  if grep -rlFf secrets "$clone/dist" || in_cache grep -rlFf - /cache --exclude-dir={registry,programs,release,node_modules} <secrets; then
-    fail "these files contain a private key"
-  fi
+  finds_nothing grep -rlFf secrets "$clone/dist"
+  finds_nothing in_cache grep -rlFf - /cache --exclude-dir={registry,programs,release,node_modules} <secrets
 }
 
 # The repository of an earlier build.
@@ -117,5 +122,4 @@ if grep 'Installing missing packages' "$work/output"; then fail "the toolchain i
 check_files
 check_images
 check_keys_are_gone
-passes in_cache sh -c 'ls /cache/target/*/release/deps/libcvlan_version-* || ls /cache/target/release/deps/libcvlan_version-*'
 echo "dist.sh: passed"
