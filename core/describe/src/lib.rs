@@ -11,6 +11,8 @@ pub mod access_warning;
 pub mod consequence;
 pub mod document;
 pub mod import;
+pub mod new_file;
+pub mod range_notes;
 pub mod sentence;
 
 #[cfg(test)]

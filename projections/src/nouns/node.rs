@@ -135,5 +135,6 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         ephemeral: None,
         app: None,
         logged_out: None,
+        config_replaceable: None,
     })
 }

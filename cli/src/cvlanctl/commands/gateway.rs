@@ -14,6 +14,7 @@ use cvlan_operations::{
     GatewayConsequenceList, GatewayDelete, GatewayGet, GatewayList, GatewaySet,
 };
 use cvlan_proto::v1::{Cvlan, Fault, Gateway, GatewaySetRequest};
+use cvlan_views::new_file::general_advice;
 
 /// Maximum number of devices named in a warning.
 const NAMED_MAX: usize = 20;
@@ -176,7 +177,7 @@ impl Verb {
                 print_message(&format!(
                     "new plain WireGuard devices in {name} will use this gateway as their only \
                      peer. To move an existing device behind it, run `cvlanctl node update NAME \
-                     --through-gateway` and issue a new file"
+                     --through-gateway`; it then needs a new file"
                 ));
                 let existing = if is_new {
                     devices(&*client.fetch(GatewayGet { t, cvlan }).await?)
@@ -186,8 +187,8 @@ impl Verb {
                 if !existing.is_empty() {
                     print_message(&format!(
                         "warning: this gateway's key differs from the previous gateway's. These \
-                         devices need a new configuration: {existing}. Issue it with `cvlanctl node \
-                         config NAME --new-key`"
+                         devices need a new configuration: {existing}. To get it, {}",
+                        general_advice()
                     ));
                 }
                 let old = gateway.old_machines.join(",");

@@ -86,7 +86,7 @@ pub(super) fn plan_keys(planner: &mut Planner, settings: &v1::Settings) -> Resul
                 plan_revoked_key(planner, &current, key, &revoked);
                 continue;
             }
-            let remedy = "keep that value, or issue a new key with `cvlanctl node config`";
+            let remedy = "keep that value; a new key comes from the device's owner, or from `cvlanctl node config`";
             return Err(path.immutable(&BASE64.encode(current.wg_key), remedy));
         }
         if let Some(detail) = planner.mismatch_of(name) {
@@ -286,7 +286,7 @@ fn create_device(
     for fact in &mut facts {
         if let Body::Node(v1::NodeEvent { kind: Some(Kind::Created(event)) }) = &mut fact.body {
             pools.assign(device, scratch.context.time_ms, event).ok_or_else(|| {
-                let detail = "the CVLAN has too few free addresses; use another CVLAN";
+                let detail = "the CVLAN has too few free addresses; widen its range";
                 device.path.locate(Rejection::conflict("addresses_exhausted", detail))
             })?;
         }

@@ -2,9 +2,11 @@
 //!
 //! The new key has the access of the old one, so this is refused wherever that access was taken away.
 
+use crate::event::LEVEL_9;
 use crate::meta::Meta;
 use crate::nouns::device::config::Configs;
 use crate::nouns::device::issue::IssueConfig;
+use crate::nouns::node::own::Owner;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::{EntryKind, PINNED_MAX};
 use crate::state::{Node, Reached, State, Status, TenantState, WgKey};
@@ -19,6 +21,15 @@ pub(super) fn gateway_required() -> Rejection {
     let detail =
         "this CVLAN has no working gateway, which a phone needs; ask an administrator to add one";
     Rejection::conflict("gateway_required", detail)
+}
+
+/// Returns true if the node has an owner who can replace its file at this feature level.
+pub fn owner_can_replace(state: &State, node: &Node, level: u32) -> bool {
+    let is_candidate = level >= LEVEL_9 && node.is_device();
+    let Some(owner) = node.owner.filter(|_| is_candidate) else { return false };
+    state.tenants.get(&node.tenant).is_some_and(|tenant| {
+        Owner::new(state, tenant, owner).is_ok() && check_replaceable(tenant, node).is_ok()
+    })
 }
 
 /// Checks that the node's owner may replace its file.
@@ -149,9 +160,13 @@ mod tests {
         ] {
             let mut w = approved_phone();
             w.now_ms += DAY_MS;
+            let is_replaceable =
+                |w: &World| owner_can_replace(&w.state, w.stored_node(PHONE), LEVEL_9);
+            assert!(is_replaceable(&w));
             for command in &commands {
                 w.ok(command.clone());
             }
+            assert!(!is_replaceable(&w), "{commands:?}");
             assert_eq!(replace_as(&mut w, ANN, 21), Err(code), "{commands:?}");
         }
     }

@@ -9,7 +9,7 @@ use crate::api::target::Target;
 use crate::commands::cvlan;
 use crate::commands::node::columns::NOUN;
 use crate::commands::node::device_config::{
-    fetch, gateway_remedy, is_unsupported, unusable_reason,
+    confirm_new_key, fetch, gateway_remedy, is_unsupported, new_file_advice, unusable_reason,
 };
 use crate::failure::Failure;
 use crate::file::io;
@@ -199,6 +199,7 @@ async fn output_config(
         Ok(settings) => settings,
         Err(failure) => return rescue_key(&name, secret, failure),
     };
+    let device = node.message.clone();
     let node = cvlan::add_name(node, names);
     match file {
         Some(KeyFile { mut file, path }) => {
@@ -214,20 +215,19 @@ async fn output_config(
             NOUN.row_with(global, &node, names)?;
         }
         None => print(global, node, &settings, options).map_err(|failure| {
-            failure.hint(format!(
-                "the private key is lost; run `cvlanctl node config {name} --new-key`"
-            ))
+            failure.hint(format!("the private key is lost; {}", new_file_advice(&device)))
         })?,
     }
-    warn_if_unusable(&name, &settings);
+    warn_if_unusable(&device, &settings);
     Ok(())
 }
 
-fn warn_if_unusable(name: &str, settings: &str) {
+fn warn_if_unusable(node: &Node, settings: &str) {
     if let Some(reason) = unusable_reason(settings) {
         print_message(&format!(
-            "warning: {name} cannot connect: {reason}.\n{}",
-            gateway_remedy(name)
+            "warning: {} cannot connect: {reason}.\n{}",
+            node.name,
+            gateway_remedy(node)
         ));
     }
 }
@@ -298,7 +298,7 @@ fn print(
         }
     };
     if !is_shown && !node.through_gateway && unusable_reason(settings).is_none() {
-        print_message(&gateway_remedy(&name));
+        print_message(&gateway_remedy(&node));
     }
     Ok(())
 }
@@ -340,6 +340,9 @@ pub struct Reissue {
     /// Generate a new key pair; the device is disconnected until it imports the new configuration
     #[arg(long, group = "key")]
     new_key: bool,
+    /// Do not ask before replacing the key of a device that has an owner
+    #[arg(short, long)]
+    yes: bool,
     /// Write the configuration, including the new private key, to this new file
     #[arg(long, value_name = "FILE", requires = "new_key", conflicts_with_all = ["private_key", "mark_current"])]
     config_file: Option<PathBuf>,
@@ -388,7 +391,8 @@ impl Reissue {
             node = form.record(client, t, node).await;
         } else if node.config_state == "outdated" {
             print_message(&format!(
-                "{name} has an outdated file. Add --new-key for a complete one, or --mark-current if you insert the key yourself"
+                "{name} has an outdated file. For a complete one, {}. Add --mark-current if you insert the key yourself",
+                new_file_advice(&node)
             ));
         }
         let settings = settings(client, t, &node, (key.as_deref(), form)).await?;
@@ -397,7 +401,7 @@ impl Reissue {
         if self.qr {
             code.as_ref().ok_or_else(|| too_long(&name))?.show("add --qr-file FILE");
         }
-        warn_if_unusable(&name, &settings);
+        warn_if_unusable(&node, &settings);
         form.write_qr(&name, code.as_ref())
     }
 
@@ -415,6 +419,7 @@ impl Reissue {
         let node = Node::find_exact(client, t, &self.target.target).await?;
         let name = NOUN.name_of(&node);
         check_printable(client, t, &node).await?;
+        confirm_new_key(&node, self.yes)?;
         let names = cvlan::names(client, global, t).await?;
         let (secret, public) = generate_key_pair()?;
         if let Some(image) = KeyFile::create(self.form.qr_file.clone())? {

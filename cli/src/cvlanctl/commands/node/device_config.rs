@@ -5,12 +5,14 @@ use crate::api::parsed::Parsed;
 use crate::api::path::Query;
 use crate::commands::cvlan::routes;
 use crate::failure::Failure;
-use crate::output::print::print_message;
+use crate::output::print::{is_interactive, print_message};
+use crate::output::prompt::confirm;
 use cvlan_core::device::file::{FileOptions, FileSource, Peers};
 use cvlan_operations::{
     CvlanConfigSummaryGet, CvlanGet, GatewayGet, NodeConfigGet, NodeGet, NodeList,
 };
-use cvlan_proto::v1::{DeviceFile, Node, Route};
+use cvlan_proto::v1::{DeviceConfigSummary, DeviceFile, Node, Route};
+use cvlan_views::new_file::{self, OWNER_STEP};
 
 /// Returns true if the cluster has a member that is too old to record files.
 pub fn is_unsupported(failure: &Failure) -> bool {
@@ -70,9 +72,47 @@ pub async fn warn_after_route_change(client: &mut Client, t: &str, route: &Route
             "warning: these devices have no WireGuard file on record, and may lack this route: {unknown}"
         ));
     }
-    if !outdated.is_empty() || !unknown.is_empty() {
-        print_message("`cvlanctl node config NAME --new-key` issues a new file");
+    for line in summary_advice(&summary) {
+        print_message(&line);
     }
+}
+
+fn summary_advice(summary: &DeviceConfigSummary) -> Vec<String> {
+    let owned = names(&summary.replaceable, summary.replaceable_count);
+    let mut lines = Vec::new();
+    if !owned.is_empty() {
+        lines
+            .push(format!("the owners of these devices get a new file with {OWNER_STEP}: {owned}"));
+    }
+    if summary.outdated_count + summary.unknown_count > summary.replaceable_count {
+        let subject = if owned.is_empty() { "a new file" } else { "the other devices" };
+        lines.push(format!("for {subject}, {}", new_file::advice("NAME", false)));
+    }
+    lines
+}
+
+/// How this device gets a new file.
+pub fn new_file_advice(node: &Node) -> String {
+    new_file::advice(&node.name, node.config_replaceable())
+}
+
+/// Warns before an administrator replaces the key of a user's device. Only a terminal is asked for confirmation.
+pub fn confirm_new_key(node: &Node, yes: bool) -> Result<(), Failure> {
+    let Some(warning) = owner_warning(node) else { return Ok(()) };
+    print_message(&warning);
+    confirm(&format!("replace the key of {}", node.name), yes || !is_interactive())
+}
+
+fn owner_warning(node: &Node) -> Option<String> {
+    let name = &node.name;
+    let owner = node.owner.as_ref().filter(|_| !node.config_state.is_empty())?;
+    let warning = format!(
+        "warning: {name} belongs to {owner}. You will hold its private key, and {owner} cannot replace its file afterwards"
+    );
+    Some(match node.config_replaceable() {
+        true => format!("{warning}. To avoid that, {}", new_file_advice(node)),
+        false => warning,
+    })
 }
 
 fn names(named: &[String], count: u32) -> String {
@@ -84,12 +124,17 @@ fn names(named: &[String], count: u32) -> String {
 }
 
 /// How to move a device behind the gateway, where its file has a single peer.
-pub fn gateway_remedy(name: &str) -> String {
+pub fn gateway_remedy(node: &Node) -> String {
+    let name = &node.name;
+    // For an owner's device, the update reports who issues the file.
+    let issue = match node.owner {
+        Some(_) => String::new(),
+        None => format!("\n  cvlanctl node config {name} --new-key"),
+    };
     format!(
         "Behind a gateway the file has a single peer, and reaches machines that join later:\n  \
          sudo cvlan-api setup HOST --gateway    # on the controller, unless `cvlanctl gateway list` shows one\n  \
-         cvlanctl node update {name} --through-gateway\n  \
-         cvlanctl node config {name} --new-key"
+         cvlanctl node update {name} --through-gateway{issue}"
     )
 }
 
@@ -105,6 +150,45 @@ pub fn unusable_reason(settings: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_key_is_advised_only_where_no_owner_can_replace_the_file() {
+        for (outdated_count, owned, expected) in [
+            (0, None, &[][..]),
+            (1, None, &["--new-key"]),
+            (1, Some("phone"), &["web UI: phone"]),
+            (2, Some("phone"), &["web UI: phone", "the other devices, run"]),
+        ] {
+            let summary = DeviceConfigSummary {
+                outdated_count,
+                replaceable: Vec::from_iter(owned.map(str::to_owned)),
+                replaceable_count: owned.is_some().into(),
+                ..Default::default()
+            };
+            let lines = summary_advice(&summary);
+            assert_eq!(lines.len(), expected.len(), "{lines:?}");
+            assert!(lines.iter().zip(expected).all(|(line, it)| line.contains(it)), "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_device_with_an_owner_gets_a_warning_before_a_new_key() {
+        for (owner, config_state, config_replaceable, ending) in [
+            (None, "current", None, None),
+            (Some("ann"), "", None, None),
+            (Some("ann"), "current", None, Some("ann cannot replace its file afterwards")),
+            (Some("ann"), "outdated", Some(true), Some(OWNER_STEP)),
+        ] {
+            let warning = owner_warning(&Node {
+                owner: owner.map(str::to_owned),
+                config_state: config_state.to_owned(),
+                config_replaceable,
+                ..Default::default()
+            });
+            assert_eq!(warning.is_some(), ending.is_some(), "{warning:?}");
+            assert!(warning.zip(ending).is_none_or(|(text, ending)| text.ends_with(ending)));
+        }
+    }
 
     #[test]
     fn a_file_needs_a_peer_and_one_side_with_an_endpoint() {

@@ -21,6 +21,7 @@ use crate::commands::cvlan;
 use crate::commands::listing::{Listing, SortKey, SortValue, has_tags};
 pub use crate::commands::node::columns::NOUN;
 use crate::commands::node::device::{ConfigOptions, Key, Reissue, create};
+use crate::commands::node::device_config::new_file_advice;
 use crate::commands::node::filter::NodeFilter;
 use crate::commands::node::import::Import;
 use crate::commands::node::owner_sessions::OwnerSessions;
@@ -158,7 +159,9 @@ Examples:
   cvlanctl node config mac --private-key mac.conf > new.conf
   cvlanctl node config printer --mark-current    the printer keeps its own key
 
-`cvlanctl node list` shows which devices have an outdated configuration.")]
+`cvlanctl node list` shows which devices have an outdated configuration.
+The owner of a device replaces its file under \"My machines\" in the web UI.
+After --new-key, the owner cannot do that.")]
     Config(Reissue),
     /// Update a node, or the tags and status of several nodes atomically
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
@@ -443,10 +446,8 @@ impl Verb {
                 let needs_file = request.through_gateway.is_some() || request.exit.is_some();
                 let is_device = !node.config_state.is_empty();
                 if needs_file || (request.address.is_some() && is_device) {
-                    let name = &node.name;
-                    print_message(&format!(
-                        "{name} needs a new file: `cvlanctl node config {name} --new-key`"
-                    ));
+                    let advice = new_file_advice(&node);
+                    print_message(&format!("{} needs a new file: {advice}", node.name));
                 }
                 node
             }

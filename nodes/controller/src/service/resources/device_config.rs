@@ -5,12 +5,15 @@ use crate::service::resources::node;
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::device::config::{Change, ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
+use cvlan_core::node::own_config::owner_can_replace;
 use cvlan_core::node::{IssueConfig, Node, NodeCommand, Reached, Status, node_unknown};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;
 use cvlan_core::{Command, State};
 use cvlan_operations as op;
 use cvlan_proto::v1;
+use cvlan_raft::Head;
+use cvlan_views::new_file;
 use std::net::IpAddr;
 
 /// Maximum number of devices in each list of a summary.
@@ -57,12 +60,19 @@ pub async fn summary(
             Some(ConfigState::Unknown) => (&mut summary.unknown_count, &mut summary.unknown),
             Some(ConfigState::Current) | None => continue,
         };
-        *count += 1;
-        if names.len() < NAMES_MAX {
-            names.push(node.name.to_string());
+        add_name(count, names, node);
+        if owner_can_replace(&cx.head.state, node, cx.head.feature_level) {
+            add_name(&mut summary.replaceable_count, &mut summary.replaceable, node);
         }
     }
     Ok(cx.read(summary))
+}
+
+fn add_name(count: &mut u32, names: &mut Vec<String>, node: &Node) {
+    *count += 1;
+    if names.len() < NAMES_MAX {
+        names.push(node.name.to_string());
+    }
 }
 
 /// The effect of a device's file on one connection.
@@ -75,14 +85,16 @@ pub(in crate::service) struct Finding {
 
 /// Checks the file of `device` for a connection with `peer`, or with an `address` behind that peer.
 pub(in crate::service) fn check_connection(
-    state: &State,
+    head: &Head<State>,
     tenant: &TenantState,
     device: &Node,
     (peer, address): (&Node, Option<IpAddr>),
 ) -> Option<Finding> {
+    let state = &head.state;
     let name = &device.name;
+    let advice = new_file::advice(name, owner_can_replace(state, device, head.feature_level));
     let remedy = format!(
-        "issue a new file with `cvlanctl node config {name} --new-key`, and import it on {name}. \
+        "{advice}, and import the new file on {name}. \
          If {name} already has a current file, record that with `cvlanctl node config {name} --mark-current`"
     );
     let is_direct = device.reached == Reached::Directly;

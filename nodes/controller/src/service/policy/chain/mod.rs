@@ -69,7 +69,7 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
     });
     let (rules, warning) = rules.unzip();
     let file = |device, peer, address| {
-        check_connection(state, tenant, device, (peer, address)).map(config)
+        check_connection(&cx.head, tenant, device, (peer, address)).map(config)
     };
     let is_transit = [&from, &to].iter().all(|policy_end| policy_end.endpoint().node().is_none());
     let is_site_to_site = source.is_translated(tenant) && destination.is_translated(tenant);

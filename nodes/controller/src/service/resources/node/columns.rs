@@ -7,6 +7,7 @@ use cvlan_core::State;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::TenantId;
 use cvlan_core::net::address::ipv6_text;
+use cvlan_core::node::own_config::owner_can_replace;
 use cvlan_core::node::state::NodeFacts;
 use cvlan_core::node::{Node, Reached, Status};
 use cvlan_core::state::TenantState;
@@ -19,7 +20,8 @@ pub const COLUMNS_MAX: usize = 100_000;
 /// The oldest nodes of this tenant, up to [`COLUMNS_MAX`].
 pub fn node_columns(app: &App, state: &State, time: ReadTime, tenant: TenantId) -> v1::NodeColumns {
     let Some(tenant) = state.tenants.get(&tenant) else { return v1::NodeColumns::default() };
-    let mut columns = Columns { time, ..Columns::default() };
+    let level = app.log.head().feature_level;
+    let mut columns = Columns { time, level, ..Columns::default() };
     let mut configs = Configs::new(state, tenant);
     for node in tenant.nodes.values().take(COLUMNS_MAX) {
         columns.add(app, state, tenant, node, configs.state_of(node));
@@ -30,12 +32,15 @@ pub fn node_columns(app: &App, state: &State, time: ReadTime, tenant: TenantId) 
 #[derive(Default)]
 struct Columns {
     time: ReadTime,
+    /// The cluster's feature level.
+    level: u32,
     response: v1::NodeColumns,
     has_ipv6: bool,
     has_owners: bool,
     ephemeral: String,
     app: String,
     logged_out: String,
+    config_replaceable: String,
     ipv4: DeltaEncoder,
     revision: DeltaEncoder,
     cvlan_ids: DictionaryColumn,
@@ -92,6 +97,7 @@ impl Columns {
         self.ephemeral.push(flag(node.is_ephemeral()));
         self.app.push(flag(node.is_app()));
         self.logged_out.push(flag(node.is_logged_out()));
+        self.config_replaceable.push(flag(owner_can_replace(state, node, self.level)));
         let faults = tenant.visible_faults(node.id);
         let health =
             (online && self.time.is_present()).then(|| app.streams.health(node.id)).flatten();
@@ -177,6 +183,7 @@ impl Columns {
             ephemeral: Some(self.ephemeral).filter(|flags| flags.contains('1')),
             app: Some(self.app).filter(|flags| flags.contains('1')),
             logged_out: Some(self.logged_out).filter(|flags| flags.contains('1')),
+            config_replaceable: Some(self.config_replaceable).filter(|flags| flags.contains('1')),
             ..response
         }
     }

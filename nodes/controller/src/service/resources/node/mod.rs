@@ -19,6 +19,7 @@ use cvlan_core::auth::access::Permission;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId, UserId};
 use cvlan_core::machine::StateMachine as _;
+use cvlan_core::node::own_config::owner_can_replace;
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{
     DEVICES_MAX, DRY_RUN_DEVICES_MAX, NewNode, Node, NodeCommand, Reached, check_bulk_change,
@@ -111,6 +112,9 @@ pub(in crate::service) fn complete(
     if let Some((configs, node)) = record {
         let owner = node.owner.and_then(|id| state.users.get(&id));
         shown.owner = owner.map(|user| user.name.to_string());
+        let is_replaceable =
+            owner.is_some() && owner_can_replace(state, node, app.log.head().feature_level);
+        shown.config_replaceable = is_replaceable.then_some(true);
         shown.ephemeral = node.is_ephemeral().then_some(true);
         shown.key_expires_at = node.details.authorization().key_expires_ms.map(timestamp);
         if let Some(config) = configs.state_of(node) {
