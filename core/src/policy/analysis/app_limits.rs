@@ -4,11 +4,13 @@ use crate::fault::list_names;
 use crate::id::NodeId;
 use crate::policy::allow_list::{ALLOW_ENTRIES_MAX, Compiler};
 use crate::policy::analysis::explain::explain;
+use crate::policy::analysis::warnings::{general_warning, node_warning};
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::End;
 use crate::policy::subject::Subject;
 use crate::state::{CvlanState, Node, Reached, Status, TenantState};
 use cvlan_base::policy::port::Ports;
+use cvlan_proto::v1;
 use std::sync::Arc;
 
 /// Maximum number of these warnings.
@@ -21,7 +23,7 @@ pub(super) fn warnings(
     tenant: &TenantState,
     policy: &Policy,
     counts: impl Fn(NodeId) -> bool,
-) -> Vec<String> {
+) -> Vec<v1::PolicyWarning> {
     // A CVLAN that accepts no more apps may still have some.
     let mut all = tenant.cvlans.values().flat_map(|cvlan| {
         let nodes =
@@ -39,12 +41,11 @@ pub(super) fn warnings(
         found
     });
 
-    let mut shown: Vec<String> = all.by_ref().take(WARNINGS_MAX).collect();
+    let mut shown: Vec<_> = all.by_ref().take(WARNINGS_MAX).collect();
     if all.next().is_some() {
-        shown.push(
-            "there are more warnings about apps; `cvlanctl why` shows those of one connection"
-                .to_owned(),
-        );
+        let more =
+            "there are more warnings about apps; `cvlanctl why` shows those of one connection";
+        shown.push(general_warning(more.to_owned()));
     }
     shown
 }
@@ -135,7 +136,7 @@ fn truncated_list(
     cvlan: &CvlanState,
     policy: &Policy,
     apps: &[&Node],
-) -> Option<String> {
+) -> Option<v1::PolicyWarning> {
     // A list grows with its destinations. Checking only routers saves most requests a compilation.
     let mut routers =
         apps.iter().filter(|app| tenant.routes_via(app.id).next().is_some()).peekable();
@@ -143,32 +144,35 @@ fn truncated_list(
 
     let compiler = Compiler::new(tenant, cvlan, policy, 0);
     let router = routers.find(|app| compiler.allow_list(app).is_truncated)?;
-    Some(format!(
+    let detail = format!(
         "app {} needs more than {ALLOW_ENTRIES_MAX} filter entries, so it drops some allowed connections; run the agent \
          on this router",
         router.name
-    ))
+    );
+    Some(node_warning(router.id, detail))
 }
 
-fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<String> {
+fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<v1::PolicyWarning> {
     tenant.routes_via(app.id).find(|(route, is_active)| *is_active && !route.is_network())?;
-    Some(format!(
+    let detail = format!(
         "exit node {} is an app, so rules for the internet may also open its own public addresses; run the agent on \
          it, or block them in its firewall",
         app.name
-    ))
+    );
+    Some(node_warning(app.id, detail))
 }
 
-fn unfiltered_device(node: &Node) -> Option<String> {
+fn unfiltered_device(node: &Node) -> Option<v1::PolicyWarning> {
     (node.is_device() && node.reached == Reached::Directly).then(|| {
-        format!(
+        let detail = format!(
             "device {} uses no gateway, so an app that is its peer reaches all its ports",
             node.name
-        )
+        );
+        node_warning(node.id, detail)
     })
 }
 
-fn unfiltered_subnets(tenant: &TenantState, app: &Node) -> Vec<String> {
+fn unfiltered_subnets(tenant: &TenantState, app: &Node) -> Vec<v1::PolicyWarning> {
     let routes =
         tenant.routes_via(app.id).filter(|(route, _)| route.is_network() && !route.inbound);
     let warnings = routes.map(|(route, _)| {
@@ -179,5 +183,61 @@ fn unfiltered_subnets(tenant: &TenantState, app: &Node) -> Vec<String> {
             prefix = route.prefix
         )
     });
-    warnings.collect()
+    warnings.map(|detail| node_warning(app.id, detail)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Command;
+    use crate::nouns::node::NodeCommand;
+    use crate::policy::analysis::warnings::sentences;
+    use crate::testing::apps::{actor_of, app_login, by_user, set_apps};
+    use crate::testing::own::{ANN, BOB, office};
+    use crate::testing::policy::{policy_of, request};
+    use crate::testing::{World, node, node_create, user};
+
+    const ANNS_APP: u8 = 11;
+    const BOBS_APP: u8 = 12;
+
+    fn world() -> World {
+        let mut w = office("off");
+        w.ok(set_apps(true));
+        for (owner, n) in [(ANN, ANNS_APP), (BOB, BOBS_APP)] {
+            let login = app_login(n, n, by_user(&w, user(owner)));
+            let actor = actor_of(&login);
+            w.when(actor, Command::Node(NodeCommand::AppLogin(Box::new(login)))).unwrap();
+        }
+        w
+    }
+
+    #[test]
+    fn only_a_connected_pair_of_apps_gets_the_warning_about_open_connections() {
+        let w = world();
+        let apps = [ANNS_APP, BOBS_APP].map(|n| w.stored_node(n.into()));
+        let server = format!("node:{}", node(1));
+        for (ports, to, is_expected) in
+            [("tcp/22", &*server, false), ("tcp/22", "user:bob", true), ("all", "user:bob", false)]
+        {
+            let rule = format!("ssh allow {ports} from any to {to}");
+            let policy = policy_of(&w, &request(&[&rule])).unwrap();
+            let warning = open_connections(w.first_tenant(), &policy, apps, w.now_ms);
+            assert_eq!(warning.is_some(), is_expected, "{rule}");
+            assert_eq!(
+                sentences(&warnings(w.first_tenant(), &policy, |_| true)),
+                [""; 0],
+                "{rule}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_warning_about_a_device_has_its_id() {
+        let mut w = world();
+        w.ok(node_create(1, 1, 30, "printer"));
+        let policy = policy_of(&w, &request(&["ssh allow tcp/22 from any to any"])).unwrap();
+
+        let found = warnings(w.first_tenant(), &policy, |_| true);
+        assert_eq!(Vec::from_iter(found.iter().map(|it| it.node_id())), [node(30).text()]);
+    }
 }

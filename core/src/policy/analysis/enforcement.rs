@@ -7,8 +7,10 @@ use crate::fault::{RULES_UNENFORCED, list_names};
 use crate::id::NodeId;
 use crate::nouns::gateway::offline_vpp::offline_vpp_warnings;
 use crate::policy::analysis::app_limits;
+use crate::policy::analysis::warnings::{general_warning, node_warning, sentences};
 use crate::policy::rule::Policy;
 use crate::state::{Gateway, State, TenantState, VRouter};
+use cvlan_proto::v1;
 use std::collections::BTreeSet;
 
 /// The versions of vrouterd that do not support access rules.
@@ -74,29 +76,44 @@ fn vpp_warning(
     (!names.is_empty()).then(|| format!("VPP enforces the rules on the gateway of {}, with these differences: {VPP_DIFFERENCES}", list_names(names)))
 }
 
-/// Warns about the nodes that `counts` accepts, and that would not enforce `policy`. The default policy needs no enforcement.
+/// The sentences of [`findings`].
 pub fn warnings(
     state: &State,
     tenant: &TenantState,
     policy: &Policy,
     counts: impl Fn(NodeId) -> bool,
 ) -> Vec<String> {
+    sentences(&findings(state, tenant, policy, counts))
+}
+
+/// Warns about the nodes that `counts` accepts, and that would not enforce `policy`. The default policy needs no enforcement.
+pub fn findings(
+    state: &State,
+    tenant: &TenantState,
+    policy: &Policy,
+    counts: impl Fn(NodeId) -> bool,
+) -> Vec<v1::PolicyWarning> {
     let gateways = tenant.gateways.values().filter(|_| !policy.is_default());
     let gateways = gateways.filter_map(|gateway| {
         let node = gateway.node.filter(|node| counts(*node))?;
-        Some((node, gateway_warning(state, tenant, gateway)?))
+        Some((node, node_warning(node, gateway_warning(state, tenant, gateway)?)))
     });
-    let (named, mut all): (BTreeSet<NodeId>, Vec<String>) = gateways.unzip();
+    let (named, mut all): (BTreeSet<NodeId>, Vec<_>) = gateways.unzip();
+
+    let mut general = Vec::new();
     if let Some(more @ 1..) = all.len().checked_sub(LISTED_MAX) {
         all.truncate(LISTED_MAX);
-        all.push(format!("access rules are not enforced on the gateways of {more} more CVLANs"));
+        general
+            .push(format!("access rules are not enforced on the gateways of {more} more CVLANs"));
     }
-    all.extend(tenant.rules_ignored(|id| counts(id) && !named.contains(&id)));
+    general.extend(tenant.rules_ignored(|id| counts(id) && !named.contains(&id)));
     if !policy.is_default() {
-        all.extend(vpp_warning(state, tenant, |id| counts(id) && !named.contains(&id)));
+        general.extend(vpp_warning(state, tenant, |id| counts(id) && !named.contains(&id)));
     }
     let counted = tenant.gateways.values().filter(|gateway| gateway.node.is_some_and(&counts));
-    all.extend(offline_vpp_warnings(state, counted.map(|gateway| &**gateway)));
+    general.extend(offline_vpp_warnings(state, counted.map(|gateway| &**gateway)));
+
+    all.extend(general.into_iter().map(general_warning));
     all.extend(app_limits::warnings(tenant, policy, counts));
     all
 }

@@ -22,6 +22,11 @@ impl Names<'_> {
         enforcement::warnings(self.state, self.tenant, self.policy, |_| true)
     }
 
+    /// [`Self::unenforced`], with the node of each warning.
+    pub fn unenforced_findings(&self) -> Vec<v1::PolicyWarning> {
+        enforcement::findings(self.state, self.tenant, self.policy, |_| true)
+    }
+
     /// Converts the policy to its API form.
     pub fn policy_proto(&self) -> v1::Policy {
         let mut body = self.policy_proto_without_rule_warnings();

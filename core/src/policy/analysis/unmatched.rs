@@ -6,6 +6,7 @@ use crate::policy::rule::Policy;
 use crate::policy::segments::{Segment, Space};
 use crate::policy::selector::{Selector, Term};
 use crate::state::TenantState;
+use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -42,6 +43,15 @@ pub struct Unmatched {
     pub published: BTreeSet<IpNet>,
 }
 
+/// What is missing for a selector to match.
+#[derive(Clone, Copy)]
+enum Missing {
+    Machine,
+    Route,
+    InboundRoute,
+    ExitNode,
+}
+
 impl Unmatched {
     pub(crate) fn new(owner: Owner, position: Position<'_>, prefix: Option<IpNet>) -> Self {
         let field = match (position.is_to, position.is_exception) {
@@ -70,18 +80,41 @@ impl Unmatched {
         Self { published, ..self }
     }
 
+    fn missing(&self) -> Missing {
+        match self.prefix {
+            Some(_) => Missing::Route,
+            None if !self.selector.is_external() => Missing::Machine,
+            None if matches!(self.field, "from" | "except") => Missing::InboundRoute,
+            None if self.selector.0.contains(&Term::Internet) => Missing::ExitNode,
+            None => Missing::Route,
+        }
+    }
+
+    pub(super) fn to_proto(&self, term: impl Fn(&Term) -> String) -> v1::PolicyUnmatched {
+        let cause = match self.missing() {
+            Missing::Machine => "no_machine",
+            Missing::Route => "no_route",
+            Missing::InboundRoute => "no_inbound_route",
+            Missing::ExitNode => "no_exit_node",
+        };
+        v1::PolicyUnmatched {
+            field: self.field.to_owned(),
+            selector: self.selector.text(term),
+            cause: cause.to_owned(),
+            prefix: self.prefix.map(|prefix| prefix.to_string()),
+            published: self.published.iter().map(IpNet::to_string).collect(),
+        }
+    }
+
     /// Names the list and the cause, using `term` for each term.
     pub fn text(&self, term: impl Fn(&Term) -> String) -> String {
         let selector = self.selector.text(term);
-        let is_source = matches!(self.field, "from" | "except");
-        let cause = match self.prefix {
-            Some(prefix) => format!("no route covers {prefix} of {selector}"),
-            None if !self.selector.is_external() => format!("{selector} matches no machine"),
-            None if is_source => format!("no inbound route covers {selector}"),
-            None if self.selector.0.contains(&Term::Internet) => {
-                format!("no exit node covers {selector}")
-            }
-            None => format!("no route covers {selector}"),
+        let part = self.prefix.map(|prefix| format!("{prefix} of ")).unwrap_or_default();
+        let cause = match self.missing() {
+            Missing::Machine => format!("{selector} matches no machine"),
+            Missing::Route => format!("no route covers {part}{selector}"),
+            Missing::InboundRoute => format!("no inbound route covers {selector}"),
+            Missing::ExitNode => format!("no exit node covers {selector}"),
         };
         let warning = format!("{}: {cause}", self.field);
         if self.published.is_empty() {

@@ -1,10 +1,12 @@
 //! Turns a policy's report into one warning for each rule or test, and selects those that a change causes.
 
+use crate::id::NodeId;
 use crate::policy::analysis::check::{PolicySnapshot, Report, check};
 use crate::policy::analysis::unmatched::{Owner, Unmatched};
 use crate::policy::names::Names;
 use crate::policy::rule::Policy;
 use crate::released_text::NO_EFFECT_YET;
+use cvlan_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +14,19 @@ use std::sync::Arc;
 const WARNINGS_MAX: usize = 1_000;
 /// Maximum number of selectors that one warning names.
 const SELECTORS_MAX: usize = 10;
+
+/// A warning that concerns no single rule, test or node.
+pub fn general_warning(detail: String) -> v1::PolicyWarning {
+    v1::PolicyWarning { detail, ..v1::PolicyWarning::default() }
+}
+
+pub(super) fn node_warning(node: NodeId, detail: String) -> v1::PolicyWarning {
+    v1::PolicyWarning { node_id: Some(node.text()), ..general_warning(detail) }
+}
+
+pub fn sentences(warnings: &[v1::PolicyWarning]) -> Vec<String> {
+    warnings.iter().map(|warning| warning.detail.clone()).collect()
+}
 
 /// The state before a change.
 #[derive(Clone, Copy)]
@@ -45,13 +60,31 @@ impl Finding<'_> {
             || !self.unmatched.iter().all(is_known)
     }
 
+    fn to_proto(&self, owner: &Owner, names: &Names<'_>) -> v1::PolicyWarning {
+        let (rule, test) = match owner {
+            Owner::Rule(name) => (Some(name.to_string()), None),
+            Owner::Test(index) => (None, Some(*index as u32)),
+        };
+        let convert = |it: &&Unmatched| {
+            let unmatched = it.to_proto(|term| names.text(term));
+            match unknown_network(it, names) {
+                Some(_) => v1::PolicyUnmatched { cause: "no_cvlan".to_owned(), ..unmatched },
+                None => unmatched,
+            }
+        };
+        v1::PolicyWarning {
+            detail: self.text(owner, names),
+            rule,
+            test,
+            node_id: None,
+            idle: self.is_idle,
+            unmatched: self.unmatched.iter().take(SELECTORS_MAX).map(convert).collect(),
+            expiring_rule: self.expiring.map(|rule| rule.to_string()),
+        }
+    }
+
     fn text(&self, owner: &Owner, names: &Names<'_>) -> String {
-        let describe = |it: &&Unmatched| match it
-            .selector
-            .0
-            .iter()
-            .find_map(|term| names.explain_unknown_network(term))
-        {
+        let describe = |it: &&Unmatched| match unknown_network(it, names) {
             Some(cause) => format!("{}: {cause}", it.field),
             None => it.text(|term| names.text(term)),
         };
@@ -77,21 +110,26 @@ impl Finding<'_> {
     }
 }
 
+fn unknown_network(unmatched: &Unmatched, names: &Names<'_>) -> Option<String> {
+    unmatched.selector.0.iter().find_map(|term| names.explain_unknown_network(term))
+}
+
 /// The warnings of `report`, which is about the policy of `names`. With a baseline, only those that the change causes.
 pub fn report_warnings(
     names: &Names<'_>,
     report: &Report,
     baseline: Option<Baseline<'_>>,
-) -> Vec<String> {
+) -> Vec<v1::PolicyWarning> {
     let mut findings = group_findings(report);
     if let Some(baseline) = baseline {
         retain_caused(&mut findings, names, baseline);
     }
 
     let shown = findings.iter().take(WARNINGS_MAX);
-    let mut warnings = Vec::from_iter(shown.map(|(owner, finding)| finding.text(owner, names)));
+    let mut warnings = Vec::from_iter(shown.map(|(owner, finding)| finding.to_proto(owner, names)));
     if findings.len() > WARNINGS_MAX {
-        warnings.push(format!("{WARNINGS_MAX} of {} warnings are listed", findings.len()));
+        let count = findings.len();
+        warnings.push(general_warning(format!("{WARNINGS_MAX} of {count} warnings are listed")));
     }
     warnings
 }
@@ -163,4 +201,29 @@ fn find_untouched(
         }
     };
     findings.keys().filter_map(|owner| Some((owner.clone(), find_earlier(owner)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::policy::{names, policy, world};
+
+    #[test]
+    fn a_warning_has_its_rule_and_its_causes_as_data() {
+        for (ends, is_idle, expected) in [
+            ("from tag:ci to tag:db,tag:bd", false, ["to", "tag:bd", "no_machine"]),
+            ("from tag:ic to tag:db", true, ["from", "tag:ic", "no_machine"]),
+            ("from tag:ci to 192.168.9.0/24", true, ["to", "192.168.9.0/24", "no_cvlan"]),
+        ] {
+            let world = world();
+            let policy = policy(&[&format!("app allow tcp/1 {ends}")]);
+            let report = check(world.first_tenant(), &policy, 0);
+            let warnings = report_warnings(&names(&world, &policy), &report, None);
+
+            let [warning] = &warnings[..] else { panic!("{ends}: {warnings:?}") };
+            assert_eq!((warning.rule(), warning.test, warning.idle), ("app", None, is_idle));
+            let causes = warning.unmatched.iter().map(|it| [&*it.field, &it.selector, &it.cause]);
+            assert_eq!(Vec::from_iter(causes), [expected]);
+        }
+    }
 }

@@ -14,7 +14,7 @@ use cvlan_core::policy::analysis::app_limits::open_after_change;
 use cvlan_core::policy::analysis::check::{PolicySnapshot, check};
 use cvlan_core::policy::analysis::proof::proves_all_tests;
 use cvlan_core::policy::analysis::separate::routers_named;
-use cvlan_core::policy::analysis::warnings::{Baseline, report_warnings};
+use cvlan_core::policy::analysis::warnings::{Baseline, report_warnings, sentences};
 use cvlan_core::policy::names::Names;
 use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::state::TenantState;
@@ -82,7 +82,7 @@ pub(crate) fn changed_policy(
         report_warnings(names, &report, snapshot.map(|snapshot| Baseline { snapshot, now_ms }));
 
     Findings { failing: report.failing, routers_named }.add_to(&mut body);
-    body.warnings.extend(warnings);
+    body.warnings.extend(sentences(&warnings));
     body.warnings
         .extend(before.and_then(|it| open_after_change(names.tenant, it, names.policy, now_ms)));
     body.warnings.extend(approvals_warning(names.tenant, names.policy));

@@ -22,7 +22,9 @@ use cvlan_core::policy::analysis::preview::{Difference, Machines, Preview, previ
 use cvlan_core::policy::analysis::reach::{
     Coverage, Direction, Endpoint, External, ExternalExplanation, OpenPorts, explain_external,
 };
-use cvlan_core::policy::analysis::warnings::{Baseline, report_warnings};
+use cvlan_core::policy::analysis::warnings::{
+    Baseline, general_warning, report_warnings, sentences,
+};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::port::Ports;
@@ -541,9 +543,10 @@ fn reach_page(
     let external: Vec<_> =
         external.map(|it| reach_proto(external_proto(tenant, it), &it.open, requested)).collect();
     let external = (!external.is_empty()).then_some(v1::PolicyExternalReach { items: external });
-    warnings.extend(view.names().unenforced());
-    let warnings = Some(warnings.into());
-    Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings }))
+    let mut findings = Vec::from_iter(warnings.into_iter().map(general_warning));
+    findings.extend(view.names().unenforced_findings());
+    let warnings = Some(sentences(&findings).into());
+    Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings, findings }))
 }
 
 /// The results of a policy's tests, and warnings about selectors that match nothing.
@@ -551,7 +554,7 @@ pub(crate) fn test_results(
     names: &Names<'_>,
     baseline: Option<Baseline<'_>>,
     now_ms: u64,
-) -> (Vec<v1::PolicyTestResult>, Vec<String>) {
+) -> (Vec<v1::PolicyTestResult>, Vec<v1::PolicyWarning>) {
     let (policy, report) = (names.policy, check(names.tenant, names.policy, now_ms));
     let tests = policy.tests.iter().enumerate().map(|(at, test)| v1::PolicyTestResult {
         test: Some(test.to_proto(|term| names.text(term))),
@@ -565,9 +568,9 @@ pub(crate) fn test_results(
 pub async fn report(Call { cx, .. }: Call<op::PolicyCheck>) -> Reply<v1::PolicyCheck> {
     let view = View::of(&cx)?;
     let checked = view.compute(&cx.app, Lane::Query, |view| {
-        let (tests, mut warnings) = test_results(&view.names(), None, view.now_ms);
-        warnings.extend(view.names().unenforced());
-        Ok(v1::PolicyCheck { tests, warnings, enforced: true })
+        let (tests, mut findings) = test_results(&view.names(), None, view.now_ms);
+        findings.extend(view.names().unenforced_findings());
+        Ok(v1::PolicyCheck { tests, warnings: sentences(&findings), enforced: true, findings })
     });
     checked.await
 }
@@ -621,7 +624,7 @@ pub(crate) fn preview_proto(
     let baseline = Baseline { snapshot, now_ms: view.now_ms };
     let (tests, more) = test_results(&names, Some(baseline), view.now_ms);
     warnings.extend(found.omissions());
-    warnings.extend(more.into_iter().chain(names.unenforced()));
+    warnings.extend(sentences(&more).into_iter().chain(names.unenforced()));
     warnings.extend(open_after_change(&view.tenant, &view.policy, after, view.now_ms));
     warnings.extend(approvals_warning(&view.tenant, after));
     v1::PolicyPreview {

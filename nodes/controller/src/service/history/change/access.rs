@@ -12,7 +12,7 @@ use cvlan_core::machine::present_ms;
 use cvlan_core::policy::analysis::app_limits::open_after_change;
 use cvlan_core::policy::analysis::check::PolicySnapshot;
 use cvlan_core::policy::analysis::compare::compare_states;
-use cvlan_core::policy::analysis::warnings::Baseline;
+use cvlan_core::policy::analysis::warnings::{Baseline, sentences};
 use cvlan_core::policy::names::Names;
 use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::state::TenantState;
@@ -58,7 +58,8 @@ pub(super) fn compare(
     let names = Names { state: after, tenant: later, policy: &policies.1, shows_users };
     let snapshot = PolicySnapshot { tenant: earlier, policy: &policies.0 };
     let baseline = Baseline { snapshot, now_ms: before_ms };
-    let (tests, mut warnings) = test_results(&names, Some(baseline), after_ms);
+    let (tests, findings) = test_results(&names, Some(baseline), after_ms);
+    let mut warnings = sentences(&findings);
 
     // A known gap in enforcement matters only to a change that takes access away.
     let mut gaps = names.unenforced();
