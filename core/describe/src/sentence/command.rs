@@ -1,13 +1,15 @@
 //! One sentence for a whole command: "40 nodes tagged db: a, b, c and 37 more".
 
-use super::Names;
 use super::parts::{Parts, Tone, count, join, named, parts, quote};
+use super::{Names, render};
+use cvlan_core::kind::KeyKind;
 use cvlan_core::kind_of;
 use cvlan_core::settings::{Action, ResourceKind};
 use cvlan_core::state::State;
 use cvlan_proto::v1::{
-    self, Event, FieldChange, ResourceChange, Sentence, change_event, event::Body,
+    self, Event, FieldChange, ResourceChange, Sentence, SentencePart, change_event, event::Body,
 };
+use std::collections::BTreeSet;
 
 /// A command with more events than this is summarised.
 const EVENTS_SHOWN_MAX: usize = 3;
@@ -17,12 +19,14 @@ const CLAUSES_MAX: usize = 3;
 const LISTED_MAX: usize = 3;
 
 /// Describes the events of one command. `changes` is their effect on the settings, with names; it is empty if that is
-/// unknown. The first of `states` that has a resource gives its name.
+/// unknown. The first of `states` that has a resource gives its name. A summary names the resource with the id `focus` first.
 pub fn describe_command(
     events: &[&Event],
     changes: &[ResourceChange],
     states: &[&State],
+    focus: Option<&str>,
 ) -> Sentence {
+    let summary = || summarize_changes(changes, focus);
     let describe = |event: &Event| Names::describe_in(states, event);
     let Some(first) = events.first() else { return Sentence::default() };
     let lead = describe(first);
@@ -35,19 +39,19 @@ pub fn describe_command(
     let hides_values = kind_of(first).0 != "tenant" && changes.iter().any(needs_before_values);
     let parts = match change_kind(first) {
         Some(_) if changes.is_empty() => lead.parts.clone(),
-        Some(change_event::Kind::Applied(_)) => parts!["settings applied: ", summary(changes)],
-        Some(_) => parts![lead.parts.clone(), ": ", summary(changes)],
+        Some(change_event::Kind::Applied(_)) => parts!["settings applied: ", summary()],
+        Some(_) => parts![lead.parts.clone(), ": ", summary()],
         None if is_rollback && !changes.is_empty() => {
-            parts!["access rules rolled back: ", summary(changes)]
+            parts!["access rules rolled back: ", summary()]
         }
         None if is_short(first, &others) && !hides_values => {
             let others = others.iter().map(|event| describe(event).parts);
             join([lead.parts.clone()].into_iter().chain(others), "; ")
         }
         None if changes.is_empty() => {
-            parts![lead.parts.clone(), "; ", count(others.len(), "more event")]
+            summarize_events([*first].into_iter().chain(others), states, focus)
         }
-        None => summary(changes),
+        None => summary(),
     };
     // A command that changes settings is never dimmed.
     let is_dimmed = lead.tone == Tone::Quiet.code() && !changes.is_empty();
@@ -78,22 +82,101 @@ fn needs_before_values(change: &ResourceChange) -> bool {
         || is_update && change.fields.iter().any(affects_access)
 }
 
-/// One clause for each kind of resource and action, in the order of the diff.
-fn summary(changes: &[ResourceChange]) -> Parts {
-    let mut groups: Vec<Vec<&ResourceChange>> = Vec::new();
-    for change in changes {
-        let is_alike = |it: &&ResourceChange| it.kind == change.kind && it.action == change.action;
-        match groups.iter_mut().find(|group| group.first().is_some_and(is_alike)) {
-            Some(group) => group.push(change),
-            None => groups.push(vec![change]),
+/// One clause for each group of items with the same key, in the order of their first items.
+fn summarize<T, K: PartialEq>(
+    items: Vec<T>,
+    key: impl Fn(&T) -> K,
+    clause: impl Fn(&[T]) -> Parts,
+    omitted_noun: &str,
+) -> Parts {
+    let mut groups: Vec<(K, Vec<T>)> = Vec::new();
+    for item in items {
+        let key = key(&item);
+        match groups.iter_mut().find(|(other, _)| *other == key) {
+            Some((_, group)) => group.push(item),
+            None => groups.push((key, vec![item])),
         }
     }
-    let more: usize = groups.iter().skip(CLAUSES_MAX).map(Vec::len).sum();
-    let clauses = groups.iter().take(CLAUSES_MAX).map(|group| match group.as_slice() {
+
+    let more: usize = groups.iter().skip(CLAUSES_MAX).map(|(_, group)| group.len()).sum();
+    let clauses = groups.iter().take(CLAUSES_MAX).map(|(_, group)| clause(group));
+    join(clauses.chain((more > 0).then(|| parts![count(more, omitted_noun)])), "; ")
+}
+
+/// One clause for each kind of resource and action.
+fn summarize_changes(changes: &[ResourceChange], focus: Option<&str>) -> Parts {
+    let mut changes = Vec::from_iter(changes);
+    changes.sort_by_key(|change| Some(&*change.id) != focus);
+    let clause = |group: &[&ResourceChange]| match group {
         [change] => single_clause(change),
         several => bulk_clause(several),
-    });
-    join(clauses.chain((more > 0).then(|| parts![count(more, "more resource")])), "; ")
+    };
+    summarize(changes, |&change| (&change.kind, &change.action), clause, "more resource")
+}
+
+/// An event with its sentence, which has no names yet.
+struct Described<'e> {
+    event: &'e Event,
+    parts: Parts,
+}
+
+impl Described<'_> {
+    /// The first resource in the sentence.
+    fn subject(&self) -> Option<&SentencePart> {
+        self.parts.iter().find(|part| !part.id.is_empty())
+    }
+}
+
+/// One clause for each kind of event, for a command whose effect on the settings is empty or unknown.
+fn summarize_events<'e>(
+    events: impl Iterator<Item = &'e Event>,
+    states: &[&State],
+    focus: Option<&str>,
+) -> Parts {
+    let mut events =
+        Vec::from_iter(events.map(|event| Described { event, parts: render(event).parts }));
+    events.sort_by_key(|it| focus.is_none_or(|id| it.subject().is_none_or(|part| part.id != id)));
+    summarize(events, |it| kind_of(it.event), |group| event_clause(group, states), "more event")
+}
+
+/// `3 nodes approved: a, b, c`, `key expired for 5 nodes: a, b, c and 2 more`.
+fn event_clause(group: &[Described<'_>], states: &[&State]) -> Parts {
+    let with_names = |it: &Described<'_>| Names::describe_in(states, it.event).parts;
+    let Some(first) = group.first() else { return Parts::new() };
+    let mut ids = BTreeSet::new();
+    let distinct = group.iter().filter(|it| it.subject().is_some_and(|part| ids.insert(&part.id)));
+    let distinct = Vec::from_iter(distinct);
+    let Some(subject) = first.subject().filter(|_| distinct.len() > 1) else {
+        let more = (group.len() > 1).then(|| parts![count(group.len() - 1, "more event")]);
+        return join([with_names(first)].into_iter().chain(more), "; ");
+    };
+
+    let kind = KeyKind::ALL.iter().find(|kind| kind.code() == subject.kind);
+    let subjects = count(distinct.len(), kind.map_or("resource", |kind| kind.title()));
+    let is_uniform = || group.iter().all(|it| predicate(&it.parts) == predicate(&first.parts));
+    let (noun, verb) = kind_of(first.event);
+    let verb = verb.replace('_', " ");
+    let effect = match verb.as_str() {
+        // A gateway is known by its CVLAN.
+        verb if noun != subject.kind => parts![noun, " ", verb, " for ", subjects],
+        // This verb alone hides what changed.
+        "updated" if is_uniform() => {
+            parts![subjects, " updated (", predicate(&with_names(first)), ")"]
+        }
+        verb if verb.contains(' ') => parts![verb, " for ", subjects],
+        verb => parts![subjects, " ", verb],
+    };
+    let names = distinct
+        .iter()
+        .take(LISTED_MAX)
+        .map(|it| Vec::from_iter(with_names(it).into_iter().find(|part| !part.id.is_empty())));
+    parts![effect, ": ", join(names, ", "), remainder(distinct.len())]
+}
+
+/// The parts that follow a sentence's subject.
+fn predicate(parts: &[SentencePart]) -> Parts {
+    let after_subject = parts.iter().skip_while(|part| part.id.is_empty()).skip(1);
+    after_subject.skip_while(|part| part.text == " ").cloned().collect()
 }
 
 /// `rule app: allow tcp/5432 → all`, `node web deleted`.

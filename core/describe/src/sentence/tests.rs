@@ -184,7 +184,44 @@ fn a_command_is_one_sentence() {
         (vec![&tagged; 5], json!([]), "node 00000000 has no tags; 4 more events"),
     ] {
         let changes: Vec<_> = from_value(changes).unwrap();
-        assert_eq!(plain_text(&describe_command(&events, &changes, &[])), expected);
+        assert_eq!(plain_text(&describe_command(&events, &changes, &[], None)), expected);
+    }
+}
+
+#[test]
+fn a_bulk_command_names_its_subjects_and_the_focus_first() {
+    let names = ["a", "b", "c", "d", "e"];
+    let ids = [1, 2, 3, 4, 5].map(|n| testing::node(n).text());
+    let mut world = given();
+    for (n, name) in (1..).zip(names) {
+        world.ok(testing::node_create(1, 1, n, name));
+    }
+
+    let none = || json!({});
+    for (verb, fields, action, expected) in [
+        ("approved", none(), None, "5 nodes approved"),
+        ("keyExpired", none(), None, "key expired for 5 nodes"),
+        ("updated", json!({"status": "disabled"}), None, "5 nodes updated (disabled)"),
+        ("tagsChanged", none(), None, "tags changed for 5 nodes"),
+        ("created", none(), None, "5 nodes created"),
+        ("created", none(), Some("create"), "5 nodes added"),
+        ("deleted", none(), Some("delete"), "5 nodes deleted"),
+    ] {
+        let events = ids.each_ref().map(|id| {
+            let mut fields = fields.clone();
+            fields["nodeId"] = json!(id);
+            event(json!({"node": {verb: fields}}))
+        });
+        let changes = ids.iter().zip(names).filter_map(|(id, name)| {
+            let change = json!({"kind": "node", "id": id, "name": name, "action": action?});
+            Some(from_value(change).unwrap())
+        });
+        let changes = Vec::from_iter(changes);
+
+        for (focus, listed) in [(None, "a, b, c"), (Some(&*ids[4]), "e, a, b")] {
+            let sentence = describe_command(&events.each_ref(), &changes, &[&world.state], focus);
+            assert_eq!(plain_text(&sentence), format!("{expected}: {listed} and 2 more"));
+        }
     }
 }
 

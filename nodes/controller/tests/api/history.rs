@@ -156,6 +156,8 @@ async fn a_bulk_command_is_one_item_and_a_search_covers_the_whole_log() {
     let own = changes(&admin, &format!("kind=node&id={id}&limit=1")).await;
     assert_eq!((own.len(), &own[0]["lastSeq"]), (2, &all[0]["lastSeq"]));
     assert_eq!(own[0]["resources"][0]["name"], "till-300");
+    let own_first = "600 nodes tagged pos: till-300, till-000, till-001 and 597 more";
+    assert_eq!(sentence(&own[0]), own_first);
 
     let activity = admin.get("/tenants/acme/activity?since=1h&buckets=4").await.expect(200).json();
     assert_eq!(activity["counts"], json!([0, 0, 0, 1207]));

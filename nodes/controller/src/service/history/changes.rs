@@ -312,7 +312,9 @@ impl ChangeQuery {
                 resources.extend(changes.iter().map(|change| names.display(change)));
             }
         }
-        let sentence = describe_command(&Vec::from_iter(command), &resources, &name_sources);
+        let focus = self.resource.as_ref().and_then(ResourceFilter::subject_id);
+        let events = Vec::from_iter(command);
+        let sentence = describe_command(&events, &resources, &name_sources, focus.as_deref());
         if !self.matches_words(command, &sentence, &resources, &name_sources) {
             return None;
         }

@@ -57,6 +57,11 @@ impl ResourceFilter {
         Ok(is_given.then_some(Self { events, part }))
     }
 
+    /// The id of the one resource that is selected. The policy and its parts have none.
+    pub fn subject_id(&self) -> Option<String> {
+        self.events.id.filter(|_| self.events.noun != Some(POLICY)).map(|id| id.to_string())
+    }
+
     pub fn matches_event(&self, event: &Event) -> bool {
         let subject = || Rules::touched(event).first().map(Key::uuid);
         self.events.noun.is_none_or(|noun| kind_of(event).0 == noun)
