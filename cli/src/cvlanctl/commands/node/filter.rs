@@ -34,6 +34,7 @@ struct NodeAttributes {
     system: String,
     state: String,
     ways: Vec<String>,
+    /// The agent's version. Empty for an app, whose version is Tailscale's.
     version: String,
     trouble: bool,
     off_since_ms: Option<u64>,
@@ -326,7 +327,7 @@ fn node_attributes(node: &Node, cvlan: &str) -> NodeAttributes {
         system: node.os.to_lowercase(),
         state: node.state.clone(),
         ways: ways.map(|(way, _)| way.to_owned()).collect(),
-        version: node.agent_version.clone(),
+        version: if node.app() { String::new() } else { node.agent_version.clone() },
         trouble: !node.attention.is_empty(),
         off_since_ms: off_since.map(|it| u64::try_from(it.seconds).unwrap_or_default() * 1_000),
     }
@@ -408,6 +409,17 @@ mod tests {
         }
         for (text, problem) in &cases.incomplete {
             assert_eq!(NodeFilter::parse(text).as_ref(), Err(problem), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_version_selects_agents_and_no_apps() {
+        for words in ["version above 0.3", "version below 2", "version 1.102"] {
+            let filter = NodeFilter::parse(words).unwrap();
+            let matches = |is_app: bool| {
+                filter.matches(&fixture(json!({"agentVersion": "1.102.5", "app": is_app})), "", 0)
+            };
+            assert_eq!([false, true].map(matches), [true, false], "{words}");
         }
     }
 
