@@ -3,14 +3,20 @@
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-const KEY_LIFETIME: &str = "imported keys keep their expiry; set that of later logins with `cvlanctl provider update --lifetime DAYS`";
+const KEY_LIFETIME: &str = "imported keys keep their expiry; set that of later logins with `provider create --lifetime DAYS`, at most 180d";
+const EPHEMERAL_TIMEOUT: &str = "set CVLAN_EPHEMERAL_TIMEOUT on the controllers";
+/// Headscale applies this by default.
+const VERIFIED_EMAIL: (&str, &str) = (
+    "oidc.email_verified_required",
+    "a provider admits unverified addresses by default; refuse them with `provider create --require-claim email_verified=true`",
+);
 const TAILDROP: (&str, &str) = (
     "taildrop",
     "it bypasses access rules; turn it on with `cvlanctl cvlan update NAME --taildrop on`",
 );
 
 /// Settings that are not imported, each with its replacement.
-const NOT_IMPORTED: [(&str, &str); 14] = [
+const NOT_IMPORTED: [(&str, &str); 17] = [
     ("dns.base_domain", "names become NODE.CVLAN.internal; keep others with `cvlanctl name add`"),
     ("dns.nameservers.global", "clients use their own resolvers"),
     ("dns.nameservers.split", "use `cvlanctl domain add`"),
@@ -19,21 +25,24 @@ const NOT_IMPORTED: [(&str, &str); 14] = [
     ("dns.extra_records_path", "use `cvlanctl name add`"),
     ("derp.urls", "the controllers are the only relays"),
     ("derp.paths", "the controllers are the only relays"),
-    ("oidc.issuer", "run `cvlanctl provider create` before the takeover"),
+    (
+        "oidc.issuer",
+        "run `cvlanctl provider create` before the takeover, with the options of the other oidc settings; by default it admits every account",
+    ),
     (
         "oidc.allowed_domains",
-        "a provider admits every account by default; limit it with `--require-claim CLAIM=VALUE`, such as hd=DOMAIN",
+        "use `provider create --require-claim hd=DOMAIN` for one domain at Google; otherwise use a group and `--allow-group`",
     ),
-    (
-        "oidc.allowed_groups",
-        "a provider admits every account by default; limit it with `--allow-group GROUP`",
-    ),
+    ("oidc.allowed_groups", "use `provider create --allow-group GROUP` for each group"),
     (
         "oidc.allowed_users",
-        "a provider admits every account by default; put these users into a group, and use `--allow-group GROUP`",
+        "put these users into a group at the provider, and use `provider create --allow-group GROUP`",
     ),
     ("oidc.expiry", KEY_LIFETIME),
+    ("oidc.use_expiry_from_token", KEY_LIFETIME),
     ("node.expiry", KEY_LIFETIME),
+    ("node.ephemeral.inactivity_timeout", EPHEMERAL_TIMEOUT),
+    ("ephemeral_node_inactivity_timeout", EPHEMERAL_TIMEOUT),
 ];
 
 /// Where Headscale reads its policy.
@@ -119,10 +128,59 @@ impl Config {
 
     /// The settings in use that are not imported, each with its replacement.
     pub fn not_imported(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        let has_taildrop = self.value("taildrop.enabled") != Some(&Value::Bool(false));
+        let is_off = |name: &str| self.value(name) == Some(&Value::Bool(false));
+        let verifies_email = self.value("oidc.issuer").is_some() && !is_off(VERIFIED_EMAIL.0);
+        let defaults = [
+            verifies_email.then_some(VERIFIED_EMAIL),
+            (!is_off("taildrop.enabled")).then_some(TAILDROP),
+        ];
         NOT_IMPORTED
             .into_iter()
-            .filter(|(name, _)| self.value(name).is_some())
-            .chain(has_taildrop.then_some(TAILDROP))
+            .filter(move |(name, _)| self.value(name).is_some() && !is_off(name))
+            .chain(defaults.into_iter().flatten())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_skipped_restriction_is_reported_with_its_replacement() {
+        for (settings, name, replacement) in [
+            (
+                "oidc: {allowed_domains: [example.com]}",
+                "oidc.allowed_domains",
+                Some("--require-claim"),
+            ),
+            ("oidc: {allowed_groups: [/vpn]}", "oidc.allowed_groups", Some("--allow-group")),
+            ("oidc: {allowed_groups: []}", "oidc.allowed_groups", None),
+            ("oidc: {allowed_users: [ann]}", "oidc.allowed_users", Some("--allow-group")),
+            ("oidc: {expiry: 7d}", "oidc.expiry", Some("--lifetime")),
+            (
+                "oidc: {use_expiry_from_token: true}",
+                "oidc.use_expiry_from_token",
+                Some("--lifetime"),
+            ),
+            ("oidc: {use_expiry_from_token: false}", "oidc.use_expiry_from_token", None),
+            ("oidc: {issuer: corp}", VERIFIED_EMAIL.0, Some("email_verified=true")),
+            ("oidc: {issuer: corp, email_verified_required: false}", VERIFIED_EMAIL.0, None),
+            ("", VERIFIED_EMAIL.0, None),
+            ("node: {expiry: 7d}", "node.expiry", Some("--lifetime")),
+            (
+                "node: {ephemeral: {inactivity_timeout: 2m}}",
+                "node.ephemeral.inactivity_timeout",
+                Some("CVLAN_EPHEMERAL_TIMEOUT"),
+            ),
+        ] {
+            let text = format!("prefixes: {{v4: 100.64.0.0/10}}\n{settings}");
+            let config = Config::parse(&text, Path::new("config.yaml")).unwrap();
+            let remedy = config.not_imported().find(|it| it.0 == name).map(|it| it.1);
+            assert_eq!(remedy.is_some(), replacement.is_some(), "{settings}");
+            assert!(
+                remedy.zip(replacement).is_none_or(|(text, it)| text.contains(it)),
+                "{settings}"
+            );
+        }
     }
 }
