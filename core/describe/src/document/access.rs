@@ -58,7 +58,7 @@ pub(super) fn plan_users(planner: &mut Planner, settings: &v1::Settings) -> Resu
         }
         let Some(found) = planner.scratch.state.user_find(tenant, name) else {
             planner.absent_users.insert(name.clone());
-            let detail = "a user needs a password; create it with `cvlanctl user create`";
+            let detail = "a file creates no users; add this one with `cvlanctl user sync` for single sign-on, or else with `cvlanctl user create`";
             planner.note(path, "user_not_found", detail);
             continue;
         };

@@ -61,7 +61,7 @@ impl<'u> Users<'u> {
                 (user, Some(format!("{login} becomes user {name}, by name alone; check that")))
             }
             ([], None) => {
-                let remedy = "create the user, then repeat the import";
+                let remedy = "add the user with `cvlanctl user sync` for single sign-on, or else with `user create`, and repeat the import";
                 return (
                     None,
                     Some(format!("{login} is skipped: no user has this name; {remedy}")),
