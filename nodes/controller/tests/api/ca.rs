@@ -160,6 +160,28 @@ async fn an_unknown_issuer_needs_a_recent_restore_and_the_registered_key() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_renews_a_long_expired_certificate_unless_the_vrouter_was_removed() {
+    let controller = Controller::new().await;
+    let vrouter = controller.admin().await.vrouter("edge").await;
+    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap();
+    Keys::open(controller.dir.path()).unwrap().restored_write(now_ms).unwrap();
+    let controller = controller.restart().await;
+
+    let mut params = rcgen::CertificateParams::default();
+    let uri = format!("vrouter:{}", vrouter.id);
+    params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into().unwrap())];
+    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2020, 1, 2);
+    let certificate = params.self_signed(&vrouter.key).unwrap().pem();
+    let body = json!({"certificate": certificate, "csr": csr(&vrouter.key)}).to_string();
+    let renew = || controller.send_to_agent_listener(Method::POST, "/vrouter/renew", body.clone());
+
+    renew().await.expect(200);
+    controller.admin().await.delete("/vrouters/edge").await.expect(204);
+    renew().await.problem(401, "certificate_invalid");
+}
+
 fn csr(key: &rcgen::KeyPair) -> String {
     rcgen::CertificateParams::default().serialize_request(key).unwrap().pem().unwrap()
 }

@@ -276,11 +276,13 @@ fn is_from_before_restore(app: &App, der: &[u8], csr: &str) -> bool {
 pub async fn renew(app: &App, body: &v1::RenewRequest) -> Result<v1::RenewResponse, Problem> {
     let secrets = app.security.cluster_keys.require()?;
     let der = CertificateDer::from_pem_slice(body.certificate.as_bytes());
-    let der = der.ok().filter(|der| {
-        app.security.machine_cas.ever_signed(der) || is_from_before_restore(app, der, &body.csr)
-    });
+    let is_restored = der.as_ref().is_ok_and(|der| is_from_before_restore(app, der, &body.csr));
+    let der = der.ok().filter(|der| is_restored || app.security.machine_cas.ever_signed(der));
     let der = der.ok_or_else(|| invalid("was not issued by this cluster"))?;
-    let vrouter = authenticate_vrouter(app, &der, GRACE_MS).await?;
+    // A saved copy of a vrouter's state has an old certificate. After a restore the key alone
+    // authenticates the vrouter, so the certificate's dates prove nothing.
+    let grace_ms = if is_restored { u64::MAX } else { GRACE_MS };
+    let vrouter = authenticate_vrouter(app, &der, grace_ms).await?;
     let csr = Csr::read(&body.csr)?;
     if vrouter.joined.as_ref().is_none_or(|joined| joined.key_sha256 != csr.key_sha256) {
         let detail = "the certificate request does not match the key that this vrouter joined with";
