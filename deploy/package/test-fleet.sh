@@ -430,9 +430,8 @@ case_restore() {
   until_on ctl 'ls /var/backups/cvlan/*.cvbackup'
   must anchor 'systemctl restart cvlan-ctrl'
   until_on anchor "$is_connected"
-  must ctl 'dpkg -i /shared/cvlan-gateway_1.0_*.deb && cvlan-api setup 10.99.0.1 --backup-dir /var/backups/cvlan --gateway'
-  printed ctl "already has a gateway"
-  printed ctl "cvlanctl vrouter remove controller"
+  must ctl 'dpkg -i /shared/cvlan-gateway_1.0_*.deb && ! cvlan-api setup 10.99.0.1 --gateway'
+  printed ctl "already has a gateway, on vrouter edge"
   echo "a restored controller runs after setup"
 }
 

@@ -23,13 +23,12 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 mod data_owner;
+mod env_file;
 mod lost_revocations;
 mod offline;
 mod ready;
 mod service_user;
 mod setup;
-mod setup_gateway;
-mod setup_settings;
 mod test_webhooks;
 
 /// The same exit code as clap's.
@@ -89,6 +88,7 @@ enum Sub {
     #[command(after_help = "\
 Examples:
   sudo cvlan-api setup ctl.example.net
+  sudo cvlan-api setup ctl.example.net --gateway --ipv4 10.80.0.0/22
   sudo cvlan-api setup ctl.example.net --node-listen 0.0.0.0:443 \\
     --backup-dir /var/backups/cvlan
 
@@ -96,9 +96,8 @@ An additional controller, as root:
   CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net
 
 Setup writes the settings to /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines \
-need to reach port 8444 (TCP and UDP), users port 8443. If it is interrupted, run it again. \
-After a restore it starts the controller, \
-and prints the login command.")]
+need to reach port 8444 (TCP and UDP), users port 8443. You can run it again: it keeps existing \
+settings, and adds only what is missing. After a restore it starts the controller, and prints the login command.")]
     Setup(setup::Setup),
     /// Run the systemd service as the user cvlan-api instead of root. The package and `setup` do this
     ServiceUser {
@@ -242,7 +241,7 @@ fn main() -> ExitCode {
         .init();
     let print_error = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
     if let Some(Sub::Setup(setup)) = &cli.command {
-        let given = setup_settings::given(&Cli::command(), &matches);
+        let given = setup::settings::given(&Cli::command(), &matches);
         return given.and_then(|given| setup.run(given)).unwrap_or_else(|error| {
             print_error(error);
             ExitCode::FAILURE

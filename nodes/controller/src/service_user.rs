@@ -5,6 +5,7 @@
 //! the same user.
 
 use crate::data_owner::contents;
+use crate::env_file::EnvFile;
 use anyhow::{Context, ensure};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -58,11 +59,7 @@ pub fn choose() -> anyhow::Result<()> {
 
 /// Returns false, and prints the reasons, if the service may not work as the unprivileged user.
 fn migrate(force: bool) -> anyhow::Result<bool> {
-    let settings = match fs::read(SETTINGS) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-        read => read.context(SETTINGS)?,
-    };
-    let required = required_access(&String::from_utf8_lossy(&settings));
+    let required = required_access(&EnvFile::read(SETTINGS)?.unwrap_or_default());
     let obstacles = match create_user() {
         Err(error) => vec![format!("the user cannot be created: {error:#}")],
         Ok(()) if force => Vec::new(),
@@ -99,16 +96,14 @@ fn create_user() -> anyhow::Result<()> {
 }
 
 /// Returns each variable of an environment file with the access that it requires.
-fn required_access(settings: &str) -> Vec<(String, Access)> {
+fn required_access(settings: &EnvFile) -> Vec<(String, Access)> {
     let mut required = Vec::new();
-    let lines = settings.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-    for (name, value) in lines.filter_map(|line| line.split_once('=')) {
-        let (name, value) = (name.trim(), value.trim().trim_matches(['\'', '"']));
+    for (name, value) in &settings.0 {
         let written = |file: &str| {
             let directory = Path::new(file).parent().unwrap_or(Path::new("/"));
             vec![Access::Directory(directory.to_owned()), Access::Write(file.into())]
         };
-        let accesses = match name {
+        let accesses = match name.as_str() {
             _ if value.is_empty() => Vec::new(),
             "CVLAN_DATA_DIR" if Path::new(value) == Path::new(DATA) => Vec::new(),
             "CVLAN_DATA_DIR" | "CVLAN_BACKUP_DIR" | "CVLAN_HISTORY_EXPORT" => {
@@ -262,7 +257,8 @@ mod tests {
             ("CVLAN_CONFIG=/etc/cvlan/api.yaml", vec![Unknown]),
             ("CVLAN_VIEWS=postgres://root@db/net?host=/run/postgresql", vec![Unknown]),
         ] {
-            let found = required_access(line).into_iter().map(|(_, access)| access);
+            let found =
+                required_access(&EnvFile::parse(line)).into_iter().map(|(_, access)| access);
             assert_eq!(found.collect::<Vec<_>>(), expected, "{line}");
         }
     }

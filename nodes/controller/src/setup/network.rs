@@ -1,0 +1,299 @@
+//! The tenant and the CVLAN that `cvlan-api setup` selects or creates.
+
+use crate::setup::cvlanctl::{cvlanctl, fetch, list};
+use crate::setup::program::{output, run};
+use crate::setup::prompt::{ask, is_interactive};
+use crate::setup::range;
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use cvlan_core::net::address::ipv4_parse;
+use cvlan_core::node::app_range::{IPV4_RANGE, unsupported_range};
+use ipnet::Ipv4Net;
+use serde::Deserialize;
+use std::net::{IpAddr, ToSocketAddrs};
+
+const DEFAULT_TENANT: &str = "main";
+const DEFAULT_CVLAN: &str = "office";
+
+/// The network options of `cvlan-api setup`.
+#[derive(Args, Default)]
+pub struct NetworkOptions {
+    /// Name of the tenant, which owns networks [default: the only one, or main]
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
+    /// Name of the network [default: the only one, or office]
+    #[arg(long, value_name = "NAME")]
+    cvlan: Option<String>,
+    /// IPv4 range of the network [default: a /24; on a terminal, a /22 that avoids this host's networks]
+    #[arg(long, value_name = "CIDR", value_parser = ipv4_parse)]
+    ipv4: Option<Ipv4Net>,
+    /// Let the stock Tailscale apps join the network (preview), whose range then comes from 100.64.0.0/10 [default: ask on a terminal]
+    #[arg(long, conflicts_with = "no_apps")]
+    apps: bool,
+    /// Do not ask about Tailscale apps
+    #[arg(long)]
+    no_apps: bool,
+}
+
+/// A CVLAN that exists.
+pub struct Network {
+    pub tenant: String,
+    pub cvlan: String,
+}
+
+/// An item of `cvlanctl tenant list`.
+#[derive(Deserialize)]
+struct ListedTenant {
+    slug: String,
+}
+
+/// An item of `cvlanctl cvlan list`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ListedCvlan {
+    name: String,
+    ipv4_cidr: String,
+    ipv6_cidr: String,
+    apps: Option<bool>,
+}
+
+impl ListedCvlan {
+    fn ipv4(&self) -> Option<Ipv4Net> {
+        self.ipv4_cidr.parse().ok()
+    }
+
+    fn accepts_apps(&self) -> bool {
+        self.apps == Some(true)
+    }
+
+    fn has_app_ranges(&self) -> bool {
+        let ipv6 = self.ipv6_cidr.parse().ok();
+        self.ipv4().is_some_and(|ipv4| unsupported_range(ipv4, ipv6).is_none())
+    }
+}
+
+impl Network {
+    pub fn print_install_command(&self) -> anyhow::Result<()> {
+        let create = ["token", "create", "--install", "--expires", "24h", "--max-uses", "10"];
+        run(cvlanctl().args(["-t", &self.tenant]).args(create).args(["--cvlan", &self.cvlan]))
+    }
+
+    /// The beginning of the command that changes the CVLAN, for messages.
+    fn update_command(&self) -> String {
+        format!("cvlanctl -t {} cvlan update {}", self.tenant, self.cvlan)
+    }
+}
+
+impl NetworkOptions {
+    /// A flag that asks for something which only a login can set up.
+    pub fn request(&self) -> Option<&'static str> {
+        self.apps.then_some("--apps").or(self.ipv4.map(|_| "--ipv4"))
+    }
+
+    /// Rejects an impossible request before `setup` changes anything. `joins`: the controller joins
+    /// an existing cluster.
+    pub fn check(&self, joins: bool) -> anyhow::Result<()> {
+        if let Some(flag) = self.request().filter(|_| joins) {
+            bail!(
+                "{flag} applies only to a controller without a join token (hint: use it with `cvlanctl cvlan create`)"
+            );
+        }
+        if let Some(ipv4) = self.ipv4.filter(|ipv4| self.apps && !range::suits_apps(*ipv4)) {
+            bail!(
+                "Tailscale apps need a range inside {IPV4_RANGE}, and {ipv4} is not (hint: omit --ipv4, or --apps)"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the network that the options name, and creates what is missing of it.
+    pub fn select_or_create(&self, host: &str) -> anyhow::Result<Network> {
+        let tenants: Vec<ListedTenant> = list(&["tenant", "list"])?;
+        let slugs: Vec<&str> = tenants.iter().map(|tenant| tenant.slug.as_str()).collect();
+        let tenant = select_name("--tenant", self.tenant.as_deref(), &slugs, DEFAULT_TENANT)?;
+        if fetch::<ListedTenant>(&["tenant", "get", tenant]).is_err() {
+            output(cvlanctl().args(["tenant", "create", tenant]))?;
+            eprintln!("created the tenant {tenant}; this name cannot be changed");
+        }
+
+        let cvlans: Vec<ListedCvlan> = list(&["-t", tenant, "cvlan", "list"])?;
+        let names: Vec<&str> = cvlans.iter().map(|cvlan| cvlan.name.as_str()).collect();
+        let name = select_name("--cvlan", self.cvlan.as_deref(), &names, DEFAULT_CVLAN)?;
+        let mut network = Network { tenant: tenant.to_owned(), cvlan: name.to_owned() };
+        if let Ok(existing) = fetch::<ListedCvlan>(&["-t", tenant, "cvlan", "get", name]) {
+            network.cvlan.clone_from(&existing.name);
+            eprintln!("using CVLAN {} of tenant {tenant}, {}", existing.name, existing.ipv4_cidr);
+            self.check_agreement(&network, &existing)?;
+            if self.apps && !existing.accepts_apps() {
+                output(cvlanctl().args(["-t", tenant, "cvlan", "update", name, "--apps", "on"]))?;
+                print_apps_accepted(&network);
+            }
+        } else {
+            self.create(&network, host, &cvlans)?;
+        }
+        Ok(network)
+    }
+
+    /// Rejects options that contradict the CVLAN. `setup` never renumbers nodes or cuts off apps.
+    fn check_agreement(&self, network: &Network, existing: &ListedCvlan) -> anyhow::Result<()> {
+        let ipv4 = self.ipv4.filter(|ipv4| Some(*ipv4) != existing.ipv4());
+        let enables_apps = self.apps && !existing.accepts_apps();
+        let flags = match ipv4 {
+            Some(ipv4) if enables_apps => format!("--apps on --ipv4 {ipv4} --ipv6 auto"),
+            Some(ipv4) => format!("--ipv4 {ipv4}"),
+            None if enables_apps && !existing.has_app_ranges() => {
+                "--apps on --ipv4 auto".to_owned()
+            }
+            None => return Ok(()),
+        };
+        bail!(
+            "CVLAN {} needs another range for this, and setup does not change a range (hint: {} {flags})",
+            network.cvlan,
+            network.update_command()
+        )
+    }
+
+    fn create(&self, network: &Network, host: &str, others: &[ListedCvlan]) -> anyhow::Result<()> {
+        let is_open = !self.apps && !self.no_apps && self.ipv4.is_none_or(range::suits_apps);
+        let question = format!(
+            "Will Tailscale's apps join this network? They need a range inside {IPV4_RANGE}."
+        );
+        let accepts_apps = self.apps || (is_open && is_interactive() && ask(&question, false)?);
+
+        let host_networks = range::host_networks();
+        // Scripts rely on the controller's default range.
+        let ipv4 = if self.ipv4.is_none() && is_interactive() {
+            let ranges = others.iter().filter_map(ListedCvlan::ipv4);
+            let taken: Vec<Ipv4Net> =
+                ranges.chain(resolve_ipv4(host)).chain(host_networks.iter().copied()).collect();
+            let chosen = range::choose(accepts_apps, &taken);
+            Some(chosen.context(
+                "this host's networks leave no free range (hint: choose one with --ipv4)",
+            )?)
+        } else {
+            self.ipv4
+        };
+
+        let ipv4 = ipv4.map(|ipv4| format!("--ipv4={ipv4}"));
+        let mut create =
+            vec!["-t", &network.tenant, "cvlan", "create", &network.cvlan, "--ipv6=auto"];
+        create.extend(ipv4.as_deref());
+        create.extend(accepts_apps.then_some("--apps"));
+        let created: ListedCvlan = fetch(&create)?;
+        print_choices(network, host, &created);
+        if let Some(other) = created.ipv4().and_then(|it| range::find_overlap(it, &host_networks)) {
+            eprintln!(
+                "warning: {} overlaps {other}, a network of this host; change the range before machines join",
+                created.ipv4_cidr
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Returns the given name, or else the only one. The default applies if nothing exists, or if it is
+/// among several.
+fn select_name<'a>(
+    flag: &str,
+    given: Option<&'a str>,
+    existing: &[&'a str],
+    default: &'a str,
+) -> anyhow::Result<&'a str> {
+    match (given, existing) {
+        (Some(name), _) | (None, &[name]) => Ok(name),
+        (None, _) => {
+            ensure!(
+                existing.is_empty() || existing.contains(&default),
+                "{flag} is required (hint: choose one of {})",
+                existing.join(", ")
+            );
+            Ok(default)
+        }
+    }
+}
+
+/// Behind NAT, no interface has the address at which machines reach this host.
+fn resolve_ipv4(host: &str) -> impl Iterator<Item = Ipv4Net> {
+    let addresses = (host, 0).to_socket_addrs().into_iter().flatten();
+    addresses.filter_map(|address| match address.ip() {
+        IpAddr::V4(address) => Some(address.into()),
+        IpAddr::V6(_) => None,
+    })
+}
+
+/// Names the choices that are harder to change once nodes have joined.
+fn print_choices(network: &Network, host: &str, created: &ListedCvlan) {
+    let (name, update) = (&network.cvlan, network.update_command());
+    eprintln!(
+        "created CVLAN {name} with the range {}; its nodes are named NODE.{name}.internal",
+        created.ipv4_cidr
+    );
+    eprintln!("To widen or move the range:\n  {update} --ipv4 CIDR");
+    if created.accepts_apps() {
+        print_apps_accepted(network);
+    } else if !created.has_app_ranges() {
+        eprintln!(
+            "To accept Tailscale apps, which changes the nodes' addresses:\n  {update} --apps on --ipv4 auto"
+        );
+    }
+    if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
+        eprintln!(
+            "Machines and phones will store the address {host}. With a DNS name in its place, the controller could move."
+        );
+    }
+}
+
+fn print_apps_accepted(network: &Network) {
+    eprintln!(
+        "CVLAN {} accepts Tailscale apps. To let users log in without a token:\n  {} --self-service on",
+        network.cvlan,
+        network.update_command()
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_only_name_wins_over_the_default() {
+        for (given, existing, wanted) in [
+            (None, &[][..], Ok("office")),
+            (None, &["corp"], Ok("corp")),
+            (None, &["lab", "office"], Ok("office")),
+            (Some("lab"), &["corp"], Ok("lab")),
+            (None, &["corp", "lab"], Err("--cvlan is required (hint: choose one of corp, lab)")),
+        ] {
+            let selected = select_name("--cvlan", given, existing, "office");
+            assert_eq!(selected.map_err(|error| error.to_string()), wanted.map_err(str::to_owned));
+        }
+    }
+
+    #[test]
+    fn another_range_is_left_to_cvlan_update() {
+        let network = Network { tenant: "main".to_owned(), cvlan: "office".to_owned() };
+        for (range, has_apps, ipv4, apps, wanted) in [
+            ("10.64.0.0/24", None, "", false, ""),
+            ("10.64.0.0/24", None, "10.64.0.0/24", false, ""),
+            ("100.64.0.0/24", None, "", true, ""),
+            ("10.64.0.0/24", Some(true), "", true, ""),
+            ("10.64.0.0/24", None, "10.64.0.0/22", false, "--ipv4 10.64.0.0/22)"),
+            ("10.64.0.0/24", None, "", true, "--apps on --ipv4 auto)"),
+            (
+                "10.64.0.0/24",
+                None,
+                "100.64.0.0/22",
+                true,
+                "--apps on --ipv4 100.64.0.0/22 --ipv6 auto)",
+            ),
+        ] {
+            let existing =
+                ListedCvlan { ipv4_cidr: range.to_owned(), apps: has_apps, ..Default::default() };
+            let options = NetworkOptions { ipv4: ipv4.parse().ok(), apps, ..Default::default() };
+            let refusal = options.check_agreement(&network, &existing).err();
+            let refusal = refusal.map(|error| error.to_string()).unwrap_or_default();
+            let flags = refusal.rsplit("cvlanctl -t main cvlan update office ").next();
+            assert_eq!(flags, Some(wanted), "{range} {ipv4} {apps}");
+        }
+    }
+}
