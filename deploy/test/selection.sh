@@ -43,7 +43,7 @@ select_for_manual() { # PATH
 select_for_deploy() { # PATH
   case ${1#deploy/} in
     monitoring/*) echo 'stage manifests' ;;
-    container/*) printf '%s\n' 'stage manifests' 'campaign kubernetes' ;;
+    container/*) printf '%s\n' 'stage manifests' 'campaign builder' 'campaign kubernetes' ;;
     package/* | systemd/* | release.sh) printf '%s\n' 'stage packages' 'campaign packages' 'campaign fleet' ;;
     contract/*) echo 'stage contract' ;;
     recipes/*) echo 'stage recipes' ;;
