@@ -42,7 +42,7 @@ fn needs_level_10(body: &Body) -> bool {
             kind: Some(v1::webhook_event::Kind::Created(e) | v1::webhook_event::Kind::Updated(e)),
         }) => e.settings.as_ref().is_some_and(|it| it.url_set_with_id.is_some()),
         Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) }) => {
-            e.taildrop.is_some()
+            e.taildrop.is_some() || e.ipv4_cidr.is_some() || e.ipv6_cidr.is_some()
         }
         Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::KeyExpired(e)) }) => {
             e.early.is_some()

@@ -93,6 +93,7 @@ def create_resources(admin: Client, programs: Programs, name: str) -> Resources:
     until("the vrouter has joined", lambda: api.send("gatewaySet", {"vrouters": [VROUTER]}).ok)
     until("the gateway has its node", lambda: api.call("gatewayGet").get("nodeId"))
 
+    api.call("cvlanPlan", {"ipv4Cidr": "10.77.0.0/22"})
     api.call("cvlanUpdate", {"selfService": True, "approval": "users"})
     api.call("userCreate", {"name": "ann", "role": "basic", "password": PASSWORD})
     owner = admin.log_in("ann", PASSWORD, name)

@@ -38,6 +38,7 @@ tests:
       - {series: 'cvlan_machines{job="c", instance="m1", state="offline"}', values: '9x120'}
       - {series: 'cvlan_gateway_up{job="c", instance="m1", tenant="acme", cvlan="office"}', values: '1x120'}
       - {series: 'cvlan_networks_unreachable{job="c", instance="m1", tenant="acme"}', values: '0x120'}
+      - {series: 'cvlan_range_usage_ratio{job="c", instance="m1", tenant="acme", cvlan="office"}', values: '0.79x120'}
       - {series: 'cvlan_policy_tests_failing{job="c", instance="m1", tenant="acme"}', values: '0x120'}
       - {series: 'cvlan_site_connected{job="c", instance="m1", tenant="acme", cvlan="office", site="vienna"}', values: '1x120'}
       - {series: 'cvlan_backup_failing{job="c", instance="m1"}', values: '0x120'}
@@ -84,6 +85,7 @@ tests:
       - {series: 'cvlan_machines{job="c", instance="m1", state="faulty"}', values: '3x120'}
       - {series: 'cvlan_gateway_up{job="c", instance="m1", tenant="acme", cvlan="office"}', values: '0x120'}
       - {series: 'cvlan_networks_unreachable{job="c", instance="m1", tenant="acme"}', values: '2x120'}
+      - {series: 'cvlan_range_usage_ratio{job="c", instance="m1", tenant="acme", cvlan="office"}', values: '0.8x120'}
       - {series: 'cvlan_policy_tests_failing{job="c", instance="m1", tenant="acme"}', values: '2x120'}
       - {series: 'cvlan_site_connected{job="c", instance="m1", tenant="acme", cvlan="office", site="vienna"}', values: '0x120'}
       - {series: 'cvlan_backup_failing{job="c", instance="m1"}', values: '1x120'}
@@ -116,6 +118,7 @@ tests:
           - {labels: '{alertname="CvlanMachinesFaulty"}', value: 1}
           - {labels: '{alertname="CvlanGatewayDown"}', value: 1}
           - {labels: '{alertname="CvlanNetworkUnreached"}', value: 1}
+          - {labels: '{alertname="CvlanRangeNearlyFull"}', value: 1}
           - {labels: '{alertname="CvlanPolicyTestFails"}', value: 1}
           - {labels: '{alertname="CvlanSiteDown"}', value: 1}
           - {labels: '{alertname="CvlanBackupFails"}', value: 1}

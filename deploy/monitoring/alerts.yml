@@ -113,6 +113,13 @@ groups:
         annotations:
           summary: '{{ $value }} networks of {{ $labels.tenant }} have no working route'
           remedy: '`cvlanctl route list -o wide` shows the cause.'
+      - alert: CvlanRangeNearlyFull
+        expr: max by (job, tenant, cvlan) (cvlan_range_usage_ratio) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.cvlan }} of {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its addresses'
+          remedy: 'Widen its range with `cvlanctl cvlan update --ipv4`.'
       - alert: CvlanPolicyTestFails
         expr: max by (job, tenant) (cvlan_policy_tests_failing) > 0
         for: 5m

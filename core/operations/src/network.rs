@@ -26,6 +26,8 @@ operations! {
     /// Changes a CVLAN.
     CvlanUpdate { t, cvlan }: PATCH "/tenants/{t}/cvlans/{cvlan}" Requires(NetworkWrite, Tenant), CvlanUpdateRequest => OK Cvlan
         [event: "cvlan.updated"];
+    /// Reports what a change of a CVLAN would do, such as the addresses that a new range changes.
+    CvlanPlan { t, cvlan }: POST "/tenants/{t}/cvlans/{cvlan}/plan" Requires(NetworkRead, Tenant), CvlanUpdateRequest => OK ChangePlan;
     /// Deletes a CVLAN.
     CvlanDelete { t, cvlan }: DELETE "/tenants/{t}/cvlans/{cvlan}" Requires(NetworkWrite, Tenant), () => NO_CONTENT () [event: "cvlan.deleted"];
     /// Lists what deleting a CVLAN would affect.

@@ -305,6 +305,9 @@ impl AffectsAccess for TenantCommand {
 impl AffectsAccess for CvlanCommand {
     fn access_effect(&self, _: &State) -> AccessEffect {
         match self {
+            Self::Change { tenant, .. } if self.changes_range_in().is_some() => {
+                Nodes([*tenant].into())
+            }
             // Turning apps off is a revocation. The tests covered them meanwhile.
             Self::Change { request, .. } if request.apps.is_some() => Exempt,
             // Rules refer to a CVLAN by id, and only an empty one can be deleted.

@@ -4,14 +4,16 @@ use super::pending::{
     Resolution, check_confirm_within, check_may_join, expire_change, fact, pending_fact,
     resolve_change, start_timer,
 };
+use super::range_rules::{Grants, check_rules};
 use super::takeover;
 use crate::auth::access::{Permission, permit};
 use crate::event::{Fact, LEVEL_7, LEVEL_8, check_revision, timestamp_ms};
+use crate::id::TenantId;
 use crate::machine::Context;
 use crate::meta::Meta;
 use crate::noun::Noun as _;
 use crate::nouns::Command;
-use crate::nouns::change::ChangeCommand;
+use crate::nouns::change::{ChangeCommand, Origin};
 use crate::nouns::policy::{PolicyCommand, check_tested};
 use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact, roll_back_rules};
 use crate::policy::rule::Policy;
@@ -30,8 +32,24 @@ pub(crate) fn decide(
     match command {
         Command::Change(command) => decide_change(state, ctx, meta, command),
         Command::Policy(command) => decide_policy(state, ctx, meta, command),
+        Command::Cvlan(cvlan) if let Some(tenant) = cvlan.changes_range_in() => {
+            let mut scratch = Scratch::new(state, ctx, meta);
+            scratch.record(command.decide(state, ctx, meta)?);
+            check_ranges(state, &scratch, tenant, Grants::Refused)?;
+            Ok(scratch.into_facts())
+        }
         _ => command.decide(state, ctx, meta),
     }
+}
+
+fn check_ranges(
+    before: &State,
+    after: &Scratch,
+    tenant: TenantId,
+    grants: Grants,
+) -> Result<(), Rejection> {
+    let before = Lookup::new(before, tenant)?.tenant;
+    check_rules(before, after.tenant(tenant)?, after.context.present_ms(), grants)
 }
 
 fn decide_change(
@@ -55,6 +73,8 @@ fn decide_change(
             execute(&mut scratch, *tenant, &set.items, OnConflict::Reject)?;
             // Only the result counts, because a set writes its rules after its routes.
             scratch.tenant(*tenant)?.check_no_bypass_since(Lookup::new(state, *tenant)?.tenant)?;
+            let grants = if *origin == Origin::Apply { Grants::Refused } else { Grants::Restored };
+            check_ranges(state, &scratch, *tenant, grants)?;
             Ok(scratch.into_facts())
         }
         ChangeCommand::Pending { within_s, command } => {

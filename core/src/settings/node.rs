@@ -140,7 +140,7 @@ fn claim_addresses(
             return None;
         }
         let remedy = if target.text("key").is_empty() { "" } else { " and needs a new file" };
-        Some((field, format!("{text} is in use, so the node gets {assigned}{remedy}")))
+        Some((field, format!("{text} is not available, so the node gets {assigned}{remedy}")))
     };
     let (pool4, pool6) = Pools::parts(tenant, cvlan, context);
     let ipv4 = claim("ipv4", &pool4, ipv4, &mut created.ipv4);
@@ -193,7 +193,9 @@ pub(super) fn update_node(
         let issue = IssueConfig { tenant, id, config, wg_key: Some(wg_key_parse(&key)?) };
         scratch.run(Command::Node(NodeCommand::IssueConfig(Box::new(issue))))?;
     }
-    for address in ["ipv4", "ipv6"].map(|field| step.new_text(field)).into_iter().flatten() {
+    // Only the CVLAN's step removes an IPv6 address.
+    let addresses = ["ipv4", "ipv6"].map(|field| step.new_text(field).filter(|it| !it.is_empty()));
+    for address in addresses.into_iter().flatten() {
         let request = v1::NodeUpdateRequest { address: Some(address), ..Default::default() };
         scratch.run(Command::Node(NodeCommand::Change { tenant, id, request }))?;
     }

@@ -1,8 +1,8 @@
 //! What a client understands of a network map, whichever protocol it speaks.
 
 use cvlan_base::sync::agent_feature::{
-    CA_ROTATION, DNS_ONLY, EXITS, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY, PREFIXES,
-    SUBNETS, TRANSLATION, UPGRADE,
+    CA_ROTATION, DNS_ONLY, EXITS, FORMER_RANGES, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY,
+    PREFIXES, SUBNETS, TRANSLATION, UPGRADE,
 };
 
 /// The optional parts of a map that a client supports.
@@ -34,6 +34,8 @@ pub struct Capabilities {
     pub translation: bool,
     /// See [`DNS_ONLY`].
     pub dns_only: bool,
+    /// See [`FORMER_RANGES`].
+    pub former_ranges: bool,
 }
 
 /// The capabilities that add fields to peers. Clients that agree in them share encoded peers.
@@ -63,6 +65,7 @@ impl Capabilities {
             prefixes: supports(PREFIXES),
             translation: supports(TRANSLATION),
             dns_only: supports(DNS_ONLY),
+            former_ranges: supports(FORMER_RANGES),
         }
     }
 

@@ -132,6 +132,7 @@ impl NodeView {
             key_expires_at: None,
             translations: None,
             dns_only: None,
+            former_ranges: None,
         }
     }
 

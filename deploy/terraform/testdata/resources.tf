@@ -10,7 +10,7 @@ locals {
 
 resource "cvlan_network" "lab" {
   name         = "lab${local.suffix}"
-  ipv6_cidr    = "FD00:0055:0::/64"
+  ipv6_cidr    = "FD00:0055:0::/${var.edited ? 56 : 64}"
   self_service = !var.edited
   approval     = "users"
 }

@@ -19,6 +19,7 @@ mod ipv6_off;
 mod join;
 mod lifecycle;
 mod pairs;
+mod ranges;
 mod real_hosts;
 mod routes;
 mod rules;

@@ -5,7 +5,6 @@
 //! answered too, because no other server knows private addresses (RFC 6303).
 
 use cvlan_base::name::RESERVED_LABELS;
-use cvlan_base::net::address::dns_ipv4;
 use cvlan_link::network_map::{MapName, NetworkMap};
 use ipnet::IpNet;
 use std::iter::successors;
@@ -172,10 +171,8 @@ impl<'a> View<'a> {
             return Some(Lookup::Addresses(Vec::new()));
         }
         // Clients look up the name of their DNS server.
-        let address = match range {
-            IpNet::V4(net) if network.addr() == dns_ipv4(*net) => range.addr(),
-            _ => network.addr(),
-        };
+        let is_server = self.map.dns_addresses().contains(&network.addr());
+        let address = if is_server { range.addr() } else { network.addr() };
         let node = self.map.resolve_address(address).filter(|_| self.is_visible(&[address]));
         let name = node.zip(self.zones.first()).map(|(node, zone)| format!("{node}.{zone}"));
         Some(name.map_or(Lookup::NxDomain, Lookup::Ptr))

@@ -12,6 +12,7 @@ pub(crate) mod names;
 mod tests;
 
 use crate::networks::{default_routes, is_gateway, routed_subnets};
+use cvlan_base::net::address::dns_ipv4;
 use cvlan_proto::v1;
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,6 +143,22 @@ impl NetworkMap {
     pub fn own_addresses(&self) -> Vec<IpNet> {
         let texts = self.own.iter().flat_map(|own| &own.addresses);
         texts.filter_map(|text| text.parse().ok()).collect()
+    }
+
+    /// The DNS addresses of the ranges from which the CVLAN has grown, oldest first. Devices' files and containers still use them.
+    pub fn former_dns_addresses(&self) -> Vec<IpAddr> {
+        let texts = self.own().and_then(|own| own.former_ranges.clone()).map(Vec::<String>::from);
+        let ranges = texts.into_iter().flatten().filter_map(|text| text.parse().ok());
+        ranges.map(|range| dns_ipv4(range).into()).collect()
+    }
+
+    /// The former DNS addresses, and then that of the current range.
+    pub fn dns_addresses(&self) -> Vec<IpAddr> {
+        let current = self.own_addresses().into_iter().filter_map(|own| match own {
+            IpNet::V4(range) => Some(dns_ipv4(range).into()),
+            IpNet::V6(_) => None,
+        });
+        self.former_dns_addresses().into_iter().chain(current).collect()
     }
 
     /// All peers, ordered by id like every list of this map.

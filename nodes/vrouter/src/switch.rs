@@ -75,7 +75,7 @@ impl CvlanSwitch {
 
     /// Replaces the addresses and peers.
     pub fn configure(&self, config: &Config) {
-        let mut table = Table { own: own(&config.addresses), ..Table::default() };
+        let mut table = Table { own: self.own(&config.addresses), ..Table::default() };
         config.peers.iter().for_each(|peer| table.upsert(peer));
         let mut current = self.write();
         table.filter = current.filter.take();
@@ -109,9 +109,10 @@ impl CvlanSwitch {
 
     /// Applies a delta.
     pub fn patch(&self, patch: &Patch) {
+        let own = patch.addresses.as_ref().map(|addresses| self.own(addresses));
         let mut table = self.write();
-        if let Some(addresses) = &patch.addresses {
-            table.own = own(addresses);
+        if let Some(own) = own {
+            table.own = own;
         }
         patch.removed.iter().for_each(|key| table.remove(key));
         patch.upserts.iter().for_each(|peer| table.upsert(peer));
@@ -140,15 +141,18 @@ impl CvlanSwitch {
             Some(_) | None => Verdict::Drop,
         }
     }
-}
 
-/// Returns the gateway's addresses, including the one on which it serves DNS.
-fn own(addresses: &[IpNet]) -> Vec<IpNet> {
-    let names = addresses.iter().filter_map(|net| match net {
-        IpNet::V4(net) => IpNet::new(dns_ipv4(*net).into(), net.prefix_len()).ok(),
-        IpNet::V6(_) => None,
-    });
-    addresses.iter().copied().chain(names).collect()
+    /// Returns the gateway's addresses, including those on which it serves DNS.
+    fn own(&self, addresses: &[IpNet]) -> Vec<IpNet> {
+        let mut own = addresses.to_vec();
+        for net in addresses {
+            let IpNet::V4(net) = net else { continue };
+            let former = self.network_map().read().former_dns_addresses();
+            let servers = [dns_ipv4(*net).into()].into_iter().chain(former);
+            own.extend(servers.filter_map(|address| IpNet::new(address, net.prefix_len()).ok()));
+        }
+        own
+    }
 }
 
 impl Switch for CvlanSwitch {

@@ -112,6 +112,8 @@ import type { PolicyReachList } from "./cvlan/v1/policy";
 import type { PolicyExternalReach } from "./cvlan/v1/policy";
 import type { PolicyReach } from "./cvlan/v1/policy";
 import type { PolicyCheck } from "./cvlan/v1/policy";
+import type { PolicyWarning } from "./cvlan/v1/policy";
+import type { PolicyUnmatched } from "./cvlan/v1/policy";
 import type { PolicyTestResult } from "./cvlan/v1/policy";
 import type { PolicyPreview } from "./cvlan/v1/policy";
 import type { PolicyDifference } from "./cvlan/v1/policy";
@@ -250,7 +252,7 @@ export const CVLAN_LIST: CvlanList = { items: [], nextCursor: "" };
 export const DELETED_NAME: DeletedName = { selector: "", lastSelector: "" };
 export const DELETED_NAME_LIST: DeletedNameList = { items: [] };
 export const DEVICE_CONFIG: DeviceConfig = { noDns: false, ipv4Only: false, addresses: [], listenPort: 0, gatewayKey: "", gatewayEndpoint: "", dns: [], networks: [], exitId: "", peersDigest: "0", routersDigest: "0" };
-export const DEVICE_CONFIG_SUMMARY: DeviceConfigSummary = { outdated: [], outdatedCount: 0, unknown: [], unknownCount: 0 };
+export const DEVICE_CONFIG_SUMMARY: DeviceConfigSummary = { outdated: [], outdatedCount: 0, unknown: [], unknownCount: 0, replaceable: [], replaceableCount: 0 };
 export const DEVICE_FILE: DeviceFile = { beforeKey: "", afterKey: "", keyPlaceholder: "", fileName: "", peerCount: 0 };
 export const DIFF: Diff = { items: [], omitted: 0 };
 export const DIFF_ITEM: DiffItem = { origins: [] };
@@ -308,7 +310,7 @@ export const PENDING_CHANGE_LIST: PendingChangeList = { items: [] };
 export const POLICY: Policy = { tenantId: "", rules: [], services: [], tests: [], revision: "0", enforced: true, warnings: [] };
 export const POLICY_AUTO_APPROVER: PolicyAutoApprover = { name: "", approvers: [] };
 export const POLICY_AUTO_APPROVERS: PolicyAutoApprovers = { items: [] };
-export const POLICY_CHECK: PolicyCheck = { tests: [], warnings: [], enforced: true };
+export const POLICY_CHECK: PolicyCheck = { tests: [], warnings: [], enforced: true, findings: [] };
 export const POLICY_CONVERSION: PolicyConversion = { notes: [], warnings: [] };
 export const POLICY_CONVERSION_NOTE: PolicyConversionNote = { line: 0, text: "" };
 export const POLICY_DIFFERENCE: PolicyDifference = { ports: "" };
@@ -319,7 +321,7 @@ export const POLICY_MATCH: PolicyMatch = { name: "", effect: "", ports: "", from
 export const POLICY_NODE: PolicyNode = { id: "", name: "", cvlan: "" };
 export const POLICY_PREVIEW: PolicyPreview = { gains: [], losses: [], pairsGaining: "0", pairsLosing: "0", tests: [], enforced: true };
 export const POLICY_REACH: PolicyReach = { open: "" };
-export const POLICY_REACH_LIST: PolicyReachList = { items: [], nextCursor: "" };
+export const POLICY_REACH_LIST: PolicyReachList = { items: [], nextCursor: "", findings: [] };
 export const POLICY_RULE: PolicyRule = { name: "", allow: [], deny: [], from: [], except: [], to: [], toExcept: [] };
 export const POLICY_SEPARATION: PolicySeparation = { changedRules: [] };
 export const POLICY_SERVICE: PolicyService = { name: "", ports: [] };
@@ -329,6 +331,8 @@ export const POLICY_TAG_OWNER: PolicyTagOwner = { name: "", owners: [] };
 export const POLICY_TAG_OWNERS: PolicyTagOwners = { items: [] };
 export const POLICY_TEST: PolicyTest = { from: [], to: [], ports: [], expect: "" };
 export const POLICY_TEST_RESULT: PolicyTestResult = { holds: false, detail: "" };
+export const POLICY_UNMATCHED: PolicyUnmatched = { field: "", selector: "", cause: "", published: [] };
+export const POLICY_WARNING: PolicyWarning = { detail: "", idle: false, unmatched: [] };
 export const POSTGRES_VIEW: PostgresView = { url: "", up: false, writer: false, checkpoint: "", rebuilds: "0", error: "" };
 export const PROVIDER: Provider = { id: "", tenantId: "", name: "", issuer: "", clientId: "", webUrl: "", caCertificate: "", scopes: [], subjectClaim: "", nameClaim: "", groupsClaim: "", requiredClaims: [], allowedGroups: [], roles: [], defaultRole: "", lifetimeDays: 0, maxAgeSeconds: 0, allowsPrivateAddresses: false, redirectUri: "", users: 0, revision: "0", scimUrl: "" };
 export const PROVIDER_LIST: ProviderList = { items: [] };
@@ -681,6 +685,10 @@ export const gatewaySet: Operation<{ tenant: string; cvlan: string; confirmWithi
 /** Lists what removing a gateway would affect. */
 export const gatewayConsequenceList: Operation<{ tenant: string; cvlan: string }, never, ConsequenceList> =
   { method: "GET", path: "/tenants/{tenant}/cvlans/{cvlan}/gateway/consequences", defaults: CONSEQUENCE_LIST, itemDefaults: CONSEQUENCE };
+
+/** Reports what a change of a CVLAN would do, such as the addresses that a new range changes. */
+export const cvlanPlan: Operation<{ tenant: string; cvlan: string }, CvlanUpdateRequest, ChangePlan> =
+  { method: "POST", path: "/tenants/{tenant}/cvlans/{cvlan}/plan", defaults: CHANGE_PLAN };
 
 /** Compares a tenant's settings at two moments. */
 export const diffGet: Operation<{ tenant: string; from?: string; to?: string; kind?: string; id?: string; limit?: number | string; access?: boolean }, never, Diff> =

@@ -147,7 +147,7 @@ fn qualified_name(change: &v1::ResourceChange) -> String {
     sanitize(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/"))
 }
 
-fn note_line(note: &v1::ChangeNote) -> String {
+pub fn note_line(note: &v1::ChangeNote) -> String {
     let v1::ChangeNote { kind, name, field, code, detail, .. } = note;
     let is_in_detail = detail.split(' ').next() == Some(field.as_str());
     let field = if field.is_empty() || is_in_detail { String::new() } else { format!(", {field}") };

@@ -3,8 +3,8 @@
 use crate::Global;
 use crate::api::client::Client;
 use crate::clock::duration;
-use crate::commands::access_warning;
 use crate::commands::pending_change::status_fields;
+use crate::commands::{access_warning, cvlan};
 use crate::failure::Failure;
 use crate::output::print::{Format, document, lines, print_details};
 use cvlan_core::name::plural;
@@ -26,6 +26,7 @@ pub async fn run(global: &Global) -> Result<(), Failure> {
             let mut fields = context_fields(client, &me);
             fields.extend(cluster_fields(&cluster));
             fields.extend(status_fields(client, global).await);
+            fields.extend(cvlan::status_fields(client, global).await);
             fields.extend(access_warning::status_fields(client, global).await);
             print_details(&fields)
         }
@@ -132,6 +133,7 @@ async fn tenant(client: &mut Client, global: &Global, me: &User) -> Result<(), F
                 fields.push(("WARNING", format!("{tests}; run `cvlanctl policy check`")));
             }
             fields.extend(status_fields(client, global).await);
+            fields.extend(cvlan::status_fields(client, global).await);
             fields.extend(access_warning::status_fields(client, global).await);
             print_details(&fields)
         }

@@ -189,6 +189,29 @@ impl Pool {
     }
 }
 
+/// The addresses of a range that its [`Pool`] lacks: the first two and the last two.
+pub fn reserved_addresses(range: IpNet) -> [IpAddr; 4] {
+    let last = to_number(range.broadcast());
+    let size = last - to_number(range.network());
+    [0, 1, size.saturating_sub(1), size].map(|offset| address_at(range, offset))
+}
+
+pub fn to_number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// The address at this distance from the start of a range. It may lie beyond the range.
+pub fn address_at(range: IpNet, offset: u128) -> IpAddr {
+    let number = to_number(range.network()).saturating_add(offset);
+    match range {
+        IpNet::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
+        IpNet::V6(_) => Ipv6Addr::from(number).into(),
+    }
+}
+
 /// The address that a CVLAN reserves for its gateway: the first usable one.
 pub fn gateway_ipv4(net: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(net.network()).saturating_add(1))

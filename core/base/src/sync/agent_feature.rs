@@ -28,6 +28,8 @@ pub const TRANSLATION: &str = "translation";
 pub const DNS_ONLY: &str = "dns-only";
 /// The agent receives the changes of its rules and prefixes, instead of all of them.
 pub const SELF_DELTA: &str = "self-delta";
+/// The agent keeps answering DNS at the addresses of the ranges from which its CVLAN has grown.
+pub const FORMER_RANGES: &str = "former-ranges";
 
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";

@@ -59,6 +59,7 @@ pub fn plan(
     planner.intent.shows_authors = shows_users;
     planner.outline = outline_of(settings);
     planner.accepts_machines = request.accept_machines();
+    planner.renumbers = request.renumber();
 
     rename::rename_cvlans(&mut planner, settings)?;
     // A node may take the name of a pruned record.

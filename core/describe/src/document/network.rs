@@ -4,7 +4,7 @@ use crate::document::export::{cvlan_name, site_settings, vrouter_names};
 use crate::document::path::{Path, Section};
 use crate::document::planner::Planner;
 use cvlan_core::Command;
-use cvlan_core::cvlan::CvlanCommand;
+use cvlan_core::cvlan::{AUTO, CvlanCommand};
 use cvlan_core::gateway::GatewayCommand;
 use cvlan_core::id::{CvlanId, RouteId};
 use cvlan_core::name::{description_check, name_check};
@@ -20,17 +20,14 @@ use ipnet::IpNet;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// The value of `ipv6` that requests a unique local prefix.
-const AUTO: &str = "auto";
-
 pub(super) fn plan_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
     let mut cvlans: Vec<_> = settings.cvlans.iter().collect();
     // An automatic range must not be one that a later entry specifies.
     cvlans.sort_by_key(|(_, cvlan)| cvlan.ipv4.as_deref().unwrap_or_default().is_empty());
     for (name, cvlan) in cvlans {
         let path = Section::Cvlans.entry(name);
-        match planner.cvlan_named(name) {
-            Some(current) => check_ranges(path, &current.record, cvlan)?,
+        match planner.cvlan_named(name).map(|it| it.record.clone()) {
+            Some(current) => plan_ranges(planner, path, &current, cvlan)?,
             None => create_cvlan(planner, path, cvlan)?,
         }
 
@@ -67,26 +64,43 @@ pub(super) fn plan_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Res
     Ok(())
 }
 
-fn check_ranges(
+/// An outdated file must not renumber a CVLAN that was widened since, so that needs the request's consent.
+fn plan_ranges(
+    planner: &mut Planner,
     path: Path<'_>,
     current: &Cvlan,
     wanted: &v1::CvlanSettings,
 ) -> Result<(), Rejection> {
-    let remedy = "keep that value, or add a CVLAN with another name";
-    let ipv4 = wanted.ipv4.as_deref().filter(|text| !text.is_empty());
-    if ipv4.is_some_and(|text| network_parse(text) != Some(IpNet::V4(current.ipv4))) {
-        return Err(path.field("ipv4").immutable(&current.ipv4.to_string(), remedy));
-    }
-    let is_same = match (wanted.ipv6.as_deref(), current.ipv6) {
-        (None, _) | (Some(""), None) | (Some(AUTO), Some(_)) => true,
-        (Some(text), Some(range)) => network_parse(text) == Some(IpNet::V6(range)),
-        (Some(_), None) => false,
-    };
-    if is_same {
+    let ipv4 = wanted.ipv4.clone().filter(|text| !text.is_empty());
+    // In a file, `auto` accepts whichever range the CVLAN has.
+    let ipv6 = wanted.ipv6.clone().filter(|text| text != AUTO || current.ipv6.is_none());
+    let is_new_ipv4 =
+        ipv4.as_ref().is_some_and(|text| network_parse(text) != Some(current.ipv4.into()));
+    let is_new_ipv6 = ipv6.as_ref().is_some_and(|text| match current.ipv6 {
+        Some(range) => network_parse(text) != Some(range.into()),
+        None => !text.is_empty(),
+    });
+    if !is_new_ipv4 && !is_new_ipv6 {
         return Ok(());
     }
-    let range = current.ipv6.map_or_else(|| "empty".to_owned(), |range| range.to_string());
-    Err(path.field("ipv6").immutable(&range, remedy))
+
+    let path = path.field(if is_new_ipv4 { "ipv4" } else { "ipv6" });
+    let request = v1::CvlanUpdateRequest {
+        ipv4_cidr: ipv4,
+        ipv6_cidr: ipv6,
+        apps: wanted.apps,
+        any_range: wanted.any_range,
+        renumber: Some(planner.renumbers),
+        ..Default::default()
+    };
+    let change = CvlanCommand::Change { tenant: planner.tenant_id, id: current.id, request };
+    planner.run(path, Command::Cvlan(change)).map_err(|rejection| match rejection.code {
+        "renumbering_unconfirmed" => {
+            let remedy = "keep or widen that value, or renumber the nodes with --renumber";
+            path.immutable(&current.ranges().join(" and "), remedy)
+        }
+        _ => rejection,
+    })
 }
 
 fn create_cvlan(

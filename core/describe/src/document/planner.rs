@@ -35,6 +35,7 @@ pub(super) struct Planner {
     pub owner_matches: BTreeSet<NodeId>,
     pub intent: Intent,
     pub accepts_machines: bool,
+    pub renumbers: bool,
     pub outline: u64,
     /// The valid values of `seen`, by the id of the node or user.
     pub seen: BTreeMap<String, u64>,
@@ -68,6 +69,7 @@ impl Planner {
             notes_dropped: 0,
             intent: Intent::default(),
             accepts_machines: false,
+            renumbers: false,
             outline: 0,
             seen: BTreeMap::new(),
             listed_routes: BTreeSet::new(),

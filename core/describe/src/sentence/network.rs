@@ -30,11 +30,18 @@ pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
                 either(e.self_service, "allows self-service", "allows no self-service");
             let apps = either(e.apps, "accepts Tailscale apps", "cuts off Tailscale apps");
             let taildrop = either(e.taildrop, "allows Taildrop", "allows no Taildrop");
+            let [ipv4, ipv6] = [&e.ipv4_cidr, &e.ipv6_cidr].map(|range| {
+                range.as_deref().map(|range| match range {
+                    "" => parts!["has no IPv6"],
+                    range => parts!["has the range ", range],
+                })
+            });
+            let name = renamed(e.name.as_deref());
             sentence!(
                 Change,
                 subject(&e.cvlan_id),
                 " ",
-                clauses([renamed(e.name.as_deref()), self_service, approval, apps, taildrop])
+                clauses([name, ipv4, ipv6, self_service, approval, apps, taildrop])
             )
         }
         Kind::Deleted(e) => sentence!(Remove, subject(&e.cvlan_id), " deleted"),
@@ -75,6 +82,9 @@ pub(super) fn node(kind: &node_event::Kind) -> Rendered {
         Kind::Replaced(e) => {
             let approval = if e.awaits_approval { ", awaiting approval" } else { "" };
             sentence!(Change, subject(&e.node_id), " replaced by a new machine", approval)
+        }
+        Kind::AddressChanged(e) if e.address.is_empty() => {
+            sentence!(Change, subject(&e.node_id), " lost its IPv6 address")
         }
         Kind::AddressChanged(e) => {
             sentence!(Change, subject(&e.node_id), " moved to the address ", e.address.as_str())

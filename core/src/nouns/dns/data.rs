@@ -116,9 +116,9 @@ pub(super) fn has_node_at(tenant: &TenantState, address: IpAddr) -> bool {
 
 /// The CVLAN's own DNS servers have the last two host addresses, unless a node has them.
 fn loop_error(tenant: &TenantState, cvlan: &CvlanState, server: IpAddr) -> Option<&'static str> {
-    let broadcast = cvlan.record.ipv4.broadcast().to_bits();
-    let is_own =
-        matches!(server, IpAddr::V4(v4) if matches!(broadcast.wrapping_sub(v4.to_bits()), 1 | 2));
+    let is_own = cvlan.record.ipv4_ranges().map(|range| range.broadcast().to_bits()).any(|broadcast| {
+        matches!(server, IpAddr::V4(v4) if matches!(broadcast.wrapping_sub(v4.to_bits()), 1 | 2))
+    });
     if server.is_loopback() {
         Some("is a loopback address, so each machine would query itself")
     } else if is_own && !has_node_at(tenant, server) {

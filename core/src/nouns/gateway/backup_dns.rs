@@ -9,7 +9,6 @@
 use crate::id::{CvlanId, VRouterId};
 use crate::machine::Unreadable;
 use crate::member::address_check;
-use crate::net::address::backup_dns_ipv4;
 use crate::nouns::gateway::backup_dns_record::BackupDnsRecord;
 use crate::rejection::Rejection;
 #[cfg(feature = "test-support")]
@@ -53,7 +52,7 @@ impl TenantState {
         let has_endpoint = |record: &BackupDnsRecord| !record.report.endpoint.is_empty();
         let is_needed =
             gateway.standby().is_some() && gateway.backup_dns.values().any(has_endpoint);
-        backup_dns_ipv4(cvlan.record.ipv4).filter(|_| is_needed)
+        cvlan.record.backup_dns_address().filter(|_| is_needed)
     }
 }
 
@@ -117,7 +116,9 @@ impl Gateway {
         let cvlan = state.tenants.get(&self.tenant).and_then(|it| it.cvlans.get(&self.cvlan));
         let cvlan = cvlan.ok_or_else(String::new)?;
         let range = cvlan.record.ipv4;
-        let address = backup_dns_ipv4(range)
+        let address = cvlan
+            .record
+            .backup_dns_address()
             .ok_or_else(|| format!("the range {range} is too small to spare an address"))?;
         match cvlan.pool4.is_available(u32::from(address).into()) {
             true => Ok(address),

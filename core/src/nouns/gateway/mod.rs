@@ -124,19 +124,6 @@ pub enum GatewayCommand {
     },
 }
 
-impl Cvlan {
-    /// Its ranges, in CIDR notation.
-    pub fn ranges(&self) -> Vec<String> {
-        let ipv6 = self.ipv6.map(|net| net.to_string());
-        std::iter::once(self.ipv4.to_string()).chain(ipv6).collect()
-    }
-
-    /// Returns true if this is one of its ranges.
-    pub(crate) fn has_range(&self, range: IpNet) -> bool {
-        range == IpNet::V4(self.ipv4) || Some(range) == self.ipv6.map(IpNet::V6)
-    }
-}
-
 impl Gateway {
     /// Converts to the API form, without the devices.
     pub fn to_proto(&self, state: &State) -> v1::Gateway {
@@ -647,7 +634,7 @@ impl Noun for GatewayCommand {
             }
             let Some(id) = gateway.node else { continue };
             let node = tenant.nodes.get(&id).ok_or_else(|| at("node"))?;
-            let is_first = node.ipv4 == gateway_ipv4(record.ipv4);
+            let is_first = record.ipv4_ranges().any(|range| node.ipv4 == gateway_ipv4(range));
             if node.reached != Reached::AsGateway || node.cvlan != *cvlan || !is_first {
                 return Err(at("place"));
             }

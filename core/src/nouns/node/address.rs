@@ -3,7 +3,7 @@
 use crate::cvlan::cvlan_unknown;
 use crate::id::{CvlanId, TokenId};
 use crate::machine::Context;
-use crate::net::address::{Pool, dns_ipv4, gateway_ipv4, gateway_ipv6};
+use crate::net::address::{Pool, address_at, dns_ipv4, gateway_ipv4, gateway_ipv6, to_number};
 use crate::nouns::node::app_range;
 use crate::rejection::Rejection;
 use crate::state::{Cvlan, CvlanState, Node, Reached, TenantState, Token};
@@ -24,7 +24,7 @@ impl Node {
         address == self.ipv4 || self.ipv6.is_some_and(|own| address == own)
     }
 
-    pub(super) fn address_in_family_of(&self, other: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn address_in_family_of(&self, other: IpAddr) -> Option<IpAddr> {
         if other.is_ipv4() { Some(self.ipv4.into()) } else { self.ipv6.map(IpAddr::V6) }
     }
 }
@@ -36,7 +36,7 @@ impl Cvlan {
             .chain(self.ipv6.map(gateway_ipv6).map(IpAddr::V6))
     }
 
-    pub(super) fn is_gateway_address(&self, address: IpAddr) -> bool {
+    fn is_gateway_address(&self, address: IpAddr) -> bool {
         self.gateway_addresses().any(|it| it == address)
     }
 }
@@ -84,13 +84,6 @@ impl TenantState {
     }
 }
 
-pub(super) fn to_number(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => u32::from(address).into(),
-        IpAddr::V6(address) => address.into(),
-    }
-}
-
 pub(crate) fn parse_address(text: &str) -> Result<IpAddr, Rejection> {
     text.parse().map_err(|_| {
         let detail =
@@ -111,6 +104,7 @@ fn check_assignable(cvlan: &Cvlan, address: IpAddr) -> Result<(), Rejection> {
         Some(_) if is_gateway => "is reserved for the gateway of",
         Some(IpNet::V4(range)) if address == dns_ipv4(range) => "is reserved for the DNS server of",
         Some(range) if to_number(range.broadcast()) - to_number(address) < 2 => "is reserved in",
+        Some(_) if !cvlan.is_pooled(address) => "was reserved in an earlier range of",
         Some(_) if cvlan.apps && app_range::is_reserved(address) => {
             "is reserved for Tailscale apps in"
         }
@@ -218,7 +212,7 @@ impl<'t> Pools<'t> {
     }
 
     /// Returns false if the address is not available.
-    fn remove(&mut self, ctx: &Context, address: IpAddr) -> bool {
+    pub(crate) fn remove(&mut self, ctx: &Context, address: IpAddr) -> bool {
         self.held.extract_if(.., |held| *held == address).count() > 0
             || self.pool_mut(address).allocate(to_number(address), ctx.time_ms)
     }
@@ -268,6 +262,12 @@ impl<'t> Pools<'t> {
         complete(&self.cvlan.record, chosen, || pool4.next(now_ms), || pool6.next(now_ms))
     }
 
+    /// Removes the next address of one of the CVLAN's ranges.
+    pub(crate) fn allocate_in(&mut self, ctx: &Context, range: IpNet) -> Option<IpAddr> {
+        let number = self.pool_mut(range.addr()).allocate_tentative(ctx.time_ms)?;
+        Some(address_at(range, number - to_number(range.network())))
+    }
+
     /// Like [`Self::next`], but removes the addresses from the pools.
     pub(crate) fn allocate(
         &mut self,
@@ -289,7 +289,7 @@ fn complete(
 ) -> Result<Addresses, Rejection> {
     let exhausted = |range: IpNet| {
         let detail =
-            format!("all addresses of {range} are in use; delete nodes or use another CVLAN");
+            format!("all addresses of {range} are in use; {}", cvlan.widening_advice(range));
         Rejection::conflict("addresses_exhausted", detail)
     };
     let ipv4 = match chosen {

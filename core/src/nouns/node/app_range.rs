@@ -37,14 +37,18 @@ pub(crate) fn reserved_in(ipv4: Ipv4Net, ipv6: Option<Ipv6Net>) -> impl Iterator
     reserved.map(IpAddr::V4).chain(service)
 }
 
-/// The ranges for a new CVLAN, lowest first. None has a reserved address.
-pub(crate) fn ipv4_candidates() -> impl Iterator<Item = IpNet> {
-    let all = IPV4_RANGE.subnets(24).into_iter().flatten();
-    all.filter(|it| !it.contains(&SERVICE_IPV4) && !CHROME_OS_RANGE.contains(it)).map(IpNet::V4)
+/// The automatic ranges of this size, lowest first. None has a reserved address.
+pub(crate) fn ipv4_candidates(prefix_len: u8) -> impl Iterator<Item = Ipv4Net> {
+    let all = IPV4_RANGE.subnets(prefix_len).into_iter().flatten();
+    all.filter(|it| {
+        !it.contains(&SERVICE_IPV4)
+            && !CHROME_OS_RANGE.contains(it)
+            && !it.contains(&CHROME_OS_RANGE)
+    })
 }
 
-pub(crate) fn ipv6_candidates() -> impl Iterator<Item = IpNet> {
-    (1..VIA_SUBNET).map(|subnet| IpNet::V6(ipv6_subnet(subnet, 64)))
+pub(crate) fn ipv6_candidates() -> impl Iterator<Item = Ipv6Net> {
+    (1..VIA_SUBNET).map(|subnet| ipv6_subnet(subnet, 64))
 }
 
 /// The first of a CVLAN's ranges that lies outside the client's, with the client's range of that family.
@@ -68,7 +72,7 @@ pub(crate) fn check_ranges(
             format!("Tailscale apps use {range} for themselves; choose another range")
         }
         (None, Some((range, supported))) => format!(
-            "{range} is outside {supported}, the only range that Tailscale apps fully support; create a CVLAN with --apps and no range, or add --any-range (anyRange in a file)"
+            "{range} is outside {supported}, the only range that Tailscale apps fully support; omit the range of a new CVLAN, move an existing one with --ipv4 auto, or add --any-range (anyRange in a file)"
         ),
     };
     Err(Rejection::invalid("app_range_invalid", detail))

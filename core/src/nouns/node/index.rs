@@ -2,8 +2,7 @@
 
 use crate::event::{Stamp, timestamp_ms};
 use crate::id::{CvlanId, NodeId, TenantId, TokenId, UserId};
-use crate::net::address::{ipv4_of, ipv6_of};
-use crate::nouns::node::address::to_number;
+use crate::net::address::{ipv4_of, ipv6_of, to_number};
 use crate::nouns::node::details::{Lifecycle, NodeDetails};
 use crate::presence;
 use crate::state::change_index::ChangedResource;
@@ -146,8 +145,12 @@ pub(super) fn apply_address_changed(
     tenant: TenantId,
     event: &v1::NodeAddressChanged,
 ) {
-    let Ok(address) = event.address.parse::<IpAddr>() else { return };
     change(state, stamp, tenant, (NodeId::of(&event.node_id), true), |node, cvlan| {
+        let Ok(address) = event.address.parse::<IpAddr>() else {
+            node.ipv6 = None;
+            node.details.set_lifecycle(Lifecycle { first_ipv6: None, ..node.details.lifecycle() });
+            return;
+        };
         let pool = if address.is_ipv4() { &mut cvlan.pool4 } else { &mut cvlan.pool6 };
         pool.allocate(to_number(address), stamp.time_ms);
         if let Some(released) = node.address_in_family_of(address) {
@@ -165,9 +168,9 @@ pub(super) fn apply_address_changed(
     });
 }
 
-/// The gateway's addresses never enter a pool.
+/// The gateway's addresses never enter a pool, nor do those of a replaced range.
 fn release_address(cvlan: &mut CvlanState, address: IpAddr, now_ms: u64) {
-    if !cvlan.record.is_gateway_address(address) {
+    if cvlan.record.is_pooled(address) {
         let pool = if address.is_ipv4() { &mut cvlan.pool4 } else { &mut cvlan.pool6 };
         pool.release(to_number(address), now_ms);
     }

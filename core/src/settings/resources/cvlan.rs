@@ -76,6 +76,9 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
         taildrop: Some(target.flag("taildrop")),
         // A plan has checked the range, and a revert returns to one that was accepted.
         any_range: Some(true),
+        ipv4_cidr: step.new_text("ipv4"),
+        ipv6_cidr: step.new_text("ipv6"),
+        renumber: Some(true),
     };
     writer.scratch.run(Command::Cvlan(CvlanCommand::Change { tenant, id, request }))
 }

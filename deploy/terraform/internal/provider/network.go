@@ -2,7 +2,9 @@ package provider
 
 import (
 	"cmp"
+	"context"
 	"errors"
+	"net/netip"
 
 	"github.com/hashicorp/terraform-plugin-framework-validators/boolvalidator"
 	"github.com/hashicorp/terraform-plugin-framework-validators/stringvalidator"
@@ -12,6 +14,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/boolplanmodifier"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/planmodifier"
 	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringdefault"
+	"github.com/hashicorp/terraform-plugin-framework/resource/schema/stringplanmodifier"
 	"github.com/hashicorp/terraform-plugin-framework/schema/validator"
 	"github.com/hashicorp/terraform-plugin-framework/types"
 
@@ -30,12 +33,25 @@ type network struct {
 	Approval    types.String `tfsdk:"approval"`
 }
 
+const unlessWider = "A range that does not contain the old one replaces the network."
+
+var replaceUnlessWider = stringplanmodifier.RequiresReplaceIf(
+	func(_ context.Context, req planmodifier.StringRequest, resp *stringplanmodifier.RequiresReplaceIfFuncResponse) {
+		resp.RequiresReplace = !containsRange(req.PlanValue.ValueString(), req.StateValue.ValueString())
+	}, unlessWider, unlessWider)
+
+func containsRange(outerText, innerText string) bool {
+	outer, outerErr := netip.ParsePrefix(outerText)
+	inner, innerErr := netip.ParsePrefix(innerText)
+	return outerErr == nil && innerErr == nil && outer.Bits() <= inner.Bits() && outer.Contains(inner.Addr())
+}
+
 func newNetwork() resource.Resource {
 	cidr := func(description string) schema.StringAttribute {
 		return schema.StringAttribute{
-			Description: description + " A change replaces the network.",
+			Description: description + " A change replaces the network, unless the new range contains the old one.",
 			Optional:    true, Computed: true, Validators: []validator.String{prefixSpelling},
-			PlanModifiers: []planmodifier.String{keepState, prefixSpelling, replace},
+			PlanModifiers: []planmodifier.String{keepState, prefixSpelling, replaceUnlessWider},
 		}
 	}
 	return &managed[network, *network]{name: "network", noun: "cvlan", resolve: resolveIn("cvlans"), schema: schema.Schema{
@@ -100,10 +116,20 @@ func (n *network) read(op operation) error {
 	return n.store(api.Get[api.Cvlan](op, op.client, n.path()))
 }
 
-func (n *network) update(op operation, _ *network) error {
-	return n.store(api.Patch[api.Cvlan](op, op.client, n.path(), api.Fields{
-		"name": n.Name.ValueString(), "selfService": n.SelfService.ValueBool(), "approval": n.Approval.ValueString(),
-	}))
+func (n *network) update(op operation, before *network) error {
+	fields := api.Fields{"name": n.Name.ValueString(), "selfService": n.SelfService.ValueBool(), "approval": n.Approval.ValueString()}
+	// An older controller refuses these fields.
+	if isWidened(before.IPv4CIDR, n.IPv4CIDR) {
+		fields["ipv4Cidr"] = n.IPv4CIDR.ValueString()
+	}
+	if isWidened(before.IPv6CIDR, n.IPv6CIDR) {
+		fields["ipv6Cidr"] = n.IPv6CIDR.ValueString()
+	}
+	return n.store(api.Patch[api.Cvlan](op, op.client, n.path(), fields))
+}
+
+func isWidened(before, after types.String) bool {
+	return !prefixSpelling.isSame(before, after) && containsRange(after.ValueString(), before.ValueString())
 }
 
 func (n *network) delete(op operation) error { return api.Delete(op, op.client, n.path()) }

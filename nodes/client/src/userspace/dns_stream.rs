@@ -1,9 +1,7 @@
 //! Answers the proxy's connections to the CVLAN's DNS address (RFC 7766).
 
 use super::connection::Connection;
-use cvlan_base::net::address::dns_ipv4;
 use cvlan_dns::Server;
-use ipnet::IpNet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -24,9 +22,8 @@ impl Connection for DuplexStream {
 /// Returns `None` unless `to` is the DNS address. In an older CVLAN, a node may have that address.
 pub(super) fn connect(server: &Server, to: SocketAddr) -> Option<DuplexStream> {
     let map = server.network_map().read();
-    let is_reserved = |own: &IpNet| matches!(own, IpNet::V4(range) if to.ip() == dns_ipv4(*range));
     let is_server = to.port() == PORT
-        && map.own_addresses().iter().any(is_reserved)
+        && map.dns_addresses().contains(&to.ip())
         && map.resolve_address(to.ip()).is_none();
     is_server.then(|| {
         let (client, stream) = duplex(BUFFER_BYTES);

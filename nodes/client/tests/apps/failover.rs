@@ -14,7 +14,7 @@ fn start_member(controller: &mut Controller, flags: &[&str]) {
 }
 
 /// Makes a cluster of three controllers, each with these flags.
-pub(super) fn start_cluster(members: &mut [Controller<'_>; 3], flags: &[&str]) {
+pub(crate) fn start_cluster(members: &mut [Controller<'_>; 3], flags: &[&str]) {
     start_member(&mut members[0], flags);
     members[0].login();
     for n in [1, 2] {

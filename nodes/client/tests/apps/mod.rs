@@ -4,7 +4,7 @@ mod headscale;
 mod login;
 mod paths;
 
-mod failover;
+pub mod failover;
 mod first_ping;
 mod full_client;
 mod proxies;

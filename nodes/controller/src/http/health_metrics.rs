@@ -41,6 +41,7 @@ pub(super) fn health(out: &mut MetricWriter, state: &State) {
     }
     gateways(out, state);
     rollouts(out, state);
+    ranges(out, state);
 
     for tenant in state.tenants.values().filter(|tenant| !tenant.pending_changes.is_empty()) {
         out.sample("cvlan_changes_pending", &[&tenant.record.slug], tenant.pending_changes.len());
@@ -48,6 +49,20 @@ pub(super) fn health(out: &mut MetricWriter, state: &State) {
     for tenant in state.tenants.values().filter(|tenant| !tenant.routes.is_empty()) {
         let count = tenant.networks_unreachable();
         out.sample("cvlan_networks_unreachable", &[&tenant.record.slug], count);
+    }
+}
+
+fn ranges(out: &mut MetricWriter, state: &State) {
+    for tenant in state.tenants.values() {
+        for cvlan in tenant.cvlans.values().filter(|cvlan| !cvlan.names.is_empty()) {
+            let usage = cvlan.range_usage();
+            let ratio = f64::from(usage.nodes) / f64::from(usage.capacity);
+            out.sample(
+                "cvlan_range_usage_ratio",
+                &[&tenant.record.slug, &cvlan.record.name],
+                ratio,
+            );
+        }
     }
 }
 

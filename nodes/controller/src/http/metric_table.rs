@@ -125,6 +125,8 @@ metrics! {
         "Id of the last known leader, or 0. `/readyz` reports whether it responds.";
     gauge "cvlan_raft_term" []
         "Current Raft term.";
+    gauge "cvlan_range_usage_ratio" ["tenant" "cvlan"]
+        "Share of a CVLAN's addresses that nodes have. Absent without nodes.";
     counter "cvlan_rate_limited_total" []
         "Requests rejected by a rate limit.";
     counter "cvlan_registrations_refused_total" ["code"]

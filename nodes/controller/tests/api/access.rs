@@ -251,6 +251,7 @@ fn sample(method: &Method, path: &str) -> Value {
         ("PATCH", "/tenants/{t}") => json!({"name": "Acme Inc."}),
         ("POST", "/tenants/{t}/cvlans") => json!({"name": "lab"}),
         ("PATCH", "/tenants/{t}/cvlans/{cvlan}") => json!({"name": "lab-2"}),
+        ("POST", "/tenants/{t}/cvlans/{cvlan}/plan") => json!({"ipv6Cidr": "auto"}),
         ("POST", "/tenants/{t}/nodes") => {
             json!({"cvlan": "prod", "name": "n", "wgPublicKey": wg_key()})
         }
@@ -443,7 +444,8 @@ fn every_route_entry_is_complete() {
         let login = ["/auth/login", "/auth/redeem", "/auth/refresh"].contains(&route.path)
             || ["/auth/exchange", "/me/totp/secret"].contains(&route.path);
         let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)
-            || ["/tenants/{t}/plan", "/tenants/{t}/policy/convert"].contains(&route.path)
+            || route.path.ends_with("/plan")
+            || route.path == "/tenants/{t}/policy/convert"
             || route.path.ends_with("{webhook}/test")
             || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;

@@ -130,9 +130,16 @@ impl DeviceRouting {
             address: *address,
             source,
         };
-        // An address that is no longer yielded is removed and added again.
+        // The kernel has an IPv6 address only once, so it would refuse another prefix length, and then remove the address.
+        let has_other_length = |old: &IpNet| {
+            let is_same = |new: &IpNet| new.addr() == old.addr() && new != old;
+            old.addr().is_ipv6() && self.plan.addresses.iter().any(is_same)
+        };
+        // Such an address, or one that is no longer yielded, is removed and added again.
         let needs_readd = |address: &IpNet| {
-            before.yielded.contains(&address.addr()) && !self.plan.yielded.contains(&address.addr())
+            has_other_length(address)
+                || before.yielded.contains(&address.addr())
+                    && !self.plan.yielded.contains(&address.addr())
         };
         let remove = |address: &IpNet| {
             let removed = self.netlink.address_remove(self.device, address);

@@ -144,7 +144,7 @@ impl Gateway {
         let private = x25519_dalek::StaticSecret::from(self.private_key);
         let names = name_server::address(&config.addresses).map(|at| Peer {
             public_key: self.name_server_key(),
-            addresses: vec![at.addr()],
+            addresses: [at.addr()].into_iter().chain(rules.former_dns.iter().copied()).collect(),
             networks: Vec::new(),
             endpoints: Vec::new(),
         });

@@ -114,6 +114,26 @@ fn resolve(switch: &CvlanSwitch, sent: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+fn a_widened_gateway_also_answers_at_the_address_in_older_files() {
+    let switch = switch();
+    let map = switch.network_map();
+    let mut own = map.read().own().unwrap().clone();
+    own.addresses = vec!["10.9.0.1/22".into()];
+    own.former_ranges = Some(vec!["10.9.0.0/24".to_owned()].into());
+    map.apply_delta(Some(&own), &[], &[]);
+    let addresses = map.read().own_addresses();
+    switch.configure(&Config { addresses, peers: Vec::new() });
+
+    let sent = query(7, "db.office.internal", Rtype::A);
+    for (server, resolves) in [("10.9.0.254", true), ("10.9.3.254", true), ("10.9.1.254", false)] {
+        let verdict = switch.pass(&packet("10.9.0.9".parse().unwrap(), server, &sent));
+        let has_answer =
+            matches!(verdict, Verdict::Reply(reply) if reply.ends_with(&[10, 9, 0, 2]));
+        assert_eq!(has_answer, resolves, "{server}");
+    }
+}
+
+#[test]
 fn gateway_resolves_the_names_of_its_cvlan() {
     let switch = switch();
     let check = |name: &str, rtype: Rtype, rcode: Rcode, wanted: &[&str]| {

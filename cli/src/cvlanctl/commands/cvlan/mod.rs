@@ -1,6 +1,7 @@
 //! `cvlanctl cvlan …`
 
 pub mod routes;
+mod update;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX};
@@ -53,33 +54,8 @@ pub enum Verb {
     List(Filter),
     /// Show the details of a CVLAN
     Get(Target),
-    /// Let users add their own nodes to a CVLAN, require approval of new nodes, or accept Tailscale apps
-    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
-    #[command(after_help = "\
-Examples:
-  cvlanctl cvlan update office --self-service on --approval users
-  cvlanctl cvlan update servers --approval all
-
-Self-service and approval do not affect existing nodes. Nodes that await approval still need it.")]
-    Update {
-        #[command(flatten)]
-        target: Target,
-        /// Whether users may add their own nodes, with `cvlancli join` or in the web UI
-        #[arg(long, value_name = "on|off", group = "change", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
-        self_service: Option<bool>,
-        /// New nodes that need `cvlanctl node approve`: those of users, or also all that enrol with a token
-        #[arg(long, value_name = "WHICH", group = "change", value_parser = ["off", "users", "all"])]
-        approval: Option<String>,
-        /// Whether the stock Tailscale apps may join (preview); off cuts off those that have joined
-        #[arg(long, value_name = "on|off", group = "change", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
-        apps: Option<bool>,
-        /// Accept ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which Tailscale apps do not fully support
-        #[arg(long, requires = "apps")]
-        any_range: bool,
-        /// Whether the Tailscale apps of one user may send each other files; no access rule stops a file
-        #[arg(long, value_name = "on|off", group = "change", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
-        taildrop: Option<bool>,
-    },
+    /// Widen or replace a CVLAN's range, accept Tailscale apps, or let users add their own nodes
+    Update(update::Update),
     /// Rename a CVLAN
     Rename {
         #[command(flatten)]
@@ -114,6 +90,7 @@ pub const NOUN: Noun<Cvlan> = Noun {
         "approval" wide: cvlan.approval,
         "apps" wide: cvlan.apps.map(|_| "on"),
         "taildrop" wide: cvlan.taildrop.map(|_| "on"),
+        "capacity" wide: cvlan.capacity,
     },
 };
 
@@ -224,6 +201,14 @@ pub async fn explain_failure(
     Cvlan::find_exact(client, t, cvlan).await.err().unwrap_or(failure)
 }
 
+/// The warnings of `status` about nearly full ranges.
+pub async fn status_fields(client: &mut Client, global: &Global) -> Vec<(&'static str, String)> {
+    let Ok(t) = &client.select_tenant(global).await else { return Vec::new() };
+    // Some roles may not list CVLANs.
+    let cvlans = Cvlan::all(client, t.as_str()).await.unwrap_or_default();
+    cvlans.into_iter().filter_map(|it| Some(("WARNING", it.message.range_warning?))).collect()
+}
+
 /// Warns if the range is public address space.
 fn warn_if_public(cidr: &str) {
     let is_public = network_parse(cidr)
@@ -331,19 +316,7 @@ impl Verb {
                 NOUN.list(global, listing.fetch(client, CvlanList { t }).await?)
             }
             Self::Get(target) => Cvlan::print_one(client, global, t, &target).await,
-            Self::Update { target, self_service, approval, apps, any_range, taildrop } => {
-                let cvlan = &Cvlan::find_exact(client, t, &target.target).await?.id;
-                let any_range = any_range.then_some(true);
-                let request = CvlanUpdateRequest {
-                    name: None,
-                    self_service,
-                    approval,
-                    apps,
-                    taildrop,
-                    any_range,
-                };
-                NOUN.print_details(global, &client.call(CvlanUpdate { t, cvlan }, &request).await?)
-            }
+            Self::Update(update) => update.run(client, global, t).await,
             Self::Rename { target, name } => {
                 let cvlan = &Cvlan::find_exact(client, t, &target.target).await?.id;
                 let request = CvlanUpdateRequest { name: Some(name), ..Default::default() };

@@ -52,6 +52,9 @@ struct Input {
     /// Let entries match machines that enrolled under a listed name by their own host name
     #[arg(long)]
     accept_machines: bool,
+    /// Accept a range that does not contain the CVLAN's current one; its nodes get new addresses
+    #[arg(long)]
+    renumber: bool,
 }
 
 #[derive(Args)]
@@ -88,6 +91,7 @@ impl Input {
         let saved = sources.iter().find(|source| PlanFile::is_plan(source));
         let alters_plan = self.prune
             || self.accept_machines
+            || self.renumber
             || self.safeguards.undo_revocations().is_some()
             || self.safeguards.keep_restrictions().is_some();
         if saved.is_some() && (alters_plan || sources.len() > 1) {
@@ -108,6 +112,7 @@ impl Input {
                         undo_revocations: self.safeguards.undo_revocations(),
                         keep_restrictions: self.safeguards.keep_restrictions(),
                         accept_machines: self.accept_machines.then_some(true),
+                        renumber: self.renumber.then_some(true),
                         ..Default::default()
                     },
                     sources,

@@ -21,12 +21,13 @@ pub(crate) struct DnsState {
     pub docker_short_names: bool,
 }
 
-/// The address at which `cvland` answers. `None` if a node has it, as in a CVLAN that is older than the reservation.
+/// The address at which `cvland` answers. A widening does not move it. `None` if a node has it, as in a CVLAN that is older than the reservation.
 pub(super) fn server_address(own: &[IpNet], map: &NetworkMap) -> Option<IpAddr> {
-    let address = own.iter().find_map(|own| match own {
+    let current = own.iter().find_map(|own| match own {
         IpNet::V4(range) => Some(IpAddr::V4(dns_ipv4(*range))),
         IpNet::V6(_) => None,
     })?;
+    let address = map.former_dns_addresses().first().copied().unwrap_or(current);
     let is_taken = own.iter().any(|own| own.addr() == address) || map.peer_at(address).is_some();
     (!is_taken).then_some(address)
 }

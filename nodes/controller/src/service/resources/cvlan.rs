@@ -1,4 +1,4 @@
-//! Lists, creates, renames and deletes CVLANs.
+//! Lists, creates, changes and deletes CVLANs.
 
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -28,9 +28,15 @@ pub async fn list(Call { cx, .. }: Call<op::CvlanList>) -> Reply<v1::CvlanList> 
             item.approval = cvlan.record.approval.if_on();
             item.apps = cvlan.record.apps.then_some(true);
             item.taildrop = cvlan.record.taildrop.then_some(true);
+            add_usage(item, cvlan);
         }
     }
     Ok(page.map(|p| v1::CvlanList { items: p.items, next_cursor: p.next_cursor }))
+}
+
+fn add_usage(item: &mut v1::Cvlan, cvlan: &CvlanState) {
+    item.capacity = Some(cvlan.range_usage().capacity);
+    item.range_warning = cvlan.range_warning();
 }
 
 pub(in crate::service) fn find<'a>(
@@ -52,7 +58,8 @@ impl Collection for v1::Cvlan {
         let cvlan = source.tenant().and_then(|it| it.cvlans.get(&id)).ok_or_else(cvlan_unknown)?;
         let counted = source.tenant_in_context().and_then(|it| it.cvlans.get(&id));
         let node_count = counted.map(|it| it.to_proto().node_count).unwrap_or_default();
-        let body = Self { node_count, ..cvlan.to_proto() };
+        let mut body = Self { node_count, ..cvlan.to_proto() };
+        add_usage(&mut body, counted.unwrap_or(cvlan));
         Ok(Rendered { body, revision: cvlan.record.revision.0 })
     }
 
@@ -82,12 +89,13 @@ pub async fn create(Call { cx, body, .. }: Call<op::CvlanCreate>) -> Reply<v1::C
     cx.write_resource(id, Command::Cvlan(command)).await
 }
 
-/// Renames a CVLAN, or changes who may add nodes to it.
+/// Changes the name or the ranges of a CVLAN, or who may add nodes to it.
 pub async fn update(Call { cx, path, body }: Call<op::CvlanUpdate>) -> Reply<v1::Cvlan> {
     let tenant = cx.tenant_id();
     let id = find(cx.tenant()?, &path.cvlan)?.record.id;
     let levels = [
         body.taildrop.map(|_| LEVEL_10),
+        (body.ipv4_cidr.is_some() || body.ipv6_cidr.is_some()).then_some(LEVEL_10),
         body.apps.map(|_| LEVEL_9),
         (body.self_service.is_some() || body.approval.is_some()).then_some(LEVEL_8),
     ];

@@ -44,7 +44,8 @@ impl AddressPlan {
         let hosts = input.peers.iter().flat_map(|peer| &peer.addresses).chain(&input.dns_only);
         let hosts: BTreeSet<IpAddr> = hosts.copied().collect();
         let own = input.own_addresses.iter().copied().chain(name_server::address(&ranges));
-        let exempt = own.map(|net| net.addr()).filter(|own| !hosts.contains(own));
+        let own = own.map(|net| net.addr()).chain(input.former_dns.iter().copied());
+        let exempt = own.filter(|own| !hosts.contains(own));
         let exempt = exempt.map(IpNet::from).collect();
 
         let grouped = classify(input, access, &routed);

@@ -59,6 +59,8 @@ pub(super) struct CompiledRules {
     pub subnets: BTreeMap<PublicKey, Vec<IpNet>>,
     /// The exact ACLs would be too large.
     pub is_compact: bool,
+    /// The name server's addresses from the CVLAN's former ranges. The ACLs exempt them.
+    pub former_dns: Vec<IpAddr>,
 }
 
 impl CompiledRules {
@@ -71,6 +73,7 @@ impl CompiledRules {
 pub(super) struct RulesInput {
     own: v1::Self_,
     own_addresses: Vec<IpNet>,
+    former_dns: Vec<IpAddr>,
     peers: Vec<MapPeer>,
     dns_only: Vec<IpAddr>,
     external: ExternalNetworks,
@@ -82,6 +85,7 @@ impl RulesInput {
         Some(Self {
             own: map.own()?.clone(),
             own_addresses: map.own_addresses(),
+            former_dns: map.former_dns_addresses(),
             peers: map.peers().cloned().collect(),
             dns_only: map.dns_only_devices().keys().copied().collect(),
             external: external.clone(),
@@ -104,7 +108,7 @@ impl RulesInput {
         let access = self.own.access.as_ref().map(read).unwrap_or_default();
         let plan = AddressPlan::new(self, &access);
 
-        let mut rules = CompiledRules::default();
+        let mut rules = CompiledRules { former_dns: self.former_dns.clone(), ..Default::default() };
         for (router, prefixes) in plan.routed.clone() {
             match router {
                 Router::Peer(key) if prefixes.len() <= PEER_PREFIXES_MAX => {

@@ -39,7 +39,15 @@ export interface Cvlan {
     | boolean
     | undefined;
   /** True or absent. The apps of one user may send each other files. */
-  taildrop?: boolean | undefined;
+  taildrop?:
+    | boolean
+    | undefined;
+  /** The number of nodes that its ranges have addresses for. */
+  capacity?:
+    | number
+    | undefined;
+  /** One sentence. Present from 80 % of the capacity. */
+  rangeWarning?: string | undefined;
 }
 
 /** CvlanCreateRequest is the body of POST tenants/{t}/cvlans. */
@@ -76,7 +84,22 @@ export interface CvlanUpdateRequest {
     | boolean
     | undefined;
   /** The untagged apps of one user may send each other files, if the rules allow any traffic between them. No rule stops a file. */
-  taildrop?: boolean | undefined;
+  taildrop?:
+    | boolean
+    | undefined;
+  /**
+   * A range that contains the current one keeps every address. auto: with apps, a free range that they support, unless the
+   * current one is; the IPv6 range then moves too.
+   */
+  ipv4Cidr?:
+    | string
+    | undefined;
+  /** As in CvlanCreateRequest, but auto keeps a suitable range. Empty removes IPv6. */
+  ipv6Cidr?:
+    | string
+    | undefined;
+  /** Accepts a range that does not contain the current one. Nodes outside it get new addresses. */
+  renumber?: boolean | undefined;
 }
 
 /** CvlanList is the response to GET tenants/{t}/cvlans. */
@@ -116,7 +139,12 @@ export interface CvlanUpdated {
     | boolean
     | undefined;
   /** Added in feature level 10. */
-  taildrop?: boolean | undefined;
+  taildrop?:
+    | boolean
+    | undefined;
+  /** Both were added in feature level 10. NodeAddressChanged follows for each address that changes. Empty: no IPv6. */
+  ipv4Cidr?: string | undefined;
+  ipv6Cidr?: string | undefined;
 }
 
 export interface CvlanDeleted {

@@ -113,7 +113,11 @@ export interface Node {
     | boolean
     | undefined;
   /** True or absent. The app has logged out, which counts as an expired key. Only a login in the app reconnects it. */
-  loggedOut?: boolean | undefined;
+  loggedOut?:
+    | boolean
+    | undefined;
+  /** True or absent. The device's owner can replace its key and its file. A key from an administrator ends that permanently. */
+  configReplaceable?: boolean | undefined;
 }
 
 /** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
@@ -190,6 +194,9 @@ export interface DeviceConfigSummary {
   /** At most 20 names. */
   unknown: string[];
   unknownCount: number;
+  /** Those of both kinds with Node.config_replaceable. At most 20 names. */
+  replaceable: string[];
+  replaceableCount: number;
 }
 
 /** NodeCreateRequest is the body of POST tenants/{t}/nodes: a plain WireGuard device. */
@@ -408,6 +415,7 @@ export interface NodeColumns {
   /** 1 or 0 for each node. Each is absent if it would have no 1. */
   app?: string | undefined;
   loggedOut?: string | undefined;
+  configReplaceable?: string | undefined;
 }
 
 /** SharedTexts is a dictionary-encoded column of strings. */
@@ -651,6 +659,7 @@ export interface NodeReplaced {
 /** NodeAddressChanged replaces a node's address of one family. Added in feature level 8. */
 export interface NodeAddressChanged {
   nodeId: string;
+  /** Empty if the CVLAN has lost its IPv6 range. */
   address: string;
 }
 

@@ -349,7 +349,11 @@ export interface PolicyReachList {
     | PolicyExternalReach
     | undefined;
   /** Strings: as in PolicyExplanation. */
-  warnings?: Array<any> | undefined;
+  warnings?:
+    | Array<any>
+    | undefined;
+  /** The same warnings, each with its subject. */
+  findings: PolicyWarning[];
 }
 
 /** PolicyExternalReach lists the external addresses at the other end of allowed connections. */
@@ -378,6 +382,45 @@ export interface PolicyCheck {
   warnings: string[];
   /** As in Policy. */
   enforced: boolean;
+  /** The same warnings, each with its subject. */
+  findings: PolicyWarning[];
+}
+
+/** PolicyWarning is a warning with the rule, test or node that it concerns. It has none of them if it concerns several. */
+export interface PolicyWarning {
+  /** One sentence. */
+  detail: string;
+  /** The rule's name. */
+  rule?:
+    | string
+    | undefined;
+  /** The test's index in the policy, from 0. */
+  test?: number | undefined;
+  nodeId?:
+    | string
+    | undefined;
+  /** The rule or test matches no pair of endpoints. */
+  idle: boolean;
+  /** The first 10 of its selectors that match nothing. */
+  unmatched: PolicyUnmatched[];
+  /** The test passes only until this deny rule expires. */
+  expiringRule?: string | undefined;
+}
+
+/** PolicyUnmatched is a selector that matches nothing. */
+export interface PolicyUnmatched {
+  /** Its list: from, except, to or toExcept. */
+  field: string;
+  /** As in PolicyRule. */
+  selector: string;
+  /** no_machine, no_cvlan (it is a network outside every CVLAN), no_route, no_inbound_route or no_exit_node. */
+  cause: string;
+  /** The first prefix without a route, if routes cover other prefixes of the named subnet. */
+  prefix?:
+    | string
+    | undefined;
+  /** The prefixes under which translated routes publish its addresses. */
+  published: string[];
 }
 
 /** PolicyTestResult reports whether a test currently passes. */

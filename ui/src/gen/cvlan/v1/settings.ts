@@ -235,5 +235,9 @@ export interface ApplyRequest {
     | string
     | undefined;
   /** Entries also match the permanent machines that took a listed or deleted node's name from their host name. */
-  acceptMachines?: boolean | undefined;
+  acceptMachines?:
+    | boolean
+    | undefined;
+  /** As in CvlanUpdateRequest. Without it, a document can only widen a range, or add IPv6. */
+  renumber?: boolean | undefined;
 }

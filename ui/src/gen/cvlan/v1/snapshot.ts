@@ -156,6 +156,7 @@ export interface SavedCvlan {
   approval: string;
   apps: boolean;
   taildrop: boolean;
+  formerIpv4Cidrs: string[];
 }
 
 export interface SavedNode {

@@ -141,7 +141,14 @@ export interface Self {
     | Translations
     | undefined;
   /** Only for a gateway with the feature "dns-only". Absent if there are none. */
-  dnsOnly?: DnsOnlyDevices | undefined;
+  dnsOnly?:
+    | DnsOnlyDevices
+    | undefined;
+  /**
+   * Strings: the IPv4 ranges from which the CVLAN has grown, oldest first. Their DNS addresses stay in use. Absent if
+   * there are none, and for agents without the feature "former-ranges".
+   */
+  formerRanges?: Array<any> | undefined;
 }
 
 /** Translations configure a subnet router that publishes subnets under other prefixes. */

@@ -19,6 +19,7 @@ use cvlan_core::settings::{Action, Plan, ResourceKind, SettingNames, diff};
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_proto::{Message, v1};
 use cvlan_raft::{Head, Limits};
+use cvlan_views::range_notes::range_notes;
 use http::StatusCode;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
@@ -141,7 +142,7 @@ pub async fn commit(
     let rehearse = move || rehearsal.run(v1::ChangeSet { items, basis: Some(basis) });
     let (command, after, mut body) =
         app.analyses.run(tenant, Lane::of_change(dry_run), rehearse).await??;
-    body.notes = notes;
+    body.notes.extend(notes);
     if body.changes.is_empty() && (dry_run || !acknowledges) {
         return Ok(Output::read(&head, body));
     }
@@ -188,7 +189,7 @@ struct Rehearsal {
 }
 
 impl Rehearsal {
-    /// Returns the command without its timer, the state after it, and the response without its notes.
+    /// Returns the command without its timer, the state after it, and the response with its notes about ranges.
     fn run(self, set: v1::ChangeSet) -> Result<(Command, State, v1::ChangePlan), Problem> {
         let Self { head, base, context, meta, timer, tenant, origin, dry_run, shows_users } = self;
 
@@ -213,6 +214,7 @@ impl Rehearsal {
             false => Some(compare((&head.state, now_ms), (&after, now_ms), tenant, shows_users)?),
         };
         let body = v1::ChangePlan {
+            notes: range_notes(&head.state, &after, tenant, now_ms),
             planned_at: base.checkpoint().to_string(),
             changes: set.items.iter().map(|item| names.display(item)).collect(),
             access,

@@ -2,6 +2,7 @@
 
 mod access;
 pub mod commit;
+pub mod cvlan;
 pub mod document;
 pub mod ledger;
 pub mod pending;

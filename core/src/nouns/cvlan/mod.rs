@@ -1,5 +1,12 @@
 //! CVLANs: virtual networks of a tenant. Ranges never overlap inside a tenant.
 
+mod pools;
+mod range_choice;
+#[cfg(test)]
+mod range_tests;
+mod renumber;
+mod unknown;
+
 use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
@@ -9,24 +16,30 @@ use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{name_check, plural};
-use crate::net::address::{Pool, ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
 use crate::noun::Noun;
 use crate::nouns::dns::permission::permit_cvlan_delete;
-use crate::nouns::node::app_range;
+use crate::nouns::node::app_range::{self, unsupported_range};
+use crate::nouns::route::choice::{note_routes_changed, record_peer_change};
 use crate::rejection::{Rejection, check_limit};
 #[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::change_index::{ChangeIndex, ChangedResource};
 use crate::state::saved_row::{self, Rows, array, corrupt, id, raw};
 use crate::state::shared_index::SharedIndex;
-use crate::state::{Approval, CvlanState, State, TenantState};
+use crate::state::{Approval, CvlanState, Node, State, TenantState};
 use cvlan_proto::v1::{self, cvlan_event::Kind, event::Body, saved_row::Row};
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use ipnet::IpNet;
+use range_choice::RangeChoice;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 pub use crate::state::Cvlan;
+pub use pools::RangeUsage;
+pub(crate) use range_choice::range_overlapping;
+pub use range_choice::{AUTO, Ranges};
+pub use renumber::RENUMBERED_MAX;
+pub use unknown::cvlan_unknown;
 
 /// Maximum number of CVLANs per tenant.
 pub const CVLANS_MAX: usize = 10_000;
@@ -88,15 +101,30 @@ impl CvlanState {
             approval: c.approval.if_on(),
             apps: c.apps.then_some(true),
             taildrop: c.taildrop.then_some(true),
+            capacity: None,
+            range_warning: None,
         }
     }
 
     pub(crate) fn new(record: Cvlan) -> Self {
         let mut scope = ChangeIndex::default();
         scope.change(None, record.revision, ChangedResource::Network);
-        let (pool4, pool6) =
-            (Pool::ipv4(record.ipv4), record.ipv6.map(Pool::ipv6).unwrap_or_default());
+        let (pool4, pool6) = record.empty_pools();
         Self { record, pool4, pool6, names: SharedIndex::default(), scope, routes_revision: Seq(0) }
+    }
+}
+
+impl CvlanCommand {
+    /// The tenant, if the command names a range of an existing CVLAN.
+    pub fn changes_range_in(&self) -> Option<TenantId> {
+        let Self::Change { tenant, request, .. } = self else { return None };
+        (request.ipv4_cidr.is_some() || request.ipv6_cidr.is_some()).then_some(*tenant)
+    }
+}
+
+impl TenantState {
+    pub fn nodes_in<'t>(&'t self, cvlan: &'t CvlanState) -> impl Iterator<Item = &'t Arc<Node>> {
+        cvlan.scope.nodes().filter_map(|id| self.nodes.get(&id))
     }
 }
 
@@ -104,7 +132,7 @@ impl Noun for CvlanCommand {
     type Event = v1::CvlanEvent;
     type Row = v1::SavedCvlan;
 
-    fn decide(&self, state: &State, _: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
+    fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (Self::Create { tenant, .. }
         | Self::Update { tenant, .. }
         | Self::CreateForApps { tenant, .. }
@@ -123,15 +151,15 @@ impl Noun for CvlanCommand {
                 decide_create(state, tenant_state, *id, &request, *global_id)?
             }
             Self::CreateForApps { id, request, .. } => {
-                let request = with_app_ranges(state, tenant_state, request)?;
+                let request = v1::CvlanCreateRequest { apps: Some(true), ..request.clone() };
                 decide_create(state, tenant_state, *id, &request, [0; 5])?
             }
             Self::Update { id, name, .. } => {
                 let request = v1::CvlanUpdateRequest { name: name.clone(), ..Default::default() };
-                return decide_update(state, tenant_state, meta, *id, &request);
+                return decide_update(state, tenant_state, (ctx, meta), *id, &request);
             }
             Self::Change { id, request, .. } => {
-                return decide_update(state, tenant_state, meta, *id, request);
+                return decide_update(state, tenant_state, (ctx, meta), *id, request);
             }
             Self::Delete { id, .. } => {
                 let cvlan = tenant_state.cvlans.get(id).ok_or_else(cvlan_unknown)?;
@@ -182,6 +210,7 @@ impl Noun for CvlanCommand {
                     name: e.name.as_str().into(),
                     ipv4: e.ipv4_cidr.parse().unwrap_or_default(),
                     ipv6: e.ipv6_cidr.parse().ok(),
+                    former_ipv4: Arc::default(),
                     self_service: false,
                     approval: Approval::Off,
                     apps: e.apps(),
@@ -215,17 +244,11 @@ impl Noun for CvlanCommand {
                     Some(false) => _ = tenant_state.app_cvlans.remove(&id),
                     None => {}
                 }
-            }
-            Some(Kind::Deleted(e)) => {
-                if let Some(cvlan) = tenant_state.cvlans.remove(&CvlanId::of(&e.cvlan_id)) {
-                    tenant_state.cvlan_names.remove(&cvlan.record.name);
-                    tenant_state.app_cvlans.remove(&cvlan.record.id);
-                    tenant_state.ranges4.remove(&cvlan.record.ipv4.network());
-                    if let Some(net) = cvlan.record.ipv6 {
-                        tenant_state.ranges6.remove(&net.network());
-                    }
+                if e.ipv4_cidr.is_some() || e.ipv6_cidr.is_some() {
+                    apply_ranges(tenant_state, stamp.seq, id, e);
                 }
             }
+            Some(Kind::Deleted(e)) => remove(tenant_state, CvlanId::of(&e.cvlan_id)),
             None => {}
         }
     }
@@ -276,6 +299,9 @@ impl Noun for CvlanCommand {
 
     #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant: &TenantState) -> Option<Self> {
+        if rng.one_in(3) {
+            return random_range_change(rng, tenant);
+        }
         let closed = tenant.cvlans.values().find(|cvlan| !cvlan.record.self_service)?;
         let approval = rng.pick([Approval::Users, Approval::All].iter())?.if_on();
         let request =
@@ -285,6 +311,25 @@ impl Noun for CvlanCommand {
     }
 }
 
+#[cfg(feature = "test-support")]
+fn random_range_change(rng: &mut Rng, tenant: &TenantState) -> Option<CvlanCommand> {
+    let cvlan = &rng.pick(tenant.cvlans.values())?.record;
+    let mut request = v1::CvlanUpdateRequest { renumber: Some(true), ..Default::default() };
+    match rng.below(4) {
+        0 => request.ipv4_cidr = Some(cvlan.ipv4.supernet()?.to_string()),
+        1 => {
+            let halves = Vec::from_iter(cvlan.ipv4.subnets(cvlan.ipv4.prefix_len() + 1).ok()?);
+            request.ipv4_cidr = Some(rng.pick(halves.iter())?.to_string());
+        }
+        2 => request.ipv4_cidr = Some(format!("10.7.{}.0/26", rng.below(4))),
+        _ => {
+            let ranges = ["", AUTO, "fd00:7::/120", "fd00:7::/64"];
+            request.ipv6_cidr = Some((*rng.pick(ranges.iter())?).to_owned());
+        }
+    }
+    Some(CvlanCommand::Change { tenant: cvlan.tenant, id: cvlan.id, request })
+}
+
 fn decide_create(
     state: &State,
     tenant: &TenantState,
@@ -292,33 +337,14 @@ fn decide_create(
     request: &v1::CvlanCreateRequest,
     global_id: [u8; 5],
 ) -> Result<Kind, Rejection> {
-    let v1::CvlanCreateRequest { name, ipv4_cidr: ipv4, ipv6_cidr: ipv6, .. } = request;
+    let name = &request.name;
     name_check("CVLAN", name)?;
     if tenant.cvlan_names.contains_key(name.as_str()) || tenant.cvlans.contains_key(&id) {
         return Err(Rejection::conflict("cvlan_exists", format!("CVLAN {name:?} already exists")));
     }
     check_limit("CVLANs", "tenant", tenant.cvlans.len() + 1, CVLANS_MAX)?;
 
-    let controller_ips = state.node_hosts();
-    let ipv4 = choose_ipv4_range(tenant, ipv4, &controller_ips)?;
-    let ipv6 = choose_ipv6_range(tenant, ipv6, global_id)?;
-    if request.apps() {
-        app_range::check_ranges(ipv4, ipv6, request.any_range())?;
-    }
-
-    let inside = |controller_ip: &&IpAddr| match (controller_ip, ipv6) {
-        (IpAddr::V4(ip), _) => ipv4.contains(ip),
-        (IpAddr::V6(ip), Some(net)) => net.contains(ip),
-        (IpAddr::V6(_), None) => false,
-    };
-    let nets = [Some(ipv4.into()), ipv6.map(IpNet::from)];
-    nets.into_iter().flatten().try_for_each(|net| check_no_route_overlap(tenant, net))?;
-    if let Some(controller_ip) = controller_ips.iter().find(inside) {
-        let detail = format!(
-            "this range contains {controller_ip}, the address of a controller, which its machines could then not reach; choose another range"
-        );
-        return Err(Rejection::conflict("cidr_controller", detail));
-    }
+    let Ranges { ipv4, ipv6 } = RangeChoice::new(state, tenant).for_new(request, global_id)?;
 
     Ok(Kind::Created(Box::new(v1::CvlanCreated {
         cvlan_id: id.to_string(),
@@ -329,46 +355,16 @@ fn decide_create(
     })))
 }
 
-/// Replaces the automatic ranges of a request with free ones that apps support.
-fn with_app_ranges(
-    state: &State,
-    tenant: &TenantState,
-    request: &v1::CvlanCreateRequest,
-) -> Result<v1::CvlanCreateRequest, Rejection> {
-    let controller_ips = state.node_hosts();
-    let is_free = |net: &IpNet| {
-        range_overlapping(tenant, *net).is_none()
-            && tenant.route_overlapping(*net).is_none()
-            && !controller_ips.iter().any(|ip| net.contains(ip))
-    };
-    let exhausted = || {
-        let detail =
-            "this tenant uses all ranges that Tailscale apps support; use one of its CVLANs";
-        Rejection::conflict("ranges_exhausted", detail)
-    };
-
-    let mut request = v1::CvlanCreateRequest { apps: Some(true), ..request.clone() };
-    if request.ipv4_cidr.is_empty() {
-        request.ipv4_cidr =
-            app_range::ipv4_candidates().find(is_free).ok_or_else(exhausted)?.to_string();
-    }
-    if request.ipv6_cidr == "auto" {
-        request.ipv6_cidr =
-            app_range::ipv6_candidates().find(is_free).ok_or_else(exhausted)?.to_string();
-    }
-    Ok(request)
-}
-
-/// Checks that an existing CVLAN can accept apps.
-fn check_apps(
+/// Checks that no node has an address that apps use for themselves, in the ranges whose addresses are `kept`.
+fn check_app_addresses(
     tenant: &TenantState,
     cvlan: &Cvlan,
-    allows_any_range: bool,
+    kept: &[IpNet],
 ) -> Result<(), Rejection> {
-    app_range::check_ranges(cvlan.ipv4, cvlan.ipv6, allows_any_range)?;
+    let is_kept = |address: &IpAddr| kept.iter().any(|range| range.contains(address));
     for node in tenant.nodes.values().filter(|it| it.cvlan == cvlan.id) {
         let mut addresses = [IpAddr::V4(node.ipv4)].into_iter().chain(node.ipv6.map(IpAddr::V6));
-        if let Some(address) = addresses.find(|it| app_range::is_reserved(*it)) {
+        if let Some(address) = addresses.find(|it| app_range::is_reserved(*it) && is_kept(it)) {
             let detail = format!(
                 "Tailscale apps use {address} for themselves; give {} another address first",
                 node.name
@@ -382,11 +378,12 @@ fn check_apps(
 fn decide_update(
     state: &State,
     tenant: &TenantState,
-    meta: &Meta,
+    (ctx, meta): (&Context, &Meta),
     id: CvlanId,
     request: &v1::CvlanUpdateRequest,
 ) -> Result<Vec<Fact>, Rejection> {
-    let cvlan = &tenant.cvlans.get(&id).ok_or_else(cvlan_unknown)?.record;
+    let current = tenant.cvlans.get(&id).ok_or_else(cvlan_unknown)?;
+    let cvlan = &current.record;
     check_revision(meta, cvlan.revision)?;
     let name = request.name.clone().filter(|name| **name != *cvlan.name);
     if let Some(name) = &name {
@@ -406,18 +403,68 @@ fn decide_update(
     }
     let self_service = request.self_service.filter(|it| *it != cvlan.self_service);
     let apps = request.apps.filter(|it| *it != cvlan.apps);
-    if apps == Some(true) {
-        check_apps(tenant, cvlan, request.any_range())?;
+    let before = Ranges::of(cvlan);
+    let after = RangeChoice::new(state, tenant).for_update(cvlan, request)?;
+    let has_apps = request.apps.unwrap_or(cvlan.apps);
+    if has_apps && (apps.is_some() || after != before) {
+        let was_accepted = cvlan.apps && unsupported_range(before.ipv4, before.ipv6).is_some();
+        app_range::check_ranges(after.ipv4, after.ipv6, was_accepted || request.any_range())?;
+        let kept = before.networks().filter(|old| after.networks().any(|new| new.contains(old)));
+        check_app_addresses(tenant, cvlan, &Vec::from_iter(kept))?;
+    }
+    if !after.contains(before) && !request.renumber() {
+        return Err(renumbering_unconfirmed(cvlan));
     }
 
-    let taildrop = request.taildrop.filter(|it| *it != cvlan.taildrop);
-    let updated =
-        v1::CvlanUpdated { cvlan_id: id.to_string(), name, self_service, approval, apps, taildrop };
+    let updated = v1::CvlanUpdated {
+        cvlan_id: id.to_string(),
+        name,
+        self_service,
+        approval,
+        apps,
+        taildrop: request.taildrop.filter(|it| *it != cvlan.taildrop),
+        ipv4_cidr: (after.ipv4 != before.ipv4).then(|| after.ipv4.to_string()),
+        ipv6_cidr: (after.ipv6 != before.ipv6)
+            .then(|| after.ipv6.map(|it| it.to_string()).unwrap_or_default()),
+    };
     if updated == (v1::CvlanUpdated { cvlan_id: id.to_string(), ..Default::default() }) {
         return Ok(Vec::new());
     }
-    let body = Body::Cvlan(v1::CvlanEvent { kind: Some(Kind::Updated(updated)) });
-    Ok(vec![Fact { tenant: cvlan.tenant, body }])
+    let mut bodies = vec![Body::Cvlan(v1::CvlanEvent { kind: Some(Kind::Updated(updated)) })];
+    if after != before {
+        let mut target = CvlanState::clone(current);
+        target.record.apps = has_apps;
+        target.set_ranges(after, std::iter::empty());
+        let moves = renumber::renumber(tenant, ctx, before, &target)?.into_iter();
+        let kinds = moves.map(v1::node_event::Kind::AddressChanged);
+        bodies.extend(kinds.map(|kind| Body::Node(v1::NodeEvent { kind: Some(kind) })));
+    }
+    Ok(bodies.into_iter().map(|body| Fact { tenant: cvlan.tenant, body }).collect())
+}
+
+fn renumbering_unconfirmed(cvlan: &Cvlan) -> Rejection {
+    let detail = format!(
+        "the new ranges do not contain {}, so nodes would lose their addresses; review the plan, and set `renumber`",
+        cvlan.ranges().join(" and ")
+    );
+    Rejection::conflict("renumbering_unconfirmed", detail)
+}
+
+fn apply_ranges(tenant: &mut TenantState, seq: Seq, id: CvlanId, event: &v1::CvlanUpdated) {
+    let Some(mut cvlan) = tenant.cvlans.get(&id).map(|it| CvlanState::clone(it)) else { return };
+    let ranges = Ranges {
+        ipv4: event.ipv4_cidr().parse().unwrap_or(cvlan.record.ipv4),
+        ipv6: event.ipv6_cidr.as_ref().map_or(cvlan.record.ipv6, |text| text.parse().ok()),
+    };
+    cvlan.set_ranges(ranges, tenant.nodes.values().map(|it| &**it).filter(|it| it.cvlan == id));
+    remove(tenant, id);
+    insert(tenant, cvlan);
+
+    // The compiled rules contain the ranges, and so does the gateway's entry as a peer.
+    note_routes_changed(tenant, id, seq);
+    if let Some(gateway) = tenant.gateways.get(&id).and_then(|it| it.node) {
+        record_peer_change(tenant, gateway, seq);
+    }
 }
 
 fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
@@ -447,6 +494,7 @@ fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
         self_service: r.self_service,
         apps: r.apps,
         taildrop: r.taildrop,
+        former_ipv4_cidrs: r.former_ipv4.iter().map(ToString::to_string).collect(),
         approval: r.approval.if_on().unwrap_or_default(),
     }
 }
@@ -457,12 +505,14 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
     } else {
         Some(r.ipv6_cidr.parse().map_err(|_| corrupt(r.ipv6_cidr.clone()))?)
     };
+    let former = r.former_ipv4_cidrs.iter().map(|it| it.parse().map_err(|_| corrupt(it.clone())));
     let mut cvlan = CvlanState::new(Cvlan {
         id: CvlanId(id(&r.id)?),
         tenant,
         name: r.name.into(),
         ipv4: r.ipv4_cidr.parse().map_err(|_| corrupt(r.ipv4_cidr.clone()))?,
         ipv6,
+        former_ipv4: former.collect::<Result<_, _>>()?,
         self_service: r.self_service,
         apps: r.apps,
         taildrop: r.taildrop,
@@ -490,111 +540,6 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
     Ok(cvlan)
 }
 
-/// The rejection for a CVLAN that does not exist in the tenant.
-pub fn cvlan_unknown() -> Rejection {
-    Rejection::not_found(
-        "cvlan_not_found",
-        "CVLAN not found in this tenant; `cvlanctl cvlan list` shows the CVLANs",
-    )
-}
-
-/// Validates or picks an IPv4 range. A picked range avoids the controllers' addresses.
-fn choose_ipv4_range(
-    tenant: &TenantState,
-    text: &str,
-    controller_ips: &[IpAddr],
-) -> Result<Ipv4Net, Rejection> {
-    if text.is_empty() {
-        let enclosing_subnet = |controller_ip: &IpAddr| match controller_ip {
-            IpAddr::V4(ip) => Ipv4Net::new(*ip, 24).ok().map(|net| net.trunc()),
-            IpAddr::V6(_) => None,
-        };
-        let networks = tenant.routes.values().filter(|route| route.is_network());
-        let routed = networks.filter_map(|route| match route.prefix {
-            IpNet::V4(net) => Some(net),
-            IpNet::V6(_) => None,
-        });
-        let ranges = tenant.ranges4.values().copied();
-        let mut taken: Vec<Ipv4Net> = ranges
-            .chain(controller_ips.iter().filter_map(enclosing_subnet))
-            .chain(routed)
-            .collect();
-        taken.sort();
-        return ipv4_pick(|| taken.iter()).ok_or_else(|| {
-            Rejection::conflict(
-                "ranges_exhausted",
-                "no private /24 is free in this tenant; specify a CIDR",
-            )
-        });
-    }
-    let net = ipv4_parse(text)?;
-    match range_overlapping(tenant, net.into()) {
-        Some(other) => Err(overlap(text, &other.to_string())),
-        None => Ok(net),
-    }
-}
-
-fn choose_ipv6_range(
-    tenant: &TenantState,
-    text: &str,
-    global_id: [u8; 5],
-) -> Result<Option<Ipv6Net>, Rejection> {
-    let net = match text {
-        "" => return Ok(None),
-        "auto" => ipv6_unique_local(global_id).ok_or_else(|| {
-            Rejection::invalid("cidr_invalid", "cannot generate a unique local prefix")
-        })?,
-        text => ipv6_parse(text)?,
-    };
-    match range_overlapping(tenant, net.into()) {
-        Some(other) => Err(overlap(&net.to_string(), &other.to_string())),
-        None => Ok(Some(net)),
-    }
-}
-
-/// Returns a range of the tenant's CVLANs that overlaps this network.
-pub(crate) fn range_overlapping(tenant: &TenantState, net: IpNet) -> Option<IpNet> {
-    // Ranges are sorted and disjoint, so only the last one that starts at or before the end of
-    // `net` can overlap it.
-    match net {
-        IpNet::V4(net) => {
-            let last =
-                tenant.ranges4.range(..=net.broadcast()).next_back().map(|(_, range)| *range);
-            last.filter(|range| range.broadcast() >= net.network()).map(IpNet::V4)
-        }
-        IpNet::V6(net) => {
-            let last =
-                tenant.ranges6.range(..=net.broadcast()).next_back().map(|(_, range)| *range);
-            last.filter(|range| range.broadcast() >= net.network()).map(IpNet::V6)
-        }
-    }
-}
-
-/// Rejects a range that overlaps a routed subnet, because machines could not tell the two apart.
-fn check_no_route_overlap(tenant: &TenantState, net: IpNet) -> Result<(), Rejection> {
-    let Some(route) = tenant.route_overlapping(net) else { return Ok(()) };
-    let via = tenant.nodes.get(&route.via).map_or("", |node| &node.name);
-    let detail = format!(
-        "{net} overlaps {}, a subnet routed by machine {via}; choose another range or delete \
-         that route",
-        route
-            .local_prefix
-            .filter(|it| crate::net::address::overlap(it, &net))
-            .unwrap_or(route.prefix)
-    );
-    Err(Rejection::conflict("cidr_overlap", detail))
-}
-
-fn overlap(net: &str, other: &str) -> Rejection {
-    Rejection::conflict(
-        "cidr_overlap",
-        format!(
-            "{net} overlaps {other}, the range of another CVLAN in this tenant; choose another \
-             range or omit it"
-        ),
-    )
-}
-
 /// Inserts a CVLAN into its tenant and updates the indexes.
 pub(crate) fn insert(tenant: &mut TenantState, cvlan: CvlanState) {
     let record = &cvlan.record;
@@ -605,6 +550,16 @@ pub(crate) fn insert(tenant: &mut TenantState, cvlan: CvlanState) {
         tenant.ranges6.insert(net.network(), net);
     }
     tenant.cvlans.insert(record.id, Arc::new(cvlan));
+}
+
+fn remove(tenant: &mut TenantState, id: CvlanId) {
+    let Some(cvlan) = tenant.cvlans.remove(&id) else { return };
+    tenant.cvlan_names.remove(&cvlan.record.name);
+    tenant.app_cvlans.remove(&id);
+    tenant.ranges4.remove(&cvlan.record.ipv4.network());
+    if let Some(net) = cvlan.record.ipv6 {
+        tenant.ranges6.remove(&net.network());
+    }
 }
 
 #[cfg(test)]

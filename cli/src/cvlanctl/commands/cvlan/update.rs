@@ -1,0 +1,114 @@
+//! `cvlanctl cvlan update`
+
+use super::{NOUN, warn_if_public};
+use crate::Global;
+use crate::api::client::Client;
+use crate::api::resource::Resource;
+use crate::api::target::Target;
+use crate::commands::change_plan::{note_line, print_plan};
+use crate::failure::Failure;
+use crate::output::print::{Format, print_message};
+use crate::output::prompt::confirm;
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use cvlan_operations::{CvlanPlan, CvlanUpdate};
+use cvlan_proto::v1::{ChangePlan, Cvlan, CvlanUpdateRequest};
+use cvlan_views::range_notes::RENUMBERING;
+
+#[derive(Args)]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+#[command(after_help = "\
+Examples:
+  cvlanctl cvlan update office --ipv4 10.64.0.0/22     widen the range
+  cvlanctl cvlan update office --ipv6 auto             add IPv6
+  cvlanctl cvlan update office --apps on --ipv4 auto   move into the apps' range
+  cvlanctl cvlan update office --self-service on --approval users
+  cvlanctl cvlan update servers --approval all
+
+A range that contains the current one keeps every address and connection. Any other range renumbers the nodes, so the \
+command prints a plan and asks. No machine enrols again, and `cvlanctl revert` undoes the change.
+Self-service and approval do not affect existing nodes. Nodes that await approval still need it.")]
+pub struct Update {
+    #[command(flatten)]
+    target: Target,
+    /// New IPv4 range, or auto for one that Tailscale apps support
+    #[arg(long, value_name = "CIDR|auto", group = "change")]
+    ipv4: Option<String>,
+    /// New IPv6 range, auto for a private /64, or none
+    #[arg(long, value_name = "CIDR|auto|none", group = "change", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    ipv6: Option<String>,
+    /// Whether users may add their own nodes, with `cvlancli join` or in the web UI
+    #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    self_service: Option<bool>,
+    /// New nodes that need `cvlanctl node approve`: those of users, or also all that enrol with a token
+    #[arg(long, value_name = "WHICH", group = "change", value_parser = ["off", "users", "all"])]
+    approval: Option<String>,
+    /// Whether the stock Tailscale apps may join (preview); off cuts off those that have joined
+    #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    apps: Option<bool>,
+    /// Accept ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which Tailscale apps do not fully support
+    #[arg(long)]
+    any_range: bool,
+    /// Whether the Tailscale apps of one user may send each other files; no access rule stops a file
+    #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    taildrop: Option<bool>,
+    /// Only print the plan
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Renumber nodes without asking
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl Update {
+    pub(super) async fn run(
+        self,
+        client: &mut Client,
+        global: &Global,
+        t: &str,
+    ) -> Result<(), Failure> {
+        let current = Cvlan::find_exact(client, t, &self.target.target).await?;
+        let cvlan = current.id.as_str();
+        let mut request = self.request();
+        self.ipv4.iter().chain(&self.ipv6).for_each(|cidr| warn_if_public(cidr));
+
+        let has_range = self.ipv4.is_some() || self.ipv6.is_some();
+        let mut plan = ChangePlan::default();
+        if has_range || self.dry_run {
+            plan = client.call(CvlanPlan { t, cvlan }, &request).await?.message;
+        }
+        if self.dry_run {
+            return print_plan(global, &plan);
+        }
+
+        if plan.notes.iter().any(|note| note.code == RENUMBERING) {
+            // A script gets one document: the result.
+            if matches!(global.output, Format::Table | Format::Wide) {
+                print_plan(global, &plan)?;
+                plan.notes.clear();
+            }
+            confirm(&format!("renumber CVLAN {}", current.name), self.yes)?;
+            request.renumber = Some(true);
+        }
+        NOUN.print_details(global, &client.call(CvlanUpdate { t, cvlan }, &request).await?)?;
+        plan.notes.iter().for_each(|note| print_message(&note_line(note)));
+        Ok(())
+    }
+
+    fn request(&self) -> CvlanUpdateRequest {
+        CvlanUpdateRequest {
+            name: None,
+            self_service: self.self_service,
+            approval: self.approval.clone(),
+            apps: self.apps,
+            any_range: self.any_range.then_some(true),
+            taildrop: self.taildrop,
+            ipv4_cidr: self.ipv4.clone(),
+            ipv6_cidr: self
+                .ipv6
+                .clone()
+                .map(|text| if text == "none" { String::new() } else { text }),
+            renumber: None,
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Changes of a CVLAN's ranges. The world's CVLAN has 10.0.0.0/24 and fd00::/64.
+
+use crate::change::{ChangeCommand, Origin};
+use crate::generator::check_invariants;
+use crate::id::Seq;
+use crate::machine::StateMachine as _;
+use crate::settings::{Intent, RevertScope, diff, plan_revert};
+use crate::testing::own::{add_gateway, set_cvlan, set_node};
+use crate::testing::policy::set_rules;
+use crate::testing::{World, cvlan, cvlan_create, given, node, node_create, saved, tenant};
+use crate::{Actor, Command, Rules, State};
+use serde_json::{Value, json};
+
+/// The gateway, `web` at .2 and `db` at .200.
+fn office() -> World {
+    let mut w = given();
+    add_gateway(&mut w);
+    w.ok(node_create(1, 1, 1, "web"));
+    w.ok(node_create(1, 1, 2, "db"));
+    w.ok(set_node(2, json!({"address": "10.0.0.200"})));
+    w
+}
+
+/// The addresses of the gateway, `web` and `db`.
+fn addresses(w: &World) -> String {
+    let nodes = [90, 1, 2].map(|n| &w.state.tenants[&tenant(1)].nodes[&node(n)]);
+    let ipv4 = nodes.iter().map(|it| it.ipv4.to_string());
+    let ipv6 = nodes.iter().filter_map(|it| Some(it.ipv6?.to_string()));
+    Vec::from_iter(ipv4.chain(ipv6)).join(" ")
+}
+
+fn renumber(w: &mut World, mut request: Value) -> Result<String, &'static str> {
+    request["renumber"] = true.into();
+    w.when(Actor::System, set_cvlan(request)).map_err(|rejection| rejection.code)?;
+    check_invariants(&w.state).unwrap();
+    Ok(addresses(w))
+}
+
+fn revert_to(w: &mut World, earlier: &State) -> Result<(), &'static str> {
+    let wanted = diff(&w.state, earlier, tenant(1));
+    let scope = RevertScope::Command { force: false };
+    let plan = plan_revert(&w.state, &w.context(), tenant(1), wanted, scope, &Intent::naming_all())
+        .unwrap();
+    let (origin, set) = (Origin::RevertCommand(Seq(1)), plan.to_set());
+    let apply = Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set });
+    w.when(Actor::System, apply).map(drop).map_err(|rejection| rejection.code)
+}
+
+const UNCHANGED: &str = "10.0.0.1 10.0.0.2 10.0.0.200 fd00::1 fd00::2 fd00::3";
+
+#[test]
+fn nodes_keep_their_addresses_or_their_offsets_and_a_revert_restores_them() {
+    for (request, want) in [
+        (json!({"ipv4Cidr": "10.0.0.0/22", "ipv6Cidr": "fd00::/56"}), UNCHANGED),
+        (
+            json!({"ipv4Cidr": "10.5.0.0/16"}),
+            "10.5.0.1 10.5.0.2 10.5.0.200 fd00::1 fd00::2 fd00::3",
+        ),
+        (json!({"ipv4Cidr": "10.0.0.0/28"}), "10.0.0.1 10.0.0.2 10.0.0.3 fd00::1 fd00::2 fd00::3"),
+        (
+            json!({"ipv4Cidr": "10.0.0.192/26"}),
+            "10.0.0.193 10.0.0.194 10.0.0.200 fd00::1 fd00::2 fd00::3",
+        ),
+        // db has the network address of the new range.
+        (
+            json!({"ipv4Cidr": "10.0.0.200/29"}),
+            "10.0.0.201 10.0.0.202 10.0.0.203 fd00::1 fd00::2 fd00::3",
+        ),
+        (json!({"ipv6Cidr": "fd01::/64"}), "10.0.0.1 10.0.0.2 10.0.0.200 fd01::1 fd01::2 fd01::3"),
+        (json!({"ipv6Cidr": ""}), "10.0.0.1 10.0.0.2 10.0.0.200"),
+        (
+            json!({"ipv4Cidr": "auto", "apps": true}),
+            "100.64.0.1 100.64.0.2 100.64.0.200 fd7a:115c:a1e0:1::1 fd7a:115c:a1e0:1::2 fd7a:115c:a1e0:1::3",
+        ),
+    ] {
+        let mut w = office();
+        let earlier = w.state.clone();
+        assert_eq!(renumber(&mut w, request.clone()).as_deref(), Ok(want), "{request}");
+        assert_eq!(revert_to(&mut w, &earlier), Ok(()), "{request}");
+        assert_eq!(addresses(&w), UNCHANGED, "{request}");
+        assert_eq!(diff(&w.state, &earlier, tenant(1)), [], "{request}");
+    }
+}
+
+#[test]
+fn ipv6_is_added_without_a_confirmation() {
+    let mut w = office();
+    renumber(&mut w, json!({"ipv6Cidr": ""})).unwrap();
+    w.ok(set_cvlan(json!({"ipv6Cidr": "fd02::/64"})));
+    assert_eq!(addresses(&w), "10.0.0.1 10.0.0.2 10.0.0.200 fd02::1 fd02::2 fd02::c8");
+    assert_eq!(w.ok(set_cvlan(json!({"ipv6Cidr": "auto"}))).len(), 0);
+}
+
+#[test]
+fn refusals() {
+    let mut w = office();
+    w.ok(cvlan_create(1, 5, "lab", "10.0.2.0/24", "fd00:0:0:5::/64"));
+    (3..8).for_each(|n| drop(w.ok(node_create(1, 1, n, &format!("n{n}")))));
+    for (request, code) in [
+        (json!({"ipv4Cidr": "10.0.0.0/22"}), "cidr_overlap"),
+        (json!({"ipv6Cidr": "fd00::/48"}), "cidr_overlap"),
+        (json!({"ipv4Cidr": "10.0.0.1/23"}), "cidr_not_network"),
+        (json!({"ipv4Cidr": ""}), "cidr_invalid"),
+        (json!({"ipv4Cidr": "auto"}), "cidr_invalid"),
+        (json!({"ipv4Cidr": "10.9.0.0/24"}), "renumbering_unconfirmed"),
+        (json!({"ipv6Cidr": ""}), "renumbering_unconfirmed"),
+        (json!({"ipv4Cidr": "10.9.0.0/29", "renumber": true}), "addresses_exhausted"),
+        (json!({"ipv4Cidr": "100.64.0.0/24", "apps": true, "renumber": true}), "app_range_invalid"),
+    ] {
+        assert_eq!(w.code(set_cvlan(request.clone())), code, "{request}");
+    }
+}
+
+#[test]
+fn a_widened_range_never_assigns_what_the_old_one_reserved() {
+    let mut w = given();
+    w.ok(cvlan_create(1, 5, "small", "10.3.0.8/29", ""));
+    let request = serde_json::from_value(json!({"ipv4Cidr": "10.3.0.0/28"})).unwrap();
+    w.ok(Command::Cvlan(super::CvlanCommand::Change { tenant: tenant(1), id: cvlan(5), request }));
+    w.state = Rules::load(&saved(&w.state)).unwrap();
+
+    let mut assigned = Vec::new();
+    for n in 1..=10 {
+        let usage = w.state.tenants[&tenant(1)].cvlans[&cvlan(5)].range_warning();
+        assert_eq!(usage.is_some(), n > 8, "{n}: {usage:?}");
+        w.ok(node_create(1, 5, n, &format!("n{n}")));
+        assigned.push(w.state.tenants[&tenant(1)].nodes[&node(n)].ipv4.octets()[3]);
+    }
+    assert_eq!(assigned, [2, 3, 4, 5, 6, 7, 10, 11, 12, 13]);
+    assert_eq!(w.code(node_create(1, 5, 11, "n11")), "addresses_exhausted");
+}
+
+#[test]
+fn no_rule_that_names_addresses_allows_more_afterwards() {
+    const REFUSED: Result<(), &str> = Err("range_opens_access");
+    let [moved, widened] = ["10.5.0.0/24", "10.0.0.0/22"];
+    for (rule, range, want) in [
+        ("deny all from any to 10.0.0.200", moved, REFUSED),
+        ("deny all from any to 10.0.0.200", widened, Ok(())),
+        ("deny all from any to 10.0.0.200,10.5.0.200", moved, Ok(())),
+        ("deny all from any to 10.0.0.200,10.5.0.200+tag:db", moved, REFUSED),
+        ("deny all from any to 10.0.0.0/8", moved, Ok(())),
+        ("deny all from any to fd00::3", moved, Ok(())),
+        // Later nodes would escape it.
+        ("deny all from 10.0.0.0/24 to node:db", widened, REFUSED),
+        ("allow all from any except 10.0.0.2 to any", moved, REFUSED),
+        ("allow all from 10.5.0.2 to any", moved, REFUSED),
+        ("allow all from 10.0.0.2 to any", moved, Ok(())),
+    ] {
+        let mut w = office();
+        set_rules(&mut w, &[&format!("old {rule}")]);
+        let earlier = w.state.clone();
+        assert_eq!(renumber(&mut w, json!({"ipv4Cidr": range})).map(drop), want, "{rule} {range}");
+        assert_eq!(revert_to(&mut w, &earlier), Ok(()), "{rule} {range}");
+        assert_eq!(addresses(&w), UNCHANGED);
+    }
+}
