@@ -95,6 +95,7 @@ chapter_own_phone() {
   clients+=(bobs-phone)
 }
 
+nas_is_online() { type_command ctl 'cvlanctl node get nas -o json' && [ "$(jq -r .state "$output")" = online ]; }
 chapter_route() {
   add_host nas
   ip netns add "$lan-printer"
@@ -103,6 +104,8 @@ chapter_route() {
   on nas 'ip address add 192.168.1.2/24 dev eth1 && ip link set eth1 up'
   run_guide administration.md 'Add machines'
   install_agents nas
+  await reaches web nas
+  await nas_is_online
 
   open_guide routes.md 'Reach a subnet'
   run_through ' node config phone '
