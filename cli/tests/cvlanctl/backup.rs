@@ -27,7 +27,7 @@ fn without_systemd(line: &str) -> Option<String> {
     if line.starts_with("cvlan-api setup ") {
         return Some("cvlan-api --data-dir restored &".to_owned());
     }
-    let omitted = ["/etc/cvlan", "/var/lib/cvlan-vrouter", "cvlanctl login "];
+    let omitted = ["/etc/cvlan", "/var/lib/cvlan-vrouter", "cvlanctl login ", "cvlanctl context "];
     let is_omitted = omitted.iter().any(|part| line.contains(part));
     let line =
         line.replace("/var/lib/cvlan-api/", "data/").replace("/var/lib/cvlan-api", "restored");
