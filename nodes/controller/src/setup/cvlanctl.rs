@@ -1,6 +1,7 @@
 //! Runs `cvlanctl` for the user who called `setup`.
 
 use crate::setup::program::{output, run, sibling};
+use crate::setup::prompt::report;
 use anyhow::Context;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -83,7 +84,7 @@ pub fn run_for_root(args: &[&str], password: Option<&str>) {
     command.args(args).env("HOME", home).env_remove("XDG_CONFIG_HOME");
     command.envs(password.map(|password| ("CVLAN_PASSWORD", password)));
     if run(command.stdout(Stdio::null()).stderr(Stdio::null())).is_err() {
-        eprintln!("cannot write root's context; run cvlanctl without sudo");
+        report!("cannot write root's context; run cvlanctl without sudo");
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::setup::cvlanctl::{cvlanctl, list};
 use crate::setup::network::Network;
 use crate::setup::program::output;
-use crate::setup::prompt::{ask, is_interactive};
+use crate::setup::prompt::{ask, is_interactive, report};
 use crate::setup::saved_gateway::SavedGateway;
 use crate::setup::settings::port_of;
 use crate::setup::vrouter::{self, LocalVRouter, SETTINGS, UNIT};
@@ -187,7 +187,7 @@ impl GatewayOptions {
 
 fn offer(port: u16) -> io::Result<bool> {
     if !vrouter::is_installed() {
-        eprintln!(
+        report!(
             "Phones need a gateway: install the package cvlan-gateway, and run this command again with --gateway"
         );
         return Ok(false);

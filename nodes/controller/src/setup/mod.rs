@@ -24,6 +24,7 @@ use cvlanctl::{cvlanctl, is_logged_in, run_for_root};
 use gateway::GatewayOptions;
 use network::NetworkOptions;
 use program::{run, systemctl};
+use prompt::report;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use settings::ServiceSettings;
@@ -63,7 +64,7 @@ impl Setup {
         if settings.is_new {
             settings.write(Path::new(SETTINGS))?;
         }
-        eprintln!("{SETTINGS} {}", if settings.is_new { "was written" } else { "already exists" });
+        report!("{SETTINGS} {}", if settings.is_new { "was written" } else { "already exists" });
         let undo = |error: anyhow::Error| -> anyhow::Result<ExitCode> {
             if settings.is_new {
                 roll_back(has_cluster, was_running)?;
@@ -75,10 +76,10 @@ impl Setup {
         }
         let urls = settings.api_urls(&self.host);
         let url = urls.first().context("the controller has no URL")?;
-        eprintln!("the controller is running at {url}");
+        report!("the controller is running at {url}");
         if settings.joins() {
             let _ = fs::remove_file(UNFINISHED);
-            eprintln!(
+            report!(
                 "it has joined the cluster; `cvlanctl cluster status` shows when it becomes a \
                  voter"
             );
@@ -92,7 +93,7 @@ impl Setup {
             Some(Ok(())) => true,
             Some(Err(error)) if !has_cluster => return undo(error),
             Some(Err(error)) => {
-                eprintln!("{error:#}");
+                report!("{error:#}");
                 false
             }
             None => false,
@@ -102,7 +103,7 @@ impl Setup {
         // A failed gateway must not hide the commands that the administrator needs next.
         let restored = self.gateway.restore(&self.host);
         if !has_first_password && !is_logged_in(&urls) {
-            eprintln!("This controller has an existing cluster. Log in with:");
+            report!("This controller has an existing cluster. Log in with:");
             println!("cvlanctl login {url} --ca-pin {pin}");
             restored?;
             if let Some(flag) = self.network.request().or(self.gateway.request()) {
@@ -117,7 +118,7 @@ impl Setup {
             let select = ["context", "tenant", &network.tenant];
             run(cvlanctl().args(select))?;
             run_for_root(&select, None);
-            eprintln!(
+            report!(
                 "\nThe web UI is at {url}. Log in as admin, with the password shown by:\n  sudo grep \
                  '\"password\"' {}\nThen change it: cvlanctl passwd\n",
                 keys_dir.join(BOOTSTRAP).display()
@@ -178,10 +179,10 @@ fn roll_back(has_cluster: bool, was_running: bool) -> anyhow::Result<()> {
     }
     if was_running {
         systemctl(&["restart", UNIT])?;
-        eprintln!("removed {SETTINGS}; the controller is running with its previous settings");
+        report!("removed {SETTINGS}; the controller is running with its previous settings");
     } else {
         systemctl(&["disable", "--quiet", "--now", UNIT])?;
-        eprintln!("stopped the controller and removed {SETTINGS}");
+        report!("stopped the controller and removed {SETTINGS}");
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::setup::cvlanctl::{cvlanctl, fetch, list};
 use crate::setup::program::{output, run};
-use crate::setup::prompt::{ask, is_interactive};
+use crate::setup::prompt::{ask, is_interactive, report};
 use crate::setup::range;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
@@ -113,7 +113,7 @@ impl NetworkOptions {
         let tenant = select_name("--tenant", self.tenant.as_deref(), &slugs, DEFAULT_TENANT)?;
         if fetch::<ListedTenant>(&["tenant", "get", tenant]).is_err() {
             output(cvlanctl().args(["tenant", "create", tenant]))?;
-            eprintln!("created the tenant {tenant}; this name cannot be changed");
+            report!("created the tenant {tenant}; this name cannot be changed");
         }
 
         let cvlans: Vec<ListedCvlan> = list(&["-t", tenant, "cvlan", "list"])?;
@@ -122,7 +122,7 @@ impl NetworkOptions {
         let mut network = Network { tenant: tenant.to_owned(), cvlan: name.to_owned() };
         if let Ok(existing) = fetch::<ListedCvlan>(&["-t", tenant, "cvlan", "get", name]) {
             network.cvlan.clone_from(&existing.name);
-            eprintln!("using CVLAN {} of tenant {tenant}, {}", existing.name, existing.ipv4_cidr);
+            report!("using CVLAN {} of tenant {tenant}, {}", existing.name, existing.ipv4_cidr);
             self.check_agreement(&network, &existing)?;
             if self.apps && !existing.accepts_apps() {
                 output(cvlanctl().args(["-t", tenant, "cvlan", "update", name, "--apps", "on"]))?;
@@ -154,6 +154,14 @@ impl NetworkOptions {
     }
 
     fn create(&self, network: &Network, host: &str, others: &[ListedCvlan]) -> anyhow::Result<()> {
+        let addresses: Vec<Ipv4Net> = resolve_ipv4(host).collect();
+        if let Some(ipv4) = self.ipv4 {
+            ensure!(
+                range::find_overlap(ipv4, &addresses).is_none(),
+                "{ipv4} contains the address of {host}, which machines could then not reach (hint: choose another range)"
+            );
+        }
+
         let is_open = !self.apps && !self.no_apps && self.ipv4.is_none_or(range::suits_apps);
         let question = format!(
             "Will Tailscale's apps join this network? They need a range inside {IPV4_RANGE}."
@@ -165,7 +173,7 @@ impl NetworkOptions {
         let ipv4 = if self.ipv4.is_none() && is_interactive() {
             let ranges = others.iter().filter_map(ListedCvlan::ipv4);
             let taken: Vec<Ipv4Net> =
-                ranges.chain(resolve_ipv4(host)).chain(host_networks.iter().copied()).collect();
+                ranges.chain(addresses).chain(host_networks.iter().copied()).collect();
             let chosen = range::choose(accepts_apps, &taken);
             Some(chosen.context(
                 "this host's networks leave no free range (hint: choose one with --ipv4)",
@@ -182,7 +190,7 @@ impl NetworkOptions {
         let created: ListedCvlan = fetch(&create)?;
         print_choices(network, host, &created);
         if let Some(other) = created.ipv4().and_then(|it| range::find_overlap(it, &host_networks)) {
-            eprintln!(
+            report!(
                 "warning: {} overlaps {other}, a network of this host; change the range before machines join",
                 created.ipv4_cidr
             );
@@ -224,27 +232,27 @@ fn resolve_ipv4(host: &str) -> impl Iterator<Item = Ipv4Net> {
 /// Names the choices that are harder to change once nodes have joined.
 fn print_choices(network: &Network, host: &str, created: &ListedCvlan) {
     let (name, update) = (&network.cvlan, network.update_command());
-    eprintln!(
+    report!(
         "created CVLAN {name} with the range {}; its nodes are named NODE.{name}.internal",
         created.ipv4_cidr
     );
-    eprintln!("To widen or move the range:\n  {update} --ipv4 CIDR");
+    report!("To widen or move the range:\n  {update} --ipv4 CIDR");
     if created.accepts_apps() {
         print_apps_accepted(network);
     } else if !created.has_app_ranges() {
-        eprintln!(
+        report!(
             "To accept Tailscale apps, which changes the nodes' addresses:\n  {update} --apps on --ipv4 auto"
         );
     }
     if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
-        eprintln!(
+        report!(
             "Machines and phones will store the address {host}. With a DNS name in its place, the controller could move."
         );
     }
 }
 
 fn print_apps_accepted(network: &Network) {
-    eprintln!(
+    report!(
         "CVLAN {} accepts Tailscale apps. To let users log in without a token:\n  {} --self-service on",
         network.cvlan,
         network.update_command()

@@ -1,6 +1,15 @@
-//! The questions that `setup` asks on a terminal.
+//! The messages of `setup`, and the questions that it asks on a terminal.
 
 use std::io::{self, BufRead, IsTerminal};
+
+/// Like `eprintln!`, but ignores errors. A closed pipe, as after `| head`, must not interrupt the setup.
+macro_rules! report {
+    ($($arguments:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stderr(), $($arguments)*);
+    }};
+}
+pub(super) use report;
 
 /// Returns true if a user can see and answer a question.
 pub fn is_interactive() -> bool {

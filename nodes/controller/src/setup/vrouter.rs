@@ -3,6 +3,7 @@
 use crate::env_file::EnvFile;
 use crate::setup::network::Network;
 use crate::setup::program::{output, sibling, systemctl};
+use crate::setup::prompt::report;
 use crate::setup::settings::port_of;
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
@@ -75,7 +76,7 @@ impl LocalVRouter {
     /// Starts the service, waits until a controller has accepted the vrouter, and returns its name.
     pub fn start(&self) -> anyhow::Result<String> {
         ensure!(Path::new(SETTINGS).exists(), "this host has no vrouter");
-        systemctl(&["enable", "--now", UNIT]).with_context(not_running)?;
+        systemctl(&["enable", "--quiet", "--now", UNIT]).with_context(not_running)?;
         self.await_status(|status| {
             ensure!(status.connected, "{UNIT} is not connected: {}", status.error);
             Ok(status.name)
@@ -99,7 +100,7 @@ impl LocalVRouter {
 
         let host = status.endpoint.strip_suffix(port_of(&status.endpoint)).unwrap_or_default();
         for GatewayStatus { cvlan, port, .. } in &status.gateways {
-            eprintln!(
+            report!(
                 "the gateway of CVLAN {cvlan} is running at {host}{port}; open that UDP port in the firewall"
             );
         }
