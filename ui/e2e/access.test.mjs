@@ -135,7 +135,7 @@ step("a machine's page lists inbound access with the matching rule", async () =>
 step("a test keeps a rule from being deleted", async () => {
   await page.goto(`${controller.url}#/${slug}/~access`);
   await tab("Tests").click();
-  await page.getByRole("button", { name: "Test" }).click();
+  await page.getByRole("button", { name: "New test" }).click();
   const add = form("Add test");
   await add.getByText("Must reach", { exact: true }).click();
   await add.getByLabel("Source", { exact: true }).fill("tag:app");
@@ -211,7 +211,7 @@ step("a service is created", async () => {
 step("a machine that joins breaks a test, and a banner appears", async () => {
   await confirmChange();
   await tab("Tests").click();
-  await page.getByRole("button", { name: "Test", exact: true }).click();
+  await page.getByRole("button", { name: "New test", exact: true }).click();
   const add = form("Add test");
   await add.getByLabel("Source", { exact: true }).fill("tag:router");
   await add.getByLabel("Destination", { exact: true }).fill("node:db");
@@ -219,6 +219,7 @@ step("a machine that joins breaks a test, and a banner appears", async () => {
   await effect(add).getByRole("list", { name: "Warnings" }).getByText("tag:router").waitFor();
   await add.getByRole("button", { name: "Add test" }).click();
   await add.waitFor({ state: "detached" });
+  await live(page.getByRole("list", { name: "Tests" }).getByText("No machine matches tag router."));
   await menu("Machines").click();
   const token = { cvlan: "prod", maxUses: 1, expiresInSeconds: 600, tags: ["router"] };
   router = await agentStart("nas", (await api("POST", `/tenants/${slug}/tokens`, token)).secret);
@@ -236,7 +237,7 @@ step("a machine that joins breaks a test, and a banner appears", async () => {
 step("a subnet is created, and a rule accepts a bare name and port", async () => {
   await api("POST", `/tenants/${slug}/routes`, { prefix: "192.168.7.0/24", via: "nas" });
   await tab("Subnets").click();
-  await page.getByRole("button", { name: "Subnet", exact: true }).click();
+  await page.getByRole("button", { name: "New subnet", exact: true }).click();
   const add = form("Add subnet");
   await add.getByLabel("Name").fill("printer");
   await add.getByLabel("Prefixes").fill("192.168.7.77/24");
@@ -247,7 +248,7 @@ step("a subnet is created, and a rule accepts a bare name and port", async () =>
   await live(rule("printer is 192.168.7.77"));
   await live(loggedEvent("subnets edited"));
   await tab("Rules").click();
-  await page.getByRole("button", { name: "Rule", exact: true }).click();
+  await page.getByRole("button", { name: "New rule", exact: true }).click();
   const deny = form("Add rule");
   await deny.getByText("Deny", { exact: true }).click();
   for (const offered of ["internet", "subnet:printer", "subnet:192.168.7.0/24"]) {
@@ -301,7 +302,7 @@ step(
   async () => {
     await menu("Access").click();
     const routers = page.getByRole("region", { name: "Routers" });
-    await routers.getByText("routers: include-subnets").waitFor();
+    await routers.getByText("Routers include their subnets.").waitFor();
     const ssh = { name: "ssh-nas", allow: ["tcp/22"], from: ["tag:ci"], to: ["node:nas"] };
     await api("PATCH", `/tenants/${slug}/policy`, { setRules: [ssh] });
     await live(routers.getByText(/ssh-nas.* names? (a router|routers)/));
@@ -313,7 +314,7 @@ step(
     assert.equal((await policy()).routers, undefined, "a dry run changes nothing");
     await axeCheck(page, "access-separate", shot);
     await dialog.getByRole("button", { name: "Separate routers" }).click();
-    await live(routers.getByText("routers: separate"));
+    await live(routers.getByText("Routers are separate from their subnets."));
     await confirmChange();
     await page.getByRole("button", { name: "Delete ssh-nas", exact: true }).click();
     await form("Delete ssh-nas").getByRole("button", { name: "Delete ssh-nas" }).click();

@@ -47,6 +47,7 @@ step("a cut link says what to do, and My machines has the steps for each system"
   await page.getByText("log in again in the app").waitFor();
 
   await page.getByRole("link", { name: "Go to my machines" }).click();
+  await page.getByText("A laptop or phone, with the Tailscale app").click();
   await page.getByLabel("Operating system").selectOption("Android");
   await page.getByText("Use an alternate server").waitFor();
   await page.getByLabel("Operating system").selectOption("Windows");

@@ -202,7 +202,7 @@ step("a new peer outdates the file of a phone, and a new key gives it a current 
   const read = () => api("GET", `/tenants/${slug}/nodes/phone`);
   await details("phone").getByText("Current", { exact: true }).waitFor();
   await api("POST", `/tenants/${slug}/nodes`, { cvlan: "prod", name: "scanner", wgPublicKey: wgKey() });
-  await details("phone").getByRole("status").getByText("Config outdated").waitFor();
+  await details("phone").getByRole("status").getByText("Configuration outdated").waitFor();
   await details("phone").getByRole("button", { name: "New key" }).click();
   await dialog("Issue a new key for phone?").getByRole("button", { name: "Replace the key" }).click();
   const settings = dialog("Configuration of phone");

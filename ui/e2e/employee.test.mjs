@@ -92,18 +92,21 @@ step("the bare URL offers the provider of the only tenant", async () => {
   await button("Log in with corp", ada).click();
   await ada.getByLabel("Account").fill("sub-ada");
   await button("Sign in", ada).click();
-  await button("Add a computer", ada).waitFor();
+  await ada.getByRole("region", { name: "Connect this Android device" }).getByText("Add a phone").waitFor();
+  assert(await button("Add a computer", ada).isHidden());
 });
 
 step("the employee adds the phone in hand and a laptop, which await approval", async () => {
   mkdirSync(controller.installDir, { recursive: true });
   writeFileSync(join(controller.installDir, "cvlan.x86_64.deb"), "package");
+  await ada.getByText("A Linux machine, with the agent").click();
   await button("Get the package", ada).click();
   await ada.getByRole("link", { name: /^cvlan\./ }).waitFor();
   await phoneShot("2-empty");
 
   await button("Add a phone", ada).click();
-  await ada.getByLabel("Name", { exact: true }).fill("pixel");
+  await ada.getByLabel("Name", { exact: true }).fill("“Pixel”");
+  await ada.getByText("It appears in the network as pixel.").waitFor();
   await button("Add phone", ada).click();
   assert.equal(await ada.getByLabel("Steps for").inputValue(), "Android");
   await phoneShot("3-file");
@@ -156,6 +159,13 @@ step("after a new route the owner replaces the outdated file, and only the new o
   await ada.reload();
   await row("pixel").getByText("Configuration outdated").waitFor();
   await phoneShot("5-outdated");
+
+  await page.goto(`${controller.url}#/acme`);
+  await page.getByText("Ask Ada to choose “New key” in My machines.").waitFor();
+  await page.getByRole("link", { name: "pixel" }).click();
+  await button("New key").click();
+  await page.getByRole("dialog").getByRole("alert").getByText("pixel belongs to Ada.").waitFor();
+  await button("Cancel").click();
 
   const oldPhone = phone;
   await button("New key for pixel", ada).click();

@@ -36,7 +36,7 @@ step("a tenant with machines and users", async () => {
 });
 
 step("a group is created from existing nodes and users", async () => {
-  await page.getByRole("button", { name: "Group", exact: true }).click();
+  await page.getByRole("button", { name: "New group", exact: true }).click();
   const create = dialog(`New group in ${slug}`);
   await create.getByLabel("Name").fill("eu");
   await create.getByLabel("Description").fill("Frankfurt and Paris");
@@ -93,7 +93,7 @@ step("groups are found by name and description", async () => {
 step("on a phone nothing scrolls sideways", async () => {
   await page.setViewportSize({ width: 390, height: 844 });
   await fitsWidth("the list");
-  await page.getByRole("button", { name: "Group", exact: true }).click();
+  await page.getByRole("button", { name: "New group", exact: true }).click();
   await fitsWidth("its form");
   await shot("group-phone");
   await page.keyboard.press("Escape");

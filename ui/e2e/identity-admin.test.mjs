@@ -132,7 +132,7 @@ step("a new machine awaits approval, and its page shows the access that its owne
   await open("");
   const { secret } = await api("POST", `${tenant}/tokens`, { cvlan: "office", maxUses: 1, expiresInSeconds: 600 });
   agent = await agentStart("laptop", secret);
-  await live(page.getByRole("row").filter({ hasText: "laptop" }).getByText("Pending approval"));
+  await live(page.getByRole("row").filter({ hasText: "laptop" }).getByText("Awaiting approval"));
   await shot("machines-pending");
   await page.getByRole("link", { name: "laptop" }).click();
   const outbound = region("Outbound access once approved");
@@ -197,7 +197,7 @@ step("the users show their provider, second factor and machines", async () => {
   await open("/~users");
   await settled();
   await api("POST", `${tenant}/users/eve/link`, { provider: "corp", subject: "<b>eve</b>" });
-  await live(userRow("eve").getByText("corp"));
+  await live(userRow("Eve").getByText("corp"));
   assert.equal(await button("New password for eve").count(), 0);
 
   const post = await sessionOf("ada");
@@ -207,13 +207,13 @@ step("the users show their provider, second factor and machines", async () => {
   const mac = createHmac("sha1", Buffer.alloc(20)).update(counter).digest();
   const code = String((mac.readUInt32BE(mac[19] & 15) & 0x7fffffff) % 1e6).padStart(6, "0");
   await post("/me/totp", { password, secret: "A".repeat(32), code });
-  await live(userRow("ada").getByText("TOTP"));
+  await live(userRow("Ada").getByText("TOTP"));
   await button("1 machine").click();
   await page.getByRole("list", { name: "Machines of ada" }).getByText("no key expiry").waitFor();
   await axeCheck(page, "users-identity", shot);
   await button("Reset the second factor of ada").click();
   await submit("Reset second factor");
-  await live(userRow("ada").getByText("TOTP"), { state: "detached" });
+  await live(userRow("Ada").getByText("TOTP"), { state: "detached" });
 });
 
 step("disabling a user names the machines, and cuts them off until the user is enabled", async () => {

@@ -519,7 +519,10 @@ step("a phone shows a node's full name, without horizontal scrolling", async () 
   // A phone has a tab bar at the bottom.
   await page.goto(`${controller.url}#/${slug}`);
   for (const name of ["Networks", "Access", "Users", "Events", "Machines"]) {
-    await menu(name).click();
+    if (["Users", "Events"].includes(name)) {
+      await page.getByRole("button", { name: "More" }).click();
+      await page.getByRole("dialog", { name: "More pages" }).getByRole("link", { name }).click();
+    } else await menu(name).click();
     await title(name === "Access" ? "Access rules" : name).waitFor();
     await fitsWidth(name);
     await shot(`phone-${name.toLowerCase()}`);

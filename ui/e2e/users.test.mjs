@@ -194,7 +194,7 @@ step("a cluster-wide user is created, and a superadmin changes their password", 
   // It ends the other sessions of the user.
   await eventsPage.getByText("Your session has ended").waitFor();
   await page.reload();
-  await everywhere().getByText("watcher", { exact: true }).waitFor();
+  await everywhere().getByText("Watcher", { exact: true }).waitFor();
   await page.goto(`${controller.url}#/~events`);
   await live(loggedEvent("has a new password", page));
 });

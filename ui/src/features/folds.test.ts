@@ -47,18 +47,6 @@ describe("tenants", () => {
 describe("cvlans", () => {
   it.each<[string, LogEvent, Item[]]>([
     [
-      "created",
-      cvlanCreated(11, "c2", "office"),
-      [
-        cvlan,
-        {
-          ...CVLAN,
-          ...{ id: "c2", tenantId: TENANT_ID, name: "office", ipv4Cidr: "10.0.0.0/24" },
-          ...{ createdAt: TIME, updatedAt: TIME, revision: "11" },
-        },
-      ],
-    ],
-    [
       "renamed",
       event(11, { cvlan: { updated: { cvlanId: CVLAN_ID, name: "live" } } }),
       [{ ...cvlan, name: "live", updatedAt: TIME, revision: "11" }],
@@ -68,6 +56,16 @@ describe("cvlans", () => {
     ["a node less", nodeDeleted(11, "n1"), [{ ...cvlan, nodeCount: 0 }]],
     ["another tenant's", { ...cvlanCreated(11, "c2"), tenantId: "t2" }, [cvlan]],
   ])("%s", (_, change, items) => expect(folded("cvlans", [TENANT_ID], [cvlan], [change])?.items).toEqual(items));
+
+  it.each<[string, LogEvent, Item]>([
+    ["a new CVLAN", cvlanCreated(11, "c2"), cvlan],
+    ["a wider range", event(11, { cvlan: { updated: { cvlanId: CVLAN_ID, ipv4Cidr: "10.0.0.0/22" } } }), cvlan],
+    ["the removal of IPv6", event(11, { cvlan: { updated: { cvlanId: CVLAN_ID, ipv6Cidr: "" } } }), cvlan],
+    ["a node more near the warning", nodeCreated(11, "n2"), { ...cvlan, nodeCount: 201, capacity: 252 }],
+    ["a node less near the warning", nodeDeleted(11, "n1"), { ...cvlan, nodeCount: 202, capacity: 252 }],
+  ])("%s needs the controller's capacity and warning", (_, change, item) => {
+    expect(folded("cvlans", [TENANT_ID], [item], [change])).toBeUndefined();
+  });
 });
 
 describe("nodes", () => {
@@ -196,7 +194,7 @@ describe("users", () => {
 
 describe("a snapshot", () => {
   const history = [
-    cvlanCreated(11, "c2"),
+    event(11, { cvlan: { updated: { cvlanId: "c2", name: "lab" } } }),
     nodeCreated(12, "n2"),
     nodeCreated(13, "n3"),
     nodeDeleted(14, "n2"),
@@ -206,7 +204,7 @@ describe("a snapshot", () => {
   ];
   const lists: [string, string[], Item[]][] = [
     ["tenants", [], [tenant]],
-    ["cvlans", [TENANT_ID], [cvlan]],
+    ["cvlans", [TENANT_ID], [cvlan, { ...cvlan, id: "c2" }]],
     ["nodes", NODES, [node]],
   ];
 

@@ -1,13 +1,16 @@
 /** The sidebar, and the tab bar on phones. A mark indicates that a page needs attention. */
 import type { ReactNode } from "react";
 import type { Tenant, User } from "../api/types";
+import { Dialog } from "../kit/dialog";
 import { Icon } from "../kit/icon";
-import { StateMark, type Tone, toneNeedsAttention } from "../kit/state";
+import { dialogOpen } from "../kit/open";
+import { StateMark, type Tone, toneCompare, toneNeedsAttention } from "../kit/state";
 import { count } from "../lib/format";
 import { useNow } from "../lib/hooks";
 import { type Route, routeHref } from "../lib/route";
 import { usePolicy } from "./access/api";
 import { failingText } from "./access/words";
+import { rangeAlert, useCvlans } from "./cvlan/model";
 import { useMachines } from "./machines/api";
 import { alertsCount, alertsOf, worstOf } from "./member/alerts";
 import { usePaths } from "./network/api";
@@ -50,12 +53,22 @@ const figureOf = (value: number) => (value > 0 ? count(value) : undefined);
 const attentionMark = (tone: Tone | undefined, label: string): Mark | undefined =>
   tone && toneNeedsAttention(tone) ? { tone, label } : undefined;
 
+const worstMark = (marks: readonly (Mark | undefined)[]) =>
+  marks.filter((mark) => mark !== undefined).sort((a, b) => toneCompare(a.tone, b.tone))[0];
+
 function useTenantStatuses(user: User, tenant: Tenant | undefined): Statuses {
   const { machines = [] } = useMachines(tenant);
   const { confirmBy, failingTests } = usePolicy(tenant?.id ?? "").data?.items[0] ?? {};
   const unconfirmed =
     confirmBy && mayManageNetworks(user) ? attentionMark("warn", "a change is awaiting confirmation") : undefined;
   const worst = worstPath(usePaths(tenant?.id ?? ""));
+  const networkMarks = [
+    worst && attentionMark(worst.tone, `${worst.name || worst.target}: ${worst.text}`),
+    ...(useCvlans(tenant?.id ?? "").data?.items ?? []).map((cvlan) => {
+      const alert = rangeAlert(cvlan);
+      return alert && attentionMark(alert.tone, `${cvlan.name}: ${alert.text}`);
+    }),
+  ];
   const rollout = useRollouts(tenant?.id ?? "").data?.items[0];
   const needs = machines.filter(({ facts }) => facts.trouble);
   const isBad = needs.some(({ condition }) => condition.tone === "bad");
@@ -73,7 +86,7 @@ function useTenantStatuses(user: User, tenant: Tenant | undefined): Statuses {
     },
     networks: {
       figure: figureOf(tenant?.cvlanCount ?? 0),
-      mark: worst && attentionMark(worst.tone, `${worst.name || worst.target}: ${worst.text}`),
+      mark: worstMark(networkMarks),
     },
     access: {
       mark: failingTests ? { tone: "bad", label: failingText(failingTests), total: failingTests } : unconfirmed,
@@ -115,6 +128,9 @@ function useItems(user: User, tenant: Tenant | undefined): Item[] {
   });
 }
 
+/** Maximum number of tabs on a phone. */
+const TABS_MAX = 5;
+
 interface NavProps {
   user: User;
   tenant: Tenant | undefined;
@@ -126,11 +142,12 @@ export function Navigation({ user, tenant, route, onHelp }: NavProps) {
   const items = useItems(user, tenant);
   const pages = items.filter(({ scope }) => scope !== "cluster");
   const cluster = items.filter(({ scope }) => scope === "cluster");
+  const tabCount = items.length > TABS_MAX ? TABS_MAX - 1 : TABS_MAX;
   const here = pageOf(route);
   const line = (item: Item) => <Line key={item.name} item={item} current={item.name === here} />;
   return (
     <>
-      <nav aria-label="Pages" className="flex w-50 shrink-0 flex-col gap-0.5 overflow-auto border-r p-2 phone:hidden">
+      <nav aria-label="Pages" className="flex w-52 shrink-0 flex-col gap-0.5 overflow-auto border-r p-2.5 phone:hidden">
         {pages.map(line)}
         {cluster.length > 0 && <h2 className="label mt-4 mb-1 px-2.5">Cluster</h2>}
         {cluster.map(line)}
@@ -144,11 +161,12 @@ export function Navigation({ user, tenant, route, onHelp }: NavProps) {
       </nav>
       <nav
         aria-label="Pages"
-        className="order-last grid h-13 shrink-0 auto-cols-auto grid-flow-col border-t bg-panel not-phone:hidden"
+        className="order-last grid h-13 shrink-0 auto-cols-fr grid-flow-col border-t bg-panel not-phone:hidden"
       >
-        {pages.map((item) => (
+        {items.slice(0, tabCount).map((item) => (
           <Tab key={item.name} item={item} current={item.name === here} />
         ))}
+        {tabCount < items.length && <MoreTab items={items.slice(tabCount)} here={here} />}
       </nav>
     </>
   );
@@ -157,9 +175,18 @@ export function Navigation({ user, tenant, route, onHelp }: NavProps) {
 const Marked = ({ mark, className }: { mark: Mark | undefined; className?: string }): ReactNode =>
   mark && <StateMark tone={mark.tone} label={mark.label} className={`size-3 ${className ?? ""}`} />;
 
-function Line({ item: { title, icon, href, figure, mark }, current }: { item: Item; current: boolean }) {
+function Line({
+  item: { title, icon, href, figure, mark },
+  current,
+  onClick,
+}: {
+  item: Item;
+  current: boolean;
+  onClick?: () => void;
+}) {
   return (
     <a
+      onClick={onClick}
       href={href}
       aria-current={current ? "page" : undefined}
       className={`flex h-8.5 shrink-0 items-center gap-2.5 rounded-md px-2.5 font-medium touch:h-10 ${current ? "bg-wash text-accent" : "hover:bg-raised"}`}
@@ -179,18 +206,46 @@ function Line({ item: { title, icon, href, figure, mark }, current }: { item: It
   );
 }
 
+const tabClasses = (current: boolean) =>
+  `relative grid content-center justify-items-center gap-0.5 text-2xs ${current ? "font-semibold text-accent" : "text-muted"}`;
+
+const TabIcon = ({ icon, mark }: Pick<Item, "icon" | "mark">) => (
+  <span className="relative">
+    <Icon name={icon} className="size-5" />
+    <Marked mark={mark} className="absolute -top-1 -right-2.5" />
+  </span>
+);
+
 function Tab({ item: { title, shortTitle = title, icon, href, mark }, current }: { item: Item; current: boolean }) {
   return (
-    <a
-      href={href}
-      aria-current={current ? "page" : undefined}
-      className={`relative grid content-center justify-items-center gap-0.5 text-2xs ${current ? "font-semibold text-accent" : "text-muted"}`}
-    >
-      <span className="relative">
-        <Icon name={icon} className="size-5" />
-        <Marked mark={mark} className="absolute -top-1 -right-2.5" />
-      </span>
+    <a href={href} aria-current={current ? "page" : undefined} className={tabClasses(current)}>
+      <TabIcon {...{ icon, mark }} />
       {shortTitle}
     </a>
+  );
+}
+
+/** Opens a list of the pages that have no tab. */
+function MoreTab({ items, here }: { items: readonly Item[]; here: PageName }) {
+  const open = () =>
+    dialogOpen((close) => (
+      <Dialog title="More pages" onClose={close}>
+        <div className="grid gap-0.5 p-2">
+          {items.map((item) => (
+            <Line key={item.name} item={item} current={item.name === here} onClick={close} />
+          ))}
+        </div>
+      </Dialog>
+    ));
+  return (
+    <button
+      type="button"
+      aria-haspopup="dialog"
+      className={tabClasses(items.some(({ name }) => name === here))}
+      onClick={open}
+    >
+      <TabIcon icon="menu" mark={worstMark(items.map(({ mark }) => mark))} />
+      More
+    </button>
   );
 }

@@ -118,7 +118,6 @@ const PAGE_ENTRIES = {
   "api-keys": {
     route: "~api-keys",
     title: "API keys",
-    shortTitle: "Keys",
     icon: "key",
     kinds: ["api_key"],
     isListed: mayReadUsers,
@@ -137,7 +136,6 @@ const PAGE_ENTRIES = {
   webhooks: {
     route: ROUTE_WEBHOOKS,
     title: "Webhooks",
-    shortTitle: "Hooks",
     icon: "bell",
     kinds: ["webhook"],
     isListed: mayReadLog,

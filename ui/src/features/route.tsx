@@ -12,7 +12,8 @@ import { Skeleton } from "../kit/panel";
 import { PickOne } from "../kit/pick-one";
 import type { Pickable } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
-import { count } from "../lib/format";
+import { Section } from "../kit/section";
+import { RowWarning } from "../kit/state";
 import { ROUTE_ANY, routeHref } from "../lib/route";
 import { type Fold, itemRemove } from "../live/fold";
 import { useList, useRefresh } from "../live/queries";
@@ -229,16 +230,7 @@ function RouteSection({ user, tenant }: SectionProps) {
   const all = (data?.items ?? []).toSorted((a, b) => a.prefix.localeCompare(b.prefix, "en", { numeric: true }));
   const create = () => dialogOpen((close) => <RouteAddDialog {...{ user, tenant }} onClose={close} />);
   return (
-    <section aria-label="Routes" className="max-w-2xl px-4 py-4">
-      <div className="flex min-h-7.5 items-center gap-2 border-b">
-        <h2 className="label">Routes</h2>
-        <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
-        {mayWrite && (
-          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
-            New route
-          </Button>
-        )}
-      </div>
+    <Section title="Routes" total={all.length} add={mayWrite && { label: "New route", onClick: create }}>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">
@@ -250,7 +242,7 @@ function RouteSection({ user, tenant }: SectionProps) {
           <RouteLine key={route.id} tenant={tenant.slug} route={route} mayWrite={mayWrite} />
         ))}
       </ul>
-    </section>
+    </Section>
   );
 }
 
@@ -267,14 +259,13 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
   const words = fault ? faultWords(fault) : "";
   const notes = [STATES[state] ?? state, words === state ? "" : words, ...passage].filter(Boolean);
   return (
-    <li className="flex min-h-8 items-center gap-2.5 py-1 touch:min-h-11">
+    <li className="flex min-h-10 flex-wrap items-center gap-x-2.5 py-1 touch:min-h-11">
       <span className="min-w-0 flex-1">
         <span className="mono font-medium">{prefix}</span> <span className="text-muted">in {cvlan} via</span>{" "}
         <a href={routeHref(tenant, ROUTE_ANY, viaId)} className="font-medium text-accent hover:underline">
           {via}
         </a>
         {notes.length > 0 && <span className="text-muted">, {notes.join(", ")}</span>}
-        {words !== "" && words !== "offline" && <span className="block text-xs text-muted">{fault?.detail}</span>}
         {route.hint && <span className="block text-xs text-muted">{route.hint}</span>}
         {description && <bdi className="block text-left text-xs wrap-anywhere text-muted">{description}</bdi>}
       </span>
@@ -288,6 +279,7 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
         <IconButton icon="edit" label={`Translate ${prefix} via ${via}`} onClick={translate} />
       )}
       {mayWrite && <IconButton icon="trash" label={`Delete route ${prefix} via ${via}`} onClick={remove} />}
+      {words !== "" && words !== "offline" && <RowWarning>{fault?.detail}</RowWarning>}
     </li>
   );
 }

@@ -11,7 +11,8 @@ import { Field, Select } from "../kit/field";
 import { dialogOpen } from "../kit/open";
 import { Dot, Skeleton } from "../kit/panel";
 import { ProblemBox } from "../kit/problem";
-import { count, timeFull } from "../lib/format";
+import { Section } from "../kit/section";
+import { timeFull } from "../lib/format";
 import { textSave } from "../lib/save";
 import { type Fold, itemRemove } from "../live/fold";
 import { useList, useRefresh } from "../live/queries";
@@ -182,16 +183,7 @@ function SiteSection({ user, tenant }: SectionProps) {
   const all = data?.items ?? [];
   const create = () => dialogOpen((close) => <SiteAddDialog {...{ user, tenant }} onClose={close} />);
   return (
-    <section aria-label="Sites" className="max-w-2xl px-4 py-4">
-      <div className="flex min-h-7.5 items-center gap-2 border-b">
-        <h2 className="label">Sites</h2>
-        <span className="num text-xs text-muted">{all.length > 0 && count(all.length)}</span>
-        {mayWrite && (
-          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
-            New site
-          </Button>
-        )}
-      </div>
+    <Section title="Sites" total={all.length} add={mayWrite && { label: "New site", onClick: create }}>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">
@@ -203,7 +195,7 @@ function SiteSection({ user, tenant }: SectionProps) {
           <SiteLine key={site.id} site={site} mayWrite={mayWrite} />
         ))}
       </ul>
-    </section>
+    </Section>
   );
 }
 

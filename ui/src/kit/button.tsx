@@ -3,7 +3,7 @@ import { Icon, type IconName } from "./icon";
 
 const STYLES = {
   solid: "bg-solid text-on-solid hover:brightness-110 border-transparent",
-  plain: "bg-panel text-text border-edge hover:bg-raised",
+  plain: "bg-panel text-text border-edge/55 shadow-xs hover:bg-raised",
   quiet: "bg-transparent text-muted border-transparent hover:bg-raised hover:text-text",
   link: "bg-transparent text-accent border-transparent hover:underline max-h-6",
   danger: "bg-bad-solid text-on-solid hover:brightness-110 border-transparent",
@@ -18,7 +18,7 @@ export function Button({ variant = "plain", icon, className = "", children, ...r
   return (
     <button
       type="button"
-      className={`inline-flex h-7.5 shrink-0 items-center gap-1.5 rounded-md border px-2.5 font-medium whitespace-nowrap transition-colors disabled:opacity-55 aria-disabled:opacity-55 touch:min-h-10 touch:min-w-10 touch:justify-center ${STYLES[variant]} ${className}`}
+      className={`inline-flex h-8 shrink-0 items-center gap-1.5 rounded-md border px-2.5 font-medium whitespace-nowrap transition-colors disabled:opacity-55 aria-disabled:opacity-55 touch:min-h-10 touch:min-w-10 touch:justify-center ${STYLES[variant]} ${className}`}
       {...rest}
     >
       {icon && <Icon name={icon} className="-ml-0.5" />}

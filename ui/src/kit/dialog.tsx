@@ -66,7 +66,7 @@ export function Dialog({ title, onClose, wide = false, busy = false, once = fals
       className={`m-auto outline-none max-h-[92dvh] w-[calc(100%-2rem)] rounded-xl border bg-panel p-0 text-text shadow-2xl ${wide ? "max-w-2xl" : "max-w-md"}`}
     >
       <header className="flex items-center justify-between border-b py-2.5 pr-2.5 pl-5">
-        <h2 id={titleId} className="text-base font-semibold">
+        <h2 id={titleId} className="heading">
           {title}
         </h2>
         <IconButton icon="close" label="Close" onClick={dismiss} disabled={busy} />

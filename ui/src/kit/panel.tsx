@@ -1,4 +1,5 @@
 import type { ReactNode } from "react";
+import { Icon } from "./icon";
 
 interface EmptyProps {
   title: string;
@@ -12,7 +13,7 @@ export function Empty({ title, alone = false, children }: EmptyProps) {
   const Title = alone ? "h1" : "h2";
   return (
     <div className="mx-auto grid max-w-xl gap-3 px-6 py-8">
-      <Title className="text-base font-semibold">{title}</Title>
+      <Title className="heading">{title}</Title>
       {children}
     </div>
   );
@@ -21,43 +22,49 @@ export function Empty({ title, alone = false, children }: EmptyProps) {
 interface PageHeadProps {
   title: string;
   parent?: { name: string; href: string };
-  /** A subtitle, shown if it fits. */
+  /** Stands before the title. */
+  icon?: ReactNode;
+  /** A subtitle, which phones omit. */
   more?: ReactNode;
   actions?: ReactNode;
-  /** Adds a bottom border. */
-  lined?: boolean;
 }
 
 /** A resource's name is never truncated. On a phone it has its own line. */
-export function PageHead({ title, parent, more, actions, lined = false }: PageHeadProps) {
+export function PageHead({ title, parent, icon, more, actions }: PageHeadProps) {
   return (
-    <header
-      className={`flex min-h-13 shrink-0 items-center gap-2.5 py-1.5 pr-3 pl-4 ${lined ? "border-b" : ""} ${parent ? "phone:flex-wrap phone:gap-y-0" : ""}`}
-    >
+    <header className="gutter grid shrink-0 grid-cols-[minmax(0,1fr)_auto] items-center gap-x-3 pt-6 pb-4 phone:py-2.5">
       {parent && (
-        <>
-          <a href={parent.href} className="text-muted hover:underline touch:py-2.5">
-            {parent.name}
-          </a>
-          <span className="text-muted phone:hidden">/</span>
-        </>
+        <a
+          href={parent.href}
+          className="flex items-center gap-1 justify-self-start text-sm text-muted hover:underline not-phone:col-span-2 not-phone:mb-1 touch:py-2.5"
+        >
+          <Icon name="chevron" className="size-3 rotate-180" />
+          {parent.name}
+        </a>
       )}
-      <h1
-        title={title}
-        className={`text-[1.15rem] font-semibold ${parent ? "min-w-0 wrap-anywhere phone:order-last phone:basis-full phone:pb-0.5" : "shrink-0"}`}
-      >
-        {title}
-      </h1>
-      {more && <span className="min-w-0 truncate text-muted phone:hidden">{more}</span>}
-      {actions && <span className="ml-auto flex shrink-0 items-center gap-1.5">{actions}</span>}
+      <div className={`flex min-h-8.5 items-center gap-3 ${parent ? "phone:order-last phone:col-span-2" : ""}`}>
+        {icon}
+        <h1 className="min-w-0 text-2xl font-semibold tracking-tight wrap-anywhere phone:text-xl">{title}</h1>
+      </div>
+      <span className="flex items-center gap-2">{actions}</span>
+      {more && <p className="col-span-2 mt-0.5 text-muted phone:hidden">{more}</p>}
     </header>
+  );
+}
+
+/** The scrolling part of a page, with its sections. */
+export function PageBody({ label, children }: { label?: string; children: ReactNode }) {
+  return (
+    <section aria-label={label} className="gutter relative min-h-0 flex-1 overflow-auto">
+      <div className="grid grid-cols-1 gap-7 pt-1 pb-8 phone:gap-5">{children}</div>
+    </section>
   );
 }
 
 export function Fact({ term, children }: { term: string; children: ReactNode }) {
   return (
     <div className="flex min-w-0 break-inside-avoid items-baseline gap-3 py-0.75">
-      <dt className="w-24 shrink-0 text-muted">{term}</dt>
+      <dt className="w-28 shrink-0 text-muted phone:w-24">{term}</dt>
       <dd className="min-w-0 flex-1">{children}</dd>
     </div>
   );

@@ -2,27 +2,56 @@ import type { ReactNode } from "react";
 import { count } from "../lib/format";
 import { Button } from "./button";
 
-interface SectionHeadProps {
+interface SectionProps {
   title: string;
-  total: number;
+  /** The accessible name, if it is not the title. */
+  label?: string;
+  total?: number;
+  /** A remark beside the title. */
+  more?: string;
   /** False for a role that may not add items. */
-  add: false | { label: string; onClick: () => void };
+  add?: false | { label: string; onClick: () => void };
+  /** For rows that have their own padding and bottom border. */
+  flush?: boolean;
+  children: ReactNode;
 }
 
-/** The heading of a list. */
-export function SectionHead({ title, total, add }: SectionHeadProps) {
+/** A heading, and a card with a list. */
+export function Section({ title, label = title, total = 0, more, add, flush = false, children }: SectionProps) {
   return (
-    <div className="flex min-h-7.5 items-center gap-2 border-b">
-      <h2 className="label">{title}</h2>
-      <span className="num text-xs text-muted">{total > 0 && count(total)}</span>
-      {add && (
-        <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={add.onClick}>
-          {add.label}
-        </Button>
-      )}
-    </div>
+    <section aria-label={label} className="min-w-0">
+      <div className="mb-2 flex min-h-8 items-center gap-2">
+        <h2 className="heading min-w-0 wrap-anywhere">{title}</h2>
+        {total > 0 && <span className="num rounded-full bg-raised px-2 text-xs text-muted">{count(total)}</span>}
+        {more && <span className="text-sm text-muted phone:hidden">{more}</span>}
+        {add && (
+          <Button icon="plus" className="ml-auto" onClick={add.onClick}>
+            {add.label}
+          </Button>
+        )}
+      </div>
+      {flush ? <Rows>{children}</Rows> : <div className="card @container px-4 py-1.5">{children}</div>}
+    </section>
   );
 }
+
+/** A card of rows that have their own padding. It hides the bottom border of the last one. */
+export const Rows = ({ children }: { children: ReactNode }) => (
+  <div className="card @container overflow-clip">
+    <div className="-mb-px">{children}</div>
+  </div>
+);
+
+export const SectionTabs = ({ label, children }: { label: string; children: ReactNode }) => (
+  <div className="gutter mb-4 shrink-0 phone:mb-2 phone:px-2">
+    <nav
+      aria-label={label}
+      className="flex flex-wrap gap-x-5 border-b phone:justify-around phone:gap-x-0 phone:text-xs"
+    >
+      {children}
+    </nav>
+  </div>
+);
 
 export function SectionTab({ href, current, children }: { href: string; current: boolean; children: ReactNode }) {
   return (

@@ -3,7 +3,7 @@
 /** `wait`: pending. `none`: unknown. */
 export type Tone = "ok" | "wait" | "warn" | "bad" | "off" | "none";
 
-/** Returns the path with the most severe state. */
+/** The most severe first. */
 const TONES: readonly Tone[] = ["bad", "warn", "wait", "ok", "off", "none"];
 
 export const toneCompare = (a: Tone, b: Tone) => TONES.indexOf(a) - TONES.indexOf(b);
@@ -72,3 +72,11 @@ export function StateMark({ tone, label, className = "" }: StateMarkProps) {
     </span>
   );
 }
+
+/** A warning below the row that it concerns. */
+export const RowWarning = ({ children }: { children: React.ReactNode }) => (
+  <span className="flex basis-full gap-1.5 py-0.5 text-sm text-warn">
+    <StateMark tone="warn" className="mt-0.75" />
+    <span className="min-w-0 wrap-anywhere first-letter:uppercase">{children}</span>
+  </span>
+);

@@ -1,5 +1,5 @@
 import { expect, it } from "vitest";
-import { addressIsIn } from "./address";
+import { addressIsIn, ipv4Widened } from "./address";
 
 it.each([
   ["10.0.0.7", "10.0.0.0/28", true],
@@ -13,3 +13,10 @@ it.each([
 ])("%s is in %s: %s", (address, network, isIn) => {
   expect(addressIsIn(address, network)).toBe(isIn);
 });
+
+it.each([
+  ["10.64.0.0/24", "10.64.0.0/22"],
+  ["10.64.7.0/24", "10.64.4.0/22"],
+  ["10.64.7.248/29", "10.64.7.224/27"],
+  ["100.67.0.0/16", "100.64.0.0/14"],
+])("%s widens to %s", (cidr, wider) => expect(ipv4Widened(cidr)).toBe(wider));

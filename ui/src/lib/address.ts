@@ -31,3 +31,14 @@ export function addressIsIn(address: string, network: string): boolean {
   const [read, width] = isIpv6 ? [ipv6Bits, 128] : [ipv4Bits, 32];
   return within(read(address), read(prefix), Number(length || width), width);
 }
+
+/** The IPv4 range that is four times as large as `cidr`, and contains it. */
+export function ipv4Widened(cidr: string): string {
+  const [address = "", length = ""] = cidr.split("/");
+  const wider = Math.max(0, Number(length) - 2);
+  const maskOf = (at: number) => 256 - 2 ** Math.min(8, Math.max(0, 8 * (at + 1) - wider));
+  return `${address
+    .split(".")
+    .map((octet, at) => Number(octet) & maskOf(at))
+    .join(".")}/${wider}`;
+}

@@ -70,6 +70,15 @@ export function moment(time: string, now: number): string {
 /** Shortens 0.9.2+c0ffee12 to 0.9.2. */
 export const versionShort = (version: string) => version.split("+")[0] ?? "";
 
+/**
+ * Writes the login name ann.lee as Ann Lee; the controller stores no other name. Any other form stays as it is, so two
+ * users never look the same.
+ */
+export const personName = (login: string) =>
+  /^[a-z]+(\.[a-z]+)*$/.test(login)
+    ? login.replace(/\b[a-z]/g, (letter) => letter.toUpperCase()).replaceAll(".", " ")
+    : login;
+
 /** The first digits of a hash or an id: enough to compare by eye. */
 export const short = (text: string, length = 8) => text.slice(0, length);
 
@@ -81,12 +90,6 @@ export function hexOf(bytes: unknown): string {
   } catch {
     return "";
   }
-}
-
-/** Addresses that an IPv4 CVLAN can give to nodes: all but network, broadcast, and the first and last usable one. */
-export function ipv4Capacity(cidr: string): number | undefined {
-  const length = Number(/\/(\d{1,2})$/.exec(cidr)?.[1] ?? Number.NaN);
-  return length >= 0 && length <= 32 ? Math.max(0, 2 ** (32 - length) - 4) : undefined;
 }
 
 /** The number of trailing characters that are never truncated. */

@@ -5,11 +5,11 @@ import {
   countdown,
   cutMiddle,
   hexOf,
-  ipv4Capacity,
   isolate,
   millis,
   moment,
   naturalCompare,
+  personName,
   plural,
   remaining,
   seconds,
@@ -46,14 +46,6 @@ describe("format", () => {
     [34_400, "34 s"],
     [125_000, "2m"],
   ])("millis %s", (value, text) => expect(millis(value)).toBe(text));
-
-  it.each([
-    ["10.0.0.0/24", 252],
-    ["10.0.0.0/8", 16_777_212],
-    ["10.0.0.0/31", 0],
-    ["fd00::/64", undefined],
-    ["", undefined],
-  ])("ipv4Capacity %s", (cidr, capacity) => expect(ipv4Capacity(cidr)).toBe(capacity));
 
   it.each([
     "web-2 web-10 web-10-a web-11 worker",
@@ -158,3 +150,10 @@ it.each([
 ])("counts down from %d s as %s", (left, text) => {
   expect(countdown(new Date(left * 1000).toISOString(), 0)).toBe(text);
 });
+
+it.each([
+  ["ann", "Ann"],
+  ["ann.lee", "Ann Lee"],
+  ["ann-lee", "ann-lee"],
+  ["ann.lee-2", "ann.lee-2"],
+])("the user %s is shown as %s", (login, name) => expect(personName(login)).toBe(name));

@@ -4,7 +4,7 @@ import type { Policy } from "../../gen/cvlan/v1/policy";
 export function AutoApproverList({ policy }: { policy: Policy }) {
   if (!policy.autoApprovers) return null;
   return (
-    <section aria-label="Automatic approval" className="border-b px-4 py-3">
+    <section aria-label="Automatic approval" className="card px-4 py-3">
       <p className="text-muted">
         These routes are approved as soon as a matching machine advertises them. Edit them with{" "}
         <code className="mono">cvlanctl policy apply</code>.

@@ -1,10 +1,13 @@
 /** Who may reach a machine or external addresses, and what a machine may reach, each with its rule. */
 import { useState } from "react";
+import { detailShown } from "../../api/problem";
 import type { Node, Tenant } from "../../api/types";
-import type { PolicyExplanation, PolicyReach } from "../../gen/cvlan/v1/policy";
+import type { PolicyReach, PolicyWarning } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
+import { Section } from "../../kit/section";
+import { RowWarning } from "../../kit/state";
 import { type Direction, useExplanation, useReach } from "./api";
 import { endHref, endOf } from "./external";
 import { RuleLinks } from "./rule-links";
@@ -25,16 +28,14 @@ export function NodeAccess({ tenant, node }: AccessProps) {
   const props = { tenant, end: node.id, asApproved };
   const when = asApproved ? " once approved" : "";
   return (
-    <div className="border-t">
-      <div className="grid max-w-6xl gap-x-12 gap-y-3 px-4 py-3 min-[75rem]:grid-cols-2">
-        <Reach {...props} direction="to" title={`Inbound access${when}`} none="No machine has access." />
-        <Reach
-          {...props}
-          direction="from"
-          title={`Outbound access${when}`}
-          none="This machine has no access to other machines."
-        />
-      </div>
+    <div className="grid gap-7 min-[75rem]:grid-cols-2">
+      <Reach {...props} direction="to" title={`Inbound access${when}`} none="No machine has access." />
+      <Reach
+        {...props}
+        direction="from"
+        title={`Outbound access${when}`}
+        none="This machine has no access to other machines."
+      />
     </div>
   );
 }
@@ -58,10 +59,12 @@ export function Reach({ tenant, end, direction, asApproved = false, title, none 
   const list = data?.items[0];
   const external = list?.external?.items ?? [];
   const lines = [...external.slice(0, most), ...(list?.items ?? [])];
+  const findings = list?.findings ?? [];
+  // A warning about another machine stands at its line, if it has one.
+  const general = findings.filter(({ nodeId }) => nodeId === undefined || nodeId === end);
   return (
-    <section aria-label={title} className="min-w-0">
-      <h2 className="label border-b pb-1.5 wrap-anywhere">{title}</h2>
-      <Warnings all={list?.warnings} />
+    <Section title={title}>
+      <Warnings all={general.map(({ detail }) => detail)} className="my-2 rounded-md" />
       {!list && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {list && lines.length === 0 && <p className="py-2 text-muted">{none}</p>}
       <ul className="divide-y divide-line/60">
@@ -69,7 +72,7 @@ export function Reach({ tenant, end, direction, asApproved = false, title, none 
           <Line
             key={`${reach.node?.id} ${reach.node?.name} ${reach.node?.via}`}
             {...{ tenant, end, direction, asApproved, reach }}
-            shown={list?.warnings ?? []}
+            findings={findings}
           />
         ))}
       </ul>
@@ -78,22 +81,26 @@ export function Reach({ tenant, end, direction, asApproved = false, title, none 
           Show more
         </Button>
       )}
-    </section>
+    </Section>
   );
 }
 
 interface LineProps extends EndProps {
   reach: PolicyReach;
-  /** Warnings that the list shows already. */
-  shown: readonly string[];
+  /** The warnings of the whole list. */
+  findings: readonly PolicyWarning[];
 }
 
-function Line({ tenant, end, direction, asApproved, shown, reach: { node: other, open, partly } }: LineProps) {
+function Line({ tenant, end, direction, asApproved, findings, reach: { node: other, open, partly } }: LineProps) {
   const { name = "", external, via = [] } = other ?? {};
   const [from, to] = direction === "to" ? [endOf(other), end] : [end, endOf(other)];
   const found = useExplanation(tenant.id, from, to, "", !asApproved).data?.items[0];
+  const warnings = [
+    ...findings.filter(({ nodeId }) => nodeId !== end && nodeId === other?.id).map(({ detail }) => detail),
+    ...(found?.warnings ?? []).filter((warning) => !findings.some(({ detail }) => detail === warning)),
+  ];
   return (
-    <li className="flex items-baseline gap-x-3 py-1 touch:py-0 phone:flex-wrap">
+    <li className="flex flex-wrap items-baseline gap-x-3 py-1.5 touch:py-0">
       <span className="min-w-0 flex-1 wrap-anywhere">
         <a
           href={other && endHref(tenant.slug, other)}
@@ -105,30 +112,12 @@ function Line({ tenant, end, direction, asApproved, shown, reach: { node: other,
         {partly && ", for only some of the addresses"}
         {via.length > 0 && <span className="text-muted"> via {either(via)}</span>}
       </span>
-      <span className="max-w-1/2 text-xs text-muted">
-        {found && <Why tenant={tenant.slug} {...{ found, shown }} />}
+      <span className="basis-full text-xs text-muted touch:-mt-2 touch:pb-2">
+        {found && <RuleLinks tenant={tenant.slug} rules={found.rules} />}
       </span>
+      {warnings.map((warning) => (
+        <RowWarning key={warning}>{detailShown(warning)}</RowWarning>
+      ))}
     </li>
-  );
-}
-
-interface WhyProps {
-  tenant: string;
-  found: PolicyExplanation;
-  shown: readonly string[];
-}
-
-function Why({ tenant, shown, found: { rules, warnings } }: WhyProps) {
-  return (
-    <>
-      <RuleLinks tenant={tenant} rules={rules} />
-      {warnings
-        .filter((warning) => !shown.includes(warning))
-        .map((warning) => (
-          <span key={warning} className="block text-warn">
-            {warning}
-          </span>
-        ))}
-    </>
   );
 }

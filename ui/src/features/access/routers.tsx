@@ -33,11 +33,13 @@ export function RoutersMode({ tenant, policy, mayWrite }: ModeProps) {
   return (
     <section
       aria-label="Routers"
-      className={`flex flex-wrap items-center gap-x-3 gap-y-2 border-b px-4 py-2 ${isSuggested ? "bg-wash" : ""}`}
+      className={`flex flex-wrap items-center gap-x-3 gap-y-2 card px-4 py-2.5 ${isSuggested ? "bg-wash" : ""}`}
     >
       <div className="min-w-0 flex-1 basis-64 wrap-anywhere">
         <p>
-          <code className="mono font-semibold">routers: {policy.routers ?? "include-subnets"}</code>{" "}
+          <span className="font-semibold" title={`routers: ${policy.routers ?? "include-subnets"}`}>
+            {isSeparate ? "Routers are separate from their subnets." : "Routers include their subnets."}
+          </span>{" "}
           <span className="text-muted">
             {isSeparate
               ? "A rule for a subnet router or exit node covers only that machine. For routed addresses, use subnet:, internet or any."

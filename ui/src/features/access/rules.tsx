@@ -1,14 +1,16 @@
 import { Fragment, type ReactNode, useEffect, useRef, useState } from "react";
 import type { Tenant } from "../../api/types";
-import type { Policy, PolicyRule } from "../../gen/cvlan/v1/policy";
+import type { Policy, PolicyRule, PolicyWarning } from "../../gen/cvlan/v1/policy";
 import { IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
-import { count, moment, plural, remaining, timeFull } from "../../lib/format";
+import { Rows, Section } from "../../kit/section";
+import { count, moment, personName, plural, remaining, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { type Machines, machinesNamed } from "./count";
 import type { Item, Lists } from "./edit";
 import { EditBox } from "./preview";
 import { type KnownWords, RuleForm } from "./rule-form";
+import { RowWarnings } from "./warnings";
 import {
   ANY_DESTINATION,
   clausesOf,
@@ -31,6 +33,7 @@ export interface ListProps {
   machines: Machines;
   known: KnownWords;
   mayWrite: boolean;
+  warnings: readonly PolicyWarning[];
   /** The name of the highlighted rule. */
   marked: string;
   open: Open;
@@ -56,25 +59,27 @@ export function RuleList(props: ListProps) {
   const opened = shown.filter((rule) => !isDeny(rule));
   return (
     <>
-      {open?.what === "new" && <RuleForm {...{ policy, known }} tenantId={tenant.id} onClose={close} />}
+      {open?.what === "new" && (
+        <Rows>
+          <RuleForm {...{ policy, known }} tenantId={tenant.id} onClose={close} />
+        </Rows>
+      )}
       {policy.rules.length > FIND_ABOVE && (
-        <div className="border-b px-4 py-2">
-          <input
-            type="search"
-            aria-label="Find a rule"
-            placeholder="Find by name, group, tag, subnet or port…"
-            className="input"
-            value={text}
-            onChange={(event) => setText(event.target.value)}
-          />
-        </div>
+        <input
+          type="search"
+          aria-label="Find a rule"
+          placeholder="Find by name, group, tag, subnet or port…"
+          className="input"
+          value={text}
+          onChange={(event) => setText(event.target.value)}
+        />
       )}
       {closed.length > 0 && (
         <Part {...props} title="Deny rules" more="They take precedence over all allow rules." rules={closed} />
       )}
       <Part {...props} title="Allow rules" more="Order does not matter." rules={opened} />
       {found.length > shown.length && (
-        <p className="px-4 py-2 text-muted">{count(found.length - shown.length)} more. Search to find them.</p>
+        <p className="text-muted">{count(found.length - shown.length)} more. Search to find them.</p>
       )}
     </>
   );
@@ -88,11 +93,7 @@ interface PartProps extends ListProps {
 
 function Part({ title, more, rules, ...props }: PartProps) {
   return (
-    <section aria-label={title}>
-      <div className="flex items-baseline gap-2 border-b border-line/60 bg-ground px-4 py-1.5">
-        <h2 className="text-xs font-semibold">{title}</h2>
-        <span className="text-xs text-muted">{more}</span>
-      </div>
+    <Section {...{ title, more }} flush>
       {rules.length === 0 && (
         <p className="px-4 py-3 text-muted">
           {props.policy.rules.every(isDeny)
@@ -107,7 +108,7 @@ function Part({ title, more, rules, ...props }: PartProps) {
           </li>
         ))}
       </ul>
-    </section>
+    </Section>
   );
 }
 
@@ -167,7 +168,14 @@ export function DeleteBox({ tenant, policy, list, name, onClose, ...props }: Del
   );
 }
 
-function RuleLine({ tenant, machines, rule, marked, children }: ListProps & { rule: PolicyRule; children: ReactNode }) {
+function RuleLine({
+  tenant,
+  machines,
+  rule,
+  marked,
+  warnings,
+  children,
+}: ListProps & { rule: PolicyRule; children: ReactNode }) {
   const deny = isDeny(rule);
   const ends = { tenant: tenant.slug, machines };
   const line = useRef<HTMLDivElement>(null);
@@ -179,7 +187,7 @@ function RuleLine({ tenant, machines, rule, marked, children }: ListProps & { ru
     <div
       ref={line}
       aria-current={isMarked || undefined}
-      className={`flex min-h-10 items-center gap-3 border-b border-line/60 px-4 py-1 phone:items-start phone:py-2 ${isMarked ? "bg-wash" : "hover:bg-raised/60"}`}
+      className={`flex min-h-12 items-center gap-3 border-b border-line/60 px-4 py-2 phone:items-start ${isMarked ? "bg-wash" : "hover:bg-raised/60"}`}
     >
       <Icon name={deny ? "lock" : "right"} className={`phone:mt-1 ${deny ? "text-bad" : "text-ok"}`} />
       <div className="min-w-0 flex-1 wrap-anywhere">
@@ -188,6 +196,7 @@ function RuleLine({ tenant, machines, rule, marked, children }: ListProps & { ru
         {onPorts(portsOf(rule))}
         <span className="hidden text-xs text-muted touch:block">{rule.name}</span>
         {rule.until && <Ends until={rule.until} />}
+        <RowWarnings all={warnings.filter((warning) => warning.rule === rule.name)} />
       </div>
       <span className="w-44 shrink-0 truncate text-muted touch:hidden" title={rule.name}>
         {rule.name}
@@ -244,7 +253,8 @@ function Selector({ tenant, machines, selector }: { tenant: string; machines: Ma
     <>
       {clausesOf(selector).map(({ condition, link, ...term }) => {
         const deleted = machines.deleted?.find((each) => each.selector === condition);
-        const { kind, name } = deleted ? termOf(deleted.lastSelector) : term;
+        const { kind, name: written } = deleted ? termOf(deleted.lastSelector) : term;
+        const name = kind === "user" ? personName(written) : written;
         const href = deleted ? undefined : termHref(tenant, condition);
         return (
           <Fragment key={condition}>

@@ -7,6 +7,7 @@ import { type Words, WordsField, wordsAll } from "../../kit/words";
 import { EditBox } from "./preview";
 import { wordsStart } from "./rule-form";
 import { DeleteBox, type ListProps, Selectors } from "./rules";
+import { RowWarnings } from "./warnings";
 import { onPorts, testText } from "./words";
 
 interface TestsProps extends ListProps {
@@ -14,7 +15,7 @@ interface TestsProps extends ListProps {
 }
 
 export function TestList({ results, ...props }: TestsProps) {
-  const { tenant, policy, machines, mayWrite, open, onOpen } = props;
+  const { tenant, policy, machines, mayWrite, warnings, open, onOpen } = props;
   const close = () => onOpen(undefined);
   const ends = { tenant: tenant.slug, machines };
   return (
@@ -27,14 +28,14 @@ export function TestList({ results, ...props }: TestsProps) {
         </p>
       )}
       <ul aria-label="Tests">
-        {policy.tests.map((test) => {
+        {policy.tests.map((test, at) => {
           const text = testText(test);
           const result = results.find((each) => each.test && testText(each.test) === text);
           const isOpen = open && open.what !== "new" && open.key === text;
           const act = (what: "edit" | "delete") => () => onOpen({ what, key: text });
           return (
             <li key={text}>
-              <div className="flex min-h-10 items-center gap-3 border-b border-line/60 px-4 py-1 hover:bg-raised/60">
+              <div className="flex min-h-12 items-center gap-3 border-b border-line/60 px-4 py-2 hover:bg-raised/60">
                 <StateMark
                   tone={result ? (result.holds ? "ok" : "bad") : "none"}
                   label={result ? (result.holds ? "passes" : "fails") : "unknown"}
@@ -45,6 +46,7 @@ export function TestList({ results, ...props }: TestsProps) {
                   <Selectors {...ends} all={test.to} isDestination />
                   {onPorts(test.ports)}
                   {result?.detail && <span className="block text-xs text-bad">{result.detail}</span>}
+                  <RowWarnings all={warnings.filter((warning) => warning.test === at)} />
                 </span>
                 {mayWrite && (
                   <span className="flex shrink-0">

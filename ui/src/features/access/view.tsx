@@ -2,9 +2,9 @@ import { useMemo, useState } from "react";
 import type { Tenant, User } from "../../api/types";
 import { Button } from "../../kit/button";
 import { Icon } from "../../kit/icon";
-import { PageHead, Skeleton } from "../../kit/panel";
+import { PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { SectionTab } from "../../kit/section";
+import { Rows, SectionTab, SectionTabs } from "../../kit/section";
 import { StateMark } from "../../kit/state";
 import { count } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
@@ -25,6 +25,7 @@ import { ServiceList } from "./services";
 import { SubnetList } from "./subnets";
 import { TagOwnerList } from "./tag-owners";
 import { TestList } from "./tests";
+import { isAboutRow } from "./warning-text";
 import { Warnings } from "./warnings";
 import { WhoReaches } from "./who";
 
@@ -40,12 +41,12 @@ const TABS = {
 type Tab = keyof typeof TABS;
 
 const NEW: Readonly<Partial<Record<Tab, string>>> = {
-  rules: "Rule",
-  groups: "Group",
-  services: "Service",
-  subnets: "Subnet",
-  tags: "Tag owners",
-  tests: "Test",
+  rules: "New rule",
+  groups: "New group",
+  services: "New service",
+  subnets: "New subnet",
+  tags: "New tag owners",
+  tests: "New test",
 };
 
 /** The page needs only the prefixes of routes, and events update those. */
@@ -84,8 +85,11 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   const add = () => (tab === "groups" ? groupAdd({ user, tenant }) : onOpen({ what: "new" }));
   useShortcut("n", () => added && add());
   const tests = check?.tests ?? [];
+  // Without machines, no rule has an effect.
+  const warnings = tenant.nodeCount > 0 ? (check?.findings ?? []) : [];
+  const general = warnings.filter((warning) => !isAboutRow(warning)).map(({ detail }) => detail);
   const lists = rules && {
-    ...{ tenant, machines, mayWrite, open, onOpen, policy: rules },
+    ...{ warnings, tenant, machines, mayWrite, open, onOpen, policy: rules },
     known: { selectors, prefixes, ports: portsKnown(rules) },
     marked: new URLSearchParams(route.query).get("rule") ?? "",
   };
@@ -99,7 +103,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
     <>
       <PageHead
         title="Access rules"
-        more="Access control list (ACL). Traffic that no rule allows is denied."
+        more="Who may connect to what. Traffic that no rule allows is denied."
         actions={
           added && (
             <>
@@ -107,16 +111,13 @@ export function AccessView({ user, tenant, route }: ViewProps) {
                 <Button onClick={() => importOpen({ tenantId: tenant.id, showsUsers })}>Import…</Button>
               )}
               <Button variant="solid" icon="plus" aria-keyshortcuts="n" onClick={add}>
-                {added}
+                <span className="phone:sr-only">{added}</span>{" "}
               </Button>
             </>
           )
         }
       />
-      <nav
-        aria-label="Policy sections"
-        className="flex shrink-0 flex-wrap gap-x-5 border-b px-4 phone:justify-between phone:gap-x-0 phone:px-2 phone:text-xs"
-      >
+      <SectionTabs label="Policy sections">
         {tabs.map((name) => (
           <SectionTab
             key={name}
@@ -127,34 +128,57 @@ export function AccessView({ user, tenant, route }: ViewProps) {
             <span className="num text-xs text-muted phone:sr-only">
               {totals[name] !== undefined && count(totals[name])}
             </span>
+            {name === "rules" && tab !== name && warnings.some(({ rule }) => rule) && (
+              <StateMark tone="warn" label="has warnings" className="size-3" />
+            )}
             {name === "tests" && tests.length > 0 && <Verdict failing={tests.filter(({ holds }) => !holds).length} />}
           </SectionTab>
         ))}
-      </nav>
-      <div className="relative min-h-0 flex-1 overflow-auto">
-        {isPolicyTab && tenant.nodeCount > 0 && <Warnings all={check?.warnings} className="border-b" />}
+      </SectionTabs>
+      <PageBody>
+        {isPolicyTab && <Warnings all={general} className="card" />}
         {showsMode && rules && <RoutersMode {...{ tenant, mayWrite }} policy={rules} />}
-        {tab === "groups" && <GroupSection {...{ user, tenant }} />}
+        {tab === "groups" && (
+          <Rows>
+            <GroupSection {...{ user, tenant }} />
+          </Rows>
+        )}
         {isPolicyTab && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
-        {tab === "tags" && lists && <TagOwnerList {...lists} showsUsers={showsUsers} />}
-        {tab === "services" && lists && <ServiceList {...lists} />}
+        {tab === "tags" && lists && (
+          <Rows>
+            <TagOwnerList {...lists} showsUsers={showsUsers} />
+          </Rows>
+        )}
+        {tab === "services" && lists && (
+          <Rows>
+            <ServiceList {...lists} />
+          </Rows>
+        )}
         {tab === "subnets" && lists && <WhoReaches {...{ tenant, route }} known={external} />}
-        {tab === "subnets" && lists && <SubnetList {...lists} />}
+        {tab === "subnets" && lists && (
+          <Rows>
+            <SubnetList {...lists} />
+          </Rows>
+        )}
         {tab === "subnets" && rules && <AutoApproverList policy={rules} />}
-        {tab === "tests" && lists && <TestList {...lists} results={tests} />}
-        {tab === "history" && <ChangeList user={user} tenantId={tenant.id} kind="policy" step={HISTORY_STEP} />}
-      </div>
+        {tab === "tests" && lists && (
+          <Rows>
+            <TestList {...lists} results={tests} />
+          </Rows>
+        )}
+        {tab === "history" && (
+          <Rows>
+            <ChangeList user={user} tenantId={tenant.id} kind="policy" step={HISTORY_STEP} />
+          </Rows>
+        )}
+      </PageBody>
     </>
   );
 }
 
 function Failed({ error, refetch }: { error: unknown; refetch: () => unknown }) {
-  return (
-    <div className="p-4">
-      <ProblemBox error={error} onRetry={() => void refetch()} />
-    </div>
-  );
+  return <ProblemBox error={error} onRetry={() => void refetch()} />;
 }
 
 function Verdict({ failing }: { failing: number }) {

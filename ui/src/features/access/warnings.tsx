@@ -1,8 +1,10 @@
 import { detailShown } from "../../api/problem";
 import type { Tenant } from "../../api/types";
-import { StateMark } from "../../kit/state";
+import type { PolicyWarning } from "../../gen/cvlan/v1/policy";
+import { RowWarning, StateMark } from "../../kit/state";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { usePolicy } from "./api";
+import { warningText } from "./warning-text";
 import { failingText } from "./words";
 
 /** The controller's warnings, such as a selector that matches nothing or a gateway that enforces nothing. */
@@ -36,3 +38,7 @@ export function FailingTests({ tenant }: { tenant: Tenant }) {
     </section>
   );
 }
+
+/** The warnings about one rule or test. */
+export const RowWarnings = ({ all }: { all: readonly PolicyWarning[] }) =>
+  all.map((warning) => <RowWarning key={warning.detail}>{warningText(warning)}</RowWarning>);

@@ -26,7 +26,7 @@ export function WhoReaches({ tenant, route, known }: WhoProps) {
     if (to) section.current?.scrollIntoView({ block: "nearest" });
   }, [to]);
   return (
-    <section ref={section} aria-label="Who can reach a subnet" className="grid gap-3 border-b px-4 py-3">
+    <section ref={section} aria-label="Who can reach a subnet" className="grid grid-cols-1 gap-3">
       <div className="flex flex-wrap items-center gap-2 font-semibold">
         <label htmlFor={id}>Who can reach</label>
         <input
@@ -50,16 +50,14 @@ export function WhoReaches({ tenant, route, known }: WhoProps) {
         </datalist>
       </div>
       {to && (
-        <div className="max-w-3xl">
-          <Reach
-            key={to}
-            tenant={tenant}
-            end={to}
-            direction="to"
-            title={`Access to ${wordsOf(to)}`}
-            none="No machine has access."
-          />
-        </div>
+        <Reach
+          key={to}
+          tenant={tenant}
+          end={to}
+          direction="to"
+          title={`Access to ${wordsOf(to)}`}
+          none="No machine has access."
+        />
       )}
     </section>
   );

@@ -6,6 +6,8 @@ import { IconButton } from "../../kit/button";
 import { Dialog } from "../../kit/dialog";
 import { Icon, type IconName } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
+import { Avatar } from "../../kit/person";
+import { personName } from "../../lib/format";
 import { mayOwnNodes, OWN_HREF } from "../own/model";
 import { UserDialog } from "../user/dialogs";
 import { TotpDialog } from "./totp";
@@ -20,9 +22,9 @@ export function AccountButtons({ user }: { user: User }) {
         onClick={() => dialogOpen((close) => <AccountMenu user={user} onClose={close} />)}
       >
         <span className="sr-only">Account: </span>
-        <span className="truncate font-medium phone:sr-only">{user.name}</span>
+        <Avatar login={user.name} />
+        <span className="truncate text-sm font-medium phone:sr-only">{personName(user.name)}</span>
         <span className="text-muted touch:hidden">{user.role}</span>
-        <Icon name="user" className="text-muted" />
       </button>
       <IconButton icon="out" label="Log out" onClick={() => void logout()} />
     </>

@@ -3,9 +3,9 @@ import type { Tenant, User } from "../../api/types";
 import type { ApiKey } from "../../gen/cvlan/v1/api_key";
 import { IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
-import { Empty, PageHead, Pill, Skeleton } from "../../kit/panel";
+import { Empty, PageBody, PageHead, Pill, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { SectionHead } from "../../kit/section";
+import { Section } from "../../kit/section";
 import { moment, naturalCompare, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { TrustList } from "../trust/list";
@@ -27,19 +27,17 @@ export function ApiKeysView({ user, tenant }: ViewProps) {
   const mayRead = mayReadUsers(user, tenant?.id ?? "");
   return (
     <>
-      <PageHead title="API keys" more="Credentials for scripts, each with a role and an expiry date." lined />
+      <PageHead title="API keys" more="Credentials for scripts, each with a role and an expiry date." />
       {!mayRead && (
         <Empty title="Your role cannot view API keys">
           <p className="text-muted">Only administrators and auditors can view them.</p>
         </Empty>
       )}
-      <div className="min-h-0 flex-1 overflow-auto">
-        <div className="grid max-w-2xl grid-cols-1 gap-7 px-4 py-4">
-          {tenant && mayRead && <KeyList {...{ user, tenant }} />}
-          {tenant && mayRead && <TrustList {...{ user, tenant }} />}
-          {mayReadUsers(user, "") && <KeyList user={user} />}
-        </div>
-      </div>
+      <PageBody>
+        {tenant && mayRead && <KeyList {...{ user, tenant }} />}
+        {tenant && mayRead && <TrustList {...{ user, tenant }} />}
+        {mayReadUsers(user, "") && <KeyList user={user} />}
+      </PageBody>
     </>
   );
 }
@@ -59,8 +57,7 @@ function KeyList({ user, tenant }: ViewProps) {
   const title = tenant ? `API keys of ${tenant.slug}` : "Cluster-wide API keys";
   const create = () => dialogOpen((close) => <ApiKeyCreateDialog tenant={tenant} onClose={close} />);
   return (
-    <section aria-label={title}>
-      <SectionHead title={title} total={all.length} add={mayWrite && { label: "New API key", onClick: create }} />
+    <Section title={title} total={all.length} add={mayWrite && { label: "New API key", onClick: create }}>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && all.length === 0 && (
         <p className="py-2 text-muted">
@@ -83,7 +80,7 @@ function KeyList({ user, tenant }: ViewProps) {
         ))}
       </ul>
       {text && found.length === 0 && <p className="py-2 text-muted">No key matches.</p>}
-    </section>
+    </Section>
   );
 }
 

@@ -36,7 +36,7 @@ export function NodeChain(props: ChainProps) {
   // A stale result would look current.
   const shown = asked.other && !error ? chain : undefined;
   return (
-    <section aria-label="Connectivity check" className="@container border-b px-4 py-3">
+    <section aria-label="Connectivity check" className="card @container px-4 py-3">
       <ChainQuestion {...props} other={isPlaceholderData ? undefined : chain?.[asked.end]} />
       {asked.other && !chain && !error && <Skeleton rows={2} />}
       {error && (

@@ -42,15 +42,19 @@ export const ChangeLine = memo(function ChangeLine({ change, mayRevert, showTena
     });
   return (
     <article className={`border-b border-line/60 ${fresh ? "arrive" : ""}`}>
-      <div className="grid grid-cols-[0.5rem_minmax(0,1fr)] items-baseline gap-x-3 py-1.5 pr-2 pl-4 hover:bg-raised/60 not-phone:grid-cols-[0.5rem_4.5rem_minmax(0,1fr)] min-[75rem]:grid-cols-[0.5rem_4.5rem_minmax(0,1fr)_auto]">
+      <div className="grid grid-cols-[0.5rem_minmax(0,1fr)] items-baseline gap-x-3 py-2.5 pr-2 pl-4 hover:bg-raised/60 not-phone:grid-cols-[0.5rem_4.5rem_minmax(0,1fr)] min-[75rem]:grid-cols-[0.5rem_4.5rem_minmax(0,1fr)_auto]">
         <span aria-hidden="true" className={`size-2 rounded-full ${MARKS[tone]}`} />
         <time dateTime={time} title={timeFull(time)} className="num text-muted phone:text-xs">
           {clock(time)}
         </time>
         <div className={`min-w-0 wrap-anywhere phone:col-start-2 ${tone === "quiet" ? "text-muted" : ""}`}>
-          <EventSentence event={change} /> {change.confirmBy && <Pill tone="warn">awaiting confirmation</Pill>}
+          <p className="first-letter:uppercase">
+            <EventSentence event={change} /> {change.confirmBy && <Pill tone="warn">awaiting confirmation</Pill>}
+          </p>
           <Reason text={change.reason} />
-          <DiffList changes={isCut ? resources.slice(0, RESOURCES_SHOWN) : resources} omitted={isCut ? 0 : omitted} />
+          <div className="mt-0.5 text-xs">
+            <DiffList changes={isCut ? resources.slice(0, RESOURCES_SHOWN) : resources} omitted={isCut ? 0 : omitted} />
+          </div>
           {isCut && (
             <Button variant="link" className="ml-3.5 text-xs" onClick={() => setShowsAll(true)}>
               Show more ({count(resources.length + omitted - RESOURCES_SHOWN)})

@@ -98,7 +98,7 @@ function Lines({ feed, user, tenantId, search = "", Heading = "h2" }: ListProps 
         {state.items.map((change, at) => (
           <li key={change.firstSeq}>
             {days[at] !== days[at - 1] && (
-              <Heading className="border-b bg-ground px-4 py-1.5 text-xs font-semibold">{days[at]}</Heading>
+              <Heading className="label border-b bg-ground px-4 py-1.5">{days[at]}</Heading>
             )}
             <ChangeLine change={change} mayRevert={mayRevert(user)} showTenant={!tenantId} />
           </li>
@@ -145,7 +145,7 @@ function SearchProgress({ cursor }: { cursor: string }) {
   return (
     <meter
       aria-label="Share of the log searched"
-      className="meter h-1.5 w-48"
+      className="meter text-accent h-1.5 w-48"
       max={newest}
       value={newest - Number(cursor)}
     />

@@ -72,7 +72,16 @@ export const resourceFilled = (wire: Wire<ResourceChange>): ResourceChange => ({
   fields: (wire.fields ?? []).map((field) => filled(FIELD_CHANGE, field)),
 });
 
-const CAVEATS = ["address_changed", "restart_agent", "certificate_expired", "new_key"];
+const CAVEATS = [
+  "address_changed",
+  "restart_agent",
+  "certificate_expired",
+  "new_key",
+  "renumbering",
+  "old_address",
+  "file_outdated",
+  "local_overlap",
+];
 
 const UNDONE = ["revocation_undone", "restriction_undone"];
 

@@ -98,7 +98,7 @@ function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => vo
       </div>
       <Checkbox
         label="Tailscale apps (preview)"
-        hint="They need a range in 100.64.0.0/10. Turning this off disconnects the apps that have joined."
+        hint="They need a range in 100.64.0.0/10; “Change range” moves the network there. Turning this off disconnects the apps that have joined."
         checked={apps}
         onChange={setApps}
       />

@@ -1,7 +1,9 @@
 /** CVLANs: how events change the list. */
 import type { Cvlan } from "../../api/types";
 import * as api from "../../gen/api";
-import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
+import type { Tone } from "../../kit/state";
+import { count } from "../../lib/format";
+import { type Fold, itemChange, itemRemove, stamp } from "../../live/fold";
 import { useList } from "../../live/queries";
 
 export const CVLANS_MAX = 5_000;
@@ -11,27 +13,21 @@ export const useCvlans = (tenant: string) =>
 
 export const cvlanParams = ({ tenantId, id }: Cvlan) => ({ tenant: tenantId, cvlan: id });
 
-const counted = (items: Cvlan[], id: string, by: number) =>
-  itemChange(items, id, (item) => ({ ...item, nodeCount: Math.max(0, item.nodeCount + by) }));
+/** The controller decides on `rangeWarning`. Below this share of the capacity it cannot change. */
+const WATCHED_USAGE = 0.5;
+
+function counted(items: Cvlan[], id: string, by: number): Cvlan[] | undefined {
+  const { nodeCount = 0, capacity = Infinity } = items.find((item) => item.id === id) ?? {};
+  if (nodeCount + 1 >= capacity * WATCHED_USAGE) return undefined;
+  return itemChange(items, id, (item) => ({ ...item, nodeCount: Math.max(0, item.nodeCount + by) }));
+}
 
 /** Scope: [tenant id]. */
 export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
   if (event.tenantId !== tenantId) return items;
   const { created, updated, deleted } = event.cvlan ?? {};
-  if (created) {
-    const { cvlanId: id, name, ipv4Cidr = "", ipv6Cidr = "" } = created;
-    return itemAdd(items, {
-      ...api.CVLAN,
-      id,
-      tenantId,
-      name,
-      ipv4Cidr,
-      ipv6Cidr,
-      apps: created.apps,
-      createdAt: event.time,
-      ...stamp(event),
-    });
-  }
+  // Events do not have the capacity of a range.
+  if (created || updated?.ipv4Cidr !== undefined || updated?.ipv6Cidr !== undefined) return undefined;
   if (updated) {
     return itemChange(items, updated.cvlanId, (item) => ({
       ...item,
@@ -51,3 +47,17 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
 
 /** Largest first: it is the default choice in dialogs. */
 export const cvlansBySize = (cvlans: readonly Cvlan[]): Cvlan[] => cvlans.toSorted((a, b) => b.nodeCount - a.nodeCount);
+
+/** 203 of 252 addresses in use. */
+export const usageText = ({ nodeCount, capacity }: Cvlan): string =>
+  capacity === undefined ? "" : `${count(nodeCount)} of ${count(capacity)} addresses in use`;
+
+export const isFull = ({ nodeCount, capacity = Infinity }: Cvlan): boolean => nodeCount >= capacity;
+
+/** Undefined while the range has enough free addresses. */
+export function rangeAlert(cvlan: Cvlan): { tone: Tone; text: string } | undefined {
+  if (!cvlan.rangeWarning) return undefined;
+  return isFull(cvlan)
+    ? { tone: "bad", text: "The address range is full, so no machine can join" }
+    : { tone: "warn", text: "The address range is almost full" };
+}

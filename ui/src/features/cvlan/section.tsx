@@ -4,22 +4,24 @@ import { Button } from "../../kit/button";
 import { Commands } from "../../kit/copy";
 import { dialogOpen } from "../../kit/open";
 import { Empty, Skeleton } from "../../kit/panel";
-import { StateMark, TONE_TEXT, toneNeedsAttention } from "../../kit/state";
+import { StateMark, TONE_TEXT, toneCompare, toneNeedsAttention } from "../../kit/state";
 import { count, plural } from "../../lib/format";
 import { routeHref } from "../../lib/route";
 import { usePaths } from "../network/api";
 import { type Paths, pathsOfNetwork, worstPath } from "../network/paths";
+import { SystemTile } from "../node/system";
 import type { SectionProps } from "../noun";
 import { mayManageNetworks } from "../user/model";
 import { CvlanCreateDialog } from "./dialogs";
-import { useCvlans } from "./model";
+import { rangeAlert, useCvlans } from "./model";
+import { RangeUsage } from "./range";
 
 /** A longer list has a search field. */
 const FIND_ABOVE = 10;
 /** Maximum number of rendered rows. */
 const SHOWN_MAX = 200;
 
-/** Lists the networks, each with its most severe path problem. */
+/** Lists the networks, each with the usage of its range and its most severe path problem. */
 export function CvlanSection({ tenant }: SectionProps) {
   const { data } = useCvlans(tenant.id);
   const paths = usePaths(tenant.id);
@@ -29,13 +31,13 @@ export function CvlanSection({ tenant }: SectionProps) {
     .filter(({ name, ipv4Cidr, ipv6Cidr }) => `${name} ${ipv4Cidr} ${ipv6Cidr}`.includes(text.trim().toLowerCase()))
     .toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   return (
-    <section aria-label="Networks" className="@container px-4 pb-4">
+    <section aria-label="Networks" className="card @container overflow-clip">
       {data.items.length > FIND_ABOVE && (
         <input
           type="search"
           aria-label="Find a network"
           placeholder="Find by name or range…"
-          className="input my-2"
+          className="input m-4 w-[calc(100%-2rem)]"
           value={text}
           onChange={(event) => setText(event.target.value)}
         />
@@ -46,9 +48,11 @@ export function CvlanSection({ tenant }: SectionProps) {
         ))}
       </ul>
       {found.length > SHOWN_MAX && (
-        <p className="py-2 text-xs text-muted">{count(found.length - SHOWN_MAX)} more. Search by name to find them.</p>
+        <p className="px-4 py-2 text-xs text-muted">
+          {count(found.length - SHOWN_MAX)} more. Search by name to find them.
+        </p>
       )}
-      {found.length === 0 && <p className="py-2 text-muted">No network matches.</p>}
+      {found.length === 0 && <p className="px-4 py-2 text-muted">No network matches.</p>}
     </section>
   );
 }
@@ -58,22 +62,35 @@ function NetworkLine({ tenant, cvlan, paths }: { tenant: string; cvlan: Cvlan; p
   const worst = worstPath(paths);
   // Without a problem, show the gateway, on which all devices depend.
   const summary = worst && toneNeedsAttention(worst.tone) ? worst : paths.ingress[0];
-  const tone = summary?.tone ?? "ok";
+  const alert = rangeAlert(cvlan);
+  const lines = [
+    ...(alert ? [alert] : []),
+    ...(summary ? [{ tone: summary.tone, text: `${summary.name || summary.target}: ${summary.text}` }] : []),
+  ].sort((a, b) => toneCompare(a.tone, b.tone));
   return (
-    <li className="relative grid min-h-11 items-center gap-x-4 py-1.5 hover:bg-raised/60 @min-[48rem]:grid-cols-[minmax(8rem,16rem)_12rem_7rem_minmax(0,1fr)]">
+    <li className="relative grid min-h-15 items-center gap-x-6 gap-y-1 px-4 py-2.5 hover:bg-raised/60 @min-[48rem]:grid-cols-[minmax(8rem,1fr)_14rem_minmax(0,1.5fr)]">
       <span className="flex min-w-0 items-center gap-2.5">
-        {summary ? <StateMark tone={tone} /> : <span className="w-3.5 shrink-0" />}
-        <a href={routeHref(tenant, name)} className="min-w-0 font-medium wrap-anywhere after:absolute after:inset-0">
-          {name}
-        </a>
+        <SystemTile icon="networks" />
+        <span className="min-w-0">
+          <a href={routeHref(tenant, name)} className="font-semibold wrap-anywhere after:absolute after:inset-0">
+            {name}
+          </a>
+          <span className="num block truncate text-xs text-muted" title={ipv6Cidr}>
+            {ipv4Cidr}
+            {ipv6Cidr && " + IPv6"} · {plural(nodeCount, "machine")}
+          </span>
+        </span>
       </span>
-      <span className="mono truncate text-muted @max-[48rem]:pl-6" title={ipv6Cidr}>
-        {ipv4Cidr}
-        {ipv6Cidr && " + IPv6"}
+      <span className="text-sm text-muted @max-[48rem]:pl-11 @max-[48rem]:empty:hidden">
+        <RangeUsage cvlan={cvlan} />
       </span>
-      <span className="num text-muted @max-[48rem]:pl-6">{plural(nodeCount, "machine")}</span>
-      <span className={`min-w-0 @max-[48rem]:pl-6 ${TONE_TEXT[tone]}`}>
-        {summary && `${summary.name || summary.target}: ${summary.text}.`}
+      <span className="min-w-0 @max-[48rem]:pl-11 @max-[48rem]:empty:hidden">
+        {lines.map(({ tone, text }) => (
+          <span key={text} className={`flex gap-2 ${TONE_TEXT[tone]}`}>
+            <StateMark tone={tone} className="mt-0.75" />
+            {text}.
+          </span>
+        ))}
       </span>
     </li>
   );
@@ -89,8 +106,8 @@ export function NetworkNone({ user, tenant, alone = false }: NoneProps) {
   return (
     <Empty alone={alone} title={`${tenant.slug} has no network yet`}>
       <p>
-        A network (CVLAN) is a mesh VPN with its own IPv4 range and an optional IPv6 range. By default it gets the next
-        free /24.
+        A network is a mesh VPN with its own IPv4 range and an optional IPv6 range. By default it gets the next free
+        /24.
       </p>
       <Commands
         label="Copy the command that creates a network"

@@ -5,7 +5,7 @@ import type { Node, Tenant, User } from "../../api/types";
 import type { DnsDomain, DnsName } from "../../gen/cvlan/v1/dns";
 import { IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
-import { StateMark } from "../../kit/state";
+import { RowWarning, StateMark } from "../../kit/state";
 import { ROUTE_ANY, routeHref } from "../../lib/route";
 import { nodeCondition } from "../node/state";
 import { mayRedirectDns } from "../user/model";
@@ -43,10 +43,7 @@ function Line({ entry: { name, cvlan, description }, warnings, actions, children
         <div className="flex flex-wrap content-start items-baseline gap-x-4 gap-y-0.5">
           {children}
           {warnings.map((warning) => (
-            <p key={warning} className="flex basis-full gap-1.5 text-warn">
-              <StateMark tone="warn" className="mt-0.75" />
-              <span className="first-letter:uppercase">{warning}</span>
-            </p>
+            <RowWarning key={warning}>{warning}</RowWarning>
           ))}
         </div>
       </div>

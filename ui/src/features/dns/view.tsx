@@ -3,14 +3,14 @@ import { type ReactNode, useMemo, useRef } from "react";
 import type { Tenant, User } from "../../api/types";
 import type { DnsDomain, DnsName } from "../../gen/cvlan/v1/dns";
 import { dialogOpen } from "../../kit/open";
-import { PageHead, Skeleton } from "../../kit/panel";
+import { PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { SectionHead } from "../../kit/section";
+import { Section } from "../../kit/section";
 import { naturalCompare } from "../../lib/format";
 import { keyHint, useShortcut } from "../../lib/hooks";
 import { ROUTE_DNS, type Route, routeGo, routeHref } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
-import { useCvlans } from "../cvlan/model";
+import { cvlansBySize, useCvlans } from "../cvlan/model";
 import { useNodes } from "../node/api";
 import { mayManageNetworks, mayRedirectDns } from "../user/model";
 import { DomainAddDialog } from "./domain-dialogs";
@@ -39,46 +39,44 @@ export function DnsView({ user, tenant, route }: { user: User; tenant: Tenant; r
   const total = (records.data?.items.length ?? 0) + (domains.data?.items.length ?? 0);
   // The field stays while the user clears it.
   const hasSearch = total > SEARCH_ABOVE || text !== "" || (field.current !== null && total > 0);
-  const zone = zoneOf(cvlans[0]?.name ?? "NETWORK");
+  const zone = zoneOf(cvlansBySize(cvlans)[0]?.name ?? "NETWORK");
   return (
     <>
-      <PageHead title="DNS" more={`Every machine has a name such as web.${zone}.`} lined />
-      <div className="min-h-0 flex-1 overflow-auto">
-        <div className="grid max-w-4xl grid-cols-1 gap-7 px-4 py-4">
-          {loadedCvlans?.length === 0 && <p>Records and domains belong to a network. Create a network first.</p>}
-          {hasSearch && (
-            <input
-              ref={field}
-              type="search"
-              aria-label="Find a record or domain"
-              placeholder={`Name, machine, address or description${keyHint("/")}`}
-              className="input -mb-3"
-              value={text}
-              onChange={(event) => setText(event.target.value)}
-            />
-          )}
-          <EntryList
-            title="Records"
-            query={records}
-            text={text}
-            add={mayAddRecord && { label: "New record", onClick: addRecord }}
-            line={(record) => <RecordLine key={record.id} {...{ user, tenant, record, machines }} />}
-          >
-            No custom records. A record gives machines or IP addresses another name, such as wiki.{zone} or the wildcard
-            *.apps.{zone}.
-          </EntryList>
-          <EntryList
-            title="Split DNS"
-            query={domains}
-            text={text}
-            add={mayAddRecord && mayRedirectDns(user) && { label: "New domain", onClick: addDomain }}
-            line={(domain) => <DomainLine key={domain.id} {...{ user, domain }} />}
-          >
-            No split DNS domains. A tenant administrator can send the queries for a domain such as corp.example to your
-            own DNS servers.
-          </EntryList>
-        </div>
-      </div>
+      <PageHead title="DNS" more={`Every machine has a name such as web.${zone}.`} />
+      <PageBody>
+        {loadedCvlans?.length === 0 && <p>Records and domains belong to a network. Create a network first.</p>}
+        {hasSearch && (
+          <input
+            ref={field}
+            type="search"
+            aria-label="Find a record or domain"
+            placeholder={`Name, machine, address or description${keyHint("/")}`}
+            className="input"
+            value={text}
+            onChange={(event) => setText(event.target.value)}
+          />
+        )}
+        <EntryList
+          title="Records"
+          query={records}
+          text={text}
+          add={mayAddRecord && { label: "New record", onClick: addRecord }}
+          line={(record) => <RecordLine key={record.id} {...{ user, tenant, record, machines }} />}
+        >
+          No custom records. A record gives machines or IP addresses another name, such as wiki.{zone} or the wildcard
+          *.apps.{zone}.
+        </EntryList>
+        <EntryList
+          title="Split DNS"
+          query={domains}
+          text={text}
+          add={mayAddRecord && mayRedirectDns(user) && { label: "New domain", onClick: addDomain }}
+          line={(domain) => <DomainLine key={domain.id} {...{ user, domain }} />}
+        >
+          No split DNS domains. A tenant administrator can send the queries for a domain such as corp.example to your
+          own DNS servers.
+        </EntryList>
+      </PageBody>
     </>
   );
 }
@@ -101,13 +99,12 @@ function EntryList<T extends DnsName | DnsDomain>({ title, query, text, add, lin
     .filter((entry) => entryMatches(entry, text))
     .toSorted((a, b) => naturalCompare(a.cvlan, b.cvlan) || naturalCompare(a.name, b.name));
   return (
-    <section aria-label={title}>
-      <SectionHead title={title} total={all.length} add={add} />
+    <Section title={title} total={all.length} add={add}>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data && found.length === 0 && (
         <p className="py-2 wrap-anywhere text-muted">{all.length === 0 ? children : "No matches."}</p>
       )}
       <ul className="divide-y divide-line/60">{found.map(line)}</ul>
-    </section>
+    </Section>
   );
 }

@@ -3,6 +3,7 @@
 import type { LogEvent } from "../../api/types";
 import type { Change } from "../../gen/cvlan/v1/history";
 import type { SentencePart } from "../../gen/cvlan/v1/sentence";
+import { personName } from "../../lib/format";
 import { thingHref } from "./links";
 
 /** An event or a whole command. */
@@ -45,10 +46,11 @@ function Part({ part, event }: { part: SentencePart; event: Described }) {
   if (!part.kind) return part.text;
   if (part.kind === "quote") return <bdi>{part.text}</bdi>;
   const href = thingHref(part, event);
-  if (!href) return <bdi className="font-semibold">{part.text}</bdi>;
+  const name = part.kind === "user" ? <bdi title={part.text}>{personName(part.text)}</bdi> : <bdi>{part.text}</bdi>;
+  if (!href) return <span className="font-semibold">{name}</span>;
   return (
     <a href={href} className="relative z-1 font-semibold hover:text-accent hover:underline">
-      <bdi>{part.text}</bdi>
+      {name}
     </a>
   );
 }

@@ -76,7 +76,7 @@ export function Timeline({ tenant, text }: TimelineProps) {
   const { scroller, following, unseen, toTop } = useFollow(events);
   const toggle = useCallback((seq: number) => setOpen((before) => (before === seq ? undefined : seq)), []);
   return (
-    <div className="relative min-h-0 flex-1">
+    <div className="relative flex min-h-0 flex-col">
       {!following && unseen > 0 && (
         <Button
           variant="solid"
@@ -87,7 +87,7 @@ export function Timeline({ tenant, text }: TimelineProps) {
           {plural(unseen, "new event")}
         </Button>
       )}
-      <section ref={scroller} className="h-full overflow-auto border-t" aria-label="Timeline, newest first">
+      <section ref={scroller} className="min-h-0 overflow-auto" aria-label="Timeline, newest first">
         <Lines lines={lines} open={open} onToggle={toggle} showTenant={!scope} />
         <Tail
           empty={lines.length === 0}
@@ -143,9 +143,7 @@ function Lines({ lines, open, onToggle, showTenant }: LinesProps) {
         before = today;
         return (
           <li key={seq}>
-            {heading && (
-              <h2 className="sticky top-0 z-2 border-b bg-ground px-4 py-1.5 text-xs font-semibold">{heading}</h2>
-            )}
+            {heading && <h2 className="sticky top-0 z-2 label border-b bg-ground px-4 py-1.5">{heading}</h2>}
             <EventLine {...{ event, seq, onToggle }} open={open === seq} showTenant={showTenant} />
           </li>
         );

@@ -36,7 +36,7 @@ export function EventsView({ user, tenant, route }: ViewProps) {
     <section aria-label="Events" className="flex min-h-0 flex-1 flex-col">
       <PageHead
         title="Events"
-        more={isRaw ? "One line per event. The filter searches the loaded events." : "One line per command."}
+        more={isRaw ? "One line per event. The filter searches the loaded events." : "Who changed what, and when."}
         actions={
           <span className="flex gap-4">
             {!isPast() && (
@@ -52,28 +52,34 @@ export function EventsView({ user, tenant, route }: ViewProps) {
           </span>
         }
       />
-      <label className="relative mx-3.5 mb-2.5 block">
-        <span className="sr-only">Filter events</span>
-        <Icon name="search" className="pointer-events-none absolute top-2.25 left-2.5 text-muted touch:top-3" />
-        <input
-          ref={field}
-          type="search"
-          className="input pl-8"
-          placeholder={`User, resource or date: mara deleted · yesterday · 2026-12-21${keyHint("/")}`}
-          value={text}
-          onChange={(event) => setText(event.target.value)}
-          onKeyDown={(event) => {
-            if (event.key === "Escape") setText("");
-          }}
-        />
-      </label>
-      {isRaw ? (
-        <Timeline {...{ tenant, text }} />
-      ) : (
-        <section aria-label="Changes, newest first" className="relative min-h-0 flex-1 overflow-auto border-t">
-          <ChangeList key={search} {...{ user, search }} tenantId={tenant?.id ?? ""} step={CHANGES_STEP} />
-        </section>
-      )}
+      <div className="gutter mb-3">
+        <label className="relative block">
+          <span className="sr-only">Filter events</span>
+          <Icon name="search" className="pointer-events-none absolute top-2.25 left-2.5 text-muted touch:top-3" />
+          <input
+            ref={field}
+            type="search"
+            className="input pl-8"
+            placeholder={`User, resource or date: mara deleted · yesterday · 2026-12-21${keyHint("/")}`}
+            value={text}
+            onChange={(event) => setText(event.target.value)}
+            onKeyDown={(event) => {
+              if (event.key === "Escape") setText("");
+            }}
+          />
+        </label>
+      </div>
+      <div className="gutter flex min-h-0 flex-1 flex-col not-phone:pb-6">
+        <div className="card flex min-h-0 flex-col overflow-clip">
+          {isRaw ? (
+            <Timeline {...{ tenant, text }} />
+          ) : (
+            <section aria-label="Changes, newest first" className="relative min-h-0 overflow-auto">
+              <ChangeList key={search} {...{ user, search }} tenantId={tenant?.id ?? ""} step={CHANGES_STEP} />
+            </section>
+          )}
+        </div>
+      </div>
     </section>
   );
 }
@@ -83,7 +89,7 @@ const LINK = "font-medium text-accent hover:underline touch:py-2.5";
 function Denied() {
   return (
     <>
-      <PageHead title="Events" lined />
+      <PageHead title="Events" />
       <p className="p-4 text-muted">
         Your role cannot view events. Administrators and auditors can view them here or with{" "}
         <code className="mono">cvlanctl events</code>.

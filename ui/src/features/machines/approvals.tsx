@@ -20,14 +20,18 @@ export function ApprovalBanner({ tenant, machines }: { tenant: Tenant; machines:
   if (total === 0) return null;
 
   return (
-    <section aria-label="Approvals" className="mb-2 flex items-start gap-2.5 border-y bg-wash px-4 py-2.5">
-      <StateMark tone="wait" className="mt-0.75" />
-      <p role="status" className="min-w-0">
-        <a href={shownHref(tenant.slug, { filter: PENDING_FILTER })} className="font-semibold underline">
-          {plural(total, "machine")} {total === 1 ? "awaits" : "await"} approval.
-        </a>{" "}
-        Open a machine to review its access, or select several and approve them together.
-      </p>
+    <section aria-label="Approvals" className="gutter mb-3">
+      <div className="card flex items-start gap-2.5 bg-wash px-4 py-2.5">
+        <StateMark tone="wait" className="mt-0.75" />
+        <p role="status" className="min-w-0">
+          <a href={shownHref(tenant.slug, { filter: PENDING_FILTER })} className="font-semibold underline">
+            {plural(total, "machine")} {total === 1 ? "awaits" : "await"} approval.
+          </a>{" "}
+          <span className="phone:hidden">
+            Open a machine to review its access, or select several and approve them together.
+          </span>
+        </p>
+      </div>
     </section>
   );
 }

@@ -11,7 +11,7 @@ export interface Heights {
   remedy: number;
 }
 
-export const WIDE: Heights = { head: 30, title: 30, row: 34, remedy: 24 };
+export const WIDE: Heights = { head: 36, title: 30, row: 52, remedy: 24 };
 export const NARROW: Heights = { head: 0, title: 30, row: 56, remedy: 40 };
 
 /** Rows of equal height. */

@@ -1,8 +1,18 @@
 import { describe, expect, it } from "vitest";
 import type { Node, Refusal } from "../../api/types";
 import { CVLAN, NODE, REFUSAL, TOKEN } from "../../gen/api";
+import { filterHolds, filterParse } from "./filter";
 import { groupsOf, rowBounds, rowsWithin, WIDE } from "./layout";
-import { machinesOf, machinesSort, machinesSplit, type Sources, sortParse, sortText, versionNewest } from "./model";
+import {
+  kindsText,
+  machinesOf,
+  machinesSort,
+  machinesSplit,
+  type Sources,
+  sortParse,
+  sortText,
+  versionNewest,
+} from "./model";
 
 const NOW = Date.parse("2026-12-22T12:00:00Z");
 const at = (hours: number) => new Date(NOW + hours * 3_600_000).toISOString();
@@ -83,22 +93,36 @@ describe("the list of machines", () => {
     ]);
     expect(versionNewest(machines.slice(0, 2), "")).toBe("");
   });
+
+  it("compare agents only with agents", () => {
+    const nodes = [
+      node("old", { agentVersion: "0.8.0" }),
+      node("current", { agentVersion: "0.9.0" }),
+      node("mac", { app: true, tokenId: "", agentVersion: "1.102.5" }),
+      node("development-build", { app: true, tokenId: "", agentVersion: "0.1" }),
+      node("printer", { tokenId: "" }),
+    ];
+    const all = machinesOf({ ...sources, nodes, refusals: [] }, NOW);
+    const outdated = filterParse(`version below ${versionNewest(all, "0.9.0")}`);
+    expect(all.filter(({ facts }) => filterHolds(outdated, facts, NOW)).map(({ name }) => name)).toEqual(["old"]);
+    expect(kindsText(all)).toBe("2 agents, 2 apps, 1 device");
+  });
 });
 
 describe("the visible rows", () => {
   const [needs, others] = groupsOf(2, 5_000, WIDE);
   it("are a small window with correct offsets", () => {
-    expect(needs).toMatchObject({ index: 0, top: 60, rowHeight: 58 });
-    expect(others).toMatchObject({ index: 2, top: 206, rowHeight: 34 });
+    expect(needs).toMatchObject({ index: 0, top: 66, rowHeight: 76 });
+    expect(others).toMatchObject({ index: 2, top: 248, rowHeight: 52 });
     expect(rowsWithin(needs, { from: -340, to: 1_020 })).toEqual({ first: 0, last: 2 });
-    expect(rowsWithin(others, { from: -340, to: 1_020 })).toEqual({ first: 0, last: 24 });
-    expect(rowsWithin(others, { from: 3_606, to: 3_640 })).toEqual({ first: 100, last: 101 });
-    expect(rowsWithin(needs, { from: 3_606, to: 3_640 })).toEqual({ first: 2, last: 2 });
-    expect(rowBounds([needs, others], 102)).toEqual({ top: 3_606, height: 34 });
+    expect(rowsWithin(others, { from: -340, to: 1_020 })).toEqual({ first: 0, last: 15 });
+    expect(rowsWithin(others, { from: 5_448, to: 5_500 })).toEqual({ first: 100, last: 101 });
+    expect(rowsWithin(needs, { from: 5_448, to: 5_500 })).toEqual({ first: 2, last: 2 });
+    expect(rowBounds([needs, others], 102)).toEqual({ top: 5_448, height: 52 });
     expect(rowBounds([needs, others], 5_002)).toBeUndefined();
   });
 
   it("have no titles if nothing needs attention", () => {
-    expect(groupsOf(0, 3, WIDE)[1]).toMatchObject({ index: 0, top: 30 });
+    expect(groupsOf(0, 3, WIDE)[1]).toMatchObject({ index: 0, top: 36 });
   });
 });

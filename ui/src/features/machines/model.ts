@@ -3,10 +3,11 @@ import type { Cvlan, Node, Refusal, Token } from "../../api/types";
 import type { Route } from "../../gen/cvlan/v1/route";
 import type { Gateway } from "../../gen/cvlan/v1/vrouter";
 import { toneCompare } from "../../kit/state";
-import { naturalCompare, versionShort } from "../../lib/format";
+import { naturalCompare, plural, versionShort } from "../../lib/format";
 import { inOrder } from "../../live/fold";
 import { nodeTextsLine } from "../node/fields";
 import { type Condition, isDevice, type Loss, nodeCondition, nodePaths } from "../node/state";
+import { type NodeSystem, systemNamed, systemOf } from "../node/system";
 import { refusalsOf } from "../token/model";
 import { type Facts, versionCompare } from "./filter";
 
@@ -18,7 +19,8 @@ export interface Machine {
   network: string;
   owner: string;
   address: string;
-  system: string;
+  system: NodeSystem;
+  /** Of its agent or app. */
   version: string;
   /** When it was last connected, or refused. */
   seenAt: string | undefined;
@@ -77,7 +79,7 @@ function machineOf(node: Node, network: string, losses: readonly Loss[] | undefi
     condition,
     losses,
     address: ipv4 || ipv6,
-    system: os || (node.gateway ? "vrouter" : node.tokenId || node.app ? "" : "WireGuard"),
+    system: systemOf(node),
     version: versionShort(agentVersion),
     seenAt: online ? undefined : lastSeenAt,
     facts: {
@@ -88,7 +90,8 @@ function machineOf(node: Node, network: string, losses: readonly Loss[] | undefi
       network,
       owner,
       state,
-      version: agentVersion,
+      // The versions of apps are not comparable with those of the agent.
+      version: node.app ? "" : agentVersion,
       ways: nodePaths(node),
       system: os.toLowerCase(),
       trouble: node.attention !== "",
@@ -102,7 +105,7 @@ function refusedOf(refusal: Refusal, network: string): Machine {
   const name = hostname || source;
   return {
     ...{ id: `${time} ${source} ${hostname} ${code}`, name, node: undefined, network, owner: "", address: source },
-    ...{ system: os, version: versionShort(agentVersion), seenAt: time },
+    ...{ system: systemNamed(os), version: versionShort(agentVersion), seenAt: time },
     condition: { tone: "warn", text: "Refused", remedies: [detail] },
     losses: undefined,
     facts: {
@@ -226,6 +229,17 @@ export function machinesWorking(machines: readonly Machine[]): { connected: numb
   const connected = machines.filter(({ node }) => node && !isDevice(node) && node.status === "active");
   const working = connected.filter(({ condition: { tone } }) => tone === "ok" || tone === "warn");
   return { connected: connected.length, working: working.length };
+}
+
+/** 5 agents, 3 apps, 1 device. */
+export function kindsText(machines: readonly Machine[]): string {
+  const totals = { agent: 0, app: 0, device: 0, gateway: 0 };
+  for (const { node } of machines) {
+    if (node) totals[node.gateway ? "gateway" : node.app ? "app" : isDevice(node) ? "device" : "agent"] += 1;
+  }
+  return Object.entries(totals)
+    .flatMap(([kind, total]) => (total > 0 ? plural(total, kind) : []))
+    .join(", ");
 }
 
 /** The newest version that the controller or an agent runs; empty if no agent runs an older one. */

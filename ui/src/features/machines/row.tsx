@@ -1,31 +1,34 @@
 import type { MouseEvent, ReactNode } from "react";
 import { Ends } from "../../kit/ends";
 import { Pill } from "../../kit/panel";
+import { Person } from "../../kit/person";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { Tags } from "../../kit/tags";
-import { age, timeFull } from "../../lib/format";
+import { age, personName, timeFull } from "../../lib/format";
 import { ROUTE_ANY, routeHref } from "../../lib/route";
 import { nodeTextsLine } from "../node/fields";
-import { conditionWords, pathText } from "../node/state";
+import { conditionWords, isDevice, pathText } from "../node/state";
+import { SystemTile } from "../node/system";
 import { versionCompare } from "./filter";
 import type { Machine } from "./model";
 
-export type ColumnName = "name" | "state" | "owner" | "network" | "address" | "tags" | "path" | "system" | "seen";
+export type ColumnName = "name" | "state" | "owner" | "network" | "address" | "system" | "seen";
 
-/** Columns that are hidden if no machine has a value. */
-const VALUES: Readonly<Partial<Record<ColumnName, (machine: Machine) => unknown>>> = {
+/** Columns that are hidden if no machine has a value, or all have the same network. */
+const VALUES: Readonly<Partial<Record<ColumnName, (machine: Machine, first: Machine) => unknown>>> = {
   owner: ({ owner }) => owner,
-  tags: ({ facts }) => facts.tags.length > 0,
-  path: ({ facts }) => facts.ways.length > 0,
+  network: ({ network }, first) => network !== first.network,
   seen: ({ seenAt, node }) => seenAt ?? node?.online,
 };
 
-/** Returns the columns that have no value in any row. */
+/** Returns the columns to hide. */
 export const columnsEmpty = (machines: readonly Machine[]): ColumnName[] =>
-  (Object.keys(VALUES) as ColumnName[]).filter((name) => !machines.some((machine) => VALUES[name]?.(machine)));
+  (Object.keys(VALUES) as ColumnName[]).filter(
+    (name) => !machines.some((machine) => VALUES[name]?.(machine, machines[0] ?? machine)),
+  );
 
 /** Maximum number of tags in a row. */
-const TAGS_SHOWN = 2;
+const TAGS_SHOWN = 3;
 
 export interface RowContext {
   tenant: string;
@@ -64,7 +67,7 @@ export function MachineRow(props: RowProps) {
       <tr
         aria-rowindex={index + 1}
         aria-selected={context.selected && props.isSelected}
-        className={`relative ${context.narrow ? "h-14" : "h-8.5"} ${edge} ${props.isSelected ? "bg-wash" : "hover:bg-raised/60"}`}
+        className={`relative ${context.narrow ? "h-14" : "h-13"} ${edge} ${props.isSelected ? "bg-wash" : "hover:bg-raised/60"}`}
       >
         {context.narrow ? <NarrowCells {...props} /> : <Cells {...props} />}
       </tr>
@@ -72,7 +75,7 @@ export function MachineRow(props: RowProps) {
         <tr className={`${context.narrow ? "h-10" : "h-6"} ${props.isSelected ? "bg-wash" : ""}`}>
           <td colSpan={columnCount(context)} title={remedy} className="border-b border-line/60 px-3.5 pb-1 align-top">
             <bdi
-              className={`text-left text-xs text-muted ${context.narrow ? "line-clamp-2 pl-6" : `block truncate ${context.selected ? "pl-15" : "pl-6"}`}`}
+              className={`text-left text-xs text-muted first-letter:uppercase ${context.narrow ? "line-clamp-2 pl-11.5" : `block truncate ${context.selected ? "pl-20.5" : "pl-11.5"}`}`}
             >
               {remedy}
             </bdi>
@@ -83,29 +86,34 @@ export function MachineRow(props: RowProps) {
   );
 }
 
-/** The name, which opens the machine. A refused machine has no page. */
-function Name({ machine: { name, node, condition, network }, context, index, focusable }: RowProps) {
+/** The name, which opens the machine, above a second line. A refused machine has no page. */
+function Name({ machine, context, index, focusable, children }: RowProps & { children: ReactNode }) {
+  const { name, node, network, system } = machine;
   const title = [name, node && nodeTextsLine(node)].filter(Boolean).join(": ");
   const shared = { "data-row": index, tabIndex: focusable ? 0 : -1, title };
   return (
-    <span className="flex min-w-0 items-center gap-2.5">
-      <StateMark tone={condition.tone} />
-      {node ? (
-        <a
-          {...shared}
-          href={network ? routeHref(context.tenant, network, name) : routeHref(context.tenant, ROUTE_ANY, node.id)}
-          aria-label={name}
-          className="min-w-0 font-medium after:absolute after:inset-0"
-        >
-          <Ends text={name} />
-        </a>
-      ) : (
-        <bdi {...shared} className="truncate font-medium">
-          {name}
-        </bdi>
-      )}
-      {node?.app && <Pill tone="quiet">app</Pill>}
-      {node?.ephemeral && <Pill tone="quiet">ephemeral</Pill>}
+    <span className="flex items-center gap-3">
+      <SystemTile icon={system.icon} />
+      <span className="grid min-w-0 grid-cols-1">
+        <span className="flex min-w-0 items-center gap-2">
+          {node ? (
+            <a
+              {...shared}
+              href={network ? routeHref(context.tenant, network, name) : routeHref(context.tenant, ROUTE_ANY, node.id)}
+              aria-label={name}
+              className="min-w-0 font-semibold after:absolute after:inset-0"
+            >
+              <Ends text={name} />
+            </a>
+          ) : (
+            <bdi {...shared} className="truncate font-semibold">
+              {name}
+            </bdi>
+          )}
+          {node?.ephemeral && <Pill tone="quiet">ephemeral</Pill>}
+        </span>
+        {children}
+      </span>
     </span>
   );
 }
@@ -124,13 +132,17 @@ function NarrowCells(props: RowProps) {
   return (
     <>
       <td className={CELL}>
-        <Name {...props} />
-        <span className={`block truncate pl-6 text-xs ${TONE_TEXT[tone]}`}>
-          {tone === "ok" ? "" : `${words(props)} · `}
-          <span className="text-muted">
-            {[machine.owner, machine.network, machine.address].filter(Boolean).join(" · ")}
+        <Name {...props}>
+          <span className={`flex items-center gap-1.5 text-xs ${TONE_TEXT[tone]}`}>
+            <StateMark tone={tone} className="size-3" />
+            <span className="truncate">
+              {tone === "ok" ? "" : `${words(props)} · `}
+              <span className="text-muted">
+                {[personName(machine.owner), machine.network, machine.address].filter(Boolean).join(" · ")}
+              </span>
+            </span>
           </span>
-        </span>
+        </Name>
       </td>
       <td className={`${CELL} num text-right text-xs text-muted`}>
         <Seen {...props} />
@@ -139,23 +151,48 @@ function NarrowCells(props: RowProps) {
   );
 }
 
+/** The tags, or else the description. */
+function About({ machine: { node } }: RowProps) {
+  if (!node) return null;
+  if (node.tags.length > 0)
+    return (
+      <span className="flex h-4.5 overflow-hidden">
+        <Tags tags={node.tags} most={TAGS_SHOWN} />
+      </span>
+    );
+  return <bdi className="truncate text-left text-xs text-muted">{nodeTextsLine(node)}</bdi>;
+}
+
+/** The column "Last seen" has the time. */
+function State({ machine: { condition, node } }: RowProps) {
+  const { tone, text } = condition;
+  const path = node && tone === "ok" && pathText(node);
+  return (
+    <span className="flex items-center gap-2">
+      <StateMark tone={tone} />
+      <span className="min-w-0">
+        <span className={`line-clamp-2 leading-4.5 whitespace-normal ${TONE_TEXT[tone]}`}>{text}</span>
+        {path && <span className="block text-xs text-muted">{path}</span>}
+      </span>
+    </span>
+  );
+}
+
 const CELLS: Readonly<Record<ColumnName, (props: RowProps) => ReactNode>> = {
-  name: (props) => <Name {...props} />,
-  state: (props) => words(props),
-  owner: ({ machine }) => machine.owner,
+  name: (props) => (
+    <Name {...props}>
+      <About {...props} />
+    </Name>
+  ),
+  state: (props) => <State {...props} />,
+  owner: ({ machine }) => machine.owner && <Person login={machine.owner} />,
   network: ({ machine }) => machine.network,
   address: ({ machine }) => machine.address,
-  tags: ({ machine }) => <Tags tags={machine.node?.tags ?? []} most={TAGS_SHOWN} />,
-  path: ({ machine }) => machine.node && pathText(machine.node),
-  system: ({ machine: { system, version, node }, context }) => (
-    <System {...{ system, version }} newest={node?.app ? "" : context.newest} />
-  ),
+  system: (props) => <System {...props} />,
   seen: (props) => <Seen {...props} />,
 };
 
-const STYLES: Readonly<Partial<Record<ColumnName, string>>> = {
-  ...{ address: "mono", path: "text-muted", system: "text-muted", seen: "num text-right text-muted" },
-};
+const STYLES: Readonly<Partial<Record<ColumnName, string>>> = { address: "num", seen: "num text-right text-muted" };
 
 /** The tooltip of a cell that may be truncated. */
 const titleOf = (column: ColumnName, props: RowProps): string | undefined => {
@@ -164,15 +201,13 @@ const titleOf = (column: ColumnName, props: RowProps): string | undefined => {
     network,
     state: words(props),
     address: [node?.ipv4, node?.ipv6].filter(Boolean).join(", ") || address,
-    system: [system, node?.agentVersion].filter(Boolean).join(" · "),
+    system: [system.name, node?.agentVersion].filter(Boolean).join(" · "),
   };
   return titles[column];
 };
 
 function Cells(props: RowProps) {
   const { machine, context, isSelected, onSelect } = props;
-  const { tone } = machine.condition;
-  const styles = { ...STYLES, state: tone === "ok" ? "text-muted" : `${TONE_TEXT[tone]} font-medium` };
   return (
     <>
       {context.selected && (
@@ -191,7 +226,7 @@ function Cells(props: RowProps) {
         </td>
       )}
       {context.columns.map((column) => (
-        <td key={column} className={`${CELL} ${styles[column] ?? ""}`} title={titleOf(column, props)}>
+        <td key={column} className={`${CELL} ${STYLES[column] ?? ""}`} title={titleOf(column, props)}>
           {CELLS[column](props)}
         </td>
       ))}
@@ -199,19 +234,16 @@ function Cells(props: RowProps) {
   );
 }
 
-/** Shortens Linux 6.1.0-18-amd64 to Linux 6.1.0. */
-const systemShort = (system: string) => system.replace(/^(\S+ \d+(\.\d+)*)\S*/, "$1");
-
-function System({ system, version, newest }: { system: string; version: string; newest: string }) {
-  const isOld = version !== "" && newest !== "" && versionCompare(version, newest) < 0;
+/** Omits the version of the kernel, which the tooltip has. */
+function System({ machine: { system, version, node }, context: { newest } }: RowProps) {
+  const isOld = !node?.app && version !== "" && newest !== "" && versionCompare(version, newest) < 0;
   return (
-    <span className="flex">
-      <span className="truncate">{systemShort(system)}</span>
-      <span className="shrink-0 whitespace-pre">{system && version && " · "}</span>
-      <span className={`num shrink-0 ${isOld ? "text-warn" : ""}`}>
-        {version}
+    <>
+      <span className="block truncate">{system.name.replace(/ \d.*/, "")}</span>
+      <span className={`num block truncate text-xs ${isOld ? "text-warn" : "text-muted"}`}>
+        {node && isDevice(node) ? "Device" : version && `${node?.app ? "App" : "Agent"} ${version}`}
         {isOld && <span title={`Upgrade available: ${newest}`}> ↑</span>}
       </span>
-    </span>
+    </>
   );
 }

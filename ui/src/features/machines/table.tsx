@@ -23,7 +23,7 @@ interface TableProps {
   onSelect: (ids: ReadonlySet<string>) => void;
   /** The newest version, if some machines run an older one. */
   newest: string;
-  /** Columns that have no value in any row. */
+  /** Columns without information. */
   empty: readonly ColumnName[];
   /** The applied filter; empty while results are loading. */
   appliedFilter: string;
@@ -139,27 +139,29 @@ export const MachineTable = memo(function MachineTable(props: TableProps) {
     event.preventDefault();
   };
   return (
-    <div ref={scroller} className="@container min-h-0 flex-1 overflow-auto">
-      <table
-        className="w-full table-fixed border-separate border-spacing-0"
-        aria-rowcount={needs.length + others.length}
-      >
-        {narrow && (
-          <colgroup>
-            <col />
-            <col className="w-20" />
-          </colgroup>
+    <div className="gutter flex min-h-0 flex-1 flex-col not-phone:pb-6">
+      <div ref={scroller} className="card min-h-0 overflow-auto">
+        <table
+          className="w-full table-fixed border-separate border-spacing-0"
+          aria-rowcount={needs.length + others.length}
+        >
+          {narrow && (
+            <colgroup>
+              <col />
+              <col className="w-20" />
+            </colgroup>
+          )}
+          {!narrow && <Head {...props} columns={columns} />}
+          <tbody onKeyDown={press} onFocus={(event) => reach(rowOf(event.target) ?? at)}>
+            <Rows {...{ ...props, narrow, columns, at, heights, scroller, toggle, groups }} />
+          </tbody>
+        </table>
+        {appliedFilter && needs.length + others.length === 0 && (
+          <p className="p-6 text-center text-muted" role="status">
+            No machine matches “{appliedFilter}”.
+          </p>
         )}
-        {!narrow && <Head {...props} columns={columns} />}
-        <tbody onKeyDown={press} onFocus={(event) => reach(rowOf(event.target) ?? at)}>
-          <Rows {...{ ...props, narrow, columns, at, heights, scroller, toggle, groups }} />
-        </tbody>
-      </table>
-      {appliedFilter && needs.length + others.length === 0 && (
-        <p className="p-6 text-center text-muted" role="status">
-          No machine matches “{appliedFilter}”.
-        </p>
-      )}
+      </div>
     </div>
   );
 });
@@ -219,11 +221,7 @@ function Rows({ groups, heights, needs, others, scroller, toggle, at, ...rest }:
 
 const Title = ({ text, total, span }: { text: string; total: number; span: number }) => (
   <tr className="h-7.5">
-    <th
-      colSpan={span}
-      scope="rowgroup"
-      className="border-b border-line/60 bg-ground px-3.5 text-left text-xs font-semibold"
-    >
+    <th colSpan={span} scope="rowgroup" className="label border-b border-line/60 bg-ground px-3.5 text-left">
       {text} <span className="num font-normal text-muted">{count(total)}</span>
     </th>
   </tr>
@@ -250,17 +248,15 @@ interface Column {
   sort?: SortKey;
 }
 
+/** The name has the width that the others leave. */
 const COLUMNS: readonly Column[] = [
   { name: "name", label: "Machine", width: "", sort: "name" },
-  // Wide enough for every state; the name has the rest.
-  { name: "state", label: "State", width: "@min-[67rem]:w-58", sort: "state" },
-  { name: "owner", label: "Owner", width: "w-20", sort: "owner" },
-  { name: "network", label: "Network", width: "w-24", sort: "network" },
-  { name: "address", label: "Address", width: "w-28", sort: "address" },
-  { name: "tags", label: "Tags", width: "w-34", from: 820 },
-  { name: "path", label: "Path", width: "w-28", from: 1_080 },
-  { name: "system", label: "System", width: "w-39", from: 960, sort: "version" },
-  { name: "seen", label: "Last seen", width: "w-24 text-right", sort: "seen" },
+  { name: "state", label: "State", width: "w-44", sort: "state" },
+  { name: "owner", label: "Owner", width: "w-38", from: 760, sort: "owner" },
+  { name: "network", label: "Network", width: "w-24", from: 860, sort: "network" },
+  { name: "address", label: "Address", width: "w-36", sort: "address" },
+  { name: "system", label: "System", width: "w-31", from: 1_000, sort: "version" },
+  { name: "seen", label: "Last seen", width: "w-26 text-right", sort: "seen" },
 ];
 
 /** The non-empty columns that fit. */
@@ -277,7 +273,7 @@ function Head(props: TableProps & { columns: readonly ColumnName[] }) {
   const sort = sortParse(props.sort);
   return (
     <thead>
-      <tr className="h-7.5">
+      <tr className="h-9">
         {selected && (
           <th className={`${HEAD} w-10 pl-3.5`}>
             <input

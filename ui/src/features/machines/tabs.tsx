@@ -36,7 +36,7 @@ function useTabs(tenant: string, machines: readonly Machine[]): Tab[] {
   return [
     given("All", ""),
     given("Needs attention", "trouble", machines.some(({ condition: { tone } }) => tone === "bad") ? "bad" : "warn"),
-    ...(has("pending_approval") ? [given("Pending approval", PENDING_FILTER, "wait")] : []),
+    ...(has("pending_approval") ? [given("Awaiting approval", PENDING_FILTER, "wait")] : []),
     ...(has("expired") ? [given("Key expired", "state expired", "warn")] : []),
     given("Offline", "off", "off"),
     ...(newest ? [given("Upgrade available", `version below ${newest}`)] : []),
@@ -66,7 +66,7 @@ export const ViewTabs = memo(function ViewTabs({ tenant, shown, nowMs, ...props 
   const isKnown = tabs.some(({ href }) => href === here);
   const save = () => dialogOpen((close) => <SaveDialog href={here} filter={shown.filter} onClose={close} />);
   return (
-    <nav aria-label="Views" className="flex shrink-0 items-center gap-1 overflow-x-auto px-3">
+    <nav aria-label="Views" className="gutter flex shrink-0 items-center gap-1 overflow-x-auto">
       {tabs.map((tab, at) => (
         <TabLink
           key={`${tab.name} ${tab.href}`}

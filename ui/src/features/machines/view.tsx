@@ -10,7 +10,8 @@ import { keyHint, useMinute, useShortcut, useStableCallback } from "../../lib/ho
 import { remember } from "../../lib/remember";
 import { type Route, routeGo } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
-import { cvlansBySize, useCvlans } from "../cvlan/model";
+import { cvlansBySize, isFull, useCvlans } from "../cvlan/model";
+import { RangeBanner } from "../cvlan/range";
 import { NetworkNone } from "../cvlan/section";
 import { NODES_MAX } from "../node/api";
 import { DeviceAddDialog } from "../node/device";
@@ -22,6 +23,7 @@ import { BulkBar } from "./bulk";
 import { type Filter, filterHolds, filterParse } from "./filter";
 import { FirstMachine } from "./first";
 import {
+  kindsText,
   type Machine,
   machinesCount,
   machinesSort,
@@ -92,12 +94,14 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
   const onSort = useStableCallback((next: Sort) => go({ sort: sortText(next) }));
 
   if (cvlans.data?.items.length === 0) return <NetworkNone alone {...{ user, tenant }} />;
+  // The Networks page has them all.
+  const filling = cvlans.data?.items.find(isFull) ?? cvlans.data?.items.find(({ rangeWarning }) => rangeWarning);
   const failed = !all.machines && all.query.error;
   return (
     <div className="relative flex min-h-0 flex-1 flex-col">
       <Head {...{ tenant, mayWrite }} machines={all.machines} cvlans={cvlans.data?.items ?? []} />
       {failed && (
-        <div className="px-4">
+        <div className="gutter">
           <ProblemBox error={failed} onRetry={() => void all.query.refetch()} />
         </div>
       )}
@@ -105,6 +109,11 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
       {all.machines?.length === 0 && <FirstMachine {...{ user, tenant }} cvlans={cvlans.data?.items ?? []} />}
       {all.machines && all.machines.length > 0 && (
         <>
+          {filling && (
+            <div className="gutter mb-3">
+              <RangeBanner user={user} cvlan={filling} />
+            </div>
+          )}
           {mayWrite && <ApprovalBanner tenant={tenant} machines={all.machines} />}
           <ViewTabs {...{ tenant, nowMs }} shown={address} machines={all.machines} />
           <FilterField
@@ -113,7 +122,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
             onType={setTyped}
           />
           {isPartial && (
-            <p className="border-t bg-warn-wash px-4 py-1 text-xs text-warn">
+            <p className="gutter pb-2 text-xs text-warn">
               The list shows at most {count(NODES_MAX)} machines at a time. Text and network filters search all
               machines.
             </p>
@@ -147,6 +156,7 @@ const NONE: readonly Machine[] = [];
 
 function Head({ tenant, machines = NONE, mayWrite, ...props }: HeadProps) {
   const { connected, working } = useMemo(() => machinesWorking(machines), [machines]);
+  const kinds = useMemo(() => kindsText(machines), [machines]);
   const cvlans = cvlansBySize(props.cvlans);
   const [cvlan] = cvlans;
   const add = () =>
@@ -155,7 +165,7 @@ function Head({ tenant, machines = NONE, mayWrite, ...props }: HeadProps) {
   return (
     <PageHead
       title="Machines"
-      more={connected > 0 && `${count(working)} of ${count(connected)} online`}
+      more={[connected > 0 && `${count(working)} of ${count(connected)} online`, kinds].filter(Boolean).join(" · ")}
       actions={
         mayWrite &&
         cvlan && (
@@ -188,7 +198,7 @@ function FilterField({ shown, filter, found, total, onType }: FilterFieldProps) 
   const field = useRef<HTMLInputElement>(null);
   useShortcut("/", () => field.current?.focus());
   return (
-    <div className="flex flex-wrap items-center gap-x-3 px-3.5 py-2">
+    <div className="gutter flex flex-wrap items-center gap-x-3 pt-2 pb-3">
       <label className="relative min-w-0 flex-1">
         <span className="sr-only">Filter machines</span>
         <Icon name="search" className="pointer-events-none absolute top-2.25 left-2.5 text-muted touch:top-3" />
@@ -196,7 +206,7 @@ function FilterField({ shown, filter, found, total, onType }: FilterFieldProps) 
           ref={field}
           type="search"
           className="input pl-8"
-          placeholder={`Name, address or filter: not tag lab · off 30 days · version below 0.9${keyHint("/")}`}
+          placeholder={`Search by name or address, or filter: not tag lab, off 30 days${keyHint("/")}`}
           aria-describedby="filter-problem"
           value={shown.filter}
           onChange={(event) => onType(event.target.value)}

@@ -45,8 +45,8 @@ export function HighAvailabilityGuide({ cluster: { members }, mayWrite, onAdd }:
   ];
   if (missing > 0) steps.unshift(<TokenStep missing={missing} mayWrite={mayWrite} taken={members} />);
   return (
-    <section aria-labelledby="growth" className="grid max-w-2xl gap-2.5">
-      <h2 id="growth" className="text-base font-semibold">
+    <section aria-labelledby="growth" className="grid gap-2.5">
+      <h2 id="growth" className="heading">
         {title}
       </h2>
       <p className="text-muted">{why}</p>

@@ -4,8 +4,9 @@ import type { ClusterStatus, Member, User } from "../../api/types";
 import { Button } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { Empty, PageHead, Skeleton } from "../../kit/panel";
+import { Empty, PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
+import { Rows, Section } from "../../kit/section";
 import { clock, count } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { ROUTE_CLUSTER, routeHref } from "../../lib/route";
@@ -42,8 +43,7 @@ function ClusterView({ user }: { user: User }) {
     <div className="flex min-h-0 flex-1 flex-col">
       <PageHead
         title="Controllers"
-        more={cluster.data && <span className="mono">{cluster.data.version}</span>}
-        lined
+        more={cluster.data && `Version ${cluster.data.version}`}
         actions={
           mayWrite &&
           cluster.data && (
@@ -99,26 +99,24 @@ function Members({ cluster, stale, mayWrite }: MembersProps) {
   const now = useNow();
   const alerts = useAlerts(cluster, stale, now);
   return (
-    <div className="@container min-h-0 flex-1 overflow-auto">
-      <Verdict cluster={cluster} alerts={alerts} now={now} />
-      {/* Of a fixed height, so that nothing below it moves when members come and go. */}
-      <div className="grid border-b @min-[700px]:h-82 @min-[700px]:[@media(max-height:760px)]:h-70 @min-[700px]:grid-cols-[minmax(20rem,44%)_minmax(0,1fr)]">
-        <div className="h-70 min-h-0 min-w-0 @min-[700px]:h-auto @max-[700px]:[@media(max-height:760px)]:h-58">
-          <MemberDiagram cluster={cluster} now={now} />
+    <PageBody>
+      <Rows>
+        <Verdict cluster={cluster} alerts={alerts} now={now} />
+        {/* Of a fixed height, so that nothing below it moves when members come and go. */}
+        <div className="grid border-b @min-[700px]:h-82 @min-[700px]:[@media(max-height:760px)]:h-70 @min-[700px]:grid-cols-[minmax(20rem,44%)_minmax(0,1fr)]">
+          <div className="h-70 min-h-0 min-w-0 @min-[700px]:h-auto @max-[700px]:[@media(max-height:760px)]:h-58">
+            <MemberDiagram cluster={cluster} now={now} />
+          </div>
+          <div className="min-h-0 min-w-0 @max-[700px]:border-t @min-[700px]:border-l">
+            <MemberTable cluster={cluster} now={now} actions={mayWrite ? ACTIONS : undefined} />
+          </div>
         </div>
-        <div className="min-h-0 min-w-0 @max-[700px]:border-t @min-[700px]:border-l">
-          <MemberTable cluster={cluster} now={now} actions={mayWrite ? ACTIONS : undefined} />
-        </div>
-      </div>
-      <div className="grid grid-cols-1 gap-x-6 gap-y-5 px-4 py-4 @min-[700px]:grid-cols-[minmax(0,44fr)_minmax(0,56fr)]">
-        <Alerts alerts={alerts} addresses={otherAddresses(cluster)} />
-        <div className="grid min-w-0 grid-cols-1 content-start gap-6">
-          <HighAvailabilityGuide cluster={cluster} mayWrite={mayWrite} onAdd={add} />
-          <Addresses cluster={cluster} now={now} />
-          <LogFacts cluster={cluster} />
-        </div>
-      </div>
-    </div>
+      </Rows>
+      <Alerts alerts={alerts} addresses={otherAddresses(cluster)} />
+      <HighAvailabilityGuide cluster={cluster} mayWrite={mayWrite} onAdd={add} />
+      <Addresses cluster={cluster} now={now} />
+      <LogFacts cluster={cluster} />
+    </PageBody>
   );
 }
 
@@ -143,7 +141,7 @@ function Verdict({ cluster, alerts, now }: { cluster: ClusterStatus; alerts: rea
     <section aria-label="Quorum" className={`flex min-h-16 items-center gap-3 border-b px-4 py-2 ${band}`}>
       <Icon name={good ? "check" : "alert"} className="size-5" />
       <div className="min-w-0 flex-1">
-        <p role="status" className="text-base font-semibold">
+        <p role="status" className="heading">
           {quorumSentence(quorum)}
         </p>
         <p className="line text-muted">
@@ -217,7 +215,7 @@ function Addresses({ cluster, now }: { cluster: ClusterStatus; now: number }) {
   const leader = leaderOf(members);
   const shown = members.filter(({ apiUrls, nodeUrls }) => apiUrls.length + nodeUrls.length > 0);
   return (
-    <section aria-label="Addresses" className="grid max-w-3xl gap-2">
+    <Section title="Addresses">
       {own && leader && leader !== own && !memberIsUnreachable(leader, memberId, now) && (
         <p className="text-muted">
           {own.name} serves this page. Only the leader, {leader.name}, knows the replication lag.
@@ -227,7 +225,7 @@ function Addresses({ cluster, now }: { cluster: ClusterStatus; now: number }) {
         <table className="w-full table-fixed border-separate border-spacing-0">
           <caption className="sr-only">Advertised addresses of the controllers</caption>
           <thead>
-            <tr className="h-6 text-left align-top">
+            <tr className="h-8 text-left">
               {["Controller", "Web UI and API", "Agent API"].map((head, at) => (
                 <th
                   key={head}
@@ -241,7 +239,7 @@ function Addresses({ cluster, now }: { cluster: ClusterStatus; now: number }) {
           </thead>
           <tbody>
             {shown.map(({ id, name, apiUrls, nodeUrls }) => (
-              <tr key={id} className="h-7 touch:h-10">
+              <tr key={id} className="h-9 touch:h-10">
                 <th scope="row" className="pr-3 text-left font-normal wrap-anywhere">
                   {name}
                 </th>
@@ -261,6 +259,6 @@ function Addresses({ cluster, now }: { cluster: ClusterStatus; now: number }) {
           </tbody>
         </table>
       )}
-    </section>
+    </Section>
   );
 }

@@ -33,9 +33,9 @@ export function NetworkDiagram({ cvlan, paths, failedKey, hrefOf }: DiagramProps
   const after = (path: Path) => pathWithout(path, failedKey);
   const drawn = { ingress: paths.ingress.map(after), egress: chosen.map(after), all: paths.egress.map(after) };
   return (
-    <div ref={container} className="mx-2.5 phone:hidden">
+    <div ref={container} className="empty:absolute empty:inset-x-0 phone:hidden">
       {layout && (
-        <figure className="py-3">
+        <figure>
           <svg width={width} height={layout.height + 2 * MARGIN} className="block">
             <title>{`Gateway and routes of ${cvlan.name}`}</title>
             <g transform={`translate(${MARGIN} ${MARGIN})`}>

@@ -1,6 +1,7 @@
 import type { Tenant, User } from "../../api/types";
 import { Button } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
+import { Section } from "../../kit/section";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { ROUTE_ANY, routeHref } from "../../lib/route";
 import { prefixSelector, whoHref } from "../access/external";
@@ -23,28 +24,15 @@ export function PathList({ user, tenant, paths: { ingress, egress } }: ListProps
   return (
     <>
       {ingress.length > 0 && (
-        <section aria-label="Gateway" className="@container">
-          <h2 className="border-b bg-ground px-4 py-1.5 text-xs font-semibold">Gateway</h2>
+        <Section title="Gateway" flush>
           <ul>
             {ingress.map((path) => (
               <PathLine key={path.key} {...{ path, mayWrite }} tenant={tenant.slug} />
             ))}
           </ul>
-        </section>
+        </Section>
       )}
-      <section aria-label="Routes" className="@container">
-        <div className="flex items-center border-b bg-ground px-4 py-1.5">
-          <h2 className="text-xs font-semibold">Routes</h2>
-          {mayWrite && (
-            <button
-              type="button"
-              className="ml-auto text-xs font-medium text-accent hover:underline touch:py-2.5"
-              onClick={add}
-            >
-              New route
-            </button>
-          )}
-        </div>
+      <Section title="Routes" total={egress.length} add={mayWrite && { label: "New route", onClick: add }} flush>
         <ul>
           {egress.map((path) => (
             <PathLine key={path.key} {...{ path, mayWrite }} tenant={tenant.slug} />
@@ -55,7 +43,7 @@ export function PathList({ user, tenant, paths: { ingress, egress } }: ListProps
             </li>
           )}
         </ul>
-      </section>
+      </Section>
     </>
   );
 }

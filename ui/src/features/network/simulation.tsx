@@ -22,7 +22,9 @@ interface SimulationProps {
 export function FailureSimulation({ failedKey, ...props }: SimulationProps) {
   const hop = findHop(props.paths, failedKey);
   return (
-    <div aria-live="polite">{hop && <Effects {...props} {...hop} effects={effectsOf(props.paths, failedKey)} />}</div>
+    <div aria-live="polite" className="empty:absolute">
+      {hop && <Effects {...props} {...hop} effects={effectsOf(props.paths, failedKey)} />}
+    </div>
   );
 }
 
@@ -36,9 +38,9 @@ function Effects({ tenant, name, nodeId, effects, otherNetworks, back }: Effects
   useShortcut("Escape", () => routeGo(back));
   const link = "text-xs font-medium text-accent hover:underline touch:py-2.5";
   return (
-    <section aria-label={`If ${name} fails`} className="border-t px-4 py-2.5">
+    <section aria-label={`If ${name} fails`} className="card px-4 py-2.5">
       <div className="flex items-center gap-4">
-        <h2 className="font-semibold">If {name} fails</h2>
+        <h2 className="heading">If {name} fails</h2>
         {nodeId && (
           <a href={routeHref(tenant, ROUTE_ANY, nodeId)} className={link}>
             Open {name}

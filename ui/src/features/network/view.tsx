@@ -3,12 +3,14 @@ import type { Cvlan, Tenant, User } from "../../api/types";
 import { Button, IconButton } from "../../kit/button";
 import { CopyIcon } from "../../kit/copy";
 import { dialogOpen } from "../../kit/open";
-import { PageHead } from "../../kit/panel";
-import { count, ipv4Capacity, plural } from "../../lib/format";
+import { PageBody, PageHead } from "../../kit/panel";
+import { Section } from "../../kit/section";
+import { count, plural } from "../../lib/format";
 import { ROUTE_NETWORKS, routeHref } from "../../lib/route";
 import { CvlanDeleteDialog } from "../cvlan/dialogs";
 import { EnrolmentFact } from "../cvlan/enrolment";
 import { GatewayFact } from "../cvlan/gateway";
+import { RangeBanner, RangeUsage, rangeOpen } from "../cvlan/range";
 import { useMachines } from "../machines/api";
 import { FirstMachine } from "../machines/first";
 import { shownHref } from "../machines/views";
@@ -36,12 +38,13 @@ export function NetworkView(props: ViewProps) {
         title={cvlan.name}
         actions={mayWrite && <Actions {...props} />}
       />
-      <section aria-label={`About ${cvlan.name}`} className="min-h-0 flex-1 overflow-auto">
+      <PageBody label={`About ${cvlan.name}`}>
+        <RangeBanner {...{ user, cvlan }} />
         <Facts {...props} />
         {cvlan.nodeCount === 0 && <FirstMachine {...{ user, tenant }} cvlans={[cvlan]} />}
         <NetworkPaths {...props} />
         <Tokens {...props} />
-      </section>
+      </PageBody>
     </>
   );
 }
@@ -75,7 +78,6 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
   const machines = useMachines(tenant).machines?.filter(({ network }) => network === cvlan.name) ?? [];
   // Refused machines are listed with the tokens instead.
   const needs = machines.filter(({ node, facts }) => node && facts.trouble).length;
-  const capacity = ipv4Capacity(cvlan.ipv4Cidr);
   const facts: readonly (readonly [string, ReactNode])[] = [
     [
       "Machines",
@@ -88,8 +90,8 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
         {needs > 0 && `, of which ${count(needs)} ${needs === 1 ? "needs" : "need"} attention`}
       </a>,
     ],
-    ["Address range", <Ranges key="r" cvlan={cvlan} />],
-    ...(capacity ? [["Addresses", `${count(cvlan.nodeCount)} of ${count(capacity)} in use`] as const] : []),
+    ["Address range", <Ranges key="r" {...{ user, cvlan }} />],
+    ["Addresses", <RangeUsage key="u" cvlan={cvlan} />],
     [
       "DNS names",
       <span key="n" className="mono">
@@ -100,10 +102,10 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
     ["Gateway", <GatewayFact key="g" {...{ cvlan, user }} />],
   ];
   return (
-    <dl className="flex flex-wrap gap-x-9 gap-y-2.5 border-b px-4 pb-3.5">
+    <dl className="card grid grid-cols-3 gap-x-8 gap-y-4 p-4 phone:grid-cols-1 phone:gap-y-2.5">
       {facts.map(([term, value]) => (
         <div key={term} className="min-w-0">
-          <dt className="text-xs text-muted">{term}</dt>
+          <dt className="label mb-0.5">{term}</dt>
           <dd className="num">{value}</dd>
         </div>
       ))}
@@ -111,26 +113,37 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
   );
 }
 
-const Ranges = ({ cvlan: { ipv4Cidr, ipv6Cidr } }: { cvlan: Cvlan }) =>
-  [ipv4Cidr, ipv6Cidr].filter(Boolean).map((range) => (
-    <span key={range} className="flex items-center gap-1">
-      <span className="mono wrap-anywhere">{range}</span>
-      <CopyIcon text={range} label={`Copy ${range}`} />
-    </span>
-  ));
+const Ranges = ({ user, cvlan }: Omit<ViewProps, "tenant">) => (
+  <>
+    {[cvlan.ipv4Cidr, cvlan.ipv6Cidr].filter(Boolean).map((range) => (
+      <span key={range} className="flex items-center gap-1">
+        <span className="mono wrap-anywhere">{range}</span>
+        <CopyIcon text={range} label={`Copy ${range}`} />
+      </span>
+    ))}
+    {mayManageNetworks(user) && (
+      <button
+        type="button"
+        className="font-medium text-accent hover:underline touch:py-2.5"
+        onClick={() => rangeOpen(cvlan)}
+      >
+        Change range
+      </button>
+    )}
+  </>
+);
 
 function Tokens({ user, tenant, cvlan }: ViewProps) {
   const tokens = useTokens(tenant.id);
   const mine = (tokens.data?.items ?? []).filter(({ cvlanId }) => cvlanId === cvlan.id);
   return (
-    <div className="max-w-2xl px-4 py-4">
-      <h2 className="label border-b pb-1">Tokens</h2>
+    <Section title="Tokens" total={mine.length}>
       {mine.length > 0 && <TokenList tokens={mine} mayDelete={mayManageNetworks(user)} />}
       {tokens.data?.complete && mine.length === 0 && (
         <p className="py-2 text-muted">No tokens. Machines join this network with a registration token.</p>
       )}
       {tokens.data?.complete === false && <TokensPartial />}
       <Refusals tenantId={tenant.id} tokenIds={mine.map(({ id }) => id)} />
-    </div>
+    </Section>
   );
 }

@@ -19,7 +19,7 @@ export function ApprovalBar({ node }: { node: Node }) {
   const reject = () => dialogOpen((close) => <NodeDeleteDialog node={node} onClose={close} />);
   const wide = "justify-center phone:flex-1";
   return (
-    <div className="grid shrink-0 gap-2 border-t bg-ground px-4 py-3">
+    <div className="grid shrink-0 gap-2 border-t bg-ground gutter py-3">
       <ProblemBox error={approval.error} />
       <div className="flex gap-2">
         <Button className={wide} onClick={reject}>

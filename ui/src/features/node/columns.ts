@@ -73,6 +73,7 @@ const isSame = (old: Node, now: Node) =>
   old.agentVersion === now.agentVersion &&
   old.exit === now.exit &&
   old.configState === now.configState &&
+  old.configReplaceable === now.configReplaceable &&
   (old.configChanges === now.configChanges || old.configChanges.join() === now.configChanges.join()) &&
   (old.faults === now.faults || JSON.stringify(old.faults) === JSON.stringify(now.faults)) &&
   (old.health === now.health || JSON.stringify(old.health) === JSON.stringify(now.health));
@@ -105,6 +106,7 @@ function columnReaders(wire: Wire<NodeColumns>) {
     ephemeral: yes(wire.ephemeral),
     app: yes(wire.app),
     loggedOut: yes(wire.loggedOut),
+    configReplaceable: yes(wire.configReplaceable),
   };
 }
 
@@ -156,6 +158,7 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       exitId,
       exit: exits.get(exitId) ?? "",
       upgradeTo: of.upgradeTo(index),
+      configReplaceable: of.configReplaceable(index) || undefined,
       configState: of.config(index).state,
       configChanges: of.config(index).changes,
     };

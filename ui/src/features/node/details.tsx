@@ -4,6 +4,7 @@ import { Button, IconButton } from "../../kit/button";
 import { Copyable } from "../../kit/copy";
 import { dialogOpen } from "../../kit/open";
 import { Fact } from "../../kit/panel";
+import { Section } from "../../kit/section";
 import { StateMark, type Tone } from "../../kit/state";
 import { Tags } from "../../kit/tags";
 import { age, timeFull } from "../../lib/format";
@@ -20,6 +21,7 @@ import { NodeEditDialog, NodeGatewayDialog, NodeStatusDialog } from "./edit";
 import { NODE_TEXTS } from "./fields";
 import { KeyExpiry, KeyExpiryActions, NodeOwner } from "./owner";
 import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
+import { systemOf } from "./system";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
 
@@ -34,7 +36,7 @@ export function NodeState({ node, condition: known }: { node: Node; condition: C
   const now = useNow();
   const condition = known ?? nodeCondition(node);
   return (
-    <div role="status" className={`flex items-start gap-2.5 border-y px-4 py-3 ${BANDS[condition.tone]}`}>
+    <div role="status" className={`flex items-start card gap-2.5 px-4 py-3 ${BANDS[condition.tone]}`}>
       <StateMark tone={condition.tone} className="mt-0.75" />
       <div className="min-w-0">
         <p className="font-semibold">{conditionWords(condition, node, now)}</p>
@@ -59,7 +61,9 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
   const now = useNow();
   const host = node.hostname === node.name ? "" : node.hostname;
   const agent = node.agentVersion && `${node.app ? "Tailscale app" : "agent"} ${node.agentVersion}`;
-  const about = [host, node.os, agent, node.upgradeTo && `upgrading to ${node.upgradeTo}`].filter(Boolean).join(" · ");
+  const about = [host, systemOf(node).name, agent, node.upgradeTo && `upgrading to ${node.upgradeTo}`]
+    .filter(Boolean)
+    .join(" · ");
   const records = useRecords(tenant.id).data?.items.filter(({ nodeIds }) => nodeIds.includes(node.id)) ?? [];
   const copyable = (text: string, what: string) => text && <Copyable key={what} {...{ text, what }} />;
   const facts: [string, ReactNode][] = [
@@ -103,16 +107,18 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
     ["Joined", <Joined key="j" node={node} now={now} />],
   ];
   return (
-    <dl className="max-w-6xl gap-x-12 px-4 py-3 min-[75rem]:columns-2">
-      {facts.map(
-        ([term, value]) =>
-          value && (
-            <Fact key={term} term={term}>
-              {value}
-            </Fact>
-          ),
-      )}
-    </dl>
+    <Section title="Details">
+      <dl className="gap-x-12 py-1.5 min-[75rem]:columns-2">
+        {facts.map(
+          ([term, value]) =>
+            value && (
+              <Fact key={term} term={term}>
+                {value}
+              </Fact>
+            ),
+        )}
+      </dl>
+    </Section>
   );
 }
 

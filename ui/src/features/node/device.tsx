@@ -12,9 +12,10 @@ import { Choice, Field, Select } from "../../kit/field";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { QrCode } from "../../kit/qr";
-import { count, ipv4Capacity, plural, words } from "../../lib/format";
+import { count, personName, plural, words } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
 import { textSave } from "../../lib/save";
+import { isFull } from "../cvlan/model";
 import { useGateway } from "../gateway";
 import { nodeParams, useDeviceFile, useNodesRefresh } from "./api";
 import { configBare, configText, WITHOUT_DNS, type Without } from "./config";
@@ -43,14 +44,12 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
   const mine = pair && keySource === "new" ? pair : undefined;
 
   if (created) return <DeviceConfig {...{ tenant, cvlan, onClose, ...created }} mayWrite />;
-  const capacity = ipv4Capacity(cvlan.ipv4Cidr);
   return (
     <FormDialog
       title={`Add a device to ${cvlan.name}`}
       refusal={
-        capacity !== undefined &&
-        cvlan.nodeCount >= capacity &&
-        `All ${count(capacity)} addresses of ${cvlan.name} are in use. Delete a machine first, or create a larger network.`
+        isFull(cvlan) &&
+        `All ${count(cvlan.capacity ?? 0)} addresses of ${cvlan.name} are in use. Delete a machine first, or choose “Change range” on the page of the network.`
       }
       action="Add device"
       ready={draft.name !== "" && (mine !== undefined || publicKey.trim() !== "")}
@@ -141,6 +140,13 @@ export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigPro
         setRotated(await call(api.nodeConfigIssue, nodeParams(node), { body, reason }));
       }}
     >
+      {node.owner && (
+        <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
+          {node.name} belongs to {personName(node.owner)}. You will hold its private key, and its owner can never again
+          replace the key in My machines.
+          {node.configReplaceable && " Unless the device was lost or stolen, ask its owner to choose “New key” there."}
+        </p>
+      )}
       <p>
         The old key is revoked immediately. {node.name} keeps its name and addresses, and is disconnected until it
         imports the new configuration. The next step shows it, with a QR code.

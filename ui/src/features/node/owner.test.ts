@@ -35,7 +35,7 @@ it("a renewal replaces the cached node although its revision stays", () => {
 });
 
 it.each([
-  ["pending_approval", "ada", "wait", "Pending approval"],
+  ["pending_approval", "ada", "wait", "Awaiting approval"],
   ["expired", "ada", "warn", "Key expired"],
   ["owner_disabled", "ada", "off", "Owner disabled"],
   ["owner_disabled", undefined, "off", "Owner deleted"],

@@ -7,7 +7,7 @@ import { FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
 import { Pill } from "../../kit/panel";
-import { expiryOf, timeFull } from "../../lib/format";
+import { expiryOf, personName, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { shownHref } from "../machines/views";
 import { useUsers } from "../user/api";
@@ -98,8 +98,12 @@ export function NodeOwner({ user, tenant, node }: OwnerProps) {
   return (
     <span className="flex flex-wrap items-baseline gap-x-4">
       {node.owner ? (
-        <a href={shownHref(tenant.slug, { filter: `owner ${node.owner}` })} className={`${link} wrap-anywhere`}>
-          {node.owner}
+        <a
+          href={shownHref(tenant.slug, { filter: `owner ${node.owner}` })}
+          title={node.owner}
+          className={`${link} wrap-anywhere`}
+        >
+          {personName(node.owner)}
         </a>
       ) : (
         <span className="text-muted">{node.ownerId ? "a deleted user" : "none"}</span>

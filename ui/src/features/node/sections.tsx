@@ -2,6 +2,7 @@ import type { ReactNode } from "react";
 import type { Node, Tenant, User } from "../../api/types";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
+import { Section } from "../../kit/section";
 import { naturalCompare } from "../../lib/format";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { ChangeList } from "../change/list";
@@ -10,7 +11,7 @@ import { useNodeGroups } from "./related";
 
 const HISTORY_STEP = 10;
 
-interface SectionProps {
+interface ListProps {
   title: string;
   query: { data: unknown; error: unknown; refetch: () => unknown };
   /** The text for an empty list. */
@@ -18,14 +19,13 @@ interface SectionProps {
   lines: readonly ReactNode[];
 }
 
-function Section({ title, query: { data, error, refetch }, none, lines }: SectionProps) {
+function List({ title, query: { data, error, refetch }, none, lines }: ListProps) {
   return (
-    <section aria-label={title} className="min-w-0">
-      <h2 className="label border-b pb-1.5">{title}</h2>
+    <Section title={title}>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />)}
       {Boolean(data) && lines.length === 0 && <p className="py-2 text-muted">{none}</p>}
       <ul className="divide-y divide-line/60">{lines}</ul>
-    </section>
+    </Section>
   );
 }
 
@@ -48,20 +48,17 @@ export function NodeRoutesAndGroups({ tenant, node, mayWrite }: { tenant: Tenant
     </li>
   ));
   return (
-    <div className="border-t">
-      <div className="grid max-w-6xl gap-x-12 gap-y-3 px-4 py-3 min-[75rem]:grid-cols-2">
-        <Section title="Routes" query={routes} none="Not a subnet router or exit node." lines={routeLines} />
-        <Section title="Groups" query={groups} none="Not in any group." lines={groupLines} />
-      </div>
+    <div className="grid gap-7 min-[75rem]:grid-cols-2">
+      <List title="Routes" query={routes} none="Not a subnet router or exit node." lines={routeLines} />
+      <List title="Groups" query={groups} none="Not in any group." lines={groupLines} />
     </div>
   );
 }
 
 export function NodeHistory({ user, node }: { user: User; node: Node }) {
   return (
-    <section aria-label="History" className="border-t">
-      <h2 className="label border-b px-4 pt-3 pb-1.5">History</h2>
+    <Section title="History" flush>
       <ChangeList user={user} tenantId={node.tenantId} kind="node" id={node.id} step={HISTORY_STEP} Heading="h3" />
-    </section>
+    </Section>
   );
 }

@@ -21,7 +21,7 @@ it.each<[string, string, string, string, Node]>([
   [
     "device",
     "config_outdated",
-    "warn: Config outdated",
+    "warn: Configuration outdated",
     "Outdated: gateway key, routes.",
     { ...phone, configState: "outdated", configChanges: ["gateway_key", "routes"] },
   ],
@@ -62,3 +62,12 @@ it.each([
   ["relayed", { ...online, health: { relayed: 1 } as Node["health"] }],
   ["gateway", { ...NODE, throughGateway: true }],
 ])("its path is “%s”", (words, node) => expect(pathText(node)).toBe(words));
+
+it.each<[string, Partial<Node>]>([
+  ["Ask Ann Lee to choose “New key” in My machines.", { owner: "ann.lee", configReplaceable: true }],
+  ["Issue a new file with “New key”", { owner: "ann.lee" }],
+  ["Issue a new file with “New key”", {}],
+])("an outdated file has the remedy: %s", (remedy, more) => {
+  const { remedies } = nodeCondition({ ...phone, state: "device", attention: "config_outdated", ...more });
+  expect(remedies).toEqual([expect.stringContaining(remedy)]);
+});

@@ -2,7 +2,7 @@
 import type { Node } from "../../api/types";
 import type { Fault } from "../../gen/cvlan/v1/sync";
 import type { Tone } from "../../kit/state";
-import { moment } from "../../lib/format";
+import { moment, personName } from "../../lib/format";
 
 /** A fault in few words: tunnel down, offline. */
 export const faultWords = ({ code }: Fault): string => code.replace(/^(node|vrouter)_/, "").replaceAll("_", " ");
@@ -47,8 +47,11 @@ export function configWords({ configState, configChanges }: Node): string {
 export function nodeCondition(node: Node, losses: readonly Loss[] = []): Condition {
   const condition = connectionCondition(node, losses);
   if (node.attention !== "config_outdated") return condition;
-  const remedy = `${configWords(node)}. Issue a new file with “New key”, and import it on the device.`;
-  const text = node.state === "device" ? "Config outdated" : `${condition.text}, config outdated`;
+  const step = node.configReplaceable
+    ? `Ask ${personName(node.owner ?? "its owner")} to choose “New key” in My machines.`
+    : "Issue a new file with “New key”, and import it on the device.";
+  const remedy = `${configWords(node)}. ${step}`;
+  const text = node.state === "device" ? "Configuration outdated" : `${condition.text}, configuration outdated`;
   return { tone: "warn", text, remedies: [remedy] };
 }
 
@@ -59,7 +62,7 @@ function connectionCondition(node: Node, losses: readonly Loss[]): Condition {
     case "pending_approval":
       return {
         tone: "wait",
-        text: "Pending approval",
+        text: "Awaiting approval",
         remedies: ["It has no peers until an administrator approves it."],
       };
     case "apps_off":

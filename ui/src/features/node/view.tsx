@@ -1,7 +1,7 @@
 import { useEffect } from "react";
 import { isPast } from "../../api/past";
 import type { Cvlan, Tenant, User } from "../../api/types";
-import { PageHead, Skeleton } from "../../kit/panel";
+import { PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { useShortcut } from "../../lib/hooks";
 import { routeGo, routeHref } from "../../lib/route";
@@ -15,6 +15,7 @@ import { useNode } from "./api";
 import { ApprovalBar } from "./approval";
 import { NodeActions, NodeFacts, NodeState } from "./details";
 import { NodeHistory, NodeRoutesAndGroups } from "./sections";
+import { SystemTile, systemOf } from "./system";
 
 interface ViewProps {
   user: User;
@@ -40,8 +41,13 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
   const access = <NodeAccess key={node.id} {...{ tenant, node }} />;
   return (
     <section aria-label={`Machine ${node.name}`} className="flex min-h-0 flex-1 flex-col">
-      <PageHead {...{ parent }} title={node.name} actions={mayWrite && <NodeActions node={node} />} />
-      <div className="relative min-h-0 flex-1 overflow-auto">
+      <PageHead
+        {...{ parent }}
+        title={node.name}
+        icon={<SystemTile {...systemOf(node)} />}
+        actions={mayWrite && <NodeActions node={node} />}
+      />
+      <PageBody>
         <NodeState node={node} condition={machine?.condition} />
         {!isPending && <NodeChain {...{ tenant, cvlan, node }} />}
         <NodeFacts {...{ user, tenant, cvlan, node, mayWrite }} />
@@ -49,7 +55,7 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
         <NodeRoutesAndGroups {...{ tenant, node, mayWrite }} />
         {!isPending && access}
         {mayReadLog(user) && <NodeHistory {...{ user, node }} />}
-      </div>
+      </PageBody>
       {isPending && mayWrite && <ApprovalBar node={node} />}
     </section>
   );
@@ -65,7 +71,7 @@ function NodeGone({ parent, name, error }: GoneProps) {
   return (
     <>
       <PageHead parent={parent} title={name} />
-      <div className="grid max-w-xl gap-3 px-4 py-4">
+      <div className="gutter">
         {error ? (
           <ProblemBox error={error} />
         ) : (

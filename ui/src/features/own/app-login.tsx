@@ -12,7 +12,7 @@ import { ProblemBox } from "../../kit/problem";
 import { utcOffset } from "../login/sso";
 import { type OwnDraft, OwnFields, requestOf } from "./fields";
 import { OwnSummary } from "./list";
-import { forApps, nameOfHost, useAppLogin, useOwnCvlans, useOwnNodes } from "./model";
+import { forApps, nameOfHost, nameOfText, useAppLogin, useOwnCvlans, useOwnNodes } from "./model";
 import { OwnLink } from "./renew";
 
 export function AppLoginPage({ user, query }: { user: User; query: string }) {
@@ -98,7 +98,7 @@ function Confirmation({ user, ticket, login, options, hint }: ConfirmationProps)
           type="submit"
           variant="solid"
           className={CARD_BUTTON}
-          disabled={confirm.isPending || (!node && !draft.name)}
+          disabled={confirm.isPending || (!node && !nameOfText(draft.name))}
         >
           Connect
         </Button>

@@ -31,7 +31,9 @@ export function AppSteps({ tenant }: { tenant: string }) {
   const { step, program }: Steps = STEPS[system];
   return (
     <>
-      <Select label="Operating system" value={system} options={SYSTEMS} onChange={(id) => setSystem(id as System)} />
+      <div className="not-phone:w-56">
+        <Select label="Operating system" value={system} options={SYSTEMS} onChange={(id) => setSystem(id as System)} />
+      </div>
       <ol className="list-decimal space-y-2 pl-5">
         <li>Install the Tailscale app, version 1.80 or later. You need no Tailscale account.</li>
         <li>

@@ -10,7 +10,7 @@ import { WITHOUT_DNS } from "../node/config";
 import { useKeyPair } from "../node/keys";
 import { type OwnDraft, OwnFields, requestOf } from "./fields";
 import { type DeviceKind, OwnFileDialog } from "./file";
-import { useOwnNodesRefresh } from "./model";
+import { nameOfText, useOwnNodesRefresh } from "./model";
 
 const NO_KEYS = "This browser cannot generate WireGuard keys. Use a current browser, over HTTPS.";
 
@@ -35,7 +35,7 @@ export function OwnDeviceAddDialog({ kind, options, onClose }: AddProps) {
       title={`Add a ${kind}`}
       refusal={pair === null && NO_KEYS}
       action={`Add ${kind}`}
-      ready={draft.name !== "" && pair !== undefined}
+      ready={nameOfText(draft.name) !== "" && pair !== undefined}
       onClose={onClose}
       onSubmit={async () => {
         if (!pair) return;

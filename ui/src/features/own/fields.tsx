@@ -2,6 +2,7 @@
 import type { OwnCvlan, OwnCvlanList } from "../../gen/cvlan/v1/own_node";
 import { Field, Select } from "../../kit/field";
 import { words } from "../../lib/format";
+import { nameOfText } from "./model";
 
 export interface OwnDraft {
   name: string;
@@ -14,10 +15,16 @@ export interface OwnDraft {
 const cvlanOf = (draft: OwnDraft, items: readonly OwnCvlan[]) => items.find(({ id }) => id === draft.cvlan) ?? items[0];
 
 export const requestOf = (draft: OwnDraft, { items }: OwnCvlanList) => ({
-  name: draft.name,
+  name: nameOfText(draft.name),
   cvlan: cvlanOf(draft, items)?.id ?? "",
   tags: words(draft.tags),
 });
+
+function nameHint(typed: string): string {
+  const name = nameOfText(typed);
+  if (name) return `It appears in the network as ${name}.`;
+  return typed ? "The name needs a letter from a to z, or a digit." : "For example: Ann's iPhone";
+}
 
 interface OwnFieldsProps {
   draft: OwnDraft;
@@ -34,8 +41,8 @@ export function OwnFields({ draft, options, onChange }: OwnFieldsProps) {
       <Field
         label="Name"
         value={draft.name}
-        onChange={(name) => onChange({ ...draft, name: name.toLowerCase().replaceAll(" ", "-") })}
-        hint="Its DNS name in the network: a–z, 0–9 and -"
+        onChange={(name) => onChange({ ...draft, name })}
+        hint={nameHint(draft.name)}
         autoCapitalize="none"
         maxLength={63}
         required

@@ -14,7 +14,7 @@ import { NO_SELF_SERVICE, type OwnDraft, OwnFields, requestOf } from "./fields";
 import { type JoinLink, joinCode, joinLinkParse, listenerUrl } from "./join-link";
 import { OwnSummary } from "./list";
 import { loginAgain, renewalNeedsLogin } from "./login";
-import { useOwnCvlans, useOwnNodes } from "./model";
+import { nameOfText, useOwnCvlans, useOwnNodes } from "./model";
 import { OwnLink, renewLabel } from "./renew";
 
 export function JoinPage({ user, query }: { user: User; query: string }) {
@@ -72,7 +72,7 @@ function Join({ user, link }: { user: User; link: JoinLink }) {
             type="submit"
             variant="solid"
             className={CARD_BUTTON}
-            disabled={join.isPending || (!node && !draft.name)}
+            disabled={join.isPending || (!node && !nameOfText(draft.name))}
           >
             {node ? renewLabel(user) : "Add machine"}
           </Button>

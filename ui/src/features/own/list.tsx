@@ -5,15 +5,15 @@ import type { User } from "../../api/types";
 import * as api from "../../gen/api";
 import type { OwnNode } from "../../gen/cvlan/v1/own_node";
 import { Button, IconButton } from "../../kit/button";
-import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { Skeleton } from "../../kit/panel";
+import { PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { Tags } from "../../kit/tags";
 import { useMinute } from "../../lib/hooks";
 import { utcOffset } from "../login/sso";
-import { AddSections, CARD } from "./add";
+import { DEVICE_SYSTEM, SystemTile, systemNamed } from "../node/system";
+import { AddSections } from "./add";
 import { OwnKeyDialog, OwnRemoveDialog } from "./dialogs";
 import { loginAgain, renewalNeedsLogin } from "./login";
 import {
@@ -32,24 +32,22 @@ export function OwnList({ user }: { user: User }) {
   const [nodes, cvlans] = [useOwnNodes(), useOwnCvlans()];
   const retry = () => void Promise.all([nodes.refetch(), cvlans.refetch()]);
   return (
-    <main className="min-h-0 flex-1 overflow-auto">
-      <div className="mx-auto grid max-w-3xl grid-cols-1 gap-4 px-6 py-8 phone:px-3 phone:py-4">
-        <h1 className="text-xl font-semibold">My machines</h1>
+    <main className="flex min-h-0 flex-1 flex-col bg-panel">
+      <PageHead title="My machines" more="Your computers and phones in the network." />
+      <PageBody>
         <ProblemBox error={nodes.error ?? cvlans.error} onRetry={retry} />
         <ExpiryWarning nodes={nodes.data ?? []} />
         {(nodes.isPending || cvlans.isPending) && <Skeleton />}
-        {nodes.data?.length === 0 && (
-          <p className={`${CARD} px-4 py-8 text-center text-muted`}>You have no machines yet.</p>
-        )}
+        {nodes.data?.length === 0 && <p className="text-muted">You have no machines yet.</p>}
         {nodes.data && nodes.data.length > 0 && (
-          <ul aria-label="My machines" className={`${CARD} divide-y`}>
+          <ul aria-label="My machines" className="card divide-y">
             {nodes.data.map((node) => (
               <Row key={node.id} {...{ user, node }} />
             ))}
           </ul>
         )}
         {cvlans.data && <AddSections user={user} options={cvlans.data} />}
-      </div>
+      </PageBody>
     </main>
   );
 }
@@ -58,7 +56,7 @@ function ExpiryWarning({ nodes }: { nodes: readonly OwnNode[] }) {
   const text = expiryWarning(nodes, useMinute());
   return (
     text && (
-      <p role="status" className="rounded-xl border border-warn/40 bg-warn-wash px-4 py-3 wrap-anywhere">
+      <p role="status" className="card border-warn/40 bg-warn-wash px-4 py-3 wrap-anywhere">
         {text}
       </p>
     )
@@ -80,12 +78,11 @@ export function useRenewal(user: User, returnTo: string) {
 
 export function OwnSummary({ node }: { node: OwnNode }) {
   const now = useMinute();
+  const system = node.device && !node.os ? DEVICE_SYSTEM : systemNamed(node.os);
   const { tone, text, remedy } = ownCondition(node, now);
   return (
     <div className="flex min-w-0 flex-1 basis-64 gap-3">
-      <span className="grid size-9 shrink-0 place-items-center rounded-lg bg-raised text-muted">
-        <Icon name={node.device ? "device" : "laptop"} className="size-5" />
-      </span>
+      <SystemTile icon={system.icon} />
       <div className="grid min-w-0 gap-0.5">
         <div className="flex flex-wrap items-center gap-x-3">
           <bdi className="text-base font-semibold wrap-anywhere">{node.name}</bdi>
@@ -100,7 +97,7 @@ export function OwnSummary({ node }: { node: OwnNode }) {
           {node.os && (
             <>
               {" "}
-              · <bdi>{node.os}</bdi>
+              · <bdi>{system.name}</bdi>
             </>
           )}
         </p>

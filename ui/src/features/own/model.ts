@@ -7,6 +7,7 @@ import { moment, shellWord } from "../../lib/format";
 import { ROUTE_OWN, type Route, taskOf } from "../../lib/route";
 import { useCall, useRefresh } from "../../live/queries";
 import { lastLoginTenant } from "../user/account";
+import { isPhoneSystem, type System } from "./system";
 
 export const OWN_HREF = `#/${ROUTE_OWN}`;
 /** `cvlancli status` warns equally early. */
@@ -73,7 +74,7 @@ export function ownCondition(node: OwnNode, now: number): OwnCondition {
         remedy: "Run cvlancli status on the machine to see why.",
       };
     case "apps_off":
-      return { tone: "off", text: "Apps are off", remedy: "The network no longer accepts Tailscale apps." };
+      return { tone: "off", text: "Apps are off", remedy: "The network does not accept Tailscale apps." };
     case "expired":
       if (loggedOut) return { tone: "off", text: "Logged out", remedy: "Log in again in the Tailscale app." };
 
@@ -113,10 +114,30 @@ export function expiryText({ keyExpiresAt, state, loggedOut }: OwnNode): string 
   return `${state === "expired" ? "Expired" : "Key expires"} on ${EXPIRY.format(Date.parse(keyExpiresAt))}`;
 }
 
-/** Proposes a machine's name, which is a DNS label. */
-export const nameOfHost = (host: string) =>
-  (host.split(".")[0] ?? "")
+/** Converts a text to a machine's name, which is a DNS label: Ann's iPhone becomes anns-iphone. */
+export const nameOfText = (text: string) =>
+  text
+    .normalize("NFKD")
     .toLowerCase()
+    .replace(/['’\p{M}]/gu, "")
     .replace(/[^a-z0-9]+/g, "-")
+    .replace(/^-/, "")
     .slice(0, 63)
-    .replace(/^-|-$/g, "");
+    .replace(/-$/, "");
+
+export const nameOfHost = (host: string) => nameOfText(host.split(".")[0] ?? "");
+
+/** How a machine joins: with the agent, the Tailscale app, or the WireGuard app on a phone or computer. */
+export type JoinMethod = "agent" | "app" | "phone" | "computer";
+
+/** The methods that the user's networks accept, and the best one for the system, if any suits it. */
+export function joinMethods({ items }: OwnCvlanList, system: System): { best?: JoinMethod; others: JoinMethod[] } {
+  const all: JoinMethod[] = [
+    ...(items.some(({ acceptsApps }) => acceptsApps) ? (["app"] as const) : []),
+    ...(items.some(({ acceptsDevices }) => acceptsDevices) ? (["phone", "computer"] as const) : []),
+    "agent",
+  ];
+  const suited = system === "Linux" ? ["agent"] : ["app", isPhoneSystem(system) ? "phone" : "computer"];
+  const best = all.find((method) => suited.includes(method));
+  return { ...(best && { best }), others: all.filter((method) => method !== best) };
+}

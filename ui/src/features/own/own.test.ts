@@ -1,8 +1,8 @@
 import { expect, it } from "vitest";
-import { OWN_NODE, USER } from "../../gen/api";
+import { OWN_CVLAN, OWN_CVLAN_LIST, OWN_NODE, USER } from "../../gen/api";
 import { routeParse } from "../../lib/route";
 import { joinCode, joinLinkParse, listenerUrl } from "./join-link";
-import { expiresSoon, isOwnPage, joinCommand, nameOfHost, ownCondition } from "./model";
+import { expiresSoon, isOwnPage, joinCommand, joinMethods, nameOfHost, nameOfText, ownCondition } from "./model";
 
 const KEY = Buffer.alloc(32, 0xfb);
 const STATE = "a-b_0123456789ABCDEFGH";
@@ -36,7 +36,7 @@ it("the listener receives the response as base64url", () => {
 
 it.each([
   ["Adas-Laptop.local", "adas-laptop"],
-  ["_ada's pc_", "ada-s-pc"],
+  ["_ada's pc_", "adas-pc"],
   ["日本", ""],
   [`${"a".repeat(62)}-b`, "a".repeat(62)],
 ])("the host %j proposes the name %j", (host, name) => expect(nameOfHost(host)).toBe(name));
@@ -67,4 +67,26 @@ it("a key is about to expire in its last three days", () => {
 
 it.each(["expired", "pending_approval", "disabled", "faulty"])("the state %s has a remedy", (state) =>
   expect(ownCondition({ ...OWN_NODE, state }, 0).remedy).toBeDefined(),
+);
+
+it.each([
+  ["Ann's iPhone", "anns-iphone"],
+  ["Ann’s iPhone 16 (work)", "anns-iphone-16-work"],
+  ["Zoë's M4.2", "zoes-m4-2"],
+  [` ${"a".repeat(63)}`, "a".repeat(63)],
+  ["!?", ""],
+])("the text %j becomes the name %j", (text, name) => expect(nameOfText(text)).toBe(name));
+
+it.each([
+  ["iOS", true, true, "app", ["phone", "computer", "agent"]],
+  ["iOS", false, true, "phone", ["computer", "agent"]],
+  ["Windows", false, true, "computer", ["phone", "agent"]],
+  ["Linux", true, false, "agent", ["app"]],
+  ["Android", false, false, undefined, ["agent"]],
+] as const)(
+  "%s with apps %s and devices %s gets the method %s",
+  (system, acceptsApps, acceptsDevices, best, others) => {
+    const options = { ...OWN_CVLAN_LIST, items: [{ ...OWN_CVLAN, acceptsApps, acceptsDevices }] };
+    expect(joinMethods(options, system)).toEqual({ best, others });
+  },
 );

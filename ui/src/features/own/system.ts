@@ -10,6 +10,10 @@ const USER_AGENTS: readonly [RegExp, System][] = [
   [/Linux/, "Linux"],
 ];
 
-export const ownSystem = () => USER_AGENTS.find(([pattern]) => pattern.test(navigator.userAgent))?.[1] ?? "Windows";
+export function ownSystem(): System {
+  const system = USER_AGENTS.find(([pattern]) => pattern.test(navigator.userAgent))?.[1] ?? "Windows";
+  // Safari on an iPad reports a Mac.
+  return system === "macOS" && navigator.maxTouchPoints > 1 ? "iOS" : system;
+}
 
 export const isPhoneSystem = (system: System) => system === "iOS" || system === "Android";

@@ -5,7 +5,7 @@ import { Copyable } from "../../kit/copy";
 import { dialogOpen } from "../../kit/open";
 import { Fact, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { SectionHead } from "../../kit/section";
+import { Section } from "../../kit/section";
 import { plural } from "../../lib/format";
 import { mayManageUsers } from "../user/model";
 import { ProviderCreateDialog, ProviderDeleteDialog, ProviderEditDialog } from "./dialogs";
@@ -24,12 +24,7 @@ export function ProviderList({ me, tenant }: ListProps) {
   const title = tenant ? `Identity providers of ${tenant.slug}` : "Cluster-wide identity providers";
   const create = () => dialogOpen((close) => <ProviderCreateDialog {...{ me, tenant }} onClose={close} />);
   return (
-    <section aria-label={title}>
-      <SectionHead
-        title={title}
-        total={data?.items.length ?? 0}
-        add={mayWrite && { label: "New provider", onClick: create }}
-      />
+    <Section title={title} total={data?.items.length ?? 0} add={mayWrite && { label: "New provider", onClick: create }}>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
       {data?.items.length === 0 && (
         <p className="py-2 text-muted">
@@ -41,7 +36,7 @@ export function ProviderList({ me, tenant }: ListProps) {
           <ProviderLine key={provider.id} {...{ me, provider, mayWrite }} />
         ))}
       </ul>
-    </section>
+    </Section>
   );
 }
 

@@ -1,7 +1,8 @@
 import type { Tenant, User } from "../../api/types";
 import type { Rollout } from "../../gen/cvlan/v1/rollout";
-import { Empty, PageHead, Skeleton } from "../../kit/panel";
+import { Empty, PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
+import { Rows } from "../../kit/section";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { moment, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
@@ -19,26 +20,32 @@ function RolloutsView({ tenant }: { tenant: Tenant }) {
   const { data, error, refetch } = useRollouts(tenant.id);
   return (
     <>
-      <PageHead title="Rollouts" more="Staged upgrades of the agent, starting with a canary." lined />
-      <div className="min-h-0 flex-1 overflow-auto">
+      <PageHead title="Rollouts" more="Staged upgrades of the agent, starting with a canary." />
+      <PageBody>
         {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton />)}
         {data?.items.length === 0 && (
-          <Empty title="No rollouts yet">
-            <p className="text-muted">
-              Select machines on the{" "}
-              <a href={routeHref(tenant.slug)} className="text-accent underline">
-                Machines page
-              </a>{" "}
-              and choose Upgrade, or run <code className="mono">cvlanctl node upgrade</code>.
-            </p>
-          </Empty>
+          <Rows>
+            <Empty title="No rollouts yet">
+              <p className="text-muted">
+                Select machines on the{" "}
+                <a href={routeHref(tenant.slug)} className="text-accent underline">
+                  Machines page
+                </a>{" "}
+                and choose Upgrade, or run <code className="mono">cvlanctl node upgrade</code>.
+              </p>
+            </Empty>
+          </Rows>
         )}
-        <ul aria-label="Rollouts">
-          {data?.items.map((rollout) => (
-            <Row key={rollout.id} {...{ tenant, rollout }} />
-          ))}
-        </ul>
-      </div>
+        {data && data.items.length > 0 && (
+          <Rows>
+            <ul aria-label="Rollouts">
+              {data?.items.map((rollout) => (
+                <Row key={rollout.id} {...{ tenant, rollout }} />
+              ))}
+            </ul>
+          </Rows>
+        )}
+      </PageBody>
     </>
   );
 }

@@ -3,7 +3,7 @@ import type { Tenant, User } from "../../api/types";
 import type { Rollout } from "../../gen/cvlan/v1/rollout";
 import { Button } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
-import { Fact, PageHead, Skeleton } from "../../kit/panel";
+import { Fact, PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { count, plural, short, timeFull } from "../../lib/format";
@@ -29,14 +29,12 @@ export function RolloutView({ user, tenant, id }: { user: User; tenant: Tenant; 
   );
   return (
     <>
-      <PageHead parent={parent} title={rollout ? `Upgrade to ${rollout.version}` : "Rollout"} actions={cancel} lined />
-      <div className="min-h-0 flex-1 overflow-auto">
-        <div className="grid max-w-4xl grid-cols-1 gap-5 p-4">
-          {!rollout && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton />)}
-          {rollout && <Summary rollout={rollout} />}
-          {rollout && <NodeTable {...{ tenant, rollout }} />}
-        </div>
-      </div>
+      <PageHead parent={parent} title={rollout ? `Upgrade to ${rollout.version}` : "Rollout"} actions={cancel} />
+      <PageBody>
+        {!rollout && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton />)}
+        {rollout && <Summary rollout={rollout} />}
+        {rollout && <NodeTable {...{ tenant, rollout }} />}
+      </PageBody>
     </>
   );
 }
@@ -45,9 +43,9 @@ function Summary({ rollout }: { rollout: Rollout }) {
   const { state, stepSize, maxFailures, createdAt, createdBy, finishedAt } = rollout;
   const { tone, label } = rolloutStatus(rollout);
   return (
-    <section aria-label="Progress" className="grid grid-cols-1 gap-3">
+    <section aria-label="Progress" className="card grid grid-cols-1 gap-3 p-4">
       <div role="status">
-        <p className={`flex items-center gap-2 text-base font-semibold ${TONE_TEXT[tone]}`}>
+        <p className={`flex items-center gap-2 heading ${TONE_TEXT[tone]}`}>
           <StateMark tone={tone} /> {label}
         </p>
         {state === "failed" && (

@@ -24,8 +24,8 @@ function Hash({ text, what }: { text: string; what: string }) {
 export function LogFacts({ cluster }: { cluster: ClusterStatus }) {
   const lag = Number(cluster.checkpoint.split(".")[1] ?? 0) - Number(cluster.viewCheckpoint.split(".")[1] ?? 0);
   return (
-    <section aria-labelledby="log" className="grid max-w-3xl grid-cols-1 gap-3">
-      <h2 id="log" className="text-base font-semibold">
+    <section aria-labelledby="log" className="grid grid-cols-1 gap-3">
+      <h2 id="log" className="heading">
         Log
       </h2>
       <dl>

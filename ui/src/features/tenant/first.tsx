@@ -10,8 +10,7 @@ export function FirstSteps({ user }: { user: User }) {
   return (
     <Empty alone title="Three steps to the first ping">
       <p className="text-muted">
-        Create a tenant, a network (CVLAN) in it, and a registration token for your machines. Start here or with
-        cvlanctl:
+        Create a tenant, a network in it, and a registration token for your machines. Start here or with cvlanctl:
       </p>
       <Commands
         label="Copy the commands"

@@ -1,5 +1,5 @@
 import type { Tenant, User } from "../../api/types";
-import { PageHead } from "../../kit/panel";
+import { PageBody, PageHead } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { useCvlans } from "../cvlan/model";
 import { CvlanCreateButton, NetworkNone } from "../cvlan/section";
@@ -19,19 +19,16 @@ export function SectionsView({ user, tenant }: ViewProps) {
     <>
       <PageHead
         title="Networks"
-        more="In cvlanctl, a network is called a CVLAN."
-        lined
+        more="Each network is a private mesh with its own address range."
         actions={data && mayManageNetworks(user) && <CvlanCreateButton tenant={tenant} />}
       />
-      <div className="min-h-0 flex-1 overflow-auto">
+      <PageBody>
         {!data && error ? (
-          <div className="p-4">
-            <ProblemBox error={error} onRetry={() => void refetch()} />
-          </div>
+          <ProblemBox error={error} onRetry={() => void refetch()} />
         ) : (
           SECTIONS.map(({ name, View }) => <View key={name} user={user} tenant={tenant} />)
         )}
-      </div>
+      </PageBody>
     </>
   );
 }

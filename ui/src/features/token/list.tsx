@@ -36,7 +36,7 @@ export function TokenList({ tokens, cvlanName, mayDelete }: ListProps) {
         return (
           <li
             key={token.id}
-            className="flex min-h-8 items-center gap-2.5 touch:min-h-11 phone:flex-wrap phone:gap-y-0 phone:py-1.5"
+            className="flex min-h-10 items-center gap-2.5 touch:min-h-11 phone:flex-wrap phone:gap-y-0 phone:py-1.5"
           >
             <span
               title={token.note}
@@ -54,13 +54,13 @@ export function TokenList({ tokens, cvlanName, mayDelete }: ListProps) {
             </span>
             {state === "active" ? (
               <span
-                className="num w-16 text-right text-muted phone:w-auto"
+                className="num w-18 text-right text-muted phone:w-auto"
                 title={`Until ${timeFull(token.expiresAt)}`}
               >
                 {remaining(token.expiresAt, now)} left
               </span>
             ) : (
-              <span className="flex w-16 justify-end phone:w-auto">
+              <span className="flex w-18 justify-end phone:w-auto">
                 <Pill tone="quiet">{state}</Pill>
               </span>
             )}

@@ -30,7 +30,7 @@ export function Refusals({ tenantId, tokenIds }: RefusalsProps) {
   if (shown.length === 0) return null;
   return (
     <>
-      <h3 className="label mt-2.5 border-b pb-1">Refused machines</h3>
+      <h3 className="label border-t pt-2.5">Refused machines</h3>
       <ul className="divide-y divide-line/60">
         {shown.map(({ time, source, hostname, detail }) => (
           <li key={`${time} ${source} ${hostname}`} className="py-1.5">

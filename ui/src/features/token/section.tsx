@@ -1,5 +1,5 @@
-import { Button } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
+import { Section } from "../../kit/section";
 import { nameOf } from "../../live/directory";
 import { cvlansBySize, useCvlans } from "../cvlan/model";
 import type { SectionProps } from "../noun";
@@ -16,21 +16,13 @@ export function TokenSection({ user, tenant }: SectionProps) {
   if (!cvlan) return null;
   const create = () => dialogOpen((close) => <TokenCreateDialog tenant={tenant} cvlanId={cvlan.id} onClose={close} />);
   return (
-    <section aria-label="Tokens" className="max-w-2xl px-4 py-4">
-      <div className="flex min-h-7.5 items-center gap-2 border-b">
-        <h2 className="label">Tokens</h2>
-        {mayWrite && (
-          <Button variant="quiet" icon="plus" className="-mr-1 ml-auto text-xs" onClick={create}>
-            New token
-          </Button>
-        )}
-      </div>
+    <Section title="Tokens" total={data?.items.length ?? 0} add={mayWrite && { label: "New token", onClick: create }}>
       {data?.items.length === 0 && (
         <p className="py-2 text-muted">No tokens. Machines join a network with a registration token (auth key).</p>
       )}
       {data && <TokenList tokens={data.items} cvlanName={nameOf} mayDelete={mayWrite} />}
       {data?.complete === false && <TokensPartial />}
       <Refusals tenantId={tenant.id} />
-    </section>
+    </Section>
   );
 }

@@ -9,7 +9,7 @@ import { FormDialog } from "../../kit/dialog";
 import { dialogOpen } from "../../kit/open";
 import { Fact, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { SectionHead } from "../../kit/section";
+import { Section } from "../../kit/section";
 import { day, timeFull } from "../../lib/format";
 import { deleteWithCreated } from "../consequences/api";
 import { Consequences } from "../consequences/list";
@@ -24,12 +24,7 @@ export function TrustList({ user, tenant }: { user: User; tenant: Tenant }) {
   const title = `CI trusts of ${tenant.slug}`;
   const create = () => dialogOpen((close) => <TrustCreateDialog {...{ user, tenant }} onClose={close} />);
   return (
-    <section aria-label={title}>
-      <SectionHead
-        title={title}
-        total={data?.items.length ?? 0}
-        add={mayWrite && { label: "New trust", onClick: create }}
-      />
+    <Section title={title} total={data?.items.length ?? 0} add={mayWrite && { label: "New trust", onClick: create }}>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />)}
       {data?.items.length === 0 && (
         <p className="py-2 text-muted">
@@ -41,7 +36,7 @@ export function TrustList({ user, tenant }: { user: User; tenant: Tenant }) {
           <TrustLine key={trust.id} {...{ trust, mayWrite }} />
         ))}
       </ul>
-    </section>
+    </Section>
   );
 }
 

@@ -4,10 +4,11 @@ import { IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
 import { Pill, Skeleton } from "../../kit/panel";
+import { Avatar } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
-import { SectionHead } from "../../kit/section";
+import { Section } from "../../kit/section";
 import { StateMark, TONE_TEXT } from "../../kit/state";
-import { count, moment, plural, timeFull } from "../../lib/format";
+import { count, moment, personName, plural, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { routeHref, useRoute } from "../../lib/route";
 import { useMachines } from "../machines/api";
@@ -51,12 +52,12 @@ export function UserList({ me, tenant }: UserListProps) {
         Number(b.name === text) - Number(a.name === text) || a.name.localeCompare(b.name, "en", { numeric: true }),
     );
   return (
-    <section aria-label={tenant ? "Users" : "Cluster-wide users"}>
-      <SectionHead
-        title={tenant ? `Users of ${tenant.slug}` : "Cluster-wide users"}
-        total={all.length}
-        add={mayWrite && { label: "New user", onClick: () => action({ what: "create", tenant }) }}
-      />
+    <Section
+      title={tenant ? `Users of ${tenant.slug}` : "Cluster-wide users"}
+      label={tenant ? "Users" : "Cluster-wide users"}
+      total={all.length}
+      add={mayWrite && { label: "New user", onClick: () => action({ what: "create", tenant }) }}
+    >
       {tenant && mayWrite && data && <AccessWarnings key={tenant.id} tenantId={tenant.id} revision={dataUpdatedAt} />}
       {!data && !error && <Skeleton rows={2} />}
       {!data && <ProblemBox error={error} onRetry={() => void refetch()} />}
@@ -87,7 +88,7 @@ export function UserList({ me, tenant }: UserListProps) {
         <p className="py-2 text-xs text-muted">{count(found.length - SHOWN)} more. Search by name to find them.</p>
       )}
       {text && found.length === 0 && <p className="py-2 text-muted">No user matches.</p>}
-    </section>
+    </Section>
   );
 }
 
@@ -105,15 +106,17 @@ function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
   const [isOpen, setOpen] = useState(false);
   return (
     <li>
-      <div className="flex min-h-8 items-center gap-2.5 touch:min-h-11 phone:py-1">
+      <div className="flex min-h-10 items-center gap-2.5 touch:min-h-11 phone:py-1">
+        <Avatar login={name} />
         <span className="flex min-w-0 flex-1 items-center gap-2.5 phone:flex-wrap phone:gap-y-0">
           <span className="flex min-w-0 flex-1 flex-wrap items-baseline gap-x-1.5 phone:flex-none phone:basis-full">
             <span
               className={`line mr-0.5 font-medium ${disabled ? "text-muted" : ""}`}
               title={`Since ${timeFull(createdAt)}`}
             >
-              {name}
+              {personName(name)}
             </span>
+            {personName(name).includes(" ") && <span className="text-sm text-muted">{name}</span>}
             {own && <span className="text-2xs text-muted">you</span>}
             {provider && <Pill tone="quiet">{identity?.subject ? provider : `${provider}, no login yet`}</Pill>}
             {totp && <Pill tone="ok">TOTP</Pill>}
@@ -130,7 +133,7 @@ function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
               <Icon name="chevron" className={`size-3.5 transition-transform ${isOpen ? "rotate-90" : ""}`} />
             </button>
           )}
-          <span className="w-22 shrink-0 text-muted phone:w-auto phone:text-xs">{role}</span>
+          <span className="w-24 shrink-0 text-muted phone:w-auto phone:text-xs">{role}</span>
         </span>
         {mayWrite && <UserActions {...{ user, own }} />}
       </div>
@@ -148,7 +151,7 @@ function UserDetails({ user: { identity, groups, lastLoginAt } }: Pick<UserRowPr
     groups?.length && `${groups.length === 1 ? "group" : "groups"} ${groups.join(", ")}`,
     groups && (lastLoginAt ? `last login ${moment(lastLoginAt, now)}` : "no login on record"),
   ].filter(Boolean);
-  return facts.length > 0 && <p className="-mt-1 pb-1.5 text-xs text-muted wrap-anywhere">{facts.join(" · ")}</p>;
+  return facts.length > 0 && <p className="-mt-2 pb-2 pl-8.5 text-xs text-muted wrap-anywhere">{facts.join(" · ")}</p>;
 }
 
 /** The user of a provider has neither a password nor a second factor here. */

@@ -9,7 +9,7 @@ import { Checkbox } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { SectionHead } from "../../kit/section";
+import { Section } from "../../kit/section";
 import { useItem } from "../../live/queries";
 import { mayManageUsers, rolesOf } from "./model";
 
@@ -24,8 +24,7 @@ export function TotpRequirementSection({ me, tenant }: { me: User; tenant?: Tena
   const edit = (before: readonly string[]) =>
     dialogOpen((close) => <RequirementDialog {...{ title, tenantId, before }} onClose={close} />);
   return (
-    <section aria-label={title}>
-      <SectionHead title={title} total={0} add={false} />
+    <Section title={title}>
       {!roles && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={1} />)}
       {roles && (
         <p className="flex min-h-9 items-center justify-between gap-2.5">
@@ -37,7 +36,7 @@ export function TotpRequirementSection({ me, tenant }: { me: User; tenant?: Tena
           )}
         </p>
       )}
-    </section>
+    </Section>
   );
 }
 

@@ -1,6 +1,6 @@
 import type { Tenant, User } from "../../api/types";
-import { Empty, PageHead } from "../../kit/panel";
-import { SectionTab } from "../../kit/section";
+import { Empty, PageBody, PageHead } from "../../kit/panel";
+import { SectionTab, SectionTabs } from "../../kit/section";
 import { ROUTE_USERS, routeHref, useRoute } from "../../lib/route";
 import { ProviderList } from "../provider/list";
 import { UserList } from "./list";
@@ -16,7 +16,7 @@ export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
   if (!mayReadUsers(user, tenant?.id ?? "")) {
     return (
       <>
-        <PageHead title="Users" lined />
+        <PageHead title="Users" />
         <Empty title="Your role cannot view users">
           <p className="text-muted">Only administrators and auditors can view them.</p>
         </Empty>
@@ -26,21 +26,19 @@ export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
   const Content = showsAuthentication ? Authentication : UserList;
   return (
     <>
-      <PageHead title="Users" />
-      <nav aria-label="User sections" className="flex shrink-0 gap-x-5 border-b px-4">
+      <PageHead title="Users" more="Who can log in, and with which role." />
+      <SectionTabs label="User sections">
         <SectionTab href={href("")} current={!showsAuthentication}>
           Accounts
         </SectionTab>
         <SectionTab href={href(AUTHENTICATION)} current={showsAuthentication}>
           Authentication
         </SectionTab>
-      </nav>
-      <div className="relative min-h-0 flex-1 overflow-auto">
-        <div className="grid max-w-3xl grid-cols-1 gap-7 px-4 py-4">
-          {tenant && <Content me={user} tenant={tenant} />}
-          {mayReadUsers(user, "") && <Content me={user} />}
-        </div>
-      </div>
+      </SectionTabs>
+      <PageBody>
+        {tenant && <Content me={user} tenant={tenant} />}
+        {mayReadUsers(user, "") && <Content me={user} />}
+      </PageBody>
     </>
   );
 }

@@ -12,7 +12,10 @@ export function AccessWarnings({ tenantId, revision }: { tenantId: string; revis
   const items = useCall(key, api.accessWarningList, { tenant: tenantId }, options).data?.items ?? [];
   if (items.length === 0) return null;
   return (
-    <section aria-label="Needs attention" className="mb-4 grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5 wrap-anywhere">
+    <section
+      aria-label="Needs attention"
+      className="my-2.5 grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5 wrap-anywhere"
+    >
       {items.slice(0, SHOWN_MAX).map(({ id, detail }) => (
         <p key={id} className="first-letter:uppercase">
           {detail}

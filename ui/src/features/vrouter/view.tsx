@@ -4,7 +4,7 @@ import type { VRouter } from "../../gen/cvlan/v1/vrouter";
 import { Button, IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
-import { Empty, PageHead, Skeleton } from "../../kit/panel";
+import { Empty, PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { StateMark } from "../../kit/state";
 import { age, plural, remaining, timeFull, versionShort } from "../../lib/format";
@@ -24,7 +24,7 @@ export function VRoutersView({ user }: { user: User }) {
     <div className="flex min-h-0 flex-1 flex-col">
       <PageHead
         title="Vrouters"
-        lined
+        more="The servers that host the gateways of networks."
         actions={
           mayWrite &&
           data && (
@@ -61,14 +61,13 @@ export function VRoutersView({ user }: { user: User }) {
         </Empty>
       )}
       {sorted.length > 0 && (
-        <ul
-          aria-label="Vrouters"
-          className="@container min-h-0 max-w-4xl flex-1 divide-y divide-line/60 overflow-auto px-4 py-2"
-        >
-          {sorted.map((vrouter) => (
-            <Line key={vrouter.id} vrouter={vrouter} mayWrite={mayWrite} />
-          ))}
-        </ul>
+        <PageBody>
+          <ul aria-label="Vrouters" className="card @container divide-y divide-line/60 px-4">
+            {sorted.map((vrouter) => (
+              <Line key={vrouter.id} vrouter={vrouter} mayWrite={mayWrite} />
+            ))}
+          </ul>
+        </PageBody>
       )}
     </div>
   );

@@ -6,9 +6,9 @@ import * as api from "../../gen/api";
 import type { Webhook } from "../../gen/cvlan/v1/webhook";
 import { Button, IconButton } from "../../kit/button";
 import { dialogOpen } from "../../kit/open";
-import { Fact, PageHead, Skeleton } from "../../kit/panel";
+import { Fact, PageBody, PageHead, Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
-import { SectionHead } from "../../kit/section";
+import { Section } from "../../kit/section";
 import { StateMark, TONE_TEXT, type Tone } from "../../kit/state";
 import { timeFull } from "../../lib/format";
 import { mayManageUsers } from "../user/model";
@@ -22,14 +22,13 @@ export function WebhooksView({ user, tenant }: { user: User; tenant: Tenant }) {
   const create = () => dialogOpen((close) => <WebhookCreateDialog {...{ user, tenant }} onClose={close} />);
   return (
     <>
-      <PageHead title="Webhooks" more="Send changes and alerts to a chat channel or a script." lined />
-      <div className="min-h-0 flex-1 overflow-auto">
-        <section aria-label="Receivers" className="max-w-4xl px-4 py-4">
-          <SectionHead
-            title="Receivers"
-            total={data?.items.length ?? 0}
-            add={mayManageUsers(user, tenant.id) && { label: "New webhook", onClick: create }}
-          />
+      <PageHead title="Webhooks" more="Send changes and alerts to a chat channel or a script." />
+      <PageBody>
+        <Section
+          title="Receivers"
+          total={data?.items.length ?? 0}
+          add={mayManageUsers(user, tenant.id) && { label: "New webhook", onClick: create }}
+        >
           {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={2} />)}
           {data?.items.length === 0 && (
             <p className="py-2 text-muted">
@@ -42,8 +41,8 @@ export function WebhooksView({ user, tenant }: { user: User; tenant: Tenant }) {
               <WebhookLine key={webhook.id} {...{ user, webhook }} />
             ))}
           </ul>
-        </section>
-      </div>
+        </Section>
+      </PageBody>
     </>
   );
 }

@@ -1,0 +1,68 @@
+/** A small company on the controller under test. Its servers are real agents, and its laptops and phones simulated apps. */
+import assert from "node:assert/strict";
+import { after } from "node:test";
+import { agentStart } from "./agent.mjs";
+import { appStart } from "./app.mjs";
+import { api, controller, origin, page } from "./stage.mjs";
+import { until } from "./wait.mjs";
+
+export const PASSWORD = "correct horse battery";
+const tenant = "/tenants/main";
+
+const USERS = { "ann.lee": "tenantadmin", "bob.okafor": "basic", "carla.diaz": "basic" };
+const SERVERS = { web: ["web", "production"], db: ["db", "production"], nas: ["storage"] };
+const APPS = [
+  { owner: "ann.lee", hostname: "anns-macbook", os: "macOS" },
+  { owner: "ann.lee", hostname: "anns-iphone", os: "iOS" },
+  { owner: "bob.okafor", hostname: "bobs-thinkpad", os: "windows" },
+  { owner: "carla.diaz", hostname: "carlas-pixel", os: "android" },
+];
+const RULES = [
+  { name: "staff-to-web", from: ["group:staff"], to: ["tag:web"], allow: ["tcp/443"] },
+  { name: "staff-to-files", from: ["group:staff"], to: ["tag:storage"], allow: ["tcp/445"] },
+  { name: "web-to-db", from: ["tag:web"], to: ["tag:db"], allow: ["tcp/5432"] },
+  { name: "ssh", from: ["user:ann.lee"], to: ["tag:production"], allow: ["tcp/22"] },
+];
+
+const running = [];
+after(async () => {
+  for (const each of running) await each.stop();
+});
+
+const accessTokens = new Map();
+
+/** Adds an app through its owner's login. */
+export async function appJoin({ owner, ...host }) {
+  if (!accessTokens.has(owner)) {
+    const data = { name: owner, password: PASSWORD, tenant: "main" };
+    const response = await page.request.post(`${origin}/api/v1/auth/login`, { data });
+    accessTokens.set(owner, (await response.json()).accessToken);
+  }
+  const app = await appStart(controller, host, async (ticket) => {
+    const response = await page.request.post(`${origin}/api/v1/me/app-logins/${ticket}`, {
+      data: { cvlan: "office", name: host.hostname },
+      headers: { Authorization: `Bearer ${accessTokens.get(owner)}` },
+    });
+    assert(response.ok(), await response.text());
+  });
+  running.push(app);
+}
+
+/** Creates the tenant `main`, and waits until its servers and apps are online. */
+export async function companyCreate() {
+  await api("POST", "/tenants", { slug: "main" });
+  await api("POST", `${tenant}/cvlans`, { name: "office", apps: true });
+  await api("PATCH", `${tenant}/cvlans/office`, { selfService: true });
+  for (const [name, role] of Object.entries(USERS)) {
+    await api("POST", `${tenant}/users`, { name, role, password: PASSWORD });
+  }
+  await api("POST", `${tenant}/groups`, { name: "staff", users: Object.keys(USERS) });
+
+  for (const [name, tags] of Object.entries(SERVERS)) {
+    const token = { cvlan: "office", tags, note: name, expiresInSeconds: 600 };
+    running.push(await agentStart(name, (await api("POST", `${tenant}/tokens`, token)).secret));
+    await until(async () => assert((await api("GET", `${tenant}/nodes/${name}`)).online));
+  }
+  for (const app of APPS) await appJoin(app);
+  await api("PUT", `${tenant}/policy`, { rules: RULES });
+}
