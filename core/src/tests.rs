@@ -152,6 +152,9 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
             }
         }
         run.fail_over_gateways();
+        // Few keys reach their expiry within a history.
+        run.now_ms += 400 * 24 * 3_600_000;
+        run.expire_and_approve();
         check_invariants(&run.state).unwrap();
         let live = saved(&run.state);
         let mut replayed = State::default();

@@ -37,7 +37,7 @@ fn runs(line: &[String], command: &str) -> bool {
 #[test]
 fn manual_commands_match_the_demo() {
     let page = read("docs/first-network.md");
-    let (lines, demo) = (lines(&page, "\n## Network and token\n"), demo());
+    let (lines, demo) = (lines(&page, "\n## CVLAN and token\n"), demo());
     assert_eq!(lines.len(), 4, "{lines:?}");
     for command in lines {
         assert!(demo.iter().any(|line| runs(line, &command)), "the demo does not run: {command}");

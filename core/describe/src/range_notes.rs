@@ -8,7 +8,7 @@ use cvlan_core::cvlan::Ranges;
 use cvlan_core::id::TenantId;
 use cvlan_core::name::plural;
 use cvlan_core::net::address::overlap;
-use cvlan_core::node::own_config::owner_can_replace;
+use cvlan_core::node::own::owner_can_replace;
 use cvlan_core::policy::selector::{Pairs, Term};
 use cvlan_core::rules::LEVEL_10;
 use cvlan_core::settings::ResourceKind;
@@ -227,9 +227,17 @@ impl RangeChange<'_> {
             return Vec::from_iter((count > 0).then(|| self.about_cvlan(FILE_OUTDATED, detail)));
         }
 
-        let mut notes = Vec::from_iter(devices.map(|device| {
+        // After a revert, a file from before may be right again.
+        let is_right = |device: &Node| {
+            let issued = device.details.config().map(|it| &it.config.addresses);
+            let has = |address: IpAddr| addresses(device).any(|own| own == address);
+            issued.is_some_and(|all| {
+                all.iter().all(|text| text.parse().is_ok_and(|it: IpNet| has(it.addr())))
+            })
+        };
+        let mut notes = Vec::from_iter(devices.filter(|it| !is_right(it)).map(|device| {
             let remedy = advice(&device.name, owner_can_replace(state, device, LEVEL_10));
-            let detail = format!("its file has the old range; {remedy}");
+            let detail = format!("its file has an old address; {remedy}");
             note(ResourceKind::Node, device.id.text(), &device.name, FILE_OUTDATED, detail)
         }));
         notes.sort_by(|a, b| a.name.cmp(&b.name));

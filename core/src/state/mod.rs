@@ -399,7 +399,7 @@ pub struct Cvlan {
     pub name: Arc<str>,
     pub ipv4: Ipv4Net,
     pub ipv6: Option<Ipv6Net>,
-    /// The earlier IPv4 ranges inside `ipv4`, oldest first. Devices' files still use their reserved addresses.
+    /// Its earlier IPv4 ranges, oldest first. Devices' files may still have their reserved addresses.
     pub former_ipv4: Arc<[Ipv4Net]>,
     /// Users may add their own nodes.
     pub self_service: bool,

@@ -233,7 +233,7 @@ impl OwnSync {
     fn head(&self, current: &NodeView) -> v1::Self_ {
         let supports = self.capabilities;
         let key_expires_ms = current.node.details.authorization().key_expires_ms;
-        let former_ranges = current.cvlan.record.former_ipv4.iter().copied().map(IpNet::V4);
+        let former_ranges = current.cvlan.record.grown_from().map(IpNet::V4);
         let former_ranges = Vec::from_iter(former_ranges.filter(|_| supports.former_ranges));
         let head = v1::Self_ {
             former_ranges: to_list(&former_ranges),

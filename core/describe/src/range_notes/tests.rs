@@ -32,8 +32,8 @@ fn a_renumbering_names_each_rule_and_file_with_an_old_address() {
         "old_address rule one: 10.0.0.3 is the old address of db, which moves to 10.5.0.3",
         "old_address rule some: 10.0.0.0/28 has the old addresses of 2 nodes",
         "old_address rule whole: 10.0.0.0/24 does not cover the new range; use cvlan:net",
-        "file_outdated node db: its file has the old range; run `cvlanctl node config db --new-key`",
-        "file_outdated node web: its file has the old range; run `cvlanctl node config web --new-key`",
+        "file_outdated node db: its file has an old address; run `cvlanctl node config db --new-key`",
+        "file_outdated node web: its file has an old address; run `cvlanctl node config web --new-key`",
     ];
     assert_eq!(notes("10.5.0.0/24"), want);
 }

@@ -8,6 +8,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The share of its capacity from which a CVLAN counts as nearly full.
 const NEARLY_FULL_PERCENT: u64 = 80;
+/// Maximum number of earlier IPv4 ranges that a CVLAN remembers.
+const FORMER_RANGES_MAX: usize = 32;
 
 impl Cvlan {
     /// Its ranges, in CIDR notation.
@@ -20,9 +22,14 @@ impl Cvlan {
         Ranges::of(self).networks().any(|own| own == range)
     }
 
-    /// The IPv4 ranges that reserve addresses: the former ones, and then the current one.
+    /// The earlier IPv4 ranges inside the current one. Their reserved addresses stay in use.
+    pub(crate) fn grown_from(&self) -> impl Iterator<Item = Ipv4Net> + '_ {
+        self.former_ipv4.iter().copied().filter(|it| *it != self.ipv4 && self.ipv4.contains(it))
+    }
+
+    /// The IPv4 ranges that reserve addresses, oldest first.
     pub(crate) fn ipv4_ranges(&self) -> impl Iterator<Item = Ipv4Net> + '_ {
-        self.former_ipv4.iter().copied().chain([self.ipv4])
+        self.grown_from().chain([self.ipv4])
     }
 
     /// A widening does not move it. `None` if the range is too small to spare it.
@@ -46,7 +53,7 @@ impl Cvlan {
     /// The IPv4 and the IPv6 pool without any node.
     pub(super) fn empty_pools(&self) -> (Pool, Pool) {
         let mut pool4 = Pool::ipv4(self.ipv4);
-        for address in self.former_ipv4.iter().flat_map(|it| reserved_addresses(IpNet::V4(*it))) {
+        for address in self.grown_from().map(IpNet::V4).flat_map(reserved_addresses) {
             if let IpAddr::V4(address) = address {
                 pool4.allocate(address.to_bits().into(), 0);
             }
@@ -58,8 +65,11 @@ impl Cvlan {
 impl CvlanState {
     /// Replaces the ranges. These nodes keep their addresses inside them, and quarantines continue.
     pub(super) fn set_ranges<'n>(&mut self, ranges: Ranges, nodes: impl Iterator<Item = &'n Node>) {
-        let is_inside = |former: &Ipv4Net| *former != ranges.ipv4 && ranges.ipv4.contains(former);
-        self.record.former_ipv4 = self.record.ipv4_ranges().filter(is_inside).collect();
+        let Cvlan { former_ipv4, ipv4, .. } = &mut self.record;
+        if *ipv4 != ranges.ipv4 && !former_ipv4.contains(ipv4) {
+            let forgotten = (former_ipv4.len() + 1).saturating_sub(FORMER_RANGES_MAX);
+            *former_ipv4 = former_ipv4.iter().copied().skip(forgotten).chain([*ipv4]).collect();
+        }
         self.record.ipv4 = ranges.ipv4;
         self.record.ipv6 = ranges.ipv6;
 

@@ -18,6 +18,7 @@ fn office() -> World {
     w.ok(node_create(1, 1, 1, "web"));
     w.ok(node_create(1, 1, 2, "db"));
     w.ok(set_node(2, json!({"address": "10.0.0.200"})));
+    w.now_ms += crate::net::address::QUARANTINE_MS;
     w
 }
 
@@ -80,6 +81,19 @@ fn nodes_keep_their_addresses_or_their_offsets_and_a_revert_restores_them() {
         assert_eq!(addresses(&w), UNCHANGED, "{request}");
         assert_eq!(diff(&w.state, &earlier, tenant(1)), [], "{request}");
     }
+}
+
+#[test]
+fn the_revert_of_a_renumbering_also_restores_what_an_earlier_widening_reserved() {
+    let mut w = office();
+    renumber(&mut w, json!({"ipv4Cidr": "10.4.1.0/24"})).unwrap();
+    let widened = renumber(&mut w, json!({"ipv4Cidr": "10.4.0.0/22"}));
+    let earlier = w.state.clone();
+    renumber(&mut w, json!({"ipv4Cidr": "10.8.0.0/22"})).unwrap();
+
+    assert_eq!(revert_to(&mut w, &earlier), Ok(()));
+    assert_eq!(w.code(set_node(1, json!({"address": "10.4.1.254"}))), "address_invalid");
+    assert_eq!(Ok(addresses(&w)), widened);
 }
 
 #[test]

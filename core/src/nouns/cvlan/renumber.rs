@@ -40,7 +40,9 @@ pub(super) fn renumber(
             (Some(old), Some(new)) if new.contains(&old) => {}
             (Some(_), None) => events.extend(nodes.iter().map(|node| event(node, String::new()))),
             (_, Some(new)) => {
-                let family = Family { old, new, ipv4: before.ipv4.into() };
+                let oldest = target.record.ipv4_ranges().next().map(IpNet::V4);
+                let gateway = address_at(oldest.filter(|it| new.contains(it)).unwrap_or(new), 1);
+                let family = Family { old, new, gateway, ipv4: before.ipv4.into() };
                 let moves = family.moves(&nodes, &mut pools, ctx)?;
                 events.extend(moves.into_iter().map(|(node, to)| event(node, to.to_string())));
             }
@@ -60,6 +62,8 @@ pub(super) fn renumber(
 struct Family {
     old: Option<IpNet>,
     new: IpNet,
+    /// The address of a gateway that has to move.
+    gateway: IpAddr,
     /// A node's first IPv6 address has the offset of its address in this range.
     ipv4: IpNet,
 }
@@ -93,7 +97,7 @@ impl Family {
             moves.push((node, address));
         }
         // Another node may have had this address until now.
-        moves.extend(gateway.map(|node| (node, address_at(self.new, 1))));
+        moves.extend(gateway.map(|node| (node, self.gateway)));
         Ok(moves)
     }
 

@@ -72,7 +72,7 @@ pub(crate) fn check_ranges(
             format!("Tailscale apps use {range} for themselves; choose another range")
         }
         (None, Some((range, supported))) => format!(
-            "{range} is outside {supported}, the only range that Tailscale apps fully support; omit the range of a new CVLAN, move an existing one with --ipv4 auto, or add --any-range (anyRange in a file)"
+            "{range} is outside {supported}, the only range that Tailscale apps fully support; add --ipv4 auto to renumber the CVLAN, omit the range of a new one, or add --any-range (anyRange in a file)"
         ),
     };
     Err(Rejection::invalid("app_range_invalid", detail))

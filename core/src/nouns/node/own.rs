@@ -386,3 +386,13 @@ impl OwnCommand {
 pub fn not_a_tenant_user() -> Rejection {
     Rejection::forbidden("forbidden", "only the users of a tenant own nodes; log in as one of them")
 }
+
+/// Returns true if the node has an owner who can replace its file at this feature level.
+pub fn owner_can_replace(state: &State, node: &Node, level: u32) -> bool {
+    let is_candidate = level >= LEVEL_9 && node.is_device();
+    let Some(owner) = node.owner.filter(|_| is_candidate) else { return false };
+    state.tenants.get(&node.tenant).is_some_and(|tenant| {
+        Owner::new(state, tenant, owner).is_ok()
+            && own_config::check_replaceable(tenant, node).is_ok()
+    })
+}

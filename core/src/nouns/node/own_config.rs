@@ -2,11 +2,9 @@
 //!
 //! The new key has the access of the old one, so this is refused wherever that access was taken away.
 
-use crate::event::LEVEL_9;
 use crate::meta::Meta;
 use crate::nouns::device::config::Configs;
 use crate::nouns::device::issue::IssueConfig;
-use crate::nouns::node::own::Owner;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::{EntryKind, PINNED_MAX};
 use crate::state::{Node, Reached, State, Status, TenantState, WgKey};
@@ -21,15 +19,6 @@ pub(super) fn gateway_required() -> Rejection {
     let detail =
         "this CVLAN has no working gateway, which a phone needs; ask an administrator to add one";
     Rejection::conflict("gateway_required", detail)
-}
-
-/// Returns true if the node has an owner who can replace its file at this feature level.
-pub fn owner_can_replace(state: &State, node: &Node, level: u32) -> bool {
-    let is_candidate = level >= LEVEL_9 && node.is_device();
-    let Some(owner) = node.owner.filter(|_| is_candidate) else { return false };
-    state.tenants.get(&node.tenant).is_some_and(|tenant| {
-        Owner::new(state, tenant, owner).is_ok() && check_replaceable(tenant, node).is_ok()
-    })
 }
 
 /// Checks that the node's owner may replace its file.
@@ -95,8 +84,10 @@ pub(super) fn replace(
 mod tests {
     use super::*;
     use crate::Command;
+    use crate::event::LEVEL_9;
     use crate::node::NodeCommand;
     use crate::node::own::OwnAction;
+    use crate::nouns::node::own::owner_can_replace;
     use crate::testing::own::{
         ANN, BOB, DAY_MS, LAPTOP, add_gateway, add_phone, join, office, run_as, set_node, set_user,
     };

@@ -199,6 +199,8 @@ mod tests {
 
     const ANNS_APP: u8 = 11;
     const BOBS_APP: u8 = 12;
+    /// A first and only rule counts as the default policy.
+    const SECOND_RULE: &str = "web allow tcp/80 from any to tag:web";
 
     fn world() -> World {
         let mut w = office("off");
@@ -220,7 +222,7 @@ mod tests {
             [("tcp/22", &*server, false), ("tcp/22", "user:bob", true), ("all", "user:bob", false)]
         {
             let rule = format!("ssh allow {ports} from any to {to}");
-            let policy = policy_of(&w, &request(&[&rule])).unwrap();
+            let policy = policy_of(&w, &request(&[&rule, SECOND_RULE])).unwrap();
             let warning = open_connections(w.first_tenant(), &policy, apps, w.now_ms);
             assert_eq!(warning.is_some(), is_expected, "{rule}");
             assert_eq!(
@@ -235,7 +237,8 @@ mod tests {
     fn a_warning_about_a_device_has_its_id() {
         let mut w = world();
         w.ok(node_create(1, 1, 30, "printer"));
-        let policy = policy_of(&w, &request(&["ssh allow tcp/22 from any to any"])).unwrap();
+        let policy =
+            policy_of(&w, &request(&["ssh allow tcp/22 from any to any", SECOND_RULE])).unwrap();
 
         let found = warnings(w.first_tenant(), &policy, |_| true);
         assert_eq!(Vec::from_iter(found.iter().map(|it| it.node_id())), [node(30).text()]);

@@ -5,7 +5,7 @@ use crate::service::resources::node;
 use cvlan_core::cvlan::cvlan_unknown;
 use cvlan_core::device::config::{Change, ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
-use cvlan_core::node::own_config::owner_can_replace;
+use cvlan_core::node::own::owner_can_replace;
 use cvlan_core::node::{IssueConfig, Node, NodeCommand, Reached, Status, node_unknown};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::state::TenantState;

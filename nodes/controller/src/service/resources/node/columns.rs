@@ -7,7 +7,7 @@ use cvlan_core::State;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::TenantId;
 use cvlan_core::net::address::ipv6_text;
-use cvlan_core::node::own_config::owner_can_replace;
+use cvlan_core::node::own::owner_can_replace;
 use cvlan_core::node::state::NodeFacts;
 use cvlan_core::node::{Node, Reached, Status};
 use cvlan_core::state::TenantState;

@@ -19,7 +19,7 @@ use cvlan_core::auth::access::Permission;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::id::{NodeId, TenantId, UserId};
 use cvlan_core::machine::StateMachine as _;
-use cvlan_core::node::own_config::owner_can_replace;
+use cvlan_core::node::own::owner_can_replace;
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{
     DEVICES_MAX, DRY_RUN_DEVICES_MAX, NewNode, Node, NodeCommand, Reached, check_bulk_change,
