@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs `make dist` in a container, and builds the images. The host needs only Docker or Podman: see `usage`.
+# Runs `make dist` in containers, and builds the images. The host needs only Docker or Podman: see `usage`.
 # No directory of the host is mounted. Files enter through a pipe and leave through `cp`, so that user namespaces, SELinux
 # and the virtual machines of macOS need no special cases.
 set -eu
@@ -15,13 +15,14 @@ Settings are arguments or environment variables:
                as for `make dist`: see docs/install.md. VERSION does not run `make soak`.
   TAG          the tag of the images (latest)
   TOOL         docker or podman (the first that responds)
-  NETWORK      the containers' network, such as host
+  NETWORK      the network for downloads, such as host
   CACHE        the volume with downloads and compiled code (cvlan-build); delete it for a clean build
   BASE_IMAGE   Debian 12, for example with your mirror or CA certificate
   RUST_IMAGE, NODE_IMAGE
                mirrors of the official images rust and node
   TOOLCHAIN    a copy of cvlan-toolchain, to use instead of building it
 
+Unlike `make dist`, this script hides the keys from dependencies: it signs in a separate container without network or cache.
 If rustc ends with SIGKILL, give the engine's virtual machine more memory.
 END
 }
@@ -71,36 +72,48 @@ add_commits() {
   # In a linked work tree, .git is a file that names the directory.
   [ ! -f "$git_directory" ] || git_directory=$(cd "$root" && cd "$(sed 's/^gitdir: //' .git)" && pwd)
   [ -f "$git_directory/HEAD" ] || fail "$root is not a Git clone. The build takes its sources and its version from the last commit."
-  add_input git/HEAD "$git_directory/HEAD"
+  # References are copied, so that a commit during the build does not change what the later steps check out.
+  cp "$git_directory/HEAD" "$work/input/git"
   [ ! -f "$git_directory/commondir" ] || git_directory=$(cd "$git_directory" && cd "$(cat commondir)" && pwd)
-  for part in objects refs packed-refs shallow; do
-    [ ! -e "$git_directory/$part" ] || add_input "git/$part" "$git_directory/$part"
+  add_input git/objects "$git_directory/objects"
+  for part in refs packed-refs shallow; do
+    [ ! -e "$git_directory/$part" ] || cp -RL "$git_directory/$part" "$work/input/git"
   done
   [ -z "$(git -C "$root" --no-optional-locks status --porcelain -uno 2>/dev/null)" ] || echo "NOT BUILT: uncommitted changes" >&2
 }
 
-clean_up() {
-  if [ -n "$container" ]; then
-    "$tool" kill "$container" >/dev/null 2>&1 || true
-    "$tool" rm -f "$container" >/dev/null 2>&1 || true
-  fi
-  rm -rf "$work"
+remove_container() {
+  [ -n "$container" ] || return 0
+  "$tool" kill "$container" >/dev/null 2>&1 || true
+  "$tool" rm -f "$container" >/dev/null 2>&1 || true
 }
 
-run_container() {
-  container=cvlan-dist-$(basename "$work")
+run_container() { # STEP INPUT OPTION…
+  step=$1 input=$2
+  shift 2
+  remove_container
+  container=cvlan-$step-$(basename "$work")
   # COPYFILE_DISABLE stops the tar of macOS from adding ._ files. In the background, the engine does not delay the traps.
-  COPYFILE_DISABLE=1 tar -C "$work/input" -chf - . |
-    "$tool" run -i --name "$container" ${NETWORK:+"--network=$NETWORK"} -v "${CACHE:-cvlan-build}:/cache" --tmpfs /input/keys \
+  COPYFILE_DISABLE=1 tar -C "$work/input" -chf - "$input" |
+    "$tool" run -i --name "$container" "$@" --tmpfs /input/keys \
       -e "VERSION=${VERSION-}" -e "ARCH=${ARCH-}" -e "REPO_URL=${REPO_URL-}" -e "COMPRESSION=${COMPRESSION-}" \
-      "$TOOLCHAIN" bash /usr/local/bin/dist-inside.sh &
+      "$TOOLCHAIN" bash /usr/local/bin/dist-inside.sh "$step" &
   wait $! || { echo "The build failed: see above. dist/ is unchanged." >&2; exit 1; }
+}
+
+# Only `compile` runs the code of dependencies, so it receives no key. The steps with keys have no network and no cache.
+run_steps() {
+  run_container check . --network=none
+  run_container compile git ${NETWORK:+"--network=$NETWORK"} -v "${CACHE:-cvlan-build}:/cache"
+  # The result stays an archive, because `tar -h` would follow its links on this host.
+  "$tool" cp "$container:/output" - >"$work/input/compiled.tar"
+  run_container package . --network=none
 }
 
 build() {
   container=
   work=$(mktemp -d)
-  trap clean_up EXIT
+  trap 'remove_container; rm -rf "$work"' EXIT
   trap 'exit 130' INT TERM HUP
   mkdir -p "$work/input/keys" "$work/input/git" "$work/context"
   add_commits
@@ -111,7 +124,7 @@ build() {
   select_engine docker podman
   { mkdir -p "$root/dist" && [ -w "$root/dist" ]; } || fail "cannot write to $root/dist; remove it, or change its owner"
   build_toolchain
-  run_container
+  run_steps
 
   "$tool" cp "$container:/output" "$work/output"
   rm -f "$root"/dist/cvlan* "$root"/dist/SHA256SUMS* "$root/dist/release.pub"

@@ -25,16 +25,19 @@ refuses() { # PATTERN COMMAND…
 dist() { SUDO_UID=$owner SUDO_GID=$owner sh "$clone/deploy/container/dist.sh" "$@"; }
 in_cache() { podman run --rm -i --network none -v "$CACHE:/cache" cvlan-toolchain "$@"; }
 
-# The image looks for cargo in the cache first.
+# The image looks for cargo in the cache first. This cargo also records what a build script can see, and breaks a signing script.
 install_stand_ins() {
   CACHE=stand-ins
   tar -C "$programs" -ch cvlan-api cvlanctl cvlan-machine vrouterd vrouterctl |
     in_cache sh -c 'mkdir -p /cache/programs /cache/cargo/bin && tar -C /cache/programs -x'
+  in_cache rm -f /cache/visible
   in_cache install /dev/stdin /cache/cargo/bin/cargo <<'END'
 #!/bin/bash
 set -e
 cargo=/usr/local/cargo/bin/cargo target=$(uname -m)-unknown-linux-gnu
 [ "$1" = build ] || exec $cargo "$@"
+{ env; find /input -path '/input/git/*' -prune -o -print; } >/cache/visible
+echo 'exit 1' >deploy/package/sign.sh
 if [[ $RUSTFLAGS = *crt-static* ]]; then
   mkdir -p "/cache/target/static/$target/release"
   rustc $RUSTFLAGS -o "/cache/target/static/$target/release/cvlan-machine" - <<<'fn main() {}'
@@ -98,6 +101,20 @@ check_keys_are_gone() {
   finds_nothing in_cache grep -rlFf - /cache --exclude-dir={registry,programs,release,node_modules} <secrets
 }
 
+check_compile_has_no_key() {
+  passes in_cache grep -x /input/git /cache/visible
+  finds_nothing in_cache grep -E '^(RELEASE|NEXT|REPO)_KEY=|^/input/(keys/|repo)' /cache/visible
+}
+
+package_crafted() { # link|file NAME: runs the step `package` on an archive with this file
+  rm -rf crafted
+  mkdir -p crafted/{tree,output/dist}
+  if [ "$1" = link ]; then ln -s /input/keys/RELEASE_KEY "crafted/tree/$2"; else touch "crafted/tree/$2"; fi
+  tar -C crafted -czf crafted/output/dist/cvlan-1-linux-x86_64.tar.gz tree
+  tar -C crafted -cf crafted/compiled.tar output
+  tar -C crafted -c compiled.tar | podman run --rm -i --network none --tmpfs /input/keys cvlan-toolchain bash /usr/local/bin/dist-inside.sh package
+}
+
 # The repository of an earlier build.
 publish_earlier_version() {
   mkdir -p earlier/DEBIAN
@@ -117,9 +134,12 @@ passes dist new-key repo repo.asc
 [ -n "${COMPILE-}" ] || install_stand_ins
 publish_earlier_version
 check_refusals
+refuses 'only ordinary files.*README.md' package_crafted link README.md
+refuses 'only ordinary files.*%' package_crafted file '%(true)'
 passes dist RELEASE_KEY=release.pem REPO_KEY=repo.asc REPO_URL=$url
 if grep 'Installing missing packages' "$work/output"; then fail "the toolchain image lacks packages"; fi
 check_files
 check_images
 check_keys_are_gone
+[ -n "${COMPILE-}" ] || check_compile_has_no_key
 echo "dist.sh: passed"

@@ -430,7 +430,7 @@ case_restore() {
   until_on ctl 'ls /var/backups/cvlan/*.cvbackup'
   must anchor 'systemctl restart cvlan-ctrl'
   until_on anchor "$is_connected"
-  must ctl 'dpkg -i /shared/cvlan-gateway_1.0_*.deb && ! cvlan-api setup 10.99.0.1 --gateway'
+  must ctl 'dpkg -i /shared/cvlan-gateway_1.0_*.deb && cvlan-api setup 10.99.0.1 --backup-dir /var/backups/cvlan --gateway'
   printed ctl "already has a gateway, on vrouter edge"
   echo "a restored controller runs after setup"
 }

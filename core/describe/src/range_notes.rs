@@ -227,13 +227,16 @@ impl RangeChange<'_> {
             return Vec::from_iter((count > 0).then(|| self.about_cvlan(FILE_OUTDATED, detail)));
         }
 
+        let moved = BTreeSet::from_iter(self.moved.values().map(|node| node.id));
         // After a revert, a file from before may be right again.
         let is_right = |device: &Node| {
-            let issued = device.details.config().map(|it| &it.config.addresses);
-            let has = |address: IpAddr| addresses(device).any(|own| own == address);
-            issued.is_some_and(|all| {
-                all.iter().all(|text| text.parse().is_ok_and(|it: IpNet| has(it.addr())))
-            })
+            let is_own = |it: IpNet| addresses(device).any(|own| own == it.addr());
+            match device.details.config() {
+                Some(issued) => {
+                    issued.config.addresses.iter().all(|it| it.parse().is_ok_and(is_own))
+                }
+                None => !moved.contains(&device.id),
+            }
         };
         let mut notes = Vec::from_iter(devices.filter(|it| !is_right(it)).map(|device| {
             let remedy = advice(&device.name, owner_can_replace(state, device, LEVEL_10));

@@ -4,7 +4,6 @@ use super::pending::{
     Resolution, check_confirm_within, check_may_join, expire_change, fact, pending_fact,
     resolve_change, start_timer,
 };
-use super::range_rules::{Grants, check_rules};
 use super::takeover;
 use crate::auth::access::{Permission, permit};
 use crate::event::{Fact, LEVEL_7, LEVEL_8, check_revision, timestamp_ms};
@@ -18,9 +17,9 @@ use crate::nouns::policy::{PolicyCommand, check_tested};
 use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact, roll_back_rules};
 use crate::policy::rule::Policy;
 use crate::rejection::{Rejection, level_needed};
-use crate::settings::{Lookup, OnConflict, Scratch, execute};
+use crate::settings::{Lookup, OnConflict, Scratch, check_range_rules, execute};
 use crate::state::{State, TenantState};
-use cvlan_proto::v1::event::Body;
+use cvlan_proto::v1::{ResourceChange, event::Body};
 use std::sync::Arc;
 
 pub(crate) fn decide(
@@ -35,7 +34,7 @@ pub(crate) fn decide(
         Command::Cvlan(cvlan) if let Some(tenant) = cvlan.changes_range_in() => {
             let mut scratch = Scratch::new(state, ctx, meta);
             scratch.record(command.decide(state, ctx, meta)?);
-            check_ranges(state, &scratch, tenant, Grants::Refused)?;
+            check_ranges(state, &scratch, tenant, &[])?;
             Ok(scratch.into_facts())
         }
         _ => command.decide(state, ctx, meta),
@@ -46,10 +45,10 @@ fn check_ranges(
     before: &State,
     after: &Scratch,
     tenant: TenantId,
-    grants: Grants,
+    restored: &[ResourceChange],
 ) -> Result<(), Rejection> {
     let before = Lookup::new(before, tenant)?.tenant;
-    check_rules(before, after.tenant(tenant)?, after.context.present_ms(), grants)
+    check_range_rules(before, after.tenant(tenant)?, after.context.present_ms(), restored)
 }
 
 fn decide_change(
@@ -73,8 +72,9 @@ fn decide_change(
             execute(&mut scratch, *tenant, &set.items, OnConflict::Reject)?;
             // Only the result counts, because a set writes its rules after its routes.
             scratch.tenant(*tenant)?.check_no_bypass_since(Lookup::new(state, *tenant)?.tenant)?;
-            let grants = if *origin == Origin::Apply { Grants::Refused } else { Grants::Restored };
-            check_ranges(state, &scratch, *tenant, grants)?;
+            // The plan of a revert has checked the nodes that it only moves along.
+            let restored = if *origin == Origin::Apply { &[][..] } else { &set.items };
+            check_ranges(state, &scratch, *tenant, restored)?;
             Ok(scratch.into_facts())
         }
         ChangeCommand::Pending { within_s, command } => {

@@ -13,7 +13,6 @@ mod pending;
 pub(crate) mod provisional;
 #[cfg(feature = "test-support")]
 mod random;
-mod range_rules;
 mod revoked;
 pub mod takeover;
 #[cfg(test)]

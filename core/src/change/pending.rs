@@ -23,7 +23,7 @@ use crate::policy::selector::{Pairs, Term};
 use crate::rejection::Rejection;
 use crate::settings::{
     Action, Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Scratch, Verdict,
-    diff_events, execute, redirects_traffic,
+    check_range_rules, diff_events, execute, redirects_traffic,
 };
 use crate::state::ledger::{Entry, Source};
 use crate::state::pending_change::{
@@ -254,9 +254,10 @@ impl Rollback {
         };
         let mut scratch = Scratch::new(state, ctx, &Meta::default());
         scratch.record(vec![event(Vec::new())]);
+        let unchanged = scratch.clone();
         // The rules go first, so that they release the groups that the items delete.
         let policy = state.tenants.get(&tenant).filter(|_| change.has_rules()).map(|t| t.policy());
-        let rules = policy.and_then(|policy| roll_back_rules(&policy, ctx.present_ms()));
+        let rules = policy.as_ref().and_then(|policy| roll_back_rules(policy, ctx.present_ms()));
         scratch.record(rules.map(|rules| policy_fact(tenant, rules)).into_iter().collect());
         let mut attempt = scratch.clone();
         let (items, withheld) = without_revoked_access(state, change, expired);
@@ -273,6 +274,13 @@ impl Rollback {
         for item in change.items() {
             restore_referenced_group(&mut scratch, tenant, item, &mut notes);
         }
+        // Rules may name addresses, so they and the ranges return together or not at all.
+        if let Some(note) = range_obstacle(state, &scratch, tenant, change, &notes) {
+            scratch = unchanged;
+            let rules = policy.and_then(|policy| confirm_rules(&policy));
+            scratch.record(rules.map(|rules| policy_fact(tenant, rules)).into_iter().collect());
+            notes = vec![note];
+        }
         notes.truncate(NOTES_MAX);
         let state = scratch.state.clone();
         let facts = [event(notes.clone())].into_iter();
@@ -282,6 +290,39 @@ impl Rollback {
             notes,
         }
     }
+}
+
+/// Says why the ranges of a change cannot be restored. `notes` are those of the attempt that led to `after`.
+fn range_obstacle(
+    before: &State,
+    after: &Scratch,
+    tenant: TenantId,
+    change: &PendingChange,
+    notes: &[v1::ChangeNote],
+) -> Option<v1::ChangeNote> {
+    let is_range = |field: &str| matches!(field, "ipv4" | "ipv6");
+    let is_cvlan = |kind: &str| kind == ResourceKind::Cvlan.as_str();
+    let mut updates = change
+        .items()
+        .iter()
+        .filter(|it| is_cvlan(&it.kind) && it.action == Action::Update.as_str());
+    let item = updates.find(|item| item.fields.iter().any(|it| is_range(&it.field)))?;
+    let skipped =
+        notes.iter().find(|it| it.kind.is_empty() || is_cvlan(&it.kind) && is_range(&it.field));
+    let (code, cause) = match skipped {
+        Some(note) => (note.code.clone(), note.detail.clone()),
+        None => {
+            let (earlier, later) =
+                before.tenants.get(&tenant).zip(after.state.tenants.get(&tenant))?;
+            let refusal =
+                check_range_rules(earlier, later, after.context.present_ms(), change.items())
+                    .err()?;
+            (refusal.code.to_owned(), refusal.detail)
+        }
+    };
+    let ResourceChange { kind, id, name, .. } = item.clone();
+    let detail = format!("{cause}; so the whole change stays");
+    Some(v1::ChangeNote { kind, id, name, field: String::new(), code, detail })
 }
 
 /// A timer names only the revocations of its own command.

@@ -6,6 +6,8 @@ use crate::meta::Meta;
 use crate::rejection::Rejection;
 use crate::settings::diff::diff;
 use crate::settings::execute::execute;
+use crate::settings::range_rules::check_range_rules;
+use crate::settings::resource::Lookup;
 use crate::settings::scratch::Scratch;
 use crate::settings::step::OnConflict;
 use crate::state::State;
@@ -32,6 +34,8 @@ impl Plan {
     ) -> Result<Vec<ChangeNote>, Rejection> {
         let mut scratch = Scratch::new(now, context, &Meta::default());
         let notes = execute(&mut scratch, tenant, &self.items, on_conflict)?;
+        let before = Lookup::new(now, tenant)?.tenant;
+        check_range_rules(before, scratch.tenant(tenant)?, context.present_ms(), &self.items)?;
 
         let wanted = std::mem::replace(&mut self.items, diff(now, &scratch.state, tenant));
         let mut records: BTreeMap<_, _> =

@@ -412,6 +412,9 @@ fn decide_update(
         let kept = before.networks().filter(|old| after.networks().any(|new| new.contains(old)));
         check_app_addresses(tenant, cvlan, &Vec::from_iter(kept))?;
     }
+    if after != before {
+        permit_host_routes(state, meta, tenant, id)?;
+    }
     if !after.contains(before) && !request.renumber() {
         return Err(renumbering_unconfirmed(cvlan));
     }
@@ -440,6 +443,24 @@ fn decide_update(
         bodies.extend(kinds.map(|kind| Body::Node(v1::NodeEvent { kind: Some(kind) })));
     }
     Ok(bodies.into_iter().map(|body| Fact { tenant: cvlan.tenant, body }).collect())
+}
+
+/// With a route into its host's networks, a vrouter routes the CVLAN's ranges in a table that all tenants share.
+fn permit_host_routes(
+    state: &State,
+    meta: &Meta,
+    tenant: &TenantState,
+    id: CvlanId,
+) -> Result<(), Rejection> {
+    let gateway = tenant.gateways.get(&id).and_then(|it| it.node);
+    let mut routes = gateway.into_iter().flat_map(|node| tenant.routes_via(node));
+    if routes.all(|(route, _)| tenant.sites.values().any(|site| site.route == route.id)) {
+        return Ok(());
+    }
+    permit(state, &meta.actor, Permission::ClusterWrite, TenantId::default()).map(drop).map_err(|rejection| {
+        let detail = "the gateway has a route to a network of the vrouter's host, so only a superadmin may change the range";
+        Rejection::forbidden(rejection.code, detail)
+    })
 }
 
 fn renumbering_unconfirmed(cvlan: &Cvlan) -> Rejection {

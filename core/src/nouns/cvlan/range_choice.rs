@@ -1,6 +1,6 @@
 //! Validates or picks the ranges of a CVLAN. They overlap no other CVLAN of the tenant, no routed subnet and no controller.
 
-use crate::net::address::{ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local};
+use crate::net::address::{ipv4_parse, ipv4_pick, ipv6_parse, ipv6_unique_local, overlap};
 use crate::nouns::node::app_range;
 use crate::rejection::Rejection;
 use crate::state::{Cvlan, State, TenantState};
@@ -132,8 +132,10 @@ impl<'t> RangeChoice<'t> {
         &self,
         mut candidates: impl Iterator<Item = N>,
     ) -> Result<N, Rejection> {
+        let former = Vec::from_iter(self.former_ranges().map(IpNet::V4));
         let is_free = |range: IpNet| {
             self.other_cvlan_in(range).is_none()
+                && !former.iter().any(|it| overlap(it, &range))
                 && self.tenant.route_overlapping(range).is_none()
                 && !self.controller_ips.iter().any(|ip| range.contains(ip))
         };
@@ -153,7 +155,7 @@ impl<'t> RangeChoice<'t> {
             IpNet::V4(net) => Some(net),
             IpNet::V6(_) => None,
         });
-        let ranges = self.tenant.ranges4.values().copied();
+        let ranges = self.tenant.ranges4.values().copied().chain(self.former_ranges());
         let controllers = self.controller_ips.iter().filter_map(enclosing_subnet);
         let mut taken: Vec<Ipv4Net> = ranges.chain(controllers).chain(routed).collect();
         taken.sort();
@@ -161,6 +163,16 @@ impl<'t> RangeChoice<'t> {
             let detail = "no private /24 is free in this tenant; specify a CIDR";
             Rejection::conflict("ranges_exhausted", detail)
         })
+    }
+
+    /// The ranges that other CVLANs have left. No pick takes one: rules may still name it, and a revert needs it.
+    fn former_ranges(&self) -> impl Iterator<Item = Ipv4Net> + '_ {
+        let others = self
+            .tenant
+            .cvlans
+            .values()
+            .filter(|it| !self.replaced.contains(&it.record.ipv4.into()));
+        others.flat_map(|it| it.record.former_ipv4.iter().copied())
     }
 
     fn other_cvlan_in(&self, range: IpNet) -> Option<IpNet> {
@@ -212,10 +224,7 @@ fn check_no_route_overlap(tenant: &TenantState, net: IpNet) -> Result<(), Reject
     let detail = format!(
         "{net} overlaps {}, a subnet routed by machine {via}; choose another range or delete \
          that route",
-        route
-            .local_prefix
-            .filter(|it| crate::net::address::overlap(it, &net))
-            .unwrap_or(route.prefix)
+        route.local_prefix.filter(|it| overlap(it, &net)).unwrap_or(route.prefix)
     );
     Err(Rejection::conflict("cidr_overlap", detail))
 }

@@ -169,3 +169,51 @@ fn no_rule_that_names_addresses_allows_more_afterwards() {
         assert_eq!(addresses(&w), UNCHANGED);
     }
 }
+
+#[test]
+fn a_revert_gives_no_rule_to_a_node_that_it_only_moves_along() {
+    let mut w = office();
+    set_rules(&mut w, &["admins allow all from 10.0.0.0/28 to node:db"]);
+    let earlier = w.state.clone();
+    w.ok(set_cvlan(json!({"ipv4Cidr": "10.0.0.0/22"})));
+    let wanted = diff(&w.state, &earlier, tenant(1));
+    w.ok(node_create(1, 1, 3, "guest"));
+    w.ok(set_node(3, json!({"address": "10.0.2.9"})));
+
+    let scope = RevertScope::Command { force: false };
+    let plan = plan_revert(&w.state, &w.context(), tenant(1), wanted, scope, &Intent::naming_all());
+    assert_eq!(plan.unwrap_err().code, "range_opens_access");
+}
+
+#[test]
+fn a_timer_restores_the_range_unless_that_is_impossible_or_opens_access() {
+    type Edit = fn(&mut World);
+    let rows: [(Edit, bool); 4] = [
+        (|_| {}, true),
+        (|w| drop(w.ok(cvlan_create(1, 5, "lab", "", ""))), true),
+        (|w| drop(w.ok(cvlan_create(1, 5, "lab", "10.64.0.0/24", ""))), false),
+        (|w| _ = set_rules(w, &["web deny all from 10.5.0.2 to node:db"]), false),
+    ];
+    for (row, (edit, is_restored)) in rows.into_iter().enumerate() {
+        let mut w = office();
+        // An automatic range begins here.
+        let before = renumber(&mut w, json!({"ipv4Cidr": "10.64.0.0/24"})).unwrap();
+        let command = Box::new(set_cvlan(json!({"ipv4Cidr": "10.5.0.0/24", "renumber": true})));
+        w.ok(Command::Change(ChangeCommand::Pending { within_s: 60, command }));
+        let renumbered = addresses(&w);
+        edit(&mut w);
+
+        w.now_ms += 61_000;
+        w.ok(Command::Change(ChangeCommand::Expire { tenant: tenant(1) }));
+        assert!(w.first_tenant().pending_changes.is_empty());
+        assert_eq!(addresses(&w), if is_restored { before } else { renumbered }, "row {row}");
+    }
+}
+
+#[test]
+fn no_node_is_moved_to_the_address_of_a_split_dns_server() {
+    let mut w = office();
+    w.ok(crate::testing::dns::domain(1, "corp.example", "10.5.0.200"));
+    let moved = renumber(&mut w, json!({"ipv4Cidr": "10.5.0.0/24"})).unwrap();
+    assert!(moved.starts_with("10.5.0.1 10.5.0.2 10.5.0.3 "), "{moved}");
+}

@@ -88,7 +88,7 @@ impl Family {
         moving.retain(|node| {
             let from = self.old.zip(current(node)).unwrap_or((self.ipv4, node.ipv4.into()));
             let address = address_at(self.new, to_number(from.1) - to_number(from.0.network()));
-            let is_free = pools.remove(ctx, address);
+            let is_free = pools.remove_free(ctx, address);
             moves.extend(is_free.then_some((*node, address)));
             !is_free
         });

@@ -214,7 +214,12 @@ impl<'t> Pools<'t> {
     /// Returns false if the address is not available.
     pub(crate) fn remove(&mut self, ctx: &Context, address: IpAddr) -> bool {
         self.held.extract_if(.., |held| *held == address).count() > 0
-            || self.pool_mut(address).allocate(to_number(address), ctx.time_ms)
+            || self.remove_free(ctx, address)
+    }
+
+    /// Like [`Self::remove`], but never takes a held address.
+    pub(crate) fn remove_free(&mut self, ctx: &Context, address: IpAddr) -> bool {
+        self.pool_mut(address).allocate(to_number(address), ctx.time_ms)
     }
 
     pub(crate) fn claim(&mut self, ctx: &Context, text: &str) -> Result<IpAddr, Rejection> {

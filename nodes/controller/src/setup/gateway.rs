@@ -123,16 +123,16 @@ impl GatewayOptions {
         let (local, cvlan) = (LocalVRouter::read()?, network.cvlan.as_str());
         let is_added = output(cvlanctl().args(["vrouter", "get", VROUTER])).is_ok();
         let names = assigned.join(" and ");
-        let elsewhere = || {
-            format!(
-                "CVLAN {cvlan} already has a gateway, on vrouter {names} (hint: omit --gateway; \
-                 docs/gateway.md describes how to add a standby)"
-            )
+        let keep_other_gateway = || {
+            report!(
+                "CVLAN {cvlan} already has a gateway, on vrouter {names}; docs/gateway.md describes how to add a standby"
+            );
+            Ok(())
         };
         let name = match local.start() {
             Ok(name) => name,
             Err(_) if !assigned.is_empty() && !assigned.iter().any(|name| name == VROUTER) => {
-                bail!(elsewhere())
+                return keep_other_gateway();
             }
             Err(error) if is_added => bail!(
                 "{error:#}\nIf vrouter {VROUTER} was lost with the previous host, run this command \
@@ -145,8 +145,8 @@ impl GatewayOptions {
         if assigned.is_empty() {
             let set = ["-t", &network.tenant, "gateway", "set", "--cvlan", cvlan, &name];
             output(cvlanctl().args(set))?;
-        } else {
-            ensure!(assigned.contains(&name), elsewhere());
+        } else if !assigned.contains(&name) {
+            return keep_other_gateway();
         }
         local.await_gateways(Some(network))
     }

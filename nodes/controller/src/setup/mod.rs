@@ -106,13 +106,15 @@ impl Setup {
             report!("This controller has an existing cluster. Log in with:");
             println!("cvlanctl login {url} --ca-pin {pin}");
             restored?;
+            // A restore repeats the first options, and logs in next, so this is no failure.
             if let Some(flag) = self.network.request().or(self.gateway.request()) {
-                bail!("{flag} needs a login (hint: log in, and run this command again)");
+                report!("{flag} needs that login; then run this command again");
             }
             return Ok(ExitCode::SUCCESS);
         }
 
-        let network = restored.and_then(|()| self.network.select_or_create(&self.host))?;
+        let network = restored
+            .and_then(|()| self.network.select_or_create(&self.host, has_first_password))?;
         let gateway = self.gateway.run(&self.host, &network);
         if has_first_password {
             let select = ["context", "tenant", &network.tenant];

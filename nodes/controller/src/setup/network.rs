@@ -18,10 +18,10 @@ const DEFAULT_CVLAN: &str = "office";
 /// The network options of `cvlan-api setup`.
 #[derive(Args, Default)]
 pub struct NetworkOptions {
-    /// Name of the tenant, which owns networks [default: the only one, or main]
+    /// Name of the tenant, which owns networks [default: main, or the only one of an established cluster]
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
-    /// Name of the network [default: the only one, or office]
+    /// Name of the network [default: office, or the only one of an established cluster]
     #[arg(long, value_name = "NAME")]
     cvlan: Option<String>,
     /// IPv4 range of the network [default: a /24; on a terminal, a /22 that avoids this host's networks]
@@ -106,11 +106,25 @@ impl NetworkOptions {
         Ok(())
     }
 
-    /// Returns the network that the options name, and creates what is missing of it.
-    pub fn select_or_create(&self, host: &str) -> anyhow::Result<Network> {
+    /// Returns the network that the options name, and creates what is missing of it. `is_new`: the cluster still has its first
+    /// password.
+    pub fn select_or_create(&self, host: &str, is_new: bool) -> anyhow::Result<Network> {
+        // A script that sets up a new cluster relies on the default names.
+        let is_scripted = is_new && !is_interactive();
+        let select = |flag, given: &Option<String>, existing: &[&str], default: &'static str| {
+            let given = given.as_deref().or(is_scripted.then_some(default));
+            let name = select_name(flag, given, existing, default)?;
+            ensure!(
+                is_new || existing.is_empty() || existing.contains(&name),
+                "{flag} {name} does not exist (hint: choose one of {}, or create it with cvlanctl)",
+                existing.join(", ")
+            );
+            Ok(name.to_owned())
+        };
+
         let tenants: Vec<ListedTenant> = list(&["tenant", "list"])?;
         let slugs: Vec<&str> = tenants.iter().map(|tenant| tenant.slug.as_str()).collect();
-        let tenant = select_name("--tenant", self.tenant.as_deref(), &slugs, DEFAULT_TENANT)?;
+        let tenant = &*select("--tenant", &self.tenant, &slugs, DEFAULT_TENANT)?;
         if fetch::<ListedTenant>(&["tenant", "get", tenant]).is_err() {
             output(cvlanctl().args(["tenant", "create", tenant]))?;
             report!("created the tenant {tenant}; this name cannot be changed");
@@ -118,7 +132,7 @@ impl NetworkOptions {
 
         let cvlans: Vec<ListedCvlan> = list(&["-t", tenant, "cvlan", "list"])?;
         let names: Vec<&str> = cvlans.iter().map(|cvlan| cvlan.name.as_str()).collect();
-        let name = select_name("--cvlan", self.cvlan.as_deref(), &names, DEFAULT_CVLAN)?;
+        let name = &*select("--cvlan", &self.cvlan, &names, DEFAULT_CVLAN)?;
         let mut network = Network { tenant: tenant.to_owned(), cvlan: name.to_owned() };
         if let Ok(existing) = fetch::<ListedCvlan>(&["-t", tenant, "cvlan", "get", name]) {
             network.cvlan.clone_from(&existing.name);
