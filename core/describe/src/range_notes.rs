@@ -18,11 +18,15 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// The code of the note that asks for a confirmation.
-pub const RENUMBERING: &str = "renumbering";
+/// The codes of the notes that need a confirmation, because connections may end.
+pub const DISRUPTIVE: [&str; 3] = [RENUMBERING, LOCAL_OVERLAP, VROUTER_OUTDATED];
+const VROUTER_OUTDATED: &str = "vrouter_outdated";
+const RENUMBERING: &str = "renumbering";
 const OLD_ADDRESS: &str = "old_address";
 const FILE_OUTDATED: &str = "file_outdated";
 const LOCAL_OVERLAP: &str = "local_overlap";
+/// The versions of `vrouterd` that answer DNS only at the address of the current range.
+const SINGLE_DNS_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 /// Maximum number of machines that are named for a local network in the new range.
 const OVERLAPS_MAX: usize = 20;
 
@@ -43,13 +47,15 @@ pub fn range_notes(
 
         let moved = moved_addresses(before, after, cvlan);
         let change = RangeChange { tenant: after, cvlan, old, new, moved };
-        notes.extend(change.renumbering());
+        // There may be thousands of devices, so the rarer notes come last.
+        notes.extend(change.device_files(state));
         notes.extend(change.rules_and_tests());
         notes.extend(change.names());
         notes.extend(change.tokens(now_ms));
         notes.extend(change.remote_networks());
-        notes.extend(change.device_files(state));
         notes.extend(change.local_overlaps());
+        notes.extend(change.outdated_vrouters(state));
+        notes.extend(change.renumbering());
     }
     notes
 }
@@ -104,10 +110,13 @@ impl RangeChange<'_> {
 
     fn renumbering(&self) -> Option<ChangeNote> {
         let nodes = BTreeSet::from_iter(self.moved.values().map(|node| node.id));
-        let detail = format!(
-            "this renumbers {}; open connections to the old addresses end, and names follow",
-            plural(nodes.len(), "node")
-        );
+        let detail = match nodes.len() {
+            0 => "the CVLAN gives up addresses, which no node has".to_owned(),
+            count => format!(
+                "this renumbers {}; open connections to the old addresses end, and names follow",
+                plural(count, "node")
+            ),
+        };
         (!self.new.contains(self.old)).then(|| self.about_cvlan(RENUMBERING, detail))
     }
 
@@ -228,23 +237,48 @@ impl RangeChange<'_> {
         }
 
         let moved = BTreeSet::from_iter(self.moved.values().map(|node| node.id));
-        // After a revert, a file from before may be right again.
-        let is_right = |device: &Node| {
-            let is_own = |it: IpNet| addresses(device).any(|own| own == it.addr());
-            match device.details.config() {
-                Some(issued) => {
-                    issued.config.addresses.iter().all(|it| it.parse().is_ok_and(is_own))
-                }
-                None => !moved.contains(&device.id),
-            }
+        let is_stale = |text: &String| {
+            text.parse().is_ok_and(|it| self.old.has_address(it) && !self.new.has_address(it))
         };
-        let mut notes = Vec::from_iter(devices.filter(|it| !is_right(it)).map(|device| {
-            let remedy = advice(&device.name, owner_can_replace(state, device, LEVEL_10));
-            let detail = format!("its file has an old address; {remedy}");
-            note(ResourceKind::Node, device.id.text(), &device.name, FILE_OUTDATED, detail)
+        let mut notes = Vec::from_iter(devices.filter_map(|device| {
+            let detail = match device.details.config() {
+                // After a revert, a file from before may be right again.
+                Some(issued) => {
+                    let is_own = |it: IpNet| addresses(device).any(|own| own == it.addr());
+                    let has_own = issued.config.addresses.iter().all(|it| it.parse().is_ok_and(is_own));
+                    let remedy = advice(&device.name, owner_can_replace(state, device, LEVEL_10));
+                    let is_wrong = !has_own || issued.config.dns.iter().any(is_stale);
+                    is_wrong.then(|| format!("its file has an old address; {remedy}"))
+                }
+                None => moved.contains(&device.id).then(|| {
+                    format!("its file has an old address; `cvlanctl node config {}` prints the new settings", device.name)
+                }),
+            };
+            Some(note(ResourceKind::Node, device.id.text(), &device.name, FILE_OUTDATED, detail?))
         }));
         notes.sort_by(|a, b| a.name.cmp(&b.name));
         notes
+    }
+
+    fn outdated_vrouters(&self, state: &State) -> Vec<ChangeNote> {
+        let is_moved = self.new.ipv4.contains(&self.old.ipv4)
+            && self.new.ipv4.broadcast() != self.old.ipv4.broadcast();
+        let gateway = self.tenant.gateways.get(&self.cvlan.record.id).filter(|_| is_moved);
+        let vrouters = gateway
+            .iter()
+            .flat_map(|it| it.vrouters.iter())
+            .filter_map(|id| state.vrouters.get(id));
+        let notes = vrouters.filter_map(|vrouter| {
+            let version = &vrouter.joined.as_ref()?.version;
+            SINGLE_DNS_VERSIONS.iter().any(|it| version.starts_with(it)).then(|| {
+                let detail = format!(
+                    "vrouter {} runs {version}, so devices resolve no names until they have new files; upgrade it first",
+                    vrouter.name
+                );
+                self.about_cvlan(VROUTER_OUTDATED, detail)
+            })
+        });
+        notes.collect()
     }
 
     fn local_overlaps(&self) -> impl Iterator<Item = ChangeNote> {

@@ -229,7 +229,7 @@ impl NodeView {
     /// [`GATEWAYS`] and [`EXITS`].
     pub fn peer(&self, node: &Node, gateways: bool, exits: bool) -> v1::Peer {
         let mut peer = peer_of(node);
-        if self.tenant.is_ipv6_off(node.id) {
+        if self.tenant.published_ipv6(node).is_none() {
             peer.ipv6.clear();
         }
         match node.reached {

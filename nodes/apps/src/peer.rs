@@ -55,7 +55,7 @@ pub(crate) fn dns_name(cvlan: &Cvlan, node: &Node) -> String {
 }
 
 pub(crate) fn addresses(tenant: &TenantState, node: &Node) -> impl Iterator<Item = IpAddr> + use<> {
-    let ipv6 = node.ipv6.filter(|_| !tenant.is_ipv6_off(node.id));
+    let ipv6 = tenant.published_ipv6(node);
     std::iter::once(node.ipv4.into()).chain(ipv6.map(IpAddr::V6))
 }
 

@@ -9,7 +9,8 @@ use cvlan_core::settings::{LostRestrictions, revived_tokens};
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{
-    Event, ExportRecord, UserEvent, event::Body, export_record::Kind, user_event,
+    CvlanEvent, Event, ExportRecord, UserEvent, cvlan_event, event::Body, export_record::Kind,
+    user_event,
 };
 use cvlan_views::sentence::{Names, plain_text};
 use std::collections::BTreeSet;
@@ -48,7 +49,9 @@ pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<S
     read_later(path, backup_seq, &mut |event| {
         let before = state.clone();
         Rules::apply(&mut state, event);
-        let is_revocation = effects(event).is_final_revocation || revocations.contains(&event.seq);
+        let is_revocation = effects(event).is_final_revocation
+            || revocations.contains(&event.seq)
+            || changes_range(event);
         if restrictions.observe(&before, event, &state) || is_revocation {
             candidates.push((event.seq, is_revocation, describe(&[&before, &state], event)));
         }
@@ -73,6 +76,16 @@ pub fn list(path: &Path, backup: State, backup_seq: u64) -> anyhow::Result<Vec<S
         )
     }));
     Ok(lines)
+}
+
+/// Later restrictions and devices' files may have the new addresses.
+fn changes_range(event: &Event) -> bool {
+    let Some(Body::Cvlan(CvlanEvent { kind: Some(cvlan_event::Kind::Updated(updated)) })) =
+        &event.body
+    else {
+        return false;
+    };
+    updated.ipv4_cidr.is_some() || updated.ipv6_cidr.is_some()
 }
 
 /// One line for each app whose key the backup lacks.

@@ -96,8 +96,11 @@ fn plan_ranges(
     let change = CvlanCommand::Change { tenant: planner.tenant_id, id: current.id, request };
     planner.run(path, Command::Cvlan(change)).map_err(|rejection| match rejection.code {
         "renumbering_unconfirmed" => {
-            let remedy = "keep or widen that value, or renumber the nodes with --renumber";
-            path.immutable(&current.ranges().join(" and "), remedy)
+            let detail = format!(
+                "the CVLAN has {}, which the file's ranges do not contain; export an outdated file again, or renumber the nodes with --renumber",
+                current.ranges().join(" and ")
+            );
+            path.locate(Rejection::conflict("settings_immutable", detail))
         }
         _ => rejection,
     })

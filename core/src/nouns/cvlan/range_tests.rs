@@ -4,7 +4,11 @@ use crate::change::{ChangeCommand, Origin};
 use crate::generator::check_invariants;
 use crate::id::Seq;
 use crate::machine::StateMachine as _;
+use crate::nouns::device::config::Configs;
+use crate::nouns::device::issue::IssueConfig;
+use crate::nouns::node::NodeCommand;
 use crate::settings::{Intent, RevertScope, diff, plan_revert};
+use crate::sync::network_map::node_view;
 use crate::testing::own::{add_gateway, set_cvlan, set_node};
 use crate::testing::policy::set_rules;
 use crate::testing::{World, cvlan, cvlan_create, given, node, node_create, saved, tenant};
@@ -103,6 +107,30 @@ fn ipv6_is_added_without_a_confirmation() {
     w.ok(set_cvlan(json!({"ipv6Cidr": "fd02::/64"})));
     assert_eq!(addresses(&w), "10.0.0.1 10.0.0.2 10.0.0.200 fd02::1 fd02::2 fd02::c8");
     assert_eq!(w.ok(set_cvlan(json!({"ipv6Cidr": "auto"}))).len(), 0);
+}
+
+#[test]
+fn peers_get_the_new_ipv6_address_of_a_device_once_its_file_has_it() {
+    let mut w = office();
+    renumber(&mut w, json!({"ipv6Cidr": ""})).unwrap();
+    let issue_file = |w: &mut World| {
+        let mut configs = Configs::new(&w.state, w.first_tenant());
+        let config = configs.desired(w.stored_node(1), false, false).unwrap();
+        let issue = IssueConfig { tenant: tenant(1), id: node(1), config, wg_key: None };
+        w.ok(Command::Node(NodeCommand::IssueConfig(Box::new(issue))));
+    };
+    let ipv6_in_delta = |w: &World| {
+        let view = node_view(&w.state, node(90)).unwrap();
+        let upserts = view.changes(Seq(w.seq - 3), true).upserts;
+        upserts.iter().find(|it| it.id == node(1)).map(|web| view.peer(web, true, true).ipv6)
+    };
+
+    issue_file(&mut w);
+    w.ok(set_cvlan(json!({"ipv6Cidr": "fd02::/64"})));
+    assert_eq!(ipv6_in_delta(&w).as_deref(), Some(""));
+    (3..6).for_each(|n| drop(w.ok(node_create(1, 1, n, &format!("n{n}")))));
+    issue_file(&mut w);
+    assert_eq!(ipv6_in_delta(&w).as_deref(), Some("fd02::2"));
 }
 
 #[test]

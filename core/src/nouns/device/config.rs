@@ -14,7 +14,7 @@ use cvlan_proto::v1;
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 pub use crate::nouns::node::details::IssuedConfig;
 
@@ -90,10 +90,34 @@ impl ConfigState {
 }
 
 impl IssuedConfig {
+    /// Returns true if the file gives the device this address.
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        self.config
+            .addresses
+            .iter()
+            .any(|it| it.parse().is_ok_and(|own: IpNet| own.addr() == address))
+    }
+
     /// Returns true if the file routes this address of a subnet into the tunnel.
     pub fn routes(&self, address: IpAddr) -> bool {
         let mut networks = self.config.networks.iter().filter_map(|net| net.parse::<IpNet>().ok());
         networks.any(|network| network.contains(&address))
+    }
+}
+
+impl Node {
+    /// Returns true for a device whose file predates its CVLAN's IPv6 range.
+    pub(crate) fn file_predates_ipv6(&self) -> bool {
+        let Some(IssuedConfig { config, .. }) = self.details.config() else { return false };
+        let has_only_ipv4 = matches!(&*config.addresses, [address] if !address.contains(':'));
+        self.ipv6.is_some() && has_only_ipv4 && !config.ipv4_only
+    }
+}
+
+impl TenantState {
+    /// The IPv6 address that peers get. A name must not resolve to an address that the node has not configured.
+    pub fn published_ipv6(&self, node: &Node) -> Option<Ipv6Addr> {
+        node.ipv6.filter(|_| !self.is_ipv6_off(node.id) && !node.file_predates_ipv6())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Records the WireGuard file that a client has issued for a device, and rotates the device's key.
 
 use crate::crypto::public_key::check_wg_key;
+use crate::event::LEVEL_10;
 use crate::event::Stamp;
 use crate::id::{NodeId, TenantId};
 use crate::meta::Meta;
@@ -8,6 +9,7 @@ use crate::meta::Meta;
 use crate::nouns::device::config::Configs;
 use crate::nouns::device::config::IssuedConfig;
 use crate::nouns::device::key_in_use;
+use crate::nouns::route::choice::record_peer_change;
 use crate::rejection::Rejection;
 #[cfg(feature = "test-support")]
 use crate::rng::Rng;
@@ -110,7 +112,12 @@ pub(crate) fn record(
     event: &v1::NodeConfigIssued,
 ) {
     let id = NodeId::of(&event.node_id);
-    if let Some(node) = state.tenant_mut(tenant).and_then(|tenant| tenant.nodes.get_mut(&id)) {
-        apply(Arc::make_mut(node), stamp, event);
+    let has_range_changes = state.system.feature_level >= LEVEL_10;
+    let Some(tenant) = state.tenant_mut(tenant) else { return };
+    let Some(node) = tenant.nodes.get_mut(&id).map(Arc::make_mut) else { return };
+    let predated = node.file_predates_ipv6();
+    apply(node, stamp, event);
+    if has_range_changes && predated != node.file_predates_ipv6() {
+        record_peer_change(tenant, id, stamp.seq);
     }
 }

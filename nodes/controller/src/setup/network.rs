@@ -150,7 +150,8 @@ impl NetworkOptions {
 
     /// Rejects options that contradict the CVLAN. `setup` never renumbers nodes or cuts off apps.
     fn check_agreement(&self, network: &Network, existing: &ListedCvlan) -> anyhow::Result<()> {
-        let ipv4 = self.ipv4.filter(|ipv4| Some(*ipv4) != existing.ipv4());
+        // The first command stays valid after a widening.
+        let ipv4 = self.ipv4.filter(|ipv4| existing.ipv4().is_none_or(|it| !it.contains(ipv4)));
         let enables_apps = self.apps && !existing.accepts_apps();
         let flags = match ipv4 {
             Some(ipv4) if enables_apps => format!("--apps on --ipv4 {ipv4} --ipv6 auto"),
@@ -297,6 +298,7 @@ mod tests {
         for (range, has_apps, ipv4, apps, wanted) in [
             ("10.64.0.0/24", None, "", false, ""),
             ("10.64.0.0/24", None, "10.64.0.0/24", false, ""),
+            ("10.64.0.0/22", None, "10.64.0.0/24", false, ""),
             ("100.64.0.0/24", None, "", true, ""),
             ("10.64.0.0/24", Some(true), "", true, ""),
             ("10.64.0.0/24", None, "10.64.0.0/22", false, "--ipv4 10.64.0.0/22)"),

@@ -18,17 +18,23 @@ pub fn is_interactive() -> bool {
 
 /// Asks a yes-or-no question.
 pub fn ask(question: &str, default: bool) -> io::Result<bool> {
-    eprint!("{question} {} ", if default { "[Y/n]" } else { "[y/N]" });
-    is_accepted(io::stdin().lock(), default)
+    loop {
+        eprint!("{question} {} ", if default { "[Y/n]" } else { "[y/N]" });
+        if let Some(answer) = read_answer(io::stdin().lock(), default)? {
+            return Ok(answer);
+        }
+    }
 }
 
-/// Enter chooses the default. The end of the input declines.
-fn is_accepted(mut input: impl BufRead, default: bool) -> io::Result<bool> {
+/// Enter chooses the default. The end of the input declines. `None` for anything but yes or no.
+fn read_answer(mut input: impl BufRead, default: bool) -> io::Result<Option<bool>> {
     let mut line = String::new();
     let length = input.read_line(&mut line)?;
     Ok(match line.trim().to_lowercase().as_str() {
-        "" => default && length > 0,
-        answer => matches!(answer, "y" | "yes"),
+        "" => Some(default && length > 0),
+        "y" | "yes" => Some(true),
+        "n" | "no" => Some(false),
+        _ => None,
     })
 }
 
@@ -39,14 +45,14 @@ mod tests {
     #[test]
     fn enter_chooses_the_default_and_the_end_of_input_declines() {
         for (input, default, wanted) in [
-            ("\n", true, true),
-            ("\n", false, false),
-            ("Yes\n", false, true),
-            ("n\n", true, false),
-            ("later\n", true, false),
-            ("", true, false),
+            ("\n", true, Some(true)),
+            ("\n", false, Some(false)),
+            ("Yes\n", false, Some(true)),
+            ("n\n", true, Some(false)),
+            ("yse\n", false, None),
+            ("", true, Some(false)),
         ] {
-            assert_eq!(is_accepted(input.as_bytes(), default).unwrap(), wanted, "{input:?}");
+            assert_eq!(read_answer(input.as_bytes(), default).unwrap(), wanted, "{input:?}");
         }
     }
 }

@@ -81,6 +81,7 @@ const CAVEATS = [
   "old_address",
   "file_outdated",
   "local_overlap",
+  "vrouter_outdated",
 ];
 
 const UNDONE = ["revocation_undone", "restriction_undone"];

@@ -14,6 +14,9 @@ import { Plan } from "../change/revert";
 import { mayManageNetworks } from "../user/model";
 import { cvlanParams, isFull, rangeAlert, usageText, useCvlans } from "./model";
 
+/** The codes of the notes that need a confirmation, because connections may end. */
+const DISRUPTIVE = ["renumbering", "local_overlap", "vrouter_outdated"];
+
 export function RangeUsage({ cvlan }: { cvlan: Cvlan }) {
   if (cvlan.capacity === undefined) return null;
   const colour = cvlan.rangeWarning ? (isFull(cvlan) ? "text-bad" : "text-warn") : "text-accent";
@@ -65,7 +68,7 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
   const submit = async (reason: string) => {
     if (!plan) {
       const found = await call(api.cvlanPlan, cvlanParams(cvlan), { body });
-      if (found.notes.some(({ code }) => code === "renumbering")) {
+      if (found.notes.some(({ code }) => DISRUPTIVE.includes(code))) {
         setPlanned({ request, plan: found });
         setReviewed(false);
         return "retry";
@@ -79,7 +82,7 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
     <FormDialog
       wide
       title={`Address range of ${cvlan.name}`}
-      action={plan ? "Renumber the machines" : "Change range"}
+      action={plan?.notes.some(({ code }) => code === "renumbering") ? "Renumber the machines" : "Change range"}
       danger={plan !== undefined}
       ready={ipv4Cidr !== "" && Object.keys(body).length > 0 && (!plan || isReviewed)}
       askReason
@@ -107,8 +110,7 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
       />
       {plan && (
         <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
-          This changes the addresses of machines, and ends their open connections. Review the plan, and confirm below
-          it.
+          This can end open connections of machines. Review the plan, and confirm below it.
         </p>
       )}
       {plan && <Plan plan={plan} verb="Apply" />}

@@ -13,7 +13,7 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use cvlan_operations::{CvlanPlan, CvlanUpdate};
 use cvlan_proto::v1::{ChangePlan, Cvlan, CvlanUpdateRequest};
-use cvlan_views::range_notes::RENUMBERING;
+use cvlan_views::range_notes::DISRUPTIVE;
 
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
@@ -55,7 +55,7 @@ pub struct Update {
     /// Only print the plan
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Renumber nodes without asking
+    /// Do not ask, even if nodes are renumbered
     #[arg(short, long)]
     yes: bool,
 }
@@ -81,13 +81,13 @@ impl Update {
             return print_plan(global, &plan);
         }
 
-        if plan.notes.iter().any(|note| note.code == RENUMBERING) {
+        if plan.notes.iter().any(|note| DISRUPTIVE.contains(&note.code.as_str())) {
             // A script gets one document: the result.
             if matches!(global.output, Format::Table | Format::Wide) {
                 print_plan(global, &plan)?;
                 plan.notes.clear();
             }
-            confirm(&format!("renumber CVLAN {}", current.name), self.yes)?;
+            confirm(&format!("change the range of CVLAN {}", current.name), self.yes)?;
             request.renumber = Some(true);
         }
         NOUN.print_details(global, &client.call(CvlanUpdate { t, cvlan }, &request).await?)?;
@@ -107,7 +107,7 @@ impl Update {
             ipv6_cidr: self
                 .ipv6
                 .clone()
-                .map(|text| if text == "none" { String::new() } else { text }),
+                .map(|text| if matches!(&*text, "none" | "off") { String::new() } else { text }),
             renumber: None,
         }
     }

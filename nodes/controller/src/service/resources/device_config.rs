@@ -129,6 +129,10 @@ pub(in crate::service) fn check_connection(
     let outdated = format!("the WireGuard file on record for {name} is outdated ({parts})");
     let (blocks, text) = if changes.iter().any(stops_tunnel) {
         (true, outdated)
+    } else if issued
+        .is_some_and(|it| !it.config.addresses.is_empty() && !it.has_address(device.ipv4.into()))
+    {
+        (true, format!("{outdated}, and lacks its address {}", device.ipv4))
     } else if let Some(address) = address.filter(is_unrouted) {
         (true, format!("{outdated}, and has no route to {address}"))
     } else if let Some(hop) = next_hop.filter(is_newer) {
