@@ -6,11 +6,12 @@ use crate::gateway::{GatewayCommand, GatewayMove, MoveReason, StandbyChange};
 use crate::generator::{Generator, KINDS, Rng, check_invariants, check_keys, check_timers};
 use crate::id::{Checkpoint, Epoch, MemberId, NodeId, Seq};
 use crate::machine::{Context, StateMachine};
+use crate::node::own::{OwnAction, OwnCommand};
 use crate::node::{NodeCommand, Status};
 use crate::sync::network_map::{GATEWAYS, node_view};
 use crate::sync::{HEARTBEAT_MS, Output, Session, View};
 use crate::testing::saved;
-use crate::{Command, Meta, Rules, State};
+use crate::{Actor, Command, Meta, Rules, State};
 use cvlan_proto::v1::{self, Event, SyncFrame, event::Body, sync_frame::Frame};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +76,42 @@ impl Run {
                 self.execute(&crate::CommandEnvelope { meta, command }).unwrap();
             }
         }
+    }
+
+    /// The generator rarely keeps an owner's node for long enough to reach its expiry.
+    fn expire_a_key(&mut self) {
+        let with_owner = |node: &std::sync::Arc<crate::node::Node>| {
+            let mut users = self.state.users.values();
+            let user = users.find(|it| it.tenant == node.tenant && !it.disabled)?;
+            Some((node.tenant, node.id, user.id))
+        };
+        let Some((tenant, id, user)) = self.state.nodes().find_map(with_owner) else { return };
+        let change = |request| NodeCommand::Change { tenant, id, request };
+        let action = OwnAction::Renew { id, key_expires_ms: self.now_ms + 60_000 };
+        for (actor, command) in [
+            (
+                Actor::System,
+                change(v1::NodeUpdateRequest { owner: Some(user.text()), ..Default::default() }),
+            ),
+            (
+                Actor::System,
+                change(v1::NodeUpdateRequest {
+                    key_expiry: Some("now".into()),
+                    ..Default::default()
+                }),
+            ),
+            (
+                Actor::User(user, String::new()),
+                NodeCommand::Own(Box::new(OwnCommand { tenant, user, action })),
+            ),
+        ] {
+            let (meta, command) = (Meta { actor, ..Meta::default() }, Command::Node(command));
+            // Some nodes cannot have an owner, and some users no node.
+            let _ = self.execute(&crate::CommandEnvelope { meta, command });
+        }
+        self.expire_and_approve();
+        self.now_ms += 60_000;
+        self.expire_and_approve();
     }
 
     /// The generator rarely keeps a gateway on two vrouters for long enough to fail over.
@@ -152,9 +189,7 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
             }
         }
         run.fail_over_gateways();
-        // Few keys reach their expiry within a history.
-        run.now_ms += 400 * 24 * 3_600_000;
-        run.expire_and_approve();
+        run.expire_a_key();
         check_invariants(&run.state).unwrap();
         let live = saved(&run.state);
         let mut replayed = State::default();

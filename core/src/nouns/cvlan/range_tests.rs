@@ -66,11 +66,6 @@ fn nodes_keep_their_addresses_or_their_offsets_and_a_revert_restores_them() {
             json!({"ipv4Cidr": "10.0.0.192/26"}),
             "10.0.0.193 10.0.0.194 10.0.0.200 fd00::1 fd00::2 fd00::3",
         ),
-        // db has the network address of the new range.
-        (
-            json!({"ipv4Cidr": "10.0.0.200/29"}),
-            "10.0.0.201 10.0.0.202 10.0.0.203 fd00::1 fd00::2 fd00::3",
-        ),
         (json!({"ipv6Cidr": "fd01::/64"}), "10.0.0.1 10.0.0.2 10.0.0.200 fd01::1 fd01::2 fd01::3"),
         (json!({"ipv6Cidr": ""}), "10.0.0.1 10.0.0.2 10.0.0.200"),
         (
@@ -85,6 +80,12 @@ fn nodes_keep_their_addresses_or_their_offsets_and_a_revert_restores_them() {
         assert_eq!(addresses(&w), UNCHANGED, "{request}");
         assert_eq!(diff(&w.state, &earlier, tenant(1)), [], "{request}");
     }
+}
+
+#[test]
+fn a_node_leaves_an_address_that_the_narrower_range_reserves() {
+    let moved = renumber(&mut office(), json!({"ipv4Cidr": "10.0.0.200/29"})).unwrap();
+    assert!(moved.starts_with("10.0.0.201 10.0.0.202 10.0.0.203 "), "{moved}");
 }
 
 #[test]

@@ -203,6 +203,14 @@ impl<'t> Pools<'t> {
         self
     }
 
+    /// A CVLAN that has grown has several such addresses, and a revert returns the gateway to its earlier one.
+    fn is_for_gateway(&self, address: IpAddr) -> bool {
+        let record = &self.cvlan.record;
+        let is_former = record.grown_from().any(|range| address == gateway_ipv4(range));
+        (is_former || record.is_gateway_address(address))
+            && !self.tenant.nodes.values().any(|it| it.has_address(address))
+    }
+
     fn backup_dns_address(&self) -> Option<IpAddr> {
         self.tenant.backup_dns_reservation(self.cvlan).map(IpAddr::V4)
     }
@@ -354,12 +362,13 @@ fn move_node(
     node: &Node,
     address: IpAddr,
 ) -> Result<Kind, Rejection> {
-    if node.reached == Reached::AsGateway {
+    if node.reached != Reached::AsGateway {
+        pools.claim_address(ctx, address)?;
+    } else if !pools.is_for_gateway(address) {
         let detail =
             format!("{} is the gateway, which has the first address of its CVLAN", node.name);
         return Err(Rejection::conflict("node_is_gateway", detail));
     }
-    pools.claim_address(ctx, address)?;
     let (node_id, address) = (node.id.text(), address.to_string());
     Ok(Kind::AddressChanged(v1::NodeAddressChanged { node_id, address }))
 }
