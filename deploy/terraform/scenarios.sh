@@ -140,6 +140,7 @@ edits_replace_nothing() {
   apply "0 added, 9 changed, 0 destroyed"
   expect "the rules" "$(get /policy '[.rules[].name] | sort')" '["https","print-2","within-cvlan"]'
   expect "the group" "$(get /groups/staff-2/members '[.items[].name] | sort')" '["ada","phone"]'
+  expect "the range" "$(get /cvlans/lab-2 .ipv4Cidr)" 10.80.0.0/22
   expect "the device" "$(get /nodes/printer-2 '[.ipv6, .tags[]?, .endpoints[]?]')" '["fd00:55::a"]'
 }
 

@@ -10,7 +10,8 @@ locals {
 
 resource "cvlan_network" "lab" {
   name         = "lab${local.suffix}"
-  ipv6_cidr    = "FD00:0055:0::/${var.edited ? 56 : 64}"
+  ipv4_cidr    = var.edited ? "10.80.0.0/22" : "10.80.0.0/24"
+  ipv6_cidr    = "FD00:0055:0::/64"
   self_service = !var.edited
   approval     = "users"
 }

@@ -29,7 +29,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     node::own::add_device, node::own::update, node::own::renew, node::own::replace_config, node::own::delete,
 
     tenant::list, tenant::create, tenant::update, get::<op::TenantGet>, delete::<v1::Tenant>,
-    cvlan::list, cvlan::create, cvlan::update, history::change::cvlan::plan, get::<op::CvlanGet>, delete::<v1::Cvlan>,
+    cvlan::list, cvlan::create, cvlan::update, history::change::cvlan::plan, cvlan::get, delete::<v1::Cvlan>,
     gateway::list, gateway::of_vrouter, gateway::get, gateway::set, delete::<v1::Gateway>,
     route::list, route::create, route::update, get::<op::RouteGet>, delete::<v1::Route>,
     site::list, site::create, get::<op::SiteGet>, delete::<v1::Site>,

@@ -34,6 +34,14 @@ pub async fn list(Call { cx, .. }: Call<op::CvlanList>) -> Reply<v1::CvlanList> 
     Ok(page.map(|p| v1::CvlanList { items: p.items, next_cursor: p.next_cursor }))
 }
 
+pub async fn get(Call { cx, path, .. }: Call<op::CvlanGet>) -> Reply<v1::Cvlan> {
+    let cvlan = find(cx.tenant()?, &path.cvlan)?;
+    let mut body = cvlan.to_proto();
+    add_usage(&mut body, cvlan);
+    Ok(cx.read(body).revision(cvlan.record.revision.0))
+}
+
+/// Only reads have the usage, so that a repeated write gets its first response.
 fn add_usage(item: &mut v1::Cvlan, cvlan: &CvlanState) {
     item.capacity = Some(cvlan.range_usage().capacity);
     item.range_warning = cvlan.range_warning();
@@ -58,8 +66,7 @@ impl Collection for v1::Cvlan {
         let cvlan = source.tenant().and_then(|it| it.cvlans.get(&id)).ok_or_else(cvlan_unknown)?;
         let counted = source.tenant_in_context().and_then(|it| it.cvlans.get(&id));
         let node_count = counted.map(|it| it.to_proto().node_count).unwrap_or_default();
-        let mut body = Self { node_count, ..cvlan.to_proto() };
-        add_usage(&mut body, counted.unwrap_or(cvlan));
+        let body = Self { node_count, ..cvlan.to_proto() };
         Ok(Rendered { body, revision: cvlan.record.revision.0 })
     }
 
