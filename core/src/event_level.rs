@@ -5,6 +5,7 @@
 //! The list of nouns gives each noun's level. This file covers later additions.
 
 use crate::auth::role::Role;
+use crate::auth::scope::FLOWS;
 use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HISTORY_LEVEL, LEVEL_7, LEVEL_8,
     LEVEL_9, LEVEL_10, SESSIONS_LEVEL,
@@ -42,7 +43,13 @@ fn needs_level_10(body: &Body) -> bool {
             kind: Some(v1::webhook_event::Kind::Created(e) | v1::webhook_event::Kind::Updated(e)),
         }) => e.settings.as_ref().is_some_and(|it| it.url_set_with_id.is_some()),
         Body::Cvlan(v1::CvlanEvent { kind: Some(v1::cvlan_event::Kind::Updated(e)) }) => {
-            e.taildrop.is_some() || e.ipv4_cidr.is_some() || e.ipv6_cidr.is_some()
+            e.taildrop.is_some()
+                || e.flow_logs.is_some()
+                || e.ipv4_cidr.is_some()
+                || e.ipv6_cidr.is_some()
+        }
+        Body::ApiKey(v1::ApiKeyEvent { kind: Some(v1::api_key_event::Kind::Created(e)) }) => {
+            e.scopes.clone().into_iter().flat_map(Vec::<String>::from).any(|scope| scope == FLOWS)
         }
         Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::KeyExpired(e)) }) => {
             e.early.is_some()

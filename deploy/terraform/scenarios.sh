@@ -124,7 +124,7 @@ drift_is_repaired() {
   local before
   before=$(settings)
   api PATCH /policy '{"removeRules": ["https"], "setRules": [{"name": "print", "deny": ["tcp/1"], "from": ["any"], "to": ["any"]}]}'
-  api PATCH /cvlans/lab '{"name": "other", "approval": "off"}'
+  api PATCH /cvlans/lab '{"name": "other", "approval": "off", "flowLogs": "off"}'
   api PATCH /groups/servers '{"removeNodes": ["web"], "description": "by hand"}'
   api PATCH /nodes/phone '{"tags": ["extra"], "address": "10.64.0.99"}'
   api PATCH /nodes/web '{"tags": ["other"]}'

@@ -9,6 +9,7 @@
 )]
 
 pub mod fault;
+pub mod flows;
 pub mod gateway;
 pub mod id;
 pub mod kind;

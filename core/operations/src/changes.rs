@@ -8,7 +8,8 @@ operations! {
     /// Exports a tenant's settings.
     SettingsGet { t }: GET(Past) "/tenants/{t}/settings" Requires(NetworkRead, Tenant), () => OK Settings;
     /// Reports what applying a settings document would change.
-    SettingsPlan { t }: POST "/tenants/{t}/plan" Requires(NetworkRead, Tenant), ApplyRequest => OK ChangePlan [body_limit: BodyLimit::Large];
+    SettingsPlan { t }: POST "/tenants/{t}/plan" Requires(NetworkRead, Tenant), ApplyRequest => OK ChangePlan
+        [query: query::REPLAY, body_limit: BodyLimit::Large];
     /// Applies a settings document atomically.
     SettingsApply { t }: POST "/tenants/{t}/apply" Requires(NetworkWrite, Tenant), ApplyRequest => OK ChangePlan
         [event: "change.applied", body_limit: BodyLimit::Large, replay: Replay::ChangePlan];

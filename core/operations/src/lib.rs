@@ -34,6 +34,7 @@ areas!(
     nodes,
     dns,
     policy,
+    flows,
     changes,
     users,
     webhooks,
@@ -42,8 +43,8 @@ areas!(
     log
 );
 pub use {
-    account::*, auth::*, changes::*, cluster::*, dns::*, log::*, network::*, nodes::*, policy::*,
-    users::*, webhooks::*,
+    account::*, auth::*, changes::*, cluster::*, dns::*, flows::*, log::*, network::*, nodes::*,
+    policy::*, users::*, webhooks::*,
 };
 
 /// Every route.

@@ -13,6 +13,8 @@ operations! {
     DiffGet { t }: GET(Live) "/tenants/{t}/diff" Requires(AuditRead, Tenant), () => OK Diff [query: query::DIFF];
     /// Counts a tenant's events in equal intervals.
     ActivityGet { t }: GET(Live) "/tenants/{t}/activity" Requires(AuditRead, Tenant), () => OK Activity [query: query::ACTIVITY];
+    /// Lists logins, refusals and lockouts, newest first.
+    LoginList: GET(Live) "/log/logins" Requires(AuditRead, Own), () => OK LoginRecordList [query: query::LOGINS];
     /// Lists the checkpoints of the log.
     CheckpointList: GET(Live) "/log/checkpoints" Requires(AuditRead, Own), () => OK CheckpointList;
     /// Opens a checkpoint of the log.

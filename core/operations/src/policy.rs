@@ -19,7 +19,7 @@ operations! {
         Requires(PolicyWrite, Tenant), PolicySeparateRoutersRequest => OK PolicySeparation [event: "policy.changed", replay: Replay::PolicySeparation];
     /// Reports the access that a draft policy would add and remove.
     PolicyPreview { t }: POST "/tenants/{t}/policy/preview" Requires(NetworkRead, Tenant), PolicySetRequest => OK PolicyPreview
-        [body_limit: BodyLimit::Large];
+        [query: query::REPLAY, body_limit: BodyLimit::Large];
     /// Converts a Tailscale or Headscale policy file into a settings document.
     PolicyConvert { t }: POST "/tenants/{t}/policy/convert" Requires(NetworkRead, Tenant), PolicyConvertRequest => OK PolicyConversion;
     /// Reports which rules decide a connection.
@@ -30,6 +30,10 @@ operations! {
     PolicyWho { t }: GET(Past) "/tenants/{t}/policy/who" Requires(NetworkRead, Tenant), () => OK PolicyReachList [query: query::REACH];
     /// Reports failing tests and other problems of the policy.
     PolicyCheck { t }: GET(Past) "/tenants/{t}/policy/check" Requires(NetworkRead, Tenant), () => OK PolicyCheck;
+    /// Reports the recorded traffic that each rule matches.
+    PolicyUsageGet { t }: GET(Live) "/tenants/{t}/policy/usage" Requires(FlowsRead, Tenant), () => OK PolicyUsage [query: query::USAGE];
+    /// Suggests least-privilege rules for the recorded traffic.
+    PolicySuggest { t }: GET(Live) "/tenants/{t}/policy/suggest" Requires(FlowsRead, Tenant), () => OK PolicySuggestion [query: query::USAGE];
     /// Lists the names of the deleted resources that rules refer to.
     PolicyDeletedNameList { t }: GET(Past) "/tenants/{t}/policy/deleted" Requires(NetworkRead, Tenant), () => OK DeletedNameList;
 }

@@ -175,6 +175,77 @@ pub(crate) const REACH: &[Parameter] = &[
     flag("asApproved", "Lists the access that the node will have once it is approved."),
 ];
 
+const FLOWS_SINCE: Parameter =
+    text("since", "The start: an RFC 3339 time, or an age; `24h` by default.");
+const WINDOW_UNTIL: Parameter =
+    text("until", "The end, in the same form as `since`; the present by default.");
+const INITIATOR: Parameter = text(
+    "from",
+    "The initiator: a node's name or id, an address, a prefix, `internet`, or a name after `node:`, `user:`, `tag:`, `group:`, `cvlan:` or `subnet:`.",
+);
+const RESPONDER: Parameter = text("to", "The responder, in the same form as `from`.");
+const INVOLVING: Parameter = text("involving", "Either end, in the same form as `from`.");
+const VERDICT: Parameter = Parameter::new(
+    "verdict",
+    Kind::OneOf(&["allow", "deny"]),
+    "Selects allowed or denied conversations.",
+);
+const RULE: Parameter = text("rule", "Selects the conversations that a rule decided, by its name.");
+
+pub(crate) const FLOWS: &[Parameter] = &[
+    FLOWS_SINCE,
+    WINDOW_UNTIL,
+    INITIATOR,
+    RESPONDER,
+    INVOLVING,
+    PORT,
+    VERDICT,
+    RULE,
+    Parameter::new(
+        "sort",
+        Kind::OneOf(&["last", "connections", "bytes"]),
+        "The field to sort by, in descending order; `last` by default.",
+    ),
+    LIMIT,
+    CURSOR,
+];
+pub(crate) const FLOW_GRAPH: &[Parameter] = &[
+    FLOWS_SINCE,
+    WINDOW_UNTIL,
+    INITIATOR,
+    RESPONDER,
+    INVOLVING,
+    PORT,
+    VERDICT,
+    RULE,
+    Parameter::new("by", Kind::OneOf(&["tag", "group", "user", "node"]), "How nodes are grouped."),
+];
+pub(crate) const USAGE: &[Parameter] =
+    &[text("since", "The start: an RFC 3339 time, or an age; `30d` by default."), WINDOW_UNTIL];
+pub(crate) const REPLAY: &[Parameter] = &[text(
+    "replay",
+    "Replays the traffic since an RFC 3339 time or an age, or `off`; `7d` by default if the caller may read flow logs.",
+)];
+pub(crate) const LOGINS: &[Parameter] = &[
+    TENANT,
+    text("user", "Selects one user or trust."),
+    text("address", "Selects the client's IP address."),
+    Parameter::new(
+        "method",
+        Kind::OneOf(&["password", "sso", "trust", "app"]),
+        "Selects one login method.",
+    ),
+    Parameter::new(
+        "result",
+        Kind::OneOf(&["success", "refused", "locked", "failed"]),
+        "Selects one result; `failed` means `refused` or `locked`.",
+    ),
+    text("since", "The start: an RFC 3339 time, or an age such as `2h`."),
+    WINDOW_UNTIL,
+    LIMIT,
+    CURSOR,
+];
+
 const FIRST_EVENT: Parameter = seq("from", "The number of the first event.");
 const LAST_EVENT: Parameter = seq("to", "The number of the last event; the newest by default.");
 const TENANT: Parameter = text("tenant", "Selects one tenant, by name or id.");

@@ -22,7 +22,9 @@ pub fn allowed(role: Role, own_tenant: TenantId, permission: Permission, tenant:
         P::ClusterWrite => false,
         P::ClusterRead => role == Role::Auditor && own_tenant.is_nil(),
         P::UsersWrite | P::DnsRedirect | P::Provision => role == Role::Tenantadmin,
-        P::UsersRead | P::AuditRead => matches!(role, Role::Tenantadmin | Role::Auditor),
+        P::UsersRead | P::AuditRead | P::FlowsRead => {
+            matches!(role, Role::Tenantadmin | Role::Auditor)
+        }
         P::NetworkWrite | P::PolicyWrite => matches!(role, Role::Tenantadmin | Role::Member),
         P::NetworkRead => role != Role::Basic,
         P::OwnNodes => !own_tenant.is_nil(),
@@ -151,7 +153,9 @@ fn forbidden(permission: Permission) -> Rejection {
         Permission::UsersWrite | Permission::DnsRedirect | Permission::Provision => {
             "a superadmin or tenantadmin"
         }
-        Permission::UsersRead | Permission::AuditRead => "a superadmin, tenantadmin or auditor",
+        Permission::UsersRead | Permission::AuditRead | Permission::FlowsRead => {
+            "a superadmin, tenantadmin or auditor"
+        }
         Permission::NetworkWrite | Permission::PolicyWrite => "a superadmin, tenantadmin or member",
         Permission::NetworkRead => "the role readonly or a higher one in this tenant",
         Permission::OwnNodes => "a user of this tenant",
@@ -183,6 +187,7 @@ mod tests {
                     P::Provision,
                     P::UsersRead,
                     P::AuditRead,
+                    P::FlowsRead,
                     P::NetworkWrite,
                     P::NetworkRead,
                     P::PolicyWrite,
@@ -202,16 +207,16 @@ mod tests {
             (
                 Role::Auditor,
                 own,
-                &[P::UsersRead, P::AuditRead, P::NetworkRead, P::OwnNodes],
+                &[P::UsersRead, P::AuditRead, P::FlowsRead, P::NetworkRead, P::OwnNodes],
                 &[],
                 &[],
             ),
             (
                 Role::Auditor,
                 nil,
-                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::NetworkRead],
-                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::NetworkRead],
-                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::NetworkRead],
+                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::FlowsRead, P::NetworkRead],
+                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::FlowsRead, P::NetworkRead],
+                &[P::ClusterRead, P::UsersRead, P::AuditRead, P::FlowsRead, P::NetworkRead],
             ),
         ];
         for (role, own_tenant, in_own, in_other, in_cluster) in table {

@@ -13,7 +13,7 @@ use crate::nouns::kind_of;
 use crate::rejection::Rejection;
 use crate::state::provider::{GroupSource, Provider};
 use crate::state::{State, TenantState};
-use cvlan_proto::v1::{Event, event::Body, group_event, node_event};
+use cvlan_proto::v1::{Event, cvlan_event, event::Body, group_event, node_event};
 use cvlan_proto::v1::{
     GroupUpdated, UserCreated, UserProvisioned, UserRoleChanged, api_key_event, user_event,
 };
@@ -47,6 +47,7 @@ impl Authorizer<'_> {
             Body::Group(e) => tenant
                 .zip(e.kind.as_ref())
                 .map_or(Ok(()), |(tenant, kind)| self.authorize_group(tenant, kind)),
+            Body::Cvlan(e) => e.kind.iter().try_for_each(|kind| self.authorize_cvlan(event, kind)),
             Body::User(e) => e.kind.iter().try_for_each(|kind| self.authorize_user(event, kind)),
             Body::ApiKey(e) => {
                 e.kind.iter().try_for_each(|kind| self.authorize_api_key(event, kind))
@@ -55,7 +56,6 @@ impl Authorizer<'_> {
             Body::Webhook(_) => self.require_active_creator(),
             Body::System(_)
             | Body::Tenant(_)
-            | Body::Cvlan(_)
             | Body::Token(_)
             | Body::Member(_)
             | Body::Presence(_)
@@ -67,6 +67,19 @@ impl Authorizer<'_> {
             | Body::Rollout(_)
             | Body::Change(_)
             | Body::Name(_) => Ok(()),
+        }
+    }
+
+    fn authorize_cvlan(&self, event: &Event, kind: &cvlan_event::Kind) -> Result<(), Rejection> {
+        use cvlan_event::Kind;
+        match kind {
+            // Turning flow logs on observes users, and turning them off hides traffic from auditors.
+            Kind::Updated(e) if e.flow_logs.is_some() => {
+                let detail = "only a superadmin or tenantadmin may turn flow logs on or off; a key with scopes needs both network and flows";
+                permit(self.state, self.actor, Permission::FlowsRead, tenant_of(event))
+                    .map_err(|rejection| Rejection::forbidden(rejection.code, detail))
+            }
+            Kind::Created(_) | Kind::Updated(_) | Kind::Deleted(_) => Ok(()),
         }
     }
 

@@ -25,10 +25,12 @@ pub enum Permission {
     DnsRedirect,
     /// Write a provider's users and groups, by SCIM or from a file.
     Provision,
+    /// Read the recorded traffic. Turning flow logs on or off needs it too.
+    FlowsRead,
 }
 
 impl Permission {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::ClusterWrite,
         Self::ClusterRead,
         Self::UsersWrite,
@@ -40,5 +42,6 @@ impl Permission {
         Self::OwnNodes,
         Self::DnsRedirect,
         Self::Provision,
+        Self::FlowsRead,
     ];
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 const NETWORK: &str = "network";
 const USERS: &str = "users";
+pub(crate) const FLOWS: &str = "flows";
 /// Followed by a provider's name.
 const PROVISION: &str = "provision:";
 
@@ -25,12 +26,12 @@ impl Scopes {
         is_provider: impl Fn(&str) -> bool,
     ) -> Result<Self, Rejection> {
         let is_known = |text: &str| {
-            [NETWORK, USERS].contains(&text)
+            [NETWORK, USERS, FLOWS].contains(&text)
                 || text.strip_prefix(PROVISION).is_some_and(&is_provider)
         };
         let detail = match texts.iter().find(|text| !is_known(text)) {
             Some(text) => format!(
-                "unknown scope {text:?}; use network, users, or provision:NAME with the name of an existing provider"
+                "unknown scope {text:?}; use network, users, flows, or provision:NAME with the name of an existing provider"
             ),
             None if texts.is_empty() => {
                 "the list of scopes is empty; name one, or omit the list for the whole role"
@@ -53,7 +54,9 @@ impl Scopes {
         use Permission as P;
         let grants = |scope: &String| match permission {
             P::NetworkWrite | P::PolicyWrite | P::DnsRedirect | P::AuditRead => scope == NETWORK,
-            P::NetworkRead => scope == NETWORK || scope == USERS,
+            // Flows, usage and suggestions show nodes and rules.
+            P::NetworkRead => scope == NETWORK || scope == USERS || scope == FLOWS,
+            P::FlowsRead => scope == FLOWS,
             // Rules and groups name users.
             P::UsersRead => scope == NETWORK || scope == USERS || scope.starts_with(PROVISION),
             P::UsersWrite => scope == USERS,

@@ -315,6 +315,7 @@ impl Observer<'_> {
                     ("selfService", e.self_service.is_some()),
                     ("apps", e.apps.is_some()),
                     ("taildrop", e.taildrop.is_some()),
+                    ("flowLogs", e.flow_logs.is_some()),
                 ];
                 self.replace_fields(&Setting::new("cvlan", &e.cvlan_id), &fields);
             }

@@ -41,6 +41,7 @@ pub(crate) mod system;
 pub(crate) mod totp;
 pub(crate) mod webhook;
 
+use crate::flows::FlowLogs;
 use crate::id::{
     CvlanId, GroupId, Key, KeyId, MemberId, NodeId, ProviderId, RouteId, Seq, SessionId, SiteId,
     TenantId, TokenId, UserId, VRouterId, WebhookId,
@@ -408,6 +409,7 @@ pub struct Cvlan {
     pub apps: bool,
     /// The apps of one user may send each other files.
     pub taildrop: bool,
+    pub flow_logs: FlowLogs,
     /// Event time.
     pub created_ms: u64,
     /// Event time.

@@ -1,8 +1,8 @@
 //! What a client understands of a network map, whichever protocol it speaks.
 
 use cvlan_base::sync::agent_feature::{
-    CA_ROTATION, DNS_ONLY, EXITS, FORMER_RANGES, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES, POLICY,
-    PREFIXES, SUBNETS, TRANSLATION, UPGRADE,
+    CA_ROTATION, DNS_ONLY, EXITS, FLOWS, FORMER_RANGES, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES,
+    POLICY, PREFIXES, SUBNETS, TRANSLATION, UPGRADE,
 };
 
 /// The optional parts of a map that a client supports.
@@ -36,6 +36,8 @@ pub struct Capabilities {
     pub dns_only: bool,
     /// See [`FORMER_RANGES`].
     pub former_ranges: bool,
+    /// See [`FLOWS`].
+    pub flows: bool,
 }
 
 /// The capabilities that add fields to peers. Clients that agree in them share encoded peers.
@@ -66,6 +68,7 @@ impl Capabilities {
             translation: supports(TRANSLATION),
             dns_only: supports(DNS_ONLY),
             former_ranges: supports(FORMER_RANGES),
+            flows: supports(FLOWS),
         }
     }
 

@@ -133,6 +133,7 @@ impl NodeView {
             translations: None,
             dns_only: None,
             former_ranges: None,
+            flow_logs: None,
         }
     }
 

@@ -237,6 +237,7 @@ impl OwnSync {
         let former_ranges = Vec::from_iter(former_ranges.filter(|_| supports.former_ranges));
         let head = v1::Self_ {
             former_ranges: to_list(&former_ranges),
+            flow_logs: current.cvlan.record.flow_logs.to_proto().filter(|_| supports.flows),
             networks_inbound: supports.inbound.then(|| current.networks_inbound()).flatten(),
             access: current.rules().filter(|_| supports.policy).map(|_| v1::AccessRules::default()),
             key_expires_at: key_expires_ms.filter(|_| supports.login).map(timestamp),

@@ -14,6 +14,7 @@ resource "cvlan_network" "lab" {
   ipv6_cidr    = "FD00:0055:0::/64"
   self_service = !var.edited
   approval     = "users"
+  flow_logs    = var.edited ? "internet" : "on"
 }
 
 resource "cvlan_device" "printer" {

@@ -9,7 +9,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+pub mod capture;
 pub mod credentials;
+mod flows;
 mod host;
 mod machine;
 mod member;
@@ -23,6 +25,7 @@ mod vrouter;
 mod wait;
 mod webhook;
 
+pub use flows::{FlowReporter, flow_batch, flow_record};
 pub use host::DebianHost;
 pub use machine::{
     AgentListener, Machine, Sync, crypto_provider, http_client, install_tls_provider, is_transient,

@@ -78,6 +78,7 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Cvlan, Error>
         approval: None,
         apps: None,
         taildrop: None,
+        flow_logs: None,
         capacity: None,
         range_warning: None,
     })

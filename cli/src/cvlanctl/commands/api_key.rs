@@ -84,7 +84,7 @@ pub struct Create {
 /// The scopes of a new key or trust.
 #[derive(Args)]
 pub struct Scopes {
-    /// Limit the role: network, users, or provision:PROVIDER for SCIM and `user sync`; repeatable [default: the whole role]
+    /// Limit the role: network, users, flows, or provision:PROVIDER for SCIM and `user sync`; repeatable [default: the whole role]
     #[arg(long, value_name = "SCOPE", value_delimiter = ',', requires = "role")]
     scope: Vec<String>,
 }

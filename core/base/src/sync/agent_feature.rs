@@ -30,6 +30,8 @@ pub const DNS_ONLY: &str = "dns-only";
 pub const SELF_DELTA: &str = "self-delta";
 /// The agent keeps answering DNS at the addresses of the ranges from which its CVLAN has grown.
 pub const FORMER_RANGES: &str = "former-ranges";
+/// The agent reports its conversations while its CVLAN has flow logs.
+pub const FLOWS: &str = "flows";
 
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";

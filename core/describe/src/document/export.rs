@@ -34,6 +34,7 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
             approval: Some(cvlan.record.approval.as_str().to_owned()),
             apps: cvlan.record.apps.then_some(true),
             taildrop: cvlan.record.taildrop.then_some(true),
+            flow_logs: cvlan.record.flow_logs.to_proto(),
             any_range: (cvlan.record.apps
                 && unsupported_range(cvlan.record.ipv4, cvlan.record.ipv6).is_some())
             .then_some(true),

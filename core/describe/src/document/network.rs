@@ -47,6 +47,13 @@ pub(super) fn plan_cvlans(planner: &mut Planner, settings: &v1::Settings) -> Res
             let change = CvlanCommand::Change { tenant: planner.tenant_id, id, request };
             planner.run(path.field("taildrop"), Command::Cvlan(change))?;
         }
+        if cvlan.flow_logs.is_some() {
+            let id = planner.require_cvlan(path, name)?;
+            let request =
+                v1::CvlanUpdateRequest { flow_logs: cvlan.flow_logs.clone(), ..Default::default() };
+            let change = CvlanCommand::Change { tenant: planner.tenant_id, id, request };
+            planner.run(path.field("flowLogs"), Command::Cvlan(change))?;
+        }
         if cvlan.self_service.is_some() || cvlan.approval.is_some() {
             let id = planner.require_cvlan(path, name)?;
             let request = v1::CvlanUpdateRequest {

@@ -256,6 +256,7 @@ fn is_stated(
                 "approval" => it.approval.is_some(),
                 "apps" => it.apps.is_some(),
                 "taildrop" => it.taildrop.is_some(),
+                "flowLogs" => it.flow_logs.is_some(),
                 _ => it.self_service.is_some(),
             })
         }

@@ -30,6 +30,11 @@ pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
                 either(e.self_service, "allows self-service", "allows no self-service");
             let apps = either(e.apps, "accepts Tailscale apps", "cuts off Tailscale apps");
             let taildrop = either(e.taildrop, "allows Taildrop", "allows no Taildrop");
+            let flow_logs = e.flow_logs.as_deref().map(|flow_logs| match flow_logs {
+                "on" => parts!["records flow logs"],
+                "internet" => parts!["records flow logs with internet destinations"],
+                _ => parts!["records no flow logs"],
+            });
             let [ipv4, ipv6] = [&e.ipv4_cidr, &e.ipv6_cidr].map(|range| {
                 range.as_deref().map(|range| match range {
                     "" => parts!["has no IPv6"],
@@ -41,7 +46,7 @@ pub(super) fn cvlan(kind: &cvlan_event::Kind) -> Rendered {
                 Change,
                 subject(&e.cvlan_id),
                 " ",
-                clauses([name, ipv4, ipv6, self_service, approval, apps, taildrop])
+                clauses([name, ipv4, ipv6, self_service, approval, apps, taildrop, flow_logs])
             )
         }
         Kind::Deleted(e) => sentence!(Remove, subject(&e.cvlan_id), " deleted"),

@@ -1,5 +1,7 @@
 //! CVLANs: virtual networks of a tenant. Ranges never overlap inside a tenant.
 
+#[cfg(test)]
+mod flow_logs_tests;
 mod pools;
 mod range_choice;
 #[cfg(test)]
@@ -12,6 +14,7 @@ use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
+use crate::flows::FlowLogs;
 use crate::id::{CvlanId, Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
@@ -101,6 +104,7 @@ impl CvlanState {
             approval: c.approval.if_on(),
             apps: c.apps.then_some(true),
             taildrop: c.taildrop.then_some(true),
+            flow_logs: c.flow_logs.to_proto(),
             capacity: None,
             range_warning: None,
         }
@@ -215,6 +219,7 @@ impl Noun for CvlanCommand {
                     approval: Approval::Off,
                     apps: e.apps(),
                     taildrop: false,
+                    flow_logs: FlowLogs::Off,
                     created_ms: stamp.time_ms,
                     updated_ms: stamp.time_ms,
                     revision: stamp.seq,
@@ -232,6 +237,8 @@ impl Noun for CvlanCommand {
                 cvlan.record.approval = approval.unwrap_or(cvlan.record.approval);
                 cvlan.record.apps = e.apps.unwrap_or(cvlan.record.apps);
                 cvlan.record.taildrop = e.taildrop.unwrap_or(cvlan.record.taildrop);
+                let flow_logs = e.flow_logs.as_deref().and_then(FlowLogs::parse);
+                cvlan.record.flow_logs = flow_logs.unwrap_or(cvlan.record.flow_logs);
                 cvlan.scope.change(Some(before), stamp.seq, ChangedResource::Network);
                 if let Some(name) = &e.name {
                     let name: Arc<str> = name.as_str().into();
@@ -269,6 +276,10 @@ impl Noun for CvlanCommand {
             Some(Kind::Updated(e)) if e.self_service.is_some() || e.approval.is_some() => {
                 Effects::NONE.without_rollback("a rollback never changes self-service or approval")
             }
+            // The role `member` may confirm or roll back a pending change, but must not decide about this switch.
+            Some(Kind::Updated(e)) if e.flow_logs.is_some() => {
+                Effects::NONE.without_rollback("a rollback never turns flow logs on or off")
+            }
             Some(Kind::Created(_) | Kind::Updated(_) | Kind::Deleted(_)) | None => Effects::NONE,
         }
     }
@@ -300,7 +311,7 @@ impl Noun for CvlanCommand {
     #[cfg(feature = "test-support")]
     fn random(rng: &mut Rng, _: &State, tenant: &TenantState) -> Option<Self> {
         if rng.one_in(3) {
-            return random_range_change(rng, tenant);
+            return random_change(rng, tenant);
         }
         let closed = tenant.cvlans.values().find(|cvlan| !cvlan.record.self_service)?;
         let approval = rng.pick([Approval::Users, Approval::All].iter())?.if_on();
@@ -312,16 +323,17 @@ impl Noun for CvlanCommand {
 }
 
 #[cfg(feature = "test-support")]
-fn random_range_change(rng: &mut Rng, tenant: &TenantState) -> Option<CvlanCommand> {
+fn random_change(rng: &mut Rng, tenant: &TenantState) -> Option<CvlanCommand> {
     let cvlan = &rng.pick(tenant.cvlans.values())?.record;
     let mut request = v1::CvlanUpdateRequest { renumber: Some(true), ..Default::default() };
-    match rng.below(4) {
+    match rng.below(5) {
         0 => request.ipv4_cidr = Some(cvlan.ipv4.supernet()?.to_string()),
         1 => {
             let halves = Vec::from_iter(cvlan.ipv4.subnets(cvlan.ipv4.prefix_len() + 1).ok()?);
             request.ipv4_cidr = Some(rng.pick(halves.iter())?.to_string());
         }
         2 => request.ipv4_cidr = Some(format!("10.7.{}.0/26", rng.below(4))),
+        3 => request.flow_logs = Some((*rng.pick(["off", "on", "internet"].iter())?).to_owned()),
         _ => {
             let ranges = ["", AUTO, "fd00:7::/120", "fd00:7::/64"];
             request.ipv6_cidr = Some((*rng.pick(ranges.iter())?).to_owned());
@@ -426,6 +438,7 @@ fn decide_update(
         approval,
         apps,
         taildrop: request.taildrop.filter(|it| *it != cvlan.taildrop),
+        flow_logs: changed_flow_logs(cvlan, request)?,
         ipv4_cidr: (after.ipv4 != before.ipv4).then(|| after.ipv4.to_string()),
         ipv6_cidr: (after.ipv6 != before.ipv6)
             .then(|| after.ipv6.map(|it| it.to_string()).unwrap_or_default()),
@@ -443,6 +456,18 @@ fn decide_update(
         bodies.extend(kinds.map(|kind| Body::Node(v1::NodeEvent { kind: Some(kind) })));
     }
     Ok(bodies.into_iter().map(|body| Fact { tenant: cvlan.tenant, body }).collect())
+}
+
+fn changed_flow_logs(
+    cvlan: &Cvlan,
+    request: &v1::CvlanUpdateRequest,
+) -> Result<Option<String>, Rejection> {
+    let Some(text) = &request.flow_logs else { return Ok(None) };
+    let wanted = FlowLogs::parse(text).ok_or_else(|| {
+        let detail = format!("flow logs cannot be {text:?}; use off, on or internet");
+        Rejection::invalid("flow_logs_invalid", detail)
+    })?;
+    Ok((wanted != cvlan.flow_logs).then(|| text.clone()))
 }
 
 /// With a route into its host's networks, a vrouter routes the CVLAN's ranges in a table that all tenants share.
@@ -515,6 +540,7 @@ fn cvlan_row(c: &CvlanState) -> v1::SavedCvlan {
         self_service: r.self_service,
         apps: r.apps,
         taildrop: r.taildrop,
+        flow_logs: r.flow_logs.to_proto().unwrap_or_default(),
         former_ipv4_cidrs: r.former_ipv4.iter().map(ToString::to_string).collect(),
         approval: r.approval.if_on().unwrap_or_default(),
     }
@@ -537,6 +563,7 @@ fn cvlan_of(tenant: TenantId, r: v1::SavedCvlan) -> Result<CvlanState, Unreadabl
         self_service: r.self_service,
         apps: r.apps,
         taildrop: r.taildrop,
+        flow_logs: FlowLogs::parse(&r.flow_logs).unwrap_or_default(),
         approval: Approval::of(&r.approval).unwrap_or_default(),
         created_ms: r.created_ms,
         updated_ms: r.updated_ms,

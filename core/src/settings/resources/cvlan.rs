@@ -26,6 +26,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::value("approval"),
         Field::value("apps"),
         Field::value("taildrop"),
+        Field::value("flowLogs"),
     ],
     permission: Permission::NetworkWrite,
     is_read_only: false,
@@ -52,7 +53,8 @@ fn read(lookup: Lookup<'_>, id: &str) -> Option<Record> {
         .with_list("selfService", cvlan.self_service.then_some(true))
         .with_list("approval", cvlan.approval.if_on())
         .with_list("apps", cvlan.apps.then_some(true))
-        .with_list("taildrop", cvlan.taildrop.then_some(true));
+        .with_list("taildrop", cvlan.taildrop.then_some(true))
+        .with_list("flowLogs", cvlan.flow_logs.to_proto());
     Some(Record::new(&cvlan.name, fields))
 }
 
@@ -67,13 +69,14 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
         writer.scratch.run(Command::Cvlan(create))?;
     }
 
-    let approval = target.list("approval").first().map_or("off", String::as_str);
+    let text_or_off = |field| target.list(field).first().map_or("off", String::as_str).to_owned();
     let request = v1::CvlanUpdateRequest {
         name: Some(text("name")),
         self_service: Some(target.flag("selfService")),
-        approval: Some(approval.to_owned()),
+        approval: Some(text_or_off("approval")),
         apps: Some(target.flag("apps")),
         taildrop: Some(target.flag("taildrop")),
+        flow_logs: Some(text_or_off("flowLogs")),
         // A plan has checked the range, and a revert returns to one that was accepted.
         any_range: Some(true),
         ipv4_cidr: step.new_text("ipv4"),
@@ -99,6 +102,8 @@ fn grants(_: &Outlook<'_>, change: &ResourceChange) -> Grants {
         _ if change.action == Action::Delete.as_str() => false,
         "name" | "ipv4" | "ipv6" => false,
         "approval" => approval(&it.after) < approval(&it.before),
+        // An outdated file must neither resume the recording nor end it unnoticed.
+        "flowLogs" => true,
         _ => !it.after.is_empty(),
     })
 }

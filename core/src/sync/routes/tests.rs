@@ -10,9 +10,11 @@ use crate::nouns::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::route::RouteCommand;
 use crate::settings::diff;
+use crate::sync::agent_feature::FLOWS;
 use crate::sync::network_map::POLICY;
 use crate::sync::{Output, SUPPORTED_FEATURES, Session, View, own_features};
 use crate::testing::fleet::update;
+use crate::testing::own::set_cvlan;
 use crate::testing::policy::{names, request};
 use crate::testing::{World, given, machine, node, node_create, own_after, tenant};
 use cvlan_proto::v1::{SyncFrame, sync_frame::Frame};
@@ -198,6 +200,29 @@ fn a_current_checkpoint_without_prefixes_gets_them() {
     assert_eq!(standby(&agent), "192.168.5.0/24");
     w.ok(delete(2));
     assert_eq!((agent.sync(&w), standby(&agent).as_str()), (1, ""));
+}
+
+#[test]
+fn flow_logs_reach_connected_reconnecting_and_upgraded_agents() {
+    let mut w = world();
+    let synced = |agent: &mut Agent, w: &World| {
+        agent.sync(w);
+        agent.own.as_ref().unwrap().flow_logs.clone()
+    };
+    let mut agents =
+        [false, true].map(|reconnects| Agent::new(NAS, &SUPPORTED_FEATURES, reconnects));
+    let mut older = Agent::new(HUB, &SUPPORTED_FEATURES, true);
+    older.features.retain(|it| *it != FLOWS);
+    for value in [None, Some("on"), Some("internet"), None, Some("on")] {
+        w.ok(set_cvlan(json!({"flowLogs": value.unwrap_or("off")})));
+        for agent in &mut agents {
+            assert_eq!(synced(agent, &w).as_deref(), value);
+        }
+        assert_eq!(synced(&mut older, &w), None);
+    }
+
+    older.features.push(FLOWS);
+    assert_eq!(synced(&mut older, &w).as_deref(), Some("on"));
 }
 
 #[test]

@@ -13,8 +13,8 @@ type Page[T any] struct {
 
 // Cvlan is a network.
 type Cvlan struct {
-	ID, Name, IPv4CIDR, IPv6CIDR, Approval string
-	SelfService                            bool
+	ID, Name, IPv4CIDR, IPv6CIDR, Approval, FlowLogs string
+	SelfService                                      bool
 }
 
 // Group is a set of nodes and users.

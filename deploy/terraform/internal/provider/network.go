@@ -21,7 +21,10 @@ import (
 	"cvlan.invalid/terraform-provider-cvlan/internal/api"
 )
 
-const approvalOff = "off"
+const (
+	approvalOff = "off"
+	flowLogsOff = "off"
+)
 
 type network struct {
 	ID          types.String `tfsdk:"id"`
@@ -31,6 +34,7 @@ type network struct {
 	IPv6CIDR    types.String `tfsdk:"ipv6_cidr"`
 	SelfService types.Bool   `tfsdk:"self_service"`
 	Approval    types.String `tfsdk:"approval"`
+	FlowLogs    types.String `tfsdk:"flow_logs"`
 }
 
 const unlessWider = "A range that does not contain the old one replaces the network."
@@ -73,6 +77,12 @@ func newNetwork() resource.Resource {
 				Optional:    true, Computed: true, Default: stringdefault.StaticString(approvalOff),
 				Validators: []validator.String{stringvalidator.OneOf(approvalOff, "users", "all")},
 			},
+			// No default: a configuration that predates this attribute must not end the recording.
+			"flow_logs": schema.StringAttribute{
+				Description: "Whether connections are recorded: off, on or internet. A change needs the right to read flows. Default: unchanged.",
+				Optional:    true, Computed: true, PlanModifiers: []planmodifier.String{keepState},
+				Validators: []validator.String{stringvalidator.OneOf(flowLogsOff, "on", "internet")},
+			},
 		},
 	}}
 }
@@ -88,6 +98,7 @@ func (n *network) store(actual api.Cvlan, err error) error {
 	n.IPv6CIDR = prefixSpelling.keep(n.IPv6CIDR, actual.IPv6CIDR)
 	n.IPv6, n.SelfService = types.BoolValue(actual.IPv6CIDR != ""), types.BoolValue(actual.SelfService)
 	n.Approval = types.StringValue(cmp.Or(actual.Approval, approvalOff))
+	n.FlowLogs = types.StringValue(cmp.Or(actual.FlowLogs, flowLogsOff))
 	return nil
 }
 
@@ -101,10 +112,10 @@ func (n *network) create(op operation) error {
 	if err := created.store(actual, err); err != nil {
 		return err
 	}
-	if n.SelfService.Equal(created.SelfService) && n.Approval.Equal(created.Approval) {
+	if n.SelfService.Equal(created.SelfService) && n.Approval.Equal(created.Approval) && !n.changesFlowLogs(&created) {
 		return n.store(actual, nil)
 	}
-	// Only an update takes these two settings. If it fails, the network must not stay behind unmanaged.
+	// Only an update takes these settings. If it fails, the network must not stay behind unmanaged.
 	n.ID = created.ID
 	if err := n.update(op, &created); err != nil {
 		return errors.Join(err, n.delete(op))
@@ -125,7 +136,14 @@ func (n *network) update(op operation, before *network) error {
 	if isWidened(before.IPv6CIDR, n.IPv6CIDR) {
 		fields["ipv6Cidr"] = n.IPv6CIDR.ValueString()
 	}
+	if n.changesFlowLogs(before) {
+		fields["flowLogs"] = n.FlowLogs.ValueString()
+	}
 	return n.store(api.Patch[api.Cvlan](op, op.client, n.path(), fields))
+}
+
+func (n *network) changesFlowLogs(before *network) bool {
+	return n.FlowLogs.ValueString() != "" && !n.FlowLogs.Equal(before.FlowLogs)
 }
 
 func isWidened(before, after types.String) bool {

@@ -91,6 +91,7 @@ pub const NOUN: Noun<Cvlan> = Noun {
         "apps" wide: cvlan.apps.map(|_| "on"),
         "taildrop" wide: cvlan.taildrop.map(|_| "on"),
         "capacity" wide: cvlan.capacity,
+        "flow-logs" wide: cvlan.flow_logs,
     },
 };
 

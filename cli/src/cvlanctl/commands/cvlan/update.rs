@@ -24,6 +24,7 @@ Examples:
   cvlanctl cvlan update office --apps on --ipv4 auto   move into the apps' range
   cvlanctl cvlan update office --self-service on --approval users
   cvlanctl cvlan update servers --approval all
+  cvlanctl cvlan update office --flow-logs on          record connections
 
 A range that contains the current one keeps every address and connection. Any other range renumbers the nodes, so the \
 command prints a plan and asks. No machine enrols again, and `cvlanctl revert` undoes the change.
@@ -52,6 +53,9 @@ pub struct Update {
     /// Whether the Tailscale apps of one user may send each other files; no access rule stops a file
     #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     taildrop: Option<bool>,
+    /// Record who connects to whom, for `cvlanctl flows`; internet also records the destinations behind exit nodes
+    #[arg(long, value_name = "off|on|internet", group = "change", value_parser = ["off", "on", "internet"], hide_possible_values = true)]
+    flow_logs: Option<String>,
     /// Only print the plan
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -103,6 +107,7 @@ impl Update {
             apps: self.apps,
             any_range: self.any_range.then_some(true),
             taildrop: self.taildrop,
+            flow_logs: self.flow_logs.clone(),
             ipv4_cidr: self.ipv4.clone(),
             ipv6_cidr: self
                 .ipv6

@@ -115,6 +115,7 @@ entry!(CvlanEntry => CvlanSettings {
     "apps" apps: bool,
     "anyRange" any_range: bool,
     "taildrop" taildrop: bool,
+    "flowLogs" flow_logs: String,
 });
 
 entry!(NodeEntry => NodeSettings {

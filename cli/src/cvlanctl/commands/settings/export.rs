@@ -169,7 +169,7 @@ mod tests {
     fn later_fields_are_in_comments_and_none_is_lost() {
         let off =
             json!({"ipv4": "10.0.0.0/24", "approval": "off", "selfService": false, "apps": false});
-        let on = json!({"approval": "all", "selfService": true, "apps": true, "anyRange": true, "taildrop": false});
+        let on = json!({"approval": "all", "selfService": true, "apps": true, "anyRange": true, "taildrop": false, "flowLogs": "on"});
         let hostile = "it's \"a\" \\ # cvlanctl: {seen: 9}";
         for (name, section, is_all_off) in [
             ("cvlans", json!({"a": off}), true),
@@ -182,7 +182,8 @@ mod tests {
             assert_eq!(text.contains(ALL_OFF), is_all_off, "{text}");
 
             let older = parsed(text.replace("# cvlanctl:", "#"))[name].to_string();
-            let later = ["\"seen\"", "approval", "selfService", "apps", "anyRange", "taildrop"];
+            let later =
+                ["\"seen\"", "approval", "selfService", "apps", "anyRange", "taildrop", "flowLogs"];
             assert!(!later.iter().any(|it| older.contains(it)), "{text}");
             assert_eq!(parsed(text)[name], section);
         }

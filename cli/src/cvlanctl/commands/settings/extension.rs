@@ -13,7 +13,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 const MARK: &str = "# cvlanctl:";
-const FIELDS: [&str; 6] = ["anyRange", "approval", "apps", "seen", "selfService", "taildrop"];
+const FIELDS: [&str; 7] =
+    ["anyRange", "approval", "apps", "flowLogs", "seen", "selfService", "taildrop"];
 
 /// Replaces the comments of all CVLANs of a file. cvlanctl 0.3 reads it too, and would turn off a setting that is on only in
 /// a comment.

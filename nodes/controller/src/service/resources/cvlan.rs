@@ -28,6 +28,7 @@ pub async fn list(Call { cx, .. }: Call<op::CvlanList>) -> Reply<v1::CvlanList> 
             item.approval = cvlan.record.approval.if_on();
             item.apps = cvlan.record.apps.then_some(true);
             item.taildrop = cvlan.record.taildrop.then_some(true);
+            item.flow_logs = cvlan.record.flow_logs.to_proto();
             add_usage(item, cvlan);
         }
     }
@@ -102,6 +103,7 @@ pub async fn update(Call { cx, path, body }: Call<op::CvlanUpdate>) -> Reply<v1:
     let id = find(cx.tenant()?, &path.cvlan)?.record.id;
     let levels = [
         body.taildrop.map(|_| LEVEL_10),
+        body.flow_logs.as_ref().map(|_| LEVEL_10),
         (body.ipv4_cidr.is_some() || body.ipv6_cidr.is_some()).then_some(LEVEL_10),
         body.apps.map(|_| LEVEL_9),
         (body.self_service.is_some() || body.approval.is_some()).then_some(LEVEL_8),

@@ -8,6 +8,7 @@ use crate::service::agents::app_maps::probe::notify_waiting;
 use crate::service::agents::apps::Ticket;
 use crate::service::app::call::{Call, CallContext, Reply};
 use crate::service::app::read_time::ReadTime;
+use crate::service::observations::logins::{self, Account, LoginAttempt, LoginMethod};
 use crate::service::resources::node;
 use crate::service::resources::token::TokenSigner;
 use crate::service::{App, Caller, Output};
@@ -111,6 +112,7 @@ impl<'s> SelfService<'s> {
             logged_out: full.logged_out,
             config_outdated: matches!(config, Some(ConfigState::Outdated(_))).then_some(true),
             config_replaceable: is_replaceable.then_some(true),
+            flow_logs: cvlan.and_then(|cvlan| cvlan.record.flow_logs.to_proto()),
         }
     }
 
@@ -254,12 +256,26 @@ pub async fn app_login(Call { cx, path, .. }: Call<op::OwnAppLoginGet>) -> Reply
 
 /// Connects the app of a ticket as a node of the user.
 pub async fn confirm_app_login(
-    Call { cx, path, body: mut request }: Call<op::OwnAppLoginConfirm>,
+    Call { cx, path, body }: Call<op::OwnAppLoginConfirm>,
 ) -> Reply<v1::OwnNode> {
-    let own = SelfService::of(&cx)?;
-    own.app.require_level(LEVEL_9)?;
-    let Ticket { machine_key, node_key, machine, tags, .. } =
-        Ticket::to_confirm(own.app, &path.ticket).await?;
+    cx.app.require_level(LEVEL_9)?;
+    let ticket = Ticket::to_confirm(&cx.app, &path.ticket).await?;
+    let mut attempt = LoginAttempt::new(LoginMethod::App, ticket.source);
+    attempt.account = Account::of_user(&cx.head.state, cx.caller()?.session.user()?);
+
+    let result = log_in_app(&cx, ticket, body).await;
+    attempt.via = result.as_ref().map(|node| node.body.name.clone()).unwrap_or_default();
+    logins::record(&cx.app, &attempt, result.as_ref().err()).await;
+    result
+}
+
+async fn log_in_app(
+    cx: &CallContext,
+    ticket: Ticket,
+    mut request: v1::OwnAppLoginRequest,
+) -> Reply<v1::OwnNode> {
+    let own = SelfService::of(cx)?;
+    let Ticket { machine_key, node_key, machine, tags, .. } = ticket;
     own.app.quotas.rate.self_service.check_user(own.user, &own.app.metrics)?;
 
     request.tags.retain(|tag| !tags.contains(tag));
