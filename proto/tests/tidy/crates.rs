@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates that each crate may import, besides proto and version.
-const MAY_IMPORT: [(&str, &[&str]); 26] = [
+const MAY_IMPORT: [(&str, &[&str]); 28] = [
     ("cvlan-features", &[]),
     ("cvlan-proto", &[]),
     ("cvlan-version", &[]),
@@ -13,8 +13,10 @@ const MAY_IMPORT: [(&str, &[&str]); 26] = [
     ("cvlan-core", &["cvlan-base"]),
     ("cvlan-operations", &["cvlan-core"]),
     ("cvlan-views", &["cvlan-core"]),
+    ("cvlan-traffic", &["cvlan-base", "cvlan-core"]),
     ("cvlan-raft", &["cvlan-base"]),
     ("cvlan-projections", &["cvlan-core"]),
+    ("cvlan-observations", &["cvlan-base"]),
     (
         "cvlan-api",
         &[
@@ -22,8 +24,10 @@ const MAY_IMPORT: [(&str, &[&str]); 26] = [
             "cvlan-core",
             "cvlan-operations",
             "cvlan-views",
+            "cvlan-traffic",
             "cvlan-raft",
             "cvlan-projections",
+            "cvlan-observations",
             "cvlan-notify",
             "cvlan-relay",
         ],
@@ -75,7 +79,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 7] = [
     ("axum", &["cvlan-api", "cvlan-lab"]),
     ("openraft", &["cvlan-raft", "cvlan-api", "cvlan-sim", "cvlan-lab"]),
     // `cvlanctl` only reads Headscale's database.
-    ("rusqlite", &["cvlan-projections", "cvlan-link", "cvlan-cli"]),
+    ("rusqlite", &["cvlan-projections", "cvlan-observations", "cvlan-link", "cvlan-cli"]),
     ("sled", &["cvlan-raft"]),
     ("bincode", &["cvlan-raft"]),
     ("sqlx", &["cvlan-projections"]),

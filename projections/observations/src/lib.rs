@@ -1,0 +1,37 @@
+//! A controller's store of observations: flow reports, logins, and the names of their time. None of them is in the log.
+//!
+//! ```text
+//!  agents, logins, other controllers ─► write: merge ─► a row at a new position ─► changes ─► other voters, sinks
+//!                                                        └─► daily summaries ─► traffic
+//! ```
+//! A merge keeps the larger of two totals. Stores that have received the same observations are therefore equal, whatever the
+//! order and the repetitions. All methods block. Start reading at `write.rs`.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]
+
+mod codec;
+mod describe;
+mod feed;
+mod logins;
+mod node_numbers;
+mod parties;
+mod record;
+mod report;
+mod retention;
+mod store;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod time;
+mod timeline;
+mod traffic;
+mod write;
+
+pub use describe::{Described, Gap, Party};
+pub use feed::{Kinds, is_caught_up};
+pub use record::{Counters, Service, Vantage};
+pub use retention::Retention;
+pub use store::{Error, Result, Store};
+pub use time::{DAY_MS, Window, timestamp};
+pub use timeline::{SubjectKey, Timeline};
+pub use traffic::{Conversation, Everything, Roles, Selection, Traffic};
+pub use write::{Fetched, loss_report};
