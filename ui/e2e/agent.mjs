@@ -35,6 +35,7 @@ export async function agentStart(hostname, token) {
   };
   return {
     stopProgram,
+    stateFile: join(env.CVLAN_STATE_DIR, "state.db"),
     /** Runs `cvlancli join`. `inBrowser` gets the link that it prints, and has to complete the login. */
     join: async (url, tenant, inBrowser) => {
       await until(() => assert(existsSync(env.CVLAN_CVLAND_SOCKET)));

@@ -17,12 +17,15 @@ const APPS = [
   { owner: "bob.okafor", hostname: "bobs-thinkpad", os: "windows" },
   { owner: "carla.diaz", hostname: "carlas-pixel", os: "android" },
 ];
-const RULES = [
+export const RULES = [
   { name: "staff-to-web", from: ["group:staff"], to: ["tag:web"], allow: ["tcp/443"] },
   { name: "staff-to-files", from: ["group:staff"], to: ["tag:storage"], allow: ["tcp/445"] },
   { name: "web-to-db", from: ["tag:web"], to: ["tag:db"], allow: ["tcp/5432"] },
   { name: "ssh", from: ["user:ann.lee"], to: ["tag:production"], allow: ["tcp/22"] },
 ];
+
+/** The agents of the servers, by name. */
+export const servers = new Map();
 
 const running = [];
 after(async () => {
@@ -60,7 +63,8 @@ export async function companyCreate() {
 
   for (const [name, tags] of Object.entries(SERVERS)) {
     const token = { cvlan: "office", tags, note: name, expiresInSeconds: 600 };
-    running.push(await agentStart(name, (await api("POST", `${tenant}/tokens`, token)).secret));
+    servers.set(name, await agentStart(name, (await api("POST", `${tenant}/tokens`, token)).secret));
+    running.push(servers.get(name));
     await until(async () => assert((await api("GET", `${tenant}/nodes/${name}`)).online));
   }
   for (const app of APPS) await appJoin(app);

@@ -102,10 +102,11 @@ async function settings(built) {
   const remove = () => {
     for (const directory of [data, prefix]) rmSync(directory, { recursive: true, force: true });
   };
-  return { data, url, installDir: join(prefix, "share/cvlan/install"), start, remove };
+  const agentUrl = `https://127.0.0.1:${ports[1]}/`;
+  return { data, url, agentUrl, installDir: join(prefix, "share/cvlan/install"), start, remove };
 }
 
-/** `installDir`, `caFile`, `kill`, `start` and `join` exist only if the test started the controller. */
+/** `agentUrl`, `installDir`, `caFile`, `kill`, `start` and `join` exist only if the test started the controller. */
 export async function controllerStart() {
   const { CVLAN_URL, CVLAN_USER = "admin", CVLAN_PASSWORD } = process.env;
   if (CVLAN_URL) {
@@ -113,7 +114,7 @@ export async function controllerStart() {
     return { url: CVLAN_URL, user: CVLAN_USER, password: CVLAN_PASSWORD, stop: async () => {} };
   }
   const program = programPath("cvlan-api");
-  const { data, url, installDir, start, remove } = await settings(program);
+  const { data, url, agentUrl, installDir, start, remove } = await settings(program);
   let running = await start().catch((error) => {
     remove();
     throw error;
@@ -124,6 +125,7 @@ export async function controllerStart() {
     url,
     user,
     password,
+    agentUrl,
     installDir,
     caFile: join(data, "ca.pem"),
     kill: () => running.kill(),

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { statSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { appJoin, companyCreate, PASSWORD } from "./company.mjs";
+import { flowsReport, WORKDAY } from "./flows.mjs";
 import { api, controller, logIn, page, settled, step } from "./stage.mjs";
 
 const PICTURE_BYTES_MAX = 150_000;
@@ -26,6 +27,15 @@ step("the list of machines is saved", async () => {
   await page.getByRole("banner").getByText("Live", { exact: true }).waitFor();
   await page.getByText("7 of 7 online").waitFor();
   await pictureSave("web-ui");
+});
+
+step("the Traffic page is saved", async () => {
+  await api("PATCH", "/tenants/main/cvlans/office", { flowLogs: "on" });
+  await flowsReport(WORKDAY);
+  await page.setViewportSize({ width: 1300, height: 690 });
+  await page.goto(`${controller.url}#/main/~traffic?by=node`);
+  await page.getByRole("table", { name: "Flows" }).waitFor();
+  await pictureSave("web-ui-traffic");
 });
 
 step("the list of machines at an earlier time is saved", async () => {

@@ -7,8 +7,10 @@ import {
   ROUTE_CLUSTER,
   ROUTE_DNS,
   ROUTE_EVENTS,
+  ROUTE_LOGINS,
   ROUTE_NETWORKS,
   ROUTE_ROLLOUTS,
+  ROUTE_TRAFFIC,
   ROUTE_USERS,
   ROUTE_VROUTERS,
   ROUTE_WEBHOOKS,
@@ -25,6 +27,7 @@ import { DnsView } from "./dns/view";
 import { gatewayFold, gatewaysFold } from "./gateway";
 import { GROUP_NOUN } from "./group";
 import { EventsView } from "./log/view";
+import { LoginsView } from "./logins/view";
 import { MachinesView } from "./machines/view";
 import { ClusterPage } from "./member/view";
 import { nodeFold } from "./node/model";
@@ -40,8 +43,9 @@ import { tenantFold } from "./tenant/model";
 import { SectionsView } from "./tenant/view";
 import { tokenFold } from "./token/model";
 import { TokenSection } from "./token/section";
+import { TrafficView } from "./traffic/view";
 import { trustFold } from "./trust/model";
-import { mayReadCluster, mayReadLog, mayReadUsers, totpRequirementFold, userFold } from "./user/model";
+import { mayReadCluster, mayReadFlows, mayReadLog, mayReadUsers, totpRequirementFold, userFold } from "./user/model";
 import { UsersView } from "./user/view";
 import { vrouterFold, vrouterGatewayFold } from "./vrouter/model";
 import { VRoutersView } from "./vrouter/view";
@@ -105,6 +109,15 @@ const PAGE_ENTRIES = {
     scope: "tenant",
     View: AccessView,
   },
+  traffic: {
+    route: ROUTE_TRAFFIC,
+    title: "Traffic",
+    icon: "turn",
+    kinds: [],
+    isListed: mayReadFlows,
+    scope: "tenant",
+    View: TrafficView,
+  },
   rollouts: { route: ROUTE_ROLLOUTS, title: "Rollouts", icon: "up", kinds: [], scope: "tenant", View: RolloutsPage },
   users: {
     route: ROUTE_USERS,
@@ -132,6 +145,15 @@ const PAGE_ENTRIES = {
     isListed: mayReadLog,
     scope: "both",
     View: EventsView,
+  },
+  logins: {
+    route: ROUTE_LOGINS,
+    title: "Logins",
+    icon: "in",
+    kinds: [],
+    isListed: mayReadLog,
+    scope: "both",
+    View: LoginsView,
   },
   webhooks: {
     route: ROUTE_WEBHOOKS,

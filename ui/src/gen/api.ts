@@ -30,6 +30,17 @@ import type { DnsDomain } from "./cvlan/v1/dns";
 import type { DnsDomainCreateRequest } from "./cvlan/v1/dns";
 import type { DnsDomainUpdateRequest } from "./cvlan/v1/dns";
 import type { DnsDomainList } from "./cvlan/v1/dns";
+import type { FlowEnd } from "./cvlan/v1/flow";
+import type { Flow } from "./cvlan/v1/flow";
+import type { FlowList } from "./cvlan/v1/flow";
+import type { FlowCoverage } from "./cvlan/v1/flow";
+import type { UnobservedNode } from "./cvlan/v1/flow";
+import type { FlowGap } from "./cvlan/v1/flow";
+import type { FlowGraph } from "./cvlan/v1/flow";
+import type { FlowEdge } from "./cvlan/v1/flow";
+import type { FlowReplay } from "./cvlan/v1/flow";
+import type { PolicyUsage } from "./cvlan/v1/flow";
+import type { RuleUsage } from "./cvlan/v1/flow";
 import type { Group } from "./cvlan/v1/group";
 import type { GroupCreateRequest } from "./cvlan/v1/group";
 import type { GroupUpdateRequest } from "./cvlan/v1/group";
@@ -52,6 +63,8 @@ import type { EventList } from "./cvlan/v1/log";
 import type { LoginProvider } from "./cvlan/v1/login";
 import type { LoginProviderList } from "./cvlan/v1/login";
 import type { RedeemRequest } from "./cvlan/v1/login";
+import type { LoginRecord } from "./cvlan/v1/login";
+import type { LoginRecordList } from "./cvlan/v1/login";
 import type { Member } from "./cvlan/v1/member";
 import type { MemberList } from "./cvlan/v1/member";
 import type { MemberAddRequest } from "./cvlan/v1/member";
@@ -116,6 +129,7 @@ import type { PolicyWarning } from "./cvlan/v1/policy";
 import type { PolicyUnmatched } from "./cvlan/v1/policy";
 import type { PolicyTestResult } from "./cvlan/v1/policy";
 import type { PolicyPreview } from "./cvlan/v1/policy";
+import type { PolicySuggestion } from "./cvlan/v1/policy";
 import type { PolicyDifference } from "./cvlan/v1/policy";
 import type { PolicyMachines } from "./cvlan/v1/policy";
 import type { PolicyTagOwners } from "./cvlan/v1/policy";
@@ -265,6 +279,14 @@ export const EVENT_LIST: EventList = { items: [], nextSeq: "0" };
 export const EXCHANGE_RESPONSE: ExchangeResponse = { accessToken: "", issuedTokenType: "", tokenType: "", expiresIn: 0 };
 export const FAULT: Fault = { code: "", detail: "", networks: [] };
 export const FIELD_CHANGE: FieldChange = { field: "", before: [], after: [], isSet: false };
+export const FLOW: Flow = { port: "", verdict: "", rule: "", connections: "0", packetsSent: "0", bytesSent: "0", packetsReceived: "0", bytesReceived: "0", reportedBy: [] };
+export const FLOW_COVERAGE: FlowCoverage = { cvlansOn: [], cvlansOff: [], unobserved: [], unobservedCount: 0, gaps: [], gapCount: 0, warnings: [] };
+export const FLOW_EDGE: FlowEdge = { from: "", to: "", verdict: "", ports: [], portCount: 0, conversations: 0, connections: "0", bytes: "0" };
+export const FLOW_END: FlowEnd = { nodeId: "", name: "", cvlan: "", owner: "", ownerId: "", tags: [], address: "", deleted: false };
+export const FLOW_GAP: FlowGap = { nodeId: "", name: "", cause: "", connections: "0" };
+export const FLOW_GRAPH: FlowGraph = { edges: [], edgeCount: 0 };
+export const FLOW_LIST: FlowList = { items: [], nextCursor: "" };
+export const FLOW_REPLAY: FlowReplay = { blocked: [], blockedCount: 0, unblocked: [], unblockedCount: 0, conversations: 0 };
 export const GATEWAY: Gateway = { cvlanId: "", cvlan: "", nodeId: "", vrouters: [], active: "", endpoint: "", wgPublicKey: "", routes: [], revision: "0", tenantId: "", tenant: "", deviceCount: 0, devices: [], standbyReady: false, dns: [], oldMachines: [], activeEndpoint: "" };
 export const GATEWAY_LIST: GatewayList = { items: [] };
 export const GROUP: Group = { id: "", tenantId: "", name: "", description: "", nodes: 0, users: 0, revision: "0" };
@@ -282,6 +304,8 @@ export const LOG_STATS: LogStats = { memberId: "0", epoch: "", events: "0", entr
 export const LOG_VERIFICATION: LogVerification = { ok: false, events: "0", entries: "0", root: "", digest: "", checkpointSeq: "0", checkpointDigest: "", replayedDigest: "", problem: "", millis: "0", fromSeq: "1" };
 export const LOGIN_PROVIDER: LoginProvider = { name: "", startUrl: "" };
 export const LOGIN_PROVIDER_LIST: LoginProviderList = { items: [] };
+export const LOGIN_RECORD: LoginRecord = { id: "", tenantId: "", tenant: "", user: "", userId: "", address: "", method: "", result: "", reason: "", via: "", count: "0" };
+export const LOGIN_RECORD_LIST: LoginRecordList = { items: [], nextCursor: "", warnings: [] };
 export const LOGIN_RESPONSE: LoginResponse = { accessToken: "", refreshToken: "", expiresInSeconds: "0" };
 export const MAKER: Maker = { id: "", name: "", deleted: false, kind: "" };
 export const MEMBER: Member = { id: "0", name: "", state: "", address: "", version: "", nodeUrls: [], apiUrls: [], revision: "0", role: "", voter: false, waits: "" };
@@ -327,11 +351,13 @@ export const POLICY_SEPARATION: PolicySeparation = { changedRules: [] };
 export const POLICY_SERVICE: PolicyService = { name: "", ports: [] };
 export const POLICY_SUBNET: PolicySubnet = { name: "", prefixes: [] };
 export const POLICY_SUBNETS: PolicySubnets = { items: [] };
+export const POLICY_SUGGESTION: PolicySuggestion = { evidence: [], warnings: [] };
 export const POLICY_TAG_OWNER: PolicyTagOwner = { name: "", owners: [] };
 export const POLICY_TAG_OWNERS: PolicyTagOwners = { items: [] };
 export const POLICY_TEST: PolicyTest = { from: [], to: [], ports: [], expect: "" };
 export const POLICY_TEST_RESULT: PolicyTestResult = { holds: false, detail: "" };
 export const POLICY_UNMATCHED: PolicyUnmatched = { field: "", selector: "", cause: "", published: [] };
+export const POLICY_USAGE: PolicyUsage = { rules: [] };
 export const POLICY_WARNING: PolicyWarning = { detail: "", idle: false, unmatched: [] };
 export const POSTGRES_VIEW: PostgresView = { url: "", up: false, writer: false, checkpoint: "", rebuilds: "0", error: "" };
 export const PROVIDER: Provider = { id: "", tenantId: "", name: "", issuer: "", clientId: "", webUrl: "", caCertificate: "", scopes: [], subjectClaim: "", nameClaim: "", groupsClaim: "", requiredClaims: [], allowedGroups: [], roles: [], defaultRole: "", lifetimeDays: 0, maxAgeSeconds: 0, allowsPrivateAddresses: false, redirectUri: "", users: 0, revision: "0", scimUrl: "" };
@@ -346,6 +372,7 @@ export const ROLLOUT_NODE: RolloutNode = { nodeId: "", name: "", state: "", reas
 export const ROUTE: Route = { id: "", tenantId: "", cvlanId: "", cvlan: "", prefix: "", viaId: "", via: "", masquerade: false, description: "", state: "", revision: "0", inbound: false };
 export const ROUTE_LIST: RouteList = { items: [], nextCursor: "" };
 export const ROUTE_SETTINGS: RouteSettings = { prefix: "", via: "" };
+export const RULE_USAGE: RuleUsage = { rule: "", state: "", conversations: 0, connections: "0", detail: "" };
 export const SENTENCE: Sentence = { tone: "", parts: [], tenant: "" };
 export const SENTENCE_PART: SentencePart = { text: "", kind: "", id: "" };
 export const SETTINGS: Settings = { cvlans: {}, nodes: {}, groups: {}, gateways: {}, routes: [], sites: {}, users: {}, names: {}, domains: {} };
@@ -366,6 +393,7 @@ export const TOTP_SECRET: TotpSecret = { secret: "", uri: "" };
 export const TOTP_STATUS: TotpStatus = { enabled: false, required: false, recoveryCodesLeft: 0 };
 export const TRUST: Trust = { id: "", tenantId: "", name: "", issuer: "", audience: "", claims: {}, role: "", cvlan: "", tags: [], hasJwks: false, allowsPrivateAddresses: false, revision: "0" };
 export const TRUST_LIST: TrustList = { items: [] };
+export const UNOBSERVED_NODE: UnobservedNode = { nodeId: "", name: "", cause: "" };
 export const USER: User = { id: "", tenantId: "", name: "", role: "", revision: "0" };
 export const USER_IDENTITY: UserIdentity = { providerId: "", subject: "", externalName: "", externalId: "" };
 export const USER_LIST: UserList = { items: [], nextCursor: "" };
@@ -489,6 +517,10 @@ export const logExport: Operation<{ tenant?: string; from?: number | string; to?
 /** Lists the public keys that sign tree heads. */
 export const logKeyList: Operation<object, never, LogKeyList> =
   { method: "GET", path: "/log/keys", defaults: LOG_KEY_LIST, itemDefaults: LOG_KEY };
+
+/** Lists logins, refusals and lockouts, newest first. */
+export const loginList: Operation<{ tenant?: string; user?: string; address?: string; method?: "password" | "sso" | "trust" | "app"; result?: "success" | "refused" | "locked" | "failed"; since?: string; until?: string; limit?: number | string; cursor?: string }, never, LoginRecordList> =
+  { method: "GET", path: "/log/logins", defaults: LOGIN_RECORD_LIST, itemDefaults: LOGIN_RECORD };
 
 /** Returns an inclusion proof and a consistency proof. */
 export const logProofGet: Operation<{ size?: number | string; seq?: number | string; since?: number | string }, never, LogProof> =
@@ -714,6 +746,14 @@ export const domainGet: Operation<{ tenant: string; domain: string }, never, Dns
 export const domainUpdate: Operation<{ tenant: string; domain: string; confirmWithin?: number | string }, DnsDomainUpdateRequest, DnsDomain> =
   { method: "PATCH", path: "/tenants/{tenant}/domains/{domain}", defaults: DNS_DOMAIN };
 
+/** Lists the recorded conversations. */
+export const flowList: Operation<{ tenant: string; since?: string; until?: string; from?: string; to?: string; involving?: string; port?: string; verdict?: "allow" | "deny"; rule?: string; sort?: "last" | "connections" | "bytes"; limit?: number | string; cursor?: string }, never, FlowList> =
+  { method: "GET", path: "/tenants/{tenant}/flows", defaults: FLOW_LIST, itemDefaults: FLOW };
+
+/** Sums the recorded conversations by tag, group, user or node. */
+export const flowGraphGet: Operation<{ tenant: string; since?: string; until?: string; from?: string; to?: string; involving?: string; port?: string; verdict?: "allow" | "deny"; rule?: string; by?: "tag" | "group" | "user" | "node" }, never, FlowGraph> =
+  { method: "GET", path: "/tenants/{tenant}/flows/graph", defaults: FLOW_GRAPH };
+
 /** Lists a tenant's gateways. */
 export const gatewayList: Operation<{ tenant: string; limit?: number | string; q?: string }, never, GatewayList> =
   { method: "GET", path: "/tenants/{tenant}/gateways", defaults: GATEWAY_LIST, itemDefaults: GATEWAY };
@@ -839,7 +879,7 @@ export const pendingChangeRollBack: Operation<{ tenant: string; change: string; 
   { method: "POST", path: "/tenants/{tenant}/pending-changes/{change}/rollback", defaults: PENDING_CHANGE };
 
 /** Reports what applying a settings document would change. */
-export const settingsPlan: Operation<{ tenant: string }, ApplyRequest, ChangePlan> =
+export const settingsPlan: Operation<{ tenant: string; replay?: string }, ApplyRequest, ChangePlan> =
   { method: "POST", path: "/tenants/{tenant}/plan", defaults: CHANGE_PLAN };
 
 /** Returns a tenant's policy. */
@@ -875,12 +915,20 @@ export const policyExplain: Operation<{ tenant: string; from: string; to: string
   { method: "GET", path: "/tenants/{tenant}/policy/explain", defaults: POLICY_EXPLANATION };
 
 /** Reports the access that a draft policy would add and remove. */
-export const policyPreview: Operation<{ tenant: string }, PolicySetRequest, PolicyPreview> =
+export const policyPreview: Operation<{ tenant: string; replay?: string }, PolicySetRequest, PolicyPreview> =
   { method: "POST", path: "/tenants/{tenant}/policy/preview", defaults: POLICY_PREVIEW };
 
 /** Rewrites the policy so that a router's selector excludes its subnets. */
 export const policySeparateRouters: Operation<{ tenant: string; confirmWithin?: number | string }, PolicySeparateRoutersRequest, PolicySeparation> =
   { method: "POST", path: "/tenants/{tenant}/policy/separate-routers", defaults: POLICY_SEPARATION };
+
+/** Suggests least-privilege rules for the recorded traffic. */
+export const policySuggest: Operation<{ tenant: string; since?: string; until?: string }, never, PolicySuggestion> =
+  { method: "GET", path: "/tenants/{tenant}/policy/suggest", defaults: POLICY_SUGGESTION };
+
+/** Reports the recorded traffic that each rule matches. */
+export const policyUsageGet: Operation<{ tenant: string; since?: string; until?: string }, never, PolicyUsage> =
+  { method: "GET", path: "/tenants/{tenant}/policy/usage", defaults: POLICY_USAGE };
 
 /** Lists the destinations of a source, or the sources of a destination. */
 export const policyWho: Operation<{ tenant: string; limit?: number | string; cursor?: string; from?: string; to?: string; port?: string; asApproved?: boolean }, never, PolicyReachList> =

@@ -15,6 +15,8 @@ const PATHS = {
   search: "M7.2 11.4a4.2 4.2 0 1 0 0-8.4 4.2 4.2 0 0 0 0 8.4Zm3-1.2L13 13",
   up: "M8 12.5v-9M4.5 7 8 3.5 11.5 7",
   out: "M6.5 3H3.5v10h3M7 8h6m-2.4-2.6L13 8l-2.4 2.6",
+  in: "M9.5 3h3v10h-3M3 8h6M6.6 5.4 9 8l-2.4 2.6",
+  globe: "M8 13.5a5.5 5.5 0 1 0 0-11 5.5 5.5 0 0 0 0 11ZM2.5 8h11M8 2.5c-3 3-3 8 0 11 3-3 3-8 0-11Z",
   key: "M10.2 9.2a3.2 3.2 0 1 0-3.1-2.4L3 10.9V13h2.4v-1.6H7V9.8l.9-.9c.6.2 1.4.3 2.3.3ZM10.6 5.6h.01",
   shield: "M8 2.5 3.5 4.2v3.6c0 2.7 1.9 4.8 4.5 5.7 2.6-.9 4.5-3 4.5-5.7V4.2zM6 8l1.5 1.5L10.2 6.6",
   star: "m8 2.6 1.7 3.5 3.8.5-2.8 2.7.7 3.8L8 11.3l-3.4 1.8.7-3.8-2.8-2.7 3.8-.5z",
@@ -49,17 +51,22 @@ const PATHS = {
 
 export type IconName = keyof typeof PATHS;
 
+/** For use inside an SVG. */
+export const IconShape = ({ name }: { name: IconName }) => (
+  <path
+    d={PATHS[name]}
+    fill="none"
+    stroke="currentColor"
+    strokeWidth="1.4"
+    strokeLinecap="round"
+    strokeLinejoin="round"
+  />
+);
+
 export function Icon({ name, className = "" }: { name: IconName; className?: string }) {
   return (
     <svg viewBox="0 0 16 16" className={`size-4 shrink-0 ${className}`} aria-hidden="true">
-      <path
-        d={PATHS[name]}
-        fill="none"
-        stroke="currentColor"
-        strokeWidth="1.4"
-        strokeLinecap="round"
-        strokeLinejoin="round"
-      />
+      <IconShape name={name} />
     </svg>
   );
 }

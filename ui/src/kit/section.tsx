@@ -11,19 +11,36 @@ interface SectionProps {
   more?: string;
   /** False for a role that may not add items. */
   add?: false | { label: string; onClick: () => void };
+  /** Links at the end of the heading's line. */
+  actions?: ReactNode;
   /** For rows that have their own padding and bottom border. */
   flush?: boolean;
   children: ReactNode;
 }
 
 /** A heading, and a card with a list. */
-export function Section({ title, label = title, total = 0, more, add, flush = false, children }: SectionProps) {
+export function Section({
+  title,
+  label = title,
+  total = 0,
+  more,
+  add,
+  actions,
+  flush = false,
+  children,
+}: SectionProps) {
   return (
     <section aria-label={label} className="min-w-0">
-      <div className="mb-2 flex min-h-8 items-center gap-2">
+      <div className={`mb-2 flex min-h-8 items-center gap-x-2 ${actions ? "flex-wrap" : ""}`}>
         <h2 className="heading min-w-0 wrap-anywhere">{title}</h2>
         {total > 0 && <span className="num rounded-full bg-raised px-2 text-xs text-muted">{count(total)}</span>}
         {more && <span className="text-sm text-muted phone:hidden">{more}</span>}
+        {actions && (
+          <>
+            <span className="flex-1" />
+            {actions}
+          </>
+        )}
         {add && (
           <Button icon="plus" className="ml-auto" onClick={add.onClick}>
             {add.label}
@@ -34,6 +51,12 @@ export function Section({ title, label = title, total = 0, more, add, flush = fa
     </section>
   );
 }
+
+export const SectionLink = ({ href, children }: { href: string; children: ReactNode }) => (
+  <a href={href} className="font-medium text-accent hover:underline touch:py-2.5">
+    {children}
+  </a>
+);
 
 /** A card of rows that have their own padding. It hides the bottom border of the last one. */
 export const Rows = ({ children }: { children: ReactNode }) => (

@@ -6,6 +6,18 @@ export const count = (value: number) => NUMBER.format(value);
 /** 1 node, 2 nodes. */
 export const plural = (value: number, one: string, many = `${one}s`) => `${count(value)} ${value === 1 ? one : many}`;
 
+const BYTE_UNITS = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+
+/** Decimal units with three significant digits: 512 B, 1.25 MB. */
+export function bytes(value: number): string {
+  const rounded = Number(value.toPrecision(3));
+  const power = Math.max(
+    0,
+    BYTE_UNITS.findLastIndex((_, at) => rounded >= 1000 ** at),
+  );
+  return `${count(rounded / 1000 ** power)} ${BYTE_UNITS[power]}`;
+}
+
 const AGES: readonly [number, string][] = [
   [86_400 * 365, "y"],
   [86_400 * 7, "w"],

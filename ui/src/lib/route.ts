@@ -20,14 +20,16 @@ export const ROUTE_CLUSTER = "~cluster";
 export const ROUTE_VROUTERS = "~vrouters";
 export const ROUTE_OWN = "~my-machines";
 
-/** These replace the CVLAN segment. The last two can also replace the tenant, for cluster-wide pages. */
+/** These replace the CVLAN segment. The last three can also replace the tenant, for cluster-wide pages. */
 export const ROUTE_NETWORKS = "~networks";
 export const ROUTE_DNS = "~dns";
 export const ROUTE_ACCESS = "~access";
+export const ROUTE_TRAFFIC = "~traffic";
 export const ROUTE_ROLLOUTS = "~rollouts";
 export const ROUTE_WEBHOOKS = "~webhooks";
 export const ROUTE_USERS = "~users";
 export const ROUTE_EVENTS = "~events";
+export const ROUTE_LOGINS = "~logins";
 
 /** Replaces the CVLAN in a link that identifies a node by its id. */
 export const ROUTE_ANY = "~";

@@ -3,7 +3,7 @@ import { call } from "../../api/call";
 import { filled } from "../../api/types";
 import * as api from "../../gen/api";
 import type { Policy } from "../../gen/cvlan/v1/policy";
-import { useItem, useRefresh } from "../../live/queries";
+import { useCall, useItem, useRefresh } from "../../live/queries";
 import { type Edit, editApply } from "./edit";
 
 export const usePolicy = (tenant: string) => useItem(["policies", tenant], api.policyGet, { tenant });
@@ -51,11 +51,12 @@ export function useExplanation(tenant: string, from: string, to: string, port = 
 }
 
 /** A dry run of an edit, which is passed as JSON. */
-export const usePreview = (tenant: string, policy: Policy, edit: string) =>
+export const usePreview = (tenant: string, policy: Policy, edit: string, enabled: boolean) =>
   useQuery({
     queryKey: ["policy-preview", tenant, policy.revision, edit],
     queryFn: ({ signal }) =>
       call(api.policyPreview, { tenant }, { body: editApply(policy, JSON.parse(edit) as Edit), signal }),
+    enabled,
     gcTime: 0,
   });
 
@@ -67,6 +68,32 @@ export const useSeparation = (tenant: string, revision: string) =>
       const options = { body: { dryRun: true }, signal };
       const { changedRules, policy = {}, preview = {} } = await call(api.policySeparateRouters, { tenant }, options);
       return { changedRules, policy: filled(api.POLICY, policy), preview: filled(api.POLICY_PREVIEW, preview) };
+    },
+    enabled: revision !== "",
+    gcTime: 0,
+  });
+
+/** Each rule's last use. It reads a month of traffic, so it is not polled. */
+export const useUsage = (tenant: string, revision: string | undefined, enabled: boolean) =>
+  useCall(
+    ["policy-usage", tenant, revision],
+    api.policyUsageGet,
+    { tenant },
+    { enabled: enabled && revision !== undefined, gcTime: 0 },
+  );
+
+const SUGGESTION_PERIOD = "30d";
+
+/** The suggested policy as a request, and its preview against the same traffic. */
+export const useSuggestion = (tenant: string, revision: string) =>
+  useQuery({
+    queryKey: ["policy-preview", tenant, revision, "suggestion"],
+    queryFn: async ({ signal }) => {
+      const suggestion = await call(api.policySuggest, { tenant, since: SUGGESTION_PERIOD }, { signal });
+      const { rules, services, tests, routers } = filled(api.POLICY, suggestion.policy ?? {});
+      const request = { rules, services, tests, routers };
+      const preview = await call(api.policyPreview, { tenant, replay: SUGGESTION_PERIOD }, { body: request, signal });
+      return { ...suggestion, request, preview };
     },
     enabled: revision !== "",
     gcTime: 0,

@@ -65,6 +65,12 @@ export function editIsStale(policy: Policy, edit: Edit): boolean {
   return JSON.stringify(editStored(policy, edit)) !== JSON.stringify(edit.before);
 }
 
+/** The rules that `others` lacks, or has in another form. */
+export function rulesMissing(rules: readonly PolicyRule[], others: readonly PolicyRule[]): PolicyRule[] {
+  const known = new Set(others.map((rule) => JSON.stringify(rule)));
+  return rules.filter((rule) => !known.has(JSON.stringify(rule)));
+}
+
 /** `rule-3`: a name that no rule has. */
 export function nameFree(rules: readonly PolicyRule[]): string {
   const names = new Set(rules.map(({ name }) => name));

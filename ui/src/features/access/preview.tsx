@@ -12,6 +12,7 @@ import { useDebounced, useShortcut } from "../../lib/hooks";
 import { usePolicyRefresh, usePreview } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
+import { Replay } from "./replay";
 import { Warnings } from "./warnings";
 import { differenceText, itemText, previewText, testText } from "./words";
 
@@ -47,7 +48,8 @@ export function EditBox(props: EditBoxProps) {
   const refresh = usePolicyRefresh(tenantId);
   const draft = JSON.stringify(edit);
   const settled = useDebounced(draft, DEBOUNCE_MS);
-  const preview = usePreview(tenantId, policy, settled);
+  // The saved policy arrives before the form closes, and already contains the edit.
+  const preview = usePreview(tenantId, policy, settled, !busy);
   const problem = preview.error ? problemOf(preview.error) : undefined;
   const fault: Fault | undefined = problem?.code === INVALID ? faultOf(problem, policy, edit) : undefined;
   const isStale = editIsStale(policy, edit);
@@ -197,6 +199,7 @@ export function Preview({ found, verb }: { found: PolicyPreview | undefined; ver
           <Differences title="Access added" icon="plus" tone="text-ok" all={gains} />
         </div>
       )}
+      {found.replay && <Replay replay={found.replay} />}
       <Warnings all={warnings} className="border-t" />
       {tests.length > 0 && <Tests {...{ failing }} total={tests.length} />}
     </section>

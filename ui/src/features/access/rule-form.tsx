@@ -2,6 +2,8 @@ import { useId, useState } from "react";
 import type { Policy, PolicyRule } from "../../gen/cvlan/v1/policy";
 import { Choice } from "../../kit/field";
 import { type Words, WordsField, wordsAll } from "../../kit/words";
+import { localText } from "../../lib/period";
+import type { RuleDraft } from "./draft";
 import { nameFree } from "./edit";
 import { EditBox } from "./preview";
 import { isDeny, portsOf } from "./words";
@@ -31,13 +33,6 @@ const FIELDS: readonly { field: Field; label: string; placeholder?: string }[] =
   { field: "toExcept", label: "Excluded destinations" },
 ];
 
-/** Formats a time for a `datetime-local` input. */
-export function untilText(until: string | undefined): string {
-  if (!until) return "";
-  const time = new Date(until);
-  return new Date(time.getTime() - time.getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
-}
-
 const MISSING = "Enter a source, a destination and ports to preview the effect of this rule.";
 const EXPIRED = "The expiry time is in the past. Choose a later time, or leave it empty.";
 
@@ -47,27 +42,29 @@ interface RuleFormProps {
   known: KnownWords;
   /** Undefined: a new rule. */
   rule?: PolicyRule | undefined;
+  /** The first values of a new rule. */
+  draft?: RuleDraft | undefined;
   onClose: () => void;
 }
 
-export function RuleForm({ tenantId, policy, known, rule, onClose }: RuleFormProps) {
+export function RuleForm({ tenantId, policy, known, rule, draft, onClose }: RuleFormProps) {
   const [before] = useState(rule);
   const [deny, setDeny] = useState(rule ? isDeny(rule) : false);
   const [name, setName] = useState(() => rule?.name ?? nameFree(policy.rules));
-  const [until, setUntil] = useState(() => untilText(rule?.until));
+  const [until, setUntil] = useState(() => localText(rule?.until));
   const [words, setWords] = useState<Readonly<Record<Field, Words>>>(() => ({
-    from: wordsStart(rule?.from ?? []),
+    from: wordsStart(rule?.from ?? draft?.from ?? []),
     except: wordsStart(rule?.except ?? []),
-    to: wordsStart(rule?.to ?? []),
+    to: wordsStart(rule?.to ?? draft?.to ?? []),
     toExcept: wordsStart(rule?.toExcept ?? []),
-    ports: wordsStart(rule ? portsOf(rule) : []),
+    ports: wordsStart(rule ? portsOf(rule) : (draft?.ports ?? [])),
   }));
   const all = (field: Field) => wordsAll(words[field]);
   const isMissing = (["from", "to", "ports"] as const).some((field) => all(field).length === 0);
   // The controller rejects empty lists. Placeholders let it validate the other fields.
   const [from, to, ports] = [all("from"), all("to"), all("ports")].map((list) => (list.length > 0 ? list : undefined));
   // The input has no seconds, so an untouched time keeps its stored value.
-  const isTimeKept = until === untilText(before?.until);
+  const isTimeKept = until === localText(before?.until);
   const ends = isTimeKept ? before?.until : until && new Date(until).toISOString();
   // The controller skips expired rules in a whole policy, so saving would silently delete the rule.
   const isExpired = !isTimeKept && Date.parse(ends || "") <= Date.now();

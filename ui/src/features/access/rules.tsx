@@ -1,15 +1,19 @@
 import { Fragment, type ReactNode, useEffect, useRef, useState } from "react";
 import type { Tenant } from "../../api/types";
+import type { PolicyUsage } from "../../gen/cvlan/v1/flow";
 import type { Policy, PolicyRule, PolicyWarning } from "../../gen/cvlan/v1/policy";
 import { IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { Rows, Section } from "../../kit/section";
 import { count, moment, personName, plural, remaining, timeFull } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
+import { Coverage } from "../traffic/coverage";
 import { type Machines, machinesNamed } from "./count";
+import type { RuleDraft } from "./draft";
 import type { Item, Lists } from "./edit";
 import { EditBox } from "./preview";
 import { type KnownWords, RuleForm } from "./rule-form";
+import { LastUse } from "./usage";
 import { RowWarnings } from "./warnings";
 import {
   ANY_DESTINATION,
@@ -25,7 +29,7 @@ import {
 } from "./words";
 
 /** The form that is open: for a new item, or for an existing item by its key. */
-export type Open = { what: "new" } | { what: "edit" | "delete"; key: string } | undefined;
+export type Open = { what: "new"; draft?: RuleDraft } | { what: "edit" | "delete"; key: string } | undefined;
 
 export interface ListProps {
   tenant: Tenant;
@@ -34,6 +38,8 @@ export interface ListProps {
   known: KnownWords;
   mayWrite: boolean;
   warnings: readonly PolicyWarning[];
+  /** Undefined without flow logs, and for roles that may not read them. */
+  usage: PolicyUsage | undefined;
   /** The name of the highlighted rule. */
   marked: string;
   open: Open;
@@ -61,7 +67,13 @@ export function RuleList(props: ListProps) {
     <>
       {open?.what === "new" && (
         <Rows>
-          <RuleForm {...{ policy, known }} tenantId={tenant.id} onClose={close} />
+          <RuleForm
+            key={JSON.stringify(open.draft)}
+            {...{ policy, known }}
+            draft={open.draft}
+            tenantId={tenant.id}
+            onClose={close}
+          />
         </Rows>
       )}
       {policy.rules.length > FIND_ABOVE && (
@@ -80,6 +92,11 @@ export function RuleList(props: ListProps) {
       <Part {...props} title="Allow rules" more="Order does not matter." rules={opened} />
       {found.length > shown.length && (
         <p className="text-muted">{count(found.length - shown.length)} more. Search to find them.</p>
+      )}
+      {props.usage && (
+        <Section title="Flow logs" more="The source of each rule's last use." flush>
+          <Coverage of={props.usage.coverage} open />
+        </Section>
       )}
     </>
   );
@@ -173,12 +190,14 @@ function RuleLine({
   machines,
   rule,
   marked,
+  usage,
   warnings,
   children,
 }: ListProps & { rule: PolicyRule; children: ReactNode }) {
   const deny = isDeny(rule);
   const ends = { tenant: tenant.slug, machines };
   const line = useRef<HTMLDivElement>(null);
+  const use = usage?.rules.find((each) => each.rule === rule.name);
   const isMarked = marked === rule.name;
   useEffect(() => {
     if (isMarked) line.current?.scrollIntoView({ block: "nearest" });
@@ -196,6 +215,7 @@ function RuleLine({
         {onPorts(portsOf(rule))}
         <span className="hidden text-xs text-muted touch:block">{rule.name}</span>
         {rule.until && <Ends until={rule.until} />}
+        {use && <LastUse usage={use} />}
         <RowWarnings all={warnings.filter((warning) => warning.rule === rule.name)} />
       </div>
       <span className="w-44 shrink-0 truncate text-muted touch:hidden" title={rule.name}>

@@ -8,13 +8,15 @@ import { Rows, SectionTab, SectionTabs } from "../../kit/section";
 import { StateMark } from "../../kit/state";
 import { count } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
-import { ROUTE_ACCESS, type Route, routeHref } from "../../lib/route";
+import { ROUTE_ACCESS, type Route, routeGo, routeHref, routeParse } from "../../lib/route";
 import { ChangeList } from "../change/list";
 import { GroupSection, groupAdd } from "../group";
 import { useRoutes } from "../route";
+import { useShowsFlows } from "../traffic/api";
 import { mayManageNetworks, mayReadLog, mayReadUsers } from "../user/model";
-import { useCheck, usePolicy } from "./api";
+import { useCheck, usePolicy, useUsage } from "./api";
 import { AutoApproverList } from "./auto-approvers";
+import { draftParse } from "./draft";
 import { externalSelectors, routedPrefixes, subnetsOf } from "./external";
 import { importOpen } from "./import";
 import { selectorsKnown, useMachinesNamed } from "./known";
@@ -23,6 +25,7 @@ import { portsKnown } from "./rule-form";
 import { type Open, RuleList } from "./rules";
 import { ServiceList } from "./services";
 import { SubnetList } from "./subnets";
+import { SuggestButton } from "./suggest";
 import { TagOwnerList } from "./tag-owners";
 import { TestList } from "./tests";
 import { isAboutRow } from "./warning-text";
@@ -62,6 +65,19 @@ interface ViewProps {
   route: Route;
 }
 
+/** The open form of a tab. A draft in the URL counts as one, until it is closed or another opens. */
+function useOpenForm(route: Route, tab: Tab, mayWrite: boolean): [Open, (open: Open) => void] {
+  const [opened, setOpened] = useState<{ tab: Tab; open: Open }>();
+  const draft = mayWrite && tab === "rules" ? draftParse(route.query) : undefined;
+  const onOpen = (open: Open) => {
+    setOpened({ tab, open });
+    // A save can finish after the user has left the page.
+    if (draft && routeParse(location.hash).query === route.query) routeGo(routeHref(route.tenant, ROUTE_ACCESS), true);
+  };
+  if (draft) return [{ what: "new", draft }, onOpen];
+  return [opened?.tab === tab ? opened.open : undefined, onOpen];
+}
+
 export function AccessView({ user, tenant, route }: ViewProps) {
   const tabs = tabsOf(user);
   const tab = tabs.find((name) => name === new URLSearchParams(route.query).get("show")) ?? "rules";
@@ -70,10 +86,10 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   const machines = useMachinesNamed(tenant);
   const mayWrite = mayManageNetworks(user);
   const showsUsers = mayReadUsers(user, tenant.id);
-  const [opened, setOpened] = useState<{ tab: Tab; open: Open }>();
-  const open = opened?.tab === tab ? opened.open : undefined;
-  const onOpen = (next: Open) => setOpened({ tab, open: next });
+  const [open, onOpen] = useOpenForm(route, tab, mayWrite);
   const rules = policy.data?.items[0];
+  const showsFlows = useShowsFlows(user, tenant.id) && tab === "rules";
+  const usage = useUsage(tenant.id, rules?.revision, showsFlows);
   const routes = useRoutes(tenant.id, ROUTES_POLL_MS).data?.items;
   const external = useMemo(() => externalSelectors(rules, routes ?? []), [rules, routes]);
   const prefixes = useMemo(() => routedPrefixes(routes ?? []), [routes]);
@@ -91,6 +107,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
   const lists = rules && {
     ...{ warnings, tenant, machines, mayWrite, open, onOpen, policy: rules },
     known: { selectors, prefixes, ports: portsKnown(rules) },
+    usage: usage.data,
     marked: new URLSearchParams(route.query).get("rule") ?? "",
   };
   const totals: Partial<Record<Tab, number | undefined>> = {
@@ -107,6 +124,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         actions={
           added && (
             <>
+              {showsFlows && <SuggestButton tenantId={tenant.id} className="phone:hidden" />}
               {tab === "rules" && (
                 <Button onClick={() => importOpen({ tenantId: tenant.id, showsUsers })}>Import…</Button>
               )}
@@ -145,6 +163,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         )}
         {isPolicyTab && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
+        {showsFlows && usage.error && <Failed {...usage} />}
         {tab === "tags" && lists && (
           <Rows>
             <TagOwnerList {...lists} showsUsers={showsUsers} />

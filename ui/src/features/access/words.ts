@@ -1,3 +1,4 @@
+import type { FlowReplay } from "../../gen/cvlan/v1/flow";
 import type { PolicyDifference, PolicyMachines, PolicyRule, PolicyTest } from "../../gen/cvlan/v1/policy";
 import { count, plural, timeFull } from "../../lib/format";
 import { ROUTE_ACCESS, ROUTE_ANY, routeHref } from "../../lib/route";
@@ -192,4 +193,11 @@ export function previewText(losing: number, gaining: number, hasExternal = false
   if (losing === 0) return `${pairs(gaining, "gain")} access.`;
   if (gaining === 0) return `${pairs(losing, "lose")} access.`;
   return `${pairs(losing, "lose")} access, and ${count(gaining)} ${gaining === 1 ? "gains" : "gain"} it.`;
+}
+
+export function replayText({ conversations, blockedCount, unblockedCount }: FlowReplay): string {
+  if (conversations === 0) return "No conversations were recorded, so the effect on real traffic is unknown.";
+
+  const opened = unblockedCount > 0 ? `, and allow ${count(unblockedCount)} that the rules denied` : "";
+  return `Of ${plural(conversations, "conversation")}, this would block ${blockedCount > 0 ? count(blockedCount) : "none"}${opened}.`;
 }

@@ -4,10 +4,12 @@ import { useProviders } from "../provider/model";
 
 export const DEFAULT_SCOPE = "network";
 
-/** Only a tenantadmin has rights beyond the scope `network`. */
+/** Only a tenantadmin can write beyond the scope `network`. */
 const needsScope = (role: string) => role === "tenantadmin";
 
-export const scopesOf = (role: string, scope: string) => (needsScope(role) && scope ? { scopes: [scope] } : {});
+/** Spaces separate the scopes of one choice. */
+export const scopesOf = (role: string, scope: string) =>
+  needsScope(role) && scope ? { scopes: scope.split(" ") } : {};
 
 interface ScopeProps {
   tenantId: string;
@@ -21,6 +23,8 @@ export function ScopeField({ tenantId, role, value, onChange }: ScopeProps) {
   if (!needsScope(role)) return null;
   const options = [
     { id: DEFAULT_SCOPE, name: "The network: machines, rules, routes and DNS" },
+    { id: `${DEFAULT_SCOPE} flows`, name: "The network, and its flow logs" },
+    { id: "flows", name: "Flow logs, read-only" },
     ...providers.map(({ name }) => ({ id: `provision:${name}`, name: `SCIM provisioning from ${name}` })),
     { id: "users", name: "Users, including new administrators" },
     { id: "", name: "Everything, including new administrators" },

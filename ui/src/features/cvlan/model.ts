@@ -13,6 +13,8 @@ export const useCvlans = (tenant: string) =>
 
 export const cvlanParams = ({ tenantId, id }: Cvlan) => ({ tenant: tenantId, cvlan: id });
 
+export const hasFlowLogs = ({ flowLogs }: Cvlan) => Boolean(flowLogs);
+
 /** The controller decides on `rangeWarning`. Below this share of the capacity it cannot change. */
 const WATCHED_USAGE = 0.5;
 
@@ -36,6 +38,7 @@ export const cvlanFold: Fold<Cvlan> = (items, event, { args: [tenantId] }) => {
       approval: updated.approval ?? item.approval,
       apps: updated.apps ?? item.apps,
       taildrop: updated.taildrop ?? item.taildrop,
+      flowLogs: updated.flowLogs === "off" ? undefined : (updated.flowLogs ?? item.flowLogs),
       ...stamp(event),
     }));
   }

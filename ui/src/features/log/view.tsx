@@ -7,6 +7,7 @@ import { keyHint, useShortcut } from "../../lib/hooks";
 import { ROUTE_EVENTS, type Route, routeGo, routeHref } from "../../lib/route";
 import { useTyped } from "../../lib/typed";
 import { ChangeList } from "../change/list";
+import { isAboutLogins, loginsHref } from "../logins/model";
 import { mayReadLog } from "../user/model";
 import { Timeline } from "./timeline";
 
@@ -68,6 +69,15 @@ export function EventsView({ user, tenant, route }: ViewProps) {
             }}
           />
         </label>
+        {isAboutLogins(search) && (
+          <p role="status" className="mt-3 rounded-lg bg-wash px-4 py-2.5">
+            Events record changes. Logins, refusals and lockouts are on the{" "}
+            <a href={loginsHref(tenant?.slug)} className="font-semibold underline">
+              Logins page
+            </a>
+            .
+          </p>
+        )}
       </div>
       <div className="gutter flex min-h-0 flex-1 flex-col not-phone:pb-6">
         <div className="card flex min-h-0 flex-col overflow-clip">

@@ -9,6 +9,7 @@ import { count, plural } from "../../lib/format";
 import { ROUTE_NETWORKS, routeHref } from "../../lib/route";
 import { CvlanDeleteDialog } from "../cvlan/dialogs";
 import { EnrolmentFact } from "../cvlan/enrolment";
+import { FlowLogsFact } from "../cvlan/flow-logs";
 import { GatewayFact } from "../cvlan/gateway";
 import { RangeBanner, RangeUsage, rangeOpen } from "../cvlan/range";
 import { useMachines } from "../machines/api";
@@ -19,7 +20,7 @@ import { TokenCreateDialog } from "../token/dialogs";
 import { TokenList, TokensPartial } from "../token/list";
 import { useTokens } from "../token/model";
 import { Refusals } from "../token/refusals";
-import { mayManageNetworks } from "../user/model";
+import { mayManageNetworks, mayReadFlows } from "../user/model";
 import { NetworkPaths } from "./section";
 
 interface ViewProps {
@@ -78,7 +79,7 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
   const machines = useMachines(tenant).machines?.filter(({ network }) => network === cvlan.name) ?? [];
   // Refused machines are listed with the tokens instead.
   const needs = machines.filter(({ node, facts }) => node && facts.trouble).length;
-  const facts: readonly (readonly [string, ReactNode])[] = [
+  const facts: (readonly [string, ReactNode])[] = [
     [
       "Machines",
       <a
@@ -101,6 +102,7 @@ function Facts({ user, tenant, cvlan }: ViewProps) {
     ["Enrolment", <EnrolmentFact key="e" {...{ cvlan, user }} tenant={tenant.slug} />],
     ["Gateway", <GatewayFact key="g" {...{ cvlan, user }} />],
   ];
+  if (mayReadFlows(user)) facts.push(["Flow logs", <FlowLogsFact key="f" {...{ cvlan, user }} />]);
   return (
     <dl className="card grid grid-cols-3 gap-x-8 gap-y-4 p-4 phone:grid-cols-1 phone:gap-y-2.5">
       {facts.map(([term, value]) => (

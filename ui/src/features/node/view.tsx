@@ -7,9 +7,11 @@ import { useShortcut } from "../../lib/hooks";
 import { routeGo, routeHref } from "../../lib/route";
 import { NodeAccess } from "../access/reach";
 import { NodeChain } from "../chain/view";
-import { useCvlans } from "../cvlan/model";
+import { hasFlowLogs, useCvlans } from "../cvlan/model";
 import { useMachines } from "../machines/api";
 import { listHref } from "../machines/views";
+import { useShowsFlows } from "../traffic/api";
+import { Connections } from "../traffic/flows";
 import { mayManageNetworks, mayReadLog } from "../user/model";
 import { useNode } from "./api";
 import { ApprovalBar } from "./approval";
@@ -32,6 +34,7 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
   const node = machine?.node ? { ...machine.node, wgPublicKey: lone.data?.wgPublicKey ?? "" } : lone.data;
   const parent = { name: "Machines", href: listHref(tenant.slug) };
   const mayWrite = mayManageNetworks(user);
+  const showsFlows = useShowsFlows(user, tenant.id) && hasFlowLogs(cvlan);
   useShortcut("Escape", () => routeGo(parent.href));
   if (!node) {
     if (query.isPending || lone.isLoading) return <Skeleton rows={8} />;
@@ -54,6 +57,7 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
         {isPending && access}
         <NodeRoutesAndGroups {...{ tenant, node, mayWrite }} />
         {!isPending && access}
+        {showsFlows && <Connections key={`flows ${node.id}`} tenant={tenant} involving={node.id} />}
         {mayReadLog(user) && <NodeHistory {...{ user, node }} />}
       </PageBody>
       {isPending && mayWrite && <ApprovalBar node={node} />}

@@ -21,6 +21,7 @@ import {
   expiryText,
   expiryWarning,
   ownCondition,
+  recordingText,
   renewHref,
   tenantOf,
   useOwnCvlans,
@@ -104,6 +105,7 @@ export function OwnSummary({ node }: { node: OwnNode }) {
         <p className={expiresSoon(node, now) && node.state !== "expired" ? "text-warn" : "text-muted"}>
           {expiryText(node)}.
         </p>
+        {node.flowLogs && <p className="text-muted">{recordingText(node.flowLogs)}</p>}
         {remedy && <p>{remedy}</p>}
       </div>
     </div>

@@ -141,3 +141,8 @@ export function joinMethods({ items }: OwnCvlanList, system: System): { best?: J
   const best = all.find((method) => suited.includes(method));
   return { ...(best && { best }), others: all.filter((method) => method !== best) };
 }
+
+export function recordingText(flowLogs: string): string {
+  const internet = flowLogs === "internet" ? ", including internet addresses reached through an exit node" : "";
+  return `Its connections in this network are recorded${internet}. Administrators and auditors see destinations, times and volumes, but no content.`;
+}

@@ -10,7 +10,8 @@ import { Section } from "../../kit/section";
 import { StateMark, TONE_TEXT } from "../../kit/state";
 import { count, moment, personName, plural, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
-import { routeHref, useRoute } from "../../lib/route";
+import { ROUTE_USERS, routeHref, useRoute } from "../../lib/route";
+import { loginsHref } from "../logins/model";
 import { useMachines } from "../machines/api";
 import { type Machine, machinesByOwner } from "../machines/model";
 import { KeyExpiry } from "../node/owner";
@@ -110,12 +111,13 @@ function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
         <Avatar login={name} />
         <span className="flex min-w-0 flex-1 items-center gap-2.5 phone:flex-wrap phone:gap-y-0">
           <span className="flex min-w-0 flex-1 flex-wrap items-baseline gap-x-1.5 phone:flex-none phone:basis-full">
-            <span
-              className={`line mr-0.5 font-medium ${disabled ? "text-muted" : ""}`}
+            <a
+              href={tenant ? routeHref(tenant, ROUTE_USERS, name) : loginsHref("", { user: user.id })}
+              className={`line mr-0.5 font-medium hover:underline touch:-my-2.5 touch:min-w-10 touch:py-2.5 ${disabled ? "text-muted" : ""}`}
               title={`Since ${timeFull(createdAt)}`}
             >
               {personName(name)}
-            </span>
+            </a>
             {personName(name).includes(" ") && <span className="text-sm text-muted">{name}</span>}
             {own && <span className="text-2xs text-muted">you</span>}
             {provider && <Pill tone="quiet">{identity?.subject ? provider : `${provider}, no login yet`}</Pill>}
@@ -138,7 +140,11 @@ function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
         {mayWrite && <UserActions {...{ user, own }} />}
       </div>
       <UserDetails user={user} />
-      {isOpen && machines.length > 0 && <OwnedMachines {...{ user, tenant, machines }} />}
+      {isOpen && machines.length > 0 && (
+        <div className="mb-2 rounded-lg border bg-ground px-3 py-1">
+          <OwnedMachines {...{ user, tenant, machines }} />
+        </div>
+      )}
     </li>
   );
 }
@@ -188,9 +194,9 @@ function UserActions({ user, own }: Pick<UserRowProps, "user" | "own">) {
   );
 }
 
-function OwnedMachines({ user, tenant, machines }: Pick<UserRowProps, "user" | "tenant" | "machines">) {
+export function OwnedMachines({ user, tenant, machines }: Pick<UserRowProps, "user" | "tenant" | "machines">) {
   return (
-    <ul aria-label={`Machines of ${user.name}`} className="mb-2 rounded-lg border bg-ground px-3 py-1">
+    <ul aria-label={`Machines of ${user.name}`}>
       {machines.slice(0, SHOWN).map(({ id, name, network, condition, node }) => (
         <li key={id} className="flex min-h-7 flex-wrap items-center gap-x-2.5 touch:min-h-11">
           <StateMark tone={condition.tone} />

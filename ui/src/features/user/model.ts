@@ -85,5 +85,7 @@ export const mayReadUsers = (user: User, tenantId: string) =>
   reaches(user, tenantId) && USER_READERS.includes(user.role);
 /** Requires the same roles as viewing users. */
 export const mayReadLog = (user: User) => USER_READERS.includes(user.role);
+export const mayReadFlows = mayReadLog;
+export const maySwitchFlowLogs = (user: User) => mayManageNetworks(user) && mayReadFlows(user);
 export const mayManageUsers = (user: User, tenantId: string) =>
   !isPast() && reaches(user, tenantId) && USER_WRITERS.includes(user.role);

@@ -5,12 +5,14 @@ import { ROUTE_USERS, routeHref, useRoute } from "../../lib/route";
 import { ProviderList } from "../provider/list";
 import { UserList } from "./list";
 import { mayReadUsers } from "./model";
+import { UserPage } from "./page";
 import { TotpRequirementSection } from "./totp-requirement";
 
 const AUTHENTICATION = "authentication";
 
 export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
-  const showsAuthentication = new URLSearchParams(useRoute().query).get("show") === AUTHENTICATION;
+  const route = useRoute();
+  const showsAuthentication = new URLSearchParams(route.query).get("show") === AUTHENTICATION;
   const href = (show: string) =>
     tenant ? routeHref(tenant.slug, ROUTE_USERS, "", { show }) : routeHref(ROUTE_USERS, "", "", { show });
   if (!mayReadUsers(user, tenant?.id ?? "")) {
@@ -23,6 +25,8 @@ export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
       </>
     );
   }
+  if (tenant && route.node) return <UserPage key={route.node} me={user} tenant={tenant} name={route.node} />;
+
   const Content = showsAuthentication ? Authentication : UserList;
   return (
     <>

@@ -40,7 +40,7 @@ export interface ApiKey {
   trust?:
     | boolean
     | undefined;
-  /** Strings that limit the role: network, users, provision:PROVIDER. Absent: the whole role. */
+  /** Strings that limit the role: network, users, flows, provision:PROVIDER. Absent: the whole role. */
   scopes?:
     | Array<any>
     | undefined;

@@ -47,7 +47,11 @@ export interface Cvlan {
     | number
     | undefined;
   /** One sentence. Present from 80 % of the capacity. */
-  rangeWarning?: string | undefined;
+  rangeWarning?:
+    | string
+    | undefined;
+  /** on or internet, as in CvlanUpdateRequest. Absent if flow logs are off. */
+  flowLogs?: string | undefined;
 }
 
 /** CvlanCreateRequest is the body of POST tenants/{t}/cvlans. */
@@ -99,7 +103,11 @@ export interface CvlanUpdateRequest {
     | string
     | undefined;
   /** Accepts a range that does not contain the current one. Nodes outside it get new addresses. */
-  renumber?: boolean | undefined;
+  renumber?:
+    | boolean
+    | undefined;
+  /** off; on: its nodes report their conversations; internet: also with the addresses that they reach through exit nodes. */
+  flowLogs?: string | undefined;
 }
 
 /** CvlanList is the response to GET tenants/{t}/cvlans. */
@@ -144,7 +152,11 @@ export interface CvlanUpdated {
     | undefined;
   /** Both were added in feature level 10. NodeAddressChanged follows for each address that changes. Empty: no IPv6. */
   ipv4Cidr?: string | undefined;
-  ipv6Cidr?: string | undefined;
+  ipv6Cidr?:
+    | string
+    | undefined;
+  /** Added in feature level 10. */
+  flowLogs?: string | undefined;
 }
 
 export interface CvlanDeleted {

@@ -7,7 +7,7 @@ export const protobufPackage = "cvlan.v1";
 
 export const protobufFileName = "cvlan/v1/login.proto";
 
-/** Logins through an OpenID Connect provider. */
+/** Logins through an OpenID Connect provider, and the record of all logins. */
 
 /** LoginProvider is a provider that the login form offers. */
 export interface LoginProvider {
@@ -32,4 +32,37 @@ export interface RedeemRequest {
   grant: string;
   /** 43 to 128 characters. The challenge of /auth/start is the base64url SHA-256 of this text (RFC 7636). */
   verifier: string;
+}
+
+/** LoginRecord is a login, or a series of equal attempts. */
+export interface LoginRecord {
+  /** A later copy with the same id and a higher count replaces this one. */
+  id: string;
+  /** Both are empty for a global user, and for an unknown tenant. */
+  tenantId: string;
+  tenant: string;
+  /** The name of the user or trust. Empty if no such account exists, because the text could be a password. */
+  user: string;
+  userId: string;
+  /** The client's IP address. Empty in the sum of a flood from many addresses. */
+  address: string;
+  /** password, sso, trust or app. */
+  method: string;
+  /** success, refused or locked. */
+  result: string;
+  /** The code of the refusal. */
+  reason: string;
+  /** The identity provider, or the app's node. */
+  via: string;
+  count: string;
+  firstAt?: string | undefined;
+  lastAt?: string | undefined;
+}
+
+/** LoginRecordList is the response to GET /log/logins, newest first. */
+export interface LoginRecordList {
+  items: LoginRecord[];
+  nextCursor: string;
+  /** Why records may be missing, a sentence each. */
+  warnings: string[];
 }

@@ -233,7 +233,14 @@ export interface VoterQuestion {
     | Uint8Array
     | undefined;
   /** Between members, from feature level 10: a question about the apps that are connected there. This and the response body are JSON. */
-  appProbe?: Uint8Array | undefined;
+  appProbe?:
+    | Uint8Array
+    | undefined;
+  /**
+   * From a voter, from feature level 10: it has stored this member's observations up to the position, and waits for more. The
+   * response body is an ObservationPage.
+   */
+  observationsAfter?: string | undefined;
 }
 
 /**

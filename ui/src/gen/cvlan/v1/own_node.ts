@@ -61,7 +61,11 @@ export interface OwnNode {
     | boolean
     | undefined;
   /** True or absent. PUT me/nodes/{node}/config accepts the device in its present state. */
-  configReplaceable?: boolean | undefined;
+  configReplaceable?:
+    | boolean
+    | undefined;
+  /** As in Cvlan: the connections of this node are recorded. */
+  flowLogs?: string | undefined;
 }
 
 /** OwnNodeList is the response to GET me/nodes: all nodes of the caller, oldest first. */

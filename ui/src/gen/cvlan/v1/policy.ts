@@ -2,6 +2,7 @@
 // source: cvlan/v1/policy.proto
 
 /* eslint-disable */
+import type { FlowCoverage, FlowReplay, RuleUsage } from "./flow";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -447,7 +448,26 @@ export interface PolicyPreview {
   /** As in Policy. */
   enforced: boolean;
   /** Strings: those warnings of PolicyCheck that the change causes. */
-  warnings?: Array<any> | undefined;
+  warnings?:
+    | Array<any>
+    | undefined;
+  /** Present if the request has ?replay=, or by default if the tenant has flow logs and the caller may read them. */
+  replay?: FlowReplay | undefined;
+}
+
+/** PolicySuggestion is the response to GET tenants/{t}/policy/suggest, which changes nothing. */
+export interface PolicySuggestion {
+  /** The current policy, with its allow rules narrowed to the recorded traffic. */
+  policy?:
+    | Policy
+    | undefined;
+  /** The evidence for each of its allow rules. */
+  evidence: RuleUsage[];
+  coverage?:
+    | FlowCoverage
+    | undefined;
+  /** What to check before applying it, a sentence each. */
+  warnings: string[];
 }
 
 /**

@@ -97,7 +97,11 @@ export interface CvlanSettings {
     | boolean
     | undefined;
   /** As in CvlanUpdateRequest. An export omits it if it is false. */
-  taildrop?: boolean | undefined;
+  taildrop?:
+    | boolean
+    | undefined;
+  /** As in CvlanUpdateRequest. An export omits it if it is off. */
+  flowLogs?: string | undefined;
 }
 
 export interface NodeSettings {

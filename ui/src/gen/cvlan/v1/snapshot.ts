@@ -157,6 +157,8 @@ export interface SavedCvlan {
   apps: boolean;
   taildrop: boolean;
   formerIpv4Cidrs: string[];
+  /** Empty = off. */
+  flowLogs: string;
 }
 
 export interface SavedNode {

@@ -148,7 +148,11 @@ export interface Self {
    * Strings: the IPv4 ranges from which the CVLAN has grown, oldest first. Their DNS addresses stay in use. Absent if
    * there are none, and for agents without the feature "former-ranges".
    */
-  formerRanges?: Array<any> | undefined;
+  formerRanges?:
+    | Array<any>
+    | undefined;
+  /** As in Cvlan. Absent if flow logs are off, and for agents without the feature "flows". */
+  flowLogs?: string | undefined;
 }
 
 /** Translations configure a subnet router that publishes subnets under other prefixes. */

@@ -1,0 +1,106 @@
+/** Shows the policy that the controller derives from recorded traffic as a draft, and applies it on request. */
+import { useState } from "react";
+import { call } from "../../api/call";
+import type { Node } from "../../api/types";
+import * as api from "../../gen/api";
+import type { RuleUsage } from "../../gen/cvlan/v1/flow";
+import type { PolicyRule } from "../../gen/cvlan/v1/policy";
+import { Button } from "../../kit/button";
+import { FormDialog } from "../../kit/dialog";
+import { dialogOpen } from "../../kit/open";
+import { Skeleton } from "../../kit/panel";
+import { ProblemBox } from "../../kit/problem";
+import { useNodes } from "../node/api";
+import { usePolicy, usePolicyRefresh, useSuggestion } from "./api";
+import { CONFIRM_TIMEOUT_S } from "./confirmation";
+import { rulesMissing } from "./edit";
+import { changedOr, Preview, RollbackChoice } from "./preview";
+import { Warnings } from "./warnings";
+import { itemText } from "./words";
+
+export const SuggestButton = ({ tenantId, className }: { tenantId: string; className?: string }) => (
+  <Button
+    className={className}
+    onClick={() => dialogOpen((close) => <SuggestDialog tenantId={tenantId} onClose={close} />)}
+  >
+    Suggest rules…
+  </Button>
+);
+
+function SuggestDialog({ tenantId, onClose }: { tenantId: string; onClose: () => void }) {
+  const { revision = "", rules = [] } = usePolicy(tenantId).data?.items[0] ?? {};
+  const { data, error, refetch } = useSuggestion(tenantId, revision);
+  const nodes = useNodes(tenantId).data?.items ?? [];
+  const refresh = usePolicyRefresh(tenantId);
+  const [rollsBack, setRollsBack] = useState(true);
+  const suggested = data?.request.rules ?? rules;
+  const added = rulesMissing(suggested, rules);
+  const removed = rulesMissing(rules, suggested);
+  const differs = added.length + removed.length > 0;
+
+  const apply = async (reason: string) => {
+    const body = { ...data?.request, confirmWithinSeconds: String(rollsBack ? CONFIRM_TIMEOUT_S : 0) };
+    await call(api.policySet, { tenant: tenantId }, { body, reason, ifMatch: revision })
+      .finally(refresh)
+      .catch((failed) => Promise.reject(changedOr(failed)));
+    onClose();
+  };
+  return (
+    <FormDialog
+      wide
+      askReason
+      title="Suggested rules"
+      action="Apply"
+      ready={differs}
+      onClose={onClose}
+      onSubmit={apply}
+    >
+      <p>This draft narrows the allow rules to the traffic of the last 30 days. Nothing changes until you apply it.</p>
+      {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={3} />)}
+      <Warnings all={data && [...data.warnings, ...(data.coverage?.warnings ?? [])]} className="rounded-lg" />
+      {data && !differs && <p role="status">The draft equals the current rules.</p>}
+      <Rules title="Added rules" rules={rulesNamed(added, nodes)} evidence={data?.evidence} />
+      <Rules title="Removed rules" rules={removed} />
+      {data && (
+        <div className="overflow-hidden rounded-lg border">
+          <Preview found={data.preview} verb="apply" />
+        </div>
+      )}
+      <RollbackChoice value={rollsBack} onChange={setRollsBack} />
+    </FormDialog>
+  );
+}
+
+/** The draft has the ids of users' machines, because their owners choose their names. This is only for display. */
+function rulesNamed(rules: readonly PolicyRule[], nodes: readonly Node[]): PolicyRule[] {
+  const names = new Map(nodes.map(({ id, name, owner }) => [id, owner ? `${name} (${owner})` : name]));
+  const named = (selector: string) => selector.replace(/node:([\w-]+)/g, (_, id) => `node:${names.get(id) ?? id}`);
+  return rules.map((rule) => ({ ...rule, from: rule.from.map(named), to: rule.to.map(named) }));
+}
+
+function Rules({
+  title,
+  rules,
+  evidence,
+}: {
+  title: string;
+  rules: readonly PolicyRule[];
+  evidence?: readonly RuleUsage[];
+}) {
+  if (rules.length === 0) return null;
+
+  const details = new Map(evidence?.map(({ rule, detail }) => [rule, detail]));
+  return (
+    <section aria-label={title}>
+      <h3 className="label border-b pb-1.5">{title}</h3>
+      <ul className="divide-y divide-line/60">
+        {rules.map((rule) => (
+          <li key={rule.name} className="py-1.5 wrap-anywhere">
+            <strong className="font-semibold">{rule.name}</strong>: {itemText(rule)}
+            <span className="block text-xs text-muted">{details.get(rule.name)}</span>
+          </li>
+        ))}
+      </ul>
+    </section>
+  );
+}
