@@ -56,6 +56,7 @@ install -m 644 docs/*.md docs/openapi.json "$tree/share/doc/cvlan/docs"
 install -m 644 docs/adr/*.md "$tree/share/doc/cvlan/docs/adr"
 install -m 644 docs/reference/*.md "$tree/share/doc/cvlan/docs/reference"
 install -m 644 docs/images/*.png "$tree/share/doc/cvlan/docs/images"
+install -D -m 644 -t "$tree/share/doc/cvlan/docs/fail2ban" deploy/fail2ban/cvlan.conf
 chmod -R u=rwX,go=rX "$tree"
 
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$commit_time" -cf - "$name" | gzip -n "-${COMPRESSION:-9}" >"$out/$name.tar.gz"

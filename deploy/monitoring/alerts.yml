@@ -172,7 +172,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The event sink {{ $labels.sink }} of {{ $labels.instance }} is lagging'
-          remedy: '`cvlanctl log stats` shows the cause. Repair the receiver before the events are older than --history-days.'
+          remedy: '`cvlanctl log stats` or the process log shows the cause. Repair the receiver before the events are older than --history-days.'
       - alert: CvlanSinkLostEvents
         expr: increase(cvlan_sink_skipped_events_total[1h]) > 0
         labels: {severity: critical}

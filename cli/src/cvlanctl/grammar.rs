@@ -6,9 +6,9 @@ use clap::Command;
 const GROUPS: [(&str, &str); 5] = [
     ("Start", "login logout context tenant cvlan takeover completions"),
     ("Connect", "node token gateway vrouter name domain route site"),
-    ("Control access", "policy group user provider passwd totp history diff revert change"),
+    ("Control access", "policy flows group user provider passwd totp history diff revert change"),
     ("Automate", "api-key trust export plan apply webhook"),
-    ("Operate", "status why cluster rollout events log support-bundle"),
+    ("Operate", "status why cluster rollout events logins log support-bundle"),
 ];
 
 /// A verb, and its other spellings.

@@ -136,6 +136,8 @@ enum Command {
     /// Manage access rules (ACLs), and query who may reach what
     #[command(subcommand)]
     Policy(commands::policy::Verb),
+    /// Show who connected to whom, from the flow logs
+    Flows(commands::flows::Flows),
     /// Confirm or roll back changes made with --confirm-within
     #[command(subcommand)]
     Change(commands::pending_change::Verb),
@@ -169,6 +171,8 @@ enum Command {
     Vrouter(commands::vrouter::Verb),
     /// Show the event log; with --follow, stream new events
     Events(commands::event::Events),
+    /// List logins, failed attempts and lockouts
+    Logins(commands::logins::Logins),
     /// Search the changes of a tenant or a resource, even if deleted
     History(commands::history::History),
     /// Undo a change, or restore the settings of an earlier moment
@@ -212,7 +216,7 @@ impl Command {
             | Self::ApiKey(api_key::Verb::List { .. } | api_key::Verb::Get { .. })
             | Self::Trust(commands::trust::Verb::List | commands::trust::Verb::Show(_))
             | Self::Group(group::Verb::List(_) | group::Verb::Get(_))
-            | Self::Policy(policy::Verb::Show | policy::Verb::Check)
+            | Self::Policy(policy::Verb::Show { usage: false, .. } | policy::Verb::Check)
             | Self::Policy(policy::Verb::Explain { .. } | policy::Verb::Who { .. })
             | Self::Policy(policy::Verb::Subnet(SubnetVerb::List | SubnetVerb::Get { .. }))
             | Self::Route(route::Verb::List { .. } | route::Verb::Get(_))
@@ -327,6 +331,7 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Totp(verb) => verb.run(global).await,
         Command::Group(verb) => verb.run(global).await,
         Command::Policy(verb) => verb.run(global).await,
+        Command::Flows(args) => args.run(global).await,
         Command::Change(verb) => verb.run(global).await,
         Command::Export(args) => args.run(global).await,
         Command::Plan(args) => args.run(global).await,
@@ -340,6 +345,7 @@ async fn run(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Gateway(verb) => verb.run(global).await,
         Command::Vrouter(verb) => verb.run(global).await,
         Command::Events(args) => args.run(global).await,
+        Command::Logins(args) => args.run(global).await,
         Command::History(args) => args.run(global).await,
         Command::Diff(args) => args.run(global).await,
         Command::Log(verb) => verb.run(global).await,

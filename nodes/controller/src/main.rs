@@ -5,6 +5,7 @@ use anyhow::Context;
 use clap::builder::Resettable;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use cvlan_api::base::recent_log::RecentLog;
+use cvlan_api::base::single_line::SingleLine;
 use cvlan_api::cluster::runtime_error::RuntimeError;
 use cvlan_api::http::proxied::TrustedProxies;
 use cvlan_api::process::config::{ConfigError, Settings};
@@ -232,7 +233,9 @@ fn main() -> ExitCode {
         || Targets::new().with_default(Level::INFO).with_target("openraft", Level::ERROR);
     let colours = std::io::stderr().is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(colours);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(|| SingleLine(std::io::stderr()))
+        .with_ansi(colours);
     let recent = tracing_subscriber::fmt::layer().with_writer(|| RecentLog).with_ansi(false);
     tracing_subscriber::registry()
         .with(lines)

@@ -7,6 +7,7 @@
 use crate::data_owner::contents;
 use crate::env_file::EnvFile;
 use anyhow::{Context, ensure};
+use cvlan_api::service::delivery::sinks::SinkContent;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -110,7 +111,9 @@ fn required_access(settings: &EnvFile) -> Vec<(String, Access)> {
                 vec![Access::Directory(value.into())]
             }
             "CVLAN_SINK" => {
-                let files = value.split(' ').filter_map(|sink| sink.strip_prefix("file:"));
+                let files = value
+                    .split(' ')
+                    .filter_map(|sink| SinkContent::split(sink).1.strip_prefix("file:"));
                 files.filter_map(|file| file.split('?').next()).flat_map(written).collect()
             }
             "CVLAN_CA_EXPORT" => written(value),

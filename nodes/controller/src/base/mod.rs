@@ -17,6 +17,7 @@ pub(crate) mod random;
 pub mod rate_limits;
 pub mod recent_log;
 pub mod shared_job;
+pub mod single_line;
 pub mod tls;
 pub mod tls_acceptor;
 pub mod urls;

@@ -10,6 +10,8 @@ use crate::service::App;
 use crate::service::delivery::sinks::Sink;
 use crate::service::delivery::sinks::webhook::tenants::{self, WebhookStatus};
 use crate::service::maintenance::warnings;
+use crate::service::observations::logins::recorder::LoginRecorder;
+use crate::service::observations::logins::{LoginMethod, LoginResult};
 use cvlan_core::State;
 use cvlan_core::id::Checkpoint;
 use cvlan_core::rules::timestamp_ms;
@@ -32,6 +34,7 @@ pub fn render(app: &App) -> String {
     out.value("cvlan_clock_offset_ms", raft.clock_offset_ms);
     certificates(&mut out, &warnings::certificates(app));
     peers(&mut out, &raft.peers);
+    logins(&mut out, &app.logins.lock());
     sinks(&mut out, &app.copies.sinks);
     tenant_webhooks(&mut out, &tenants::statuses(app));
 
@@ -84,6 +87,9 @@ fn gauges(out: &mut MetricWriter, app: &App, head: &Head<State>, raft: &Status) 
     out.value("cvlan_past_states", raft.past_stretches);
     out.value("cvlan_disk_full", u8::from(app.disk_full()));
     out.value("cvlan_disk_stalled", u8::from(raft.disk_stalled));
+    let observations = app.observations.store().ok().and_then(|store| store.bytes().ok());
+    out.value("cvlan_observations_bytes", observations.unwrap_or_default());
+    out.value("cvlan_observations_failing", u8::from(app.observations.failure().is_some()));
     out.value("cvlan_backup_failing", u8::from(copies.backup_fails.load(Relaxed)));
     out.value("cvlan_history_export_failing", u8::from(copies.history_export_fails.load(Relaxed)));
     out.value("cvlan_relay_clients", app.metrics.relay.clients.load(Relaxed));
@@ -171,17 +177,31 @@ fn certificates(out: &mut MetricWriter, certificates: &[(&'static str, Validity)
     each("cvlan_certificate_lifetime_seconds", |it| it.to_ms.saturating_sub(it.from_ms));
 }
 
+fn logins(out: &mut MetricWriter, recorder: &LoginRecorder) {
+    for method in LoginMethod::ALL {
+        for result in LoginResult::ALL {
+            out.sample(
+                "cvlan_logins_total",
+                &[&method.as_str(), &result.as_str()],
+                recorder.total(method, result),
+            );
+        }
+    }
+    out.value("cvlan_logins_unstored", recorder.unstored_count());
+}
+
 /// Writes the metrics of the sinks that stream the audit log from this member. The labels include
 /// the sink's number, because two sinks may have the same name.
 fn sinks(out: &mut MetricWriter, sinks: &[Arc<Sink>]) {
-    let mut each = |name: &str, value: fn(&Sink) -> u64| {
+    let mut each = |name: &str, value: fn(&Sink) -> Option<u64>| {
         for sink in sinks {
-            out.sample(name, &[&sink.number(), &sink.name()], value(sink));
+            let Some(value) = value(sink) else { continue };
+            out.sample(name, &[&sink.number(), &sink.name()], value);
         }
     };
-    each("cvlan_sink_seq", Sink::seq);
-    each("cvlan_sink_failing", |sink| u64::from(sink.last_error().is_some()));
-    each("cvlan_sink_skipped_events_total", Sink::skipped);
+    each("cvlan_sink_seq", |sink| sink.carries_events().then(|| sink.seq()));
+    each("cvlan_sink_failing", |sink| Some(u64::from(sink.last_error().is_some())));
+    each("cvlan_sink_skipped_events_total", |sink| sink.carries_events().then(|| sink.skipped()));
 
     let name = "cvlan_webhook_messages_total";
     for sink in sinks {

@@ -81,6 +81,10 @@ metrics! {
         "Size of all log segments.";
     gauge "cvlan_log_segments" []
         "Number of log segments.";
+    counter "cvlan_logins_total" ["method" "result"]
+        "Login attempts that this controller has checked.";
+    gauge "cvlan_logins_unstored" []
+        "Login records that are only in memory. They accumulate while the disk is full.";
     gauge "cvlan_machines" ["state"]
         "Machines and gateways that have ever connected: `online`, `offline`, or `faulty` (connected, with a critical fault). Equal on all controllers.";
     gauge "cvlan_members" []
@@ -93,6 +97,10 @@ metrics! {
         "Nodes of all tenants.";
     gauge "cvlan_nodes_online" []
         "Nodes connected to this controller.";
+    gauge "cvlan_observations_bytes" []
+        "Size of the store of flows and logins.";
+    gauge "cvlan_observations_failing" []
+        "1 if the store of flows and logins fails, or has no space to grow.";
     counter "cvlan_past_replayed_events_total" []
         "Events replayed for queries of the past.";
     gauge "cvlan_past_states" []

@@ -18,6 +18,7 @@ use crate::service::agents::presence;
 use crate::service::delivery::backup::Schedule;
 use crate::service::delivery::sinks::{SINKS_MAX, Target, webhook};
 use crate::service::maintenance::certificates::step_ca::StepCaSettings;
+use crate::service::observations::shared_store::StoreLimits;
 use crate::service::resources::ephemeral;
 use cvlan_core::name::path_mistake;
 use cvlan_projections::PostgresUrl;
@@ -148,11 +149,17 @@ settings! {
     history_days: u32, "CVLAN_HISTORY_DAYS", "DAYS" [value_parser = trimmed::<u32>];
     /// Before pruning history, write it to this directory as a verifiable export
     history_export: PathBuf, "CVLAN_HISTORY_EXPORT", "DIR";
+    /// Remove recorded flows after this many days [default: 30]
+    flow_days: NonZeroU64, "CVLAN_FLOW_DAYS", "DAYS" [value_parser = trimmed::<NonZeroU64>];
+    /// Limit the recorded flows of all tenants to this size, and to a quarter of the disk; the largest tenant loses its
+    /// oldest flows first [default: 10240]
+    flow_mib: NonZeroU64, "CVLAN_FLOW_MIB", "MIB" [value_parser = trimmed::<NonZeroU64>];
     /// Emulate an older version with this maximum feature level, to test an upgrade
     play_level: u32, "CVLAN_PLAY_LEVEL", "LEVEL" [hide = true, value_parser = trimmed::<u32>];
     /// Stream the audit log to a sink: file:/PATH[?rotate=BYTES&keep=N], https://URL, http://URL,
     /// syslog+tls://HOST:PORT, syslog+tcp://HOST:PORT, or webhook+https://URL[#OPTIONS] for single
-    /// messages (docs/webhooks.md); may be repeated
+    /// messages (docs/webhooks.md); may be repeated. With the prefix logins+, flows+ or both, a file,
+    /// HTTP or syslog sink receives those records instead of events
     sink: Vec<String>, "CVLAN_SINK", "SINK" [value_delimiter = ' ', hide_env_values = true] yaml "one_or_many";
     /// CA certificates for verifying TLS sinks other than webhooks, in PEM
     sink_ca: PathBuf, "CVLAN_SINK_CA", "FILE";
@@ -295,6 +302,7 @@ pub struct Options {
     /// The directory to which history is exported before it is pruned.
     pub history_export: Option<PathBuf>,
     pub log_limits: cvlan_raft::Limits,
+    pub observations: StoreLimits,
     /// A member's machines are marked offline once it has been unreachable for this long.
     pub presence_expiry: Duration,
     /// An ephemeral node is removed once it has been offline for this long.
@@ -477,6 +485,11 @@ impl Settings {
             views,
             backup,
             history_export: set.history_export,
+            observations: StoreLimits {
+                flows_ms: set.flow_days.map_or(30, u64::from).saturating_mul(DAY_MS),
+                flow_bytes: set.flow_mib.map_or(10_240, u64::from).saturating_mul(1 << 20),
+                logins_ms: log_limits.history_ms,
+            },
             log_limits,
             presence_expiry: seconds(set.presence_expiry).unwrap_or(presence::EXPIRY),
             ephemeral_timeout: seconds(set.ephemeral_timeout).unwrap_or(ephemeral::TIMEOUT),

@@ -11,6 +11,7 @@ use crate::service::delivery::{archive, backup, sinks};
 use crate::service::history::change::pending;
 use crate::service::maintenance::certificates::{acme, ca, step_ca};
 use crate::service::maintenance::{disk, warnings};
+use crate::service::observations::{maintenance, replication, subjects};
 use crate::service::resources::gateway::failover;
 use crate::service::resources::node::expiry;
 use crate::service::resources::{api_key, ephemeral, rollout, token, user_details};
@@ -50,6 +51,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(expiry::run_expiry(app.clone())),
         tokio::spawn(api_key::run_maintenance(app.clone())),
         tokio::spawn(crate::service::resources::totp::run_recorder(app.clone())),
+        tokio::spawn(crate::service::observations::logins::run_flusher(app.clone())),
         tokio::spawn(ca::run_retirement(app.clone())),
         tokio::spawn(step_ca::run_refresh(app.clone())),
         tokio::spawn(crate::service::agents::app_maps::run(app.clone())),
@@ -64,6 +66,9 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(rollout::run_rollouts(app.clone())),
         tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),
         tokio::spawn(disk::watch(app.clone())),
+        tokio::spawn(subjects::run(app.clone())),
+        tokio::spawn(replication::run(app.clone())),
+        tokio::spawn(maintenance::run(app.clone())),
         tokio::spawn(warnings::watch(app.clone())),
         tokio::spawn(sinks::webhook::tenants::run(app.clone())),
     ];

@@ -49,6 +49,7 @@ use crate::service::app::parts::{Copies, Lifecycle, Peers, Quotas, Security, Sit
 use crate::service::delivery::sinks::Sink;
 use crate::service::maintenance::certificates::restored_ca;
 use crate::service::maintenance::certificates::step_ca::StepCa;
+use crate::service::observations::shared_store::SharedStore;
 use cvlan_core::id::MemberId;
 use cvlan_core::member::MemberCommand;
 use cvlan_core::system::SystemCommand;
@@ -351,11 +352,13 @@ async fn application(
         member: MemberId(log.status().member),
         views,
         streams,
+        observations: SharedStore::start(&options.data_dir, options.observations),
         app_maps: Default::default(),
         applied,
         metrics: Arc::new(Metrics::new(cvlan_operations::routes().count())),
         request_ids: RequestIds::default(),
         refusals: Refusals::default(),
+        logins: Default::default(),
         policy_findings: Arc::default(),
         policy_reach: Arc::default(),
         ledger_replay: Default::default(),
@@ -696,6 +699,7 @@ impl Running {
             servers.iter().for_each(JoinHandle::abort);
             join_all(servers).await;
         }
+        crate::service::observations::logins::flush(&self.app).await;
         close(&self.app.log, self.app.views.clone(), self.peers).await;
     }
 }

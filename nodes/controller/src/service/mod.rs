@@ -11,6 +11,7 @@ pub mod app;
 pub mod delivery;
 pub mod history;
 pub mod maintenance;
+pub mod observations;
 pub mod policy;
 pub mod resources;
 
@@ -44,6 +45,8 @@ pub struct App {
     pub member: MemberId,
     /// The SQL views.
     pub views: Arc<ViewFeed>,
+    /// Flows and logins.
+    pub observations: observations::shared_store::SharedStore,
     /// The sync streams of connected machines.
     pub streams: Arc<Streams>,
     /// The soft state of apps.
@@ -55,6 +58,7 @@ pub struct App {
     pub request_ids: RequestIds,
     /// Rejected registrations.
     pub refusals: Refusals,
+    pub logins: parking_lot::Mutex<observations::logins::recorder::LoginRecorder>,
     /// The results of each tenant's policy tests.
     pub policy_findings: Arc<FindingsCache>,
     pub policy_reach: Arc<policy::reach_cache::ReachCache>,

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 const NODES: &str = "/tenants/acme/nodes";
 
 /// Creates a tenant whose CVLAN accepts apps, and returns a token.
-async fn create_network(admin: &Session<'_>, tenant: &str) -> String {
+pub async fn create_network(admin: &Session<'_>, tenant: &str) -> String {
     admin.post("/tenants", json!({"slug": tenant})).await.expect(201);
     let cvlan = json!({"name": "office", "apps": true, "ipv4Cidr": "100.64.0.0/24"});
     admin.post(&format!("/tenants/{tenant}/cvlans"), cvlan).await.expect(201);
@@ -20,7 +20,7 @@ async fn create_network(admin: &Session<'_>, tenant: &str) -> String {
     token.json()["secret"].as_str().unwrap().to_owned()
 }
 
-async fn connect(controller: &Controller) -> anyhow::Result<AppClient> {
+pub async fn connect(controller: &Controller) -> anyhow::Result<AppClient> {
     AppClient::connect(&http_client(controller.running.ca_pem()), &controller.url(""), random())
         .await
 }

@@ -92,7 +92,7 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
 
 /// Responds to POSTs with each of `responses` in turn, then with 200. Stores the bodies that it
 /// accepted.
-async fn collector(mut responses: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<String>>) {
+pub async fn collector(mut responses: Vec<&'static str>) -> (SocketAddr, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, got) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(String::new())));
     let kept = got.clone();
@@ -210,7 +210,7 @@ async fn secrets_of_urls_are_in_no_metric_and_on_no_disk() {
 }
 
 /// Receives syslog messages, over TLS if given an acceptor. Closes the connection when notified.
-async fn syslog(tls: Option<TlsAcceptor>) -> (SocketAddr, Arc<Mutex<Vec<u8>>>, Arc<Notify>) {
+pub async fn syslog(tls: Option<TlsAcceptor>) -> (SocketAddr, Arc<Mutex<Vec<u8>>>, Arc<Notify>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, got, hang_up) =
         (listener.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())), Arc::new(Notify::new()));
@@ -241,7 +241,7 @@ async fn syslog(tls: Option<TlsAcceptor>) -> (SocketAddr, Arc<Mutex<Vec<u8>>>, A
 }
 
 /// Octet counting: RFC 6587 §3.4.1, RFC 5425 §4.3.
-fn messages(bytes: &[u8]) -> Vec<String> {
+pub fn messages(bytes: &[u8]) -> Vec<String> {
     let (mut rest, mut found) = (std::str::from_utf8(bytes).unwrap_or_default(), Vec::new());
     while let Some((length, after)) = rest.split_once(' ') {
         let Some((message, next)) = after.split_at_checked(length.parse().unwrap()) else { break };

@@ -1,6 +1,7 @@
 //! Tests the second factor of local users, and the roles that require it.
 
 use crate::common::{Controller, PASSWORD, Response, Session, send};
+use crate::logins::totals;
 use cvlan_operations::{Access, routes};
 use cvlan_testkit::credentials::totp_codes;
 use reqwest::Method;
@@ -152,6 +153,16 @@ async fn totp_guesses_on_both_routes_share_one_lockout_that_a_new_password_lifts
     login(&controller, PASSWORD, &codes.next).await.problem(429, "totp_locked");
     disable(PASSWORD, &codes.next).await.problem(429, "totp_locked");
     ann.delete("/tenants/acme/users/ann/totp").await.problem(409, "totp_own_factor");
+    let failures = [
+        "acme,ann,127.0.0.1,password,locked,totp_locked,: 2",
+        "acme,ann,127.0.0.1,password,refused,password_wrong,: 1",
+        "acme,ann,127.0.0.1,password,refused,totp_code_invalid,: 1",
+    ];
+    assert_eq!(totals(&ann, "result=failed&address=127.0.0.1").await, failures);
+    assert_eq!(
+        totals(&ann, "address=192.0.2.4").await,
+        ["acme,ann,192.0.2.4,password,locked,totp_code_invalid,: 1"]
+    );
 
     admin.post("/tenants/acme/users/ann/password", json!({"password": PASSWORD})).await.expect(204);
     controller.login("acme", "ann", PASSWORD).await.problem(401, "totp_required");

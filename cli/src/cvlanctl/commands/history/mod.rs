@@ -11,6 +11,7 @@ use crate::clock::moment;
 use crate::commands::event::selection::Selection;
 use crate::commands::event::{fetch_pages, is_table, last_event_at, show};
 use crate::commands::history::subject::{Subject, resolve_id};
+use crate::commands::logins::print_search_hint;
 use crate::commands::tenant::limit_range;
 use crate::failure::Failure;
 use crate::nouns::owner;
@@ -102,7 +103,9 @@ impl History {
                 .query("until", self.until.as_deref())
         };
         let limit = self.limit.or(self.target.is_some().then_some(LIST_MAX));
-        changes::list(client, global, filtered, limit, self.diff).await
+        changes::list(client, global, filtered, limit, self.diff).await?;
+        print_search_hint(self.search.as_deref().unwrap_or_default());
+        Ok(())
     }
 
     async fn show_events(

@@ -9,6 +9,7 @@ use crate::service::app::call::Call;
 use crate::service::app::collection::{delete, get};
 use crate::service::history::change::{document, pending, revert, takeover};
 use crate::service::maintenance::*;
+use crate::service::observations::{flows, graph};
 use crate::service::policy::{query, query_off_thread};
 use crate::service::resources::*;
 use crate::service::{history, policy};
@@ -46,6 +47,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
 
     older_clients::get_policy, older_clients::set_policy, policy::update, policy::confirm, policy::separate::separate,
     policy::convert::convert, query::preview, query::who, query::report, policy::deleted_names::list,
+    policy::traffic::usage, policy::traffic::suggest,
     |call: Call<op::PolicyExplain>| query_off_thread(call, query::explain),
     |call: Call<op::ChainGet>| query_off_thread(call, policy::chain::get),
     older_clients::export_settings, document::plan, document::apply, revert::revert, takeover::take_over,
@@ -63,7 +65,9 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     certificates::ca::status, certificates::ca::replace, certificates::ca::retire, cluster_key::replace,
     vrouter::list, vrouter::add, vrouter::get, vrouter::update, delete::<v1::VRouter>,
 
+    flows::list, graph::get,
     events::list, changes::list, history::diff::get, history::activity::get, stats::stats, warnings::repair_log_time,
+    crate::service::observations::logins::list::list,
     system::checkpoints, system::checkpoint, system::verify, tree::head, tree::keys, tree::proof, tree::tile, tree::export,
 ]);
 

@@ -3,6 +3,7 @@
 use crate::base::problem::Problem;
 use crate::http::headers::BASE;
 use crate::service::app::call::{Call, CallContext, Reply};
+use crate::service::observations::logins::{self, LoginAttempt, LoginMethod};
 use crate::service::resources::oidc::callback::Callback;
 use crate::service::resources::oidc::grant;
 use crate::service::resources::oidc::start::{self, LOGIN_LIFETIME_S, ReturnTo, StartRequest};
@@ -47,7 +48,7 @@ pub(super) async fn start(Call { cx, .. }: Call<op::AuthStart>) -> Result<Respon
         return redirect(format!("{}{BASE}/auth/start?{query}", provider.web_url));
     }
     let authorization = start::authorize(&cx.app, &provider, request).await;
-    let authorization = authorization.inspect_err(|e| log_failure(&cx, Some(&*provider), e))?;
+    let authorization = authorization.inspect_err(|e| log_failed_start(&cx, &provider, e))?;
     let mut response = redirect(authorization.url)?;
     // Browsers send older cookies first.
     for (state, _) in
@@ -62,14 +63,26 @@ pub(super) async fn start(Call { cx, .. }: Call<op::AuthStart>) -> Result<Respon
 pub(super) async fn callback(
     Call { cx, path, .. }: Call<op::AuthCallback>,
 ) -> Result<Response, Problem> {
+    let mut attempt = LoginAttempt::new(LoginMethod::Sso, cx.source);
+    let result = return_grant(&cx, &path, &mut attempt).await;
+    // The login succeeds only when its grant is redeemed.
+    if let Err(problem) = &result {
+        record(&cx, attempt, Some(problem)).await;
+    }
+    result
+}
+
+async fn return_grant(
+    cx: &CallContext,
+    path: &op::AuthCallback,
+    attempt: &mut LoginAttempt,
+) -> Result<Response, Problem> {
     let mut cookies = login_cookies(&cx.headers).into_iter();
     let (state, cookie) =
         cookies.find(|(state, _)| cx.query.get("state") == Some(*state)).unwrap_or_default();
-    let callback = Callback::open(&cx.app, &cx.head.state, &cx.query, cookie)
-        .inspect_err(|e| log_failure(&cx, None, e))?;
+    let callback = Callback::open(&cx.app, &cx.head.state, &cx.query, cookie)?;
     let path = format!("{BASE}/auth/callback/{}/{}", path.tenant, path.provider);
-    let grant = callback.finish(&cx.app, &cx.head.state, &path, &cx.query).await;
-    let grant = grant.inspect_err(|e| log_failure(&cx, Some(&*callback.provider), e))?;
+    let grant = callback.finish(&cx.app, &cx.head.state, &path, &cx.query, attempt).await?;
     let ca = cx.app.security.ca.now().fingerprint();
     let mut response = match callback.return_to() {
         ReturnTo::Ui => redirect(format!("{}/#/login?grant={grant}", callback.provider.web_url))?,
@@ -87,14 +100,23 @@ pub(super) async fn redeem(
 ) -> Reply<v1::LoginResponse> {
     let (request_id, source) = (cx.request_id.clone(), cx.source.to_string());
     let meta = Meta { request_id, source, ..Meta::default() };
-    grant::redeem(&cx.app, meta, body).await.inspect_err(|e| log_failure(&cx, None, e))
+    let mut attempt = LoginAttempt::new(LoginMethod::Sso, cx.source);
+    let result = grant::redeem(&cx.app, meta, body, &mut attempt).await;
+    record(&cx, attempt, result.as_ref().err()).await;
+    result
 }
 
-fn log_failure(cx: &CallContext, provider: Option<&Provider>, problem: &Problem) {
+/// An administrator needs a refusal's detail to correct the provider's settings.
+async fn record(cx: &CallContext, mut attempt: LoginAttempt, refusal: Option<&Problem>) {
+    attempt.detail = refusal.map(|problem| problem.detail.to_string()).unwrap_or_default();
+    logins::record(&cx.app, &attempt, refusal).await;
+}
+
+fn log_failed_start(cx: &CallContext, provider: &Provider, problem: &Problem) {
     tracing::warn!(
         source = %cx.source,
-        tenant = provider.map(|provider| provider.tenant.text()),
-        provider = provider.map(|provider| &*provider.name),
+        tenant = provider.tenant.text(),
+        provider = &*provider.name,
         code = problem.code,
         cause = ?problem.detail,
         "a login at an identity provider failed"

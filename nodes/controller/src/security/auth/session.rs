@@ -172,6 +172,10 @@ impl Auth {
         Ok(user.clone())
     }
 
+    pub fn is_locked(&self, attempt: &Attempt, now_ms: u64) -> bool {
+        self.lockout.locked_for(attempt, now_ms).is_some()
+    }
+
     fn check_lockout(&self, attempt: &Attempt, now_ms: u64) -> Result<(), Problem> {
         let Some(seconds) = self.lockout.locked_for(attempt, now_ms) else { return Ok(()) };
         let minutes = seconds.div_ceil(60);

@@ -156,6 +156,10 @@ impl CodeVerifier {
         }
     }
 
+    pub fn is_locked(&self, user: UserId, now_ms: u64) -> bool {
+        self.0.lock().get(&user).is_some_and(|attempts| attempts.check_lockout(now_ms).is_err())
+    }
+
     /// Returns the recovery codes that this controller has accepted and the log lacks, each with
     /// its enrolment. Also forgets enrolments that have ended.
     pub fn unrecorded(&self, state: &State) -> Vec<(UserId, Seq, VerifiedCode)> {

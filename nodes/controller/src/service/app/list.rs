@@ -4,6 +4,7 @@
 use crate::base::problem::Problem;
 use crate::service::app::read_time::ReadTime;
 use crate::service::{App, Output};
+use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::state::TenantState;
@@ -43,6 +44,25 @@ impl Params {
                 format!("{name} is true or false, not {text:?}"),
             )),
         }
+    }
+
+    /// Resolves `tenant` for a caller of the tenant `reader`. `None` means all tenants, and only a global caller gets it.
+    pub fn visible_tenant(
+        &self,
+        state: &State,
+        reader: TenantId,
+    ) -> Result<Option<TenantId>, Problem> {
+        let text = match self.get("tenant") {
+            None => return Ok((!reader.is_nil()).then_some(reader)),
+            Some("") => {
+                return Err(Problem::invalid("query_invalid", "tenant must be a name or an id"));
+            }
+            Some(text) => text,
+        };
+        // A deleted tenant has only its id.
+        let found =
+            state.tenant_find(text).map(|tenant| tenant.record.id).or_else(|| text.parse().ok());
+        Ok(Some(found.filter(|id| reader.is_nil() || *id == reader).ok_or_else(tenant_unknown)?))
     }
 
     /// The page size, at most [`LIMIT_MAX`].

@@ -6,14 +6,13 @@
 //! A stretch needs one past state, however sparse its commands are in the log. The replay skips other tenants' events and
 //! routine events, because neither changes the tenant's settings.
 
+use super::audit_permit;
 use super::reader::{CommandReader, command_end, select};
 use super::selection::{ResourceFilter, Words};
-use super::{audit_permit, query_invalid};
 use crate::base::problem::Problem;
 use crate::service::app::list::Params;
 use crate::service::history::past::{head_at, resolve_moment};
 use crate::service::{App, Caller, Output};
-use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::rules::{kind_of, tenant_of, timestamp};
@@ -231,20 +230,7 @@ impl ChangeQuery {
         params: &Params,
     ) -> Result<Self, Problem> {
         let reader = caller.session.tenant();
-        let tenant = match params.get("tenant") {
-            None => (!reader.is_nil()).then_some(reader),
-            Some("") => return Err(query_invalid("tenant must be a name or an id")),
-            Some(text) => {
-                // A deleted tenant has only its id.
-                let found = head.state.tenant_find(text).map(|tenant| tenant.record.id);
-                let found = found.or_else(|| text.parse().ok());
-                Some(
-                    found
-                        .filter(|id| reader.is_nil() || *id == reader)
-                        .ok_or_else(tenant_unknown)?,
-                )
-            }
-        };
+        let tenant = params.visible_tenant(&head.state, reader)?;
         let (resource, words) = (ResourceFilter::parse(params, tenant)?, Words::parse(params)?);
         let since = match params.get("since") {
             None => Seq(0),

@@ -39,7 +39,7 @@ pub async fn stats(Call { cx, .. }: Call<op::LogStatsGet>) -> Reply<LogStats> {
         Some(LogStore::Sled) => of_database,
         Some(LogStore::Wal) | None => (raft.log_bytes, raft.segments),
     };
-    let sinks = app.copies.sinks.iter().map(|sink| LogSink {
+    let sinks = app.copies.sinks.iter().filter(|sink| sink.carries_events()).map(|sink| LogSink {
         number: sink.number() as u32,
         sink: sink.name().to_owned(),
         seq: sink.seq(),

@@ -8,12 +8,14 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::bytes;
 use crate::security::auth::jwt::REFRESH_LIFETIME_S;
+use crate::security::auth::lockout::Attempt;
 use crate::security::auth::session::login_failed;
 use crate::security::auth::totp::{
     SECRET_LEN, base32_encode, code_hash, matching_step, new_recovery_code, parse_secret,
 };
 use crate::security::cluster_keys::purpose;
 use crate::service::app::call::{Call, Reply};
+use crate::service::observations::logins::{self, Account, LoginAttempt, LoginMethod};
 use crate::service::resources::user;
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::{Seq, SessionId, UserId};
@@ -46,17 +48,35 @@ pub async fn log_in(Call { cx, body, .. }: Call<op::AuthLogin>) -> Reply<v1::Log
 /// turns a password into a session.
 pub async fn login(
     app: &App,
-    mut request: v1::LoginRequest,
+    request: v1::LoginRequest,
     source: IpAddr,
+) -> Result<v1::LoginResponse, Problem> {
+    let mut attempt = LoginAttempt::new(LoginMethod::Password, source);
+    attempt.account = Account::find(&app.log.head().state, &request.tenant, &request.name);
+
+    let result = start_session(app, request, &mut attempt).await;
+    logins::record(app, &attempt, result.as_ref().err()).await;
+    result
+}
+
+async fn start_session(
+    app: &App,
+    mut request: v1::LoginRequest,
+    attempt: &mut LoginAttempt,
 ) -> Result<v1::LoginResponse, Problem> {
     let (auth, code) = (&app.security.auth, request.code.take().filter(|code| !code.is_empty()));
     let state = || app.log.head().state.clone();
-    let user = auth.verify_password(state, request, source, now_ms()).await?;
+    let lockout_key =
+        Attempt::new(&state(), &request.tenant, request.name.clone(), attempt.address);
+    let verified = auth.verify_password(state, request, attempt.address, now_ms()).await;
+    attempt.is_locked = auth.is_locked(&lockout_key, now_ms());
+    let user = verified?;
+
     if user.totp.is_some() && !user.disabled {
         let detail =
             "this user has a second factor; send the authenticator's code or a recovery code";
         let code = code.ok_or_else(|| Problem::unauthorized("totp_required", detail))?;
-        consume_code(app, &user, &code, source).await?;
+        consume_code(app, &user, &code, attempt).await?;
     }
     // The tokens name the revision and the enrolment that were verified. A change since then ends them.
     let head = app.log.head();
@@ -69,13 +89,20 @@ pub async fn login(
 }
 
 /// Accepts a code once. If the log is unavailable, only this controller remembers the code.
-async fn consume_code(app: &App, user: &User, code: &str, source: IpAddr) -> Result<(), Problem> {
+async fn consume_code(
+    app: &App,
+    user: &User,
+    code: &str,
+    attempt: &mut LoginAttempt,
+) -> Result<(), Problem> {
     let factor = user.totp.as_deref().ok_or_else(|| not_enabled(user))?;
     let keys = app.security.cluster_keys.require()?;
     let secret = keys.cluster.open(purpose::TOTP_SECRET, &factor.secret);
     let secret = secret.map_err(Problem::internal)?;
-    let code = app.security.auth.codes.verify(user, (factor, &secret), code, now_ms())?;
-    let record = record_use(app, user, (factor.enabled_seq, code), source.to_string());
+    let code = app.security.auth.codes.verify(user, (factor, &secret), code, now_ms());
+    attempt.is_locked = app.security.auth.codes.is_locked(user.id, now_ms());
+
+    let record = record_use(app, user, (factor.enabled_seq, code?), attempt.address.to_string());
     match tokio::time::timeout(RECORD_TIMEOUT, record).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(problem)) if problem.status.is_client_error() => Err(problem),
@@ -170,7 +197,7 @@ pub async fn enable(
     let secret = parse_secret(&body.secret).ok_or_else(|| {
         Problem::invalid("body_invalid", "send the secret that POST /me/totp/secret returned")
     })?;
-    user::confirm_password(app, user, body.password).await?;
+    user::confirm_password(&cx, user, body.password).await?;
     let step = matching_step(&secret, &body.code, now_ms());
     let step = step.ok_or_else(|| as_forbidden(code_invalid().into()))?;
     let keys = app.security.cluster_keys.require()?;
@@ -195,8 +222,14 @@ pub async fn disable(Call { cx, body, .. }: Call<op::AccountTotpDisable>) -> Rep
     let caller = cx.caller()?;
     let user = caller.session.user()?;
     user.totp.as_ref().ok_or_else(|| not_enabled(user))?;
-    user::confirm_password(&cx.app, user, body.password).await?;
-    consume_code(&cx.app, user, &body.code, caller.source).await.map_err(as_forbidden)?;
+    user::confirm_password(&cx, user, body.password).await?;
+
+    let mut attempt = user::confirmation_attempt(&cx, user);
+    if let Err(problem) = consume_code(&cx.app, user, &body.code, &mut attempt).await {
+        logins::record(&cx.app, &attempt, Some(&problem)).await;
+        return Err(as_forbidden(problem));
+    }
+
     let caller = Caller { if_revision: Some(user.revision.0), ..caller.clone() };
     write_removal(&cx.app, &caller, user.id).await
 }

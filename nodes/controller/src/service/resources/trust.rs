@@ -14,6 +14,7 @@ use crate::security::auth::{Principal, Session};
 use crate::security::oidc::{IssuerConfig, TokenSource, VerifyFailure};
 use crate::service::app::call::{Call, CallContext, Reply};
 use crate::service::app::collection::{Collection, Rendered, Source};
+use crate::service::observations::logins::{self, Account, LoginAttempt, LoginMethod};
 use crate::service::resources::{api_key, token};
 use crate::service::{App, Caller, Output};
 use cvlan_core::api_key::{ApiKey, ApiKeyCommand};
@@ -101,6 +102,10 @@ fn excerpt(value: &str) -> String {
     fitting.map(|(_, c)| c).collect()
 }
 
+fn subject_of(claims: &ExternalClaims) -> String {
+    excerpt(claims.get("sub").and_then(Value::as_str).unwrap_or_default())
+}
+
 /// Why a trust refused a token.
 struct Cause {
     code: &'static str,
@@ -139,10 +144,24 @@ fn exchange_refused() -> Problem {
 pub async fn exchange(
     Call { cx, body: request, .. }: Call<op::AuthExchange>,
 ) -> Reply<v1::ExchangeResponse> {
+    let mut attempt = LoginAttempt::new(LoginMethod::Trust, cx.source);
+    let result = try_exchange(&cx, request, &mut attempt).await;
+    logins::record(&cx.app, &attempt, result.as_ref().err()).await;
+    result
+}
+
+async fn try_exchange(
+    cx: &CallContext,
+    request: v1::ExchangeRequest,
+    attempt: &mut LoginAttempt,
+) -> Reply<v1::ExchangeResponse> {
     let app = &cx.app;
     let head = app.log.head();
     let tenant = head.state.tenant_find(&request.tenant).ok_or_else(exchange_refused)?;
+    attempt.account = Account::unknown_in(&head.state, tenant.record.id);
     let key = find(&head.state, tenant.record.id, &request.trust).ok_or_else(exchange_refused)?;
+    attempt.account = Account::of_trust(&head.state, key);
+
     let terms = key.trust.as_deref().ok_or_else(exchange_refused)?;
     let caller = cx.caller_of(Session {
         principal: Principal::ApiKey(key.clone()),
@@ -154,12 +173,15 @@ pub async fn exchange(
     let cause = match verify(app, terms, &audience(&head.state, key.tenant), &jwt).await {
         Ok(claims) => match issue(app, &caller, tenant, (key, terms), &claims).await {
             Err(problem) if problem.status.is_client_error() => Cause::from(problem),
-            issued => return issued,
+            issued => {
+                attempt.detail = subject_of(&claims);
+                return issued;
+            }
         },
         Err(cause) => cause,
     };
     let Cause { code, detail, claim } = cause;
-    tracing::info!(trust = %key.name, source = %caller.source, code, "refused a token exchange");
+    attempt.concealed_reason = Some(code);
     let refusal = v1::Refusal {
         time: Some(timestamp(now_ms())),
         code: code.to_owned(),
@@ -222,7 +244,6 @@ async fn issue(
     (key, terms): (&ApiKey, &TrustTerms),
     claims: &ExternalClaims,
 ) -> Result<Output<v1::ExchangeResponse>, Problem> {
-    let subject = excerpt(claims.get("sub").and_then(Value::as_str).unwrap_or_default());
     let (output, issued_token_type, token_type) = if terms.cvlan_id.is_empty() {
         let head = app.log.head();
         let token = app.security.auth.issue_for_trust(&head.state, key, now_ms())?;
@@ -233,7 +254,7 @@ async fn issue(
             max_uses: 1,
             expires_in_seconds: ACCESS_LIFETIME_S,
             tags: terms.tags.clone(),
-            note: subject.clone(),
+            note: subject_of(claims),
             ephemeral: terms.ephemeral,
             ..v1::TokenCreateRequest::default()
         };
@@ -241,7 +262,6 @@ async fn issue(
         (created.map(|created| created.secret), REGISTRATION_TOKEN_TYPE, "N_A")
     };
     app.security.auth.api_key_uses.record_use(key.id, now_ms());
-    tracing::info!(trust = %key.name, ?subject, source = %caller.source, "exchanged a token");
     let response = output.map(|access_token| v1::ExchangeResponse {
         access_token,
         issued_token_type: issued_token_type.to_owned(),

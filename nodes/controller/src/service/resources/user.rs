@@ -9,6 +9,7 @@ use crate::security::auth::jwt::{REFRESH_LIFETIME_S, SESSION_LIFETIME_MAX_S};
 use crate::security::key_files::BOOTSTRAP;
 use crate::service::app::call::{Call, CallContext, Reply};
 use crate::service::app::collection::{Collection, Rendered, Source};
+use crate::service::observations::logins::{self, Account, LoginAttempt, LoginMethod};
 use crate::service::resources::{creator, user_details};
 use crate::service::{App, Caller, Output};
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
@@ -208,7 +209,7 @@ pub async fn password(Call { cx, body, .. }: Call<op::AccountPasswordChange>) ->
     let caller = cx.caller()?;
     let user = caller.session.user()?;
     check_local(user)?;
-    confirm_password(&cx.app, user, body.old_password).await?;
+    confirm_password(&cx, user, body.old_password).await?;
     // Replace only the password that was just verified.
     let caller = Caller { if_revision: Some(user.revision.0), ..caller.clone() };
     set_password(&cx.app, &caller, user.id, body.new_password).await
@@ -216,17 +217,26 @@ pub async fn password(Call { cx, body, .. }: Call<op::AccountPasswordChange>) ->
 
 /// Checks the password of a user who is logged in.
 pub(in crate::service) async fn confirm_password(
-    app: &App,
+    cx: &CallContext,
     user: &User,
     password: String,
 ) -> Result<(), Problem> {
     let hash = Some(user.password_hash.clone()).filter(|_| password.len() <= PASSWORD_MAX);
-    if app.security.auth.passwords.verify(password, hash).await? {
+    if cx.app.security.auth.passwords.verify(password, hash).await? {
         return Ok(());
     }
     // 403, not 401: the session is valid, and a typo should not force a new login.
     let detail = "the current password is incorrect";
-    Err(Problem::new(http::StatusCode::FORBIDDEN, "password_wrong", detail))
+    let problem = Problem::new(http::StatusCode::FORBIDDEN, "password_wrong", detail);
+    logins::record(&cx.app, &confirmation_attempt(cx, user), Some(&problem)).await;
+    Err(problem)
+}
+
+/// A stolen session can guess credentials too, so a failed confirmation is recorded as a refused login.
+pub(super) fn confirmation_attempt(cx: &CallContext, user: &User) -> LoginAttempt {
+    let mut attempt = LoginAttempt::new(LoginMethod::Password, cx.source);
+    attempt.account = Account::of_user(&cx.head.state, user);
+    attempt
 }
 
 /// Resets a user's password, revokes all their sessions, and clears any login lockout.

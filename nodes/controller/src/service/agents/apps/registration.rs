@@ -15,6 +15,7 @@ use crate::base::rate_limits::address_key;
 use crate::service::App;
 use crate::service::agents::apps::ticket::{TICKET_LIFETIME_MS, Ticket, keys_digest};
 use crate::service::agents::register::record_rejection;
+use crate::service::observations::logins::{self, Account, LoginAttempt, LoginMethod};
 use cvlan_core::crypto::public_key::check_wg_key;
 use cvlan_core::id::{NodeId, WgKey};
 use cvlan_core::name::{sanitize_text, tags_check};
@@ -146,8 +147,26 @@ impl Registration {
     }
 
     async fn log_in(&self, app: &App, token: &str) -> Result<(), Problem> {
+        let mut attempt = LoginAttempt::new(LoginMethod::App, self.source);
+        let result = self.use_token(app, token, &mut attempt).await;
+        if result.is_ok()
+            && let Some(node) = self.node(app, &self.node_key)
+        {
+            attempt.set_node(&app.log.head().state, &node);
+        }
+        logins::record(app, &attempt, result.as_ref().err()).await;
+        result
+    }
+
+    async fn use_token(
+        &self,
+        app: &App,
+        token: &str,
+        attempt: &mut LoginAttempt,
+    ) -> Result<(), Problem> {
         let token = token_parse(token)?;
         let head = app.log.head();
+        attempt.account = Account::unknown_in(&head.state, token.tenant());
         token_verify(&head.state, &token, now_ms())?;
         let stored =
             head.state.tenants.get(&token.tenant()).and_then(|it| it.tokens.get(&token.token()));

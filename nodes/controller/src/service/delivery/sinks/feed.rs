@@ -1,4 +1,4 @@
-//! Feeds a sink from the log.
+//! Feeds a sink from its source. Observations are treated like events.
 //!
 //! ```text
 //!  events: 1 … acked … sent … newest
@@ -10,19 +10,17 @@
 //! Files and URLs acknowledge each batch; syslog collectors acknowledge a whole connection. Only
 //! one batch is in flight: a file write is awaited however long its disk takes.
 
+use super::event_source::EventSource;
 use super::file::LineFile;
 use super::http_client::{Http, TlsFiles};
+use super::observation_source::ObservationSource;
+use super::source::{Next, SinkBatch, SinkSource};
 use super::syslog::Syslog;
-use super::syslog_message;
 use super::target::Target;
 use super::{Sink, SinkCursor, webhook};
 use crate::base::blocking::blocking;
 use crate::service::App;
-use cvlan_core::Rules;
 use cvlan_core::id::{Checkpoint, Seq};
-use cvlan_core::machine::StateMachine as _;
-use cvlan_core::redact::prepare_for_output;
-use cvlan_raft::HistoryError;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,10 +29,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Number of events per read.
-const PAGE: usize = 512;
-/// Maximum batch size in bytes; a single event may exceed it.
-const BATCH: usize = 1 << 20;
 /// Timeout for sending a batch. A slower disk is still awaited.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum and maximum backoff between attempts.
@@ -46,13 +40,33 @@ pub async fn feed(app: Arc<App>, sink: Arc<Sink>, data: PathBuf, tls: TlsFiles) 
     if let Some(settings) = sink.target.webhook() {
         match webhook::run(&app, &sink, settings).await {}
     }
+    let content = sink.target.content();
+    if content.is_events() {
+        feed_from(EventSource { app, sink: sink.clone() }, sink, data, tls).await;
+    } else {
+        let source = ObservationSource { app, content, is_syslog: sink.target.is_syslog() };
+        feed_from(source, sink, data, tls).await;
+    }
+}
+
+async fn feed_from(source: impl SinkSource, sink: Arc<Sink>, data: PathBuf, tls: TlsFiles) {
     let cursor = Arc::new(SinkCursor::new(&data, &sink.target));
     let reader = cursor.clone();
-    let acked = blocking(move || Ok(reader.read())).await.ok().flatten().unwrap_or_default();
-    let mut applied = app.applied.subscribe();
+    let stored = blocking(move || Ok(reader.read())).await.ok().flatten();
+    let acked = stored.filter(|at| source.can_resume(*at)).unwrap_or_default();
+    let mut applied = source.subscribe();
     let backoff = *BACKOFF.start();
-    let mut feed =
-        Feed { app, sink, cursor, tls, out: None, acked, sent: acked, backoff, store_error: None };
+    let mut feed = Feed {
+        source,
+        sink,
+        cursor,
+        tls,
+        out: None,
+        acked,
+        sent: acked,
+        backoff,
+        store_error: None,
+    };
     loop {
         match feed.step(&mut applied).await {
             Ok(true) => {}
@@ -62,8 +76,8 @@ pub async fn feed(app: Arc<App>, sink: Arc<Sink>, data: PathBuf, tls: TlsFiles) 
     }
 }
 
-struct Feed {
-    app: Arc<App>,
+struct Feed<S> {
+    source: S,
     sink: Arc<Sink>,
     cursor: Arc<SinkCursor>,
     tls: TlsFiles,
@@ -78,12 +92,12 @@ struct Feed {
     store_error: Option<String>,
 }
 
-impl Feed {
+impl<S: SinkSource> Feed<S> {
     /// Runs one step: sends events, waits for new ones, or waits for an acknowledgement. Returns
     /// false when the controller shuts down.
     async fn step(&mut self, applied: &mut watch::Receiver<u64>) -> Result<bool, String> {
         applied.mark_unchanged();
-        let head = self.app.log.head().checkpoint();
+        let head = self.source.head()?;
         if self.acked.epoch != head.epoch {
             self.acked = Checkpoint { epoch: head.epoch, seq: Seq(0) };
             (self.sent, self.out) = (self.acked, None);
@@ -100,27 +114,36 @@ impl Feed {
                 self.close().await?;
             }
             _ if has_more => self.send().await?,
-            _ => return Ok(applied.changed().await.is_ok()),
+            _ => {
+                // The source may have recovered with nothing to send.
+                self.sink.clear_failure();
+                return Ok(applied.changed().await.is_ok());
+            }
         }
         Ok(true)
     }
 
     /// Sends the next events.
     async fn send(&mut self) -> Result<(), String> {
-        let (bytes, next) = match self.read().await? {
-            Next::Events(bytes, next) => (bytes, next),
+        let (batches, next) = match self.source.read(self.sent, self.sent == self.acked).await? {
+            Next::Batches(batches, next) => (batches, next),
             Next::Trimmed(next) => {
                 self.store_position(next).await;
                 return Ok(());
             }
         };
-        let out = match self.out.take() {
-            Some(out) => out,
-            None => SinkOutput::open(&self.sink, &self.tls).await?,
-        };
-        let out = self.out.insert(out.send(&self.sink, self.sent, next.seq, bytes).await?);
+
+        // Skipping records of other kinds is not worth a write of the position.
+        let is_empty = batches.is_empty();
+        for batch in batches {
+            let out = match self.out.take() {
+                Some(out) => out,
+                None => SinkOutput::open(&self.sink, &self.tls).await?,
+            };
+            self.out = Some(out.send(&self.sink, batch).await?);
+        }
         self.sent = next;
-        if !matches!(out, SinkOutput::Syslog(_)) {
+        if !is_empty && !self.sink.target.is_syslog() {
             self.acknowledge().await;
         }
         Ok(())
@@ -163,64 +186,6 @@ impl Feed {
         sleep(self.backoff).await;
         self.backoff = (self.backoff * 2).min(*BACKOFF.end());
     }
-
-    /// Reads and encodes the events that follow those already sent.
-    async fn read(&self) -> Result<Next, String> {
-        let at = self.sent;
-        let page = match self.app.log.history(Seq(at.seq.0 + 1), PAGE).await {
-            Ok(page) => page,
-            // Retained history that a snapshot replaced is fetched from other cluster members;
-            // expired history is not. A new sink starts with the local history.
-            Err(HistoryError::Trimmed { first })
-                if at.seq.0 > 0
-                    && first > Rules::history_from(&self.app.log.head().state)
-                    && !self.app.log.has_no_older_history() =>
-            {
-                let (from, to) = (at.seq.0 + 1, first.0 - 1);
-                return Err(format!(
-                    "events {from} to {to} are being fetched from other cluster members"
-                ));
-            }
-            // Unacknowledged events must be settled before any are skipped.
-            Err(HistoryError::Trimmed { first }) if at != self.acked => {
-                return Err(format!("events before {first} are no longer on this controller"));
-            }
-            Err(HistoryError::Trimmed { first }) => {
-                return Ok(Next::Trimmed(self.sink.skip_trimmed(at, first)));
-            }
-            Err(error) => return Err(error.to_string()),
-        };
-        let host = syslog_message::host();
-        let (mut bytes, mut next) = (Vec::new(), at);
-        for (seq, raw) in page {
-            let mut event = Rules::decode(&raw).map_err(|e| e.to_string())?;
-            prepare_for_output(&mut event);
-            let json = serde_json::to_string(&event).map_err(|e| e.to_string())?;
-            let encoded = match &self.sink.target {
-                Target::File { .. } | Target::Http(_) | Target::Webhook(_) => json + "\n",
-                Target::Syslog { .. } => {
-                    syslog_message::frames(&event, &json, Checkpoint { seq, ..at }, &host)
-                }
-            };
-            if !bytes.is_empty() && bytes.len() + encoded.len() > BATCH {
-                break;
-            }
-            bytes.extend_from_slice(encoded.as_bytes());
-            next.seq = seq;
-        }
-        if bytes.is_empty() {
-            return Err(format!("event {} not found on this controller", at.seq.0 + 1));
-        }
-        Ok(Next::Events(bytes, next))
-    }
-}
-
-/// What follows the events already sent.
-enum Next {
-    /// Encoded events, and the checkpoint of the last one.
-    Events(Vec<u8>, Checkpoint),
-    /// The events up to this checkpoint were trimmed.
-    Trimmed(Checkpoint),
 }
 
 enum SinkOutput {
@@ -231,14 +196,16 @@ enum SinkOutput {
 
 impl SinkOutput {
     async fn open(sink: &Sink, tls: &TlsFiles) -> Result<Self, String> {
-        match &sink.target {
+        match sink.target.output() {
             Target::File { path, rotate, keep } => {
                 let (path, rotate, keep) = (path.clone(), *rotate, *keep);
                 run_file_job(sink, SEND_TIMEOUT, move || LineFile::open(path, rotate, keep))
                     .await
                     .map(Self::File)
             }
-            Target::Webhook(_) => Err("a webhook receives no batches".to_owned()),
+            Target::Webhook(_) | Target::Observations(..) => {
+                Err("this sink receives no batches".to_owned())
+            }
             Target::Http(url) => Http::open(url, tls).map(Self::Http),
             Target::Syslog { host, port, tls: is_encrypted } => {
                 let config = if *is_encrypted { Some(tls.config()?) } else { None };
@@ -249,24 +216,20 @@ impl SinkOutput {
     }
 
     /// Sends a batch. On success, returns the output, which is still open.
-    async fn send(
-        self,
-        sink: &Sink,
-        after: Checkpoint,
-        to: Seq,
-        bytes: Vec<u8>,
-    ) -> Result<Self, String> {
+    async fn send(self, sink: &Sink, batch: SinkBatch) -> Result<Self, String> {
         let timed_out = |_| "the sink accepted no events for 30 s";
         match self {
             Self::File(lines) => {
-                run_file_job(sink, SEND_TIMEOUT, move || lines.write(&bytes)).await.map(Self::File)
+                run_file_job(sink, SEND_TIMEOUT, move || lines.write(&batch.bytes))
+                    .await
+                    .map(Self::File)
             }
             Self::Http(http) => {
-                timeout(SEND_TIMEOUT, http.send(after, to, bytes)).await.map_err(timed_out)??;
+                timeout(SEND_TIMEOUT, http.send(batch)).await.map_err(timed_out)??;
                 Ok(Self::Http(http))
             }
             Self::Syslog(mut syslog) => {
-                timeout(SEND_TIMEOUT, syslog.send(&bytes)).await.map_err(timed_out)??;
+                timeout(SEND_TIMEOUT, syslog.send(&batch.bytes)).await.map_err(timed_out)??;
                 Ok(Self::Syslog(syslog))
             }
         }

@@ -1,9 +1,9 @@
 //! HTTP sinks, which accept a POST of NDJSON, and the TLS configuration of all sinks.
 
+use super::source::SinkBatch;
 use crate::base::causes::request_causes;
 use crate::base::proxy;
 use crate::security::ca::{CertificateFiles, LiveCertificate, certificates_read};
-use cvlan_core::id::{Checkpoint, Seq};
 use reqwest::{Client, Url, header};
 use rustls::ClientConfig;
 use std::path::PathBuf;
@@ -54,19 +54,12 @@ impl Http {
         Ok(Self { client: client.map_err(request_causes)?, url: url.clone() })
     }
 
-    /// Sends the events in the range (`after`, `to`].
-    pub(super) async fn send(
-        &self,
-        after: Checkpoint,
-        to: Seq,
-        lines: Vec<u8>,
-    ) -> Result<(), String> {
-        let key = format!("{}.{}-{to}", after.epoch, after.seq.0 + 1);
+    pub(super) async fn send(&self, batch: SinkBatch) -> Result<(), String> {
         let request =
             self.client.post(self.url.clone()).header(header::CONTENT_TYPE, "application/x-ndjson");
         let response = request
-            .header("idempotency-key", key)
-            .body(lines)
+            .header("idempotency-key", batch.idempotency_key)
+            .body(batch.bytes)
             .send()
             .await
             .map_err(request_causes)?;
@@ -86,7 +79,7 @@ mod tests {
         let url = Url::parse("http://user:secret@127.0.0.1:9/secret?key=secret").unwrap();
         let message = Http::open(&url, &TlsFiles::default())
             .unwrap()
-            .send(Checkpoint::default(), Seq(1), Vec::new())
+            .send(SinkBatch { idempotency_key: "1".into(), bytes: Vec::new() })
             .await
             .unwrap_err();
         assert!(!message.contains("secret") && message.contains("refused"), "{message}");

@@ -8,13 +8,19 @@
 //! | `syslog+tls://HOST:PORT`, `syslog+tcp://HOST:PORT` | the collector has read the whole connection |
 //! | `webhook+https://…`, `webhook+http://…` | see `webhook/`, to which the next paragraph does not apply |
 //!
+//! With the prefix `logins+` or `flows+`, a sink streams those observations instead.
+//!
 //! A sink belongs to one controller: with a sink on several cluster members, each of them delivers
 //! every event. Sequence numbers identify duplicates. A new epoch starts from the beginning. Start
 //! reading at `feed.rs`.
 
+mod event_source;
 mod feed;
 mod file;
 mod http_client;
+mod observation_line;
+mod observation_source;
+mod source;
 mod syslog;
 mod syslog_message;
 mod target;
@@ -22,7 +28,7 @@ pub mod webhook;
 
 pub use feed::feed;
 pub use http_client::TlsFiles;
-pub use target::{SinkError, Target};
+pub use target::{SinkContent, SinkError, Target};
 
 use crate::security::key_files::file_write;
 use cvlan_core::id::{Checkpoint, Seq};
@@ -39,6 +45,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 pub const SINKS_MAX: usize = 16;
 /// The subdirectory of the data directory that holds the sinks' positions.
 const DIR: &str = "sinks";
+/// The same for sinks of observations, whose positions are not event numbers.
+const OBSERVATIONS_DIR: &str = "observation-sinks";
 
 /// The runtime status of a sink.
 pub struct Sink {
@@ -93,7 +101,12 @@ impl Sink {
         self.number
     }
 
-    /// The last acknowledged event.
+    /// Returns false for a sink of logins or flows.
+    pub fn carries_events(&self) -> bool {
+        self.target.content().is_events()
+    }
+
+    /// The last acknowledged event, or position of the store of observations.
     pub fn seq(&self) -> u64 {
         self.seq.load(Relaxed)
     }
@@ -145,7 +158,7 @@ impl Sink {
                 sink,
                 number,
                 last_error,
-                "the sink is not accepting events; they stay queued in the log"
+                "the sink is not accepting events; they stay queued"
             );
             *last = Some(last_error.to_owned());
         }
@@ -208,7 +221,8 @@ struct SinkCursor {
 impl SinkCursor {
     fn new(data: &Path, target: &Target) -> Self {
         let name = hex::encode(Sha256::digest(target.destination())).chars().take(16).collect();
-        Self { data: data.to_owned(), dir: DIR, name, sink: target.redacted() }
+        let dir = if target.content().is_events() { DIR } else { OBSERVATIONS_DIR };
+        Self { data: data.to_owned(), dir, name, sink: target.redacted() }
     }
 
     /// An unreadable position restarts the sink from the beginning, which keeps delivery at least

@@ -1,4 +1,4 @@
-//! Encodes events as syslog messages (RFC 5424) with octet-counting framing.
+//! Encodes events and observations as syslog messages (RFC 5424) with octet-counting framing.
 //!
 //! Collectors truncate or split oversized messages, so a long event is sent as several. Each
 //! contains a complete JSON event with a subset of its list items, and each item appears exactly
@@ -6,6 +6,8 @@
 
 use crate::base::clock::rfc3339;
 use cvlan_core::id::Checkpoint;
+use cvlan_core::rules::timestamp_ms;
+use cvlan_proto::Timestamp;
 use cvlan_proto::v1::Event;
 use serde_json::Value;
 
@@ -17,21 +19,42 @@ const PART_MAX: usize = 15;
 /// Facility 13 (log audit), severity 6 (informational): RFC 5424 §6.2.1.
 const PRIORITY: u8 = 13 * 8 + 6;
 
+pub(super) struct MessageHeader<'a> {
+    pub time: Option<Timestamp>,
+    pub host: &'a str,
+    /// MSGID.
+    pub kind: &'static str,
+    /// The parameter of the structured data that identifies the record.
+    pub identity: String,
+    pub tenant_id: &'a str,
+}
+
 /// Encodes an event, also given as JSON, as one or more framed messages.
 pub(super) fn frames(event: &Event, json: &str, at: Checkpoint, host: &str) -> String {
-    let time = event
-        .time
-        .as_ref()
-        .map(|t| (t.seconds.max(0) as u64) * 1000 + t.nanos.max(0) as u64 / 1_000_000);
-    let time = rfc3339(time.unwrap_or_default());
+    let identity = format!("log=\"{at}\"");
+    frames_with(
+        &MessageHeader {
+            time: event.time,
+            host,
+            kind: "event",
+            identity,
+            tenant_id: &event.tenant_id,
+        },
+        json,
+    )
+}
+
+pub(super) fn frames_with(header: &MessageHeader<'_>, json: &str) -> String {
+    let MessageHeader { time, host, kind, identity, tenant_id } = header;
+    let time = rfc3339(time.as_ref().map_or(0, timestamp_ms));
     let pid = std::process::id();
-    let tenant = match event.tenant_id.as_str() {
+    let tenant = match *tenant_id {
         "" => String::new(),
         id => format!(" tenant=\"{id}\""),
     };
     // 32473 is the enterprise number for examples (RFC 5612); CVLAN has none of its own.
     let head =
-        format!("<{PRIORITY}>1 {time} {host} cvlan {pid} event [cvlan@32473 log=\"{at}\"{tenant}");
+        format!("<{PRIORITY}>1 {time} {host} cvlan {pid} {kind} [cvlan@32473 {identity}{tenant}");
     let message = |part: &str, json: &str| {
         let message = format!("{head}{part}] {json}");
         format!("{} {message}", message.len())

@@ -40,6 +40,46 @@ pub enum Target {
     },
     /// A URL that accepts one message per request.
     Webhook(Box<WebhookSettings>),
+    /// A file, URL or collector that receives observations instead of events.
+    Observations(SinkContent, Box<Target>),
+}
+
+/// The observations that a sink receives. Without any, it receives events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SinkContent {
+    pub logins: bool,
+    pub flows: bool,
+}
+
+impl SinkContent {
+    /// Splits the prefixes `logins+` and `flows+` off a sink.
+    pub fn split(mut text: &str) -> (Self, &str) {
+        let mut content = Self::default();
+        while let Some((prefix, rest)) = text.split_once('+') {
+            match prefix.to_ascii_lowercase().as_str() {
+                "logins" => content.logins = true,
+                "flows" => content.flows = true,
+                _ => break,
+            }
+            text = rest;
+        }
+        (content, text)
+    }
+
+    pub(super) fn is_events(self) -> bool {
+        self == Self::default()
+    }
+
+    fn prefix(self) -> String {
+        [self.logins.then_some("logins+"), self.flows.then_some("flows+")]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn overlaps(self, other: Self) -> bool {
+        self == other || (self.logins && other.logins) || (self.flows && other.flows)
+    }
 }
 
 /// An invalid `--sink`.
@@ -52,6 +92,18 @@ pub struct SinkError {
 
 impl Target {
     pub fn parse(text: &str) -> Result<Self, SinkError> {
+        let (content, rest) = SinkContent::split(text);
+        match Self::parse_output(rest)? {
+            output if content.is_events() => Ok(output),
+            Self::Webhook(_) => Err(SinkError {
+                redacted: redact_invalid(text),
+                what: "a webhook cannot receive logins or flows; omit webhook+".into(),
+            }),
+            output => Ok(Self::Observations(content, Box::new(output))),
+        }
+    }
+
+    fn parse_output(text: &str) -> Result<Self, SinkError> {
         let invalid = |what: &str| SinkError { redacted: redact_invalid(text), what: what.into() };
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         match scheme.to_ascii_lowercase().as_str() {
@@ -77,15 +129,31 @@ impl Target {
             _ => Err(invalid(
                 "a sink must be file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT, \
                  syslog+tcp://HOST:PORT, webhook+https://URL or webhook+http://URL; spaces \
-                 separate sinks, so write %20 in a URL",
+                 separate sinks, so write %20 in a URL; the prefixes logins+ and flows+ select \
+                 those records instead of events",
             )),
         }
+    }
+
+    pub(super) fn content(&self) -> SinkContent {
+        if let Self::Observations(content, _) = self { *content } else { SinkContent::default() }
+    }
+
+    /// The target without its content.
+    pub(super) fn output(&self) -> &Self {
+        if let Self::Observations(_, output) = self { output } else { self }
+    }
+
+    pub(super) fn is_syslog(&self) -> bool {
+        matches!(self.output(), Self::Syslog { .. })
     }
 
     pub fn webhook(&self) -> Option<&WebhookSettings> {
         match self {
             Self::Webhook(settings) => Some(settings),
-            Self::File { .. } | Self::Http(_) | Self::Syslog { .. } => None,
+            Self::File { .. } | Self::Http(_) | Self::Syslog { .. } | Self::Observations(..) => {
+                None
+            }
         }
     }
 
@@ -95,6 +163,7 @@ impl Target {
             Self::File { .. } | Self::Webhook(_) => false,
             Self::Http(url) => url.scheme() == "https",
             Self::Syslog { tls, .. } => *tls,
+            Self::Observations(_, output) => output.needs_ca(),
         }
     }
 
@@ -132,6 +201,7 @@ impl Target {
                 format!("syslog+{}://{}", if *tls { "tls" } else { "tcp" }, self.address())
             }
             Self::Webhook(settings) => settings.redacted(),
+            Self::Observations(content, output) => content.prefix() + &output.redacted(),
         }
     }
 
@@ -143,6 +213,7 @@ impl Target {
             Self::Http(url) => url.to_string(),
             Self::Syslog { .. } => format!("syslog://{}", self.address()),
             Self::Webhook(settings) => format!("webhook+{}", settings.url),
+            Self::Observations(content, output) => content.prefix() + &output.destination(),
         }
     }
 
@@ -151,14 +222,16 @@ impl Target {
         match self {
             Self::Syslog { host, port, .. } if host.contains(':') => format!("[{host}]:{port}"),
             Self::Syslog { host, port, .. } => format!("{host}:{port}"),
-            Self::File { .. } | Self::Http(_) | Self::Webhook(_) => String::new(),
+            Self::File { .. } | Self::Http(_) | Self::Webhook(_) | Self::Observations(..) => {
+                String::new()
+            }
         }
     }
 
     /// Returns true if two targets would overwrite each other. Files clash if their paths resolve
     /// to the same file, or if one is a rotated name of the other.
     pub fn clashes(&self, other: &Self) -> bool {
-        match (self, other) {
+        match (self.output(), other.output()) {
             (
                 Self::File { path: a, keep: a_keep, .. },
                 Self::File { path: b, keep: b_keep, .. },
@@ -166,7 +239,9 @@ impl Target {
                 let (a, b) = (resolve_path(a), resolve_path(b));
                 a == b || is_rotated_name(&a, *a_keep, &b) || is_rotated_name(&b, *b_keep, &a)
             }
-            (a, b) => a.destination() == b.destination(),
+            (a, b) => {
+                a.destination() == b.destination() && self.content().overlaps(other.content())
+            }
         }
     }
 }
@@ -284,6 +359,9 @@ mod tests {
         );
         for bad in [
             "",
+            "logins+",
+            "login+file:/a",
+            "flows+webhook+https://x.example",
             "file:a",
             "file:/",
             "file:/a/../b",
@@ -331,6 +409,7 @@ mod tests {
             ),
             ("https://x.example", "https://x.example/"),
             ("syslog+tls://[::1]:6514", "syslog+tls://[::1]:6514"),
+            ("flows+logins+https://u:pass@x.example/a+b", "logins+flows+https://x.example/…"),
             ("file:/a?keep=0", "file:/a?keep=0"),
             ("file:/a?keep=8&rotate=5", "file:/a?rotate=5"),
         ] {
@@ -368,6 +447,10 @@ mod tests {
             ("file:/a?keep=1", "file:/a?keep=2", true),
             ("file:/a?keep=1", "file:/a.1", true),
             ("file:/a.2", "file:/a?keep=1", false),
+            ("file:/a", "logins+file:/a", true),
+            ("syslog+tcp://h:1", "logins+syslog+tcp://h:1", false),
+            ("flows+syslog+tcp://h:1", "logins+syslog+tcp://h:1", false),
+            ("flows+syslog+tcp://h:1", "logins+flows+syslog+tcp://h:1", true),
             ("file:/a", "file:/a.01", false),
             (&file(&deep, "x"), &file(&link, "x"), true),
             (&file(&deep, "x"), &file(&link, "y"), false),

@@ -9,6 +9,7 @@ use crate::security::oidc::issuer::DOCUMENT_MAX_AGE;
 use crate::security::oidc::{TokenSource, VerifyFailure};
 use crate::service::App;
 use crate::service::app::list::Params;
+use crate::service::observations::logins::LoginAttempt;
 use crate::service::resources::oidc::claims::{self, id_token_invalid};
 use crate::service::resources::oidc::client::{self, CodeExchange, issuer_of, provider_refused};
 use crate::service::resources::oidc::grant::issue_grant;
@@ -53,8 +54,10 @@ impl Callback {
         state: &State,
         path: &str,
         query: &Params,
+        attempt: &mut LoginAttempt,
     ) -> Result<String, Problem> {
-        let login = self.verify(app, state, path, query).await?;
+        attempt.set_identity(state, &self.provider, None);
+        let login = self.verify(app, state, path, query, attempt).await?;
         issue_grant(app, state, &self.provider, login, &self.login.request)
     }
 
@@ -64,6 +67,7 @@ impl Callback {
         state: &State,
         path: &str,
         query: &Params,
+        attempt: &mut LoginAttempt,
     ) -> Result<VerifiedLogin, Problem> {
         let (provider, issuer) = (&*self.provider, issuer_of(app, &self.provider));
         let discovery = issuer.discover(DOCUMENT_MAX_AGE).await?;
@@ -93,10 +97,11 @@ impl Callback {
             VerifyFailure::Keys(problem) => problem,
             VerifyFailure::Token(error) => id_token_invalid(error),
         })?;
+        let subject =
+            claims::identifier_claim(&id_token, &provider.subject_claim).unwrap_or_default();
+        attempt.set_identity(state, provider, Some(&subject));
         if let Err(problem) = claims::check_id_token(provider, &id_token, &self.login.nonce, now_s)
         {
-            let subject =
-                claims::identifier_claim(&id_token, &provider.subject_claim).unwrap_or_default();
             return Err(refusal::record(app, provider, &subject, problem).await);
         }
         let uses_groups = !provider.relevant_groups(state).is_empty();

@@ -5,6 +5,7 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{bytes, uuid_sorted};
 use crate::security::cluster_keys::purpose;
+use crate::service::observations::logins::LoginAttempt;
 use crate::service::resources::oidc::sealed::{Validity, challenge_of, open, seal};
 use crate::service::resources::oidc::start::{ReturnTo, StartRequest};
 use crate::service::{App, Output};
@@ -102,6 +103,7 @@ pub async fn redeem(
     app: &App,
     meta: Meta,
     request: v1::RedeemRequest,
+    attempt: &mut LoginAttempt,
 ) -> Result<Output<v1::LoginResponse>, Problem> {
     let invalid = || {
         let detail = "this grant has expired, or belongs to another login; log in again";
@@ -111,6 +113,7 @@ pub async fn redeem(
     let mut grant: Grant =
         open(&keys.cluster, purpose::LOGIN_GRANT, &request.grant).ok_or_else(invalid)?;
     let provider = grant.validity.check(&head.state, now_ms()).ok_or_else(invalid)?;
+    attempt.set_identity(&head.state, &provider, Some(&grant.login.subject));
     if request.verifier.len() < VERIFIER_MIN || challenge_of(&request.verifier) != grant.challenge {
         return Err(invalid());
     }
@@ -118,7 +121,7 @@ pub async fn redeem(
         let relevant = provider.relevant_groups(&head.state);
         grant.login.groups = Some(groups.unpack(&relevant).ok_or_else(invalid)?);
     }
-    let (subject, source) = (grant.login.subject.clone(), meta.source.clone());
+    let subject = grant.login.subject.clone();
     let name_user = |problem: Problem| {
         let detail =
             format!("{} (provider {}, subject {subject:?})", problem.detail, provider.name);
@@ -137,20 +140,13 @@ pub async fn redeem(
     if after.seq != head.seq {
         app.command(command.meta, command.command).await.map_err(name_user)?;
         head = app.log.head();
+        attempt.set_identity(&head.state, &provider, Some(&subject));
     }
     let user = head.state.user_by_identity(provider.id, &subject);
     let user = user.filter(|user| !user.disabled).ok_or_else(invalid)?;
     let auth = &app.security.auth;
     let response = auth.issue(&head.state, user, grant.sid, grant.session_expires_s, now_ms())?;
     auth.recent_logins.record(user, now_ms());
-    // The replicated log has only one login a day, without its source.
-    tracing::info!(
-        %source,
-        tenant = provider.tenant.text(),
-        provider = &*provider.name,
-        user = &*user.name,
-        "a user logged in at an identity provider"
-    );
     Ok(Output::read(&head, response))
 }
 
