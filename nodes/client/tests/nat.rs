@@ -15,6 +15,7 @@ mod connect_proxy;
 mod dns_capture;
 mod dns_kit;
 mod exit_dns;
+mod flows;
 mod ipv6_off;
 mod join;
 mod lifecycle;

@@ -1,5 +1,6 @@
 //! The packet filter, derived from the network map.
 
+use crate::flow_log::FlowLog;
 use cvlan_base::id::NodeId;
 use cvlan_base::policy::access::Access;
 use cvlan_link::network_map::{MapDiff, MapPeer, SharedMap};
@@ -26,6 +27,7 @@ pub struct AccessTable {
     is_new: bool,
     /// Expiry of the next rule to expire, in Unix milliseconds.
     ends_ms: Option<u64>,
+    flow_log: Option<FlowLog>,
 }
 
 impl AccessTable {
@@ -39,6 +41,16 @@ impl AccessTable {
         &self.map
     }
 
+    /// Makes the filters count for this flow log, which then follows the map.
+    pub fn set_flow_log(&mut self, flow_log: FlowLog) {
+        let map = self.map.read();
+        // Without a saved map the switch is still unknown, and the spool must stay.
+        if map.own().is_some() {
+            flow_log.update_scope(&map);
+        }
+        self.flow_log = Some(flow_log);
+    }
+
     /// Sets the addresses of this machine's network interfaces. An exit node must not treat them as the internet.
     pub fn set_host_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
         let map = self.map.read();
@@ -49,6 +61,9 @@ impl AccessTable {
 
     /// Marks the filter as stale if this update of the map affects it. Returns true in that case.
     pub fn invalidate(&mut self, diff: &MapDiff) -> bool {
+        if let Some(flow_log) = &self.flow_log {
+            flow_log.update(&self.map.read(), diff);
+        }
         let had_rules =
             diff.own.as_ref().is_some_and(|own| rules_of(own.before.as_deref()).is_some());
         if !had_rules && rules_of(self.map.read().own()).is_none() {
@@ -66,9 +81,14 @@ impl AccessTable {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let now_ms = since.unwrap_or_default().as_millis() as u64;
         self.is_new |= !std::mem::replace(&mut self.has_filter, true);
+        self.is_new |= self.flow_log.as_ref().is_some_and(FlowLog::needs_filter);
         if std::mem::take(&mut self.is_new) || self.ends_ms.is_some_and(|end_ms| end_ms <= now_ms) {
             self.ends_ms = self.next_expiry_ms(now_ms);
-            filter_set(Some(self.filter(now_ms)));
+            let filter = self.filter(now_ms);
+            filter_set(Some(match &self.flow_log {
+                Some(flow_log) => flow_log.attach(filter),
+                None => Arc::new(filter),
+            }));
         }
         let after_ms = self.ends_ms.map(|end_ms| end_ms.saturating_sub(now_ms));
         after_ms.map_or(Duration::MAX, Duration::from_millis)
@@ -86,15 +106,15 @@ impl AccessTable {
         rules.iter().map(|rule| rule.until_ms).filter(|end_ms| *end_ms > now_ms).min()
     }
 
-    fn filter(&self, now_ms: u64) -> Arc<Filter> {
+    fn filter(&self, now_ms: u64) -> Filter {
         let (map, memory) = (self.map.read(), self.memory());
         let Some(rules) = rules_of(map.own()) else {
-            return Arc::new(Filter::without_rules(memory));
+            return Filter::without_rules(memory);
         };
         let access = Access::from_rules(rules, &self.host_addresses, now_ms);
         let own = map.own().filter(|_| !self.is_gateway).map(own_member);
         let peers: Vec<FilterMember> = map.peers().map(member).collect();
-        Arc::new(Filter::new(access, own.as_ref(), &peers, memory))
+        Filter::new(access, own.as_ref(), &peers, memory)
     }
 
     /// Serialises the table for the next start; empty if there are no rules.

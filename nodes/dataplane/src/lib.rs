@@ -1,4 +1,4 @@
-//! What `cvland` and `vrouterd` share around their tunnels: the packet filter, the WireGuard key and the connection table.
+//! What `cvland` and `vrouterd` share around their tunnels: the packet filter, the WireGuard key, the connection table and flow logs.
 //!
 //! This code needs both `cvlan-link` and `cvlan-tunnel`, which do not import each other.
 #![cfg_attr(
@@ -9,4 +9,5 @@
 pub mod access;
 pub mod connections;
 pub mod files;
+pub mod flow_log;
 pub mod report;

@@ -317,6 +317,25 @@ impl ControllerClient {
         parse_response(url, response, bytes_max).await
     }
 
+    /// Sends a POST whose only successful response is 204.
+    pub(crate) async fn post_bytes(
+        &self,
+        url: &ControllerUrl,
+        path: &str,
+        content_type: &'static str,
+        body: Vec<u8>,
+    ) -> Result<(), ControllerError> {
+        let with_body =
+            |request: RequestBuilder| request.header(header::CONTENT_TYPE, content_type).body(body);
+        let response = self.send(url, Method::POST, path, RESPONSE_TIMEOUT, with_body).await?;
+        let status = response.status();
+        if status == StatusCode::NO_CONTENT {
+            return Ok(());
+        }
+        parse_response::<serde::de::IgnoredAny>(url, response, BODY_MAX).await?;
+        Err(ControllerError::InvalidResponse(format!("expected status 204, got {status}")))
+    }
+
     /// GET with an upgrade to `protocol` (RFC 9110 §7.8).
     pub async fn upgrade(
         &self,

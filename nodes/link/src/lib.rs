@@ -32,6 +32,9 @@ pub mod controller;
 pub mod daemon;
 pub mod enrol;
 pub mod feed;
+pub mod flows;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod https;
 pub mod local;
 pub mod loopback;

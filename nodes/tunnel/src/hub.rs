@@ -16,6 +16,7 @@ use crate::plane::{Output, Plane, RunningPlane, Socket, Start, Verdict};
 use crate::source_address::{HubEndpoints, SourceAddresses};
 use crate::{
     Config, DropReason, MTU, Offloads, Patch, Peer, PeerStats, PrefixTable, PublicKey, TunnelError,
+    Volume,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -25,6 +26,9 @@ use std::sync::{Arc, Weak};
 pub trait Switch: Clone + Send + Sync + 'static {
     /// Returns the verdict for an IP packet. Called for every packet; must not block.
     fn pass(&self, packet: &[u8]) -> Verdict;
+
+    /// Counts further packets of the same flow, which the hub forwards on the verdict of `packet`.
+    fn count(&self, _packet: &[u8], _further: Volume) {}
 
     /// Called when the hub comes up. Until it goes down, responses too slow for [`Switch::pass`]
     /// can be sent through the outlet.
@@ -161,11 +165,15 @@ impl<S: Switch> Hub<S> {
             let socket = Socket::bind(port, None, called.clone())
                 .map_err(|source| TunnelError::Port { port, source })?;
             let switch = self.switch.clone();
+            let counter = self.switch.clone();
             let plane = Plane::start(Start {
                 private_key: self.private_key,
                 mtu: MTU,
                 socket,
-                output: Output::Switch(Box::new(move |packet| switch.pass(packet))),
+                output: Output::Switch(
+                    Box::new(move |packet| switch.pass(packet)),
+                    Box::new(move |packet, further| counter.count(packet, further)),
+                ),
                 transport: None,
                 offloads: Offloads::default(),
                 name: format!("gateway{port}"),

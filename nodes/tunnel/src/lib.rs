@@ -90,11 +90,11 @@ pub use address_plan::Conflict;
 pub use clock::uptime_ms;
 pub use drops::{DropCounters, DropReason};
 pub use filter::{
-    Dropped, Filter, FilterMember, FilterMemory, FilterReport, Port, RuleCount,
-    SAVED_TABLE_BYTES_MAX, SavedTableError,
+    Dropped, Filter, FilterMember, FilterMemory, FilterReport, FlowRecorder, FlowScope, Port,
+    RuleCount, SAVED_TABLE_BYTES_MAX, SavedTableError,
 };
 pub use hub::{Hub, Outlet, Switch};
-pub use packet::DnsFlow;
+pub use packet::{DnsFlow, Volume};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{
     DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, PacketPort, UserStack, Verdict,

@@ -6,6 +6,7 @@ use crate::status::GatewayStatus;
 use crate::vpp::compile_error;
 use cvlan_dataplane::access::AccessTable;
 use cvlan_dataplane::connections::ConnectionFile;
+use cvlan_dataplane::flow_log::FlowLog;
 use cvlan_dataplane::report::{connection_counts, drop_counters, dropped};
 use cvlan_link::feed::{Change, DataPlane, FeedError};
 use cvlan_link::network_map::{MapPeer, NetworkMap, SharedMap};
@@ -47,6 +48,8 @@ pub(crate) struct Feeder<'a, G> {
     /// The last seen endpoint of each peer, as stored.
     endpoints: BTreeMap<PublicKey, SocketAddr>,
     access: AccessTable,
+    /// `None` with VPP, whose packets bypass the filter.
+    flow_log: Option<FlowLog>,
     error: String,
     poll_timer: Interval,
 }
@@ -75,11 +78,13 @@ pub(crate) async fn run_gateway(
     directory: PathBuf,
     stopped: oneshot::Receiver<()>,
 ) {
-    let mut feeder = Feeder::new(&gateway, plane);
+    let flow_log = gateway.common.vpp.is_none().then(|| FlowLog::new(&directory));
+    let mut feeder = Feeder::new(&gateway, plane, flow_log.clone());
     let mut backup_dns = gateway.backup_dns_server();
     let connections = ConnectionFile::load(&directory, feeder.access.memory());
     tokio::select! {
         never = gateway.run(&mut feeder, &mut backup_dns) => match never {},
+        never = gateway.report_flows(flow_log.as_ref()) => match never {},
         _ = stopped => {}
     }
     if let Err(error) = feeder.poll_data_plane().await {
@@ -88,6 +93,7 @@ pub(crate) async fn run_gateway(
     feeder.stop().await;
     backup_dns.stop().await;
     connections.save();
+    flow_log.iter().for_each(FlowLog::close);
 }
 
 impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
@@ -158,6 +164,12 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
         self.gateway.set_rules_fault(detail);
         self.stop().await;
         self.was_standby = true;
+        // A standby has no map, but must deliver or drop its spool.
+        if let Some(flow_log) = &self.flow_log
+            && let Some(own) = self.gateway.store.borrow().position()?.own
+        {
+            flow_log.update_scope(&NetworkMap::new(Some(&own), &[]));
+        }
         Ok(())
     }
 
@@ -210,19 +222,24 @@ impl<G: GatewayPlane> DataPlane for Feeder<'_, G> {
 }
 
 impl<'a, G: GatewayPlane> Feeder<'a, G> {
-    pub fn new(gateway: &'a Gateway, plane: G) -> Self {
+    pub fn new(gateway: &'a Gateway, plane: G, flow_log: Option<FlowLog>) -> Self {
         let endpoints = gateway.store.borrow().endpoints().unwrap_or_else(|error| {
             tracing::warn!(cvlan = %gateway.name(), "cannot load peer endpoints, so peers must initiate handshakes: {error}");
             BTreeMap::new()
         });
         let map = plane.network_map().clone();
+        let mut access = AccessTable::of_gateway(map.clone());
+        if let Some(flow_log) = &flow_log {
+            access.set_flow_log(flow_log.clone());
+        }
         Self {
             gateway,
             plane,
             is_up: false,
             was_standby: false,
             handover: None,
-            access: AccessTable::of_gateway(map.clone()),
+            access,
+            flow_log,
             map,
             endpoints,
             error: String::new(),
@@ -309,6 +326,7 @@ impl<'a, G: GatewayPlane> Feeder<'a, G> {
     /// Stores the current peer endpoints, and publishes the gateway's status.
     pub async fn poll_data_plane(&mut self) -> Result<(), StoreError> {
         self.update_filter();
+        self.flow_log.iter().for_each(|flow_log| flow_log.save_if_due(Instant::now().into_std()));
         self.plane.set_location(self.gateway.location());
         let peers = self.plane.stats().await;
         let connected = peers.iter().filter(|peer| peer.last_handshake.is_some());

@@ -9,6 +9,7 @@
 
 mod backup_dns;
 mod devices;
+mod flows;
 mod sites;
 
 use crate::backup_dns::{BackupDns, BackupDnsServer};

@@ -14,7 +14,7 @@ use cvlan_link::network_map::SharedMap;
 use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{
     Config, DropCounters, DropReason, Filter, FilterReport, Outlet, Patch, Peer, PrefixTable,
-    PublicKey, Switch, Verdict, uptime_ms,
+    PublicKey, Switch, Verdict, Volume, uptime_ms,
 };
 use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -204,6 +204,13 @@ impl Switch for CvlanSwitch {
         self.reject(&table, packet, reason)
     }
 
+    fn count(&self, packet: &[u8], further: Volume) {
+        let table = self.read();
+        if table.filter.as_ref().is_some_and(|filter| filter.records_flows()) {
+            table.allows_series(self.network_map(), packet, further);
+        }
+    }
+
     fn connect(&self, outlet: Outlet) {
         let (table, map) = (self.table.clone(), self.network_map().clone());
         self.dns.connect(outlet, move |packet| {
@@ -248,6 +255,10 @@ impl Table {
 
     /// Returns true if the filter allows forwarding the packet to a peer.
     fn allows(&self, map: &SharedMap, packet: &[u8]) -> bool {
+        self.allows_series(map, packet, Volume::of(packet))
+    }
+
+    fn allows_series(&self, map: &SharedMap, packet: &[u8], volume: Volume) -> bool {
         let Some(filter) = &self.filter else { return true };
         let addresses = source(packet).into_iter().chain(destination(packet));
         // An internet host is attributed to the exit node of the device that it communicates with.
@@ -261,7 +272,7 @@ impl Table {
             let owner = self.owners.get(&ip).copied();
             owner.or_else(|| self.router_of(ip)).or_else(|| exit(ip)).or_else(hop)
         };
-        filter.allows_forward(packet, peer, uptime_ms())
+        filter.allows_forward_series(packet, volume, peer, uptime_ms())
     }
 
     /// Returns true if a peer has this address or routes it.

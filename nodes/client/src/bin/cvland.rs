@@ -64,7 +64,7 @@ Files in the state directory: wg.key (private key, 0600), config.json (last conf
 block.json (routes and names to block while it does not run), \
 preferences.json (the settings of `cvlancli set`, and known networks), \
 addresses.json (last known controller addresses), connections.bin (connection tracking table, \
-saved across restarts).
+saved across restarts), flows.open or flows.bin (unsent flow logs, if they are on).
 Log: stderr; CVLAN_LOG=debug shows more.
 SIGTERM removes the TUN device and exits.
 Exit: 0 stopped on request, 1 failed, 2 usage."

@@ -2,6 +2,7 @@
 
 use super::cvland_client::CvlandInfo;
 use super::cvland_client::identify;
+use super::flows::{LEAVE_FLUSH_TIMEOUT, LastDelivery};
 use super::login::remove_web_url;
 use super::names::{HostsFile, HostsUpdater, remove_names, remove_written_blocks};
 use super::removal::{LEAVE_TIMEOUT, RemovalClient};
@@ -19,7 +20,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum time to wait for the daemon to exit.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(10).saturating_add(LEAVE_TIMEOUT);
+const EXIT_TIMEOUT: Duration =
+    Duration::from_secs(10).saturating_add(LEAVE_FLUSH_TIMEOUT).saturating_add(LEAVE_TIMEOUT);
 
 /// Otherwise `cvland` would bring the tunnel up again at its next start.
 const CVLAND_REQUIRED: &str = "start cvland, then try again";
@@ -46,6 +48,10 @@ pub async fn leave(daemon: &DaemonLocation) -> anyhow::Result<bool> {
     };
     let had_tunnel = !client.status().await?.checkpoint.is_empty();
     drop(client);
+    let delivery = LastDelivery::new(&Store::open(&daemon.state_dir)?, "");
+    if let Some(delivery) = delivery {
+        delivery.run(&cvland, LEAVE_FLUSH_TIMEOUT).await;
+    }
 
     // Also remove the hosts block of an older version, which did not record where it wrote.
     down(&cvland, &HostsUpdater::new(&HostsFile::System, &info)).await;

@@ -13,6 +13,7 @@ pub(crate) mod controller_udp;
 mod controllers;
 mod cvland_client;
 mod exit;
+mod flows;
 mod gateway_reachability;
 mod health;
 mod leave;

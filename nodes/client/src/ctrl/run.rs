@@ -3,6 +3,7 @@
 use super::cvland_client::{
     CvlandClient, CvlandInfo, assume_failed, connect, watch_signing_authority,
 };
+use super::flows::{self, LEAVE_FLUSH_TIMEOUT, LastDelivery, SHUTDOWN_FLUSH_TIMEOUT};
 use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
 use super::removal::{RemovalCause, RemovalClient};
 use super::status::{self, Status};
@@ -173,10 +174,21 @@ pub async fn run(settings: &Settings) -> Result<Exit> {
     let _ = std::fs::remove_file(public_status::socket_path(&settings.ctrl_socket));
     let _ = std::fs::remove_file(operator::socket_path(&settings.ctrl_socket));
     let _ = std::fs::remove_file(&settings.ctrl_socket);
-    if settings.leave_on_exit && matches!(result, Ok(Exit::Shutdown)) {
-        leave_on_exit(settings).await?;
+    if matches!(result, Ok(Exit::Shutdown)) {
+        flush_flows(settings).await;
+        if settings.leave_on_exit {
+            leave_on_exit(settings).await?;
+        }
     }
     result
+}
+
+/// An ephemeral machine may never start again, even without `--leave-on-exit`.
+async fn flush_flows(settings: &Settings) {
+    let store = Store::open_read_only(&settings.state_dir).ok().flatten();
+    if let Some(delivery) = store.and_then(|store| LastDelivery::new(&store, "")) {
+        delivery.run(&settings.cvland_socket, SHUTDOWN_FLUSH_TIMEOUT).await;
+    }
 }
 
 /// Implements `--leave-on-exit`. Unlike after `cvlancli leave`, the next start enrols with the same token.
@@ -453,6 +465,7 @@ async fn sync_until_removed(
         error = names.update_hosts_file(&shared, settings.names) => End::Store(error),
         error = offers::report_offers(&shared, &controller) => End::Store(error),
         error = health::watch(&shared, &controller, &health_tx) => End::Store(error),
+        error = flows::report(&shared, &controller, identity.node_id, socket) => End::Store(error),
         never = watch_endpoints(settings, &endpoints_tx, infos) => match never {},
         never = local::respond(listener, |request| {
             handle_request(request, settings, status, Some(sources))
@@ -462,7 +475,11 @@ async fn sync_until_removed(
         }) => match never {},
         () = shared.leaving.notified() => {
             let removal = RemovalClient::new(&shared.store.borrow())?;
+            let delivery = LastDelivery::new(&shared.store.borrow(), &shared.live.borrow().url);
             shared.store.borrow_mut().leave()?;
+            if let Some(delivery) = delivery {
+                delivery.run(socket, LEAVE_FLUSH_TIMEOUT).await;
+            }
             down(socket, &names).await;
             if let Some(mut removal) = removal {
                 removal.prefer(&shared.live.borrow().url);

@@ -66,6 +66,9 @@ pub struct Status {
     /// When its key expires, unless its owner renews it. Absent for a key that never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_expires_at: Option<Timestamp>,
+    /// `on` or `internet` if its connections are recorded. Absent if flow logs are off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flow_logs: Option<String>,
     /// The link at which its owner renews the key. Absent unless the machine used `cvlancli join`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renewal_url: Option<String>,
@@ -234,6 +237,7 @@ pub fn from_store(store: &Store) -> Result<Status, StoreError> {
         cvlan: own.cvlan,
         status: if is_deleted { DELETED.to_owned() } else { own.status },
         key_expires_at: own.key_expires_at,
+        flow_logs: own.flow_logs,
         addresses: own.addresses,
         networks: [own.networks, own.networks_plain]
             .into_iter()

@@ -37,6 +37,7 @@ use crate::userspace::Stack;
 use cvlan_dataplane::access::AccessTable;
 use cvlan_dataplane::connections::ConnectionFile;
 use cvlan_dataplane::files::{FileError, key_load};
+use cvlan_dataplane::flow_log::FlowLog;
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapDiff, SharedMap};
 use cvlan_tunnel::{self as tunnel, HostNetwork, Tunnel, TunnelError};
@@ -105,6 +106,7 @@ pub struct Daemon<T> {
     map: SharedMap,
     access: AccessTable,
     connections: ConnectionFile,
+    flow_log: FlowLog,
     dns: Dns,
     /// The subnets that the [`Forwarder`] must forward to.
     forwarding: watch::Sender<Forwarding>,
@@ -188,6 +190,8 @@ impl<T: Tunnel> Daemon<T> {
         let connections = ConnectionFile::load(state_dir, access.memory());
         let own = config.iter().flat_map(|config| &config.addresses).map(IpNet::addr);
         connections.adopt_sockets(&own.collect::<Vec<_>>());
+        let flow_log = FlowLog::new(state_dir);
+        access.set_flow_log(flow_log.clone());
         let dns = Dns::new(access.network_map().clone());
         access.update_filter(|filter| tunnel.filter_set(filter));
         Ok(Self {
@@ -208,6 +212,7 @@ impl<T: Tunnel> Daemon<T> {
             map: access.network_map().clone(),
             access,
             connections,
+            flow_log,
             dns,
             forwarding: watch::Sender::default(),
             forwarding_warnings: watch::channel(Vec::new()).1,
@@ -284,6 +289,11 @@ impl<T: Tunnel> Daemon<T> {
             Request::Down(()) => to_reply(self.remove_tunnel().await),
             Request::Isolate(config) => to_reply(self.isolate(*config, now).await),
             Request::Query(json) => self.handle_user_request(&json, now).await,
+            Request::Flows(()) => Reply::Flows(self.flow_log.read()),
+            Request::FlowsDelivered(delivered) => {
+                self.flow_log.mark_delivered(&delivered.reports);
+                Reply::Done(())
+            }
         };
         self.update_relays();
         self.update_host_guard();
@@ -459,6 +469,7 @@ impl<T: Tunnel> Daemon<T> {
         self.update_forwarding();
         self.update_exit_dns();
         self.save_endpoints_if_due(now);
+        self.flow_log.save_if_due(now);
         let until_location = self.update_location(now).await;
         let backoff = self
             .retry_at
@@ -510,6 +521,7 @@ impl<T: Tunnel> Daemon<T> {
             Some(_) => self.connections.save(),
             None => self.connections.clear(),
         }
+        self.flow_log.close();
     }
 
     /// Stops for a restart, without letting internet traffic bypass the exit node in the meantime.
@@ -518,6 +530,7 @@ impl<T: Tunnel> Daemon<T> {
         self.prepare_stop().await;
         self.tunnel.hand_over().await;
         self.connections.save();
+        self.flow_log.close();
     }
 
     /// Removes the device, and ends every block.

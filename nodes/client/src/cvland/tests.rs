@@ -121,7 +121,7 @@ fn code(reply: &Reply) -> &str {
     match reply {
         Reply::Done(()) => "done",
         Reply::Error(refusal) => &refusal.code,
-        Reply::Status(_) | Reply::Proof(_) | Reply::Response(_) => "other",
+        Reply::Status(_) | Reply::Proof(_) | Reply::Response(_) | Reply::Flows(_) => "other",
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Format, print, print_json};
 use crate::ctrl::status::{AWAY, DELETED, Status, UNREACHED};
+use cvlan_base::flows::FlowLogs;
 use cvlan_link::local::{DnsStatus, DropCounter, Dropped};
 use std::fmt::Write;
 
@@ -18,6 +19,20 @@ pub fn show(status: &Status, verbose: bool, format: Format) -> anyhow::Result<()
             print(&text(status, verbose));
             Ok(())
         }
+    }
+}
+
+fn flow_logs_summary(status: &Status) -> Option<&'static str> {
+    match FlowLogs::parse(status.flow_logs.as_deref()?)? {
+        FlowLogs::Off => None,
+        FlowLogs::On => Some(
+            "on: administrators see the peers, ports and sizes of connections through the tunnel, \
+             but no content or internet addresses",
+        ),
+        FlowLogs::Internet => Some(
+            "on: administrators see the peers, ports and sizes of connections through the tunnel, \
+             and the internet addresses reached through an exit node, but no content",
+        ),
     }
 }
 
@@ -48,6 +63,9 @@ fn text(status: &Status, verbose: bool) -> String {
     line("certificate", &format!("valid until {}", status.certificate_until));
     if let Some(at) = status.key_expires_at {
         line("key expiry", &at.to_utc_text());
+    }
+    if let Some(summary) = flow_logs_summary(status) {
+        line("flow logs", summary);
     }
     if verbose {
         line("checkpoint", &status.checkpoint);

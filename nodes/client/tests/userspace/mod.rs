@@ -61,7 +61,7 @@ fn count(mut client: TcpStream) -> io::Result<()> {
 }
 
 /// Starts the daemons of a machine as an unprivileged user.
-fn start<'a>(netns: &'a Netns, name: &str, token: &str) -> Machine<'a> {
+pub fn start<'a>(netns: &'a Netns, name: &str, token: &str) -> Machine<'a> {
     let dir = tempfile::tempdir().unwrap();
     chown(dir.path(), Some(USER), Some(USER)).unwrap();
     fs::create_dir(dir.path().join("bin")).unwrap();
@@ -150,7 +150,7 @@ fn nc(machine: &Machine<'_>, host: &str, port: u16) -> Child {
 }
 
 /// Sends these bytes, and returns the reply and any errors.
-fn nc_response(machine: &Machine<'_>, host: &str, port: u16, bytes: &[u8]) -> String {
+pub fn nc_response(machine: &Machine<'_>, host: &str, port: u16, bytes: &[u8]) -> String {
     let mut nc = nc(machine, host, port);
     let (mut input, bytes) = (nc.stdin.take().unwrap(), bytes.to_vec());
     // It may exit before it has read all input.

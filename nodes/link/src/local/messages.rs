@@ -47,6 +47,12 @@ pub enum Request {
     /// this configuration apply. Returns [`Reply::Done`].
     #[prost(message, boxed, tag = "6")]
     Isolate(Box<Config>),
+    /// Get the oldest unsent flow reports. Returns [`Reply::Flows`].
+    #[prost(message, tag = "7")]
+    Flows(()),
+    /// Remove these totals from the unsent ones. Returns [`Reply::Done`].
+    #[prost(message, tag = "8")]
+    FlowsDelivered(FlowReports),
 }
 
 /// A daemon's reply.
@@ -67,6 +73,9 @@ pub enum Reply {
     /// Reply to [`Request::Query`], as JSON.
     #[prost(string, tag = "5")]
     Response(String),
+    /// Reply to [`Request::Flows`].
+    #[prost(message, tag = "6")]
+    Flows(FlowReports),
 }
 
 impl Reply {
@@ -93,14 +102,14 @@ impl Reply {
 /// A client's frame. The request is absent if it comes from a newer version.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct RequestFrame {
-    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Request", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub request: Option<Request>,
 }
 
 /// A daemon's frame.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ReplyFrame {
-    #[prost(oneof = "Reply", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Reply", tags = "1, 2, 3, 4, 5, 6")]
     pub reply: Option<Reply>,
 }
 
@@ -113,6 +122,16 @@ pub struct ErrorReply {
     /// What happened and what to do.
     #[prost(string, tag = "2")]
     pub detail: String,
+}
+
+/// A part of the spool of flow logs.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct FlowReports {
+    #[prost(message, repeated, tag = "1")]
+    pub reports: Vec<v1::FlowReport>,
+    /// The spool has further unsent reports.
+    #[prost(bool, tag = "2")]
+    pub has_more: bool,
 }
 
 /// Options of a [`Status`] request.

@@ -22,14 +22,14 @@ pub(super) enum Pair<'f> {
 }
 
 impl Pair<'_> {
-    fn reversed(self) -> Self {
+    pub fn reversed(self) -> Self {
         match self {
             Self::Known(access, from, to) => Self::Known(access, to, from),
             other => other,
         }
     }
 
-    fn evaluate(self, port: Port) -> Evaluation {
+    pub fn evaluate(self, port: Port) -> Evaluation {
         match self {
             Self::Unrestricted => PASS,
             Self::Unknown => Evaluation::Closed,
@@ -70,7 +70,7 @@ impl Decision {
     }
 }
 
-fn is_open(verdict: Evaluation) -> bool {
+pub(super) fn is_open(verdict: Evaluation) -> bool {
     matches!(verdict, Evaluation::Open(_))
 }
 

@@ -39,7 +39,7 @@ pub(super) struct Key {
 }
 
 /// An endpoint of a [`Key`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Side {
     First,
     Second,
@@ -55,6 +55,13 @@ impl Side {
 }
 
 impl Key {
+    pub fn endpoint(&self, side: Side) -> Endpoint {
+        match side {
+            Side::First => self.first,
+            Side::Second => self.second,
+        }
+    }
+
     /// The flow of a packet, and the side of its sender. An ICMP error has no flow of its own.
     pub fn of(source: IpAddr, target: IpAddr, content: Content) -> Option<(Self, Side)> {
         let (kind, from, to) = match content {
@@ -115,6 +122,10 @@ pub(super) struct Entry {
     pub peers: (PeerTag, PeerTag),
     /// The time of the last packet. It is negative if an earlier process saw that packet.
     pub last_ms: i64,
+    /// For flow logs, and not saved: the initiator that they report, which may be a guess.
+    pub reported_origin: Option<Side>,
+    /// Likewise: identifies the holders of the addresses when the flow began.
+    pub generation: u32,
 }
 
 impl Entry {
@@ -133,7 +144,14 @@ impl Entry {
     const BOTH_FINS: u8 = Self::INITIATOR_FIN | Self::RESPONDER_FIN;
 
     pub fn new(origin: Side, flags: u8) -> Self {
-        Self { origin, flags, peers: (PeerTag::LOCAL, PeerTag::LOCAL), last_ms: 0 }
+        Self {
+            origin,
+            flags,
+            peers: (PeerTag::LOCAL, PeerTag::LOCAL),
+            last_ms: 0,
+            reported_origin: None,
+            generation: 0,
+        }
     }
 
     /// Returns true if all of `flags` are set.
@@ -180,6 +198,11 @@ impl Entry {
     /// Returns true for an open TCP connection with a known initiator.
     pub fn is_established(&self) -> bool {
         self.has(Self::ESTABLISHED) && !self.has(Self::PICKED_UP) && !self.is_closed()
+    }
+
+    /// Returns true during the handshake of a TCP connection.
+    pub fn is_half_open(&self) -> bool {
+        !self.has(Self::ESTABLISHED) && !self.has(Self::PICKED_UP) && !self.is_closed()
     }
 
     pub fn is_expired(&self, kind: Kind, now_ms: i64) -> bool {

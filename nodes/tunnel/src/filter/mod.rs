@@ -14,6 +14,7 @@
 
 mod decision;
 mod flow;
+mod flow_log;
 mod hosts;
 mod memory;
 mod saved;
@@ -21,10 +22,11 @@ mod table;
 mod verdict_cache;
 
 use crate::PublicKey;
-use crate::packet::{Content, addresses, content, is_tsmp, later_fragments, quoted};
+use crate::packet::{Content, Volume, addresses, content, is_tsmp, later_fragments, quoted};
 use cvlan_base::policy::access::{Access, Evaluation};
 use decision::{Decision, Pair, ambiguous_flow, decide};
 use flow::{Entry, Key, PeerTag, Side};
+use flow_log::{Evaluated, Meter};
 use foldhash::fast::RandomState;
 use hosts::Hosts;
 use memory::Count;
@@ -34,6 +36,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use verdict_cache::{CacheKey, VerdictCache};
 
 pub use cvlan_base::policy::port::Port;
+pub use flow_log::{FlowRecorder, FlowScope};
 pub use hosts::FilterMember;
 pub use memory::FilterMemory;
 pub use saved::{SAVED_TABLE_BYTES_MAX, SavedTableError};
@@ -52,6 +55,14 @@ pub struct Filter {
     counts: Vec<Arc<Count>>,
     verdict_cache: VerdictCache,
     memory: Arc<FilterMemory>,
+    /// `None` while flow logs are off.
+    meter: Option<Meter>,
+}
+
+impl Drop for Filter {
+    fn drop(&mut self) {
+        self.flush_flows();
+    }
 }
 
 /// Dropped packets with the same addresses, port and rule.
@@ -148,12 +159,33 @@ impl Filter {
             counts,
             verdict_cache: VerdictCache::default(),
             memory,
+            meter: None,
         }
     }
 
     /// Passes every packet and tracks its flow, so that the first rule finds the initiator of each open connection.
     pub fn without_rules(memory: Arc<FilterMemory>) -> Self {
-        Self { has_rules: false, ..Self::new(Access::default(), None, [], memory) }
+        let mut filter = Self::new(Access::default(), None, [], memory);
+        filter.has_rules = false;
+        filter
+    }
+
+    /// Makes a new filter count its packets for flow logs.
+    pub fn with_flow_recorder(mut self, recorder: Arc<FlowRecorder>) -> Self {
+        self.meter = Some(Meter::new(recorder));
+        self
+    }
+
+    /// Returns true if the filter must also learn of packets that share the verdict of another.
+    pub fn records_flows(&self) -> bool {
+        self.meter.is_some()
+    }
+
+    /// Brings the recorder up to date with the hits of the verdict cache.
+    pub fn flush_flows(&self) {
+        if let Some(meter) = &self.meter {
+            meter.flush(&self.verdict_cache);
+        }
     }
 
     /// Returns true if `member` is the address of a machine, and the rules allow no traffic between it and the machine
@@ -176,12 +208,34 @@ impl Filter {
 
     /// Returns true if a packet of this machine may go to the peer.
     pub fn allows_outbound(&self, packet: &[u8], peer: &PublicKey, now_ms: u64) -> bool {
-        self.allows(packet, Path::Out(Some(peer)), now_ms)
+        self.allows_outbound_series(packet, Volume::of(packet), peer, now_ms)
+    }
+
+    /// The same for a series of packets of one flow, which have the headers of `packet`.
+    pub(crate) fn allows_outbound_series(
+        &self,
+        packet: &[u8],
+        volume: Volume,
+        peer: &PublicKey,
+        now_ms: u64,
+    ) -> bool {
+        self.allows(packet, volume, Path::Out(Some(peer)), now_ms)
     }
 
     /// Returns true if a packet from the peer may come in. `None`: no peer has its source address.
     pub fn allows_inbound(&self, packet: &[u8], peer: Option<&PublicKey>, now_ms: u64) -> bool {
-        self.allows(packet, Path::In(peer), now_ms)
+        self.allows(packet, Volume::of(packet), Path::In(peer), now_ms)
+    }
+
+    /// Counts the packets that came in on the verdict of `packet`.
+    pub(crate) fn count_inbound(
+        &self,
+        packet: &[u8],
+        volume: Volume,
+        peer: Option<&PublicKey>,
+        now_ms: u64,
+    ) {
+        self.allows(packet, volume, Path::In(peer), now_ms);
     }
 
     /// Returns true if a gateway may forward the packet. `peer` finds the peer that has an address,
@@ -192,19 +246,30 @@ impl Filter {
         peer: impl Fn(IpAddr) -> Option<PublicKey>,
         now_ms: u64,
     ) -> bool {
-        self.allows(packet, Path::Through(&peer), now_ms)
+        self.allows_forward_series(packet, Volume::of(packet), peer, now_ms)
+    }
+
+    /// The same for a series of packets of one flow, which have the headers of `packet`.
+    pub fn allows_forward_series(
+        &self,
+        packet: &[u8],
+        volume: Volume,
+        peer: impl Fn(IpAddr) -> Option<PublicKey>,
+        now_ms: u64,
+    ) -> bool {
+        self.allows(packet, volume, Path::Through(&peer), now_ms)
     }
 
     #[inline(always)]
-    fn allows(&self, packet: &[u8], path: Path, now_ms: u64) -> bool {
-        path.cache_key(packet, now_ms).is_some_and(|key| self.verdict_cache.contains(&key))
-            || self.evaluate(packet, path, now_ms)
+    fn allows(&self, packet: &[u8], volume: Volume, path: Path, now_ms: u64) -> bool {
+        path.cache_key(packet, now_ms).is_some_and(|key| self.verdict_cache.hit(&key, volume))
+            || self.evaluate(packet, volume, path, now_ms)
             || !self.has_rules
     }
 
     /// The slow path. A malformed packet has no flow to report, so only the caller counts it.
     #[inline(never)]
-    fn evaluate(&self, packet: &[u8], path: Path, now_ms: u64) -> bool {
+    fn evaluate(&self, packet: &[u8], volume: Volume, path: Path, now_ms: u64) -> bool {
         let (Some((source, target, _)), Some(content)) = (addresses(packet), content(packet))
         else {
             return false;
@@ -216,52 +281,80 @@ impl Filter {
         let (rules, now) = (self.pair(path, source, target), now_ms as i64);
 
         let mut table = self.memory.table();
-        let decision = match flow {
-            Some((key, sender)) => {
+        let previous = flow.and_then(|(key, _)| table.get(&key, now));
+        let decision = &match flow {
+            Some((_, sender)) => {
                 let is_midstream = self.memory.is_midstream(now_ms);
                 let assumed = || is_midstream.then(|| ambiguous_flow(rules, content, sender))?;
-                decide(rules, content, sender, table.get(&key, now).or_else(assumed))
+                decide(rules, content, sender, previous.or_else(assumed))
             }
             None => {
                 let verdict = self.evaluate_icmp_error(packet, path, |key| table.get(key, now));
                 Decision::stateless(verdict.unwrap_or(Evaluation::Closed), Port::Other)
             }
         };
+        let metered = self.meter.as_ref().zip(flow).filter(|_| !is_tsmp(packet));
+        let sighting = metered.map(|(meter, (key, sender))| {
+            meter.sight(Evaluated {
+                packet,
+                content,
+                key,
+                sender,
+                peers,
+                rules,
+                previous,
+                decision,
+                now_ms,
+            })
+        });
         if decision.passes() {
+            let entry = decision.entry.map(|it| sighting.as_ref().map_or(it, |seen| seen.mark(it)));
             let datagram = fragments.map(|(key, sender)| ((key, sender), Entry::new(sender, 0)));
-            for ((key, sender), entry) in flow.zip(decision.entry).into_iter().chain(datagram) {
+            for ((key, sender), entry) in flow.zip(entry).into_iter().chain(datagram) {
                 let peers = if sender == Side::First { peers } else { (peers.1, peers.0) };
                 table.insert(key, Entry { peers, last_ms: now, ..entry }, now);
             }
         }
         drop(table);
 
-        let rule = match decision.verdict {
-            Evaluation::Open(at) => {
-                if let Some(count) = self.counts.get(at).filter(|_| decision.opens) {
-                    count.opened.fetch_add(1, Relaxed);
-                }
-                if let Some(key) = path.cache_key(packet, now_ms) {
-                    self.verdict_cache.insert(&key);
-                }
-                return true;
+        let cache_key = path.cache_key(packet, now_ms).filter(|_| decision.passes());
+        if let Some((meter, sighting)) = self.meter.as_ref().zip(sighting) {
+            meter.record(&sighting, volume, &self.verdict_cache, cache_key);
+        } else if let Some(key) = cache_key {
+            self.verdict_cache.insert(&key);
+        }
+        if let Evaluation::Open(at) = decision.verdict {
+            if let Some(count) = self.counts.get(at).filter(|_| decision.opens) {
+                count.opened.fetch_add(1, Relaxed);
             }
-            _ if !self.has_rules || is_tsmp(packet) => return false,
-            Evaluation::Denied(at) => {
-                if let Some(count) = self.counts.get(at) {
-                    count.dropped.fetch_add(1, Relaxed);
-                }
-                self.access.rules().nth(at).map(|(_, name)| name.clone())
+        } else if self.has_rules && !is_tsmp(packet) {
+            self.record_drop((source, target, content), decision, fragments.map(|it| it.0), now_ms);
+        }
+        decision.passes()
+    }
+
+    /// `datagram` is the key of the later fragments, if the packet is a first fragment.
+    fn record_drop(
+        &self,
+        (source, target, content): (IpAddr, IpAddr, Content),
+        decision: &Decision,
+        datagram: Option<Key>,
+        now_ms: u64,
+    ) {
+        let mut rule = None;
+        if let Evaluation::Denied(at) = decision.verdict {
+            if let Some(count) = self.counts.get(at) {
+                count.dropped.fetch_add(1, Relaxed);
             }
-            Evaluation::Closed => None,
-        };
-        if let (Content::Fragment { .. }, Some((key, _))) = (content, flow) {
+            rule = self.access.rules().nth(at).map(|(_, name)| name.clone());
+        }
+        if let (Content::Fragment { .. }, Some((key, _))) =
+            (content, Key::of(source, target, content))
+        {
             self.memory.record_dropped_fragment(key, now_ms);
         } else {
-            let datagram = fragments.map(|(key, _)| key);
             self.memory.record_drop((source, target, decision.port, rule), datagram, now_ms);
         }
-        false
     }
 
     fn pair(&self, path: Path, source: IpAddr, target: IpAddr) -> Pair<'_> {

@@ -113,7 +113,7 @@ impl Reader<'_> {
         let last_ms = saved_ms.saturating_sub(i64::from_be_bytes(self.read()?).max(0));
         let ((first, first_peer), (second, second_peer)) = (self.endpoint()?, self.endpoint()?);
         let peers = (first_peer, second_peer);
-        Some((Key { kind, first, second }, Entry { origin, flags, peers, last_ms }))
+        Some((Key { kind, first, second }, Entry { peers, last_ms, ..Entry::new(origin, flags) }))
     }
 
     fn endpoint(&mut self) -> Option<(Endpoint, PeerTag)> {

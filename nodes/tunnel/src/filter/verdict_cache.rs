@@ -2,19 +2,36 @@
 //!
 //! Each filter has its own cache, so a policy change invalidates it. A busy flow misses once a second, which refreshes its
 //! entry in the connection table. Keys are compared in full: a hash collision costs time, and never passes a packet.
+//!
+//! A slot also sums its hits, which flow logs read. The thread is part of the key, so each sum has one writer and needs no
+//! atomic addition.
 
 use crate::bounds::InBounds;
-use crate::packet::flow;
+use crate::packet::{Volume, flow};
 use foldhash::fast::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicU64, fence};
+use std::sync::atomic::{AtomicU32, AtomicU64, fence};
 
 /// Number of slots: 128 KiB, allocated for the first flow.
 const SLOTS: usize = 2_048;
 /// Consecutive slots that may hold one flow. With a single slot, two busy flows could keep replacing each other.
 const WAYS: usize = 4;
+/// A thread takes the slot of another only at this age, because the owner could still be adding to its sum.
+const FOREIGN_SLOT_AGE_S: u32 = 2;
+/// Positions in [`CacheKey::header`].
+const DIRECTION_SHIFT: u32 = 41;
+const THREAD_SHIFT: u32 = 43;
+/// A slot's sum has the packets above this bit, and the bytes below. That is enough for its one second at 500 Gbit/s.
+const PACKETS_SHIFT: u32 = 36;
+
+static THREADS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// This thread's bits of [`CacheKey::header`].
+    static THREAD: u64 = THREADS.fetch_add(1, Relaxed) << THREAD_SHIFT;
+}
 
 /// The verdict cache of one filter.
 #[derive(Default)]
@@ -26,8 +43,8 @@ pub(super) struct VerdictCache {
 /// One direction of a flow, in one second.
 pub(super) struct CacheKey {
     /// Never 0, which marks an empty slot.
-    second: u64,
-    /// Ports, protocol, IP version and direction.
+    second: u32,
+    /// Ports, protocol, IP version, direction and thread.
     header: u64,
     peer: u64,
     addresses: [u64; 4],
@@ -38,11 +55,25 @@ pub(super) struct CacheKey {
 #[repr(align(64))]
 struct Slot {
     /// Odd during a write.
-    version: AtomicU64,
-    second: AtomicU64,
+    version: AtomicU32,
+    second: AtomicU32,
     header: AtomicU64,
     peer: AtomicU64,
     addresses: [AtomicU64; 4],
+    /// The hits of all keys that the slot has held. It wraps around.
+    sum: AtomicU64,
+}
+
+/// The sum of a slot at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct SlotReading(u64);
+
+impl SlotReading {
+    /// The hits between two readings. A sum steps back only if its former owner was suspended in the middle of a hit.
+    pub fn since(self, earlier: Self) -> Volume {
+        let difference = self.0.wrapping_sub(earlier.0).cast_signed().max(0).cast_unsigned();
+        Volume { packets: difference >> PACKETS_SHIFT, bytes: difference % (1 << PACKETS_SHIFT) }
+    }
 }
 
 impl CacheKey {
@@ -50,8 +81,8 @@ impl CacheKey {
     #[inline(always)]
     pub fn of(packet: &[u8], direction: u8, peer: u64, now_ms: u64) -> Option<Self> {
         let (addresses, header) = flow(packet)?;
-        let header = header | u64::from(direction) << 56;
-        Some(Self { second: now_ms / 1_000 + 1, header, peer, addresses })
+        let header = header | u64::from(direction) << DIRECTION_SHIFT | THREAD.with(|bits| *bits);
+        Some(Self { second: (now_ms / 1_000 + 1) as u32, header, peer, addresses })
     }
 }
 
@@ -65,22 +96,39 @@ impl VerdictCache {
         hasher.finish() as usize % SLOTS
     }
 
+    /// Returns true if the cache has the key, and then adds `volume` to its slot.
     #[inline(always)]
-    pub fn contains(&self, key: &CacheKey) -> bool {
+    pub fn hit(&self, key: &CacheKey, volume: Volume) -> bool {
         let index = self.index(key);
         let ways = self.slots.get().and_then(|slots| slots.get(index..index + WAYS));
-        ways.is_some_and(|ways| ways.iter().any(|slot| slot.holds(key)))
+        let Some(slot) = ways.and_then(|ways| ways.iter().find(|slot| slot.holds(key))) else {
+            return false;
+        };
+        let added = (volume.packets << PACKETS_SHIFT) + volume.bytes;
+        slot.sum.store(slot.sum.load(Relaxed).wrapping_add(added), Relaxed);
+        true
     }
 
-    /// Replaces a flow of an earlier second, or else one of this second.
-    pub fn insert(&self, key: &CacheKey) {
+    /// Replaces a flow of an earlier second, or else another flow of this thread. Returns the index of the slot.
+    pub fn insert(&self, key: &CacheKey) -> Option<usize> {
         let slots = self.slots.get_or_init(|| (1..SLOTS + WAYS).map(|_| Slot::default()).collect());
-        let index = self.index(key);
-        let ways = slots.in_bounds(index..index + WAYS);
-        let stale = ways.iter().find(|slot| slot.second.load(Relaxed) != key.second);
-        if let Some(slot) = stale.or_else(|| ways.get(key.header as usize % WAYS)) {
-            slot.store(key);
-        }
+        let first = self.index(key);
+        let ways = || (first..).zip(slots.in_bounds(first..first + WAYS));
+        let is_own = |slot: &Slot| (slot.header.load(Relaxed) ^ key.header) >> THREAD_SHIFT == 0;
+        let stale = ways().find(|(_, slot)| match slot.second.load(Relaxed) {
+            0 => true,
+            second if is_own(slot) => second != key.second,
+            second => key.second.saturating_sub(second) >= FOREIGN_SLOT_AGE_S,
+        });
+        let mut rotated = ways().skip(key.header as usize % WAYS).chain(ways());
+        let (index, slot) = stale.or_else(|| rotated.find(|(_, slot)| is_own(slot)))?;
+        slot.store(key);
+        Some(index)
+    }
+
+    pub fn read(&self, index: usize) -> SlotReading {
+        let slot = self.slots.get().and_then(|slots| slots.get(index));
+        SlotReading(slot.map_or(0, |slot| slot.sum.load(Relaxed)))
     }
 }
 
@@ -90,7 +138,7 @@ impl Slot {
         let version = self.version.load(Acquire);
         let differs = |stored: &AtomicU64, word: u64| stored.load(Relaxed) ^ word;
         let ([a, b, c, d], [w, x, y, z]) = (&self.addresses, key.addresses);
-        let difference = differs(&self.second, key.second)
+        let difference = u64::from(self.second.load(Relaxed) ^ key.second)
             | differs(&self.header, key.header)
             | differs(&self.peer, key.peer)
             | differs(a, w)
@@ -98,7 +146,7 @@ impl Slot {
             | differs(c, y)
             | differs(d, z);
         fence(Acquire);
-        (difference | (version & 1) | differs(&self.version, version)) == 0
+        (difference | u64::from((version & 1) | (self.version.load(Relaxed) ^ version))) == 0
     }
 
     /// Does nothing while another thread writes the slot.
@@ -114,7 +162,7 @@ impl Slot {
         for (stored, word) in self.addresses.iter().zip(key.addresses) {
             stored.store(word, Relaxed);
         }
-        self.version.store(version + 2, Release);
+        self.version.store(version.wrapping_add(2), Release);
     }
 }
 
@@ -129,8 +177,9 @@ mod tests {
         let cache = VerdictCache::default();
         assert_eq!(cache.index(&passed), cache.index(&other));
         cache.insert(&passed);
-        assert!(cache.contains(&passed) && !cache.contains(&other));
-        assert!(!cache.contains(&CacheKey { peer: 11, ..passed }));
-        assert!(!cache.contains(&CacheKey { second: 2, ..passed }));
+        let contains = |key: &CacheKey| cache.hit(key, Volume::ZERO);
+        assert!(contains(&passed) && !contains(&other));
+        assert!(!contains(&CacheKey { peer: 11, ..passed }));
+        assert!(!contains(&CacheKey { second: 2, ..passed }));
     }
 }

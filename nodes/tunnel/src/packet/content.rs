@@ -178,6 +178,11 @@ pub(crate) fn content(packet: &[u8]) -> Option<Content> {
     headers.content(packet, Segment::of(flags))
 }
 
+/// The sequence number of a TCP segment.
+pub(crate) fn tcp_sequence(packet: &[u8]) -> Option<u32> {
+    u32_at(packet, headers(packet)?.payload_offset + 4)
+}
+
 /// For a first fragment: the content of the fragments that follow it.
 pub(crate) fn later_fragments(packet: &[u8]) -> Option<Content> {
     headers(packet).filter(|headers| headers.offset == 0)?.fragment

@@ -70,6 +70,14 @@ impl GroBatch {
         self.packets.is_empty()
     }
 
+    /// The first packet, and the volume of those that joined it; `None` if none did.
+    pub fn merged<'b>(&self, buffer: &'b [u8]) -> Option<(&'b [u8], Volume)> {
+        let (first, rest) = self.packets.split_first().filter(|(_, rest)| !rest.is_empty())?;
+        let bytes = self.length - first.len() + rest.len() * self.layout?.payload;
+        let volume = Volume { packets: rest.len() as u64, bytes: bytes as u64 };
+        Some((buffer.get(first.clone())?, volume))
+    }
+
     fn begin(&mut self, packet: &[u8], layout: Option<PacketLayout>) {
         (self.layout, self.length) = (layout, packet.len());
         let Some(layout) = layout else {

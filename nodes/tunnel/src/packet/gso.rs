@@ -20,44 +20,64 @@ struct Segmentation {
     is_tcp: bool,
 }
 
-impl<'a> GsoPacket<'a> {
-    /// `frame` starts with the header of [`VNET_BYTES`]. Returns `None` if it is malformed.
-    pub fn new(frame: &'a mut [u8]) -> Option<Self> {
-        let (header, packet) = frame.split_first_chunk_mut::<VNET_BYTES>()?;
-        let [flags, kind, _, _, size_low, size_high, start_low, start_high, at_low, at_high] =
-            *header;
-        let segment_size = usize::from(u16::from_ne_bytes([size_low, size_high]));
-        let transport = usize::from(u16::from_ne_bytes([start_low, start_high]));
-        let checksum = usize::from(u16::from_ne_bytes([at_low, at_high]));
-        let ip_header_min = if packet.first()? >> 4 == 4 { IPV4_BYTES } else { IPV6_BYTES };
-        if packet.len() < ip_header_min {
-            return None;
-        }
+impl Segmentation {
+    /// Returns `None` unless the virtio-net header describes a valid GSO packet.
+    fn of(header: &[u8; VNET_BYTES], packet: &[u8]) -> Option<Self> {
+        let [_, kind, _, _, size_low, size_high, start_low, start_high, ..] = *header;
         let is_tcp = match kind & !GSO_ECN {
-            GSO_NONE => {
-                if flags & NEEDS_CHECKSUM != 0 {
-                    finish_checksum(packet, transport, checksum)?;
-                }
-                return Some(Self { packet, segmentation: None });
-            }
             GSO_TCPV4 | GSO_TCPV6 => true,
             GSO_UDP_L4 => false,
             _ => return None,
         };
+        let segment_size = usize::from(u16::from_ne_bytes([size_low, size_high]));
+        let transport = usize::from(u16::from_ne_bytes([start_low, start_high]));
         let header_bytes = match is_tcp {
             true => usize::from(packet.get(transport.checked_add(12)?)? >> 4) * 4,
             false => UDP_BYTES,
         };
         let payload = transport.checked_add(header_bytes)?;
-        let has_full_headers = transport >= ip_header_min
+        let has_full_headers = transport >= ip_header_min(packet)?
             && header_bytes >= if is_tcp { TCP_BYTES } else { UDP_BYTES };
-        if !has_full_headers || packet.len() <= payload || segment_size == 0 {
+        let is_valid = has_full_headers && packet.len() > payload && segment_size > 0;
+        is_valid.then_some(Self { transport, payload, segment_size, is_tcp })
+    }
+
+    fn count(&self, packet: &[u8]) -> usize {
+        (packet.len() - self.payload).div_ceil(self.segment_size)
+    }
+}
+
+fn ip_header_min(packet: &[u8]) -> Option<usize> {
+    Some(if packet.first()? >> 4 == 4 { IPV4_BYTES } else { IPV6_BYTES })
+}
+
+/// The packets that a frame from the TUN device stands for. Each segment repeats the headers.
+pub(crate) fn frame_volume(frame: &[u8]) -> Volume {
+    let Some((header, packet)) = frame.split_first_chunk() else { return Volume::ZERO };
+    let Some(segmentation) = Segmentation::of(header, packet) else { return Volume::of(packet) };
+    let count = segmentation.count(packet);
+    let bytes = packet.len() + (count - 1) * segmentation.payload;
+    Volume { packets: count as u64, bytes: bytes as u64 }
+}
+
+impl<'a> GsoPacket<'a> {
+    /// `frame` starts with the header of [`VNET_BYTES`]. Returns `None` if it is malformed.
+    pub fn new(frame: &'a mut [u8]) -> Option<Self> {
+        let (header, packet) = frame.split_first_chunk_mut::<VNET_BYTES>()?;
+        let [flags, kind, .., start_low, start_high, at_low, at_high] = *header;
+        if packet.len() < ip_header_min(packet)? {
             return None;
         }
-        Some(Self {
-            packet,
-            segmentation: Some(Segmentation { transport, payload, segment_size, is_tcp }),
-        })
+        if kind & !GSO_ECN != GSO_NONE {
+            let segmentation = Some(Segmentation::of(header, packet)?);
+            return Some(Self { packet, segmentation });
+        }
+        if flags & NEEDS_CHECKSUM != 0 {
+            let transport = usize::from(u16::from_ne_bytes([start_low, start_high]));
+            let checksum = usize::from(u16::from_ne_bytes([at_low, at_high]));
+            finish_checksum(packet, transport, checksum)?;
+        }
+        Some(Self { packet, segmentation: None })
     }
 
     /// Adapts the packets to a path with a low MTU: it clamps the MSS, and splits long TCP segments.
@@ -106,10 +126,7 @@ impl<'a> GsoPacket<'a> {
 
     /// The number of packets.
     pub fn count(&self) -> usize {
-        let count = |segmentation: &Segmentation| {
-            (self.packet.len() - segmentation.payload).div_ceil(segmentation.segment_size)
-        };
-        self.segmentation.as_ref().map_or(1, count)
+        self.segmentation.as_ref().map_or(1, |segmentation| segmentation.count(self.packet))
     }
 
     /// Length of the `n`th packet.

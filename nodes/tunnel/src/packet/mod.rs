@@ -15,15 +15,17 @@ mod mss;
 mod reject;
 mod translate;
 mod tsmp;
+mod volume;
 
-pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted};
+pub(crate) use content::{Content, Segment, content, flow, later_fragments, quoted, tcp_sequence};
 pub use dns::DnsFlow;
 pub(crate) use gro::{GroBatch, GroProtocols, PACKETS_MAX};
-pub(crate) use gso::{GsoPacket, write_vnet_header};
+pub(crate) use gso::{GsoPacket, frame_volume, write_vnet_header};
 pub(crate) use mss::clamp_mss;
 pub(crate) use reject::{deny_reply, reject_route_reply, too_big_reply};
 pub(crate) use translate::Translator;
 pub(crate) use tsmp::is_tsmp;
+pub use volume::Volume;
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -251,6 +253,7 @@ mod tests {
             }
             let text = packet[payload..].to_vec();
 
+            let volume = frame_volume(&frame);
             let cut = GsoPacket::new(&mut frame).unwrap();
             assert_eq!(cut.count(), 10, "{what}");
             let (mut buffer, mut ranges) = (Vec::new(), Vec::new());
@@ -266,6 +269,9 @@ mod tests {
             for offset in ranges.clone() {
                 assert!(run.add(&buffer, offset, all), "{what}");
             }
+            assert_eq!(volume, Volume { packets: 10, bytes: buffer.len() as u64 }, "{what}");
+            let (first, merged) = run.merged(&buffer).unwrap();
+            assert_eq!(Volume::of(first) + merged, volume, "{what}");
             let head = run.finish(&mut buffer).unwrap();
             assert_eq!((head[0], head[1]), (NEEDS_CHECKSUM, kind), "{what}");
             let whole: Vec<u8> = run.parts(&buffer).flatten().copied().collect();

@@ -43,6 +43,20 @@ struct Series {
 /// The flow key shared by a connection's packets.
 type Connection = (IpAddr, IpAddr, Content);
 
+/// Returns `None` for ICMP errors and first fragments, each of which the filter must see.
+fn connection_of(packet: &[u8]) -> Option<Connection> {
+    let (source, to, _) = addresses(packet)?;
+    let content = content(packet).filter(|content| *content != Content::Error)?;
+    later_fragments(packet).is_none().then_some((source, to, content))
+}
+
+/// The packets at the start of `later` that can share the verdict of `first`.
+fn same_connection(first: &[u8], later: &[Decrypted], buffer: &[u8]) -> Volume {
+    let Some(connection) = connection_of(first) else { return Volume::ZERO };
+    let packets = later.iter().map(|it| buffer.in_bounds(it.packet.clone()));
+    packets.take_while(|packet| connection_of(packet) == Some(connection)).map(Volume::of).sum()
+}
+
 impl Plane {
     pub(super) fn incoming(&self) {
         let (mut inbox, mut gro_batch) = (Inbox::default(), GroBatch::default());
@@ -100,6 +114,7 @@ impl Plane {
                     {
                         continue;
                     }
+                    self.count_merged(filter.as_deref(), &inbox.bytes, gro_batch, now_ms);
                     self.write(device, &mut inbox.bytes, gro_batch);
                     let bytes = inbox.bytes.in_bounds(packet.clone());
                     if filter
@@ -109,6 +124,7 @@ impl Plane {
                         gro_batch.add(&inbox.bytes, packet, self.merges());
                     }
                 }
+                self.count_merged(filter.as_deref(), &inbox.bytes, gro_batch, now_ms);
                 self.write(device, &mut inbox.bytes, gro_batch);
             }
             Output::Stack(stack) => {
@@ -122,7 +138,7 @@ impl Plane {
                     stack.receive(&packets);
                 }
             }
-            Output::Switch(pass) => self.forward(pass, &mut inbox.bytes, &decrypted),
+            Output::Switch(pass, count) => self.forward(pass, count, &mut inbox.bytes, &decrypted),
         }
     }
 
@@ -161,6 +177,18 @@ impl Plane {
             self.drops.add(DropReason::Filtered, 1);
         }
         is_allowed
+    }
+
+    /// The filter has seen only the first packet of a GRO batch.
+    fn count_merged(&self, filter: Option<&Filter>, buffer: &[u8], batch: &GroBatch, now_ms: u64) {
+        if let Some(filter) = filter.filter(|filter| filter.records_flows())
+            && let Some((first, merged)) = batch.merged(buffer)
+        {
+            let table = self.peers();
+            let key =
+                addresses(first).and_then(|(source, ..)| Some(&table.by_address(source)?.key));
+            filter.count_inbound(first, merged, key, now_ms);
+        }
     }
 
     fn open(&self, inbox: &mut Inbox) -> Vec<Decrypted> {
@@ -309,23 +337,24 @@ impl Plane {
 
     /// Asks the hub's switch for a verdict, re-encrypts the packets in place and forwards them.
     /// Packets that arrived in one batch leave in one batch.
-    fn forward(&self, pass: &dyn Fn(&[u8]) -> Verdict, buffer: &mut [u8], decrypted: &[Decrypted]) {
+    fn forward(&self, pass: &Pass, count: &Count, buffer: &mut [u8], decrypted: &[Decrypted]) {
         let now_ms = self.now_ms();
-        let mut cached: Option<(Option<Connection>, Arc<PeerState>)> = None;
+        // The next hop, and the index of the last packet that shares its verdict.
+        let mut cached: Option<(Arc<PeerState>, usize)> = None;
         let mut pending: Option<(Arc<PeerState>, Range<usize>, usize)> = None;
-        for Decrypted { packet, plaintext } in decrypted {
+        for (index, Decrypted { packet, plaintext }) in decrypted.iter().enumerate() {
             let bytes = buffer.in_bounds(packet.clone());
-            let Some((source, to, _)) = addresses(bytes) else { continue };
-            // Reuse the switch's verdict for further packets of a connection. The filter must see
-            // each error and first fragment.
-            let is_repeatable =
-                |content: &Content| *content != Content::Error && later_fragments(bytes).is_none();
-            let flow_content = content(bytes).filter(is_repeatable);
-            let series = flow_content.map(|content| (source, to, content));
-            if series.is_none() || cached.as_ref().is_none_or(|(cached, _)| *cached != series) {
-                cached = self.next_hop(pass, bytes, to).map(|peer| (series, peer));
+            if cached.as_ref().is_none_or(|(_, last)| index > *last) {
+                let Some((_, to, _)) = addresses(bytes) else { continue };
+                let Some(peer) = self.next_hop(pass, bytes, to) else { continue };
+                let later = decrypted.get(index + 1..).unwrap_or_default();
+                let further = same_connection(bytes, later, buffer);
+                if further.packets > 0 {
+                    count(bytes, further);
+                }
+                cached = Some((peer, index + further.packets as usize));
             }
-            let Some((_, peer)) = &cached else { continue };
+            let Some((peer, _)) = &cached else { continue };
             let session = peer.channel.current(now_ms);
             let reserved =
                 session.and_then(|session| Some((session.reserve_counters(1)?, session)));

@@ -38,7 +38,7 @@ use crate::clock::{clock, epoch};
 use crate::datagram::{DatagramKind, DatagramSource, Destination, SendVia};
 use crate::drops::DropCounters;
 use crate::noise::{HANDSHAKE_QUEUE_MAX, Handshakes, PeerId};
-use crate::packet::GroProtocols;
+use crate::packet::{GroProtocols, Volume};
 use crate::peer_transport::PeerTransport;
 use crate::{
     DropReason, Filter, FilterReport, Offloads, PeerStats, PrefixTable, PublicKey, Reach,
@@ -83,11 +83,13 @@ pub(crate) enum Output {
     /// Userspace mode, without a TUN device.
     Stack(Arc<dyn UserStack>),
     /// A hub: back to the peers.
-    Switch(Pass),
+    Switch(Pass, Count),
 }
 
 /// Returns the verdict for a packet.
 pub(crate) type Pass = Box<dyn Fn(&[u8]) -> Verdict + Send + Sync>;
+/// Counts the packets that were forwarded on the verdict of this one.
+pub(crate) type Count = Box<dyn Fn(&[u8], Volume) + Send + Sync>;
 
 /// The state shared by the threads.
 pub(crate) struct Plane {
@@ -249,7 +251,7 @@ impl Plane {
         self.sends_segments.store(offloads.udp_send, Relaxed);
         let supports_udp_gso = match &self.output {
             Output::Device(device) => device.udp_gso(),
-            Output::Stack(_) | Output::Switch(_) => false,
+            Output::Stack(_) | Output::Switch(..) => false,
         };
         self.merges_tcp.store(offloads.tun_tcp, Relaxed);
         self.merges_udp.store(offloads.tun_udp && supports_udp_gso, Relaxed);

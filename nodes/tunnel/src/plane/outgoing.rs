@@ -8,7 +8,7 @@ use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
 use crate::packet::{
-    GsoPacket, VNET_BYTES, addresses, deny_reply, reject_route_reply, too_big_reply,
+    GsoPacket, VNET_BYTES, addresses, deny_reply, frame_volume, reject_route_reply, too_big_reply,
 };
 use cvlan_system::heartbeat::Heartbeat;
 use rustix::event::PollFlags;
@@ -69,6 +69,7 @@ impl Plane {
             return self.drops.add(DropReason::InvalidPacket, 1);
         };
 
+        let volume = frame_volume(frame);
         let Some(peer) = table.by_address(to).cloned() else {
             // The kernel sends router solicitations and multicast reports to every device.
             if to.is_multicast() {
@@ -78,19 +79,24 @@ impl Plane {
             let is_rejected = table.is_rejected(to);
             drop(table);
             // The filter does not know the peer either, and records the drop.
-            let allows =
-                |filter: Arc<Filter>| filter.allows_outbound(packet, &[0; 32], self.now_ms());
+            let allows = |filter: Arc<Filter>| {
+                filter.allows_outbound_series(packet, volume, &[0; 32], self.now_ms())
+            };
             let filter = filter.filter(|filter| filter.has_rules());
             if is_rejected {
                 let _ = filter.is_some_and(allows);
                 self.reply(reject_route_reply(packet));
-            } else if was_removed && !filter.is_some_and(allows) {
+            } else if !was_removed {
+                // The rules may hide a peer with this address. It may also be about to join, so the sender gets no error.
+                let _ = filter.filter(|filter| filter.records_flows()).is_some_and(allows);
+            } else if !filter.is_some_and(allows) {
                 self.reply(deny_reply(packet));
             }
             return self.drops.add(DropReason::NoRoute, 1);
         };
-        let allows =
-            |filter: &Arc<Filter>| filter.allows_outbound(packet, &peer.key, self.now_ms());
+        let allows = |filter: &Arc<Filter>| {
+            filter.allows_outbound_series(packet, volume, &peer.key, self.now_ms())
+        };
         let is_allowed = table.filter.as_ref().is_none_or(allows);
         drop(table);
         match is_allowed {

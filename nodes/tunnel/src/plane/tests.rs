@@ -20,7 +20,7 @@ fn start_plane(name: &str) -> RunningPlane {
         private_key: [2; 32],
         mtu: 1_420,
         socket: Socket::bind(0, None, SourceAddresses::default()).unwrap(),
-        output: Output::Switch(Box::new(|_| Verdict::Forward)),
+        output: Output::Switch(Box::new(|_| Verdict::Forward), Box::new(|_, _| ())),
         transport: None,
         offloads: Offloads::default(),
         name: format!("{name}{}", std::process::id()),

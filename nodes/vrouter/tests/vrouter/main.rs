@@ -8,6 +8,7 @@ mod devices;
 mod dns;
 mod dns_split;
 mod dns_tcp;
+mod flows;
 mod hub;
 mod phones;
 mod printing;

@@ -8,7 +8,9 @@ use cvlan_core::id::NodeId;
 use cvlan_core::policy::access::Access;
 use cvlan_core::policy::external::LOCAL_ROUTER;
 use cvlan_proto::v1;
-use cvlan_tunnel::{Filter, FilterMember, FilterMemory};
+use cvlan_tunnel::{
+    Filter, FilterMember, FilterMemory, FlowRecorder, FlowScope, PrefixAction, PrefixTable,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -36,6 +38,8 @@ const PACKETS: u32 = 5_000_000;
 const PACKETS_PER_MS: u32 = 350;
 /// Number of concurrently active peers.
 const ACTIVE_PEERS: u32 = 64;
+/// Number of rounds with flow logs, and also without.
+const TURNS: u32 = 10;
 
 fn rule(n: u32, first_port: u32) -> Value {
     let (group, tag) = (n % GROUPS, n % TAGS);
@@ -156,9 +160,43 @@ const PORTS: [u8; 4] = [0xc0, 0, 0, 22];
 /// `filter_packet`: nanoseconds to filter a packet of an established TCP connection, on a router
 /// with 1,000 subnets.
 pub(super) fn filter(_: &Bench) -> anyhow::Result<Sample> {
+    measure_filter(6, tcp_header(0x02), tcp_header(0x10))
+}
+
+fn tcp_header(flags: u8) -> [u8; 14] {
     let [a, b, c, d] = PORTS;
-    let tcp = |flags: u8| [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags];
-    measure_filter(6, tcp(0x02), tcp(0x10))
+    [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags]
+}
+
+/// `filter_packet_flows`: the speed of `filter_packet` with flow logs, as a percentage of that without. The rounds
+/// alternate, and the fastest of each kind counts.
+pub(super) fn filter_flow_logs(_: &Bench) -> anyhow::Result<Sample> {
+    let time = |filter: Filter| time_packets(&filter, 6, tcp_header(0x02), tcp_header(0x10));
+    let mut with = f64::MAX;
+    let mut without = f64::MAX;
+    for _ in 0..TURNS {
+        let recorder = router_recorder()?;
+        without = without.min(time(router_filter())?);
+        with = with.min(time(router_filter().with_flow_recorder(recorder.clone()))?);
+        let records = recorder.unsent(usize::MAX).0.into_iter().flat_map(|report| report.records);
+        let counted: u64 = records.map(|record| record.packets_sent).sum();
+        ensure!(counted == u64::from(PACKETS + ACTIVE_PEERS), "{counted} packets were counted");
+    }
+    let keys = vec![("ns", format!("{with:.2}")), ("ns_without", format!("{without:.2}"))];
+    Ok(Sample::new(100.0 * without / with, keys))
+}
+
+fn router_recorder() -> anyhow::Result<Arc<FlowRecorder>> {
+    let prefixes =
+        (0..SUBNETS).map(|n| Ok((format!("{}/24", subnet(n)).parse()?, PrefixAction::Route)));
+    let routed = prefixes.collect::<anyhow::Result<PrefixTable>>()?;
+    let scope = FlowScope { private: routed.clone(), routed, ..FlowScope::default() };
+    let recorder = FlowRecorder::new(scope, 1, |_| cvlan_link::flows::unix_ms());
+    for n in 1..MACHINES {
+        let FilterMember { node, public_key, .. } = member(n);
+        recorder.assign_address(address(n).into(), node, &public_key);
+    }
+    Ok(Arc::new(recorder))
 }
 
 /// `filter_packet_udp`: the same for a UDP flow.
@@ -170,6 +208,11 @@ pub(super) fn filter_udp(_: &Bench) -> anyhow::Result<Sample> {
 
 /// Measures the time to filter one packet of a flow that an earlier packet, `first_header`, established.
 fn measure_filter(protocol: u8, first_header: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample> {
+    let keys = vec![("rules", RULES.to_string()), ("subnets", SUBNETS.to_string())];
+    Ok(Sample::new(time_packets(&router_filter(), protocol, first_header, data)?, keys))
+}
+
+fn router_filter() -> Filter {
     let end =
         |label: Vec<u8>| Some(v1::AccessEnd { any_of: vec![label], ..v1::AccessEnd::default() });
     let rule = |n: u32| v1::AccessRule {
@@ -197,8 +240,16 @@ fn measure_filter(protocol: u8, first_header: [u8; 14], data: [u8; 14]) -> anyho
     let access = Access::from_rules(&rules, &BTreeSet::new(), 0);
     let members: Vec<_> = (1..MACHINES).map(member).collect();
     let memory = Arc::<FilterMemory>::default();
-    let filter = Filter::new(access, Some(&member(0)), &members, memory);
+    Filter::new(access, Some(&member(0)), &members, memory)
+}
 
+/// Returns the nanoseconds for each packet.
+fn time_packets(
+    filter: &Filter,
+    protocol: u8,
+    first_header: [u8; 14],
+    data: [u8; 14],
+) -> anyhow::Result<f64> {
     // All of these peers have the second tag.
     let peers: Vec<u32> = (0..ACTIVE_PEERS).map(|n| n * TAGS + 1).collect();
     let is_allowed = |peer: u32| {
@@ -221,6 +272,5 @@ fn measure_filter(protocol: u8, first_header: [u8; 14], data: [u8; 14]) -> anyho
     }
     let elapsed = started.elapsed();
     ensure!(passed == PACKETS, "{} packets were dropped", PACKETS - passed);
-    let keys = vec![("rules", RULES.to_string()), ("subnets", SUBNETS.to_string())];
-    Ok(Sample::new(elapsed.as_nanos() as f64 / f64::from(PACKETS), keys))
+    Ok(elapsed.as_nanos() as f64 / f64::from(PACKETS))
 }

@@ -24,7 +24,7 @@ const PORT: u16 = 51_999;
 const TUNNEL_ADDRESSES: [&str; 2] = ["198.19.0.1", "198.19.0.2"];
 /// Size of a small packet, as in a voice call.
 const SMALL_PACKET_BYTES: usize = 200;
-/// Number of measurements with access rules, and also without.
+/// Number of measurements with a feature, and also without.
 const TURNS: u32 = 4;
 /// Number of access rules. The last one allows the measured traffic.
 const RULES: u16 = 20;
@@ -52,10 +52,23 @@ pub(super) fn small(bench: &Bench) -> anyhow::Result<Sample> {
 }
 
 /// `tunnel_rules`: throughput of one TCP connection with access rules, as a percentage of that
-/// without. The two pairs alternate, because the host's speed varies by more than the rules cost.
+/// without.
 pub(super) fn rules(bench: &Bench) -> anyhow::Result<Sample> {
+    relative_throughput(bench, Machines::set_rules)
+}
+
+/// `tunnel_flows`: the same for flow logs.
+pub(super) fn flow_logs(bench: &Bench) -> anyhow::Result<Sample> {
+    relative_throughput(bench, Machines::enable_flow_logs)
+}
+
+/// The two pairs alternate, because the host's speed varies by more than a feature costs.
+fn relative_throughput(
+    bench: &Bench,
+    enable: fn(&Machines) -> anyhow::Result<()>,
+) -> anyhow::Result<Sample> {
     let pairs = [Machines::new(bench, &[])?, Machines::new(bench, &[])?];
-    pairs[1].set_rules()?;
+    enable(&pairs[1])?;
     let mut sums = [0.0; 2];
     for _ in 0..TURNS {
         for (pair, sum) in pairs.iter().zip(&mut sums) {
@@ -123,17 +136,32 @@ impl Machines {
         };
         let all = json!({"name": "all", "allow": ["all"], "from": ["any"], "to": ["any"]});
         let rules: Vec<Value> = (0..RULES).map(rule).chain([all]).collect();
-        let body = json!({ "rules": rules }).to_string();
+        self.configure("PUT", "policy", &json!({ "rules": rules }), "/rules/0")
+    }
+
+    fn enable_flow_logs(&self) -> anyhow::Result<()> {
+        self.configure("PATCH", "cvlans/net", &json!({"flowLogs": "on"}), "/flow_logs")
+    }
+
+    /// Changes a resource of the tenant, and waits until the status of both machines has `field`.
+    fn configure(
+        &self,
+        method: &str,
+        resource: &str,
+        body: &Value,
+        field: &str,
+    ) -> anyhow::Result<()> {
+        let body = body.to_string();
         self.ends[0].run_inside(|| {
             on_one_thread(async {
                 let target = self.controller.target()?;
                 let bearer = self.controller.login(&target).await?;
-                let path = "/api/v1/tenants/acme/policy";
-                target.once("PUT", path, &headers(&bearer), body.as_bytes()).await
+                let path = format!("/api/v1/tenants/acme/{resource}");
+                target.once(method, &path, &headers(&bearer), body.as_bytes()).await
             })
         })?;
         for machine in &self.machines {
-            machine.until("the rules", |status| status.pointer("/rules/0").is_some())?;
+            machine.until(field, |status| status.pointer(field).is_some())?;
         }
         Ok(())
     }
