@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # `make demo`: a controller and three machines in network namespaces, connected by WireGuard tunnels. Two machines are
-# behind NAT. The demo kills the controller, restarts a machine during the outage, verifies the log, deletes a machine
-# and reverts a change.
+# behind NAT. The demo kills the controller, restarts a machine during the outage, verifies the log, deletes a machine,
+# reverts a change and shows a flow log.
 # ONCE=1 exits at the end. CLUSTER=1 starts three controllers and kills the leader. The script always cleans up.
 # shellcheck disable=SC2317 # `until_true` and the traps call functions indirectly
 set -uo pipefail
@@ -134,8 +134,9 @@ if [ -n "$cluster" ]; then
 fi
 ctl tenant create main >/dev/null && ctl context tenant main >/dev/null 2>&1
 ctl cvlan create office --ipv4 10.20.0.0/24 --ipv6 auto >/dev/null || fail "cvlan create"
+ctl cvlan update office --flow-logs on >/dev/null || fail "cvlan update"
 token=$(ctl token create --cvlan office --expires 24h --max-uses 10 -o name) || fail "token create"
-ok "tenant main, CVLAN office (10.20.0.0/24 and an IPv6 /64), a token for ten machines"
+ok "tenant main, CVLAN office (10.20.0.0/24 and an IPv6 /64) with flow logs, a token for ten machines"
 
 # ---- Machines
 start_cvland() {
@@ -271,6 +272,14 @@ until_true "a reaches b again" one_ping a "${ipv4[b]}"
 ok "cvlanctl revert $change: b replied again $(($(now_ms) - at)) ms after the command"
 printf '%s\n' "$plan" | sed 's/^/    /'
 
+# ---- Flow logs
+step "Flow logs: who connected to a"
+has_flow() { [ -n "$(ctl flows --to a --port icmp --allowed -o name)" ]; }
+# A busy machine reports once a minute.
+WAIT_TIMEOUT=$((WAIT_TIMEOUT + 60)) until_true "a ping to a is in the flow logs" has_flow
+ok "cvlanctl flows --to a has what the machines have reported so far, and names the gaps:"
+ctl flows --to a 2>&1 | sed 's/^/    /'
+
 # ---- Summary
 step "The audit log"
 ctl events --columns seq,time,actor,what 2>/dev/null | sed 's/^/  /'
@@ -286,6 +295,7 @@ cat <<TXT
     cvlanctl status
     cvlanctl node list -o wide
     cvlanctl history node c
+    cvlanctl flows
   And on machine a, as root:
     ip netns exec $id-a ping b.office.internal
     ip netns exec $id-a $bin/cvlancli --state-dir $work/a/ctrl status

@@ -72,6 +72,15 @@ pub fn moment(text: &str) -> Result<String, String> {
     })
 }
 
+/// Like [`moment`], for records that are not in the log and so have no event number.
+pub fn time_or_age(text: &str) -> Result<String, String> {
+    let is_event =
+        |moment: &String| moment.parse::<u64>().is_ok() || moment.parse::<Checkpoint>().is_ok();
+    parse_moment(text, now_s()).filter(|moment| !is_event(moment)).ok_or_else(|| {
+        format!("{text:?} is not a valid time; use an age (15m, 2h, 7d), a day (tuesday, 2026-01-31) or \"yesterday 14:00\"")
+    })
+}
+
 fn parse_moment(text: &str, now_s: u64) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
