@@ -120,8 +120,20 @@ impl Connection {
         headers: &str,
         body: &[u8],
     ) -> anyhow::Result<Response> {
+        self.exchange(method, path, &format!("{headers}Content-Type: application/json\r\n"), body)
+            .await
+    }
+
+    /// Like `request`, with the content type in `headers`.
+    pub async fn exchange(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &[u8],
+    ) -> anyhow::Result<Response> {
         let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+            "{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {}\r\n\r\n",
             body.len()
         );
         self.stream.write_all(&[head.as_bytes(), body].concat()).await?;

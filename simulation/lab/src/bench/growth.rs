@@ -94,6 +94,11 @@ pub(super) async fn vary_tenant(
     admin.run("policy apply -f policy.json").map(drop)
 }
 
+/// The policy that [`vary_tenant`] applies.
+pub(super) fn varied_policy(nodes: usize) -> Value {
+    VariedTenant { nodes, agents: nodes }.policy()
+}
+
 /// Gives every second node an owner, who then has two.
 async fn assign_owners(controller: &Controller, nodes: usize) -> anyhow::Result<()> {
     let target = &controller.target()?;

@@ -254,10 +254,12 @@ struct Request {
     body: Vec<u8>,
 }
 
-/// The only field of a `RegisterResponse` needed here. The others are skipped: they can hold
+/// The only fields of a `RegisterResponse` needed here. The others are skipped: they can hold
 /// hundreds of KiB of peers.
 #[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Registered {
+    pub(super) node_id: String,
     pub(super) certificate: String,
 }
 

@@ -219,6 +219,8 @@ pub const FIGURES: &[Figure] = &[
     beside("machines_2000", "registrations/s", None, None, machines::machines::<2_000>),
     beside("machines_10000", "registrations/s", None, None, machines::machines::<10_000>),
     beside("fleet", "ms", None, None, fleet::fleet),
+    beside("flows_ingest", "cores", None, None, fleet::flows_ingest),
+    beside("flows_store", "ms", None, None, fleet::flows_store),
     beside("apps_2000", "KiB/app", None, None, apps::idle::<2_000>),
     beside("apps_cluster", "ms", None, None, apps::cluster),
     beside("offboarding", "ms", None, None, offboarding::offboarding),
@@ -240,6 +242,7 @@ pub const FIGURES: &[Figure] = &[
     beside("policy_streams", "ms", None, None, machines::rules::<10_000>),
     in_process("filter_packet", "ns", Some("tailscale_tcp"), None, policy::filter),
     in_process("filter_packet_udp", "ns", Some("tailscale_udp"), None, policy::filter_udp),
+    in_process("filter_packet_flows", "%", None, None, policy::filter_flow_logs),
     beside("tailscale_tcp", "ns", None, None, tailscale::tcp),
     beside("tailscale_udp", "ns", None, None, tailscale::udp),
     beside("rss_controller", "MiB", None, None, https::rss_controller),
@@ -254,6 +257,7 @@ pub const FIGURES: &[Figure] = &[
     beside("tunnel_narrow", "Mbit/s", None, None, tunnel::low_mtu),
     beside("tunnel_small", "packets/s", None, None, tunnel::small),
     beside("tunnel_rules", "%", None, None, tunnel::rules),
+    beside("tunnel_flows", "%", None, None, tunnel::flow_logs),
     beside("dns", "us", None, None, dns::latency),
     beside("dns_flood", "us", None, None, dns_flood::flood),
     beside("dns_streams", "ms", None, None, machines::record::<10_000>),
@@ -279,6 +283,8 @@ pub struct Bench {
     long_log: OnceLock<replay::LongLog>,
     large_state: OnceLock<ready::LargeState>,
     fleet: OnceLock<Sample>,
+    flows_ingest: OnceLock<Sample>,
+    flows_store: OnceLock<Sample>,
 }
 
 impl Bench {
@@ -288,6 +294,8 @@ impl Bench {
             long_log: OnceLock::new(),
             large_state: OnceLock::new(),
             fleet: OnceLock::new(),
+            flows_ingest: OnceLock::new(),
+            flows_store: OnceLock::new(),
         }
     }
 

@@ -99,6 +99,10 @@ impl Controller {
         Self::data(&self.dir).join("ca.pem")
     }
 
+    pub(super) fn data_dir(&self) -> PathBuf {
+        Self::data(&self.dir)
+    }
+
     /// The data directory of a controller in `dir`.
     pub(super) fn data(dir: &Path) -> PathBuf {
         dir.join("data")

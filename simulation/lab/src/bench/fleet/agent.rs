@@ -3,10 +3,11 @@
 
 use super::frames::{Envelope, Subject};
 use super::generator::{Arrival, Progress, Setup};
+use super::reporter::Enrolled;
 use crate::https::connector;
 use crate::lock;
 use anyhow::{Context, anyhow, bail, ensure};
-use cvlan_core::id::Checkpoint;
+use cvlan_core::id::{Checkpoint, NodeId};
 use cvlan_core::policy::access::merge_self_entries;
 use cvlan_core::sync::self_delta::apply_self_delta;
 use cvlan_core::sync::{SUPPORTED_FEATURES, own_features};
@@ -66,7 +67,7 @@ pub(super) struct Fleet {
     pub(super) setup: Setup,
     /// Connects without a client certificate.
     pub(super) anonymous: TlsConnector,
-    progress: Mutex<Progress>,
+    pub(super) progress: Mutex<Progress>,
     /// By tenant.
     receipts: Mutex<BTreeMap<usize, Vec<Receipt>>>,
 }
@@ -126,6 +127,7 @@ impl Fleet {
 pub(super) struct Agent {
     number: usize,
     tenant: usize,
+    id: NodeId,
     identity: Arc<SingleCertAndKey>,
     checkpoint: Option<Checkpoint>,
     /// Its own entry, encoded as a real agent stores it.
@@ -139,10 +141,11 @@ pub(super) struct Agent {
 }
 
 impl Agent {
-    pub(super) fn new(number: usize, tenant: usize, identity: CertifiedKey) -> Self {
+    pub(super) fn new(number: usize, tenant: usize, id: NodeId, identity: CertifiedKey) -> Self {
         Self {
             number,
             tenant,
+            id,
             identity: Arc::new(identity.into()),
             checkpoint: None,
             own: Vec::new(),
@@ -151,6 +154,10 @@ impl Agent {
             is_connected: false,
             starting: None,
         }
+    }
+
+    pub(super) fn enrolled(&self) -> Enrolled {
+        Enrolled { number: self.number, id: self.id, identity: self.identity.clone() }
     }
 
     /// Runs until the generator exits.

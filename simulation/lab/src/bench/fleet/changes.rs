@@ -170,6 +170,13 @@ impl Writer {
         self.write(0, Edit::rule(rule)).await
     }
 
+    /// Revokes a device of the largest tenant.
+    pub(super) async fn disable_device(self, n: usize) -> anyhow::Result<Change> {
+        let resource = format!("nodes/printer-{n}");
+        let body = json!({"status": "disabled"});
+        self.write(0, Edit { kind: "revocation", method: "PATCH", resource, body }).await
+    }
+
     /// Starts changes at a fixed rate, however long the earlier ones take. Their names begin with `phase`.
     pub(super) fn start_load(self, tenants: usize, phase: &'static str) -> Load {
         let (stop, mut stopped) = oneshot::channel();

@@ -5,8 +5,10 @@ use super::agent::{Agent, Fleet};
 use super::changes::Change;
 use super::frames::Subject;
 use super::registration::Registration;
+use super::reporter::start_reports;
 use crate::bench::process::{Cluster, Controller};
 use anyhow::Context;
+use cvlan_core::id::NodeId;
 use cvlan_testkit::{Process, program};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
@@ -36,6 +38,9 @@ pub(super) enum Request {
     Register(Registration),
     /// Starts all registered agents.
     Connect,
+    NodeIds,
+    /// Starts the flow reports of all agents, about conversations with these servers.
+    Report(Vec<NodeId>),
     Progress,
     /// Asks for the [`Arrival`] of each tenant's event.
     Arrivals(Vec<(usize, u64, Subject)>),
@@ -54,6 +59,8 @@ pub(super) struct Progress {
     /// Full maps received.
     pub(super) maps: usize,
     pub(super) bytes: usize,
+    /// Accepted flow reports.
+    pub(super) reports: usize,
 }
 
 impl fmt::Display for Progress {
@@ -97,14 +104,22 @@ pub fn run_generator() -> anyhow::Result<()> {
     let mut lines = std::io::stdin().lines();
     let fleet = Arc::new(Fleet::new(serde_json::from_str(&lines.next().context("no setup")??)?)?);
     let mut agents: Vec<Agent> = Vec::new();
+    let mut enrolled = Vec::new();
     for line in lines {
         let response = match serde_json::from_str(&line?)? {
             Request::Register(registration) => {
-                agents.extend(runtime.block_on(registration.run(&fleet))?);
+                let new = runtime.block_on(registration.run(&fleet))?;
+                enrolled.extend(new.iter().map(Agent::enrolled));
+                agents.extend(new);
                 json!(null)
             }
             Request::Connect => {
                 runtime.spawn(fleet.clone().start_agents(std::mem::take(&mut agents)));
+                json!(null)
+            }
+            Request::NodeIds => enrolled.iter().map(|agent| json!(agent.id)).collect(),
+            Request::Report(servers) => {
+                runtime.block_on(start_reports(&fleet, &enrolled, &servers))?;
                 json!(null)
             }
             Request::Progress => json!(fleet.progress()),
@@ -166,6 +181,10 @@ impl Generators {
         self.0.iter_mut().map(Generator::receive).collect()
     }
 
+    pub(super) fn node_ids(&mut self) -> anyhow::Result<Vec<NodeId>> {
+        Ok(self.request::<Vec<NodeId>>(&Request::NodeIds)?.concat())
+    }
+
     pub(super) fn progress(&mut self) -> anyhow::Result<Progress> {
         let parts = self.request::<Progress>(&Request::Progress)?;
         Ok(parts.into_iter().fold(Progress::default(), |sum, part| Progress {
@@ -176,6 +195,7 @@ impl Generators {
             last_error: sum.last_error.or(part.last_error),
             maps: sum.maps + part.maps,
             bytes: sum.bytes + part.bytes,
+            reports: sum.reports + part.reports,
         }))
     }
 

@@ -8,10 +8,16 @@
 
 mod agent;
 mod changes;
+mod flows_ingest;
+mod flows_store;
 mod frames;
 mod generator;
 mod registration;
+mod reporter;
+mod traffic;
 
+pub(super) use flows_ingest::flows_ingest;
+pub(super) use flows_store::flows_store;
 pub use generator::run_generator;
 
 use super::growth::vary_tenant;
@@ -52,12 +58,8 @@ struct Size {
 
 impl Size {
     fn from_env(default_agents: usize) -> anyhow::Result<Self> {
-        let read = |name: &str, default: usize| {
-            let value = std::env::var(name).map_or(Ok(default), |text| text.parse());
-            value.with_context(|| format!("{name} must be a number"))
-        };
-        let agents = read("CVLAN_FLEET_AGENTS", default_agents)?;
-        let largest = read("CVLAN_FLEET_LARGEST", (agents / 10).clamp(100, 10_000))?;
+        let agents = number_from_env("CVLAN_FLEET_AGENTS", default_agents)?;
+        let largest = number_from_env("CVLAN_FLEET_LARGEST", (agents / 10).clamp(100, 10_000))?;
         let tenants = (agents / 1_000).max(2);
         ensure!((100..=10_000).contains(&largest), "CVLAN_FLEET_LARGEST must be from 100 to 10000");
         ensure!(
@@ -68,12 +70,24 @@ impl Size {
         Ok(Self { agents, tenants, largest })
     }
 
+    /// A single tenant.
+    fn for_flows(default_agents: usize) -> anyhow::Result<Self> {
+        let agents = number_from_env("CVLAN_FLOWS_AGENTS", default_agents)?;
+        ensure!((100..=10_000).contains(&agents), "CVLAN_FLOWS_AGENTS must be from 100 to 10000");
+        Ok(Self { agents, tenants: 1, largest: agents })
+    }
+
     fn machines_of(self, tenant: usize) -> usize {
         match tenant {
             0 => self.largest,
             _ => (self.agents - self.largest + tenant - 1) / (self.tenants - 1),
         }
     }
+}
+
+fn number_from_env(name: &str, default: usize) -> anyhow::Result<usize> {
+    let value = std::env::var(name).map_or(Ok(default), |text| text.parse());
+    value.with_context(|| format!("{name} must be a number"))
 }
 
 fn slug(tenant: usize) -> String {
@@ -91,16 +105,10 @@ fn measure(bench: &Bench, size: Size) -> anyhow::Result<Sample> {
         return Err(Skipped(format!("`ulimit -Hn` must be at least {needed}")).into());
     }
 
-    let started = Instant::now();
     let cluster = Cluster::start(bench, CONTROLLERS)?;
-    let generators = Generators::start(&cluster)?;
     // The writes of changes run on the runtime's workers, so this thread may block.
     on_tokio(async {
-        let first = cluster.first()?;
-        let bearer = first.login(&first.target()?).await?;
-        let mut run =
-            Run { size, cluster: &cluster, generators, bearer, started, keys: Vec::new() };
-        run.record("agents", size.agents);
+        let mut run = Run::start(size, &cluster).await?;
         run.record("tenants", size.tenants);
         run.record("largest", size.largest);
         run.register(bench).await?;
@@ -128,6 +136,16 @@ struct Run<'c> {
 }
 
 impl<'c> Run<'c> {
+    async fn start(size: Size, cluster: &'c Cluster) -> anyhow::Result<Self> {
+        let started = Instant::now();
+        let generators = Generators::start(cluster)?;
+        let first = cluster.first()?;
+        let bearer = first.login(&first.target()?).await?;
+        let mut run = Self { size, cluster, generators, bearer, started, keys: Vec::new() };
+        run.record("agents", size.agents);
+        Ok(run)
+    }
+
     fn log(&self, text: &str) {
         eprintln!("fleet {:>4} s: {text}", self.started.elapsed().as_secs());
     }
@@ -141,13 +159,7 @@ impl<'c> Run<'c> {
         let mut first_agent = 0;
         for tenant in 0..self.size.tenants {
             let machines = self.size.machines_of(tenant);
-            let token = self.create_tenant(tenant).await?;
-            self.generators.request::<()>(&Request::Register(Registration {
-                tenant,
-                token,
-                first_agent,
-                machines,
-            }))?;
+            self.register_tenant(tenant, first_agent).await?;
             first_agent += machines;
 
             if tenant % 10 == 0 {
@@ -159,6 +171,25 @@ impl<'c> Run<'c> {
             }
         }
         Ok(())
+    }
+
+    async fn register_tenant(&mut self, tenant: usize, first_agent: usize) -> anyhow::Result<()> {
+        let token = self.create_tenant(tenant).await?;
+        let machines = self.size.machines_of(tenant);
+        let registration = Registration { tenant, token, first_agent, machines };
+        self.generators.request::<()>(&Request::Register(registration)).map(drop)
+    }
+
+    /// Sends a request for the largest tenant.
+    async fn request(&self, method: &str, resource: &str, body: &str) -> anyhow::Result<()> {
+        let path = format!("/api/v1/tenants/{}/{resource}", slug(0));
+        let target = self.cluster.first()?.target()?;
+        target.once(method, &path, &headers(&self.bearer), body.as_bytes()).await.map(drop)
+    }
+
+    async fn enable_flow_logs(&self) -> anyhow::Result<()> {
+        self.log("turning flow logs on");
+        self.request("PATCH", "cvlans/net", r#"{"flowLogs": "on"}"#).await
     }
 
     /// Returns the registration token. The rules connect all machines of the tenant.

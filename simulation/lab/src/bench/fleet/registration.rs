@@ -5,6 +5,7 @@ use super::generator::GENERATORS;
 use crate::bench::machines::Registered;
 use crate::https::Connection;
 use anyhow::anyhow;
+use cvlan_core::id::NodeId;
 use cvlan_proto::v1;
 use cvlan_testkit::{Machine, TEST_TIMEOUT, poll};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -74,7 +75,12 @@ impl Registration {
                 .map_err(|error| anyhow!(error))?;
             let identity =
                 CertifiedKey::from_der(chain, key, fleet.anonymous.config().crypto_provider())?;
-            agents.push(Agent::new(*number, self.tenant, identity));
+            agents.push(Agent::new(
+                *number,
+                self.tenant,
+                NodeId::of(&registered.node_id),
+                identity,
+            ));
             pending.pop();
         }
         Ok(())
