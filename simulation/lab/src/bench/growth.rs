@@ -94,9 +94,10 @@ pub(super) async fn vary_tenant(
     admin.run("policy apply -f policy.json").map(drop)
 }
 
-/// The policy that [`vary_tenant`] applies.
+/// The rules that [`vary_tenant`] applies, as a request.
 pub(super) fn varied_policy(nodes: usize) -> Value {
-    VariedTenant { nodes, agents: nodes }.policy()
+    let policy = VariedTenant { nodes, agents: nodes }.policy();
+    json!({"routers": "separate", "rules": policy.get("rules")})
 }
 
 /// Gives every second node an owner, who then has two.
@@ -165,7 +166,7 @@ impl VariedTenant {
             (_, 4 | 5) => ("allow", "tcp/443", &team, &servers),
             _ => ("allow", &port, &team, &servers),
         };
-        json!({"name": format!("r{n}"), effect: port, "from": from, "to": to})
+        json!({"name": format!("r{n}"), effect: [port], "from": [from], "to": [to]})
     }
 
     fn test(&self, n: usize) -> Value {

@@ -8,7 +8,6 @@
 use super::traffic::{CONVERSATIONS, SERVERS, add_traffic, conversations};
 use super::{Run, Size};
 use crate::bench::growth::{varied_policy, vary_tenant};
-use crate::bench::machines::RULES;
 use crate::bench::process::{Cluster, Controller, headers};
 use crate::bench::{Bench, Sample, dir_bytes, on_tokio, once};
 use anyhow::{Context, ensure};
@@ -27,6 +26,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 const HOURS_FACTOR: u32 = 240;
 /// Each query is repeated, and its median counts.
 const REPEATS: usize = 5;
+const ALLOW_ALL: &str = r#"{"routers":"separate","rules":[
+    {"name":"within-cvlan","allow":["all"],"from":["any"],"to":["same-cvlan"]}]}"#;
 
 /// The time to list one server's flows of a week. All rounds share one run.
 pub(in crate::bench) fn flows_store(bench: &Bench) -> anyhow::Result<Sample> {
@@ -60,7 +61,7 @@ async fn set_up(bench: &Bench, size: Size, cluster: &Cluster) -> anyhow::Result<
     let mut run = Run::start(size, cluster).await?;
     run.register_tenant(0, 0).await?;
     vary_tenant(cluster.first()?, bench.dir()?.path(), size.agents).await?;
-    run.request("PUT", "policy", RULES).await?;
+    run.request("PUT", "policy", ALLOW_ALL).await?;
     run.enable_flow_logs().await?;
     // A query waits until the names are in the store.
     run.request("GET", "flows", "").await?;
