@@ -67,7 +67,8 @@ async fn flows_are_filtered_sorted_and_summed() {
     assert_eq!(json["coverage"]["cvlansOff"][0], "lab");
     assert!(admin.run("flows --by node -o yaml").ok().out.contains("edgeCount: 2"));
     assert!(admin.run("flows -o wide").ok().out.contains("responder"));
-    admin.run("flows --since 4711").fails(2, "is not a valid time");
+    let event = admin.run("flows --since 4711");
+    assert!(event.exit == 2 && event.err.contains("is not a valid time"), "{event:?}");
     admin.run("flows --to nosuch").fails(1, "nosuch");
 }
 
@@ -88,7 +89,7 @@ fn reading_needs_the_scope_and_the_switch_needs_both() {
     let controller = Controller::start();
     let admin = office(&controller);
     let file = admin.dir.path().join("office.yaml");
-    let apply = format!("apply -f {} --yes", file.display());
+    let apply = format!("apply {} --yes", file.display());
     std::fs::write(&file, "cvlans:\n  office: {flowLogs: on}\n").unwrap();
 
     for (name, rights, may_read, may_switch) in [
@@ -101,7 +102,8 @@ fn reading_needs_the_scope_and_the_switch_needs_both() {
         let update = "cvlan update office --flow-logs internet";
         for (line, may) in [("flows", may_read), (update, may_switch), (&apply, may_switch)] {
             let output = admin.with_key(key["secret"].as_str().unwrap(), line);
-            let _ = if may { output.ok() } else { output.fails(1, "(forbidden)") };
+            let outcome = (output.exit == 0, output.err.contains("(forbidden)"));
+            assert_eq!(outcome, (may, !may), "{rights}: {line}: {output:?}");
         }
     }
 
