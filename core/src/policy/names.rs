@@ -14,7 +14,7 @@ use std::str::FromStr;
 const SELECTOR_HELP: &str = "use group:NAME, tag:NAME, node:NAME, cvlan:NAME, user:NAME, 10.0.0.0/8, subnet:NAME, \
      subnet:192.168.1.0/24, internet, is:personal, any, same-cvlan or same-user";
 /// Maximum number of terms that `+` may join.
-const TERMS_MAX: usize = 8;
+pub const TERMS_MAX: usize = 8;
 
 /// Resolves the names of one tenant's resources.
 pub struct Names<'s> {

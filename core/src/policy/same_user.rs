@@ -28,7 +28,7 @@ pub(crate) const COMMON_OWNER: UserId = UserId(Uuid::nil());
 pub(crate) static COMMON_OWNER_LABEL: LazyLock<Label> = LazyLock::new(|| owner_label(COMMON_OWNER));
 
 impl Rule {
-    pub(crate) fn compares_owners(&self) -> bool {
+    pub fn compares_owners(&self) -> bool {
         self.pairs.terms().any(|term| *term == Term::SameUser)
     }
 }

@@ -95,7 +95,7 @@ impl<'s> Subject<'s> {
     }
 
     /// An endpoint of which only the CVLAN is known.
-    pub(crate) fn unknown(cvlan: CvlanId) -> Self {
+    pub fn unknown(cvlan: CvlanId) -> Self {
         Self { cvlan, machine: None, external: None }
     }
 
@@ -152,7 +152,7 @@ impl<'s> Subject<'s> {
     }
 
     /// The first selector that matches, unless an exception does.
-    pub(super) fn matched<'e>(
+    pub fn matched<'e>(
         &self,
         (policy, effect): (&Policy, Effect),
         end: &'e End,

@@ -13,7 +13,7 @@ struct Layers {
     cycle_max: usize,
 }
 
-const CRATES: [Layers; 12] = [
+const CRATES: [Layers; 13] = [
     Layers {
         sources: "nodes/controller/src",
         layers: &[&["base"], &["security"], &["cluster"], &["service"], &["http"], &["process"]],
@@ -95,6 +95,7 @@ const CRATES: [Layers; 12] = [
         cycle_max: 5,
     },
     Layers { sources: "core/describe/src", layers: &[], cycle_max: 3 },
+    Layers { sources: "core/traffic/src", layers: &[], cycle_max: 1 },
     Layers { sources: "nodes/link/src", layers: &[], cycle_max: 2 },
     Layers {
         sources: "nodes/tunnel/src",

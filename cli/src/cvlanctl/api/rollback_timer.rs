@@ -35,7 +35,8 @@ pub(super) fn path_with_timer(
     method: &Method,
     path: &str,
 ) -> Result<String, Failure> {
-    let is_query = QUERIES.iter().any(|ending| path.ends_with(ending));
+    let route = path.split_once('?').map_or(path, |(route, _)| route);
+    let is_query = QUERIES.iter().any(|ending| route.ends_with(ending));
     let is_write = *method != Method::GET && !(*method == Method::POST && is_query);
     let Some(seconds) = within_s.filter(|_| is_write) else { return Ok(path.to_owned()) };
     if started_timer().is_some() {

@@ -3,6 +3,7 @@
 use crate::Global;
 use crate::commands::policy::output::{strings, warn};
 use crate::commands::policy::query::print_preview;
+use crate::commands::policy::replay::print_replay;
 use crate::failure::Failure;
 use crate::output::diff::diff_lines;
 use crate::output::print::{Format, document, is_interactive, lines, print_message, sanitize};
@@ -136,6 +137,9 @@ fn print_changes(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure> 
 pub fn print_access(global: &Global, access: &v1::PolicyPreview) -> Result<(), Failure> {
     if access.enforced {
         return print_preview(global, access);
+    }
+    if let Some(replay) = &access.replay {
+        print_replay(global, replay)?;
     }
     warn(strings(&access.warnings));
     Ok(())

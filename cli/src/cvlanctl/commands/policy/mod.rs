@@ -6,8 +6,11 @@ pub mod file;
 pub mod import;
 pub mod output;
 pub mod query;
+pub mod replay;
 pub mod request;
 pub mod subnet;
+pub mod suggest;
+pub mod usage;
 pub mod yaml;
 
 use crate::Global;
@@ -25,8 +28,10 @@ use crate::commands::policy::output::{
     warn, warnings,
 };
 use crate::commands::policy::query::print_preview_response;
+use crate::commands::policy::replay::ReplayOption;
 use crate::commands::policy::request::{ChangeOptions, PolicyClient};
 use crate::commands::policy::subnet::{SeparateRouters, SubnetVerb};
+use crate::commands::policy::usage::Period;
 use crate::complete::nodes;
 use crate::failure::Failure;
 use crate::output::noun::Noun;
@@ -91,7 +96,20 @@ Examples:
     },
     /// Show the rules and subnets; -o yaml prints the whole policy as a file for `apply`
     #[command(visible_alias = "list")]
-    Show,
+    #[command(mut_group("Period", |group| group.requires("usage")))]
+    #[command(after_help = "\
+Examples:
+  cvlanctl policy show -o yaml > policy.yaml
+  cvlanctl policy show --usage --since 7d
+
+The usage of a rule is `unknown` if it covers traffic that no node reports.")]
+    Show {
+        /// Show each rule's last use instead, from the flow logs
+        #[arg(long)]
+        usage: bool,
+        #[command(flatten)]
+        period: Period,
+    },
     /// Replace the policy with the contents of a file
     #[command(after_help = "\
 A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
@@ -135,7 +153,29 @@ Example file:
     /// Make rules for a router cover only the router, and add rules for its subnets
     SeparateRouters(SeparateRouters),
     /// Show the access that a policy file would add and remove, without applying it
-    Preview(FromFile),
+    #[command(after_help = "\
+Examples:
+  cvlanctl policy preview -f policy.yaml
+  cvlanctl policy preview -f policy.yaml --replay 30d
+
+With flow logs, a second table lists the recorded conversations that the file would block or allow.")]
+    Preview {
+        #[command(flatten)]
+        from: FromFile,
+        #[command(flatten)]
+        replay: ReplayOption,
+    },
+    /// Print a least-privilege policy file for the traffic in the flow logs
+    #[command(after_help = "\
+Examples:
+  cvlanctl cvlan update office --flow-logs on       then wait for traffic
+  cvlanctl policy suggest --since 30d > policy.yaml
+  cvlanctl policy preview -f policy.yaml
+  cvlanctl policy apply -f policy.yaml --confirm-within 10m
+
+The file narrows each allow to the tags, groups, users and ports that used it, and allows nothing new. \
+Denies, tests and expiring rules stay. So does access that flow logs cannot observe. This command changes nothing.")]
+    Suggest(Period),
     /// Convert a Tailscale or Headscale policy into rules, and print or apply them
     Import(Import),
     /// Show whether the rules allow a connection, and which rule decides
@@ -304,7 +344,8 @@ impl Verb {
             Self::Allow(rule) => api.add("allow", rule).await,
             Self::Deny(rule) => api.add("deny", rule).await,
             Self::Delete { rule, confirmation } => api.delete(&rule, &confirmation).await,
-            Self::Show => api.show().await,
+            Self::Show { usage: false, .. } => api.show().await,
+            Self::Show { usage: true, period } => api.show_usage(&period).await,
             Self::Apply { from, force, confirmation } => {
                 let mut file = PolicyFile::read(&from.file)?;
                 if force {
@@ -316,7 +357,10 @@ impl Verb {
             Self::Rollback { .. } => api.resolve_pending(true).await,
             Self::Subnet(verb) => verb.run(api).await,
             Self::SeparateRouters(switch) => switch.run(api).await,
-            Self::Preview(from) => api.preview(&PolicyFile::read(&from.file)?).await,
+            Self::Preview { from, replay } => {
+                api.preview(&PolicyFile::read(&from.file)?, &replay).await
+            }
+            Self::Suggest(period) => api.suggest(&period).await,
             Self::Import(from) => api.import(&from).await,
             Self::Explain { from, to, port } => {
                 api.explain([&from, &to], &port.unwrap_or_default()).await
@@ -482,7 +526,7 @@ impl PolicyClient<'_> {
         let draft = import.policy(&converted, &new_names);
         // Preview first, so that a controller rejects an invalid policy before any group is created.
         let mut file = import.policy(&converted, &[]);
-        let mut found = match self.preview_file(&draft).await {
+        let mut found = match self.preview_file(&draft, None).await {
             Err(failure) if rejects_only_mode(&failure, &draft) => {
                 file = without_mode(file);
                 print_message(
@@ -490,7 +534,7 @@ impl PolicyClient<'_> {
                      internet behind a node count as that node; review the rules that allow access \
                      to nodes with routes",
                 );
-                self.preview_file(&without_mode(draft)).await?
+                self.preview_file(&without_mode(draft), None).await?
             }
             found => found?,
         };

@@ -11,6 +11,7 @@ use crate::commands::policy::output::{
     DECIDING_RULE, DIFFERENCE, DifferenceRow, PEER, TEST, TestRow, strings, table_rows, warn,
     warnings,
 };
+use crate::commands::policy::replay::{ReplayOption, print_replay};
 use crate::commands::policy::request::PolicyClient;
 use crate::failure::Failure;
 use crate::output::cell::Cell;
@@ -22,9 +23,13 @@ use serde_json::json;
 
 impl PolicyClient<'_> {
     /// Shows the access that a file would add and remove.
-    pub async fn preview(&mut self, file: &PolicyFile) -> Result<Vec<String>, Failure> {
+    pub async fn preview(
+        &mut self,
+        file: &PolicyFile,
+        replay: &ReplayOption,
+    ) -> Result<Vec<String>, Failure> {
         DIFFERENCE.selected_columns(self.global)?;
-        print_preview_response(self.global, &self.preview_file(file).await?)?;
+        print_preview_response(self.global, &self.preview_file(file, replay.parameter()).await?)?;
         Ok(Vec::new())
     }
 
@@ -199,6 +204,9 @@ pub fn print_preview(global: &Global, found: &v1::PolicyPreview) -> Result<(), F
     }
     let v1::PolicyPreview { pairs_gaining: gain, pairs_losing: lose, .. } = found;
     print_message(&format!("node pairs that gain access: {gain}; that lose access: {lose}"));
+    if let Some(replay) = &found.replay {
+        print_replay(global, replay)?;
+    }
     for TestRow { number, detail, .. } in numbered(&found.tests).filter(|test| !test.holds) {
         print_message(&format!("warning: test {number} fails with these rules: {detail}"));
     }

@@ -4,6 +4,7 @@ use crate::Global;
 use crate::api::client::Client;
 use crate::api::older_controller::is_unknown_request;
 use crate::api::parsed::Parsed;
+use crate::api::path::Query;
 use crate::clock::parse_seconds;
 use crate::commands::policy::file::PolicyFile;
 use crate::failure::Failure;
@@ -105,11 +106,13 @@ impl PolicyClient<'_> {
     pub async fn preview_file(
         &mut self,
         file: &PolicyFile,
+        replay: Option<&str>,
     ) -> Result<Parsed<v1::PolicyPreview>, Failure> {
         let t = self.t;
-        let mut result = self.client.call_json(PolicyPreview { t }, file.body.clone()).await;
+        let preview = || PolicyPreview { t }.query("replay", replay);
+        let mut result = self.client.call_json(preview(), file.body.clone()).await;
         if result.as_ref().is_err_and(rejects_base) {
-            result = self.client.call_json(PolicyPreview { t }, file.body_without_base()).await;
+            result = self.client.call_json(preview(), file.body_without_base()).await;
         }
         self.annotate_failure(file, result).await
     }

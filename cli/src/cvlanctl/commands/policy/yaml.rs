@@ -34,6 +34,11 @@ const RESERVED: [&str; 12] =
 
 /// The lines of a file that `policy apply` reads.
 pub fn lines(policy: &Value) -> Vec<String> {
+    commented_lines(policy, |_| None)
+}
+
+/// Like [`lines`]. `comment` returns the line above a rule.
+pub fn commented_lines(policy: &Value, comment: impl Fn(&Value) -> Option<String>) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, value) in policy.as_object().map(ordered).unwrap_or_default() {
         if OMITTED.contains(&key) {
@@ -58,7 +63,10 @@ pub fn lines(policy: &Value) -> Vec<String> {
             }
             (None, Value::Array(items)) if !items.is_empty() => {
                 lines.push(format!("{}:", scalar(key)));
-                lines.extend(items.iter().map(|item| format!("- {}", flow(item))));
+                for item in items {
+                    lines.extend(comment(item).filter(|_| key == "rules"));
+                    lines.push(format!("- {}", flow(item)));
+                }
             }
             (None, _) => lines.push(format!("{}: {}", scalar(key), flow(value))),
         }

@@ -2,10 +2,12 @@
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::api::path::Query;
 use crate::api::resource::operation;
 use crate::commands::change_plan::{
     Safeguards, ask_to_keep_restrictions, keeps_anything, print_plan,
 };
+use crate::commands::policy::replay::ReplayOption;
 use crate::commands::settings::files::{SourceMap, invalid, parse, read_sources};
 use crate::commands::settings::plan_file::PlanFile;
 use crate::failure::{DIFFERS, Failure};
@@ -15,7 +17,7 @@ use crate::output::prompt::confirm;
 use clap::Args;
 use cvlan_core::name::plural;
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
-use cvlan_operations::{Routed, SettingsApply, SettingsPlan, TenantGet};
+use cvlan_operations::{Operation, Routed, SettingsApply, SettingsPlan, TenantGet};
 use cvlan_proto::v1;
 use std::path::PathBuf;
 
@@ -23,6 +25,7 @@ const PLAN_EXAMPLES: &str = "\
 Examples:
   cvlanctl export --out acme/
   cvlanctl plan acme/                       changes, and who gains access
+  cvlanctl plan acme/ --replay 30d          the recorded traffic that it blocks
   cvlanctl plan acme/ --prune --out plan.json
   cvlanctl apply plan.json
 
@@ -55,6 +58,8 @@ struct Input {
     /// Accept a range that does not contain the CVLAN's current one; its nodes get new addresses
     #[arg(long)]
     renumber: bool,
+    #[command(flatten)]
+    replay: ReplayOption,
 }
 
 #[derive(Args)]
@@ -83,6 +88,7 @@ struct Submission {
     tenant: v1::Tenant,
     request: v1::ApplyRequest,
     sources: SourceMap,
+    replay: ReplayOption,
 }
 
 impl Input {
@@ -128,7 +134,7 @@ impl Input {
         if let Some(saved) = saved {
             saved.check_target(&client.context.url, &tenant)?;
         }
-        Ok(Submission { client, tenant, request, sources })
+        Ok(Submission { client, tenant, request, sources, replay: self.replay })
     }
 }
 
@@ -147,8 +153,10 @@ impl Submission {
                 "list only the nodes that you manage, or send them in parts without --prune",
             ));
         }
-        let response =
-            self.client.call(operation::<O>(Some(&self.tenant.id), ""), &self.request).await;
+        let replay =
+            self.replay.parameter().filter(|_| O::ROUTE.path == <SettingsPlan>::ROUTE.path);
+        let operation = operation::<O>(Some(&self.tenant.id), "").query("replay", replay);
+        let response = self.client.call(operation, &self.request).await;
         let plan = response.map_err(|failure| self.sources.locate(failure))?.message;
         self.request.planned_at.clone_from(&plan.planned_at);
         Ok(plan)

@@ -8,6 +8,7 @@ mod named_endpoint;
 pub(crate) mod query;
 pub mod reach_cache;
 pub mod separate;
+pub mod traffic;
 pub mod write_checks;
 
 use crate::base::analysis_pool::{Edit, Lane};

@@ -8,6 +8,7 @@ use crate::service::app::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::named_endpoint;
 use crate::service::policy::reach_cache::Reachable;
+use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::resources::node;
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::net::translation::PrefixMap;
@@ -580,6 +581,7 @@ pub async fn preview(
     Call { cx, body: request, .. }: Call<op::PolicyPreview>,
 ) -> Reply<v1::PolicyPreview> {
     let view = View::of(&cx)?;
+    let replay = ReplayRequest::of(&cx)?;
     let level = cx.head.feature_level;
     let found = view.compute(&cx.app, Lane::Preview, move |view| {
         let draft = Draft::of(&view.names(), &request, view.now_ms)?;
@@ -592,9 +594,17 @@ pub async fn preview(
         check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;
         let found = compare(&view.tenant, &view.policy, &after, view.now_ms);
         let warnings = view.replacement(&request, &after).preview_warnings();
-        Ok(preview_proto(view, &after, &found, warnings))
+        let preview = preview_proto(view, &after, &found, warnings);
+
+        let before = view.tenant.clone();
+        let after = Arc::new(TenantState { policy: Some(Arc::new(after)), ..(*before).clone() });
+        Ok((preview, ReplayedChange { before, after, now_ms: view.now_ms }))
     });
-    found.await
+    let (mut preview, change) = found.await?.body;
+    if let Some(replay) = replay {
+        replay.add_to(&mut preview, &cx.app, change).await?;
+    }
+    Ok(cx.read(preview))
 }
 
 pub(crate) fn difference_proto(names: &Names<'_>, found: &Difference) -> v1::PolicyDifference {
@@ -635,5 +645,6 @@ pub(crate) fn preview_proto(
         tests,
         enforced: true,
         warnings: Some(warnings.into()),
+        replay: None,
     }
 }

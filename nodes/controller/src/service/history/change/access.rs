@@ -80,6 +80,7 @@ pub(super) fn compare(
         tests,
         enforced: true,
         warnings: Some(warnings.into()),
+        replay: None,
     })
 }
 

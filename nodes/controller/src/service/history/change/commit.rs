@@ -7,6 +7,7 @@ use crate::service::app::rollback_timer::RollbackTimer;
 use crate::service::app::write::guarded_write;
 use crate::service::history::change::access::{AccessLimits, compare};
 use crate::service::history::past::head_at;
+use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::policy::unreached_by_change;
 use crate::service::policy::write_checks;
 use crate::service::{App, Caller, Output};
@@ -37,6 +38,8 @@ pub struct Proposal {
     pub dry_run: bool,
     pub max_lost: Option<u64>,
     pub max_gained: Option<u64>,
+    /// Applies only to a dry run.
+    pub replay: Option<ReplayRequest>,
 }
 
 /// The state to plan against: that of `planned_at` if it is given, otherwise the newest.
@@ -116,6 +119,7 @@ pub async fn commit(
         dry_run,
         max_lost,
         max_gained,
+        replay,
     } = proposal;
     // A timer needs something to roll back.
     basis.acknowledged.take_if(|_| items.is_empty() && caller.timer.within_s.is_some());
@@ -151,7 +155,11 @@ pub async fn commit(
         limits.check(access)?;
     }
     if dry_run {
+        let change = replayed_change(&head, &after, tenant);
         write_checks::check_dry_run(app, head.clone(), after, tenant).await?;
+        if let (Some(replay), Some(access), Some(change)) = (replay, &mut body.access, change) {
+            replay.add_to(access, app, change).await?;
+        }
         return Ok(Output::read(&head, body));
     }
     app.require_level(LEVEL_8)?;
@@ -166,6 +174,14 @@ pub async fn commit(
         access.warnings = Some([earlier, vec![warning]].concat().into());
     }
     Ok(app.written(&response, body))
+}
+
+fn replayed_change(head: &Head<State>, after: &State, tenant: TenantId) -> Option<ReplayedChange> {
+    Some(ReplayedChange {
+        before: head.state.tenants.get(&tenant)?.clone(),
+        after: after.tenants.get(&tenant)?.clone(),
+        now_ms: present_ms(head.time_ms, now_ms()),
+    })
 }
 
 /// As on the routes of groups, only a caller who may list users adds or removes them.

@@ -30,6 +30,7 @@ pub async fn plan(Call { cx, path, body }: Call<op::CvlanPlan>) -> Reply<v1::Cha
         plan: Plan { items: items.await??, ..Plan::default() },
         origin: Origin::Apply,
         dry_run: true,
+        replay: None,
         max_lost: None,
         max_gained: None,
     };

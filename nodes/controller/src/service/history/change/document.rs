@@ -7,6 +7,7 @@ use crate::base::problem::Problem;
 use crate::base::random::uuid_sorted;
 use crate::service::app::call::{Call, CallContext, Reply};
 use crate::service::history::change::commit::{Proposal, commit, planning_context, planning_head};
+use crate::service::policy::traffic::ReplayRequest;
 use crate::service::{App, Caller};
 use cvlan_core::Rejection;
 use cvlan_core::State;
@@ -53,6 +54,7 @@ fn omit_later_fields(settings: &mut v1::Settings) {
         cvlan.self_service = None;
         cvlan.approval = None;
         cvlan.taildrop = None;
+        cvlan.flow_logs = None;
     }
     settings.policy.iter_mut().for_each(|policy| policy.auto_approvers = None);
 }
@@ -71,6 +73,7 @@ async fn plan_and_apply(
     dry_run: bool,
 ) -> Reply<v1::ChangePlan> {
     let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
+    let replay = if dry_run { ReplayRequest::of(cx)? } else { None };
     let base = planning_head(app, caller, &request.planned_at).await?;
     let v1::ApplyRequest { max_lost, max_gained, .. } = request;
     // The time is that of the base state, so that the end of a quarantine cannot change a planned address.
@@ -90,7 +93,16 @@ async fn plan_and_apply(
     commit(
         app,
         caller,
-        Proposal { tenant, base, plan, origin: Origin::Apply, dry_run, max_lost, max_gained },
+        Proposal {
+            tenant,
+            base,
+            plan,
+            origin: Origin::Apply,
+            dry_run,
+            max_lost,
+            max_gained,
+            replay,
+        },
     )
     .await
 }

@@ -77,9 +77,12 @@ pub async fn revert(
         note_expired_certificates(&mut plan);
     }
     let v1::RevertRequest { dry_run, max_lost, max_gained, .. } = request;
-    let output =
-        commit(app, caller, Proposal { tenant, base, plan, origin, dry_run, max_lost, max_gained })
-            .await?;
+    let output = commit(
+        app,
+        caller,
+        Proposal { tenant, base, plan, origin, dry_run, max_lost, max_gained, replay: None },
+    )
+    .await?;
     Ok(output.map(|plan| v1::ChangePlan { reverts, to, ..plan }))
 }
 

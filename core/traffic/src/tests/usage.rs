@@ -1,0 +1,58 @@
+//! When a rule is used, unused or unknown.
+
+use super::Company;
+use crate::usage::usage;
+use cvlan_core::rules::timestamp;
+
+#[test]
+fn a_rule_is_unused_only_if_its_traffic_would_have_been_recorded() {
+    let db = "allow postgres from tag:web to tag:db";
+    let own = "allow all from any to same-user";
+    let print = "allow tcp/631 from tag:web to subnet:192.168.1.7";
+    let closed = "deny tcp/22 from any to tag:db";
+    for (rule, traffic, silent, expected) in [
+        (db, "web db-1 tcp/5432", &[][..], "used: web to db-1 on tcp/5432"),
+        (db, "web db-1 icmp", &[], "used: only pings"),
+        (db, "web db-1 tcp/22, web db-1 tcp/5432 denied", &[], "unused"),
+        (db, "web db-1 many", &[], "unknown: it may apply to web to db-1 on many ports"),
+        (db, "", &["web", "web-2"], "unused"),
+        (db, "", &["web", "db-1"], "unknown: records are missing between db-1, web"),
+        (own, "", &["ann-1", "bob-1"], "unused"),
+        (own, "", &["ann-1", "ann-2"], "unknown"),
+        (print, "web 192.168.1.8 tcp/631", &["nas"], "unused"),
+        (print, "", &["nas", "web"], "unknown"),
+        ("allow udp/53 from any to subnet:9.9.9.9", "web internet udp/53", &[], "unknown"),
+        ("allow udp/53 from any to internet", "web internet udp/53", &[], "used"),
+        (closed, "web db-1 tcp/22 denied", &[], "used"),
+        (closed, "web db-1 tcp/22", &[], "unused: no recorded attempt"),
+    ] {
+        let mut company = Company::new();
+        company.set_rules(&[&format!("rule {rule}")]);
+        company.record(traffic);
+        company.silence(silent);
+        let found = &usage(company.snapshot(), &company.recording, 0)[0];
+        let text = format!("{}: {}", found.state, found.detail);
+        assert!(text.starts_with(expected), "{rule}, {traffic}, {silent:?}: {text}");
+    }
+}
+
+#[test]
+fn totals_losses_and_cvlans_without_flow_logs() {
+    let mut company = Company::new();
+    company.add_lab();
+    company.stop_logging_lab();
+    company.recording.incomplete = ["ci-1", "nas"].map(|name| company.id(name)).into();
+    company.set_rules(&[
+        "db allow postgres from tag:web to tag:db",
+        "deploy allow tcp/22 from tag:ci to tag:web",
+        "backup allow tcp/22 from tag:ci to node:nas",
+        "files allow tcp/445 from group:dba to node:nas",
+    ]);
+    company.record("web db-1 tcp/5432, web-2 db-1 tcp/5432");
+
+    let found = usage(company.snapshot(), &company.recording, 0);
+    let states = Vec::from_iter(found.iter().map(|rule| &rule.state));
+    assert_eq!(states, ["used", "unknown", "unknown", "unused"]);
+    assert_eq!((found[0].connections, found[0].last_used_at), (2, Some(timestamp(1000))));
+    assert_eq!(found[1].detail, "flow logs are off in lab");
+}

@@ -1,0 +1,132 @@
+//! Sums the recorded conversations that each rule matches.
+
+use crate::evaluator::{Evaluator, LiveRule, Path};
+use crate::recording::{Exchange, Recording, Target, name_some};
+use crate::unobserved::{SilentEndpoints, node_names};
+use cvlan_core::name::plural;
+use cvlan_core::policy::analysis::check::PolicySnapshot;
+use cvlan_core::policy::port::Ports;
+use cvlan_core::policy::rule::Effect;
+use cvlan_core::rules::timestamp;
+use cvlan_proto::v1;
+use std::collections::BTreeMap;
+
+const USED: &str = "used";
+const UNUSED: &str = "unused";
+const UNKNOWN: &str = "unknown";
+
+#[derive(Clone, Default)]
+struct Tally<'s> {
+    conversations: u32,
+    connections: u64,
+    last_ms: Option<u64>,
+    /// The conversation with the most connections. It is a ping only if all are.
+    busiest: Option<&'s Exchange>,
+    /// A conversation that the rule matches on some of its paths or ports.
+    possible: Option<&'s Exchange>,
+}
+
+impl<'s> Tally<'s> {
+    fn add(&mut self, exchange: &'s Exchange) {
+        self.conversations += 1;
+        self.connections = self.connections.saturating_add(exchange.connections);
+        self.last_ms = self.last_ms.max(Some(exchange.last_ms));
+        let both = [exchange].into_iter().chain(self.busiest);
+        self.busiest = both.max_by_key(|it| (it.target != Target::Ping, it.connections));
+    }
+}
+
+/// One item for each live rule, in the policy's order. Overlapping rules each count a conversation.
+pub fn usage(
+    snapshot: PolicySnapshot<'_>,
+    recording: &Recording,
+    now_ms: u64,
+) -> Vec<v1::RuleUsage> {
+    let evaluator = Evaluator::new(snapshot, recording, now_ms);
+    let silent = SilentEndpoints::of(&evaluator, &(&recording.unobserved | &recording.incomplete));
+    let rules = evaluator.rules.iter().zip(tally(&evaluator)).map(|(live, tally)| {
+        let (state, detail) = classify(&evaluator, &silent, live, &tally);
+        v1::RuleUsage {
+            rule: live.rule.name.to_string(),
+            state: state.to_owned(),
+            last_used_at: tally.last_ms.map(timestamp),
+            conversations: tally.conversations,
+            connections: tally.connections,
+            detail,
+        }
+    });
+    rules.collect()
+}
+
+fn tally<'s>(evaluator: &Evaluator<'s>) -> Vec<Tally<'s>> {
+    let mut tallies = vec![Tally::default(); evaluator.rules.len()];
+    for exchange in &evaluator.recording.exchanges {
+        let paths = evaluator.paths(exchange);
+        let mut certain_paths = BTreeMap::<usize, usize>::new();
+        for path in &paths {
+            for live in deciding(path, exchange) {
+                let has_ports = exchange.target != Target::Folded || live.ports == Ports::all();
+                *certain_paths.entry(live.index).or_default() +=
+                    usize::from(has_ports && path.is_active());
+            }
+        }
+
+        let active = paths.iter().filter(|path| path.is_active()).count().max(1);
+        for (index, count) in certain_paths {
+            match tallies.get_mut(index) {
+                Some(tally) if count == active => tally.add(exchange),
+                Some(tally) => tally.possible = Some(exchange),
+                None => {}
+            }
+        }
+    }
+    tallies
+}
+
+fn deciding<'e, 's>(path: &Path<'e, 's>, exchange: &Exchange) -> Vec<&'e LiveRule<'s>> {
+    if exchange.is_denied {
+        return path.denying(exchange.target);
+    }
+    let mut rules = path.allowing(exchange.target);
+    // One rule is enough for a ping. Otherwise a monitor would make every rule look used.
+    if exchange.target == Target::Ping {
+        rules.truncate(1);
+    }
+    rules
+}
+
+/// The rule's state, and the reason.
+fn classify<'s>(
+    evaluator: &Evaluator<'s>,
+    silent: &SilentEndpoints<'_, 's>,
+    live: &LiveRule<'s>,
+    tally: &Tally<'s>,
+) -> (&'static str, String) {
+    let describe = |exchange| evaluator.recording.describe(evaluator.tenant, exchange);
+    if let Some(busiest) = tally.busiest {
+        let kind = if busiest.target == Target::Ping { "only pings: " } else { "" };
+        let others = match tally.conversations as usize - 1 {
+            0 => String::new(),
+            count => format!(" and {}", plural(count, "other conversation")),
+        };
+        return (USED, format!("{kind}{}{others}", describe(busiest)));
+    }
+    if let Some(possible) = tally.possible {
+        return (UNKNOWN, format!("it may apply to {}", describe(possible)));
+    }
+
+    let cvlans = silent.unlogged_cvlans(live);
+    let cvlans = Vec::from_iter(cvlans.iter().filter_map(|id| evaluator.tenant.cvlans.get(id)));
+    if !cvlans.is_empty() {
+        let names = name_some(cvlans.iter().map(|cvlan| &cvlan.record.name));
+        return (UNKNOWN, format!("flow logs are off in {names}"));
+    }
+    let nodes = node_names(&silent.ends(live));
+    if !nodes.is_empty() {
+        return (UNKNOWN, format!("records are missing between {}", name_some(nodes.iter())));
+    }
+    match live.rule.effect {
+        Effect::Allow => (UNUSED, "no recorded conversation".to_owned()),
+        Effect::Deny => (UNUSED, "no recorded attempt".to_owned()),
+    }
+}
