@@ -2,8 +2,8 @@
 
 use crate::common::{Controller, Shell, cells};
 use cvlan_proto::v1::FlowRecord;
-use cvlan_testkit::{FlowReporter, flow_record};
-use serde_json::Value;
+use cvlan_testkit::{FlowReporter, flow_record, http_client};
+use serde_json::{Value, json};
 use std::process::Command;
 
 const GUIDE: &str = include_str!("../../../docs/least-privilege.md");
@@ -197,4 +197,19 @@ async fn a_preview_works_without_the_store_and_says_so() {
     assert!(shown.out.contains("loses"), "{shown:?}");
     assert!(shown.err.contains("warning: the recorded traffic was not replayed"), "{shown:?}");
     office.admin.run(&format!("{preview} --replay 7d")).fails(1, "(observations_unavailable)");
+}
+
+#[tokio::test]
+async fn an_older_cvlanctl_gets_a_plan_without_the_field_that_it_refuses() {
+    let Office { controller, admin, .. } = Office::with_traffic().await;
+    let key = admin.run("-t acme api-key create ci --role tenantadmin -o name").ok().out;
+    let http = http_client(&std::fs::read_to_string(controller.data().join("ca.pem")).unwrap());
+    let body = json!({"settings": {"policy": {"rules": []}}});
+    for (agent, has_replay) in [("cvlanctl/0.3.0", false), ("cvlanctl/0.4.0", true)] {
+        let request = http.post(format!("{}/api/v1/tenants/acme/plan", controller.url));
+        let request = request.bearer_auth(key.trim()).header("user-agent", agent).json(&body);
+        let plan: Value = request.send().await.unwrap().json().await.unwrap();
+        assert_eq!(plan["access"]["pairsLosing"], "6", "{plan}");
+        assert_eq!(plan["access"].get("replay").is_some(), has_replay, "{agent}");
+    }
 }

@@ -61,7 +61,7 @@ impl Party {
 }
 
 fn identity(node: &FlowSubject) -> impl PartialEq {
-    (&node.name, &node.cvlan_id, &node.owner_id, &node.tags, &node.ipv4, &node.ipv6)
+    (&node.name, &node.cvlan, &node.owner, &node.owner_id, &node.tags, &node.ipv4, &node.ipv6)
 }
 
 /// A time in which a reporter's records are incomplete.

@@ -9,10 +9,12 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]
 
 mod codec;
+mod conversation;
 mod describe;
 mod feed;
 mod logins;
 mod node_numbers;
+mod overlap;
 mod parties;
 mod record;
 mod report;
@@ -26,6 +28,7 @@ mod timeline;
 mod traffic;
 mod write;
 
+pub use conversation::Conversation;
 pub use describe::{Described, Gap, Party};
 pub use feed::{Kinds, is_caught_up};
 pub use record::{Counters, Service, Vantage};
@@ -33,5 +36,5 @@ pub use retention::Retention;
 pub use store::{Error, Result, Store};
 pub use time::{DAY_MS, Window, timestamp};
 pub use timeline::{SubjectKey, Timeline};
-pub use traffic::{Conversation, Everything, Roles, Selection, Traffic};
+pub use traffic::{Everything, Roles, Selection, Traffic};
 pub use write::{Fetched, loss_report};

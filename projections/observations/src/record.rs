@@ -108,6 +108,10 @@ impl Counters {
         self.combine(other, u64::max)
     }
 
+    pub(crate) fn without(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_sub)
+    }
+
     fn combine(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             connections: combine(self.connections, other.connections),

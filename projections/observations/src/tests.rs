@@ -210,6 +210,33 @@ fn names_and_addresses_are_those_of_their_time() {
 }
 
 #[test]
+fn nothing_counts_twice_if_the_ends_divide_it_differently() {
+    let (store, _dir) = open();
+    let mut renamed = named(1, 0, "renamed", "");
+    if let Some(Kind::Subject(subject)) = &mut renamed.kind {
+        subject.since_ms = HOUR_MS / 2;
+    }
+    let received =
+        |from, port, count| v1::FlowRecord { vantage: 1, ..record(from, 2, port, count) };
+    let folded = v1::FlowRecord { folded: true, protocol: 0, ..received(3, 0, 5) };
+    let after_restart = v1::FlowRecord { first_s: 3000, last_s: 3000, ..received(1, 22, 40) };
+    let reports = [
+        report(1, 1, 0, vec![record(1, 2, 22, 60)]),
+        report(3, 1, 0, vec![record(3, 2, 80, 4)]),
+        report(2, 1, 0, vec![received(1, 22, 20), folded]),
+        report(2, 2, 0, vec![after_restart]),
+    ];
+    store
+        .write(&[named(1, 0, "a", ""), named(2, 0, "db", ""), named(3, 0, "c", ""), renamed])
+        .unwrap();
+    store.write(&reports.map(|kind| of(ACME, kind))).unwrap();
+    assert_eq!(
+        lines(&store),
+        ["a db tcp/22 20", "c db many 1", "c db tcp/80 4", "renamed db tcp/22 40"]
+    );
+}
+
+#[test]
 fn the_size_limit_takes_only_from_the_largest_tenant_and_leaves_a_gap() {
     let [(store, _a), (joiner, _b)] = [open(), open()];
     let scan: Vec<_> = (0..1000).map(|port| record(3, 4, port, 1)).collect();

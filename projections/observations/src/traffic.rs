@@ -1,10 +1,9 @@
 //! Sums a tenant's reports into conversations.
-//!
-//! Up to three nodes report the same packets. Each counter is the largest of their sums, so nothing counts twice, a gap at
-//! one end is filled by the other, and neither end can lower the other's numbers.
 
 use crate::codec::{self, Frame};
+use crate::conversation::Conversation;
 use crate::describe::{Gap, Party, flow};
+use crate::overlap::remove_overlaps;
 use crate::parties::Parties;
 use crate::record::{Counters, Record, Service, StoredEnd, Vantage, end_of_second};
 use crate::store::{
@@ -51,36 +50,6 @@ pub trait Selection {
 pub struct Everything;
 
 impl Selection for Everything {}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct Conversation {
-    /// Indexes of parties.
-    pub from: usize,
-    pub to: usize,
-    pub service: Service,
-    pub is_denied: bool,
-    pub counters: Counters,
-    pub first_ms: u64,
-    pub last_ms: u64,
-    /// The number of the rule that last decided it.
-    rule: u32,
-    /// The sum of each [`Vantage`].
-    sums: [Counters; 3],
-}
-
-impl Conversation {
-    fn add(&mut self, record: &Record) {
-        if let Some(sum) = self.sums.get_mut(record.vantage as usize) {
-            *sum = sum.sum(record.counters);
-            self.counters = self.counters.max(*sum);
-        }
-        self.first_ms = self.first_ms.min(record.time.since_ms);
-        if (record.time.until_ms, record.key.rule) > (self.last_ms, self.rule) {
-            self.last_ms = record.time.until_ms;
-            self.rule = record.key.rule;
-        }
-    }
-}
 
 pub struct Traffic {
     pub parties: Vec<Party>,
@@ -133,6 +102,7 @@ impl Store {
         };
         self.read(|db| {
             scan.days(db, tenant)?;
+            remove_overlaps(&mut scan.conversations, &scan.parties.all);
             let mut gaps = losses(db, tenant, window)?;
             gaps.extend(scan.shares.iter().filter_map(|(reporter, share)| {
                 let cause = GAP_QUERY_LIMIT.to_owned();

@@ -211,7 +211,7 @@ fn print_coverage(coverage: Option<&FlowCoverage>, shown: usize) {
     if coverage.cvlans_on.is_empty() {
         let cvlan = if let [only] = coverage.cvlans_off.as_slice() { only } else { "NAME" };
         print_message(&format!(
-            "  hint: start recording with `cvlanctl cvlan update {cvlan} --flow-logs on`"
+            "  hint: choose a later time, or start recording with `cvlanctl cvlan update {cvlan} --flow-logs on`"
         ));
     } else {
         print_message("  hint: machines report once a minute, and --since looks further back");

@@ -11,12 +11,24 @@ use std::collections::BTreeMap;
 const PROBES_MAX: usize = 20;
 /// A probe may repeat its packet. A one-way stream, such as syslog, has more.
 const PROBE_PACKETS_MAX: u64 = 4;
+/// The first ephemeral port of most systems.
+const EPHEMERAL_PORT_MIN: u16 = 32_768;
+
+/// Conversations that get a rule and a warning.
+type Doubt = (fn(&Exchange) -> bool, &'static str);
+const DOUBTS: [Doubt; 2] = [
+    (is_probe, "some ports never answered; remove them unless their service was down"),
+    (
+        is_negotiated,
+        "some high ports were used only once; if they change each time, as in FTP, TFTP or RPC, allow their range",
+    ),
+];
 
 #[derive(Default)]
 pub(super) struct Evidence<'s> {
     pub(super) connections: Vec<&'s Exchange>,
     pub(super) pings: Vec<&'s Exchange>,
-    /// They name the allowed conversations that get no rule.
+    /// They name the allowed conversations that get no rule, or one that may not last.
     pub(super) warnings: Vec<String>,
 }
 
@@ -53,8 +65,19 @@ impl<'s> Evidence<'s> {
             let examples = name_some(list.iter().map(|it| recording.describe(tenant, it)));
             evidence.warnings.push(format!("no rule was made for {count} {cause}: {examples}"));
         }
+
+        for (is_doubtful, doubt) in DOUBTS {
+            let list = Vec::from_iter(evidence.connections.iter().filter(|it| is_doubtful(it)));
+            let examples = name_some(list.iter().map(|it| recording.describe(tenant, it)));
+            evidence.warnings.extend((!list.is_empty()).then(|| format!("{doubt}: {examples}")));
+        }
         evidence
     }
+}
+
+fn is_negotiated(exchange: &Exchange) -> bool {
+    let Target::Port(Port::Tcp(port) | Port::Udp(port)) = exchange.target else { return false };
+    port >= EPHEMERAL_PORT_MIN && exchange.connections <= 1
 }
 
 /// A TCP port responds to a probe with one packet, a reset or a SYN-ACK.

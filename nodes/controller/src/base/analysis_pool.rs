@@ -33,6 +33,8 @@ const OVERTAKEN_RUNS_MAX: usize = 2;
 pub enum Lane {
     /// Questions about one state: `who`, `explain`, `why` and `check`.
     Query,
+    /// Scans of the recorded traffic.
+    Flows,
     /// Previews of a policy, and the access reports of diffs.
     Preview,
     /// An apply or a revert begins with its plan.

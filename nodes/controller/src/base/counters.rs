@@ -43,6 +43,8 @@ pub enum NonApiRoute {
     Online,
     /// POST /client/offers
     Offers,
+    /// POST /client/flows
+    Flows,
     /// POST /client/leave
     Leave,
     /// GET /client/removal
@@ -64,7 +66,7 @@ pub enum NonApiRoute {
 }
 
 /// The method and path of each kind.
-pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 17] = [
+pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 18] = [
     (NonApiRoute::Discover, "GET", "/client/discover"),
     (NonApiRoute::Register, "POST", "/client/register"),
     (NonApiRoute::Renew, "POST", "/client/renew"),
@@ -73,6 +75,7 @@ pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 17] = [
     (NonApiRoute::Relay, "GET", "/client/relay"),
     (NonApiRoute::Online, "GET", "/client/online"),
     (NonApiRoute::Offers, "POST", "/client/offers"),
+    (NonApiRoute::Flows, "POST", "/client/flows"),
     (NonApiRoute::Leave, "POST", "/client/leave"),
     (NonApiRoute::Removal, "GET", "/client/removal"),
     (NonApiRoute::Vrouter, "", "/vrouter"),

@@ -147,6 +147,12 @@ impl RoutedRequest<'_> {
         !self.route.reads() && self.route.runs_on != RunsOn::Receiver
     }
 
+    /// Only voters have all flows and logins.
+    fn reads_observations(&self) -> bool {
+        matches!(self.route.access, Access::Requires(Permission::FlowsRead, _))
+            || self.route.is::<op::LoginList>()
+    }
+
     /// Verifies the caller's access token or API key.
     async fn authenticate(&self) -> AuthResult {
         if self.route.access == Access::Public {
@@ -199,7 +205,8 @@ impl RoutedRequest<'_> {
         let is_forwarded = self.head.headers.contains_key(FORWARDED);
         let for_leader =
             self.route.runs_on == RunsOn::Leader && !is_forwarded && !self.app.log.is_leader();
-        if !self.writes() || !(is_self_removal || for_leader || !self.app.is_keyed_voter()) {
+        let needs_voter = self.writes() || self.reads_observations();
+        if !needs_voter || !(is_self_removal || for_leader || !self.app.is_keyed_voter()) {
             return Ok(Routed::Local(body));
         }
         if self.route.access != Access::Public {

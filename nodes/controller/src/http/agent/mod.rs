@@ -10,6 +10,7 @@
 //!  POST /client/poll                   a node's certificate, 50/s per address: sync as one JSON response
 //!  GET  /client/online?node=ID&node=…  a node's certificate, 50/s per address: which of these peers are connected?
 //!  POST /client/offers                 a node's certificate, 50/s per address: the subnets that the machine advertises
+//!  POST /client/flows                  a node's certificate, 4 at once per node: its conversations
 //!  POST /client/leave                  a node's certificate, 50/s per address: removes the node if it is ephemeral
 //!  GET  /client/removal                a former node's certificate, 50/s per address: why the node is gone
 //!  GET  /client/sync                   a node's certificate, Upgrade: cvlan-sync/1 ─► 101 ─► sync: a bare framed stream
@@ -18,6 +19,7 @@
 //! An expired certificate, or one from another CA, causes a TLS alert before any request.
 
 mod about;
+mod flows;
 pub mod poll;
 mod relay;
 mod removal;
@@ -97,6 +99,7 @@ pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
         .route("/client/poll", allow_only("POST, OPTIONS").post(poll::poll))
         .route("/client/online", allow_only("GET, HEAD, OPTIONS").get(online))
         .route("/client/offers", allow_only("POST, OPTIONS").post(offers))
+        .route(cvlan_core::flows::PATH, allow_only("POST, OPTIONS").post(flows::receive))
         .route("/client/leave", allow_only("POST, OPTIONS").post(removal::leave))
         .route("/client/removal", allow_only("GET, HEAD, OPTIONS").get(removal::cause))
         .route("/client/sync", allow_only("GET, HEAD, OPTIONS").get(stream::upgrade))
@@ -127,6 +130,7 @@ async fn record_metrics(State(app): State<Arc<App>>, request: Request, next: Nex
         "/client/poll" => NonApiRoute::Poll,
         "/client/online" => NonApiRoute::Online,
         "/client/offers" => NonApiRoute::Offers,
+        cvlan_core::flows::PATH => NonApiRoute::Flows,
         "/client/leave" => NonApiRoute::Leave,
         "/client/removal" => NonApiRoute::Removal,
         "/client/sync" => NonApiRoute::Sync,

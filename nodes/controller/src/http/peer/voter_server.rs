@@ -11,6 +11,7 @@
 //!  IdentityProbe          from any member ─► is the node's stream here alive?
 //!  AppStatuses            from any member ─► waits for a change of the soft state of apps
 //!  AppProbe               from any member ─► has this member a change, or a client that waits for a login?
+//!  ObservationsAfter      from a voter? ─► waits for a change of the flows and logins
 //!  WebhookPosition        read by any member; written by a voter of the current term
 //!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
 //! ```
@@ -36,6 +37,7 @@ use crate::service::App;
 use crate::service::agents::app_maps::{probe, sharing};
 use crate::service::agents::duplicate_identity::{Holder, probe_here};
 use crate::service::delivery::sinks::webhook;
+use crate::service::observations::replication;
 use axum::Router;
 use axum::body::Body;
 use cvlan_core::State;
@@ -166,6 +168,7 @@ impl RequestHandler<'_> {
             Some(Kind::WebCertificate(requested)) => Ok(self.web_certificate(peer, &requested)?),
             Some(Kind::AppStatuses(cursor)) => Ok(self.app_statuses(&cursor).await?),
             Some(Kind::AppProbe(probe)) => Ok(self.app_probe(&probe).await?),
+            Some(Kind::ObservationsAfter(after)) => Ok(self.observations(peer, after).await?),
             None => Err(Problem::invalid(
                 "question_unknown",
                 "this cluster member does not support the request",
@@ -279,6 +282,16 @@ impl RequestHandler<'_> {
         let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
         let Some(app) = app else { return Ok(VoterAnswer::default()) };
         Ok(VoterAnswer { body: probe::respond(&app, request).await?, ..VoterAnswer::default() })
+    }
+
+    async fn observations(&self, peer: &MemberPeer, after: u64) -> Result<VoterAnswer, Problem> {
+        // A new member knows the voters only once it has started.
+        let mut routers = self.routers.clone();
+        let started = routers.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        let app = started.ok_or_else(keys_missing)?.app;
+        check_voter(&app.log.head(), peer)?;
+        let body = replication::respond(&app, MemberId(peer.member), after).await?;
+        Ok(VoterAnswer { body, ..VoterAnswer::default() })
     }
 
     /// Handles a vrouter heartbeat that a voter has authenticated.

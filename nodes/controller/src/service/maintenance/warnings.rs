@@ -96,7 +96,8 @@ pub fn warnings(app: &App) -> Vec<String> {
     let acme_faults =
         app.security.web_cert.iter().flat_map(|web_certificate| web_certificate.faults());
     let step_ca = app.security.step_ca.iter().flat_map(|step_ca| step_ca.faults());
-    detected.chain(acme_faults).chain(step_ca).map(|message| errno_strip(&message)).collect()
+    let logged = acme_faults.chain(step_ca).chain(app.observations.failure());
+    detected.chain(logged).map(|message| errno_strip(&message)).collect()
 }
 
 /// Logs each warning when it appears, and again daily. Runs until dropped.

@@ -15,6 +15,8 @@ use cvlan_observations::{Conversation, DAY_MS, Party, Traffic, Window};
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_traffic::recording::{Exchange, Host, Recording, Target, departed_node};
+use http::HeaderMap;
+use http::header::USER_AGENT;
 use std::sync::Arc;
 
 const REPLAY_DEFAULT_MS: u64 = 7 * DAY_MS;
@@ -48,7 +50,7 @@ impl ReplayRequest {
                 let detail = "your role or API key cannot read flow logs; omit replay";
                 return Err(Rejection::forbidden("forbidden", detail).into());
             }
-            None if !may_read || !has_logs => return Ok(None),
+            None if !may_read || !has_logs || is_strict_client(&cx.headers) => return Ok(None),
             Some(_) | None => {}
         }
         let window = window::parse(since, None, REPLAY_DEFAULT_MS).map_err(|_| {
@@ -80,6 +82,12 @@ impl ReplayRequest {
         preview.warnings = Some(warnings.into());
         Ok(())
     }
+}
+
+/// Before 0.4, cvlanctl refuses a plan with a field that it does not know.
+fn is_strict_client(headers: &HeaderMap) -> bool {
+    let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    ["cvlanctl/0.1.", "cvlanctl/0.2.", "cvlanctl/0.3."].iter().any(|old| agent.starts_with(old))
 }
 
 impl ReplayedChange {

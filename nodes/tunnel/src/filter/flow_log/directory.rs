@@ -39,6 +39,13 @@ impl FlowScope {
         }
     }
 
+    /// A CVLAN carries no broadcasts, whatever its rules are.
+    pub(super) fn is_broadcast(&self, ip: IpAddr) -> bool {
+        let IpAddr::V4(ipv4) = ip else { return false };
+        let mut ranges = self.addresses.iter().filter(|range| range.prefix_len() < 31);
+        ipv4.is_broadcast() || ranges.any(|range| range.broadcast() == ip)
+    }
+
     /// An address on this side of the tunnel is the reporter, unless the reporter routes it.
     fn local(&self, ip: IpAddr) -> End {
         let is_routed = !self.addresses.iter().any(|range| range.contains(&ip))

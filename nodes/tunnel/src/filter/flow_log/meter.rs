@@ -93,6 +93,9 @@ impl State {
         let packet = &sighting.of;
         let initiator = packet.host(side);
         let responder = packet.host(side.opposite());
+        if !packet.decision.passes() && self.directory.scope.is_broadcast(responder.ip) {
+            return None;
+        }
         let is_continued = packet.key.kind == Kind::Tcp && packet.previous.is_some();
         let generation = is_continued.then_some(sighting.generation);
         let (protocol, port) = packet.service(side.opposite());

@@ -129,6 +129,7 @@ fn packets_count_for_the_conversation_of_their_initiator() {
         ("a late reply", vec![udp((ME, 53), CLIENT)], ""),
         ("strays", vec![reset(), icmp(ME, CI, 0, &[]), tcp(SSH, (DB, 9), ACK)], ""),
         ("TSMP", vec![ipv4(CI, ME, 99, b"p12345678")], ""),
+        ("broadcasts", vec![udp(SSH, ([10, 0, 0, 255], 9)), udp(SSH, ([255; 4], 9))], ""),
     ] {
         let mut machine = Machine::new();
         machine.set_rules(&[rule(11, "allow all", CI, ME), rule(12, "deny tcp/80", CI, ME)]);

@@ -6,7 +6,8 @@ use crate::base::problem::Problem;
 use crate::service::app::call::{Call, Reply};
 use crate::service::app::list::Params;
 use crate::service::observations::{replication, window};
-use cvlan_core::id::TenantId;
+use cvlan_core::State;
+use cvlan_core::id::{TenantId, UserId};
 use cvlan_core::rules::timestamp_ms;
 use cvlan_observations::{Store, Window};
 use cvlan_operations as op;
@@ -44,7 +45,18 @@ pub async fn list(Call { cx, .. }: Call<op::LoginList>) -> Reply<LoginRecordList
         warnings.push(format!("The stored logins are missing, because {}.", problem.detail));
         StoredMatches::default()
     });
-    Ok(cx.read(LoginRecordList { warnings, ..query.merge_page(stored, unstored) }))
+    let unknown = query.user.clone().filter(|name| !has_user(&cx.head.state, tenant, name));
+    let page = query.merge_page(stored, unstored);
+    if let Some(name) = unknown.filter(|_| page.items.is_empty()) {
+        warnings.push(format!("No user is named {name:?} today."));
+    }
+    Ok(cx.read(LoginRecordList { warnings, ..page }))
+}
+
+fn has_user(state: &State, tenant: Option<TenantId>, text: &str) -> bool {
+    let id = UserId::of(text);
+    let mut users = state.users.values().filter(|user| tenant.is_none_or(|it| it == user.tenant));
+    users.any(|user| *user.name == *text || user.id == id)
 }
 
 #[derive(Default)]
