@@ -1,6 +1,6 @@
 //! Tests what a controller accepts of flow logs, and its queries of them.
 
-use crate::common::{Controller, PASSWORD, Session, options};
+use crate::common::{Controller, PASSWORD, Session, options, send};
 use cvlan_core::flows::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, End};
 use cvlan_proto::{Message, v1};
 use cvlan_testkit::{FlowReporter, flow_batch, flow_record, skip, until_true, wg_key};
@@ -198,6 +198,19 @@ async fn an_offline_reporter_keeps_its_gap_when_it_is_deleted_or_flow_logs_end()
     assert_eq!(gaps(&admin).await, ["db offline 0", "prod off 0", "web unsent 0"]);
     switch(&admin, "off").await;
     assert!(gaps(&admin).await.contains(&"db unsent 0".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_for_a_released_cvlanctl_lacks_the_switch() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    switch(&admin, "on").await;
+    for (version, has_switch) in [("0.2.0", false), ("0.3.0", false), ("0.4.0", true)] {
+        let request = admin.request(reqwest::Method::GET, "/tenants/acme/settings");
+        let export = send(request.header("user-agent", format!("cvlanctl/{version}"))).await;
+        assert_eq!(export.expect(200).text.contains("flowLogs"), has_switch, "{version}");
+    }
 }
 
 /// A small file system.

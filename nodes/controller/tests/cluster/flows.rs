@@ -30,7 +30,7 @@ async fn an_acknowledged_batch_survives_its_controller_and_counts_once() {
             json!({"cvlan": "prod", "maxUses": 2, "expiresInSeconds": 3600}),
         )
         .await;
-    let token = token.expect(201).body["token"].as_str().unwrap().to_owned();
+    let token = token.expect(201).body["secret"].as_str().unwrap().to_owned();
     let web = FlowReporter::enrol(&cluster.members[0], &token, "web").await;
     let db = FlowReporter::enrol(&cluster.members[0], &token, "db").await;
     let on = json!({"flowLogs": "on"});

@@ -34,29 +34,35 @@ pub async fn export(cx: &CallContext) -> Reply<Vec<u8>> {
     let state = cx.head.state.clone();
     let shows_users = shows_users(&cx.app, cx.caller()?, cx.tenant_id());
     let tenant = state.tenants.get(&cx.tenant_id()).ok_or_else(tenant_unknown)?.clone();
-    let user_agent = cx.headers.get(http::header::USER_AGENT);
-    let is_strict = user_agent.is_some_and(|it| it.as_bytes().starts_with(b"cvlanctl/0.2."));
+    let user_agent = cx.headers.get(http::header::USER_AGENT).cloned();
     let json = spawn_blocking(move || {
         let mut settings = document::export(&state, &tenant, shows_users);
-        if is_strict {
-            omit_later_fields(&mut settings);
+        if let Some(user_agent) = user_agent {
+            omit_later_fields(&mut settings, user_agent.as_bytes());
         }
         serde_json::to_vec(&settings)
     });
     Ok(cx.read(json.await.map_err(Problem::internal)?.map_err(Problem::internal)?))
 }
 
-/// cvlanctl 0.2 refuses an export with a field that it does not know.
-fn omit_later_fields(settings: &mut v1::Settings) {
-    settings.nodes.values_mut().for_each(|node| node.seen = None);
-    settings.users.values_mut().for_each(|user| user.seen = None);
-    for cvlan in settings.cvlans.values_mut() {
-        cvlan.self_service = None;
-        cvlan.approval = None;
-        cvlan.taildrop = None;
-        cvlan.flow_logs = None;
+/// A released cvlanctl refuses an export with a field that it does not know.
+fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
+    let is_0_2 = user_agent.starts_with(b"cvlanctl/0.2.");
+    if is_0_2 {
+        settings.nodes.values_mut().for_each(|node| node.seen = None);
+        settings.users.values_mut().for_each(|user| user.seen = None);
+        for cvlan in settings.cvlans.values_mut() {
+            cvlan.self_service = None;
+            cvlan.approval = None;
+        }
     }
-    settings.policy.iter_mut().for_each(|policy| policy.auto_approvers = None);
+    if is_0_2 || user_agent.starts_with(b"cvlanctl/0.3.") {
+        for cvlan in settings.cvlans.values_mut() {
+            cvlan.taildrop = None;
+            cvlan.flow_logs = None;
+        }
+        settings.policy.iter_mut().for_each(|policy| policy.auto_approvers = None);
+    }
 }
 
 pub async fn plan(Call { cx, body, .. }: Call<op::SettingsPlan>) -> Reply<v1::ChangePlan> {
