@@ -38,6 +38,18 @@ function question(text, clicksMax, answer) {
   });
 }
 
+const gatewayGet = async () => (await api("GET", `/tenants/${slug}/gateways`)).items[0];
+
+async function gatewaySet(vrouters) {
+  await api("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters });
+  return until(async () => {
+    const found = await gatewayGet();
+    const isStandbyReady = vrouters.length === 1 || (found.standbyReady && !found.standbyFault);
+    assert(found.wgPublicKey && !found.fault && isStandbyReady, JSON.stringify(found));
+    return found;
+  });
+}
+
 const phone = phoneMissing() ? undefined : phoneKey();
 if (!phone) console.log(`SKIPPED: no device connects in the browser tests: ${phoneMissing()}`);
 
@@ -57,12 +69,8 @@ step("a network with a gateway, a phone and machines, of which one was refused",
     const { items } = await api("GET", "/vrouters");
     assert.equal(items.filter(({ name, state }) => [one, two].includes(name) && state === "joined").length, 2);
   });
-  await api("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
-  const gateway = await until(async () => {
-    const [found] = (await api("GET", `/tenants/${slug}/gateways`)).items;
-    assert(found.wgPublicKey && found.standbyReady && !found.fault && !found.standbyFault, JSON.stringify(found));
-    return found;
-  });
+  // The phone knows only this vrouter, so a failover before its first handshake would strand it.
+  const gateway = await gatewaySet([one]);
   const items = ["db", "ci", "laptop", "mara-phone"].map((name) => ({
     ...{ cvlan: "office", name, throughGateway: name === "mara-phone" },
     wgPublicKey: name === "mara-phone" && phone ? phone.publicKey : wgKey(),
@@ -74,7 +82,11 @@ step("a network with a gateway, a phone and machines, of which one was refused",
   const { secret } = await api("POST", `/tenants/${slug}/tokens`, token);
   const { nodeUrls } = await api("GET", "/cluster");
   await page.request.post(`${nodeUrls[0]}/client/register`, { data: { token: secret, hostname: "lost" } });
-  if (phone) running.push(await phoneStart(phone.privateKey, gateway.wgPublicKey, endpoint));
+  if (phone) {
+    running.push(await phoneStart(phone.privateKey, gateway.wgPublicKey, endpoint));
+    await until(async () => assert.equal((await api("GET", `/tenants/${slug}/nodes/mara-phone`)).state, "online"));
+  }
+  await gatewaySet([one, two]);
   await logIn(page, controller.user, controller.password);
   await title("Machines").waitFor();
 });
@@ -134,7 +146,12 @@ question("Would the second gateway take over?", 1, async () => {
   await page.keyboard.type("office");
   await page.getByRole("option", { name: `${slug} / office`, selected: true }).waitFor();
   await page.keyboard.press("Enter");
-  await page.getByRole("region", { name: "Gateway" }).getByText(`If ${one} fails, ${two} takes over`).waitFor();
+  // A paused vrouter loses its gateway.
+  await until(async () => {
+    const { active } = await gatewayGet();
+    const sentence = `If ${active} fails, ${active === one ? two : one} takes over`;
+    assert(await page.getByRole("region", { name: "Gateway" }).getByText(sentence).isVisible(), sentence);
+  });
 });
 
 /** Overrides the agent versions in the node list. */
