@@ -28,7 +28,8 @@ pub(crate) const LOGIN: u8 = 2;
 pub(crate) const SUBJECT: u8 = 3;
 
 const SCHEMA: &str = "
-    PRAGMA page_size = 8192;
+    -- The reports of servers leave up to a third of larger pages empty.
+    PRAGMA page_size = 2048;
     PRAGMA auto_vacuum = INCREMENTAL;
     PRAGMA journal_mode = WAL;
     BEGIN;
