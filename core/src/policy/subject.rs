@@ -49,24 +49,38 @@ impl<'s> Machine<'s> {
         other: &Subject<'_>,
         is_same_user: bool,
     ) -> bool {
-        let node = self.node;
-        match term {
-            Term::Any => true,
-            Term::SameCvlan => node.cvlan == other.cvlan,
-            Term::SameUser => is_same_user,
-            Term::Cvlan(id) => node.cvlan == *id,
-            Term::Group(id) if restricts => self.restricting_groups.binary_search(id).is_ok(),
-            Term::Group(id) => self.groups.binary_search(id).is_ok(),
-            Term::Tag(tag) => node.tags.iter().any(|matches| **matches == **tag),
-            Term::User(id) => node.owner == Some(*id),
-            Term::Personal => node.is_personal(),
-            Term::Node(id) => node.id == *id,
-            Term::Network(IpNet::V4(net)) => net.contains(&node.ipv4),
-            Term::Network(IpNet::V6(net)) => {
-                node.ipv6.is_some_and(|address| net.contains(&address))
-            }
-            Term::Subnet(_) | Term::Prefix(_) | Term::Internet => false,
-        }
+        let groups = if restricts { &self.restricting_groups } else { &self.groups };
+        let peer = Relation { is_same_cvlan: self.node.cvlan == other.cvlan, is_same_user };
+        node_meets(self.node, term, peer, |id| groups.binary_search(&id).is_ok())
+    }
+}
+
+/// What a node has in common with the other end of a pair.
+#[derive(Clone, Copy)]
+pub(crate) struct Relation {
+    pub is_same_cvlan: bool,
+    pub is_same_user: bool,
+}
+
+pub(crate) fn node_meets(
+    node: &Node,
+    term: &Term,
+    peer: Relation,
+    is_in_group: impl Fn(GroupId) -> bool,
+) -> bool {
+    match term {
+        Term::Any => true,
+        Term::SameCvlan => peer.is_same_cvlan,
+        Term::SameUser => peer.is_same_user,
+        Term::Cvlan(id) => node.cvlan == *id,
+        Term::Group(id) => is_in_group(*id),
+        Term::Tag(tag) => node.tags.iter().any(|it| **it == **tag),
+        Term::User(id) => node.owner == Some(*id),
+        Term::Personal => node.is_personal(),
+        Term::Node(id) => node.id == *id,
+        Term::Network(IpNet::V4(net)) => net.contains(&node.ipv4),
+        Term::Network(IpNet::V6(net)) => node.ipv6.is_some_and(|it| net.contains(&it)),
+        Term::Subnet(_) | Term::Prefix(_) | Term::Internet => false,
     }
 }
 

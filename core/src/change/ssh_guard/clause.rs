@@ -8,8 +8,8 @@ use crate::id::{CvlanId, UserId};
 use crate::policy::rule::{Effect, Policy, Rule, is_restricting};
 use crate::policy::selector::{End, Pairs, Selector, Term};
 use crate::policy::ssh_rule::SshRule;
+use crate::policy::subject::{Relation, node_meets};
 use crate::state::{Node, TenantState};
-use ipnet::IpNet;
 
 /// The SSH rules, and those that a rollback would restore.
 pub(super) fn guarded_rules(policy: &Policy) -> impl Iterator<Item = &SshRule> {
@@ -176,21 +176,9 @@ impl NodeInTenant<'_> {
     /// Unlike a `Subject`, this reads only the groups that the rule names.
     fn meets(self, term: &Term, restricts: bool, is_same_user: bool) -> bool {
         let Self { tenant, node } = self;
-        match term {
-            Term::Any | Term::SameCvlan => true,
-            Term::SameUser => is_same_user,
-            Term::Cvlan(id) => node.cvlan == *id,
-            Term::Group(id) if restricts => {
-                tenant.groups.get(id).is_some_and(|it| it.restricts(node))
-            }
-            Term::Group(id) => tenant.groups.get(id).is_some_and(|it| it.contains(node)),
-            Term::Tag(tag) => node.tags.iter().any(|it| **it == **tag),
-            Term::User(id) => node.owner == Some(*id),
-            Term::Personal => node.is_personal(),
-            Term::Node(id) => node.id == *id,
-            Term::Network(IpNet::V4(net)) => net.contains(&node.ipv4),
-            Term::Network(IpNet::V6(net)) => node.ipv6.is_some_and(|it| net.contains(&it)),
-            Term::Subnet(_) | Term::Prefix(_) | Term::Internet => false,
-        }
+        node_meets(node, term, Relation { is_same_cvlan: true, is_same_user }, |id| {
+            let group = tenant.groups.get(&id);
+            group.is_some_and(|it| if restricts { it.restricts(node) } else { it.contains(node) })
+        })
     }
 }
