@@ -84,19 +84,22 @@ pub(crate) fn is_administrator(state: &State, actor: &Actor, tenant: TenantId) -
         && has(Permission::PolicyWrite)
 }
 
-/// Like [`is_administrator`], for the actor of an event.
-pub(crate) fn is_by_administrator(
+/// If the actor of an event is an administrator, returns that user or the creator of that key. Nil is the cluster itself.
+pub(crate) fn administrator_behind(
     state: &State,
     author: Option<&cvlan_proto::v1::Actor>,
     tenant: TenantId,
-) -> bool {
-    let actor = match author.map(|it| (it.kind.as_str(), it.id.as_str())) {
-        Some(("system", _)) => Actor::System,
-        Some(("user", id)) => Actor::User(UserId::of(id), String::new()),
-        Some(("api_key", id)) => Actor::ApiKey(ApiKeyId::of(id), String::new()),
-        _ => return false,
+) -> Option<UserId> {
+    let (actor, user) = match author.map(|it| (it.kind.as_str(), it.id.as_str()))? {
+        ("system", _) => (Actor::System, UserId::default()),
+        ("user", id) => (Actor::User(UserId::of(id), String::new()), UserId::of(id)),
+        ("api_key", id) => {
+            let id = ApiKeyId::of(id);
+            (Actor::ApiKey(id, String::new()), state.api_keys.get(id)?.creator)
+        }
+        _ => return None,
     };
-    is_administrator(state, &actor, tenant)
+    is_administrator(state, &actor, tenant).then_some(user)
 }
 
 /// A vrouter may act only on its own behalf.

@@ -11,7 +11,7 @@
 use super::dependency::Footprint;
 use super::ssh_guard::author::Author;
 use super::ssh_guard::widening::check_not_wider;
-use crate::auth::access::{Permission, is_by_administrator, permit, tenant_unknown};
+use crate::auth::access::{Permission, administrator_behind, permit, tenant_unknown};
 use crate::effects::{EventOrigin, TimerSupport};
 use crate::event::{Fact, LEVEL_9, timestamp};
 use crate::fold::envelopes;
@@ -256,7 +256,7 @@ impl Rollback {
     /// A timer widens SSH access only for an administrator. The SSH rules may be newer than the change.
     fn run_timer(state: &State, ctx: &Context, tenant: TenantId, change: &PendingChange) -> Self {
         Self::run_checked(state, ctx, tenant, change, true, |states| {
-            match is_by_administrator(state, change.actor.as_ref(), tenant) {
+            match administrator_behind(state, change.actor.as_ref(), tenant).is_some() {
                 true => Ok(()),
                 false => check_not_wider(states, tenant, Author::Other, ctx.present_ms()),
             }

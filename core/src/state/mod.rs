@@ -525,8 +525,8 @@ pub struct Token {
     pub owner: Option<Arc<TokenOwner>>,
     /// Present if the token is ephemeral, or has a node name or an address.
     pub lifecycle: Option<Arc<TokenLifecycle>>,
-    /// Its machines may get SSH access. False for a token from below feature level 10, whose creator is unknown.
-    pub is_by_administrator: bool,
+    /// The administrator who created it, directly or by an API key; nil for the cluster itself. `None` below feature level 10.
+    pub administrator: Option<UserId>,
     /// Event time.
     pub created_ms: u64,
     /// Last change.

@@ -15,7 +15,7 @@ use crate::state::State;
 pub(in crate::change) enum Author {
     /// Self-service. The user may add and renew their nodes, replace those keys, and use the tags that `tagOwners` grants.
     Owner(UserId),
-    /// A token that is not known to be an administrator's.
+    /// A token whose creator was not an administrator then, or is none now.
     Token,
     Other,
 }
@@ -32,12 +32,15 @@ impl Author {
             }
             (Actor::Token(id), _) => {
                 let token = state.tenants.get(&tenant).and_then(|it| it.tokens.get(id));
+                let administers =
+                    |user| is_administrator(state, &Actor::User(user, String::new()), tenant);
                 let Some(owner) = token.and_then(|it| it.owner.as_ref()) else {
-                    return token.is_none_or(|it| !it.is_by_administrator).then_some(Self::Token);
+                    let creator = token.and_then(|it| it.administrator);
+                    let is_exempt = creator.is_some_and(|user| user.is_nil() || administers(user));
+                    return (!is_exempt).then_some(Self::Token);
                 };
                 let user = UserId::of(&owner.user_id);
-                let is_exempt = is_administrator(state, &Actor::User(user, String::new()), tenant);
-                (!is_exempt).then_some(Self::Owner(user))
+                (!administers(user)).then_some(Self::Owner(user))
             }
             _ => Some(Self::Other),
         }

@@ -361,6 +361,27 @@ fn a_token_from_before_the_rule_has_its_creators_rights() {
 }
 
 #[test]
+fn a_token_loses_its_rights_while_its_creator_is_demoted() {
+    let set_role = |role: &str| {
+        Command::User(UserCommand::Role { tenant: tenant(1), id: user(ADMIN), role: role.into() })
+    };
+    let mut w = with_rule(OPS);
+    let key = admin_key(&mut w, &["network", "users"]);
+    w.when(session(ADMIN), token_with(5, json!({"tags": ["ops"]}))).unwrap();
+    w.when(key, token_with(6, json!({"tags": ["ops"]}))).unwrap();
+    w.when(session(ADMIN), token_with(7, json!({}))).unwrap();
+
+    w.ok(set_role("member"));
+    w.restart();
+    assert_eq!(
+        [5, 6, 7].map(|n| w.register(machine_with_token(n))),
+        [Err(REFUSED), Err(REFUSED), Ok(1)]
+    );
+    w.ok(set_role("tenantadmin"));
+    assert_eq!([5, 6].map(|n| w.register(machine_with_token(n))), [Ok(1), Ok(1)]);
+}
+
+#[test]
 fn a_key_needs_both_scopes_and_its_creator() {
     let mut w = with_rule("from tag:ops,user:bob except group:jobs to tag:a");
     let network = admin_key(&mut w, &["network"]);

@@ -5,13 +5,13 @@
 mod lifecycle;
 pub(crate) mod usage;
 
-use crate::auth::access::{Permission, is_by_administrator, permit, tenant_unknown};
+use crate::auth::access::{Permission, administrator_behind, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::cvlan::cvlan_unknown;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, LEVEL_8, LEVEL_10, Stamp, check_revision, timestamp, timestamp_ms};
-use crate::id::{CvlanId, Key, KeyId, NodeId, Seq, TenantId, TokenId};
+use crate::id::{CvlanId, Key, KeyId, NodeId, Seq, TenantId, TokenId, UserId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::{tags_check, text_check};
@@ -280,7 +280,7 @@ impl Noun for TokenCommand {
                     note: e.note.as_str().into(),
                     owner: e.owner.clone().map(Arc::new),
                     lifecycle: e.lifecycle.clone().map(Arc::new),
-                    is_by_administrator: false,
+                    administrator: None,
                     created_ms: stamp.time_ms,
                     revision: stamp.seq,
                 };
@@ -311,11 +311,11 @@ impl Noun for TokenCommand {
     fn follow(state: &mut State, tenant: TenantId, event: &v1::Event) {
         if let Some(Body::Token(v1::TokenEvent { kind: Some(Kind::Created(e)) })) = &event.body
             && state.system.feature_level >= LEVEL_10
-            && is_by_administrator(state, event.actor.as_ref(), tenant)
+            && let Some(user) = administrator_behind(state, event.actor.as_ref(), tenant)
             && let Some(tenant) = state.tenant_mut(tenant)
             && let Some(token) = tenant.tokens.get_mut(&TokenId::of(&e.token_id))
         {
-            Arc::make_mut(token).is_by_administrator = true;
+            Arc::make_mut(token).administrator = Some(user);
         }
     }
 
@@ -450,13 +450,22 @@ fn token_row(t: &Token) -> v1::SavedToken {
         note: t.note.to_string(),
         owner: t.owner.as_deref().cloned(),
         lifecycle: t.lifecycle.as_deref().cloned(),
-        by_administrator: t.is_by_administrator,
+        by_administrator: t.administrator.is_some(),
+        administrator_id: t
+            .administrator
+            .filter(|it| !it.is_nil())
+            .map(|it| raw(it.0))
+            .unwrap_or_default(),
         created_ms: t.created_ms,
         revision: t.revision.0,
     }
 }
 
 fn token_of(tenant: TenantId, r: v1::SavedToken) -> Result<Token, Unreadable> {
+    let administrator = match r.administrator_id.as_slice() {
+        [] => UserId::default(),
+        bytes => UserId(id(bytes)?),
+    };
     Ok(Token {
         id: TokenId(id(&r.id)?),
         tenant,
@@ -469,7 +478,7 @@ fn token_of(tenant: TenantId, r: v1::SavedToken) -> Result<Token, Unreadable> {
         note: r.note.into(),
         owner: r.owner.map(Arc::new),
         lifecycle: r.lifecycle.map(Arc::new),
-        is_by_administrator: r.by_administrator,
+        administrator: r.by_administrator.then_some(administrator),
         created_ms: r.created_ms,
         revision: Seq(r.revision),
     })
