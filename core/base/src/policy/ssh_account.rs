@@ -17,18 +17,18 @@ pub fn is_account_name(name: &str) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub struct Account<'a> {
     pub name: &'a str,
-    /// Its uid is 0.
-    pub is_superuser: bool,
+    /// [`NON_ROOT`] omits it, so a rule has to name it.
+    pub is_reserved: bool,
 }
 
 impl<'a> Account<'a> {
     /// The account as a controller sees it, which knows no uids.
     pub fn named(name: &'a str) -> Self {
-        Self { name, is_superuser: name == "root" }
+        Self { name, is_reserved: name == "root" }
     }
 
     /// Returns true if a rule with these accounts covers it.
     pub fn is_in(self, accounts: &[String]) -> bool {
-        accounts.iter().any(|it| if it == NON_ROOT { !self.is_superuser } else { it == self.name })
+        accounts.iter().any(|it| if it == NON_ROOT { !self.is_reserved } else { it == self.name })
     }
 }

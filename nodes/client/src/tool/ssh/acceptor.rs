@@ -53,11 +53,16 @@ pub async fn serve(agent: AgentPaths) -> Result<()> {
     socket2::SockRef::from(&socket).set_ip_transparent_v4(false)?;
     let server = consent::read().context("SSH by identity is off")?;
     sshd::create_privsep_directory()?;
-    if unseen_limits::check().is_err() {
+    // The key exchange proceeds meanwhile. No session begins until `run` answers its PAM step.
+    let (limits, connection) =
+        tokio::join!(unseen_limits::check(), Connection::open(agent, server, address));
+    if limits.is_err() {
+        close_connection();
+        drop(connection);
         return suspend_if_broken().await;
     }
 
-    let is_served = match Connection::open(agent, server, address).await {
+    let is_served = match connection {
         Ok(connection) => connection.run().await,
         Err(error) => {
             tracing::warn!("{address} gets no login by identity: {error:#}");
@@ -102,9 +107,8 @@ impl HostAccount {
         Self { name, exists: !entry.is_empty(), is_reserved }
     }
 
-    /// Like root, a reserved account needs a rule that names it.
     fn as_account(&self) -> Account<'_> {
-        Account { name: &self.name, is_superuser: self.is_reserved }
+        Account { name: &self.name, is_reserved: self.is_reserved }
     }
 }
 

@@ -107,7 +107,7 @@ mod tests {
 
         access.check = Some(passed("ops"));
         assert!(access.allows(ann) && access.unchecked_accounts().is_empty());
-        for account in [Account::named("cvlan"), Account { name: "toor", is_superuser: true }] {
+        for account in [Account::named("cvlan"), Account { name: "toor", is_reserved: true }] {
             assert!(!access.allows(account));
             assert_eq!(access.refusal(account), "account_not_allowed");
         }

@@ -160,7 +160,7 @@ pub(super) fn create_privsep_directory() -> Result<()> {
 /// Fails if the host's configuration or keys are unusable.
 pub(super) async fn read_settings() -> Result<String> {
     create_privsep_directory()?;
-    unseen_limits::check()?;
+    unseen_limits::check().await?;
     // Without a connection, sshd cannot evaluate some `Match` blocks.
     let connection = format!("user={TEST_ACCOUNT},host=localhost,addr=::1,laddr=::1,lport=22");
     run_command(PROGRAM, &["-T", "-C", &connection, "-f", HOST_CONFIG]).await

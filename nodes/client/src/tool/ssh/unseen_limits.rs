@@ -1,42 +1,90 @@
-//! Finds limits of the ordinary sshd that the acceptor's sshd would skip, because it has its own command line and PAM service.
+//! Finds limits of the ordinary sshd that the acceptor's sshd would skip. The two differ in their command line and in the
+//! name of their PAM service, so no setting may depend on either.
 
+use super::files::run_command;
 use super::pam::SERVICE;
 use anyhow::{Result, ensure};
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 
-/// The distributions' units take the options of sshd from these files.
-const OPTION_FILES: [&str; 3] = ["/etc/default/ssh", "/etc/sysconfig/sshd", "/etc/sysconfig/ssh"];
-/// See time.conf(5).
-const TIME_RULES: &str = "/etc/security/time.conf";
+const UNITS: [&str; 2] = ["ssh.service", "sshd.service"];
+const PAM_DIRECTORY: &str = "/etc/pam.d";
+/// The tables of pam_time and pam_group, whose lines begin with services.
+const PAM_TABLES: [&str; 2] = ["/etc/security/time.conf", "/etc/security/group.conf"];
+/// The options of sshd(8) that take no value.
+const FLAGS: [char; 7] = ['4', '6', 'D', 'd', 'e', 'i', 'q'];
 
-pub(super) fn check() -> Result<()> {
-    let has_line = |path: &str, is_unseen: fn(&str) -> bool| {
-        String::from_utf8_lossy(&fs::read(path).unwrap_or_default())
-            .lines()
-            .any(|line| is_unseen(line.split('#').next().unwrap_or_default().trim()))
-    };
-    for path in OPTION_FILES {
+pub(super) async fn check() -> Result<()> {
+    check_command_line().await?;
+    check_service_name()
+}
+
+/// Reads the unit instead of the process, because sshd may be stopped or wait for socket activation.
+async fn check_command_line() -> Result<()> {
+    let show = ["show", "--property=ExecStart,Environment,EnvironmentFiles"];
+    for property in run_command("systemctl", &[show, UNITS].concat()).await?.lines() {
+        let file = property.strip_prefix("EnvironmentFiles=").and_then(|it| it.rsplit_once(" ("));
+        let (origin, is_unseen) = match file {
+            Some((path, _)) => {
+                (path, read_lines(Path::new(path)).iter().any(|it| sets_configuration(it)))
+            }
+            None => ("its systemd unit", sets_configuration(property)),
+        };
         ensure!(
-            !has_line(path, sets_configuration),
-            "{path} configures sshd with -o or -f, which SSH by identity would skip; move that to /etc/ssh/sshd_config"
+            !is_unseen,
+            "sshd gets -o or -f from {origin}, which SSH by identity would skip; move that to /etc/ssh/sshd_config"
         );
     }
-    ensure!(
-        !has_line(TIME_RULES, omits_service),
-        "{TIME_RULES} limits the service sshd, which SSH by identity would skip; write `sshd|{SERVICE}` there"
-    );
     Ok(())
 }
 
-fn sets_configuration(line: &str) -> bool {
-    let options = ["SSHD_OPTS=", "OPTIONS="].iter().find_map(|name| line.strip_prefix(name));
-    let mut words = options.unwrap_or_default().split([' ', '\t', '"', '\'']);
-    words.any(|word| word.starts_with('-') && word.contains(['o', 'f']))
+/// Reads sshd's PAM service, the files that it includes, and the tables.
+fn check_service_name() -> Result<()> {
+    let mut unread = Vec::from_iter(PAM_TABLES.into_iter().chain(["sshd"]).map(str::to_owned));
+    let mut included = BTreeSet::new();
+    while let Some(name) = unread.pop() {
+        let path = Path::new(PAM_DIRECTORY).join(name);
+        for line in read_lines(&path) {
+            match Vec::from_iter(line.split_whitespace()).as_slice() {
+                ["@include", file] | [_, "include" | "substack", file] => {
+                    unread.extend(included.insert((*file).to_owned()).then(|| (*file).to_owned()));
+                }
+                _ => ensure!(
+                    !names_only_sshd(&line),
+                    "{} has a line for the service sshd, which SSH by identity would skip; name {SERVICE} in it too",
+                    path.display()
+                ),
+            }
+        }
+    }
+    Ok(())
 }
 
-fn omits_service(line: &str) -> bool {
-    let services = line.split(';').next().unwrap_or_default();
-    services.contains("ssh") && !services.contains(SERVICE)
+/// Omits comments. A missing file has no lines.
+fn read_lines(path: &Path) -> Vec<String> {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default())
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default().to_owned())
+        .collect()
+}
+
+fn sets_configuration(line: &str) -> bool {
+    let words = line.split([' ', '\t', '"', '\'', '=']);
+    let mut options = words.filter_map(|word| word.strip_prefix('-'));
+    options.any(|option| option.trim_start_matches(FLAGS).starts_with(['o', 'f']))
+}
+
+/// Returns true if the line tells the two services apart.
+fn names_only_sshd(line: &str) -> bool {
+    let names = |name: &str| {
+        let mut words = line.split(|it: char| !it.is_alphanumeric() && !"-_./*".contains(it));
+        words.any(|word| match word.strip_suffix('*') {
+            Some(prefix) => !prefix.is_empty() && name.starts_with(prefix),
+            None => word == name,
+        })
+    };
+    names("sshd") && !names(SERVICE)
 }
 
 #[cfg(test)]
@@ -44,18 +92,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lines_that_can_restrict_a_login_count() {
+    fn only_options_that_configure_sshd_count() {
         for (line, is_unseen) in [
-            ("SSHD_OPTS=", false),
-            ("SSHD_OPTS=\"-4 -u0\"", false),
+            ("SSHD_OPTS=\"-4 -u0 -E/var/log/sshd\"", false),
+            (
+                "ExecStart={ path=/usr/sbin/sshd ; argv[]=/usr/sbin/sshd -D $SSHD_OPTS ; pid=0 }",
+                false,
+            ),
             ("SSHD_OPTS=-oDenyUsers=ann", true),
-            ("OPTIONS='-4 -f /etc/ssh/strict'", true),
-            ("sshd;*;ann;!Al0000-2400", true),
-            ("sshd|cvlan-sshd;*;ann;!Al0000-2400", false),
-            ("*;*;sshuser;Wk0800-1800", false),
+            ("Environment=\"EXTRA=-4 -f /etc/ssh/strict\"", true),
+            ("ExecStart={ argv[]=/usr/sbin/sshd -Do DenyUsers=ann }", true),
         ] {
-            let found = if line.contains(';') { omits_service } else { sets_configuration };
-            assert_eq!(found(line), is_unseen, "{line}");
+            assert_eq!(sets_configuration(line), is_unseen, "{line}");
+        }
+    }
+
+    #[test]
+    fn only_lines_that_tell_the_services_apart_count() {
+        for (line, is_unseen) in [
+            ("sshd;*;ann;!Al0000-2400", true),
+            ("login|ssh*;*;ann;!Al0000-2400", true),
+            ("account [success=1 default=ignore] pam_succeed_if.so service != sshd", true),
+            ("account [success=1] pam_succeed_if.so service notin sshd:cvlan-sshd", false),
+            ("*;*;sshuser;Wk0800-1800", false),
+            ("auth required pam_listfile.so item=user file=/etc/sshd/sshd.deny", false),
+        ] {
+            assert_eq!(names_only_sshd(line), is_unseen, "{line}");
         }
     }
 }

@@ -35,7 +35,7 @@ fn parse<'q>(caller: &AppCaller, query: &'q HashMap<String, String>) -> Option<D
         address: query.get("address")?.parse().ok()?,
         account: Account {
             name: query.get("account")?,
-            is_superuser: !query.contains_key(UNPRIVILEGED),
+            is_reserved: !query.contains_key(UNPRIVILEGED),
         },
     })
 }
