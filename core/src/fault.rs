@@ -25,6 +25,8 @@ pub use cvlan_base::fault::*;
 
 /// Maximum number of nodes in one command or event.
 pub const FAULTY_NODES_MAX: usize = 64;
+/// The faults that change a node's entry in its peers' maps.
+const PUBLISHED: [&str; 2] = [IPV6_OFF, SSH_IDENTITY_SHARED];
 /// Maximum number of machines named in one message.
 const NAMED_MAX: usize = 5;
 
@@ -50,8 +52,8 @@ pub fn translation_fault_of_agent(features: &[String]) -> Option<v1::Fault> {
 
 /// The fault of an agent that lets forwarded packets use its identity.
 pub fn ssh_fault_of_agent(features: &[String]) -> Option<v1::Fault> {
-    let detail = "its agent is too old to keep containers and virtual machines from using its SSH \
-         access; upgrade CVLAN there";
+    let detail = "its agent is too old to log in by identity, because it would share that with its \
+         containers; upgrade CVLAN there";
     features.iter().all(|it| it != SSH).then(|| new_fault(SSH_IDENTITY_SHARED, detail))
 }
 
@@ -112,6 +114,11 @@ impl TenantState {
     /// Returns true if the node's machine has reported that IPv6 is disabled.
     pub fn is_ipv6_off(&self, node: NodeId) -> bool {
         self.faults(node).iter().any(|fault| *fault.code == *IPV6_OFF)
+    }
+
+    /// Returns true if forwarded packets can have the node's address at an SSH server. It then gets no login by identity.
+    pub fn shares_ssh_identity(&self, node: NodeId) -> bool {
+        self.faults(node).iter().any(|fault| *fault.code == *SSH_IDENTITY_SHARED)
     }
 
     /// Returns one warning per reason about machines that do not enforce access rules, among those
@@ -258,6 +265,8 @@ fn changed(
         IPV6_OFF => tenant.nodes.get(&node).is_some_and(|node| node.ipv6.is_some()),
         _ => true,
     });
+    // The limit on faults drops the last ones.
+    faults.sort_by_key(|fault| fault.code != SSH_IDENTITY_SHARED);
     let faults = faults_read(&faults);
     let is_new = !faults.iter().map(Fault::of).eq(tenant.faults(node).iter().cloned());
     is_new.then(|| v1::NodeFaults { node_id: node.text(), faults, peer_changed: None })
@@ -280,10 +289,12 @@ pub(crate) fn reported(
     nodes.filter_map(|(node, faults)| changed(tenant, member, node, faults)).map(marked).collect()
 }
 
-/// Returns true if these faults enable or disable IPv6 on their node.
+/// Returns true if one of the [`PUBLISHED`] faults begins or ends.
 fn is_switched(tenant: &TenantState, next: &v1::NodeFaults) -> bool {
-    let is_off = next.faults.iter().any(|fault| fault.code == IPV6_OFF);
-    is_off != tenant.is_ipv6_off(NodeId::of(&next.node_id))
+    let current = tenant.faults(NodeId::of(&next.node_id));
+    PUBLISHED.into_iter().any(|code| {
+        next.faults.iter().any(|it| it.code == code) != current.iter().any(|it| *it.code == *code)
+    })
 }
 
 /// Stores a node's faults in the state. A node that has never connected has none.

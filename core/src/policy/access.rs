@@ -34,6 +34,20 @@ pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     labels_with(node, node.tags.iter().map(|tag| tag_label(tag)), groups)
 }
 
+/// The labels in a machine's peer entry.
+pub(crate) fn peer_labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
+    let mut all = labels(tenant, node);
+    if tenant.shares_ssh_identity(node.id) {
+        all.extend(shared_identity_label().to_be_bytes());
+    }
+    all
+}
+
+/// Every SSH grant excepts the peers with this label.
+pub(super) fn shared_identity_label() -> Label {
+    label("ssh:identity-shared")
+}
+
 /// The label that denies and exceptions require, if the group has unconfirmed users. Those have only this label, and
 /// its members have both.
 pub(super) fn restriction_label(group: &Group) -> Option<Label> {

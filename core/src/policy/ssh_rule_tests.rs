@@ -50,7 +50,7 @@ fn an_error_names_the_field_and_the_remedy() {
     with_ports.tests[0].ports = vec!["22".into()];
     for (request, field, part) in [
         (rule("from any to any"), "as", "SSH rule 2 of 2, \"a\": as is empty"),
-        (rule("as * from any to any"), "as", "list root and non-root"),
+        (rule("as * from any to any"), "as", "list non-root"),
         (rule("as autogroup:nonroot from any to any"), "as", "use non-root"),
         (rule("as root,-oX from any to any"), "as", "\"-oX\" is not a valid account"),
         (rule("as root from group:x to any"), "from", "group \"x\" not found"),

@@ -12,7 +12,7 @@ use crate::presence::fault_changes;
 use crate::state::TenantState;
 use cvlan_proto::v1;
 
-/// The CVLANs in which this event enables or disables IPv6 on a machine.
+/// The CVLANs in which this event begins or ends a fault that changes a machine's peer entry.
 pub(crate) fn scopes_switched(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
     let switched = fault_changes(event).iter().filter(|node| node.peer_changed());
     let nodes = switched.filter_map(|node| tenant.nodes.get(&NodeId::of(&node.node_id)));

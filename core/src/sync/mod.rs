@@ -45,7 +45,7 @@ pub use tracker::{MapTracker, MapUpdate};
 use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq};
 use crate::net::relay::{FEATURE, relays_of};
 use crate::node::Node;
-use crate::policy::access::labels;
+use crate::policy::access::peer_labels;
 use crate::policy::visibility::PeerSet;
 use crate::state::State;
 use crate::state::change_index::{FIRST_ROW, Row};
@@ -453,7 +453,7 @@ impl Session {
                 bytes += REMOVAL_BYTES;
                 removed.push(id.to_string());
             } else if let Some(node) = transfer.relabelled.pop_front() {
-                let labels = labels(&transfer.node.tenant, &node);
+                let labels = peer_labels(&transfer.node.tenant, &node);
                 let peer = v1::RelabelledPeer { node_id: node.id.0.as_bytes().to_vec(), labels };
                 bytes += peer.encoded_len() + 4;
                 relabelled.push(peer);

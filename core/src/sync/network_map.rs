@@ -11,7 +11,7 @@ use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId, UserId};
 use crate::node::authorization::switched_scopes;
 use crate::node::{Node, Reached, Status};
 use crate::nouns;
-use crate::policy::access::labels;
+use crate::policy::access::peer_labels;
 use crate::policy::compiled::Compiled;
 use crate::policy::rule::Policy;
 use crate::policy::same_user::compared_owners;
@@ -263,7 +263,7 @@ impl NodeView {
         let mut peer = self.peer(node, gateways, exits);
         peer.answers_dns = (names && self.tenant.answers_dns(node.id)).then_some(true);
         if policy && self.rules().is_some() {
-            peer.labels = Some(labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
+            peer.labels = Some(peer_labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
         }
         peer
     }

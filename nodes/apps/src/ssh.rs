@@ -27,12 +27,17 @@ const TRUNCATED: &str =
     "the SSH rules for this app have too many sources, so some allowed logins to it are refused";
 const NON_ROOT_OMITTED: &str = "SSH rules for non-root need Tailscale 1.102.5 or later; update this app, or name the accounts in the rules";
 
+/// Either condition changes only together with the node's record.
+fn is_source(tenant: &TenantState, node: &Node) -> bool {
+    node.status == Status::Active && !tenant.shares_ssh_identity(node.id)
+}
+
 /// Returns true if the same SSH rules match the same nodes in both states. Its cost follows the size of the change.
 fn has_same_logins(before: &TenantState, after: &TenantState) -> bool {
     let is_irrelevant = |item: DiffItem<'_, '_, NodeId, Arc<Node>>| {
         let DiffItem::Update { old: (_, old), new: (_, new) } = item else { return false };
-        (old.status, old.owner, &old.tags, old.ipv4, old.ipv6)
-            == (new.status, new.owner, &new.tags, new.ipv4, new.ipv6)
+        (is_source(before, old), old.owner, &old.tags, old.ipv4, old.ipv6)
+            == (is_source(after, new), new.owner, &new.tags, new.ipv4, new.ipv6)
     };
     before.policy.as_ref().map(Arc::as_ptr) == after.policy.as_ref().map(Arc::as_ptr)
         && before.groups.ptr_eq(&after.groups)
@@ -136,7 +141,7 @@ impl SentSsh {
         let to = Subject::new(tenant, node);
         let sources =
             cache.candidates(tenant, node).into_iter().filter_map(|id| tenant.nodes.get(&id));
-        let mut grants = sources.filter(|it| it.status == Status::Active).flat_map(|source| {
+        let mut grants = sources.filter(|it| is_source(tenant, it)).flat_map(|source| {
             let from = Subject::new(tenant, source);
             let rules = policy.ssh_rules_between(&from, &to, now_ms);
             Vec::from_iter(rules.map(|rule| (rule.name.clone(), source)))

@@ -243,8 +243,8 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         code: SSH_IDENTITY_SHARED,
         severity: Severity::Warning,
         listed: Listed::Always,
-        title: "SSH identity shared",
-        meaning: "An SSH rule has the machine as a source, and the containers and virtual machines behind its NAT can log in too.",
+        title: "No SSH by identity",
+        meaning: "An SSH rule has the machine as a source, but servers refuse its identity, because the containers behind its NAT would share it. Keys still work.",
         remedy: "Upgrade CVLAN on the machine and install nftables, or except the machine from the rule.",
     },
     FaultKind {

@@ -5,7 +5,9 @@
 
 use super::RuleSet;
 use crate::id::{CvlanId, NodeId};
-use crate::policy::access::{Endpoints, compile_rule, has_both_ends, label, owner_label};
+use crate::policy::access::{
+    Endpoints, compile_rule, has_both_ends, label, owner_label, shared_identity_label,
+};
 use crate::policy::rule::{Policy, Rule};
 use crate::policy::same_user::{excepting, requiring};
 use crate::policy::selector::Term;
@@ -81,7 +83,8 @@ impl SshRules {
         let written = self.written.get(form.rule)?;
         let rule = self.rule_for(at, server)?;
         let excluded = gateway.into_iter().chain([server.id]);
-        let excluded = Vec::from_iter(excluded.map(|id| label(&Term::Node(id).to_string())));
+        let excluded = excluded.map(|id| label(&Term::Node(id).to_string()));
+        let excluded = Vec::from_iter(excluded.chain([shared_identity_label()]));
         let from = excepting(form.owners.other_end(rule.from?, server)?, &excluded);
         Some(v1::SshGrant {
             rule: Some(AccessRule { from: Some(from), to: Some(any_machine()), ..rule }),

@@ -147,7 +147,9 @@ impl RuleParser<'_> {
 fn check_account(field: &'static str, name: &str) -> Result<(), FieldError> {
     let hint = match name {
         _ if is_account_name(name) => return Ok(()),
-        "*" if field == "as" => "for every account, list root and non-root".to_owned(),
+        "*" if field == "as" => {
+            "list non-root for ordinary users, and name root and system accounts".to_owned()
+        }
         "autogroup:nonroot" if field == "as" => "use non-root".to_owned(),
         _ if name.contains(',') && field == "as" => {
             "write several accounts as a list: [root, deploy]".to_owned()

@@ -64,7 +64,7 @@ fn random_rules(rng: &mut Rng) -> Value {
 
 fn change_at_random(cluster: &mut Cluster, rng: &mut Rng) {
     let n = 1 + u128::from(rng.below(5));
-    match rng.below(12) {
+    match rng.below(14) {
         0..=3 => set_ssh(cluster, random_rules(rng)),
         4 | 5 => {
             // The empty name stands for a missing claim.
@@ -75,8 +75,20 @@ fn change_at_random(cluster: &mut Cluster, rng: &mut Rng) {
         7 => cluster.run(update(n, json!({"tags": [pick(rng, "t0 t1")]}))),
         8 => cluster.run(set_user(ANN, !rng.one_in(3))),
         9 if cluster.w.first_tenant().gateways.is_empty() => add_gateway(&mut cluster.w),
+        10 | 11 => report_agent(cluster, n, rng.one_in(2)),
         _ => cluster.change_at_random(rng),
     }
+}
+
+fn report_agent(cluster: &mut Cluster, n: u128, is_released: bool) {
+    let faults = Vec::from_iter(crate::fault::ssh_fault_of_agent(&[]).filter(|_| is_released));
+    let nodes = vec![v1::NodeFaults { node_id: node(n).text(), faults, peer_changed: None }];
+    cluster.run(crate::testing::fleet::presence(n, true));
+    cluster.run(Command::Presence(crate::presence::PresenceCommand::Faults {
+        tenant: tenant(1),
+        member: MemberId::FOUNDER,
+        nodes: v1::PresenceFaultsChanged { nodes },
+    }));
 }
 
 fn ssh_of(agent: &Agent) -> Option<v1::SshAccess> {
@@ -98,6 +110,7 @@ fn check(cluster: &Cluster, agent: &Agent, now_ms: u64, context: &str) -> usize 
         let id = NodeId::of(&peer.node_id);
         let other = Subject::new(tenant, &tenant.nodes[&id]);
         let expected = policy.ssh_rules_between(&other, &own, now_ms);
+        let expected = expected.filter(|_| !tenant.shares_ssh_identity(id));
         let expected = expected.map(|it| (&*it.name, &it.accounts, it.check_ms.is_some()));
         let grants = matching_grants(&access, id, &addresses(peer), peer.labels(), now_ms);
         let found =
@@ -212,6 +225,21 @@ fn a_released_agent_has_a_fault_only_as_a_source() {
         cluster.w.ok(crate::testing::fleet::presence(n, true));
         let due = crate::fault::faults_due(&cluster.w.state, MemberId::FOUNDER, node(n), &faults);
         assert_eq!(due.is_some(), has_fault, "n{n}");
+    }
+}
+
+#[test]
+fn a_released_agent_is_no_source_until_it_is_upgraded() {
+    let mut cluster = cluster();
+    let rule = json!({"name": "s", "from": ["node:n2"], "to": ["node:n1"], "as": ["root"]});
+    set_ssh(&mut cluster, json!([rule]));
+    let mut server = Agent::new(1, &SUPPORTED_FEATURES);
+    server.sync(&cluster);
+    for (is_released, tag, grants) in [(true, "t0", 0), (true, "t1", 0), (false, "t1", 1)] {
+        report_agent(&mut cluster, 2, is_released);
+        cluster.run(update(2, json!({"tags": [tag]})));
+        server.sync(&cluster);
+        assert_eq!(check(&cluster, &server, 0, tag), grants);
     }
 }
 

@@ -41,6 +41,17 @@ const FAULTS_MAX: usize = 8;
 /// Code of a warning that is only shown locally.
 const NETWORK_IS_OWN: &str = "network_is_own";
 
+/// Adds `ssh_identity_shared` to the first report. Otherwise servers would accept this machine until the first poll.
+pub(crate) async fn seed_ssh_fault(shared: &Shared, health: &watch::Sender<v1::Health>) {
+    let own = shared.store.borrow().position().ok().and_then(|it| it.own);
+    if own.is_some_and(|own| own.ssh.is_some())
+        && let Some(status) = shared.cvland_status(StatusQuery { without_peers: true }).await
+    {
+        let found = status.warnings.iter().filter(|it| it.code == SSH_IDENTITY_SHARED);
+        health.send_modify(|report| report.faults.extend(found.filter_map(fault_of)));
+    }
+}
+
 /// Keeps `health` up to date. Returns only if the local state cannot be read.
 pub(crate) async fn watch(
     shared: &Shared,

@@ -457,8 +457,12 @@ async fn sync_until_removed(
         Ok(status)
     };
     let ssh_spool = Spool { state_dir: &settings.state_dir, server: identity.node_id };
+    let sync = async {
+        health::seed_ssh_fault(&shared, &health_tx).await;
+        follow(follow_with, &shared).await
+    };
     let end = tokio::select! {
-        end = follow(follow_with, &shared) => end,
+        end = sync => end,
         error = feed(&shared.store, &shared.queue, &mut cvland, &running_tx) => End::Store(error),
         error = renew(&controller, &shared.store) => End::Store(error),
         error = watch_signing_authority(&shared) => End::Store(error),

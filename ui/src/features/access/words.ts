@@ -139,7 +139,9 @@ export const NON_ROOT = "non-root";
 
 /** as deploy or root, after a login within 12h. */
 export function accountsText({ as, check }: PolicySshRule): string {
-  const accounts = as.map((account) => (account === NON_ROOT ? "any non-root account" : account));
+  const accounts = as.map((account) =>
+    account === NON_ROOT ? "any non-root account (on machines, no system account)" : account,
+  );
   return `as ${either(accounts)}${check ? `, after a login within ${check}` : ""}`;
 }
 

@@ -561,7 +561,7 @@ impl PolicyClient<'_> {
             if omits_members {
                 print_message("the preview omits the access of the users in the new groups");
             }
-            confirm("replace all rules, services and tests of the policy", false)?;
+            confirm("replace all rules, SSH rules, services and tests of the policy", false)?;
         }
         // The revision given on the command line applies to the policy, not to the groups.
         self.client.expect_any_revision();

@@ -189,7 +189,7 @@ impl HostGuard {
             && (is_forwarding(false) || is_forwarding(true))
         {
             let detail = format!(
-                "containers and virtual machines can use this machine's SSH access: {error}"
+                "this machine cannot log in by identity, because its containers would share it: {error}"
             );
             warn(SSH_IDENTITY_SHARED, detail);
         }

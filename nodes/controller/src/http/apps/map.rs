@@ -23,6 +23,7 @@ use cvlan_apps::session::{MapSession, SIGNED_OUT, SentSection, Sources};
 use cvlan_apps::status::AppStatus;
 use cvlan_core::id::CvlanId;
 use cvlan_core::state::{Node, State, Status};
+use cvlan_core::sync::agent_feature::SSH;
 use cvlan_core::sync::network_map::{GATEWAYS, POLICY, SUBNETS};
 use cvlan_core::sync::{SharedPeers, View};
 use std::io;
@@ -155,7 +156,7 @@ impl MapStream {
             connection.set_primary(false);
         }
         app.streams
-            .set_features(&connection.stream, &[GATEWAYS, POLICY, SUBNETS].map(str::to_owned));
+            .set_features(&connection.stream, &[GATEWAYS, POLICY, SUBNETS, SSH].map(str::to_owned));
 
         let mut delay = Duration::ZERO;
         loop {

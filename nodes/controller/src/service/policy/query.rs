@@ -8,7 +8,7 @@ use crate::service::app::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::named_endpoint;
 use crate::service::policy::reach_cache::Reachable;
-use crate::service::policy::ssh_query::Requested;
+use crate::service::policy::ssh_query::{Requested, shared_identity_warnings};
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::resources::node;
 use cvlan_core::id::{CvlanId, NodeId};
@@ -361,7 +361,7 @@ fn explain_machines(
         warnings,
         ssh: requested.ssh_access(view, &ssh_rules, &found.open),
     };
-    requested.conclude(&mut explanation, [from, to]);
+    requested.conclude(view, &mut explanation, [from, to]);
     Ok(explanation)
 }
 
@@ -567,6 +567,12 @@ fn reach_page(
         is_peer(other) && if is_login { !ssh_rules(other).is_empty() } else { is_open(open) }
     });
     let machines = Vec::from_iter(machines);
+    if is_login {
+        warnings.extend(match is_source {
+            true => shared_identity_warnings(view, endpoint.node()),
+            false => shared_identity_warnings(view, machines.iter().map(|(node, _)| &**node)),
+        });
+    }
     let has_external = cursor.is_none() && !is_login;
     let external =
         Vec::from_iter(found.external.iter().filter(|it| has_external && is_open(&it.open)));

@@ -11,8 +11,8 @@ use cvlan_core::policy::ssh_rule::SshRule;
 use cvlan_core::policy::subject::Subject;
 use cvlan_proto::v1;
 
-/// Maximum number of SSH rules that a warning names.
-const RULES_NAMED_MAX: usize = 5;
+/// Maximum number of SSH rules, and of sources, that warnings name.
+const NAMED_MAX: usize = 5;
 const PORT: Port = Port::Tcp(SSH_PORT);
 
 /// The ports that a query is about, and the account if it is about a login.
@@ -65,21 +65,30 @@ impl Requested {
     }
 
     /// Warns of the causes that keep the explanation's SSH rules from giving a login, and sets the verdict of a login.
-    pub(super) fn conclude(&self, found: &mut v1::PolicyExplanation, [from, to]: [&Node; 2]) {
+    pub(super) fn conclude(
+        &self,
+        view: &View,
+        found: &mut v1::PolicyExplanation,
+        [from, to]: [&Node; 2],
+    ) {
         let Some(v1::PolicySshAccess { rules, port_open }) = &found.ssh else { return };
         if !port_open && self.ports.contains(PORT) {
-            found.warnings.extend(rules.iter().take(RULES_NAMED_MAX).map(|rule| {
+            found.warnings.extend(rules.iter().take(NAMED_MAX).map(|rule| {
                 format!(
                     "SSH rule {} needs an open port: the access rules do not allow {} to reach {} on {PORT}",
                     rule.name, from.name, to.name
                 )
             }));
         }
+        let is_shared = view.tenant.shares_ssh_identity(from.id);
+        if self.ports.contains(PORT) {
+            found.warnings.extend(shared_identity_warnings(view, [from]));
+        }
         if self.account.is_none() {
             return;
         }
 
-        let verdict = if !port_open || rules.is_empty() {
+        let verdict = if !port_open || is_shared || rules.is_empty() {
             "deny"
         } else if rules.iter().any(|rule| rule.check.is_none()) {
             "allow"
@@ -94,4 +103,19 @@ impl Requested {
         }
         found.verdict = verdict.to_owned();
     }
+}
+
+/// Names the sources that their SSH rules give no login yet.
+pub(super) fn shared_identity_warnings<'n>(
+    view: &View,
+    sources: impl IntoIterator<Item = &'n Node>,
+) -> Vec<String> {
+    let shared = sources.into_iter().filter(|node| view.tenant.shares_ssh_identity(node.id));
+    let warning = |node: &Node| {
+        format!(
+            "{} cannot log in by identity, because its containers would share it; upgrade CVLAN and install nftables there",
+            node.name
+        )
+    };
+    shared.take(NAMED_MAX).map(warning).collect()
 }

@@ -50,7 +50,7 @@ export interface PresenceFaultsChanged {
 export interface NodeFaults {
   nodeId: string;
   faults: Fault[];
-  /** In events, from feature level 8: the fault ipv6_off begins or ends, so the node's peers get a delta. */
+  /** In events, from feature level 8: the fault ipv6_off or ssh_identity_shared begins or ends, so the node's peers get a delta. */
   peerChanged?: boolean | undefined;
 }
 

@@ -239,6 +239,8 @@ export interface SavedToken {
     | undefined;
   /** An administrator created it, at feature level 10 or later. */
   byAdministrator: boolean;
+  /** That user, or the creator of that API key. Empty for the cluster itself. */
+  administratorId: Uint8Array;
 }
 
 /** SavedReplacement has the token of the last machine that replaced a permanent node. It outlives the node. */
