@@ -145,6 +145,16 @@ impl Office<'_> {
         session
     }
 
+    /// Replaces an nftables table with an empty one that only the returned process may change.
+    pub fn seize_table(&self, netns: &Netns, table: &str) -> Running {
+        let mut nft = self.command(netns, "exec nft --interactive");
+        let mut nft = Running(nft.stdin(Stdio::piped()).spawn().unwrap());
+        let input = nft.0.stdin.as_mut().unwrap();
+        writeln!(input, "delete table inet {table}; add table inet {table} {{ flags owner; }}")
+            .unwrap();
+        nft
+    }
+
     /// Waits on the server, because a revoked client may get no further packet.
     #[track_caller]
     pub fn wait_for_end(&self, account: &str) {

@@ -1,5 +1,6 @@
 //! SSH by identity with the stock client, and with the OpenSSH of Debian 12 and 13 under systemd.
 
+mod guide;
 mod kit;
 
 use super::HOST;
@@ -72,10 +73,14 @@ fn a_rule_and_roots_consent_give_a_login_until_the_rule_is_removed() {
 
         let mut by_identity = office.open("deploy");
         let mut by_key = office.open("git");
-        // An upgrade of the package does the same.
         host.run(
-            "systemctl daemon-reload; systemctl restart cvlan-ssh.socket cvland cvlan-ctrl ssh",
+            "systemctl show -P MainPID cvland >/root/pid
+            /deploy/package/scripts.sh /root/package 'cvland.service cvlan-ctrl.service' '' true true
+            rm -f /usr/sbin/policy-rc.d; cd /root/package
+            sh prerm upgrade; sh preinst upgrade; sh postrm upgrade; sh postinst configure 0.3.0
+            systemctl restart ssh",
         );
+        host.wait_for("[ ! -e /proc/$(cat /root/pid) ] && systemctl is-active cvland");
         by_identity.assert_open();
         office.set_rules(&[]);
         office.wait_for_end("deploy");
@@ -223,6 +228,33 @@ fn only_the_node_itself_is_a_source(office: &mut Office) {
     host.wait_for("journalctl -t cvlan-sshd | grep 'did not connect through the tunnel'");
 }
 
+#[test]
+fn a_source_that_cannot_block_its_containers_gets_no_login_in_soak() {
+    run_scenario(DebianHost::DEBIAN_13, |office| {
+        let Office { laptop, .. } = *office;
+        let verdict = || {
+            let query = "tenants/acme/policy/explain?from=laptop&to=host&ssh=deploy";
+            office.admin.send("GET", query, &json!({}))["verdict"].clone()
+        };
+        let _session = office.open("deploy");
+
+        // A table that another process owns keeps the agent from installing its rules.
+        office.run(laptop, "sysctl -w net.ipv4.ip_forward=1").unwrap();
+        let owner = office.seize_table(laptop, "cvlan-host-51820");
+        office.wait_for_end("deploy");
+        office.assert_refusal(laptop, "deploy", IPV4);
+        office.assert_login(laptop, "git", IPV4);
+        assert_eq!(verdict(), "deny");
+        let who = office.controller.ctl("policy who host --ssh deploy -o json");
+        assert!(who.contains("laptop"), "an audit still lists it: {who}");
+
+        drop(owner);
+        let _container = attach(laptop, "lan", "172.29.0");
+        until_blocking("a login", || office.log_in(laptop, "deploy", IPV4));
+        assert_eq!(verdict(), "allow");
+    });
+}
+
 fn every_revocation_ends_a_session(office: &mut Office) {
     let Office { host, laptop, site, .. } = *office;
     let check = |revoke: &dyn Fn() -> String| {
@@ -323,6 +355,20 @@ fn a_fault_locks_no_key_out(office: &mut Office) {
         "rm /etc/default/ssh",
     );
     check("echo Typo yes >>/etc/ssh/sshd_config", "Typo", "sed -i /^Typo/d /etc/ssh/sshd_config");
+    for (path, text) in [
+        (
+            "/etc/systemd/system/ssh.service.d/own.conf",
+            "[Service]\nExecStart=\nExecStart=sshd -D -f /etc/strict",
+        ),
+        ("/etc/pam.d/common-account", "account required pam_succeed_if.so service != sshd"),
+    ] {
+        host.run(&format!(
+            "mkdir -p $(dirname {path}); touch {path}; cp {path} /root/saved
+            echo '{text}' >>{path}; systemctl daemon-reload"
+        ));
+        assert!(host.run("! cvlancli ssh status").contains("would skip"));
+        host.run(&format!("cp /root/saved {path}; systemctl daemon-reload; cvlancli ssh status"));
+    }
     session.assert_open();
 
     // No connection outlives its acceptor. Other instances may have just ended.
