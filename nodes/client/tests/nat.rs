@@ -101,7 +101,8 @@ fn net() -> Option<Netns> {
         skip("no network namespaces here");
         return None;
     };
-    ip(&format!("-n {} link add br0 type bridge", net.0));
+    // Without an address of its own, a bridge changes it when a port joins, and its hosts keep the stale one.
+    ip(&format!("-n {} link add br0 address 02:00:00:00:01:01 type bridge", net.0));
     ip(&format!("-n {} addr add 192.0.2.1/24 dev br0", net.0));
     ip(&format!("-n {} link set br0 up", net.0));
     Some(net)
