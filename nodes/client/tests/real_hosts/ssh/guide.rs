@@ -10,8 +10,10 @@ fn the_guide_works_as_printed_in_soak() {
     with_office(DebianHost::DEBIAN_13, |office| {
         office.host.run("useradd -m postgres");
         for line in [
-            "node update gw --name web --add-tag ci",
-            "node update host --name db --add-tag db",
+            "node update gw --name web",
+            "node update web --add-tag ci",
+            "node update host --name db",
+            "node update db --add-tag db",
             "group create ops",
             "group create dba",
             "group add dba --user ann",
