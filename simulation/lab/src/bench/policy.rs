@@ -38,8 +38,8 @@ const PACKETS: u32 = 5_000_000;
 const PACKETS_PER_MS: u32 = 350;
 /// Number of concurrently active peers.
 const ACTIVE_PEERS: u32 = 64;
-/// Number of rounds with flow logs, and also without.
-const TURNS: u32 = 10;
+/// `filter_packet_flows` has this many pairs of rounds for each of `--seconds`.
+const TURNS_FACTOR: u32 = 10;
 
 fn rule(n: u32, first_port: u32) -> Value {
     let (group, tag) = (n % GROUPS, n % TAGS);
@@ -170,11 +170,11 @@ fn tcp_header(flags: u8) -> [u8; 14] {
 
 /// `filter_packet_flows`: the speed of `filter_packet` with flow logs, as a percentage of that without. The rounds
 /// alternate, and the fastest of each kind counts.
-pub(super) fn filter_flow_logs(_: &Bench) -> anyhow::Result<Sample> {
+pub(super) fn filter_flow_logs(bench: &Bench) -> anyhow::Result<Sample> {
     let time = |filter: Filter| time_packets(&filter, 6, tcp_header(0x02), tcp_header(0x10));
     let mut with = f64::MAX;
     let mut without = f64::MAX;
-    for _ in 0..TURNS {
+    for _ in 0..(bench.length() * TURNS_FACTOR).as_secs().max(1) {
         let recorder = router_recorder()?;
         without = without.min(time(router_filter())?);
         with = with.min(time(router_filter().with_flow_recorder(recorder.clone()))?);
