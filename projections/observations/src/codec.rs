@@ -1,11 +1,12 @@
 //! The stored form of a report, which is a third of its message's size. All numbers are LEB128.
 //!
 //! ```text
-//!  report: number of losses, each a length and a FlowLoss; then records up to the end
-//!  record: flags, [service], [from], [to], [rule], [positions before the row's], 5 counters,
-//!          seconds after the period's start, seconds before its end
+//!  report: number of losses, each a length and a FlowLoss; length of the keys; each record's key; each record's totals
+//!  key:    flags, [service], [from], [to], [rule]
+//!  totals: [positions before the row's], 5 counters, seconds after the period's start, seconds before its end
 //! ```
-//! A record omits each field in brackets that equals that of the record before it.
+//! A record omits each field in brackets that equals that of the record before it. The keys stand together, so that a query can
+//! reject a report without reading its totals.
 
 use crate::record::{Counters, Record, RecordKey, Service, StoredEnd, Vantage};
 use crate::report::Report;
@@ -24,7 +25,7 @@ const HAS_CHANGED: u8 = 1 << 7;
 const END_INTERNET: u64 = 0;
 const END_IPV4: u64 = 1;
 const END_IPV6: u64 = 2;
-/// A node's number is added to this.
+/// The difference from the previous record's node number is added to this, in zigzag encoding.
 const END_NODE: u64 = 3;
 
 /// The columns of a row that its data is relative to.
@@ -34,17 +35,19 @@ pub(crate) struct Frame {
     pub position: u64,
 }
 
+const INITIAL_KEY: RecordKey = RecordKey {
+    service: Service { protocol: 0, port: 0, is_folded: false },
+    from: StoredEnd::Internet,
+    to: StoredEnd::Internet,
+    is_denied: false,
+    rule: 0,
+};
+
 impl Frame {
     /// The predecessor of the first record.
     fn initial(self) -> Record {
         Record {
-            key: RecordKey {
-                service: Service::default(),
-                from: StoredEnd::Internet,
-                to: StoredEnd::Internet,
-                is_denied: false,
-                rule: 0,
-            },
+            key: INITIAL_KEY,
             vantage: Vantage::Initiator,
             counters: Counters::default(),
             time: self.period,
@@ -54,18 +57,22 @@ impl Frame {
 }
 
 pub(crate) fn encode(report: &Report, frame: Frame) -> Vec<u8> {
-    let mut out = Writer(Vec::with_capacity(report.records.len() * 24));
-    out.number(report.losses.len() as u64);
-    for loss in &report.losses {
-        out.0.extend(loss.encode_length_delimited_to_vec());
-    }
-
+    let mut keys = Writer(Vec::with_capacity(report.records.len() * 8));
+    let mut totals = Writer(Vec::with_capacity(report.records.len() * 24));
     let mut previous = &frame.initial();
     for record in &report.records {
-        out.record(record, previous, frame);
+        let flags = keys.key(record, previous);
+        totals.totals(record, flags, frame);
         previous = record;
     }
-    out.0
+
+    let mut header = Writer(Vec::new());
+    header.number(report.losses.len() as u64);
+    for loss in &report.losses {
+        header.0.extend(loss.encode_length_delimited_to_vec());
+    }
+    header.number(keys.0.len() as u64);
+    [header.0, keys.0, totals.0].concat()
 }
 
 /// Returns `None` if the data is damaged.
@@ -81,24 +88,58 @@ pub(crate) fn visit(
     frame: Frame,
     mut each: impl FnMut(&Record),
 ) -> Option<Vec<v1::FlowLoss>> {
-    let mut input = Reader(data);
-    let losses = (0..input.number()?)
-        .map(|_| v1::FlowLoss::decode_length_delimited(&mut input.0).ok())
-        .collect::<Option<_>>()?;
-
+    let Sections { losses, mut keys, mut totals } = Sections::of(data)?;
     let mut record = frame.initial();
-    while !input.0.is_empty() {
-        input.next_record(&mut record, frame)?;
+    while !keys.0.is_empty() {
+        let flags = keys.next_key(&mut record.key)?;
+        totals.next_totals(&mut record, flags, frame)?;
         each(&record);
     }
-    Some(losses)
+    totals.0.is_empty().then_some(losses)
+}
+
+/// Returns true if the key of a record is wanted.
+pub(crate) fn any_key(data: &[u8], mut is_wanted: impl FnMut(&RecordKey) -> bool) -> Option<bool> {
+    let mut keys = Sections::of(data)?.keys;
+    let mut key = INITIAL_KEY;
+    while !keys.0.is_empty() {
+        keys.next_key(&mut key)?;
+        if is_wanted(&key) {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
+
+struct Sections<'d> {
+    losses: Vec<v1::FlowLoss>,
+    keys: Reader<'d>,
+    totals: Reader<'d>,
+}
+
+impl<'d> Sections<'d> {
+    fn of(data: &'d [u8]) -> Option<Self> {
+        let mut input = Reader(data);
+        let losses = (0..input.number()?)
+            .map(|_| v1::FlowLoss::decode_length_delimited(&mut input.0).ok())
+            .collect::<Option<_>>()?;
+        let length = input.number()?.try_into().ok()?;
+        let (keys, totals) = input.0.split_at_checked(length)?;
+        Some(Self { losses, keys: Reader(keys), totals: Reader(totals) })
+    }
+}
+
+/// The number that the next record's node is relative to.
+fn base_number(end: StoredEnd) -> i64 {
+    if let StoredEnd::Node(number) = end { number.into() } else { 0 }
 }
 
 struct Writer(Vec<u8>);
 
 impl Writer {
-    fn record(&mut self, record: &Record, previous: &Record, frame: Frame) {
-        let Record { key, counters, time, .. } = record;
+    /// Returns the flags.
+    fn key(&mut self, record: &Record, previous: &Record) -> u8 {
+        let key = &record.key;
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let flags = record.vantage as u8
             | flag(key.is_denied, DENIED)
@@ -114,14 +155,19 @@ impl Writer {
             self.number(key.service.port.into());
         }
         if flags & HAS_FROM != 0 {
-            self.end(key.from);
+            self.end(key.from, previous.key.from);
         }
         if flags & HAS_TO != 0 {
-            self.end(key.to);
+            self.end(key.to, previous.key.to);
         }
         if flags & HAS_RULE != 0 {
             self.number(key.rule.into());
         }
+        flags
+    }
+
+    fn totals(&mut self, record: &Record, flags: u8, frame: Frame) {
+        let Record { counters, time, .. } = record;
         if flags & HAS_CHANGED != 0 {
             self.number(frame.position - record.changed);
         }
@@ -135,10 +181,13 @@ impl Writer {
         self.number((frame.period.until_ms - time.until_ms) / 1000);
     }
 
-    fn end(&mut self, end: StoredEnd) {
+    fn end(&mut self, end: StoredEnd, previous: StoredEnd) {
         match end {
             StoredEnd::Internet => self.number(END_INTERNET),
-            StoredEnd::Node(number) => self.number(END_NODE + u64::from(number)),
+            StoredEnd::Node(number) => {
+                let step = i64::from(number) - base_number(previous);
+                self.number(END_NODE + ((step << 1) ^ (step >> 63)).cast_unsigned());
+            }
             StoredEnd::Address(IpAddr::V4(address)) => {
                 self.number(END_IPV4);
                 self.0.extend(address.octets());
@@ -162,30 +211,35 @@ impl Writer {
 struct Reader<'d>(&'d [u8]);
 
 impl Reader<'_> {
-    /// Turns a record into its successor.
-    #[inline]
-    fn next_record(&mut self, record: &mut Record, frame: Frame) -> Option<()> {
+    /// Turns a key into its successor, and returns the flags.
+    #[inline(always)]
+    fn next_key(&mut self, key: &mut RecordKey) -> Option<u8> {
         let [flags] = self.bytes()?;
-        record.vantage = Vantage::of((flags & VANTAGE).into());
-        record.key.is_denied = flags & DENIED != 0;
+        key.is_denied = flags & DENIED != 0;
 
         if flags & HAS_SERVICE != 0 {
             let protocol = self.number()?;
-            record.key.service = Service {
+            key.service = Service {
                 protocol: (protocol >> 1).try_into().ok()?,
                 port: self.number()?.try_into().ok()?,
                 is_folded: protocol & 1 != 0,
             };
         }
         if flags & HAS_FROM != 0 {
-            record.key.from = self.end()?;
+            key.from = self.end(key.from)?;
         }
         if flags & HAS_TO != 0 {
-            record.key.to = self.end()?;
+            key.to = self.end(key.to)?;
         }
         if flags & HAS_RULE != 0 {
-            record.key.rule = self.number()?.try_into().ok()?;
+            key.rule = self.number()?.try_into().ok()?;
         }
+        Some(flags)
+    }
+
+    #[inline(always)]
+    fn next_totals(&mut self, record: &mut Record, flags: u8, frame: Frame) -> Option<()> {
+        record.vantage = Vantage::of((flags & VANTAGE).into());
         if flags & HAS_CHANGED != 0 {
             record.changed = frame.position.checked_sub(self.number()?)?;
         }
@@ -204,22 +258,26 @@ impl Reader<'_> {
         Some(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn offset_ms(&mut self, period: Window) -> Option<u64> {
         self.number()?.checked_mul(1000).filter(|ms| *ms < period.until_ms - period.since_ms)
     }
 
-    #[inline]
-    fn end(&mut self) -> Option<StoredEnd> {
+    #[inline(always)]
+    fn end(&mut self, previous: StoredEnd) -> Option<StoredEnd> {
         Some(match self.number()? {
             END_INTERNET => StoredEnd::Internet,
             END_IPV4 => StoredEnd::Address(self.bytes::<4>()?.into()),
             END_IPV6 => StoredEnd::Address(self.bytes::<16>()?.into()),
-            node => StoredEnd::Node((node - END_NODE).try_into().ok()?),
+            node => {
+                let zigzag = node - END_NODE;
+                let step = (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed();
+                StoredEnd::Node(base_number(previous).checked_add(step)?.try_into().ok()?)
+            }
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn number(&mut self) -> Option<u64> {
         let mut number = 0;
         for group in 0..10 {
@@ -232,7 +290,7 @@ impl Reader<'_> {
         None
     }
 
-    #[inline]
+    #[inline(always)]
     fn bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (bytes, rest) = self.0.split_first_chunk()?;
         self.0 = rest;

@@ -19,6 +19,7 @@ mod parties;
 mod record;
 mod report;
 mod retention;
+mod selection;
 mod store;
 mod summary;
 #[cfg(test)]
@@ -34,8 +35,9 @@ pub use feed::{Kinds, is_caught_up};
 pub use record::{Counters, Service, Vantage};
 pub use report::hour_of;
 pub use retention::Retention;
+pub use selection::{Everything, Roles, Selection};
 pub use store::{Error, Result, Store};
 pub use time::{DAY_MS, Window, timestamp};
 pub use timeline::{SubjectKey, Timeline};
-pub use traffic::{Everything, Roles, Selection, Traffic};
+pub use traffic::Traffic;
 pub use write::{Fetched, loss_report};

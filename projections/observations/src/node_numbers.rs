@@ -36,11 +36,13 @@ impl NodeNumbers {
     }
 
     /// A node that was deleted before the retained time has the nil id.
+    pub fn id(&self, number: u32) -> NodeId {
+        self.ids.get(&number).copied().unwrap_or_default()
+    }
+
     pub fn end(&self, end: StoredEnd) -> End {
         match end {
-            StoredEnd::Node(number) => {
-                End::Node(self.ids.get(&number).copied().unwrap_or_default())
-            }
+            StoredEnd::Node(number) => End::Node(self.id(number)),
             StoredEnd::Address(address) => End::Address(address),
             StoredEnd::Internet => End::Internet,
         }

@@ -30,13 +30,13 @@ impl<'s> Parties<'s> {
         }
     }
 
-    pub fn cvlan_of(&self, reporter: NodeId, time_ms: u64) -> CvlanId {
-        let node = self.timeline.nearest(SubjectKey::Node(reporter), time_ms);
+    pub fn cvlan_of(&self, reporter: NodeId) -> CvlanId {
+        let node = self.timeline.nearest(SubjectKey::Node(reporter), u64::MAX);
         node.map(|node| CvlanId::of(&node.cvlan_id)).unwrap_or_default()
     }
 
     /// The index of a node. External addresses have no bound, so the caller adds only those that it keeps.
-    #[inline]
+    #[inline(always)]
     pub fn node(&mut self, end: StoredEnd, time_ms: u64) -> Option<u32> {
         if let StoredEnd::Node(number) = end
             && let Some((valid, index)) = self.recent.get(&number)
@@ -63,6 +63,14 @@ impl<'s> Parties<'s> {
             self.recent.insert(number, (valid, index));
         }
         Some(index)
+    }
+
+    /// The parties that a node has been at any time.
+    pub fn history(&self, number: u32) -> impl Iterator<Item = Party> {
+        let id = self.store.nodes.read().id(number);
+        let changes = self.timeline.entries(SubjectKey::Node(id)).iter().map(|it| it.since_ms);
+        let party = move |ms| Party::at(&self.timeline, End::Node(id), CvlanId::default(), ms);
+        changes.chain([0]).map(party)
     }
 
     pub fn external(end: StoredEnd, cvlan: CvlanId) -> Party {

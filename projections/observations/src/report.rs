@@ -23,9 +23,10 @@ pub(crate) fn time_of(record: &v1::FlowRecord, hour: Window) -> Window {
 }
 
 impl Report {
-    /// Merges another copy. No total shrinks, so a reporter cannot erase what it has reported.
-    pub fn merge(&mut self, other: &v1::FlowReport, nodes: &NodeNumbers, position: u64) {
-        self.records.extend(other.records.iter().filter_map(|record| {
+    /// Merges another copy. No total shrinks, so a reporter cannot erase what it has reported. Returns true if a total
+    /// has grown.
+    pub fn merge(&mut self, other: &v1::FlowReport, nodes: &NodeNumbers, position: u64) -> bool {
+        let records = other.records.iter().filter_map(|record| {
             Some(Record {
                 key: RecordKey {
                     service: Service::of(record),
@@ -39,7 +40,16 @@ impl Report {
                 time: time_of(record, hour_of(other)),
                 changed: position,
             })
-        }));
+        });
+        let mut added = Vec::new();
+        for record in records {
+            let index = self.records.binary_search_by(|kept| kept.key.cmp(&record.key)).ok();
+            match index.and_then(|index| self.records.get_mut(index)) {
+                Some(kept) => kept.merge(&record),
+                None => added.push(record),
+            }
+        }
+        self.records.extend(added);
         self.records.sort_by_key(|record| record.key);
         self.records.dedup_by(|later, kept| {
             let is_copy = later.key == kept.key;
@@ -49,6 +59,7 @@ impl Report {
             is_copy
         });
 
+        let earlier_losses = self.losses.clone();
         for loss in &other.losses {
             let Some(kept) = self.losses.iter_mut().find(|kept| kept.cause == loss.cause) else {
                 self.losses.push(loss.clone());
@@ -58,6 +69,7 @@ impl Report {
             kept.until_ms = kept.until_ms.max(loss.until_ms);
             kept.connections = kept.connections.max(loss.connections);
         }
+        self.losses != earlier_losses || self.records.iter().any(|it| it.changed == position)
     }
 
     pub fn into_proto(self, run: u64, hour: Window, nodes: &NodeNumbers) -> v1::FlowReport {

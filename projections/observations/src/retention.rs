@@ -52,7 +52,7 @@ impl Store {
         execute(&db, sql, [signed(retention.logins_since_ms)])?;
         execute(&db, "DELETE FROM days WHERE bytes = 0 AND time_ms < ?", [signed(since_ms)])?;
         // Returns up to 64 MiB to the file system, which bounds the transaction.
-        for_each_row(&db, "PRAGMA incremental_vacuum(32768)", (), |_| Ok(()))
+        for_each_row(&db, "PRAGMA incremental_vacuum(16384)", (), |_| Ok(()))
     }
 
     fn remove_hour(&self, tenant: TenantId, hour: Window) -> Result<()> {

@@ -15,7 +15,7 @@ use std::time::SystemTime;
 use uuid::Uuid;
 
 const FILE: &str = "observations.db";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 /// Maximum number of idle connections for reads.
 const READERS_MAX: usize = 2;
 
@@ -28,8 +28,6 @@ pub(crate) const LOGIN: u8 = 2;
 pub(crate) const SUBJECT: u8 = 3;
 
 const SCHEMA: &str = "
-    -- The reports of servers leave up to a third of larger pages empty.
-    PRAGMA page_size = 2048;
     PRAGMA auto_vacuum = INCREMENTAL;
     PRAGMA journal_mode = WAL;
     BEGIN;
@@ -50,7 +48,7 @@ const SCHEMA: &str = "
     -- A tenant's earlier flows were removed.
     CREATE TABLE floors (tenant PRIMARY KEY, time_ms) WITHOUT ROWID;
     CREATE TABLE sources (member INTEGER PRIMARY KEY, position);
-    PRAGMA user_version = 1;
+    PRAGMA user_version = 2;
     COMMIT;";
 
 #[derive(Debug, thiserror::Error)]
@@ -61,8 +59,8 @@ pub enum Error {
     Io(#[from] std::io::Error),
     #[error("a row is damaged")]
     Damaged,
-    #[error("it has format {0}, which needs a later version")]
-    LaterFormat(u32),
+    #[error("it has format {0}, but this version reads format {FORMAT}")]
+    Format(u32),
 }
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -91,7 +89,7 @@ impl Store {
         match db.pragma_query_value(None, "user_version", |row| row.get(0))? {
             0 => db.execute_batch(SCHEMA)?,
             FORMAT => {}
-            later => return Err(Error::LaterFormat(later)),
+            other => return Err(Error::Format(other)),
         }
         db.execute_batch("PRAGMA synchronous = FULL; PRAGMA journal_size_limit = 16777216")?;
 

@@ -209,6 +209,52 @@ fn names_and_addresses_are_those_of_their_time() {
     assert!(store.timeline(ACME).entries(SubjectKey::Node(id(2))).is_empty());
 }
 
+/// Selects the conversations between two names.
+struct Between<'n>(&'n str, &'n str);
+
+impl Selection for Between<'_> {
+    fn roles(&self, party: &Party) -> Roles {
+        let name = party.to_proto().name;
+        let is_source = name == self.0;
+        Roles { is_source, is_destination: name == self.1, is_involved: is_source }
+    }
+}
+
+#[test]
+fn a_selection_finds_its_part_of_everything_while_names_and_addresses_move() {
+    let names = ["a", "b", "c", "10.0.0.0", "10.0.0.1", "10.0.0.2"];
+    for seed in 0..8 {
+        let mut rng = Rng(seed);
+        let (store, _dir) = open();
+        let mut items = Vec::new();
+        for hour in 0..24 {
+            let [node, name, host] = [6, 4, 2].map(|limit| rng.below(limit));
+            let name = ["a", "b", "c", ""][name as usize];
+            items.push(named(node, hour + 2, name, &format!("10.0.0.{host}")));
+            let [initiator, responder] = [9, 9].map(|limit| match rng.below(limit) {
+                host @ 6.. => End::Address([10, 0, 0, host as u8 - 6].into()).to_bytes(),
+                node => End::Node(id(node)).to_bytes(),
+            });
+            let records = vec![
+                record(0, 1, 22, 1),
+                v1::FlowRecord { initiator, responder, ..record(0, 0, 80, 1) },
+            ];
+            items.push(of(ACME, report(0, 1, hour as u32, records)));
+        }
+        store.write(&items).unwrap();
+
+        let all = lines(&store);
+        for (from, to) in names.into_iter().flat_map(|from| names.map(|to| (from, to))) {
+            let traffic = store.traffic(ACME, ALWAYS, &Between(from, to)).unwrap();
+            let mut found =
+                Vec::from_iter(traffic.conversations.iter().map(|it| line(&traffic.flow(it))));
+            found.sort();
+            let expected = all.iter().filter(|line| line.starts_with(&format!("{from} {to} ")));
+            assert_eq!(found, Vec::from_iter(expected.cloned()), "seed {seed}");
+        }
+    }
+}
+
 #[test]
 fn nothing_counts_twice_if_the_ends_divide_it_differently() {
     let (store, _dir) = open();

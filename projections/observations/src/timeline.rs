@@ -104,6 +104,11 @@ impl Timeline {
         holder.map_or(end, |id| End::Node(*id))
     }
 
+    /// Returns true if a node has had the address at any time.
+    pub(crate) fn was_assigned(&self, address: IpAddr) -> bool {
+        self.holders.contains_key(&address)
+    }
+
     pub(crate) fn rule_name(&self, number: u32, is_denied: bool, time_ms: u64) -> String {
         match self.nearest(SubjectKey::Rule(number), time_ms) {
             _ if number == 0 && is_denied => String::new(),

@@ -6,6 +6,7 @@ use crate::describe::{Gap, Party, flow};
 use crate::overlap::remove_overlaps;
 use crate::parties::Parties;
 use crate::record::{Counters, Record, Service, StoredEnd, Vantage, end_of_second};
+use crate::selection::{Prefilter, Roles, Selection};
 use crate::store::{
     Error, Result, Store, blob, collect_rows, floor_ms, for_each_row, number, signed, uuid,
 };
@@ -22,34 +23,6 @@ use uuid::Uuid;
 const CONVERSATIONS_MAX: usize = 1_000_000;
 const REPORTER_CONVERSATIONS_MAX: usize = 200_000;
 const GAP_QUERY_LIMIT: &str = "query_limit";
-
-/// What a party may be in a selected conversation.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Roles {
-    pub is_source: bool,
-    pub is_destination: bool,
-    /// At least one end needs this.
-    pub is_involved: bool,
-}
-
-/// Selects conversations.
-pub trait Selection {
-    fn roles(&self, _party: &Party) -> Roles {
-        Roles { is_source: true, is_destination: true, is_involved: true }
-    }
-
-    /// `rule` looks up the name of the deciding rule.
-    fn accepts(&self, _service: Service, _is_denied: bool, _rule: &dyn Fn() -> String) -> bool {
-        true
-    }
-
-    /// Called for each report, so that a long query can be paused.
-    fn yield_point(&self) {}
-}
-
-pub struct Everything;
-
-impl Selection for Everything {}
 
 pub struct Traffic {
     pub parties: Vec<Party>,
@@ -94,6 +67,7 @@ impl Store {
         let mut scan = Scan {
             window: Window { since_ms: Window::period(window.since_ms, 1000).since_ms, ..window },
             selection,
+            prefilter: Prefilter::new(selection),
             parties: Parties::new(self, tenant),
             roles: Vec::new(),
             indexes: HashMap::default(),
@@ -137,13 +111,23 @@ fn losses(db: &Connection, tenant: TenantId, window: Window) -> Result<Vec<Gap>>
 /// What one reporter has contributed to a result.
 #[derive(Clone, Copy, Default)]
 struct Share {
+    /// A node never changes its CVLAN.
+    cvlan: CvlanId,
     conversations: usize,
     omitted: Option<Window>,
+}
+
+/// An end of a record, at the record's time.
+struct NamedEnd {
+    /// The index of its party, if it was a node.
+    node: Option<u32>,
+    roles: Roles,
 }
 
 struct Scan<'s> {
     window: Window,
     selection: &'s dyn Selection,
+    prefilter: Prefilter<'s>,
     parties: Parties<'s>,
     /// Those of each party.
     roles: Vec<Roles>,
@@ -181,12 +165,21 @@ impl Scan<'_> {
         self.selection.yield_point();
         let period = Window::period(number(row, 1)?, length_ms);
         let reporter = NodeId(uuid(row, 2)?);
-        let cvlan = self.parties.cvlan_of(reporter, period.until_ms);
-        let mut share = self.shares.get(&reporter).copied().unwrap_or_default();
+        let first = || Share { cvlan: self.parties.cvlan_of(reporter), ..Share::default() };
+        let mut share = *self.shares.entry(reporter).or_insert_with(first);
+        let cvlan = share.cvlan;
+        let data = blob(row, 3)?;
+        let is_wanted =
+            codec::any_key(data, |key| self.prefilter.may_select(key, cvlan, &self.parties));
+        if !is_wanted.ok_or(Error::Damaged)? {
+            return Ok(());
+        }
 
         let frame = Frame { period, position: number(row, 0)? };
-        codec::visit(blob(row, 3)?, frame, |record| {
-            if self.is_selected(record, cvlan) && self.add(record, cvlan, &mut share).is_none() {
+        codec::visit(data, frame, |record| {
+            if let Some(ends) = self.select(record, cvlan)
+                && self.add(record, ends, &mut share).is_none()
+            {
                 share.omitted = Some(record.time.hull(share.omitted.unwrap_or(record.time)));
             }
         })
@@ -195,44 +188,45 @@ impl Scan<'_> {
         Ok(())
     }
 
+    /// Returns the initiator and the responder of a selected record.
     #[inline]
-    fn is_selected(&mut self, record: &Record, cvlan: CvlanId) -> bool {
+    fn select(&mut self, record: &Record, cvlan: CvlanId) -> Option<[NamedEnd; 2]> {
         let key = &record.key;
         let at_ms = record.named_at_ms();
-        let to = self.roles_of(key.to, cvlan, at_ms);
-        if !to.is_destination || record.time.intersection(self.window).is_none() {
-            return false;
+        let to = self.name(key.to, cvlan, at_ms);
+        if !to.roles.is_destination || record.time.intersection(self.window).is_none() {
+            return None;
         }
-        let from = self.roles_of(key.from, cvlan, at_ms);
+        let from = self.name(key.from, cvlan, at_ms);
         let rule = || self.parties.timeline.rule_name(key.rule, key.is_denied, at_ms);
-        from.is_source
-            && (from.is_involved || to.is_involved)
-            && self.selection.accepts(key.service, key.is_denied, &rule)
+        let is_selected = Roles::select(from.roles, to.roles)
+            && self.selection.accepts(key.service, key.is_denied, &rule);
+        is_selected.then_some([from, to])
     }
 
-    #[inline]
-    fn roles_of(&mut self, end: StoredEnd, cvlan: CvlanId, at_ms: u64) -> Roles {
+    #[inline(always)]
+    fn name(&mut self, end: StoredEnd, cvlan: CvlanId, at_ms: u64) -> NamedEnd {
         let Some(index) = self.parties.node(end, at_ms) else {
-            return self.selection.roles(&Parties::external(end, cvlan));
+            let roles = self.selection.roles(&Parties::external(end, cvlan));
+            return NamedEnd { node: None, roles };
         };
         while let Some(party) = self.parties.all.get(self.roles.len()) {
             self.roles.push(self.selection.roles(party));
         }
-        self.roles.get(index as usize).copied().unwrap_or_default()
+        let roles = self.roles.get(index as usize).copied().unwrap_or_default();
+        NamedEnd { node: Some(index), roles }
     }
 
     /// Returns `None` if the conversation is new, and beyond a limit.
-    fn add(&mut self, record: &Record, cvlan: CvlanId, share: &mut Share) -> Option<()> {
+    fn add(&mut self, record: &Record, [from, to]: [NamedEnd; 2], share: &mut Share) -> Option<()> {
         let has_capacity = self.conversations.len() < CONVERSATIONS_MAX
             && share.conversations < REPORTER_CONVERSATIONS_MAX;
-        let mut party = |end| {
-            self.parties.node(end, record.named_at_ms()).or_else(|| {
-                let party = Parties::external(end, cvlan);
-                if has_capacity { Some(self.parties.add(party)) } else { self.parties.find(&party) }
-            })
+        let mut external = |end| {
+            let party = Parties::external(end, share.cvlan);
+            if has_capacity { Some(self.parties.add(party)) } else { self.parties.find(&party) }
         };
-        let from = party(record.key.from)?;
-        let to = party(record.key.to)?;
+        let from = from.node.or_else(|| external(record.key.from))?;
+        let to = to.node.or_else(|| external(record.key.to))?;
 
         let key = (from, to, record.key.service, record.key.is_denied);
         let index = match self.indexes.get(&key) {

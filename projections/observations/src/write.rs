@@ -197,21 +197,19 @@ impl Merge<'_> {
         let key = report_key(reporter, new.run);
         let row = RowKey { kind: FLOWS, tenant, time_ms: period.since_ms, key: &key };
         let stored = self.get(row)?;
-        let before = match &stored {
+        let mut report = match &stored {
             Some(StoredRow { position, data }) => {
                 codec::decode(data, Frame { period, position: *position }).ok_or(Error::Damaged)?
             }
             None => Report::default(),
         };
-        let mut after = before.clone();
-        after.merge(new, self.nodes, self.next);
-        if after == before {
+        if !report.merge(new, self.nodes, self.next) {
             return Ok(());
         }
 
-        let data = codec::encode(&after, Frame { period, position: self.next });
+        let data = codec::encode(&report, Frame { period, position: self.next });
         self.put(row, &data)?;
-        after.losses.iter().try_for_each(|loss| self.index_loss(row, loss))?;
+        report.losses.iter().try_for_each(|loss| self.index_loss(row, loss))?;
         let size = |data: &[u8]| data.len() as i64 + i64::from(ROW_BYTES);
         self.change_day(row, size(&data) - stored.map_or(0, |stored| size(&stored.data)))
     }
