@@ -1,9 +1,9 @@
-//! The threads of the agent listener, the apps and the relay.
+//! The threads of the agent listener, the apps, the relay and the store of observations.
 //!
 //! A change or a failover makes thousands of their tasks ready at once. On one runtime, Raft's heartbeats and the admin API would
 //! wait behind all of them, and cause an election. These threads have their own queue, and a lower priority.
 
-use rustix::process::{getpriority_process, setpriority_process};
+use rustix::process::{getpid, getpriority_process, setpriority_process};
 use std::num::NonZero;
 use std::sync::{LazyLock, OnceLock};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -24,12 +24,6 @@ pub fn start() -> std::io::Result<()> {
     if RUNTIME.get().is_some() {
         return Ok(());
     }
-    let niceness = getpriority_process(None)? + NICENESS;
-    let lower_priority = move || {
-        if let Err(error) = setpriority_process(None, niceness) {
-            tracing::debug!(%error, "cannot lower the priority of a thread");
-        }
-    };
     let mut builder = Builder::new_multi_thread();
     let runtime =
         builder.enable_all().thread_name("agents").on_thread_start(lower_priority).build()?;
@@ -37,6 +31,15 @@ pub fn start() -> std::io::Result<()> {
         second.shutdown_background();
     }
     Ok(())
+}
+
+/// Gives the calling thread the priority of these threads.
+pub fn lower_priority() {
+    let lowered = getpriority_process(Some(getpid()))
+        .and_then(|niceness| setpriority_process(None, niceness + NICENESS));
+    if let Err(error) = lowered {
+        tracing::debug!(%error, "cannot lower the priority of a thread");
+    }
 }
 
 /// Before [`start`], this is the caller's runtime.

@@ -2,6 +2,7 @@
 //!
 //! A voter passes on all that it has, so a new or rebuilt one receives the whole history. None of this needs a leader.
 
+use crate::base::agent_runtime;
 use crate::base::problem::Problem;
 use crate::service::App;
 use crate::service::observations::shared_store::unavailable;
@@ -37,8 +38,7 @@ pub async fn respond(app: &App, voter: MemberId, after: u64) -> Result<Vec<u8>, 
         sleep(GATHER_DELAY).await;
     }
 
-    let page = app.observations.with_store(move |store| store.changes(after, Kinds::ALL));
-    Ok(page.await?.encode_to_vec())
+    app.observations.with_store(move |it| Ok(it.changes(after, Kinds::ALL)?.encode_to_vec())).await
 }
 
 /// Returns once a majority of the voters has everything up to this position of the local store.
@@ -106,8 +106,9 @@ async fn follow(app: &App, member: MemberId) {
 /// Stores the next page, and returns its position.
 async fn fetch(app: &App, member: MemberId, after: u64) -> Option<u64> {
     let response = app.peers.voters.poll_member(member, Kind::ObservationsAfter(after)).await?;
+    let page = agent_runtime::handle().spawn_blocking(move || Message::decode(&*response.body));
     let v1::ObservationPage { items, position, more, mut evicted_before_ms } =
-        Message::decode(&*response.body).ok()?;
+        page.await.ok()?.ok()?;
     // A learner has only what its own agents reported.
     if !app.log.head().members.voters.iter().flatten().any(|voter| *voter == member.0) {
         evicted_before_ms.clear();

@@ -1,6 +1,7 @@
 //! This controller's store of observations, with the thread that commits its writes in groups. A failure of the store
 //! affects nothing else: the controller starts and serves without it.
 
+use crate::base::agent_runtime;
 use crate::base::disk::{DISK_FULL, DiskSpace};
 use crate::base::problem::Problem;
 use crate::base::quota::{PerKeyLimit, Slots};
@@ -105,14 +106,14 @@ impl SharedStore {
         self.file.store()
     }
 
-    /// Runs a job on a blocking thread.
+    /// Runs a job on a blocking thread, which has no priority over the delivery of a revocation.
     pub async fn with_store<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Store) -> cvlan_observations::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
         let file = self.file.clone();
         let job = move || job(&*file.store()?).map_err(|error| file.fail(error));
-        tokio::task::spawn_blocking(job).await.map_err(Problem::internal)?
+        agent_runtime::handle().spawn_blocking(job).await.map_err(Problem::internal)?
     }
 
     /// Returns a position that includes the items, once they are on this controller's disk.
@@ -165,6 +166,7 @@ impl StoreFile {
 
     /// Runs until the queue is dropped.
     fn run(&self, mut queue: mpsc::Receiver<Write>) {
+        agent_runtime::lower_priority();
         let mut group = Vec::new();
         while queue.blocking_recv_many(&mut group, GROUP_MAX) > 0 {
             let space = DiskSpace::of(&self.data);
