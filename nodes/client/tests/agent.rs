@@ -454,6 +454,7 @@ async fn handle_daemon_request(request: Request, received: mpsc::Sender<Request>
             ifname: "cvlan0".into(),
             checkpoint: "x".into(),
             enforces_rules: true,
+            protects_ssh_identity: true,
             ..local::Status::default()
         })),
         Request::Prove(c) => {

@@ -25,18 +25,24 @@ const RETRY_DELAY_REJECTED: Duration = Duration::from_secs(3);
 /// Time after which the service connects to the controllers without the data daemon.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The identity that the data daemon reports.
+/// What the data daemon reports of itself on a new connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CvlandInfo {
     pub public_key: Vec<u8>,
     pub listen_port: u16,
     pub ifname: String,
+    pub protects_ssh_identity: bool,
 }
 
 impl CvlandInfo {
     pub fn from_status(status: &Status) -> Self {
         let listen_port = u16::try_from(status.listen_port).unwrap_or_default();
-        Self { public_key: status.public_key.clone(), listen_port, ifname: status.ifname.clone() }
+        Self {
+            public_key: status.public_key.clone(),
+            listen_port,
+            ifname: status.ifname.clone(),
+            protects_ssh_identity: status.protects_ssh_identity,
+        }
     }
 }
 
@@ -63,7 +69,7 @@ pub(crate) async fn assume_failed() -> Option<(CvlandInfo, Vec<v1::Fault>)> {
     sleep(START_TIMEOUT).await;
     let (ifname, listen_port) = helper::is_configured().then(read_service_tunnel)??;
     let fault = new_fault(TUNNEL_DOWN, "cvland (the data plane) has not started; check its log");
-    Some((CvlandInfo { public_key: Vec::new(), listen_port, ifname }, vec![fault]))
+    Some((CvlandInfo { listen_port, ifname, ..CvlandInfo::default() }, vec![fault]))
 }
 
 pub(crate) async fn identify(path: &Path) -> Result<(Client, CvlandInfo), LocalError> {

@@ -10,7 +10,7 @@ use cvlan_base::fault::{
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
-use cvlan_link::store::StoreError;
+use cvlan_link::store::{Store, StoreError};
 use cvlan_proto::v1;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -41,14 +41,27 @@ const FAULTS_MAX: usize = 8;
 /// Code of a warning that is only shown locally.
 const NETWORK_IS_OWN: &str = "network_is_own";
 
-/// Adds `ssh_identity_shared` to the first report. Otherwise servers would accept this machine until the first poll.
-pub(crate) async fn seed_ssh_fault(shared: &Shared, health: &watch::Sender<v1::Health>) {
-    let own = shared.store.borrow().position().ok().and_then(|it| it.own);
-    if own.is_some_and(|own| own.ssh.is_some())
-        && let Some(status) = shared.cvland_status(StatusQuery { without_peers: true }).await
-    {
-        let found = status.warnings.iter().filter(|it| it.code == SSH_IDENTITY_SHARED);
-        health.send_modify(|report| report.faults.extend(found.filter_map(fault_of)));
+/// The data daemon's block of forwarded SSH connections, as of its last status.
+pub(crate) struct SshBlock {
+    pub is_confirmed: bool,
+}
+
+impl SshBlock {
+    /// Every report passes here. Servers accept a source while it lacks `ssh_identity_shared`, so only a confirmation ends that fault.
+    pub fn complete(
+        &self,
+        mut faults: Vec<v1::Fault>,
+        store: &Store,
+    ) -> Result<Vec<v1::Fault>, StoreError> {
+        let is_source = |own: v1::Self_| own.ssh.is_some_and(|ssh| !ssh.targets.is_empty());
+        faults.retain(|fault| fault.code != SSH_IDENTITY_SHARED);
+        if !self.is_confirmed && store.position()?.own.is_none_or(is_source) {
+            let detail = "cvland has not confirmed that it keeps containers from using this machine's \
+                identity; it needs to run in this version, with nftables: check `cvlancli status` there";
+            faults.insert(0, new_fault(SSH_IDENTITY_SHARED, detail));
+        }
+        faults.truncate(FAULTS_MAX);
+        Ok(faults)
     }
 }
 
@@ -57,6 +70,7 @@ pub(crate) async fn watch(
     shared: &Shared,
     controller: &ControllerClient,
     health: &watch::Sender<v1::Health>,
+    mut ssh_block: SshBlock,
 ) -> StoreError {
     let (mut polls, mut timeouts, mut faults) = (0, 0, FaultDamper::default());
     let mut gateway = GatewayReach::default();
@@ -77,6 +91,7 @@ pub(crate) async fn watch(
             shared.cvland_status(StatusQuery { without_peers: polls < POLLS_PER_SUMMARY }).await
         {
             timeouts = 0;
+            ssh_block.is_confirmed = status.protects_ssh_identity;
             let own = || shared.store.borrow().position().ok()?.own;
             let found = status.warnings.iter().filter_map(fault_of).take(FAULTS_MAX);
             let found =
@@ -123,6 +138,10 @@ pub(crate) async fn watch(
                 report.faults = faults.update(vec![fault], Instant::now());
             }
         }
+        report.faults = match ssh_block.complete(report.faults, &shared.store.borrow()) {
+            Ok(faults) => faults,
+            Err(error) => return error,
+        };
         health.send_if_modified(|current| {
             let changed = *current != report;
             *current = report;
@@ -135,7 +154,7 @@ pub(crate) async fn watch(
 fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     let code = match warning.code.as_str() {
         CONNECTIONS_EXHAUSTED => CONNECTIONS_EXHAUSTED,
-        HOST_UNPROTECTED | ROUTE_SHADOWED | SSH_IDENTITY_SHARED => {
+        HOST_UNPROTECTED | ROUTE_SHADOWED => {
             let shadowed_prefix = warning.shadowed_prefix.clone();
             return Some(v1::Fault {
                 shadowed_prefix,
@@ -223,7 +242,7 @@ impl FaultDamper {
             .0
             .iter()
             .filter(|tracked| tracked.is_active || now - tracked.last_seen < tracked.hold);
-        reported.map(|tracked| tracked.fault.clone()).take(FAULTS_MAX).collect()
+        reported.map(|tracked| tracked.fault.clone()).collect()
     }
 }
 
@@ -262,6 +281,33 @@ mod tests {
             let access = has_rules.then(v1::AccessRules::default);
             let own = || Some(v1::Self_ { access, ..v1::Self_::default() });
             assert_eq!(rules_fault(&status, own).is_some(), is_fault, "{keeps_rules} {has_rules}");
+        }
+    }
+
+    #[test]
+    fn no_other_fault_displaces_that_of_an_unconfirmed_ssh_source() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        let mut faults = vec![new_fault(TUNNEL_DOWN, ""); FAULTS_MAX];
+        for (targets, is_confirmed, expected) in
+            [(Some(0), false, 0), (Some(1), false, 1), (None, false, 1), (Some(1), true, 0)]
+        {
+            // A disabled machine has no entry of its own.
+            let own = targets.map(|count| {
+                let targets = vec![v1::AccessRule::default(); count];
+                let ssh = Some(v1::SshAccess { targets, ..Default::default() });
+                v1::Self_ { ssh, ..Default::default() }
+            });
+            let map = cvlan_link::sync::Effect::Replace {
+                checkpoint: format!("{:032}.1", 1).parse().unwrap(),
+                own,
+                peers: Vec::new(),
+                names: Default::default(),
+            };
+            store.apply_effect(&map).unwrap();
+            faults = SshBlock { is_confirmed }.complete(faults, &store).unwrap();
+            assert_eq!(faults.iter().filter(|it| it.code == SSH_IDENTITY_SHARED).count(), expected);
+            assert!(faults.len() <= FAULTS_MAX);
         }
     }
 

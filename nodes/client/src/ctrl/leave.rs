@@ -119,7 +119,7 @@ async fn remove_failed_service() -> anyhow::Result<bool> {
 
     // After `cvland --clean-up` the device is unknown. The agent of a second CVLAN restores its own names.
     if let Some((ifname, listen_port)) = read_service_tunnel() {
-        let info = CvlandInfo { public_key: Vec::new(), listen_port, ifname };
+        let info = CvlandInfo { listen_port, ifname, ..CvlandInfo::default() };
         HostsUpdater::new(&HostsFile::System, &info).remove();
     } else if let Err(error) = remove_names(Path::new(SERVICE_STATE_DIR)) {
         tracing::warn!("cannot remove names from /etc/hosts: {error}");

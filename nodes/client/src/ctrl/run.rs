@@ -400,6 +400,8 @@ async fn sync_until_removed(
     let (endpoints_tx, endpoints) = watch::channel(read_endpoints(settings, &info));
     // Set from the first report on, so that a restart does not briefly restore the IPv6 address.
     let ipv6_off = is_ipv6_off(&info.ifname).then_some(true);
+    let ssh_block = health::SshBlock { is_confirmed: info.protects_ssh_identity };
+    let faults = ssh_block.complete(faults, &store)?;
     let (info_tx, infos) = watch::channel(info);
     let (health_tx, health) =
         watch::channel(v1::Health { ipv6_off, faults, ..v1::Health::default() });
@@ -457,12 +459,8 @@ async fn sync_until_removed(
         Ok(status)
     };
     let ssh_spool = Spool { state_dir: &settings.state_dir, server: identity.node_id };
-    let sync = async {
-        health::seed_ssh_fault(&shared, &health_tx).await;
-        follow(follow_with, &shared).await
-    };
     let end = tokio::select! {
-        end = sync => end,
+        end = follow(follow_with, &shared) => end,
         error = feed(&shared.store, &shared.queue, &mut cvland, &running_tx) => End::Store(error),
         error = renew(&controller, &shared.store) => End::Store(error),
         error = watch_signing_authority(&shared) => End::Store(error),
@@ -471,7 +469,7 @@ async fn sync_until_removed(
         error = controllers::watch(&shared) => End::Store(error),
         error = names.update_hosts_file(&shared, settings.names) => End::Store(error),
         error = offers::report_offers(&shared, &controller) => End::Store(error),
-        error = health::watch(&shared, &controller, &health_tx) => End::Store(error),
+        error = health::watch(&shared, &controller, &health_tx, ssh_block) => End::Store(error),
         error = flows::report(&shared, &controller, identity.node_id, socket) => End::Store(error),
         never = ssh::serve(&shared, &controller, ssh_spool, socket) => match never {},
         never = watch_endpoints(settings, &endpoints_tx, infos) => match never {},

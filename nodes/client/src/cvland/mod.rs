@@ -650,6 +650,7 @@ impl<T: Tunnel> Daemon<T> {
         // Clear the rules only after the tunnel is down; otherwise packets would pass unfiltered.
         let diff = self.map.apply_full(None, &[]);
         self.ssh.invalidate();
+        self.update_ssh_source(&diff);
         self.access.invalidate(&diff);
         self.update_filter();
         self.update_stack(&diff, &self.routes);

@@ -65,6 +65,7 @@ impl<T: Tunnel> Daemon<T> {
             down: self.down_status(now),
             ignores_routes: !self.preferences.values.accept_routes,
             blocks_lan: self.blocks_lan(),
+            protects_ssh_identity: !*self.host_guard.is_failing.borrow(),
             proxy: self.proxy.map(|at| at.to_string()).unwrap_or_default(),
         }
     }

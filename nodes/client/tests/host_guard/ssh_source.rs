@@ -72,7 +72,7 @@ fn masqueraded_packets_lose_only_the_ssh_port_of_the_machines_targets() {
     let mut config = a.config("x.2", vec![tagged.clone()]);
     config.own =
         config.own.map(|own| v1::Self_ { ssh: source_for(tag), cvlan: "net".into(), ..own });
-    daemon_a.apply_config(config);
+    daemon_a.apply_config(config.clone());
     wait_for_result("a target", &lan.there, 22, refused);
     wait_for_result("another port", &lan.there, 80, Ok(()));
     wait_for_result("the machine itself", &a.netns, 22, Ok(()));
@@ -82,18 +82,31 @@ fn masqueraded_packets_lose_only_the_ssh_port_of_the_machines_targets() {
     daemon_a.apply_config(change("x.3", "x.4", vec![tagged.clone()]));
     wait_for_result("a new target", &lan.there, 22, refused);
 
+    // The block has to precede the first packet after `cvlancli up`.
+    let request = |it| daemon_a.request(Request::Query(serde_json::to_string(&it).unwrap()));
+    let rules = || output(&a.netns, "nft list ruleset");
+    request(HostRequest::Down { seconds: None });
+    wait_for("the other guards end", || !rules().contains("jump from_outside"));
+    assert!(rules().contains("tcp dport 22"));
+    request(HostRequest::Up);
+
     // As after a reboot without a controller, on a machine whose other guards are off.
     let trust_all = serde_json::from_str(r#"{"trusted_interfaces": ["*"]}"#).unwrap();
-    daemon_a.request(Request::Query(serde_json::to_string(&HostRequest::Set(trust_all)).unwrap()));
+    request(HostRequest::Set(trust_all));
     daemon_a.kill();
     output(&a.netns, "nft delete table inet cvlan-host-51820");
     let daemon_a = a.start();
     wait_for_result("another port after a restart", &lan.there, 80, Ok(()));
     assert!(SERVER.iter().all(|address| connect(&lan.there, address, 22).is_err()));
-    assert!(!output(&a.netns, "nft list ruleset").contains("from_outside"));
+    assert!(!rules().contains("from_outside"));
 
     daemon_a.apply_config(a.config("x.5", vec![tagged]));
     wait_for_result("after the rule's removal", &lan.there, 22, Ok(()));
+
+    daemon_a.apply_config(config);
+    wait_for_result("with the rule again", &lan.there, 22, refused);
+    daemon_a.request(Request::Down(()));
+    wait_for("no table after leaving", || !rules().contains("cvlan-host"));
 }
 
 #[test]

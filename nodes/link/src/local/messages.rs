@@ -288,6 +288,9 @@ pub struct Status {
     /// The machine uses an exit node without LAN access.
     #[prost(bool, tag = "33")]
     pub blocks_lan: bool,
+    /// It can keep forwarded packets from logging in with this machine's identity. False for an earlier version.
+    #[prost(bool, tag = "34")]
+    pub protects_ssh_identity: bool,
 }
 
 /// A user has taken the tunnel down. Tools print it as JSON.

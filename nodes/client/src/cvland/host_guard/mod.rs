@@ -19,7 +19,7 @@ use cvlan_link::network_map::MapDiff;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
-    FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections, is_forwarding,
+    FilterError, FilterTable, PacketFilter, RuleLoss, TableWatch, delete_connections,
 };
 use cvlan_tunnel::Tunnel;
 use ipnet::IpNet;
@@ -29,11 +29,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Begins the names of the tables that only version 0.3 creates.
 pub(super) const RETIRED_TABLE_PREFIX: &str = "cvlan-egress-";
 const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between updates of the peers that forwarded packets may reach by SSH. Each reads the whole map.
 const SSH_EXEMPTION_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -42,6 +43,8 @@ const SSH_EXEMPTION_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct HostGuardHandle {
     state: watch::Sender<GuardedState>,
     pub warnings: watch::Sender<Vec<Warning>>,
+    /// The last write to nftables has failed. It stays false in userspace mode, which needs no rules.
+    pub is_failing: watch::Sender<bool>,
     are_exemptions_stale: bool,
     exemptions_held_until: Option<Instant>,
 }
@@ -55,6 +58,7 @@ pub struct HostGuard {
     state: watch::Receiver<GuardedState>,
     capture: watch::Receiver<CaptureReport>,
     warnings: watch::Sender<Vec<Warning>>,
+    is_failing: watch::Sender<bool>,
     /// The script in force, and the kernel's listing of it.
     script: String,
     listing: String,
@@ -67,7 +71,7 @@ pub struct HostGuard {
 impl<T: Tunnel> Daemon<T> {
     /// Installs the rules for the saved state. Call this before the first tick, which adds the addresses.
     pub async fn start_host_guard(&self) -> HostGuard {
-        remove_retired_tables(self.listen_port).await;
+        self.host_guard.is_failing.send_replace(!remove_retired_tables(self.listen_port).await);
         self.update_host_guard();
         self.read_ssh_source();
         let table = table(self.listen_port);
@@ -79,6 +83,7 @@ impl<T: Tunnel> Daemon<T> {
             state: self.host_guard.state.subscribe(),
             capture: self.dns.report.subscribe(),
             warnings: self.host_guard.warnings.clone(),
+            is_failing: self.host_guard.is_failing.clone(),
             dns_servers: Vec::new(),
             reload_reported_until: None,
             script: String::new(),
@@ -149,6 +154,7 @@ impl HostGuard {
     pub async fn run(mut self) {
         loop {
             let expiry = self.reload_reported_until;
+            let needs_retry = *self.is_failing.borrow() && self.state.borrow().ssh_source.is_some();
             tokio::select! {
                 changed = self.state.changed() => if changed.is_err() { break },
                 Ok(()) = self.capture.changed() => {}
@@ -157,6 +163,7 @@ impl HostGuard {
                     self.reload_reported_until = None;
                 }
                 () = self.network.changed() => {}
+                () = sleep(RETRY_INTERVAL), if needs_retry => {}
             }
             self.reconcile().await;
         }
@@ -186,14 +193,13 @@ impl HostGuard {
         let state = self.state.borrow().clone();
         if let Some(error) = &error
             && state.ssh_source.is_some()
-            && (is_forwarding(false) || is_forwarding(true))
         {
             let detail = format!(
                 "this machine cannot log in by identity, because its containers would share it: {error}"
             );
             warn(SSH_IDENTITY_SHARED, detail);
         }
-        if state.trusts_all() {
+        if !state.guards_host() {
             self.reload_reported_until = None;
         } else if let Some(error) = error {
             let detail = format!(
@@ -216,7 +222,7 @@ impl HostGuard {
 
     async fn apply(&mut self) -> Result<(), FilterError> {
         let state = self.state.borrow_and_update().clone();
-        if state.addresses.is_empty() || state.trusts_all() && state.ssh_source.is_none() {
+        if !state.guards_host() && state.ssh_source.is_none() {
             self.script.clear();
             self.reload_reported_until = None;
             remove_table(&self.table).await;
@@ -228,7 +234,7 @@ impl HostGuard {
         dns_servers.extend(state.dns_address);
         let interfaces = Interfaces::read().unwrap_or_default();
         let networks = interfaces.container_networks();
-        if state.trusts_all() || !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
+        if !state.guards_host() || !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
             dns_servers.clear();
         }
         let rules = GuardRules {
@@ -238,11 +244,16 @@ impl HostGuard {
             interfaces: &interfaces,
         };
         let script = rules.script(self.table.name());
-        if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
+        if script == self.script
+            && !*self.is_failing.borrow()
+            && self.table.rules().await.is_ok_and(|now| now == self.listing)
+        {
             return Ok(());
         }
 
-        self.table.apply(&script).await?;
+        let applied = self.table.apply(&script).await;
+        self.is_failing.send_replace(applied.is_err());
+        applied?;
         self.script = script;
         self.set_dns_servers(dns_servers);
         // This fails if a reload has just removed the table, which the watch then reports.
@@ -266,13 +277,12 @@ pub(super) fn release_container_dns() {
     }
 }
 
-/// A killed process or a saved ruleset may have left them.
-async fn remove_retired_tables(port: u16) {
+/// A killed process or a saved ruleset may have left them. Returns false if nftables is missing.
+async fn remove_retired_tables(port: u16) -> bool {
     let name = format!("{RETIRED_TABLE_PREFIX}{port}");
     let deletions = ["ip", "ip6", "netdev"]
         .map(|family| format!("add table {family} {name}\ndelete table {family} {name}\n"));
-    // If this fails, nftables is missing and has no table.
-    let _ = table(port).apply(&deletions.concat()).await;
+    table(port).apply(&deletions.concat()).await.is_ok()
 }
 
 fn table(port: u16) -> FilterTable {

@@ -41,9 +41,9 @@ pub(super) struct GuardedState {
 }
 
 impl GuardedState {
-    /// Only the rules of an SSH source then remain. They protect other machines.
-    pub fn trusts_all(&self) -> bool {
-        self.trusted.iter().any(|name| name == ALL_INTERFACES)
+    /// If this is false, only the rules of an SSH source remain. They protect other machines, from the first packet after `cvlancli up`.
+    pub fn guards_host(&self) -> bool {
+        !self.addresses.is_empty() && self.trusted.iter().all(|name| name != ALL_INTERFACES)
     }
 }
 
@@ -60,7 +60,7 @@ impl GuardRules<'_> {
     pub fn script(&self, table: &str) -> String {
         let GuardedState { ssh_source, inbound, .. } = self.state;
         let chains = [
-            if self.state.trusts_all() { String::new() } else { self.host_chains() },
+            if self.state.guards_host() { self.host_chains() } else { String::new() },
             ssh_source.as_ref().map(|it| it.chains(self.ifname, inbound)).unwrap_or_default(),
         ];
         format!(

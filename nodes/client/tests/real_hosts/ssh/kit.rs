@@ -20,6 +20,7 @@ pub struct Office<'a> {
     pub host: &'a DebianHost,
     pub host_netns: &'a Netns,
     pub laptop: &'a Netns,
+    pub laptop_agent: Machine<'a>,
     pub controller: Controller<'a>,
     pub admin: Session<'a>,
     pub token: String,
@@ -36,8 +37,8 @@ pub fn with_office(image: &str, test: impl FnOnce(&mut Office)) {
 
     let (controller, token) = Controller::new(&site.net, site.dir.path(), 8444);
     controller.ctl("-t acme cvlan update office --ipv6 fd20::/64");
-    let _machines =
-        [Machine::start(&laptop, "laptop", &token), Machine::start(&site.gw, "gw", &token)];
+    let laptop_agent = Machine::start(&laptop, "laptop", &token);
+    let _gw_agent = Machine::start(&site.gw, "gw", &token);
     host.run(&format!(
         "mkdir -p /etc/cvlan; echo {token} >/etc/cvlan/token; echo CVLAN_HOSTNAME=host >/etc/cvlan/machine.env
         for account in deploy other git; do useradd -m $account; done
@@ -71,6 +72,7 @@ pub fn with_office(image: &str, test: impl FnOnce(&mut Office)) {
         host: &host,
         host_netns: &host_netns,
         laptop: &laptop,
+        laptop_agent,
         controller,
         admin,
         token,

@@ -239,7 +239,6 @@ fn a_source_that_cannot_block_its_containers_gets_no_login_in_soak() {
         let _session = office.open("deploy");
 
         // A table that another process owns keeps the agent from installing its rules.
-        office.run(laptop, "sysctl -w net.ipv4.ip_forward=1").unwrap();
         let owner = office.seize_table(laptop, "cvlan-host-51820");
         office.wait_for_end("deploy");
         office.assert_refusal(laptop, "deploy", IPV4);
@@ -248,8 +247,26 @@ fn a_source_that_cannot_block_its_containers_gets_no_login_in_soak() {
         let who = office.controller.ctl("policy who host --ssh deploy -o json");
         assert!(who.contains("laptop"), "an audit still lists it: {who}");
 
+        // Each of these states replaces the machine's other faults.
+        let assert_denied_with = |fault: &str| {
+            until_blocking(fault, || {
+                assert_eq!(verdict(), "deny", "before {fault}");
+                let node = office.controller.ctl("-t acme node get laptop -o json");
+                if node.contains(fault) { Ok(()) } else { Err(node) }
+            });
+            assert_eq!(verdict(), "deny", "with {fault}");
+        };
+        office.laptop_agent.cli(&["down"]);
+        assert_denied_with("user_down");
+        drop(office.laptop_agent.daemons.remove(0));
+        assert_denied_with("tunnel_down");
+        office.laptop_agent.restart("laptop", &office.token);
+        assert_denied_with("user_down");
+        office.laptop_agent.cli(&["up"]);
+        laptop.wait_until_reachable(IPV4);
+        office.assert_refusal(laptop, "deploy", IPV4);
+
         drop(owner);
-        let _container = attach(laptop, "lan", "172.29.0");
         until_blocking("a login", || office.log_in(laptop, "deploy", IPV4));
         assert_eq!(verdict(), "allow");
     });
