@@ -3,7 +3,7 @@
 use super::process::{Cluster, headers, post};
 use super::wire::Target;
 use super::{Bench, Sample, on_tokio};
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use cvlan_core::id::NodeId;
 use cvlan_core::policy::access::Access;
 use cvlan_core::policy::external::LOCAL_ROUTER;
@@ -38,8 +38,10 @@ const PACKETS: u32 = 5_000_000;
 const PACKETS_PER_MS: u32 = 350;
 /// Number of concurrently active peers.
 const ACTIVE_PEERS: u32 = 64;
-/// `filter_packet_flows` has this many pairs of rounds for each of `--seconds`.
-const TURNS_FACTOR: u32 = 10;
+/// `filter_packet_flows` has this many pairs of turns for each of `--seconds`.
+const TURNS_FACTOR: u32 = 100;
+/// A turn is one second of the filter's clock, in which each flow misses the verdict cache once.
+const TURN_PACKETS: u32 = 1_000 * PACKETS_PER_MS;
 
 fn rule(n: u32, first_port: u32) -> Value {
     let (group, tag) = (n % GROUPS, n % TAGS);
@@ -168,22 +170,47 @@ fn tcp_header(flags: u8) -> [u8; 14] {
     [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags]
 }
 
-/// `filter_packet_flows`: the speed of `filter_packet` with flow logs, as a percentage of that without. The rounds
-/// alternate, and the fastest of each kind counts.
+/// `filter_packet_flows`: the speed of `filter_packet` with flow logs, as a percentage of that without. A shared host changes
+/// its speed within a second, so short turns alternate, and the median pair counts.
 pub(super) fn filter_flow_logs(bench: &Bench) -> anyhow::Result<Sample> {
-    let time = |filter: Filter| time_packets(&filter, 6, tcp_header(0x02), tcp_header(0x10));
-    let mut with = f64::MAX;
-    let mut without = f64::MAX;
-    for _ in 0..(bench.length() * TURNS_FACTOR).as_secs().max(1) {
+    let time = |it: &Filter| time_packets(it, 6, tcp_header(0x02), tcp_header(0x10), TURN_PACKETS);
+    let mut pairs = Vec::new();
+    for turn in 0..(bench.length() * TURNS_FACTOR).as_secs().max(1) {
+        // Each filter has its own hash seed, and thus its own collisions.
         let recorder = router_recorder()?;
-        without = without.min(time(router_filter())?);
-        with = with.min(time(router_filter().with_flow_recorder(recorder.clone()))?);
+        let plain = router_filter();
+        let recording = router_filter().with_flow_recorder(recorder.clone());
+        pairs.push(match turn % 2 {
+            0 => TurnPair { without_ns: time(&plain)?, with_ns: time(&recording)? },
+            _ => TurnPair { with_ns: time(&recording)?, without_ns: time(&plain)? },
+        });
+
+        recording.flush_flows();
         let records = recorder.unsent(usize::MAX).0.into_iter().flat_map(|report| report.records);
         let counted: u64 = records.map(|record| record.packets_sent).sum();
-        ensure!(counted == u64::from(PACKETS + ACTIVE_PEERS), "{counted} packets were counted");
+        ensure!(
+            counted == u64::from(TURN_PACKETS + ACTIVE_PEERS),
+            "{counted} packets were counted"
+        );
     }
-    let keys = vec![("ns", format!("{with:.2}")), ("ns_without", format!("{without:.2}"))];
-    Ok(Sample::new(100.0 * without / with, keys))
+
+    pairs.sort_by(|a, b| a.percent().total_cmp(&b.percent()));
+    let median = pairs.get(pairs.len() / 2).context("no turn has run")?;
+    let TurnPair { with_ns, without_ns } = median;
+    let keys = vec![("ns", format!("{with_ns:.2}")), ("ns_without", format!("{without_ns:.2}"))];
+    Ok(Sample::new(median.percent(), keys))
+}
+
+/// The time for a packet, with flow logs and without.
+struct TurnPair {
+    with_ns: f64,
+    without_ns: f64,
+}
+
+impl TurnPair {
+    fn percent(&self) -> f64 {
+        100.0 * self.without_ns / self.with_ns
+    }
 }
 
 fn router_recorder() -> anyhow::Result<Arc<FlowRecorder>> {
@@ -209,7 +236,7 @@ pub(super) fn filter_udp(_: &Bench) -> anyhow::Result<Sample> {
 /// Measures the time to filter one packet of a flow that an earlier packet, `first_header`, established.
 fn measure_filter(protocol: u8, first_header: [u8; 14], data: [u8; 14]) -> anyhow::Result<Sample> {
     let keys = vec![("rules", RULES.to_string()), ("subnets", SUBNETS.to_string())];
-    Ok(Sample::new(time_packets(&router_filter(), protocol, first_header, data)?, keys))
+    Ok(Sample::new(time_packets(&router_filter(), protocol, first_header, data, PACKETS)?, keys))
 }
 
 fn router_filter() -> Filter {
@@ -249,6 +276,7 @@ fn time_packets(
     protocol: u8,
     first_header: [u8; 14],
     data: [u8; 14],
+    count: u32,
 ) -> anyhow::Result<f64> {
     // All of these peers have the second tag.
     let peers: Vec<u32> = (0..ACTIVE_PEERS).map(|n| n * TAGS + 1).collect();
@@ -263,7 +291,7 @@ fn time_packets(
         .collect();
     let started = Instant::now();
     let mut passed = 0;
-    for (n, (packet, key)) in (0..PACKETS).zip(packets.iter().cycle()) {
+    for (n, (packet, key)) in (0..count).zip(packets.iter().cycle()) {
         passed += u32::from(filter.allows_inbound(
             black_box(packet),
             Some(key),
@@ -271,6 +299,6 @@ fn time_packets(
         ));
     }
     let elapsed = started.elapsed();
-    ensure!(passed == PACKETS, "{} packets were dropped", PACKETS - passed);
-    Ok(elapsed.as_nanos() as f64 / f64::from(PACKETS))
+    ensure!(passed == count, "{} packets were dropped", count - passed);
+    Ok(elapsed.as_nanos() as f64 / f64::from(count))
 }

@@ -4,6 +4,7 @@
 //!  register, connect ─► idle ─► revocations ─► flow logs on, first reports ─► steady reports ─► revocations
 //! ```
 
+use super::changes::device_count;
 use super::generator::Request;
 use super::traffic::SERVERS;
 use super::{Run, SETTLE_TIME, Size};
@@ -15,9 +16,9 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 const CONTROLLERS: usize = 3;
-/// CPU time is measured for this many times `--seconds`: by default for one interval of heartbeats.
+/// CPU time is measured for this many times `--seconds`: by default for one interval of heartbeats. Each second of
+/// that adds a revocation.
 const LENGTH_FACTOR: u32 = 10;
-const REVOCATIONS: usize = 9;
 
 /// The most cores that the reports add to one controller. All rounds share one run.
 pub(in crate::bench) fn flows_ingest(bench: &Bench) -> anyhow::Result<Sample> {
@@ -35,7 +36,8 @@ async fn measure(mut run: Run<'_>, length: Duration) -> anyhow::Result<Sample> {
     run.register_tenant(0, 0).await?;
     run.connect().await?;
     let idle = cores(run.cluster, length).await?;
-    let without = revocation_delay(&mut run, 0..REVOCATIONS).await?;
+    let revocations = (length.as_secs() as usize).clamp(1, device_count(0) / 2);
+    let without = revocation_delay(&mut run, 0..revocations).await?;
 
     run.enable_flow_logs().await?;
     let servers = run.generators.node_ids()?.into_iter().take(SERVERS).collect();
@@ -47,7 +49,7 @@ async fn measure(mut run: Run<'_>, length: Duration) -> anyhow::Result<Sample> {
     let reports = after.reports - before.reports;
     let failed = after.failed - before.failed;
     ensure!(reports > 100 * failed, "{reports} reports were accepted: {after}");
-    let with = revocation_delay(&mut run, REVOCATIONS..2 * REVOCATIONS).await?;
+    let with = revocation_delay(&mut run, revocations..2 * revocations).await?;
 
     let added = Vec::from_iter(busy.iter().zip(&idle).map(|(busy, idle)| busy - idle));
     for (key, cores) in [("idle_cores", &idle), ("added_cores", &added)] {
