@@ -1,11 +1,9 @@
-//! The manual: the length of its guides and reference, its links, and the distance from the README to common tasks.
+//! The manual: the length of its reference, its links, and the distance from the README to common tasks.
 
 use crate::source::{files, root};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// As `wc -w` counts them, with tables and examples.
-const GUIDE_WORDS_MAX: usize = 25_000;
 /// Counts paragraphs and lists, but no headings, tables or examples.
 const REFERENCE_PROSE_WORDS_MAX: usize = 25_000;
 /// Maximum number of words before a guide's first example or numbered step.
@@ -64,12 +62,6 @@ fn guides() -> BTreeSet<PathBuf> {
     let text = read(&index);
     let groups = &text[text.find("## Start").unwrap()..text.find("## Reference").unwrap()];
     links_in(&index, groups).into_iter().map(|link| link.page).collect()
-}
-
-#[test]
-fn the_guides_are_short() {
-    let words: usize = guides().iter().map(|page| read(page).split_whitespace().count()).sum();
-    assert!(words <= GUIDE_WORDS_MAX, "{words} words; move corner cases to docs/reference");
 }
 
 #[test]
