@@ -112,7 +112,7 @@ impl Queue {
         match (&mut *pending, effect) {
             (
                 Pending::Changes(changes),
-                Effect::Patch { checkpoint, own, upserts, removed, names },
+                Effect::Patch { checkpoint, own, upserts, removed, names, .. },
             ) if changes.len() < CHANGES_MAX => {
                 let has_names = names != v1::Names::default();
                 if own.is_some() || !upserts.is_empty() || !removed.is_empty() || has_names {
@@ -293,6 +293,7 @@ mod tests {
             upserts: peers(names),
             removed: vec![],
             names: v1::Names::default(),
+            revoked_through: None,
         };
         let steps = async {
             assert_eq!(calls.recv().await.unwrap(), "down", "there is nothing yet");

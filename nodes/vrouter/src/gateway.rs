@@ -293,7 +293,6 @@ impl Gateway {
             about: Host::default(),
             health: health.subscribe(),
             live: self.live.clone(),
-            revoked: Default::default(),
         };
         let update_endpoints = async {
             while addresses.changed().await.is_ok() {
@@ -556,6 +555,10 @@ impl Stored for Gateway {
 impl Sink for Gateway {
     fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError> {
         Ok(self.store.borrow().position()?.checkpoint)
+    }
+
+    fn revoked_through(&self) -> Result<Option<Checkpoint>, StoreError> {
+        self.store.borrow().revoked_through()
     }
 
     fn needs_resync(&self) -> bool {

@@ -139,6 +139,10 @@ impl Sink for Shared {
         Ok(self.store.borrow().position()?.checkpoint)
     }
 
+    fn revoked_through(&self) -> Result<Option<Checkpoint>, StoreError> {
+        self.store.borrow().revoked_through()
+    }
+
     fn needs_resync(&self) -> bool {
         self.store.borrow().needs_resync()
     }

@@ -416,7 +416,6 @@ async fn sync_until_removed(
         about: host(settings),
         health,
         live: live_tx,
-        revoked: Default::default(),
     };
     let (status_tx, status_rx) = mpsc::channel(1);
     let preferences = preferences::load(&mut store, identity.node_id, &settings.offers)?;

@@ -155,6 +155,7 @@ mod tests {
             upserts: vec![peer(1, name)],
             removed: vec![Uuid::from_bytes([seq as u8; 16])],
             names: Default::default(),
+            revoked_through: None,
         };
         let long = "n".repeat(50_000);
         store.apply_effect(&change(6, &long)).unwrap();

@@ -18,6 +18,7 @@ mod offers;
 mod preferences;
 mod refusal;
 mod removal;
+mod revoked;
 #[cfg(test)]
 mod statements;
 mod unsaved;
@@ -239,6 +240,7 @@ impl Store {
         preferences::prepare(&sql)?;
         refusal::prepare(&sql)?;
         removal::prepare(&sql)?;
+        revoked::prepare(&sql)?;
         let learns = features::needs_resync(&sql)?;
         names::prepare(&sql)?;
         let authorities_changed = watch::Sender::default();
@@ -611,6 +613,7 @@ impl rusqlite::types::FromSql for Uuid16 {
 /// Deletes the peers and the names.
 fn clear_map(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     tx.execute("DELETE FROM peer", [])?;
+    revoked::clear(tx)?;
     names::clear(tx)
 }
 
@@ -628,7 +631,10 @@ fn write_effect(tx: &Transaction<'_>, effect: &Effect) -> rusqlite::Result<()> {
             )?;
             write_own(tx, own.as_ref())
         }
-        Effect::Patch { checkpoint, own, upserts, removed, names } => {
+        Effect::Patch { checkpoint, own, upserts, removed, names, revoked_through } => {
+            if let Some(through) = revoked_through {
+                revoked::write(tx, through)?;
+            }
             let mut delete = tx.prepare_cached("DELETE FROM peer WHERE node_id = ?")?;
             for id in removed {
                 delete.execute([id.as_bytes()])?;
@@ -734,6 +740,7 @@ mod tests {
                     upserts: vec![peer(2, "B"), peer(3, "c")],
                     removed: vec![Uuid::from_bytes([1; 16])],
                     names: v1::Names::default(),
+                    revoked_through: None,
                 },
                 7,
                 vec!["B", "c"],
@@ -746,6 +753,7 @@ mod tests {
                     upserts: vec![],
                     removed: vec![],
                     names: v1::Names::default(),
+                    revoked_through: None,
                 },
                 10,
                 vec!["B", "c"],

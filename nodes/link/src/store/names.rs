@@ -67,7 +67,14 @@ mod tests {
     }
 
     fn patch(names: v1::Names) -> Effect {
-        Effect::Patch { checkpoint: cp(6), own: None, upserts: vec![], removed: vec![], names }
+        Effect::Patch {
+            checkpoint: cp(6),
+            own: None,
+            upserts: vec![],
+            removed: vec![],
+            names,
+            revoked_through: None,
+        }
     }
 
     fn stored(store: &Store) -> Vec<String> {

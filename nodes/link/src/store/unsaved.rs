@@ -30,9 +30,14 @@ impl Unsaved {
     ) -> Result<Option<Self>, E> {
         let (checkpoint, upserts) = match effect {
             Effect::Advance(checkpoint) => (*checkpoint, None),
-            Effect::Patch { checkpoint, own: None, upserts, removed, names }
-                if removed.is_empty() && *names == v1::Names::default() =>
-            {
+            Effect::Patch {
+                checkpoint,
+                own: None,
+                upserts,
+                removed,
+                names,
+                revoked_through: None,
+            } if removed.is_empty() && *names == v1::Names::default() => {
                 (*checkpoint, Some(upserts))
             }
             _ => return Ok(None),
@@ -83,7 +88,14 @@ mod tests {
 
     fn patch(seq: u64, own: Option<v1::Self_>, upserts: Vec<v1::Peer>, removed: &[u8]) -> Effect {
         let removed = removed.iter().map(|n| Uuid::from_bytes([*n; 16])).collect();
-        Effect::Patch { checkpoint: cp(seq), own, upserts, removed, names: v1::Names::default() }
+        Effect::Patch {
+            checkpoint: cp(seq),
+            own,
+            upserts,
+            removed,
+            names: v1::Names::default(),
+            revoked_through: None,
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@
 use super::codec::{self, Decoder};
 use super::discovery::Discovery;
 use super::poll::is_middlebox_error;
-use super::session::{Effect, RevokedThrough, Session, Stored};
+use super::session::{Effect, Session, Stored};
 use crate::URLS_MAX;
 use crate::backoff::Backoff;
 use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPERSEDED, UNKNOWN};
@@ -53,6 +53,8 @@ const UPDATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub trait Sink: Stored<Error = StoreError> {
     /// Returns the checkpoint up to which it is synced.
     fn checkpoint(&self) -> Result<Option<Checkpoint>, StoreError>;
+    /// Returns the newest event whose revocations were applied ahead of the checkpoint.
+    fn revoked_through(&self) -> Result<Option<Checkpoint>, StoreError>;
     /// Returns true while the stored data comes from an older version of this agent.
     fn needs_resync(&self) -> bool;
     /// Applies a map, a delta or a checkpoint advance.
@@ -103,8 +105,6 @@ pub struct Follow {
     pub health: watch::Receiver<v1::Health>,
     /// Publishes the state of the stream.
     pub live: watch::Sender<SyncStatus>,
-    /// Starts empty.
-    pub revoked: RevokedThrough,
 }
 
 /// A machine's host name and operating system.
@@ -283,7 +283,7 @@ impl Follow {
                 return ended;
             }
         };
-        let session = Session::resume(sink.checkpoint()?, self.revoked.clone());
+        let session = Session::resume(sink.checkpoint()?, sink.revoked_through()?);
         let mut wire = Wire::new(stream);
         let endpoints = self.endpoints.borrow_and_update().clone();
         let mut hello = session.hello(endpoints);
@@ -555,6 +555,10 @@ mod tests {
             Ok(*self.have.borrow())
         }
 
+        fn revoked_through(&self) -> Result<Option<Checkpoint>, StoreError> {
+            Ok(None)
+        }
+
         fn needs_resync(&self) -> bool {
             false
         }
@@ -614,7 +618,6 @@ mod tests {
             about: Host::default(),
             health: health_rx,
             live,
-            revoked: RevokedThrough::default(),
         };
         (follow, Ends { endpoints, running, health })
     }

@@ -13,4 +13,4 @@ mod poll;
 pub mod session;
 
 pub use follow::{End, Follow, Host, Sink, SyncStatus, follow};
-pub use session::{Effect, RevokedThrough, Session, SessionError, Stored};
+pub use session::{Effect, Session, SessionError, Stored};

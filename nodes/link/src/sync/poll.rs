@@ -96,7 +96,7 @@ impl Follow {
         loop {
             let started = Instant::now();
             let have = sink.checkpoint()?.filter(|_| !sink.needs_resync());
-            let mut session = Session::resume(have, self.revoked.clone());
+            let mut session = Session::resume(have, sink.revoked_through()?);
             let endpoints = self.endpoints.borrow_and_update().clone();
             let Some(Frame::Hello(mut hello)) = session.hello(endpoints).frame else {
                 return Ok(broken("no hello".to_owned(), received));

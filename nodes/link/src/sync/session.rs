@@ -19,8 +19,6 @@ use cvlan_base::sync::SUPPORTED_FEATURES;
 use cvlan_base::sync::self_delta::apply_self_delta;
 use cvlan_base::version;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
-use parking_lot::Mutex;
-use std::sync::Arc;
 use uuid::Uuid;
 
 /// The effect of a frame.
@@ -49,6 +47,8 @@ pub enum Effect {
         removed: Vec<Uuid>,
         /// New, changed and removed records and domains.
         names: v1::Names,
+        /// Set if the removals are ahead of the checkpoint: the newest event whose revocations the agent has.
+        revoked_through: Option<Checkpoint>,
     },
     /// Advance the checkpoint; nothing else changed.
     Advance(Checkpoint),
@@ -140,14 +140,11 @@ struct Parts {
     names: v1::Names,
 }
 
-/// The newest event whose revocations the agent has applied ahead of its checkpoint. Its streams share it.
-#[derive(Clone, Debug, Default)]
-pub struct RevokedThrough(Arc<Mutex<Option<Checkpoint>>>);
-
 /// The protocol state of one stream.
 pub struct Session {
     have: Option<Checkpoint>,
-    revoked: RevokedThrough,
+    /// The newest event whose revocations the agent has applied ahead of its checkpoint.
+    revoked_through: Option<Checkpoint>,
     parts: Option<Parts>,
     /// The last received checksum of the controller list.
     pub(super) controllers: Option<u32>,
@@ -165,15 +162,15 @@ pub struct Session {
 impl Session {
     /// Creates a session for an agent that is synced up to `have`.
     pub fn new(have: Option<Checkpoint>) -> Self {
-        Self::resume(have, RevokedThrough::default())
+        Self::resume(have, None)
     }
 
-    /// Like `new`, after earlier streams of the same agent.
-    pub fn resume(have: Option<Checkpoint>, revoked: RevokedThrough) -> Self {
+    /// Like `new`, with the stored `revoked_through` of an earlier patch.
+    pub fn resume(have: Option<Checkpoint>, revoked_through: Option<Checkpoint>) -> Self {
         let (parts, controllers, relays, upgrade, edits) = Default::default();
         Self {
             have,
-            revoked,
+            revoked_through,
             parts,
             controllers,
             relays,
@@ -203,7 +200,7 @@ impl Session {
             Some(Frame::Map(map)) => {
                 let checkpoint = parse(&map.checkpoint)?;
                 check_monotonic(self.have, checkpoint)?;
-                check_monotonic(*self.revoked.0.lock(), checkpoint)?;
+                check_monotonic(self.revoked_through, checkpoint)?;
                 let part = Parts {
                     checkpoint,
                     full: true,
@@ -304,15 +301,16 @@ impl Session {
 
     /// A delta that only removes peers is safe from any controller. Any other must not be older than those removals.
     fn check_revocations(
-        &self,
+        &mut self,
         delta: Checkpoint,
         through: Option<u64>,
     ) -> Result<(), SessionError> {
-        let mut revoked = self.revoked.0.lock();
-        let Some(seq) = through.map(Seq) else { return check_monotonic(*revoked, delta) };
+        let Some(seq) = through.map(Seq) else {
+            return check_monotonic(self.revoked_through, delta);
+        };
         let through = Checkpoint { seq, ..delta };
-        if check_monotonic(*revoked, through).is_ok() {
-            *revoked = Some(through);
+        if check_monotonic(self.revoked_through, through).is_ok() {
+            self.revoked_through = Some(through);
         }
         Ok(())
     }
@@ -354,7 +352,10 @@ impl Session {
         Ok(Some(if full {
             Effect::Replace { checkpoint, own, peers, names }
         } else {
-            Effect::Patch { checkpoint, own, upserts: peers, removed, names }
+            let revoked_through = self
+                .revoked_through
+                .filter(|it| it.epoch == checkpoint.epoch && it.seq > checkpoint.seq);
+            Effect::Patch { checkpoint, own, upserts: peers, removed, names, revoked_through }
         }))
     }
 }
@@ -393,6 +394,7 @@ fn discard_invalid_names(v1::Names { upserts, removed }: &mut v1::Names) {
 mod tests {
     use super::*;
     use crate::network_map::names::tests::{delta as names, record};
+    use crate::store::Store;
 
     const A: &str = "000102030405060708090a0b0c0d0e0f";
     const B: &str = "ff0102030405060708090a0b0c0d0e0f";
@@ -464,6 +466,7 @@ mod tests {
             upserts: upserts.iter().map(|n| peer(*n)).collect(),
             removed: removed.iter().map(|n| Uuid::from_bytes([*n; 16])).collect(),
             names: v1::Names::default(),
+            revoked_through: None,
         }
     }
 
@@ -502,9 +505,13 @@ mod tests {
 
     #[test]
     fn a_lagging_controller_cannot_restore_a_peer_that_was_removed_ahead() {
-        let revoked = RevokedThrough::default();
-        let accepts =
-            |sent| Session::resume(Some(cp(A, 100)), revoked.clone()).handle(sent).is_ok();
+        let dir = tempfile::tempdir().unwrap();
+        // The agent restarts before each frame.
+        let accepts = |sent| {
+            let mut store = Store::open(dir.path()).unwrap();
+            let mut session = Session::resume(Some(cp(A, 100)), store.revoked_through().unwrap());
+            session.handle(sent).map(|effect| store.apply_effect(&effect.unwrap()).unwrap()).is_ok()
+        };
         let ahead = |through| {
             let checkpoint = cp(A, 100).to_string();
             let removed = vec![peer(1).node_id];
@@ -521,6 +528,7 @@ mod tests {
             assert_eq!(accepts(delta(at, &[1], &[], false)), is_accepted);
             assert_eq!(accepts(map(at, &[1], false)), is_accepted);
         }
+        assert!(accepts(ahead(105)));
         assert!(accepts(map(cp(B, 1), &[1], false)), "a restored controller has a new epoch");
     }
 
@@ -647,7 +655,8 @@ mod tests {
         let (a, b) = (record(1, "a.test"), record(2, "b.test"));
         let all = names(&[a.clone(), b.clone()], &[8, 9, 3]);
         let (checkpoint, own, upserts, removed) = (cp(A, 7), None, vec![], vec![]);
-        let effect = Effect::Patch { checkpoint, own, upserts, removed, names: all };
+        let effect =
+            Effect::Patch { checkpoint, own, upserts, removed, names: all, revoked_through: None };
         let steps = vec![
             (part(names(&[a], &[8]), true), Ok(None)),
             (part(names(&[record(3, "not a name"), b.clone()], &[9]), false), Ok(Some(effect))),
