@@ -298,6 +298,26 @@ a_list_has_all_pages() {
   expect "the number of nodes" "$(output names)" 501
 }
 
+a_widening_by_command_replaces_nothing() {
+  configure() { printf '%s\n' 'resource "cvlan_network" "grown" {' 'name = "grown"' "ipv4_cidr = \"$1\"" '}' >main.tf; }
+  new_directory widening
+  configure 10.90.0.0/24
+  apply "1 added, 0 changed, 0 destroyed"
+  api PATCH /cvlans/grown '{"ipv4Cidr": "10.90.0.0/22"}'
+  tofu_run plan && fail "the plan replaces the network"
+  tofu_ok apply -refresh-only -auto-approve
+  tofu_run plan && fail "after a refresh, the plan replaces the network"
+  printed 'set ipv4_cidr = "10.90.0.0/22"'
+  # A provider cannot tell the refresh of a destroy from an ordinary plan.
+  tofu_ok plan -destroy -refresh=false
+
+  configure 10.90.0.0/22
+  plan_is_empty
+  configure 10.90.0.0/24
+  tofu_ok taint cvlan_network.grown
+  apply "1 added, 0 changed, 1 destroyed"
+}
+
 # The address guard refuses localhost, so nothing is sent.
 a_webhook_gets_its_url_back_and_stays_paused() {
   configure() { printf '%s\n' 'resource "cvlan_webhook" "chat" {' 'name = "chat"' 'url = "https://localhost/hook"' "$@" '}' >main.tf; }
@@ -354,6 +374,7 @@ scenarios=(
   mistakes_are_refused
   destroy_leaves_nothing
   a_list_has_all_pages
+  a_widening_by_command_replaces_nothing
   a_webhook_gets_its_url_back_and_stays_paused
 )
 for scenario in "${scenarios[@]}"; do

@@ -58,7 +58,7 @@ func newNetwork() resource.Resource {
 			PlanModifiers: []planmodifier.String{keepState, prefixSpelling, replaceUnlessWider},
 		}
 	}
-	return &managed[network, *network]{name: "network", noun: "cvlan", resolve: resolveIn("cvlans"), schema: schema.Schema{
+	return networkResource{&managed[network, *network]{name: "network", noun: "cvlan", resolve: resolveIn("cvlans"), schema: schema.Schema{
 		Description: "A CVLAN. Import it by name.",
 		Attributes: map[string]schema.Attribute{
 			"id":        computedString("The network's ID."),
@@ -84,7 +84,7 @@ func newNetwork() resource.Resource {
 				Validators: []validator.String{stringvalidator.OneOf(flowLogsOff, "on", "internet")},
 			},
 		},
-	}}
+	}}}
 }
 
 func (n *network) path() string { return api.Path("cvlans", n.ID.ValueString()) }
