@@ -86,6 +86,14 @@ fn files_round_trip_and_delete_the_rules_that_they_lack() {
     assert!(warnings.contains("this change deleted SSH rules ops, own"), "{warnings}");
     assert_eq!(names(&shell), "");
     apply(POLICY).ok();
+    let older = without_ssh
+        .replace("tagOwners: {}", "tagOwners: {ssh-rules-not-exported-upgrade-cvlanctl: []}");
+    assert!(
+        shell
+            .with_stdin(&["plan", "-"], &older)
+            .out
+            .contains("ssh: this section of the policy stays")
+    );
     shell.with_stdin(&["apply", "-", "--yes"], &without_ssh).ok();
     assert!(!shell.run("export").ok().out.contains("ssh"));
 }

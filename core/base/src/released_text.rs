@@ -18,6 +18,11 @@ pub const NOT_PACKAGED: &str =
     "CVLAN was not installed from a package on this machine; upgrade it by hand";
 /// The install script searches `cvlan-ctrl status` for this.
 pub const HAS_LEFT: &str = "has left its CVLAN";
+/// Part of a warning in the policy that cvlanctl 0.3 prints. A file with that warning keeps the SSH rules.
+pub const SSH_NOT_SHOWN: &str =
+    "SSH rules or SSH tests, which this cvlanctl neither shows nor changes";
+/// A tag without owners that marks an export of cvlanctl 0.3 in the same way. It passes through every cvlanctl, and no controller stores it.
+pub const SSH_NOT_EXPORTED: &str = "ssh-rules-not-exported-upgrade-cvlanctl";
 
 /// Labels of the controller's startup banner. Scripts read the password and the login command from it.
 pub const BANNER_SUPERADMIN: &str = "superadmin";

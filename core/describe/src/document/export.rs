@@ -1,6 +1,7 @@
 //! Builds the document of a tenant's current settings.
 
 use crate::document::access::required_subject;
+use crate::document::planner::GATEWAY_NODE;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::dns::NameEntry;
@@ -17,7 +18,7 @@ use cvlan_core::policy::tag_owner_map::tag_owners_proto;
 use cvlan_core::state::User;
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::state::site::Site;
-use cvlan_core::state::{Gateway, Group, Node, Reached, Route, State, TenantState};
+use cvlan_core::state::{Gateway, Group, Node, Reached, Route, State, Status, TenantState};
 use cvlan_proto::{StringList, v1};
 use std::net::IpAddr;
 
@@ -42,8 +43,8 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         };
         (cvlan.record.name.to_string(), settings)
     });
-    let nodes = tenant.nodes.values().filter(|node| node.reached != Reached::AsGateway);
-    let nodes = nodes.filter(|node| !node.is_ephemeral());
+    let nodes =
+        tenant.nodes.values().filter(|node| !node.is_ephemeral() && !is_default_gateway(node));
     let nodes = nodes.map(|node| (node_name(tenant, node), node_settings(state, tenant, node)));
     let groups = tenant
         .groups
@@ -85,6 +86,15 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         users: users.collect(),
         policy: Some(policy_settings(&Names { state, tenant, policy: &policy, shows_users })),
     }
+}
+
+/// The section `gateways` alone recreates such a node.
+fn is_default_gateway(node: &Node) -> bool {
+    node.reached == Reached::AsGateway
+        && *node.name == *GATEWAY_NODE
+        && node.tags.is_empty()
+        && node.details.description().is_empty()
+        && node.status.setting() == Status::Active
 }
 
 pub(super) fn cvlan_name(tenant: &TenantState, id: CvlanId) -> &str {
@@ -129,6 +139,12 @@ pub(super) fn node_settings(state: &State, tenant: &TenantState, node: &Node) ->
         status: Some(node.status.setting().as_str().to_owned()),
         ..Default::default()
     };
+    if node.reached == Reached::AsGateway {
+        // The gateway of a copy starts with the default name. `was` must not rename another node that has it.
+        let cvlan = tenant.cvlans.get(&node.cvlan);
+        let is_free = cvlan.is_some_and(|it| tenant.node_named(it, GATEWAY_NODE).is_none());
+        return v1::NodeSettings { was: is_free.then(|| GATEWAY_NODE.to_owned()), ..common };
+    }
     // A file must not recreate a user's device, because it would lack its owner and its key expiry.
     if node.has_client() || node.owner.is_some() {
         return common;

@@ -17,7 +17,7 @@ use cvlan_core::node::{NewNode, NodeCommand, wg_key_parse};
 use cvlan_core::rejection::Rejection;
 use cvlan_core::settings::Verdict;
 use cvlan_core::state::ledger::Entry;
-use cvlan_core::state::{Node, Reached, Status};
+use cvlan_core::state::{Cvlan, Node, Status};
 use cvlan_proto::v1::{self, event::Body, node_event::Kind};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -297,16 +297,28 @@ fn create_device(
 
 /// Changes the addresses of existing nodes. They move together, so that two can swap.
 fn move_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
-    let (mut paths, mut moves) = (Vec::new(), Vec::new());
+    let mut paths = Vec::new();
+    let mut moves = Vec::new();
+    let mut outdated = Vec::new();
     for (name, wanted) in &settings.nodes {
         let Some(node) = planner.node_named(name) else { continue };
         let path = Section::Nodes.entry(name);
         let (ipv4, ipv6) = parse_addresses(path, wanted)?;
         let ipv4 = ipv4.filter(|address| *address != node.ipv4).map(IpAddr::V4);
         let ipv6 = ipv6.filter(|address| Some(*address) != node.ipv6).map(IpAddr::V6);
+        let cvlan = planner.tenant().cvlans.get(&node.cvlan);
+        let listed = settings.cvlans.get(cvlan_name(planner.tenant(), node.cvlan));
+        let drops_ipv6 = listed.is_some_and(|it| it.ipv6.as_deref() == Some(""));
         for (field, address) in [("ipv4", ipv4), ("ipv6", ipv6)] {
-            paths.extend(address.map(|_| path.field(field)));
-            moves.extend(address.map(|address| (&**node, address)));
+            let Some(address) = address else { continue };
+            if address.is_ipv6() && drops_ipv6
+                || cvlan.is_some_and(|it| predates_renumbering(planner, &it.record, node, address))
+            {
+                outdated.push((path.field(field), address));
+            } else {
+                paths.push(path.field(field));
+                moves.push((&**node, address));
+            }
         }
     }
     let kinds = change_addresses(planner.tenant(), &planner.scratch.context, &moves);
@@ -316,7 +328,35 @@ fn move_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Reje
     })?;
     let facts = kinds.into_iter().map(|kind| fact(planner.tenant_id, kind)).collect();
     planner.scratch.record(facts);
+    for (path, address) in outdated {
+        let detail = format!(
+            "{address} belongs to a former range, so the node follows the renumbering; export again"
+        );
+        planner.note(path, "address_unavailable", detail);
+    }
     Ok(())
+}
+
+/// Returns true if a renumbering, in this plan or an earlier one, has taken the address away.
+fn predates_renumbering(planner: &Planner, cvlan: &Cvlan, node: &Node, address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => {
+            let range = cvlan.ipv4;
+            // A range reserves two addresses at each end.
+            let hosts = range.network().to_bits() + 2..range.broadcast().to_bits() - 1;
+            let mut left = cvlan.former_ipv4.iter().filter(|former| !range.contains(*former));
+            !hosts.contains(&address.to_bits()) && left.any(|former| former.contains(&address))
+        }
+        // Former IPv6 ranges are not stored, but a renumbering keeps the node's offset if it fits.
+        IpAddr::V6(address) => {
+            let before = planner.original.nodes.get(&node.id).and_then(|it| it.ipv6);
+            before == Some(address)
+                || cvlan.ipv6.zip(node.ipv6).is_some_and(|(range, current)| {
+                    !range.contains(&address)
+                        && address & range.hostmask() == current & range.hostmask()
+                })
+        }
+    }
 }
 
 /// The wanted value, if it is specified and differs from the current one.
@@ -331,10 +371,6 @@ fn update_node(
     node: &Node,
     wanted: &v1::NodeSettings,
 ) -> Result<(), Rejection> {
-    if node.reached == Reached::AsGateway {
-        let detail = "this node is the CVLAN's gateway; remove it here, and list it in `gateways`";
-        return Err(path.invalid(detail));
-    }
     let current = node_settings(&planner.scratch.state, planner.tenant(), node);
     let exit = match changed(&wanted.exit, &current.exit) {
         Some(exit) => resolve_exit(planner, path.field("exit"), node, exit)?,

@@ -21,7 +21,7 @@ use uuid::Uuid;
 /// Maximum number of notes in a plan. One more note counts the rest.
 const NOTES_MAX: usize = 1_000;
 /// The name that a gateway's node gets once its vrouter has generated a key.
-const GATEWAY_NODE: &str = "gateway";
+pub(super) const GATEWAY_NODE: &str = "gateway";
 
 pub(super) struct Planner {
     pub scratch: Scratch,

@@ -23,7 +23,28 @@ pub(super) fn plan_policy(
     planner: &mut Planner,
     request: &v1::PolicySetRequest,
 ) -> Result<(), Rejection> {
+    note_kept_sections(planner, request);
     replace_policy(planner, request).map_err(with_path)
+}
+
+/// An older cvlanctl does not send these sections, even if the file's comments have them. Their access must not stay unnoticed.
+fn note_kept_sections(planner: &mut Planner, request: &v1::PolicySetRequest) {
+    let tenant = planner.original.clone();
+    let policy = tenant.policy();
+    let keeps_ssh = request.ssh.is_none() && !policy.ssh.is_empty();
+    let keeps_approvers = request.auto_approvers.is_none() && !policy.auto_approvers.is_empty();
+    for (section, is_kept) in [("ssh", keeps_ssh), ("autoApprovers", keeps_approvers)] {
+        if is_kept {
+            let detail = "this section of the policy stays, because the file lacks it or this cvlanctl skips it; to manage it, export and apply with a current cvlanctl";
+            planner.note_about(
+                ResourceKind::Tenant,
+                &tenant.record.slug,
+                section,
+                "kept",
+                detail.to_owned(),
+            );
+        }
+    }
 }
 
 fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Result<(), Rejection> {

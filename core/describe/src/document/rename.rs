@@ -3,12 +3,13 @@
 use crate::document::export::seen_of_node;
 use crate::document::nodes::names_owner;
 use crate::document::path::{Section, split_node_name};
-use crate::document::planner::Planner;
+use crate::document::planner::{GATEWAY_NODE, Planner};
 use cvlan_core::Command;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::group::GroupCommand;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::rejection::Rejection;
+use cvlan_core::state::Reached;
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
 
@@ -32,6 +33,12 @@ pub(super) fn rename_nodes_and_groups(
     let mut renames = node_renames(settings)?;
     // `was` must not give a server's name to a node that chose the old one.
     renames.retain(|new, old| {
+        // An export keeps the `was` of a renamed gateway, and a later node may take the default name.
+        if planner.any_node_named(new).is_some_and(|it| it.reached == Reached::AsGateway)
+            && old.rsplit('/').next() == Some(GATEWAY_NODE)
+        {
+            return false;
+        }
         let Some((node, wanted)) = planner.any_node_named(old).zip(nodes.get(*new)) else {
             return true;
         };

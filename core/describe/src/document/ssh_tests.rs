@@ -19,7 +19,7 @@ fn an_export_recreates_the_rules_and_their_tests() {
     let policy = w.exported().policy.unwrap();
     assert_eq!(json!(policy)["ssh"]["items"][1], json!(ssh)["items"][0]);
     assert_eq!(policy.tests.len(), 2);
-    assert!(w.apply_document(&request(json!({"policy": {}}), &[])).is_empty());
+    assert_eq!(w.apply_document(&request(json!({"policy": {}}), &[])), ["kept tenant tenant1"]);
 
     let mut other = office();
     other.apply_document(&request(json!({"policy": policy}), &[]));

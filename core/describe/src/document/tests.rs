@@ -432,3 +432,51 @@ fn no_settings_file_recreates_a_users_phone() {
     let settings = export(&world.state, &world.state.tenants[&tenant(1)], true);
     assert_eq!(settings.nodes["net/phone"].key, None);
 }
+
+#[test]
+fn an_export_with_a_new_range_renumbers_its_devices() {
+    for (ipv4, ipv6, expected) in [
+        ("10.5.0.0/24", "fd00::/64", ("10.5.0.4", "fd00::4")),
+        ("10.0.0.0/24", "fd01::/64", ("10.0.0.4", "fd01::4")),
+        ("10.5.0.0/24", "", ("10.5.0.4", "")),
+    ] {
+        let mut world = office();
+        let mut settings = json!(world.exported());
+        settings["cvlans"]["net"] = json!({"ipv4": ipv4, "ipv6": ipv6});
+        let lines = world
+            .apply_document(&v1::ApplyRequest { renumber: Some(true), ..request(settings, &[]) });
+        assert!(lines.contains(&"address_unavailable node net/tv".to_owned()), "{lines:?}");
+        let tv = &world.exported().nodes["net/tv"];
+        assert_eq!((tv.ipv4(), tv.ipv6()), expected);
+
+        for mistake in [json!({"ipv4": "10.9.0.4"}), json!({"ipv6": "fd09::77"})] {
+            let document = request(json!({"nodes": {"net/tv": mistake}}), &[]);
+            assert!(world.plan(tenant(1), &document, true).is_err(), "{mistake}");
+        }
+    }
+}
+
+#[test]
+fn a_copy_gets_the_name_and_tags_of_the_gateway_once_it_has_one() {
+    let mut old = given();
+    own::add_gateway(&mut old);
+    assert!(old.exported().nodes.is_empty());
+    old.ok(own::set_node(90, json!({"name": "hub", "tags": ["edge"]})));
+    old.apply_document(&request(
+        json!({"policy": {"rules": [rule("r", "allow", &["node:hub"])]}}),
+        &[],
+    ));
+    let settings = v1::Settings { gateways: Default::default(), ..old.exported() };
+    let document = v1::ApplyRequest { settings: Some(settings), ..Default::default() };
+
+    let mut new = given();
+    new.apply_document(&document);
+    own::add_gateway(&mut new);
+    new.apply_document(&document);
+    assert_eq!(new.exported(), old.exported());
+    assert_eq!(json!(new.exported())["nodes"]["net/hub"]["tags"], json!(["edge"]));
+
+    old.ok(node_create(1, 1, 2, "gateway"));
+    assert_eq!(old.exported().nodes["net/hub"].was, None);
+    assert!(old.apply_document(&document).is_empty());
+}

@@ -2,6 +2,7 @@
 
 use crate::base::problem::Problem;
 use cvlan_core::id::CvlanId;
+use cvlan_core::released_text::SSH_NOT_SHOWN;
 use cvlan_core::rules::EDITS_LEVEL;
 use cvlan_core::sync::FEATURES;
 use cvlan_proto::v1::{NodeCreateRequest, Policy, PolicyPreview, PolicyTestResult};
@@ -106,8 +107,7 @@ pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
     if !knows("ssh") && (policy.ssh.is_some() || policy.tests.iter().any(|it| it.ssh.is_some())) {
         policy.ssh = None;
         policy.tests.retain(|test| test.ssh.is_none());
-        let warning = "the policy has SSH rules or SSH tests, which this cvlanctl neither shows nor changes; upgrade it";
-        policy.warnings.push(warning.to_owned());
+        policy.warnings.push(format!("the policy has {SSH_NOT_SHOWN}; upgrade it"));
     }
     if knows("subnets") {
         return policy;

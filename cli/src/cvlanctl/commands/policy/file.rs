@@ -5,8 +5,10 @@ use crate::commands::policy::file_values::{
     BLANK_ITEM, SparseList, StringList, check_until, key_present,
 };
 use crate::commands::policy::ssh_section::{SshRule, ssh_present};
+use crate::commands::policy::yaml::uncomment_sections;
 use crate::failure::Failure;
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
+use cvlan_core::released_text::{SSH_NOT_EXPORTED, SSH_NOT_SHOWN};
 use cvlan_proto::v1::{PolicyBase, ProblemLocation};
 use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
@@ -252,8 +254,8 @@ pub struct RawPolicy {
     _failing_tests: IgnoredAny,
     #[serde(default, rename = "enforced")]
     _enforced: IgnoredAny,
-    #[serde(default, rename = "warnings")]
-    _warnings: IgnoredAny,
+    #[serde(default)]
+    warnings: Value,
     #[serde(default, rename = "confirmBy")]
     _confirm_by: IgnoredAny,
 }
@@ -261,6 +263,16 @@ pub struct RawPolicy {
 impl RawPolicy {
     pub fn has_rules(&self) -> bool {
         self.rules.is_some()
+    }
+
+    /// Returns true if the file is from an older cvlanctl, which did not receive the tenant's SSH rules.
+    fn is_ssh_withheld(&self) -> bool {
+        let is_marked = |(tag, owners): (&String, &Spanned<Value>)| {
+            let mut items = owners.value.as_array().into_iter().flatten();
+            tag == SSH_NOT_EXPORTED || items.any(|item| name_of(item) == SSH_NOT_EXPORTED)
+        };
+        self.tag_owners.iter().flatten().any(is_marked)
+            || self.warnings.to_string().contains(SSH_NOT_SHOWN)
     }
 }
 
@@ -277,6 +289,7 @@ pub struct PolicyFile {
     name: String,
     /// The API request body.
     pub body: Value,
+    is_ssh_withheld: bool,
     rules: Vec<u64>,
     ssh_rules: Vec<u64>,
     tests: Vec<u64>,
@@ -318,6 +331,7 @@ impl PolicyFile {
         Self {
             name: name.to_owned(),
             body: json!({ "rules": rules, "tests": tests }),
+            is_ssh_withheld: false,
             rules: rule_lines,
             tests: test_lines,
             ssh_rules: Vec::new(),
@@ -337,6 +351,7 @@ impl PolicyFile {
     }
 
     fn parse(name: &str, text: &str) -> Result<Self, Failure> {
+        let text = &uncomment_sections(text);
         let is_exported = || {
             parse_yaml::<BTreeMap<String, IgnoredAny>>(name, text)
                 .is_ok_and(|keys| keys.contains_key("policy"))
@@ -356,6 +371,7 @@ impl PolicyFile {
                 .hint("list them under `rules:`, or write `rules: []` to deny all traffic")
         };
         let raw = raw.ok_or_else(no_rules)?;
+        let is_ssh_withheld = raw.is_ssh_withheld();
         let (rule_lines, rules) = unzip_spans(raw.rules.ok_or_else(no_rules)?);
         let (test_lines, tests) = unzip_spans(raw.tests.unwrap_or_default());
         let has_ssh = raw.ssh.is_some();
@@ -412,6 +428,7 @@ impl PolicyFile {
         Ok(Self {
             name: name.to_owned(),
             body,
+            is_ssh_withheld,
             rules: rule_lines,
             tests: test_lines,
             ssh_rules: ssh_lines,
@@ -428,6 +445,11 @@ impl PolicyFile {
             fields.remove("base");
         }
         body
+    }
+
+    /// Returns true if the file lacks the section `ssh`, and thereby deletes the SSH rules.
+    pub fn implies_no_ssh(&self) -> bool {
+        self.body.get("ssh").is_none() && !self.is_ssh_withheld
     }
 
     pub fn has_tests(&self) -> bool {
@@ -644,6 +666,24 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
         let located_failure =
             file.with_line_number(Failure::from_released("policy_invalid", "subnet \"b\": why"));
         assert!(located_failure.detail.starts_with("p, line 4: "), "{located_failure}");
+    }
+
+    #[test]
+    fn a_file_without_ssh_deletes_the_rules_unless_its_writer_could_not_see_them() {
+        // Stored files have these texts, so the test does not use the constants.
+        for (section, deletes) in [
+            ("", true),
+            ("tagOwners: {db: []}\nwarnings: [other]", true),
+            ("tagOwners: {ssh-rules-not-exported-upgrade-cvlanctl: []}", false),
+            ("tagOwners: {items: [{name: ssh-rules-not-exported-upgrade-cvlanctl}]}", false),
+            (
+                "warnings: ['the policy has SSH rules or SSH tests, which this cvlanctl neither shows nor changes; upgrade it']",
+                false,
+            ),
+        ] {
+            let file = PolicyFile::parse("p", &format!("rules: []\n{section}\n")).unwrap();
+            assert_eq!(file.implies_no_ssh(), deletes, "{section}");
+        }
     }
 
     #[test]

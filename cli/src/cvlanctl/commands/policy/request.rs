@@ -8,6 +8,7 @@ use crate::api::path::Query;
 use crate::clock::parse_seconds;
 use crate::commands::policy::file::PolicyFile;
 use crate::failure::Failure;
+use crate::output::print::print_message;
 use clap::Args;
 use cvlan_core::released_text::refuses_field;
 use cvlan_operations::{PolicyGet, PolicyPreview, PolicySet};
@@ -72,7 +73,13 @@ impl PolicyClient<'_> {
     async fn with_ssh_section<'f>(&mut self, file: &'f PolicyFile) -> Cow<'f, PolicyFile> {
         let mut file = Cow::Borrowed(file);
         if file.body.get("ssh").is_none() && self.may_have_ssh().await {
-            file.to_mut().set_ssh(Vec::new());
+            if file.implies_no_ssh() {
+                file.to_mut().set_ssh(Vec::new());
+            } else {
+                print_message(
+                    "warning: an older cvlanctl wrote this file without the SSH rules, so they stay; `ssh: []` deletes them",
+                );
+            }
         }
         file
     }

@@ -1,9 +1,9 @@
 //! `cvlanctl export`: formats a tenant's settings as YAML, with one line for each resource.
 
-use super::extension::{ALL_OFF, entry_text, prepare_switches};
+use super::extension::{ALL_OFF, entry_text, policy_lines, prepare_switches};
 use crate::Global;
 use crate::api::client::Client;
-use crate::commands::policy::yaml::{self, flow, scalar};
+use crate::commands::policy::yaml::{flow, scalar};
 use crate::failure::Failure;
 use crate::file::{io, write_atomically};
 use crate::output::print::{Format, document, lines, print_message, sanitize};
@@ -140,7 +140,7 @@ fn section_text((name, value): &(&str, Value)) -> String {
 
     let mut lines: Vec<String> = match value {
         _ if is_empty(value) => return format!("{name}: {}\n", flow(value)),
-        _ if *name == "policy" => yaml::lines(value),
+        _ if *name == "policy" => policy_lines(value),
         Value::Object(entries) => entries
             .iter()
             .map(|(key, entry)| format!("{}: {}", scalar(key), entry_text(entry)))
@@ -165,27 +165,52 @@ mod tests {
         serde_json::to_value(parse(&[Source { name: "f".into(), text }]).unwrap().0).unwrap()
     }
 
+    /// The names of the fields that `partial` lacks.
+    fn lost_fields(whole: &Value, partial: &Value) -> Vec<String> {
+        let fields = whole.as_object().into_iter().flatten();
+        let lost = fields.flat_map(|(key, value)| match partial.get(key) {
+            Some(kept) => lost_fields(value, kept),
+            None => vec![key.clone()],
+        });
+        lost.collect()
+    }
+
     #[test]
-    fn later_fields_are_in_comments_and_none_is_lost() {
+    fn an_export_reads_back_and_without_its_comments_gives_a_copy_no_more_access() {
         let off =
             json!({"ipv4": "10.0.0.0/24", "approval": "off", "selfService": false, "apps": false});
-        let on = json!({"approval": "all", "selfService": true, "apps": true, "anyRange": true, "taildrop": false, "flowLogs": "on"});
-        let hostile = "it's \"a\" \\ # cvlanctl: {seen: 9}";
-        for (name, section, is_all_off) in [
-            ("cvlans", json!({"a": off}), true),
-            ("cvlans", json!({"a": off, "b": on}), false),
-            ("nodes", json!({"a/b": {"description": hostile, "seen": "7"}}), false),
-            ("nodes", json!({"a/b": {"description": hostile}}), false),
-            ("users", json!({"ann": {"role": "basic", "seen": "7"}}), false),
+        let on = json!({"approval": "all", "selfService": true, "apps": true, "anyRange": true, "taildrop": true, "flowLogs": "on"});
+        let logged =
+            json!({"approval": "off", "selfService": false, "apps": false, "flowLogs": "on"});
+        let hostile = "it's \"a\" \\ # cvlanctl: {seen: 9}\n# cvlanctl 0.5: x";
+        let policy = json!({
+            "rules": [],
+            "autoApprovers": {"items": [{"name": "10.0.0.0/8", "approvers": ["tag:a"]}]},
+            "ssh": {"items": [{"name": "a", "from": ["any"], "to": ["any"], "as": ["x"]}]},
+            "tests": [{"from": ["any"], "to": ["any"], "ssh": "root", "expect": "deny"}],
+        });
+        for (name, section, commented) in [
+            ("cvlans", json!({"a": off}), "approval apps selfService"),
+            ("cvlans", json!({"a": logged}), "approval apps flowLogs selfService"),
+            ("cvlans", json!({"a": off, "b": on}), "flowLogs taildrop"),
+            ("nodes", json!({"a/b": {"description": hostile, "seen": "7"}}), "seen"),
+            ("nodes", json!({"a/b": {"description": hostile}}), ""),
+            ("users", json!({"ann": {"role": "basic", "seen": "7"}}), "seen"),
+            ("policy", policy, "autoApprovers"),
         ] {
-            let text = section_text(&(name, section.clone()));
-            assert_eq!(text.contains(ALL_OFF), is_all_off, "{text}");
-
-            let older = parsed(text.replace("# cvlanctl:", "#"))[name].to_string();
-            let later =
-                ["\"seen\"", "approval", "selfService", "apps", "anyRange", "taildrop", "flowLogs"];
-            assert!(!later.iter().any(|it| older.contains(it)), "{text}");
-            assert_eq!(parsed(text)[name], section);
+            let whole = parsed(json!({name: section}).to_string());
+            let text = section_text(&(name, section));
+            let mut lost = lost_fields(&whole, &parsed(text.replace("# cvlanctl", "#")));
+            lost.sort();
+            assert_eq!(lost.join(" "), commented, "{text}");
+            assert_eq!(parsed(text), whole);
         }
+    }
+
+    #[test]
+    fn the_switches_in_the_comments_of_0_4_are_read() {
+        let fields = "{anyRange: true, approval: all, apps: true, selfService: true}";
+        let commented = parsed(format!("cvlans:\n  a: {{}} # cvlanctl: {fields}"));
+        assert_eq!(commented, parsed(format!("cvlans:\n  a: {fields}")));
     }
 }

@@ -4,31 +4,48 @@
 //! ```yaml
 //! office/laptop: {status: disabled} # cvlanctl: {seen: 11}
 //! ```
-//! A field belongs here only if its absence leaves the setting unchanged. Without `localPrefix`, a route would change.
+//! Older readers and YAML tools drop comments. So a value belongs here only if a reader without it leaves the setting unchanged,
+//! and creates a copy with no more access. Every other value stays plain, and a reader that does not know it refuses the file.
 
-use crate::commands::policy::yaml::flow;
+use crate::commands::policy::yaml::{self, SECTION_MARK, flow};
 use cvlan_proto::v1::CvlanSettings;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 const MARK: &str = "# cvlanctl:";
-const FIELDS: [&str; 7] =
-    ["anyRange", "approval", "apps", "flowLogs", "seen", "selfService", "taildrop"];
+const COMMENTED: [&str; 3] = ["flowLogs", "seen", "taildrop"];
+/// They decide which nodes may join, so they stay plain. Exports of 0.4 have them in comments.
+const SWITCHES: [&str; 4] = ["anyRange", "approval", "apps", "selfService"];
 
-/// Replaces the comments of all CVLANs of a file. cvlanctl 0.3 reads it too, and would turn off a setting that is on only in
-/// a comment.
+/// Replaces the switches while all CVLANs have them off, so that cvlanctl 0.2 accepts the file. Later versions read it.
 pub const ALL_OFF: &str = "# cvlanctl: approval, apps and selfService are off unless listed";
 
 /// Formats an entry on one line.
 pub fn entry_text(entry: &Value) -> String {
     let Some(fields) = entry.as_object() else { return flow(entry) };
     let (later, first): (Map<_, _>, Map<_, _>) =
-        fields.clone().into_iter().partition(|(key, _)| FIELDS.contains(&key.as_str()));
+        fields.clone().into_iter().partition(|(key, _)| COMMENTED.contains(&key.as_str()));
     if later.is_empty() {
         return flow(entry);
     }
     format!("{} {MARK} {}", flow(&first.into()), flow(&later.into()))
+}
+
+/// Formats a policy with `autoApprovers` in comments. `ssh` stays plain: cvlanctl 0.4 deletes the SSH rules that it does not see.
+pub fn policy_lines(policy: &Value) -> Vec<String> {
+    let mut plain = policy.clone();
+    let mut lines = Vec::new();
+    if let Some(approvers) = plain.as_object_mut().and_then(|it| it.remove("autoApprovers")) {
+        let section = yaml::lines(&json!({ "autoApprovers": approvers }));
+        lines.push(
+            "# Older versions skip the marked lines. For cvlanctl 0.4, remove the marks."
+                .to_owned(),
+        );
+        lines.extend(section.iter().map(|line| format!("{SECTION_MARK}{line}")));
+    }
+    lines.extend(yaml::lines(&plain));
+    lines
 }
 
 /// Makes the section `cvlans` manage all three switches. Returns true if they are removed, and [`ALL_OFF`] has to follow.
@@ -45,11 +62,11 @@ pub fn prepare_switches(cvlans: &mut Value) -> bool {
     }
 
     let is_off = |(key, value): (&String, &Value)| {
-        !FIELDS.contains(&key.as_str()) || *value == false || *value == "off"
+        !SWITCHES.contains(&key.as_str()) || *value == false || *value == "off"
     };
     let are_all_off = !cvlans.is_empty() && cvlans.iter().all(|it| it.iter().all(is_off));
     for cvlan in cvlans.into_iter().filter(|_| are_all_off) {
-        cvlan.retain(|key, _| !FIELDS.contains(&key.as_str()));
+        cvlan.retain(|key, _| !SWITCHES.contains(&key.as_str()));
     }
     are_all_off
 }
@@ -121,8 +138,9 @@ impl Extension<'_> {
         let options = serde_saphyr::options! { strict_booleans: true };
         let fields: Map<String, Value> = serde_saphyr::from_str_with_options(self.fields, options)
             .map_err(|error| error.without_snippet().to_string())?;
-        let (known, unknown): (Vec<_>, Vec<_>) =
-            fields.into_iter().partition(|(key, _)| FIELDS.contains(&key.as_str()));
+        let (known, unknown): (Vec<_>, Vec<_>) = fields
+            .into_iter()
+            .partition(|(key, _)| COMMENTED.iter().chain(&SWITCHES).any(|it| it == key));
 
         let mut merged = serde_json::to_value(&*entry).map_err(|error| error.to_string())?;
         for (key, value) in known {

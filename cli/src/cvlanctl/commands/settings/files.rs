@@ -2,6 +2,7 @@
 
 use super::extension::{extensions, fill_switches, has_all_off};
 use crate::commands::policy::file::{PolicyFile, RawPolicy, parse_error, read_text};
+use crate::commands::policy::yaml::uncomment_sections;
 use crate::commands::settings::entry::{
     CvlanEntry, DomainEntry, EmptyField, Entry, Field, FieldLines, GatewayEntry, GroupEntry,
     NameEntry, NodeEntry, RouteEntry, SiteEntry, UserEntry,
@@ -169,6 +170,7 @@ pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
 }
 
 fn parse_documents(Source { name, text }: &Source) -> Result<Vec<RawDocument>, Failure> {
+    let text = &uncomment_sections(text);
     let is_undecoded = |line: &str| {
         let code = if line.contains(['"', '\'']) { None } else { line.split(" #").next() };
         !line.trim_start().starts_with('#') && code.unwrap_or(line).contains('\u{fffd}')
@@ -314,6 +316,10 @@ impl SourceMap {
             )));
         }
         Ok(())
+    }
+
+    pub fn implies_no_ssh(&self) -> bool {
+        self.policy.as_ref().is_some_and(|(_, policy)| policy.implies_no_ssh())
     }
 
     /// The sections that `--prune` applies to: those in the files.

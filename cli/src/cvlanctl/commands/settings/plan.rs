@@ -135,7 +135,7 @@ impl Input {
         if let Some(saved) = saved {
             saved.check_target(&client.context.url, &tenant)?;
         } else if let Some(policy) = request.settings.as_mut().and_then(|it| it.policy.as_mut())
-            && policy.ssh.is_none()
+            && sources.implies_no_ssh()
             && (PolicyClient { client: &mut client, global, t: &tenant.id }).may_have_ssh().await
         {
             policy.ssh = Some(v1::PolicySshRules::default());

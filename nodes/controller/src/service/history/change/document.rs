@@ -17,6 +17,7 @@ use cvlan_core::change::check_outlasts_timers;
 use cvlan_core::id::Seq;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
+use cvlan_core::released_text::SSH_NOT_EXPORTED;
 use cvlan_core::settings::Plan;
 use cvlan_operations as op;
 use cvlan_proto::v1;
@@ -45,7 +46,8 @@ pub async fn export(cx: &CallContext) -> Reply<Vec<u8>> {
     Ok(cx.read(json.await.map_err(Problem::internal)?.map_err(Problem::internal)?))
 }
 
-/// A released cvlanctl refuses an export with a field that it does not know.
+/// A released cvlanctl refuses an export with a field that it does not know. `localPrefix` stays, because the route would
+/// change without it.
 fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
     let is_0_2 = user_agent.starts_with(b"cvlanctl/0.2.");
     if is_0_2 {
@@ -54,6 +56,8 @@ fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
         for cvlan in settings.cvlans.values_mut() {
             cvlan.self_service = None;
             cvlan.approval = None;
+            cvlan.apps = None;
+            cvlan.any_range = None;
         }
     }
     if is_0_2 || user_agent.starts_with(b"cvlanctl/0.3.") {
@@ -63,7 +67,11 @@ fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
         }
         if let Some(policy) = &mut settings.policy {
             policy.auto_approvers = None;
-            policy.ssh = None;
+            if policy.ssh.take().is_some() || policy.tests.iter().any(|test| test.ssh.is_some()) {
+                let mark =
+                    v1::PolicyTagOwner { name: SSH_NOT_EXPORTED.to_owned(), owners: Vec::new() };
+                policy.tag_owners.get_or_insert_default().items.push(mark);
+            }
             policy.tests.retain(|test| test.ssh.is_none());
         }
     }
@@ -151,5 +159,29 @@ impl PlanJob {
 
     fn plan(&self, state: &State, context: &Context) -> Result<Plan, Rejection> {
         document::plan(state, context, self.tenant, &self.request, self.shows_users, self.first_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_export_is_marked_only_if_it_loses_ssh_rules_or_their_tests() {
+        let rules = json!({"ssh": {"items": [{"name": "a"}]}});
+        for (agent, policy, is_marked) in [
+            ("cvlanctl/0.2.0", &rules, true),
+            ("cvlanctl/0.3.0", &rules, true),
+            ("cvlanctl/0.3.0", &json!({"tests": [{"ssh": "root"}]}), true),
+            ("cvlanctl/0.3.0", &json!({"tests": [{"ports": ["22"]}]}), false),
+            ("cvlanctl/0.4.0", &rules, false),
+        ] {
+            let mut settings: v1::Settings =
+                serde_json::from_value(json!({"policy": policy})).unwrap();
+            omit_later_fields(&mut settings, agent.as_bytes());
+            let text = json!(settings).to_string();
+            assert_eq!(text.contains(SSH_NOT_EXPORTED), is_marked, "{agent}: {text}");
+        }
     }
 }
