@@ -9,6 +9,7 @@ use cvlan_core::policy::selector::Term;
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::state::{Group, Role, State, TenantState, Token, User};
 use cvlan_core::trust::check_customer_claim;
+use cvlan_core::webhook::Webhook;
 use cvlan_proto::v1;
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -141,6 +142,16 @@ pub fn of_webhook(webhook: &v1::Webhook) -> Option<v1::AccessWarning> {
         name,
         format!("webhook {name} to {origin} {finding}"),
     ))
+}
+
+/// Warns of a webhook that names the API key of its URL without its id: version 0.3 deleted that key, and paused nothing.
+pub fn of_deleted_url_key(webhook: &Webhook) -> Option<v1::AccessWarning> {
+    let v1::WebhookSettings { name, origin, url_set_with, .. } = &webhook.settings;
+    let key = url_set_with.as_ref().filter(|_| webhook.url_key().is_none())?;
+    let detail = format!(
+        "webhook {name} to {origin} outlives API key {key}, which set its URL; give it a new URL with `cvlanctl webhook update {name} --url-file FILE`, or delete it"
+    );
+    Some(warning("creator_offboarded", "webhook", webhook.id.text(), name, detail))
 }
 
 /// Warns if the creator of an active token could not create it today. That creator may still hold its secret.

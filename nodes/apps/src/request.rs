@@ -94,7 +94,7 @@ pub struct Service {
 }
 
 impl Hostinfo {
-    /// The tags of `--advertise-tags`, in our spelling. An excess stays large enough to be rejected.
+    /// The tags of `--advertise-tags`, in our spelling. A name that is too long stays invalid.
     pub fn advertised_tags(&self) -> Vec<String> {
         let name = |word: &String| {
             let name = sanitize_text(word.strip_prefix("tag:").unwrap_or(word));

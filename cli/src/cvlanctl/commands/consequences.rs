@@ -126,6 +126,11 @@ impl Consequences {
         add("this also deletes", self.resources("deleted"), "");
         add("these nodes lose their peers:", names(self.with_effect("cut_off")), "");
         add("this disables", self.resources("suspended"), "");
+        add(
+            "this pauses",
+            self.resources("paused"),
+            ". `cvlanctl webhook update NAME --url-file FILE` resumes a webhook",
+        );
         add("machines can no longer enrol with", self.resources("unusable"), "");
         add(
             "these devices lose their only path into the CVLAN:",

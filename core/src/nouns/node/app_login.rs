@@ -14,7 +14,7 @@ use crate::nouns::device::{MachineInfo, check_machine};
 use crate::nouns::node::admission::{self, Applicant, Grant};
 use crate::nouns::node::app::apps_off;
 use crate::nouns::node::change::deleted_for;
-use crate::nouns::node::own::{Owner, TAG_NOT_OWNED, not_a_tenant_user};
+use crate::nouns::node::own::{Owner, not_a_tenant_user};
 use crate::nouns::node::{authorization, ephemeral, index};
 use crate::nouns::token;
 use crate::rejection::Rejection;
@@ -144,10 +144,7 @@ impl AppLogin {
         request: &v1::OwnAppLoginRequest,
         key_expires_ms: u64,
     ) -> Result<Vec<Kind>, Rejection> {
-        let requested = tenant.cvlan_find(&request.cvlan).map(|it| it.record.id);
-        let existing = owner
-            .apps_of_machine(self.machine_key)
-            .find(|it| request.cvlan.is_empty() || Some(it.cvlan) == requested);
+        let existing = own_app(tenant, owner, self.machine_key, &request.cvlan);
         let cvlan = match existing {
             Some(node) => node.cvlan,
             None => owner.cvlan_for_app(&request.cvlan)?.id,
@@ -203,13 +200,36 @@ impl Token {
     }
 }
 
-/// Rejects an app that advertises a tag which its token does not give. Without that tag, a deny for it would not apply.
-pub fn check_advertised_tags(token: &Token, advertised: &[String]) -> Result<(), Rejection> {
-    let Some(tag) = advertised.iter().find(|tag| !token.tags.contains(tag)) else { return Ok(()) };
-    let detail = format!(
-        "this token does not give tag:{tag}; omit --advertise-tags, or ask for a token with `cvlanctl token create --tag {tag}`"
-    );
-    Err(Rejection::forbidden(TAG_NOT_OWNED, detail))
+/// The node that a user's confirmation resumes. An empty `cvlan` matches any.
+fn own_app<'s>(
+    tenant: &TenantState,
+    owner: Owner<'s>,
+    machine_key: MachineKey,
+    cvlan: &str,
+) -> Option<&'s Arc<Node>> {
+    let requested = tenant.cvlan_find(cvlan).map(|it| it.record.id);
+    owner.apps_of_machine(machine_key).find(|it| cvlan.is_empty() || Some(it.cvlan) == requested)
+}
+
+/// Adds to a confirmation those advertised tags that the user may use, or that the node has. Another tag does not fail
+/// the login: the app could as well omit it, and gets a health warning.
+pub fn add_advertised_tags(
+    tenant: &TenantState,
+    owner: Owner<'_>,
+    machine_key: MachineKey,
+    advertised: Vec<String>,
+    request: &mut v1::OwnAppLoginRequest,
+) {
+    let node = own_app(tenant, owner, machine_key, &request.cvlan);
+    let granted = owner.granted_tags();
+    for tag in advertised {
+        let is_allowed = owner.may_use_any_tag()
+            || granted.contains(&tag)
+            || node.is_some_and(|it| it.tags.contains(&tag));
+        if is_allowed && !request.tags.contains(&tag) {
+            request.tags.push(tag);
+        }
+    }
 }
 
 /// Another token resumes a node only if it would create the same one. Otherwise a guest's token could resume a server.

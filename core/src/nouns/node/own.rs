@@ -26,7 +26,7 @@ pub const OWN_NODES_MAX: usize = 25;
 /// Maximum number of unexpired tokens per user, used or not.
 pub const OWN_TOKENS_MAX: usize = 10;
 pub const OWN_TOKEN_LIFETIME_MS: u64 = 15 * 60_000;
-pub const TAG_NOT_OWNED: &str = "tag_not_owned";
+const TAG_NOT_OWNED: &str = "tag_not_owned";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OwnCommand {

@@ -99,11 +99,15 @@ impl Webhook {
         }
     }
 
+    /// The API key or trust with which the URL was set.
+    pub fn url_key(&self) -> Option<ApiKeyId> {
+        self.settings.url_set_with_id.as_deref().map(ApiKeyId::of)
+    }
+
     /// Why the webhook is paused, if the user or key that set its URL has lost access. Either may still control the receiver.
     pub fn lost_author(&self, state: &State) -> Option<String> {
         let settings = &self.settings;
-        let key = settings.url_set_with_id.as_deref().map(ApiKeyId::of);
-        if key.is_some_and(|id| state.api_keys.get(id).is_none()) {
+        if self.url_key().is_some_and(|id| state.api_keys.get(id).is_none()) {
             return Some(format!(
                 "API key {} set its URL and was deleted",
                 settings.url_set_with()

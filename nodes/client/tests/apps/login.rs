@@ -157,11 +157,7 @@ fn a_login_outlasts_a_restart_of_the_controller_and_follows_its_user_in_soak() {
 
 #[test]
 fn advertised_tags_follow_their_owners_in_soak() {
-    with_client("app-tags", |controller, token, mut app| {
-        let server = controller.login_server();
-        let refusal = app.refusal(&server, token, "laptop --advertise-tags tag:db");
-        assert!(refusal.contains("this token does not give tag:db"), "{refusal}");
-
+    with_client("app-tags", |controller, _, app| {
         controller.add_owner("ann", &[]);
         let ann = Session::login(controller.net, "acme", "ann", PASSWORD);
         let owners = json!({"items": [{"name": "web", "owners": ["user:ann"]}]});
@@ -171,22 +167,13 @@ fn advertised_tags_follow_their_owners_in_soak() {
             &json!({"tagOwners": owners}),
         );
 
-        let mut login = Login::start_with(&controller, &app, "--reset --advertise-tags tag:db");
-        crate::wait_for("the client waits", || app.log().contains("fup=true"));
-        until_blocking("the client has the refusal", || {
-            assert!(
-                ann.try_send("POST", &login.path, &json!({}))
-                    .unwrap_err()
-                    .contains("tag_not_owned")
-            );
-            login.process.0.try_wait().unwrap().ok_or_else(String::new)
-        });
-        let printed = std::io::read_to_string(login.process.0.stderr.take().unwrap()).unwrap();
-        assert!(printed.contains("tagOwners"), "{printed}");
-
-        app.restart();
-        Login::start_with(&controller, &app, "--reset").confirm(&ann);
+        Login::start_with(&controller, &app, "--reset --advertise-tags tag:db").confirm(&ann);
         let untagged = laptop(&controller);
+        assert_eq!(untagged["tags"], json!([]));
+        crate::wait_for("the client warns", || {
+            app.run("status --json").contains("advertises tag:db")
+        });
+
         Login::start_with(&controller, &app, "--reset --advertise-tags tag:web").confirm(&ann);
         assert_resumed(&controller, &app, &untagged);
         assert_eq!(laptop(&controller)["tags"], json!(["web"]));

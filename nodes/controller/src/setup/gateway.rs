@@ -22,7 +22,7 @@ const CVLAND_PORT: u16 = 51_820;
 const DEFAULT_PORT: u16 = 51_900;
 
 /// The gateway options of `cvlan-api setup`.
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct GatewayOptions {
     /// Run a gateway for phones on this host; needs the package cvlan-gateway [default: ask on a terminal]
     #[arg(long, conflicts_with = "no_gateway")]
@@ -53,6 +53,17 @@ impl GatewayOptions {
         (is_requested && self.gateway_state.is_none()).then_some("--gateway")
     }
 
+    /// Returns true if no flag decides about the gateway.
+    fn is_undecided(&self) -> bool {
+        self.request().is_none() && !self.no_gateway && self.gateway_state.is_none()
+    }
+
+    /// Returns true if `setup` asks about the gateway of a new network. Otherwise it asks nothing at all, because a script
+    /// may have a terminal too.
+    pub fn will_ask(&self) -> bool {
+        self.is_undecided() && is_interactive() && vrouter::is_installed()
+    }
+
     fn port(&self) -> u16 {
         self.gateway_port.unwrap_or(DEFAULT_PORT)
     }
@@ -72,10 +83,11 @@ impl GatewayOptions {
         );
 
         let local = LocalVRouter::read()?;
-        if let (Some(port), Some(endpoint)) = (self.gateway_port, local.endpoint()) {
-            ensure!(
-                port_of(endpoint) == port.to_string(),
-                "{SETTINGS} has the endpoint {endpoint}, and setup keeps that file (hint: omit \
+        if let (Some(port), Some(endpoint)) = (self.gateway_port, local.endpoint())
+            && port_of(endpoint) != port.to_string()
+        {
+            report!(
+                "warning: {SETTINGS} has the endpoint {endpoint}, and setup keeps that file (hint: omit \
                  --gateway-port, or change CVLAN_ENDPOINT there, restart {UNIT} and update each device's file)"
             );
         }
@@ -105,7 +117,7 @@ impl GatewayOptions {
 
     /// Starts the gateway if a flag or the user asks for it. `cvlanctl` is logged in to this cluster.
     pub fn run(&self, host: &str, network: &Network) -> anyhow::Result<()> {
-        let may_ask = !self.no_gateway && self.gateway_state.is_none() && is_interactive();
+        let may_ask = self.is_undecided() && is_interactive();
         if self.request().is_none() && !may_ask {
             return Ok(());
         }
@@ -215,6 +227,19 @@ fn parse_port(text: &str) -> Result<u16, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_gateway_flag_prevents_questions() {
+        assert!(GatewayOptions::default().is_undecided());
+        for options in [
+            GatewayOptions { gateway: true, ..Default::default() },
+            GatewayOptions { no_gateway: true, ..Default::default() },
+            GatewayOptions { gateway_port: Some(443), ..Default::default() },
+            GatewayOptions { gateway_state: Some("copy".into()), ..Default::default() },
+        ] {
+            assert!(!options.is_undecided());
+        }
+    }
 
     #[test]
     fn gateway_never_uses_the_cvland_port() {

@@ -1,7 +1,7 @@
 //! `cvlan-api setup NAME`: takes a freshly installed package to a running controller, and prints
 //! the install command for machines.
 //!
-//! Every step keeps what exists, and adds what is missing. An option that contradicts what exists is an error.
+//! Every step keeps what exists, and adds what is missing.
 
 mod cvlanctl;
 mod gateway;
@@ -113,8 +113,13 @@ impl Setup {
             return Ok(ExitCode::SUCCESS);
         }
 
-        let network = restored
-            .and_then(|()| self.network.select_or_create(&self.host, has_first_password))?;
+        restored?;
+        let may_ask = self.gateway.will_ask();
+        let Some(network) =
+            self.network.select_or_create(&self.host, has_first_password, may_ask)?
+        else {
+            return Ok(ExitCode::SUCCESS);
+        };
         let gateway = self.gateway.run(&self.host, &network);
         if has_first_password {
             let select = ["context", "tenant", &network.tenant];

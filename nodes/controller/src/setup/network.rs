@@ -4,7 +4,7 @@ use crate::setup::cvlanctl::{cvlanctl, fetch, list};
 use crate::setup::program::{output, run};
 use crate::setup::prompt::{ask, is_interactive, report};
 use crate::setup::range;
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
 use cvlan_core::net::address::ipv4_parse;
 use cvlan_core::node::app_range::{IPV4_RANGE, unsupported_range};
@@ -27,7 +27,7 @@ pub struct NetworkOptions {
     /// IPv4 range of the network [default: a /24; on a terminal, a /22 that avoids this host's networks]
     #[arg(long, value_name = "CIDR", value_parser = ipv4_parse)]
     ipv4: Option<Ipv4Net>,
-    /// Let the stock Tailscale apps join the network (preview), whose range then comes from 100.64.0.0/10 [default: ask on a terminal]
+    /// Let the stock Tailscale apps join the network (preview), whose range then comes from 100.64.0.0/10 [default: ask if setup asks about a gateway]
     #[arg(long, conflicts_with = "no_apps")]
     apps: bool,
     /// Do not ask about Tailscale apps
@@ -107,32 +107,34 @@ impl NetworkOptions {
     }
 
     /// Returns the network that the options name, and creates what is missing of it. `is_new`: the cluster still has its first
-    /// password.
-    pub fn select_or_create(&self, host: &str, is_new: bool) -> anyhow::Result<Network> {
+    /// password. An established cluster gets no second tenant or CVLAN, so there an unknown name returns `None` with a warning.
+    pub fn select_or_create(
+        &self,
+        host: &str,
+        is_new: bool,
+        may_ask: bool,
+    ) -> anyhow::Result<Option<Network>> {
         // A script that sets up a new cluster relies on the default names.
         let is_scripted = is_new && !is_interactive();
-        let select = |flag, given: &Option<String>, existing: &[&str], default: &'static str| {
+        let select = |given: &Option<String>, existing: &[&str], default: &'static str| {
             let given = given.as_deref().or(is_scripted.then_some(default));
-            let name = select_name(flag, given, existing, default)?;
-            ensure!(
-                is_new || existing.is_empty() || existing.contains(&name),
-                "{flag} {name} does not exist (hint: choose one of {}, or create it with cvlanctl)",
-                existing.join(", ")
-            );
-            Ok(name.to_owned())
+            select_name(given, existing, default).to_owned()
         };
 
         let tenants: Vec<ListedTenant> = list(&["tenant", "list"])?;
         let slugs: Vec<&str> = tenants.iter().map(|tenant| tenant.slug.as_str()).collect();
-        let tenant = &*select("--tenant", &self.tenant, &slugs, DEFAULT_TENANT)?;
+        let tenant = &*select(&self.tenant, &slugs, DEFAULT_TENANT);
         if fetch::<ListedTenant>(&["tenant", "get", tenant]).is_err() {
+            if !may_create(is_new, "--tenant", tenant, &slugs) {
+                return Ok(None);
+            }
             output(cvlanctl().args(["tenant", "create", tenant]))?;
             report!("created the tenant {tenant}; this name cannot be changed");
         }
 
         let cvlans: Vec<ListedCvlan> = list(&["-t", tenant, "cvlan", "list"])?;
         let names: Vec<&str> = cvlans.iter().map(|cvlan| cvlan.name.as_str()).collect();
-        let name = &*select("--cvlan", &self.cvlan, &names, DEFAULT_CVLAN)?;
+        let name = &*select(&self.cvlan, &names, DEFAULT_CVLAN);
         let mut network = Network { tenant: tenant.to_owned(), cvlan: name.to_owned() };
         if let Ok(existing) = fetch::<ListedCvlan>(&["-t", tenant, "cvlan", "get", name]) {
             network.cvlan.clone_from(&existing.name);
@@ -142,10 +144,12 @@ impl NetworkOptions {
                 output(cvlanctl().args(["-t", tenant, "cvlan", "update", name, "--apps", "on"]))?;
                 print_apps_accepted(&network);
             }
+        } else if may_create(is_new, "--cvlan", name, &names) {
+            self.create(&network, host, &cvlans, may_ask)?;
         } else {
-            self.create(&network, host, &cvlans)?;
+            return Ok(None);
         }
-        Ok(network)
+        Ok(Some(network))
     }
 
     /// Rejects options that contradict the CVLAN. `setup` never renumbers nodes or cuts off apps.
@@ -168,7 +172,13 @@ impl NetworkOptions {
         )
     }
 
-    fn create(&self, network: &Network, host: &str, others: &[ListedCvlan]) -> anyhow::Result<()> {
+    fn create(
+        &self,
+        network: &Network,
+        host: &str,
+        others: &[ListedCvlan],
+        may_ask: bool,
+    ) -> anyhow::Result<()> {
         let addresses: Vec<Ipv4Net> = resolve_ipv4(host).collect();
         if let Some(ipv4) = self.ipv4 {
             ensure!(
@@ -181,7 +191,7 @@ impl NetworkOptions {
         let question = format!(
             "Will Tailscale's apps join this network? They need a range inside {IPV4_RANGE}."
         );
-        let accepts_apps = self.apps || (is_open && is_interactive() && ask(&question, false)?);
+        let accepts_apps = self.apps || (is_open && may_ask && ask(&question, false)?);
 
         let host_networks = range::host_networks();
         // Scripts rely on the controller's default range.
@@ -189,10 +199,8 @@ impl NetworkOptions {
             let ranges = others.iter().filter_map(ListedCvlan::ipv4);
             let taken: Vec<Ipv4Net> =
                 ranges.chain(addresses).chain(host_networks.iter().copied()).collect();
-            let chosen = range::choose(accepts_apps, &taken);
-            Some(chosen.context(
-                "this host's networks leave no free range (hint: choose one with --ipv4)",
-            )?)
+            // Without a free range the default applies, with the warning below.
+            range::choose(accepts_apps, &taken)
         } else {
             self.ipv4
         };
@@ -214,25 +222,25 @@ impl NetworkOptions {
     }
 }
 
-/// Returns the given name, or else the only one. The default applies if nothing exists, or if it is
-/// among several.
-fn select_name<'a>(
-    flag: &str,
-    given: Option<&'a str>,
-    existing: &[&'a str],
-    default: &'a str,
-) -> anyhow::Result<&'a str> {
+/// Returns the given name, or else the only one, or else the default.
+fn select_name<'a>(given: Option<&'a str>, existing: &[&'a str], default: &'a str) -> &'a str {
     match (given, existing) {
-        (Some(name), _) | (None, &[name]) => Ok(name),
-        (None, _) => {
-            ensure!(
-                existing.is_empty() || existing.contains(&default),
-                "{flag} is required (hint: choose one of {})",
-                existing.join(", ")
-            );
-            Ok(default)
-        }
+        (Some(name), _) | (None, &[name]) => name,
+        (None, _) => default,
     }
+}
+
+/// Warns if it returns false. That is no failure, because a playbook repeats its command after a rename.
+fn may_create(is_new: bool, flag: &str, name: &str, existing: &[&str]) -> bool {
+    // If the list has the name, only its lookup has failed, and so will its creation.
+    let is_allowed = is_new || existing.is_empty() || existing.contains(&name);
+    if !is_allowed {
+        report!(
+            "warning: {name} does not exist, so setup changes no network and prints no install command (hint: pass {flag} with one of {})",
+            existing.join(", ")
+        );
+    }
+    is_allowed
 }
 
 /// Behind NAT, no interface has the address at which machines reach this host.
@@ -281,14 +289,21 @@ mod tests {
     #[test]
     fn the_only_name_wins_over_the_default() {
         for (given, existing, wanted) in [
-            (None, &[][..], Ok("office")),
-            (None, &["corp"], Ok("corp")),
-            (None, &["lab", "office"], Ok("office")),
-            (Some("lab"), &["corp"], Ok("lab")),
-            (None, &["corp", "lab"], Err("--cvlan is required (hint: choose one of corp, lab)")),
+            (None, &[][..], "office"),
+            (None, &["corp"], "corp"),
+            (Some("lab"), &["corp"], "lab"),
+            (None, &["corp", "lab"], "office"),
         ] {
-            let selected = select_name("--cvlan", given, existing, "office");
-            assert_eq!(selected.map_err(|error| error.to_string()), wanted.map_err(str::to_owned));
+            assert_eq!(select_name(given, existing, "office"), wanted);
+        }
+    }
+
+    #[test]
+    fn an_established_cluster_gets_no_second_network() {
+        for (is_new, existing, wanted) in
+            [(true, &["corp"][..], true), (false, &[], true), (false, &["corp"], false)]
+        {
+            assert_eq!(may_create(is_new, "--cvlan", "office", existing), wanted);
         }
     }
 

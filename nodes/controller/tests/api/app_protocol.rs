@@ -75,6 +75,35 @@ async fn the_paths_exist_only_with_apps() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_app_logs_in_without_the_advertised_tags_that_it_may_not_have() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let token = create_network(&admin, "acme").await;
+    let user = json!({"name": "ann", "role": "basic", "password": PASSWORD});
+    admin.post("/tenants/acme/users", user).await.expect(201);
+    admin.patch("/tenants/acme/cvlans/office", json!({"selfService": true})).await.expect(200);
+    let owners = json!({"items": [{"name": "web", "owners": ["user:ann"]}]});
+    admin.put("/tenants/acme/policy", json!({"tagOwners": owners})).await.expect(200);
+    let ann = controller.session("acme", "ann", PASSWORD).await;
+
+    for (name, token, advertised, tags) in [
+        ("job", token.as_str(), json!(["tag:web"]), json!([])),
+        ("laptop", "", json!(["tag:db", "tag:web"]), json!(["web"])),
+        ("phone", "", json!(["tag:no_name"]), json!([])),
+    ] {
+        let client = connect(&controller).await.unwrap();
+        let host = json!({"Hostname": name, "RequestTags": advertised});
+        let request = json!({"Auth": {"AuthKey": token}, "Hostinfo": host});
+        let response = client.register_with(request).await.unwrap();
+        if token.is_empty() {
+            let (_, ticket) = response["AuthURL"].as_str().unwrap().split_once("ticket=").unwrap();
+            ann.post(&format!("/me/app-logins/{ticket}"), json!({})).await.expect(200);
+        }
+        assert_eq!(admin.get(&format!("{NODES}/{name}")).await.expect(200).json()["tags"], tags);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_revocation_removes_the_peers_at_both_ends() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

@@ -1,7 +1,8 @@
 //! Tests the webhooks of tenants: isolation, secrecy, the address guard, reverts and offboarding.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, wg_key};
-use cvlan_api::service::delivery::sinks::webhook::tenants::with_api_key;
+use cvlan_api::service::delivery::sinks::webhook::url_key::{effective_record, with_api_key};
+use cvlan_api::service::resources::api_key::sweep;
 use cvlan_core::id::Seq;
 use cvlan_core::webhook::WEBHOOKS_MAX;
 use cvlan_testkit::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest, until, until_true};
@@ -214,6 +215,7 @@ async fn offboarding_names_the_webhooks_of_a_user_and_of_that_users_keys() {
     let webhooks_in = async |path: &str, field: &str| -> Value {
         let list = admin.get(path).await.expect(200).json();
         let items = list["items"].as_array().unwrap().iter().filter(|it| it["kind"] == "webhook");
+        let items = items.filter(|it| it["effect"] != "paused");
         items.map(|it| (it["name"].as_str().unwrap(), it[field].clone())).collect()
     };
     assert_eq!(
@@ -284,7 +286,16 @@ async fn the_webhook_of_a_deleted_key_is_paused_and_names_the_key() {
     assert_ne!(earlier, record);
     assert_eq!(with_api_key(app, &earlier).await.unwrap(), record);
 
+    admin.api_key("acme", "unrelated", "tenantadmin").await;
+    for (name, count) in [("leaked", 1), ("unrelated", 0)] {
+        let list = admin.get(&format!("/tenants/acme/api-keys/{name}/consequences")).await.json();
+        let items = list["items"].as_array().unwrap().iter();
+        assert_eq!(items.filter(|it| it["effect"] == "paused").count(), count, "{list}");
+    }
+    assert_eq!(sweep(app, u64::MAX).await.unwrap(), 1, "an expiry does not pause the webhook");
+
     admin.delete("/tenants/acme/api-keys/leaked").await.expect(204);
+    assert_eq!(effective_record(app, &earlier).await.unwrap(), record);
     let webhook = admin.get(CHAT).await.json();
     assert!(webhook["pauseReason"].as_str().unwrap().contains("API key leaked"), "{webhook}");
     assert_eq!(warning_code(&admin).await, "creator_offboarded");

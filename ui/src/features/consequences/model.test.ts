@@ -24,6 +24,11 @@ it("names rules before routes, and no number of machines hides a user", () => {
   expect(routes).toBe("Also deleted: the route to 192.168.1.0/24.");
 });
 
+it("does not call a paused webhook active", () => {
+  const items = ["outlives", "paused"].map((effect) => item(effect, "webhook", "pager", { id: "1" }));
+  expect(consequenceSentences(items)).toEqual(["Webhooks that pause until they get a URL again: pager."]);
+});
+
 it("disabling a user cuts off machines, and leaves rules and groups alone", () => {
   const items = [
     item("cut_off", "node", "laptop"),

@@ -64,6 +64,7 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
   password_set: joined("This account, or one that it created, set the password of"),
   role_set: joined("This account, or one that it created, set the role of"),
   identity_set: joined("This account, or one that it created, changed the single sign-on of"),
+  paused: joined("Webhooks that pause until they get a URL again", ({ name }) => name),
   cut_off: joined("Machines that lose their peers", ({ name }) => name),
   loses_member: each((item) =>
     item.kind === "group" ? `Group ${item.name} loses ${item.cause}.` : `${rule(item)}, which loses a member.`,
@@ -80,8 +81,10 @@ const EFFECTS: Readonly<Record<string, Sentences>> = {
 };
 
 export function consequenceSentences(items: readonly Consequence[]): string[] {
+  const paused = new Set(items.filter(({ effect }) => effect === "paused").map(({ id }) => id));
+  const shown = items.filter(({ effect, id }) => effect !== "outlives" || !paused.has(id));
   return Object.entries(EFFECTS).flatMap(([effect, sentences]) => {
-    const found = items.filter((item) => item.effect === effect);
+    const found = shown.filter((item) => item.effect === effect);
     return found.length > 0 ? sentences(found) : [];
   });
 }

@@ -9,7 +9,7 @@ use crate::api::target::Target;
 use crate::commands::cvlan;
 use crate::commands::node::columns::NOUN;
 use crate::commands::node::device_config::{
-    confirm_new_key, fetch, gateway_remedy, is_unsupported, new_file_advice, unusable_reason,
+    fetch, gateway_remedy, is_unsupported, new_file_advice, owner_warning, unusable_reason,
 };
 use crate::failure::Failure;
 use crate::file::io;
@@ -340,9 +340,9 @@ pub struct Reissue {
     /// Generate a new key pair; the device is disconnected until it imports the new configuration
     #[arg(long, group = "key")]
     new_key: bool,
-    /// Do not ask before replacing the key of a device that has an owner
-    #[arg(short, long)]
-    yes: bool,
+    /// Accepted for scripts; this command has no prompt
+    #[arg(short = 'y', long = "yes")]
+    _yes: bool,
     /// Write the configuration, including the new private key, to this new file
     #[arg(long, value_name = "FILE", requires = "new_key", conflicts_with_all = ["private_key", "mark_current"])]
     config_file: Option<PathBuf>,
@@ -419,7 +419,9 @@ impl Reissue {
         let node = Node::find_exact(client, t, &self.target.target).await?;
         let name = NOUN.name_of(&node);
         check_printable(client, t, &node).await?;
-        confirm_new_key(&node, self.yes)?;
+        if let Some(warning) = owner_warning(&node) {
+            print_message(&warning);
+        }
         let names = cvlan::names(client, global, t).await?;
         let (secret, public) = generate_key_pair()?;
         if let Some(image) = KeyFile::create(self.form.qr_file.clone())? {

@@ -5,8 +5,7 @@ use crate::api::parsed::Parsed;
 use crate::api::path::Query;
 use crate::commands::cvlan::routes;
 use crate::failure::Failure;
-use crate::output::print::{is_interactive, print_message};
-use crate::output::prompt::confirm;
+use crate::output::print::print_message;
 use cvlan_core::device::file::{FileOptions, FileSource, Peers};
 use cvlan_operations::{
     CvlanConfigSummaryGet, CvlanGet, GatewayGet, NodeConfigGet, NodeGet, NodeList,
@@ -96,23 +95,13 @@ pub fn new_file_advice(node: &Node) -> String {
     new_file::advice(&node.name, node.config_replaceable())
 }
 
-/// Warns before an administrator replaces the key of a user's device. Only a terminal is asked for confirmation.
-pub fn confirm_new_key(node: &Node, yes: bool) -> Result<(), Failure> {
-    let Some(warning) = owner_warning(node) else { return Ok(()) };
-    print_message(&warning);
-    confirm(&format!("replace the key of {}", node.name), yes || !is_interactive())
-}
-
-fn owner_warning(node: &Node) -> Option<String> {
+/// The warning for an administrator who replaces the key of a user's device.
+pub fn owner_warning(node: &Node) -> Option<String> {
     let name = &node.name;
     let owner = node.owner.as_ref().filter(|_| !node.config_state.is_empty())?;
-    let warning = format!(
+    Some(format!(
         "warning: {name} belongs to {owner}. You will hold its private key, and {owner} cannot replace its file afterwards"
-    );
-    Some(match node.config_replaceable() {
-        true => format!("{warning}. To avoid that, {}", new_file_advice(node)),
-        false => warning,
-    })
+    ))
 }
 
 fn names(named: &[String], count: u32) -> String {
@@ -173,20 +162,15 @@ mod tests {
 
     #[test]
     fn only_a_device_with_an_owner_gets_a_warning_before_a_new_key() {
-        for (owner, config_state, config_replaceable, ending) in [
-            (None, "current", None, None),
-            (Some("ann"), "", None, None),
-            (Some("ann"), "current", None, Some("ann cannot replace its file afterwards")),
-            (Some("ann"), "outdated", Some(true), Some(OWNER_STEP)),
-        ] {
+        for (owner, config_state, warns) in
+            [(None, "current", false), (Some("ann"), "", false), (Some("ann"), "current", true)]
+        {
             let warning = owner_warning(&Node {
                 owner: owner.map(str::to_owned),
                 config_state: config_state.to_owned(),
-                config_replaceable,
                 ..Default::default()
             });
-            assert_eq!(warning.is_some(), ending.is_some(), "{warning:?}");
-            assert!(warning.zip(ending).is_none_or(|(text, ending)| text.ends_with(ending)));
+            assert_eq!(warning.is_some(), warns, "{warning:?}");
         }
     }
 

@@ -23,6 +23,9 @@ use std::collections::BTreeSet;
 /// A selector that matches no machine.
 pub const NO_MACHINE: &str = "0.0.0.0/32";
 
+const MEMBER_WARNING: &str = "the role member can no longer add, tag, group, enable or approve nodes that these SSH rules \
+match, or create tokens for them; those commands fail with ssh_admin_required";
+
 /// `cvlanctl policy import`
 #[derive(Args)]
 #[command(after_help = "\
@@ -195,7 +198,8 @@ impl PolicyClient<'_> {
         mut converted: Converted,
     ) -> Result<Vec<String>, Failure> {
         let options = ChangeOptions::default();
-        match self.apply(file, &options).await {
+        let before = self.fetch().await?.message;
+        let mut warnings = match self.apply(file, &options).await {
             // A file without SSH rules would delete those that an administrator has added.
             Err(failure) if failure.code == "ssh_admin_required" && !self.may_have_ssh().await => {
                 print_message(
@@ -205,8 +209,53 @@ impl PolicyClient<'_> {
                 self.apply(&import.policy(&converted, &[]), &options).await
             }
             result => result,
+        }?;
+
+        // The policy has changed, so a failed read must not fail the command.
+        match self.fetch().await {
+            Ok(after) => warnings.extend(added_access(&before, &after.message)),
+            Err(_) => warnings.push(
+                "check the SSH rules and autoApprovers with `cvlanctl policy show`".to_owned(),
+            ),
+        }
+        Ok(warnings)
+    }
+}
+
+/// Names each SSH rule and approver that an import has added. Version 0.3 skipped both sections of the same file.
+fn added_access(before: &v1::Policy, after: &v1::Policy) -> Vec<String> {
+    let selectors = |list: &[String], except: &[String]| match except {
+        [] => list.join(", "),
+        _ => format!("{} except {}", list.join(", "), except.join(", ")),
+    };
+    let mut warnings = Vec::new();
+    for rule in after.ssh.iter().flat_map(|it| &it.items) {
+        if before.ssh.as_ref().is_none_or(|it| !it.items.contains(rule)) {
+            warnings.push(format!(
+                "the import added SSH rule {}: {} may log in to {} as {}",
+                rule.name,
+                selectors(&rule.from, &rule.except),
+                selectors(&rule.to, &rule.to_except),
+                rule.r#as.join(", ")
+            ));
         }
     }
+    if !warnings.is_empty() {
+        warnings.push(MEMBER_WARNING.to_owned());
+    }
+
+    for (prefix, approver) in approvers(after).difference(&approvers(before)) {
+        warnings.push(format!(
+            "the import added {approver} to autoApprovers: its routes for {prefix} need no approval"
+        ));
+    }
+    warnings
+}
+
+/// Pairs of a prefix and one of its approvers.
+fn approvers(policy: &v1::Policy) -> BTreeSet<(&String, &String)> {
+    let entries = policy.auto_approvers.iter().flat_map(|it| &it.items);
+    entries.flat_map(|entry| entry.approvers.iter().map(move |it| (&entry.name, it))).collect()
 }
 
 /// Replaces each of these groups by its users, if the file lists any.
@@ -364,6 +413,31 @@ fn one_line(item: &impl Serialize) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_added_ssh_rules_and_approvers_get_a_warning() {
+        let policy = |account: &str, approvers: &[&str]| -> v1::Policy {
+            let rule =
+                json!({"name": "ssh-1", "from": ["tag:ops"], "to": ["tag:db"], "as": [account]});
+            let entry = json!({"name": "10.0.0.0/8", "approvers": approvers});
+            parse(&json!({"ssh": {"items": [rule]}, "autoApprovers": {"items": [entry]}})).unwrap()
+        };
+        let login = "ssh-1: tag:ops may log in to tag:db as root";
+        let after = policy("root", &["tag:a", "tag:b"]);
+        for (before, wanted) in [
+            (v1::Policy::default(), &[login, MEMBER_WARNING, "tag:a", "tag:b"][..]),
+            (policy("git", &["tag:a", "tag:b"]), &[login, MEMBER_WARNING]),
+            (policy("root", &["tag:a", "tag:c"]), &["tag:b"]),
+            (after.clone(), &[]),
+        ] {
+            let warnings = added_access(&before, &after);
+            assert_eq!(warnings.len(), wanted.len(), "{warnings:?}");
+            assert!(
+                warnings.iter().zip(wanted).all(|(it, part)| it.contains(part)),
+                "{warnings:?}"
+            );
+        }
+    }
 
     #[test]
     fn only_an_import_without_addresses_falls_back_for_an_older_cluster() {

@@ -97,6 +97,8 @@ pub struct Creator<'a> {
     is_user: bool,
     /// The ids of nodes that lose their peers with their owner, and so need no revocation.
     cut_off: BTreeSet<String>,
+    /// The ids of the webhooks that the command pauses.
+    paused: BTreeSet<String>,
     /// A login could create this user again.
     has_provider: bool,
 }
@@ -109,7 +111,8 @@ impl<'a> Creator<'a> {
         (id, name): (&'a str, &'a str),
     ) -> Self {
         let cut_off = BTreeSet::new();
-        Self { client, global, t, id, name, is_user: false, cut_off, has_provider: false }
+        let paused = BTreeSet::new();
+        Self { client, global, t, id, name, is_user: false, cut_off, paused, has_provider: false }
     }
 
     pub fn user(
@@ -145,12 +148,17 @@ impl<'a> Creator<'a> {
         Ok(list)
     }
 
-    /// Omits the user's own nodes from later lists. `--cascade` still disables them, so that they
-    /// stay off when the user is enabled again.
-    fn omit_own_nodes(&mut self, list: Option<&ConsequenceList>, revoke: Revoke) {
-        let items = list.iter().flat_map(|list| &list.items);
-        let own = items.filter(|item| item.effect == "cut_off" && !revoke.cascade);
-        self.cut_off = own.map(|item| item.id.clone()).collect();
+    /// Records the nodes and webhooks that stop with their creator. Later lists omit those nodes. `--cascade` still
+    /// disables them, so that they stay off when the user is enabled again.
+    fn record_stopped(&mut self, list: Option<&ConsequenceList>, revoke: Revoke) {
+        let ids = |effect: &str| -> BTreeSet<String> {
+            let items = list.iter().flat_map(|list| &list.items);
+            items.filter(|item| item.effect == effect).map(|item| item.id.clone()).collect()
+        };
+        self.paused = ids("paused");
+        if !revoke.cascade {
+            self.cut_off = ids("cut_off");
+        }
     }
 
     /// Confirms `question`, deletes the creator, prints `done`, and handles what it created.
@@ -167,7 +175,7 @@ impl<'a> Creator<'a> {
         // last.
         let before = self.list().await.ok();
         let is_caller = before.as_ref().is_some_and(|list| list.is_caller);
-        self.omit_own_nodes(before.as_ref(), revoke);
+        self.record_stopped(before.as_ref(), revoke);
         Consequences(ConsequenceList { omitted: 0, ..before.clone().unwrap_or_default() }).warn();
         let revoke = if revoke.cascade && !yes {
             self.confirm_cascade(question, before.as_ref(), Scope::All, revoke)?
@@ -206,7 +214,7 @@ impl<'a> Creator<'a> {
         let question = format!("disable user {}", self.name);
         let revoke = self.confirm_demotion((&question, Scope::All), (revoke, yes)).await?;
         let before = self.list().await.ok();
-        self.omit_own_nodes(before.as_ref(), revoke);
+        self.record_stopped(before.as_ref(), revoke);
         let mut before = before.unwrap_or_default();
         // A disabled caller can revoke nothing.
         let revokes_first = before.is_caller && self.global.if_revision.is_none();
@@ -215,7 +223,7 @@ impl<'a> Creator<'a> {
         }
         User::NOUN.row(self.global, &self.update_user(DISABLE).await?)?;
         // The other consequences are those of a deletion.
-        before.items.retain(|item| item.effect == "cut_off");
+        before.items.retain(|item| ["cut_off", "paused"].contains(&item.effect.as_str()));
         Consequences(ConsequenceList { items: before.items, ..Default::default() }).warn();
         if revokes_first {
             return Ok(());
@@ -360,10 +368,19 @@ impl<'a> Creator<'a> {
     /// Prints the items of a tier, each with its command unless a flag revokes it.
     fn show(&self, tier: Tier, items: &[&Consequence], is_flagged: bool) {
         let (heading, ..) = tier.prompt_texts();
-        print_message(&format!("{} {heading}:", self.name));
         // There can be thousands of nodes. Credentials are never omitted, because each grants
         // access.
         let shown = if tier == Tier::Nodes { NAMED_MAX } else { items.len() };
+        let (paused, others): (Vec<&Consequence>, Vec<_>) =
+            items.iter().copied().partition(|item| self.paused.contains(&item.id));
+        self.show_section(heading, &others, shown, is_flagged);
+        self.show_section("set the URLs of webhooks that are paused", &paused, shown, is_flagged);
+    }
+
+    fn show_section(&self, heading: &str, items: &[&Consequence], shown: usize, is_flagged: bool) {
+        if !items.is_empty() {
+            print_message(&format!("{} {heading}:", self.name));
+        }
         for item in items.iter().take(shown) {
             let creator =
                 item.created_by.as_ref().filter(|by| by.id != self.id && !by.name.is_empty());

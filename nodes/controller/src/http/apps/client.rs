@@ -94,6 +94,10 @@ impl AppClient {
     pub async fn register(&self, token: &str, hostname: &str) -> Result<Value> {
         let request =
             json!({"Auth": {"AuthKey": token}, "Hostinfo": {"Hostname": hostname, "OS": "linux"}});
+        self.register_with(request).await
+    }
+
+    pub async fn register_with(&self, request: Value) -> Result<Value> {
         let body = self.post("/machine/register", request).await?.into_body();
         let response: Value = serde_json::from_slice(&to_bytes(body, usize::MAX).await?)?;
 

@@ -5,7 +5,7 @@ use crate::service::app::call::{Call, Reply};
 use crate::service::resources::{creator, webhook};
 use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_views::access_warning::{access_warnings, of_token, of_webhook};
+use cvlan_views::access_warning::{access_warnings, of_deleted_url_key, of_token, of_webhook};
 
 pub async fn list(Call { cx, .. }: Call<op::AccessWarningList>) -> Reply<v1::AccessWarningList> {
     let tenant = cx.tenant()?;
@@ -13,6 +13,9 @@ pub async fn list(Call { cx, .. }: Call<op::AccessWarningList>) -> Reply<v1::Acc
     let mut items = access_warnings(state, tenant, now_ms());
 
     let webhooks: Vec<_> = state.webhooks_of(tenant.record.id).map(|it| &**it).collect();
+    for stored in &webhooks {
+        items.extend(of_deleted_url_key(&webhook::shown_record(&cx.app, stored).await?));
+    }
     let webhooks = webhook::with_deliveries(&cx.app, &cx.head, &webhooks).await?;
     items.extend(webhooks.iter().filter_map(of_webhook));
 

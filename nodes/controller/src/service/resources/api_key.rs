@@ -11,6 +11,7 @@ use crate::service::App;
 use crate::service::app::call::{Call, CallContext, Reply};
 use crate::service::app::collection::{Collection, Rendered, Source};
 use crate::service::app::read_time::ReadTime;
+use crate::service::delivery::sinks::webhook::url_key::with_api_key;
 use cvlan_core::api_key::{
     ApiKey, ApiKeyCommand, REPORTED_MAX, api_key_encode, api_key_unknown, secret_hash,
 };
@@ -131,17 +132,21 @@ pub async fn report_uses(app: &App) -> Result<usize, Problem> {
     Ok(events)
 }
 
-/// Deletes keys that expired long before `now_ms`. Returns their number.
+/// Deletes keys that expired long before `now_ms`. Returns their number. The key of a webhook stays, because its
+/// deletion would pause that webhook.
 pub async fn sweep(app: &App, now_ms: u64) -> Result<usize, Problem> {
     let state = app.log.head().state.clone();
     let is_past_retention = |key: &ApiKey| key.expires_ms.saturating_add(RETENTION_MS) < now_ms;
-    let expired: Vec<_> = state
-        .api_keys
-        .values()
-        .filter(|key| is_past_retention(key))
-        .take(SWEEP_BATCH_MAX)
-        .cloned()
-        .collect();
+    let mut expired: Vec<_> =
+        state.api_keys.values().filter(|key| is_past_retention(key)).cloned().collect();
+    for webhook in state.webhooks.values() {
+        if expired.iter().any(|key| key.tenant.is_nil() || key.tenant == webhook.tenant) {
+            let url_key = with_api_key(app, webhook).await?.url_key();
+            expired.retain(|key| Some(key.id) != url_key);
+        }
+    }
+    expired.truncate(SWEEP_BATCH_MAX);
+
     for key in &expired {
         let delete = ApiKeyCommand::Delete { tenant: key.tenant, id: key.id };
         let meta =

@@ -8,7 +8,7 @@
 //! still valid.
 
 use crate::base::problem::Problem;
-use crate::service::resources::creator;
+use crate::service::resources::{creator, webhook};
 use crate::service::{App, Caller, Output};
 use cvlan_core::State;
 use cvlan_core::auth::access::Role;
@@ -108,6 +108,15 @@ pub(in crate::service) async fn list(
             && let Some(item) = found.access(Key::Node(node.tenant, node.id))
         {
             found.add("outlives", v1::Consequence { through_user: *through_user, ..item });
+        }
+    }
+    for key in webhook::paused_with(app, &head.state, creator).await? {
+        if let Some(item) = found.access(key) {
+            // The item `outlives` has the remedy, which a client must apply only once.
+            found.add(
+                "paused",
+                v1::Consequence { remedy: String::new(), path: String::new(), ..item },
+            );
         }
     }
     found.pending_changes(&lineage.creators);

@@ -10,8 +10,8 @@ use crate::service::app::call::{Call, CallContext, Reply};
 use crate::service::app::collection::{Collection, Rendered, Source};
 use crate::service::delivery::sinks::webhook::settings::check_tenant_type;
 use crate::service::delivery::sinks::webhook::signature::{Secrets, generate_secret};
-use crate::service::delivery::sinks::webhook::{last_delivery, tenants};
-use cvlan_core::id::{TenantId, WebhookId};
+use crate::service::delivery::sinks::webhook::{last_delivery, tenants, url_key};
+use cvlan_core::id::{Key, TenantId, WebhookId};
 use cvlan_core::rules::{LEVEL_9, timestamp};
 use cvlan_core::webhook::request::invalid;
 use cvlan_core::webhook::{SealedUrl, Webhook, WebhookChange, WebhookCommand, webhook_unknown};
@@ -64,7 +64,7 @@ pub(in crate::service) async fn with_deliveries(
     let deliveries = last_delivery::read(app, webhooks).await;
     let mut items = Vec::new();
     for webhook in webhooks {
-        let webhook = tenants::with_api_key(app, webhook).await?;
+        let webhook = shown_record(app, webhook).await?;
         let last_delivery = deliveries.as_ref().and_then(|all| all.get(&webhook.id)).cloned();
         let is_gone = last_delivery.as_ref().is_some_and(last_delivery::is_gone);
         let pause_reason =
@@ -80,6 +80,35 @@ pub(in crate::service) async fn with_deliveries(
         items.push(v1::Webhook { state, last_delivery, pause_reason, ..webhook.to_proto() });
     }
     Ok(items)
+}
+
+/// A client reads a webhook before it deletes it, so this must not depend on the audit view. Without that view, the
+/// deletion of the key counts.
+pub(super) async fn shown_record(app: &App, webhook: &Webhook) -> Result<Webhook, Problem> {
+    match url_key::effective_record(app, webhook).await {
+        Err(_) => url_key::with_api_key(app, webhook).await,
+        record => record,
+    }
+}
+
+/// The webhooks that the deletion of this user or API key pauses.
+pub(super) async fn paused_with(
+    app: &App,
+    state: &State,
+    author: Key,
+) -> Result<Vec<Key>, Problem> {
+    let mut paused = Vec::new();
+    for webhook in state.webhooks.values() {
+        let is_author = match author {
+            Key::User(_, id) => webhook.settings.url_set_by_id == id.text(),
+            Key::ApiKey(tenant, id) if tenant.is_nil() || tenant == webhook.tenant => {
+                shown_record(app, webhook).await?.url_key() == Some(id)
+            }
+            _ => false,
+        };
+        paused.extend(is_author.then_some(Key::Webhook(webhook.tenant, webhook.id)));
+    }
+    Ok(paused)
 }
 
 fn author_pause(webhook: &Webhook, state: &State) -> Option<String> {
@@ -130,9 +159,7 @@ pub async fn update(
 /// A failed attempt is a successful response, which describes the failure.
 pub async fn test(Call { cx, path, .. }: Call<op::WebhookTest>) -> Reply<v1::WebhookDelivery> {
     let webhook = find(&cx, &path.webhook)?;
-    if let Some(reason) =
-        author_pause(&tenants::with_api_key(&cx.app, webhook).await?, &cx.head.state)
-    {
+    if let Some(reason) = author_pause(&shown_record(&cx.app, webhook).await?, &cx.head.state) {
         return Ok(cx.read(paused_test(&reason)));
     }
 

@@ -20,7 +20,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Serialize, Deserialize)]
 enum Probe {
     HasApplied { checkpoint: String },
-    IsWaiting { node_key: WgKey, refusal: Option<String> },
+    IsWaiting { node_key: WgKey },
 }
 
 /// Responds to another member's probe.
@@ -36,9 +36,7 @@ async fn evaluate(app: &App, probe: &Probe) -> bool {
             Ok(checkpoint) => app.wait_until_applied(checkpoint).await.is_ok(),
             Err(_) => false,
         },
-        Probe::IsWaiting { node_key, refusal } => {
-            app.app_maps.waiting.notify(node_key, refusal.as_ref())
-        }
+        Probe::IsWaiting { node_key } => app.app_maps.waiting.contains(node_key),
     }
 }
 
@@ -58,10 +56,10 @@ async fn confirming(
     others.into_iter().flatten().chain(is_confirmed_here.then_some(app.member)).collect()
 }
 
-/// Returns true if the client with this node key waits at any voter. It then gets the refusal, if there is one.
-pub async fn notify_waiting(app: &App, node_key: WgKey, refusal: Option<String>) -> bool {
+/// Returns true if the client with this node key waits at any voter.
+pub async fn is_waiting(app: &App, node_key: WgKey) -> bool {
     let voters = other_voters(app).into_iter().chain([app.member]).collect();
-    !confirming(app, voters, &Probe::IsWaiting { node_key, refusal }).await.is_empty()
+    !confirming(app, voters, &Probe::IsWaiting { node_key }).await.is_empty()
 }
 
 /// The active apps that no controller with the newest state serves. An app acknowledges nothing, so a connected one counts

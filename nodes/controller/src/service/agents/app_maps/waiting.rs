@@ -10,34 +10,23 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of clients. Beyond it, a link is valid only for its first 10 minutes.
 const CLIENTS_MAX: usize = 10_000;
 
-struct Waiting {
-    seen: Instant,
-    /// Why a user's confirmation failed, until the client has it.
-    refusal: Option<String>,
-}
-
-/// By node key.
+/// When each client was last seen, by node key.
 #[derive(Default)]
-pub struct WaitingLogins(Mutex<HashMap<WgKey, Waiting>>);
+pub struct WaitingLogins(Mutex<HashMap<WgKey, Instant>>);
 
 impl WaitingLogins {
-    /// Records that the client still waits, and returns a refusal for it.
-    pub fn poll(&self, node_key: WgKey) -> Option<String> {
+    /// Records that the client still waits.
+    pub fn record(&self, node_key: WgKey) {
         let mut all = self.0.lock();
-        let before = all.remove(&node_key);
-        if before.is_none() {
-            all.retain(|_, client| client.seen.elapsed() < PAUSE_MAX);
+        if all.remove(&node_key).is_none() {
+            all.retain(|_, seen| seen.elapsed() < PAUSE_MAX);
         }
         if all.len() < CLIENTS_MAX {
-            all.insert(node_key, Waiting { seen: Instant::now(), refusal: None });
+            all.insert(node_key, Instant::now());
         }
-        before?.refusal
     }
 
-    /// Returns true if the client waits here. It then gets the refusal, if there is one.
-    pub(super) fn notify(&self, node_key: &WgKey, refusal: Option<&String>) -> bool {
-        let mut all = self.0.lock();
-        let client = all.get_mut(node_key).filter(|client| client.seen.elapsed() < PAUSE_MAX);
-        client.map(|client| client.refusal = refusal.cloned().or(client.refusal.take())).is_some()
+    pub(super) fn contains(&self, node_key: &WgKey) -> bool {
+        self.0.lock().get(node_key).is_some_and(|seen| seen.elapsed() < PAUSE_MAX)
     }
 }

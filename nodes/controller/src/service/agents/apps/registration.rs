@@ -18,10 +18,9 @@ use crate::service::agents::register::record_rejection;
 use crate::service::observations::logins::{self, Account, LoginAttempt, LoginMethod};
 use cvlan_core::crypto::public_key::check_wg_key;
 use cvlan_core::id::{NodeId, WgKey};
-use cvlan_core::name::{sanitize_text, tags_check};
+use cvlan_core::name::{TAGS_MAX, name_check, sanitize_text};
 use cvlan_core::node::app::{app_disabled, apps_off};
-use cvlan_core::node::app_login::{AppLogin, Credential, check_advertised_tags};
-use cvlan_core::node::own::TAG_NOT_OWNED;
+use cvlan_core::node::app_login::{AppLogin, Credential};
 use cvlan_core::node::{MachineInfo, Node, NodeCommand, Status};
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::state::app::MachineKey;
@@ -168,9 +167,6 @@ impl Registration {
         let head = app.log.head();
         attempt.account = Account::unknown_in(&head.state, token.tenant());
         token_verify(&head.state, &token, now_ms())?;
-        let stored =
-            head.state.tenants.get(&token.tenant()).and_then(|it| it.tokens.get(&token.token()));
-        stored.map(|it| check_advertised_tags(it, &self.tags)).transpose()?;
 
         let login = AppLogin {
             id: NodeId(uuid_sorted(now_ms())),
@@ -193,13 +189,13 @@ impl Registration {
     }
 
     fn start_login(&self, app: &App) -> Result<Outcome, Problem> {
-        tags_check(&self.tags)?;
+        let valid_tags = self.tags.iter().filter(|tag| name_check("tag", tag).is_ok());
         let head = app.log.head();
         let ticket = Ticket {
             machine_key: self.machine_key,
             node_key: self.node_key,
             machine: self.machine(),
-            tags: self.tags.clone(),
+            tags: valid_tags.take(TAGS_MAX).cloned().collect(),
             source: self.source.to_canonical(),
             expires_ms: now_ms() + TICKET_LIFETIME_MS,
             keys_digest: keys_digest(&head.state, &self.machine_key),
@@ -224,9 +220,7 @@ impl Registration {
             || keys_digest(&app.log.head().state, &self.machine_key) == ticket.keys_digest;
         let started = Instant::now();
         while is_unchanged() {
-            if let Some(detail) = app.app_maps.waiting.poll(self.node_key) {
-                return Err(Problem::new(StatusCode::FORBIDDEN, TAG_NOT_OWNED, detail));
-            }
+            app.app_maps.waiting.record(self.node_key);
             if *app.lifecycle.draining.borrow() {
                 return Err(busy("this controller is shutting down; try again"));
             }

@@ -6,7 +6,7 @@ use crate::base::random::bytes;
 use crate::base::urls::host_of;
 use crate::security::cluster_keys::purpose;
 use crate::service::App;
-use crate::service::agents::app_maps::probe::notify_waiting;
+use crate::service::agents::app_maps::probe::is_waiting;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cvlan_core::State;
@@ -68,10 +68,7 @@ impl Ticket {
         let ticket = Self::of_url(app, text)?;
         let is_confirmed =
             app.log.head().state.app_by_keys(&ticket.machine_key, &ticket.node_key).is_some();
-        if now_ms() < ticket.expires_ms
-            || is_confirmed
-            || notify_waiting(app, ticket.node_key, None).await
-        {
+        if now_ms() < ticket.expires_ms || is_confirmed || is_waiting(app, ticket.node_key).await {
             return Ok(ticket);
         }
         let detail = "the app of this login link has stopped waiting; log in again in the app";

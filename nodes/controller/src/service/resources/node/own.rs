@@ -4,7 +4,6 @@ use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
 use crate::base::random::{uuid, uuid_sorted};
 use crate::base::rate_limits::address_key;
-use crate::service::agents::app_maps::probe::notify_waiting;
 use crate::service::agents::apps::Ticket;
 use crate::service::app::call::{Call, CallContext, Reply};
 use crate::service::app::read_time::ReadTime;
@@ -17,8 +16,7 @@ use cvlan_core::auth::login_expiry::login_expiry_ms;
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
 use cvlan_core::id::{NodeId, TokenId, UserId};
-use cvlan_core::node::app_login::{AppLogin, Credential};
-use cvlan_core::node::own::TAG_NOT_OWNED;
+use cvlan_core::node::app_login::{AppLogin, Credential, add_advertised_tags};
 use cvlan_core::node::own::{OwnAction, OwnCommand, Owner, not_a_tenant_user, own_node_unknown};
 use cvlan_core::node::own_config::check_replaceable;
 use cvlan_core::node::state::set_state;
@@ -279,8 +277,7 @@ async fn log_in_app(
     let Ticket { machine_key, node_key, machine, tags, .. } = ticket;
     own.app.quotas.rate.self_service.check_user(own.user, &own.app.metrics)?;
 
-    request.tags.retain(|tag| !tags.contains(tag));
-    request.tags.extend(tags.iter().cloned());
+    add_advertised_tags(own.tenant, own.owner, machine_key, tags, &mut request);
     let key_expires_ms = key_expiry_ms(cx.caller()?, request.utc_offset);
     let login = AppLogin {
         id: NodeId(uuid_sorted(now_ms())),
@@ -291,14 +288,7 @@ async fn log_in_app(
         credential: Credential::User { id: own.user, request, key_expires_ms },
     };
     let response =
-        own.app.write(cx.caller()?, Command::Node(NodeCommand::AppLogin(Box::new(login)))).await;
-    // The remedy is on the app's command line, so it shows the refusal too.
-    if let Some(problem) =
-        response.as_ref().err().filter(|it| it.code == TAG_NOT_OWNED && !tags.is_empty())
-    {
-        notify_waiting(own.app, node_key, Some(problem.detail.to_string())).await;
-    }
-    let response = response?;
+        own.app.write(cx.caller()?, Command::Node(NodeCommand::AppLogin(Box::new(login)))).await?;
 
     let id = own.app.log.head().state.app_by_keys(&machine_key, &node_key).map(|it| it.id);
     own.respond_with_node(&response, id.ok_or_else(own_node_unknown)?)

@@ -47,7 +47,9 @@ pub(super) enum DeliveryRequest {
 
 /// Returns true if the receiver has asked for no more messages. The webhook is paused while this is its last delivery.
 pub fn is_gone(delivery: &WebhookDelivery) -> bool {
-    delivery.status == u32::from(http::StatusCode::GONE.as_u16())
+    // Only version 0.3 skipped a message after that status, and it went on to the next one.
+    let was_skipped = delivery.result == "failed" && delivery.message_type != "webhook.test";
+    delivery.status == u32::from(http::StatusCode::GONE.as_u16()) && !was_skipped
 }
 
 /// A failure is only logged, because it must not stop deliveries.
@@ -127,4 +129,27 @@ fn write_if_newer(data: &Path, offered: &StoredDelivery) -> std::io::Result<()> 
         return Ok(());
     }
     file_of(data, offered.created_seq, EXTENSION).write_json(offered)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_410_that_an_earlier_version_skipped_pauses_nothing() {
+        for (status, result, message_type, pauses) in [
+            (410, "retrying", "node.created", true),
+            (410, "failed", "webhook.test", true),
+            (410, "failed", "node.created", false),
+            (404, "retrying", "node.created", false),
+        ] {
+            let delivery = WebhookDelivery {
+                status,
+                result: result.to_owned(),
+                message_type: message_type.to_owned(),
+                ..Default::default()
+            };
+            assert_eq!(is_gone(&delivery), pauses, "{delivery:?}");
+        }
+    }
 }

@@ -22,6 +22,7 @@ pub(crate) mod settings;
 pub(crate) mod signature;
 mod storage;
 pub mod tenants;
+pub mod url_key;
 
 pub use majority::RequestSlots;
 pub use receiver::{check_files, send_test};

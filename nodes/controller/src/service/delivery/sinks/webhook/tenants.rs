@@ -6,7 +6,7 @@ use super::position::PositionFile;
 use super::receiver::Receiver;
 use super::sender::{self, POLL_INTERVAL, RESTART_DELAY, leading_term};
 use super::settings::WebhookSettings;
-use super::{last_delivery, last_message, storage};
+use super::{last_delivery, last_message, storage, url_key};
 use crate::base::blocking::blocking;
 use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
@@ -142,23 +142,10 @@ fn span_of(webhook: &Webhook) -> tracing::Span {
     tracing::warn_span!("webhook", tenant = %webhook.tenant, name = %webhook.settings.name)
 }
 
-/// Below feature level 10, only the event that set the URL names its API key.
-pub async fn with_api_key(app: &App, webhook: &Webhook) -> Result<Webhook, Problem> {
-    let mut webhook = webhook.clone();
-    if webhook.settings.url_set_with_id.is_none()
-        && let Some(event) = app.retained_event(webhook.url_seq).await?
-        && let Some(key) = event.actor.filter(|it| it.kind == "api_key")
-    {
-        webhook.settings.url_set_with_id = Some(key.id);
-        webhook.settings.url_set_with = Some(key.name);
-    }
-    Ok(webhook)
-}
-
 /// Returns only if the settings cannot be read.
 async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
-    let settings = match with_api_key(&app, &webhook).await.and_then(|it| open_settings(&app, &it))
-    {
+    let record = url_key::effective_record(&app, &webhook).await;
+    let settings = match record.and_then(|it| open_settings(&app, &it)) {
         Ok(settings) => settings,
         Err(problem) => {
             tracing::warn!(detail = %problem.detail, "cannot read the webhook's settings");
