@@ -50,6 +50,7 @@ select_for_deploy() { # PATH
     recipes/*) echo 'stage recipes' ;;
     terraform/*) echo 'campaign terraform' ;;
     test/resolvers/*) echo 'stage resolvers' ;;
+    test/upgrade/*) echo 'campaign upgrade' ;;
     test/changed.sh | test/selection*.sh) echo 'stage selection' ;;
     demo.sh) echo 'stage demo' ;;
     *) select_everything ;;

@@ -15,6 +15,7 @@ stage_browser() { cd ui && isolated npm run --silent e2e; }
 stage_packages() { deploy/package/test.sh "$programs" lifecycle "$package_build"; }
 stage_fleet() { deploy/package/test.sh "$programs" fleet "$package_build"; }
 stage_story() { deploy/package/test.sh "$programs" story "$package_build"; }
+stage_upgrade() { deploy/test/upgrade/test.sh "$programs"; }
 stage_builder() { deploy/container/test-dist.sh "$programs"; }
 stage_kubernetes() { deploy/container/kubernetes.sh "$programs"; }
 # Without OpenTofu the script still checks the provider, and reports its scenarios as skipped.
@@ -22,7 +23,7 @@ stage_terraform() { deploy/test/install.sh tofu || [ $? = 77 ]; deploy/terraform
 stage_cuts() { "$programs/cvlan-lab" cut --seed "${SEED:-1}" --times 5; }
 stage_torture() { "$programs/cvlan-lab" torture --seed "${SEED:-1}" --seconds 75; }
 
-stages_select simulation rust browser packages story fleet builder kubernetes terraform cuts torture recipes contract resolvers
+stages_select simulation rust browser packages story fleet builder kubernetes terraform cuts torture recipes contract resolvers upgrade
 stages_begin
 package_build=$(mktemp -d) || exit
 trap 'rm -rf "$package_build"' EXIT
@@ -30,6 +31,6 @@ stages_prepare
 lane simulation
 lane fleet builder kubernetes terraform torture cuts rust browser
 # `packages` mostly waits for timers, so it runs beside the many containers of `fleet`.
-lane packages story resolvers recipes contract
+lane packages story resolvers recipes contract upgrade
 wait
 stages_report

@@ -1,0 +1,163 @@
+# shellcheck shell=bash
+# The functions of an upgrade case. test.sh starts each case as process 1 of new namespaces, whose end removes all that it started.
+# The programs in PATH are those of the release FROM, until `use` or `upgrade` replaces them.
+[ $$ = 1 ] || { echo "Run the cases with test.sh" >&2; exit 2; }
+set -Eeuo pipefail
+trap 'echo "failed: $BASH_COMMAND (lines, innermost first: $LINENO ${BASH_LINENO[*]})" >&2' ERR
+KIT=$(dirname "${BASH_SOURCE[0]}")
+# shellcheck source=deploy/test/lib.sh
+. "$KIT/../lib.sh"
+PATH=/run/programs:$KIT/bin:$PATH
+CONTROLLER=192.0.2.1
+declare -A pids
+next_host=100
+
+# Assertions
+
+fail() { echo "$1" >&2; exit 1; }
+cannot_run() { echo "$1"; exit 77; }
+# A plain `! COMMAND` never ends a script.
+fails() { ! "$@"; }
+# prints TEXT COMMAND…: the command succeeds, and its output has the text. The file `printed` keeps that output.
+prints() {
+  "${@:2}" >printed 2>&1 && grep -qF -- "$1" printed && return
+  cat printed
+  echo "expected \"$1\" from: ${*:2}"
+  return 1
+}
+# refuses TEXT COMMAND…
+refuses() { prints "$1" fails "${@:2}"; }
+# holds JQ-CONDITION CVLANCTL-ARGUMENT…
+holds() {
+  cvlanctl "${@:2}" -o json >response && jq -e "$1" response >/dev/null && return
+  cat response
+  echo "expected $1"
+  return 1
+}
+
+eventually() { # COMMAND…
+  local deadline=$((SECONDS + WAIT_TIMEOUT))
+  until "$@" >attempt 2>&1; do
+    [ $SECONDS -lt $deadline ] || fail "timed out: $*: $(cat attempt)"
+    sleep 0.3
+  done
+}
+
+# Runs a command on a terminal, and fails if it asks a question. The input declines up to three.
+asks_nothing() { script -qec "$*" /dev/null <<<$'n\nn\nn' | tee printed && fails grep -qiF '[y/n]' printed; }
+
+# Processes and hosts
+
+use() { ln -sfn "$RELEASES/$1" /run/programs; } # RELEASE|new
+released() { "$RELEASES/$FROM/$1" "${@:2}"; } # PROGRAM ARGUMENT…
+
+stop() { # NAME
+  [ -z "${pids[$1]-}" ] || { kill "${pids[$1]}"; wait "${pids[$1]}" || true; }
+  pids[$1]=
+}
+# Replaces the process of that name, if there is one.
+start() { # NAME COMMAND…
+  stop "$1"
+  "${@:2}" >>"$1.log" 2>&1 &
+  pids[$1]=$!
+}
+
+# The hosts get the addresses from 192.0.2.100 on. The first is `neighbour`, which every case has.
+add_host() { # NAME
+  ip netns add "$1"
+  ip link add "to-$1" up master lan type veth peer name eth0 netns "$1"
+  ip -n "$1" address add "192.0.2.$((next_host++))/24" dev eth0
+  ip -n "$1" link set eth0 up
+  ip -n "$1" link set lo up
+}
+on() { ip netns exec "$@"; } # HOST COMMAND…
+reaches() { on "$1" ping -nc 1 -W 1 "$2"; } # HOST ADDRESS
+
+# Controllers
+
+start_controller() { # NUMBER [FLAG…]
+  local address=192.0.2.$1
+  ip address replace "$address/24" dev lan
+  start "controller-$1" cvlan-api --data-dir "$HOME/data-$1" --listen "$address:8443" --node-listen "$address:8444" \
+    --cluster-listen "$address:8445" --metrics-listen "$address:9443" "${@:2}"
+  eventually curl -fs "http://$address:9443/readyz"
+}
+
+add_controller() { start_controller "$1" --join-token "$(cvlanctl cluster add "member-$1" -o name)"; } # NUMBER
+ca_pin() { grep -om 1 'sha256:[0-9a-f]*' controller-1.log; }
+
+# Starts a controller with the tenant acme and its CVLAN office, and logs in.
+create_network() { # [FLAG of `cvlan create`…]
+  start_controller 1
+  eventually ca_pin
+  jq -j .password data-1/keys/bootstrap |
+    cvlanctl login "https://$CONTROLLER:8443" --ca-pin "$(ca_pin)" --password-stdin
+  cvlanctl tenant create acme
+  cvlanctl context tenant acme
+  cvlanctl cvlan create office "$@"
+}
+
+upgrade() { use "${1:-new}"; start_controller 1; } # [RELEASE]
+
+# A single controller keeps its feature level for an hour. A cluster raises it at once. FROM must have a lower level than this build.
+raise_level() {
+  add_controller 2
+  eventually grep "raised the log's feature level" controller-1.log
+}
+
+# Nodes
+
+# shellcheck disable=SC2120 # the cases pass flags
+new_token() { cvlanctl token create --cvlan office --expires 1h --max-uses 9 -o name "$@"; }
+add_device() { cvlanctl node create "$@" --cvlan office --wg-public-key "$(wg genkey | wg pubkey)" >/dev/null; } # NAME [FLAG…]
+address_of() { cvlanctl node get "$1" -o json | jq -r .ipv4; }
+
+start_agent() { # HOST
+  start "$1-ctrl" ip netns exec "$1" cvlan-ctrl --cvland-socket "/run/$1/cvland.sock" --state-dir "$HOME/$1/ctrl" \
+    --token "$(cat "$1/token")" --hostname "$1"
+}
+# Also restarts a machine, with the current programs.
+start_machine() { # HOST
+  [ -d "$1" ] || { add_host "$1"; mkdir "$1"; new_token >"$1/token"; }
+  stop "$1-ctrl"
+  start "$1-cvland" ip netns exec "$1" cvland --socket "/run/$1/cvland.sock" --state-dir "$HOME/$1/cvland"
+  start_agent "$1"
+  eventually prints 'inet ' ip -n "$1" address show cvlan0
+}
+cli() { on "$1" cvlancli --ctrl-socket "/run/$1/ctrl.sock" --state-dir "$HOME/$1/ctrl" "${@:2}"; } # HOST ARGUMENT…
+
+app() { "$TOOLS/tailscale/tailscale" --socket "/run/$1.sock" "${@:2}"; } # NAME ARGUMENT…
+# Logs a stock client in.
+start_app() { # NAME TOKEN [FLAG of `tailscale up`…]
+  [ -x "$TOOLS/tailscale/tailscaled" ] || cannot_run "apps need \`deploy/test/install.sh tailscale\`"
+  start "$1" env SSL_CERT_FILE="$HOME/data-1/keys/ca.pem" TS_DISABLE_PORTMAPPER=1 "$TOOLS/tailscale/tailscaled" \
+    --no-logs-no-support --tun userspace-networking --statedir "$HOME/$1" --socket "/run/$1.sock"
+  eventually app "$1" status --json
+  app "$1" up --login-server "https://$CONTROLLER:8443" --auth-key "$2" --hostname "$1" --timeout "${WAIT_TIMEOUT}s" "${@:3}"
+}
+
+# Webhooks
+
+# Creates an API key, and with it a webhook of the same name.
+add_webhook() { # NAME
+  local key
+  [ -n "${pids[receiver]-}" ] || start receiver python3 "$KIT/receiver.py"
+  key=$(cvlanctl api-key create "$1" --global --role superadmin -o name)
+  CVLAN_API_KEY=$key cvlanctl -t acme webhook create "$1" --type 'group.*' --allow-private-addresses --url-file - <<<"http://127.0.0.1:9000/$1"
+}
+has_received() { grep -q "^/$1 .*group $2" receiver.log; } # WEBHOOK GROUP
+
+# The case gets private system directories, and a LAN without an outside route.
+cd "$HOME"
+mount -t tmpfs none /run
+mount -t tmpfs none /var/lib
+mkdir /run/etc-changes /run/etc-work
+mount -t overlay none -o lowerdir=/etc,upperdir=/run/etc-changes,workdir=/run/etc-work /etc || cannot_run "it needs overlayfs"
+rm -rf /etc/cvlan /etc/resolv.conf /etc/nftables.conf
+echo "nameserver $CONTROLLER" >/etc/resolv.conf
+ip link set lo up
+ip link add lan address 02:00:00:00:00:01 up type bridge
+ip address add "$CONTROLLER/24" dev lan
+# A bridge without a port has no carrier, and apps then wait for a network.
+add_host neighbour
+use "$FROM"

@@ -1,0 +1,87 @@
+#!/usr/bin/env bash
+# Runs released programs, upgrades to PROGRAMS, and repeats the same input: test.sh PROGRAMS [CASE…]. See docs/testing.md.
+set -euo pipefail
+programs=$(realpath "${1:?the directory of the programs, such as target/debug}")
+shift
+archives=$(realpath -m "${CVLAN_RELEASES:-$(dirname "$0")/../../../../shared/compat}")
+cd "$(dirname "$0")/../../.."
+. deploy/test/lib.sh
+here=$PWD/deploy/test/upgrade
+
+declare -A COMMITS=([0.1.0]=1da2614 [0.2.0-level-7]=6d95298 [0.2.0]=aa684d7 [0.3.0]=2ed55e4 [0.4.0]=4187915)
+ISOLATE=(unshare --net --mount --pid --fork --kill-child --mount-proc)
+failures=0
+
+report_failure() { echo "FAILED: $1"; failures=$((failures + 1)); }
+
+# Prints "VERSION BOLD TEXT" for each numbered item after "Before you upgrade", and for each bullet directly under it.
+changelog_entries() {
+  awk '/^## / { version = $2; sub(/[,:]$/, "", version); is_after = is_under = 0 }
+    /^[^ 0-9-].*:$/ { is_under = 0 }
+    /^Before you upgrade/ { is_after = is_under = 1 }
+    (is_after && /^[0-9]+\. /) || (is_under && /^- /) { print version, (split($0, parts, /\*\*/) > 2 ? parts[2] : $0) }' CHANGELOG.md | sort -u
+}
+covered_entries() { sed -n 's/^# Entry: //p' "$here"/cases/*.sh | sort -u; }
+
+check_coverage() {
+  local entry
+  local earlier=0
+  while read -r entry; do
+    case $entry in
+      0.[123].*) echo "no case: $entry"; earlier=$((earlier + 1)) ;;
+      *) report_failure "no case has the line \"# Entry: $entry\"" ;;
+    esac
+  done < <(comm -23 <(changelog_entries) <(covered_entries))
+  while read -r entry; do
+    report_failure "a case names \"$entry\", which CHANGELOG.md lacks"
+  done < <(comm -13 <(changelog_entries) <(covered_entries))
+  [ $earlier = 0 ] || skip "upgrade: $earlier changelog entries from before 0.4.0 have no case; the log lists them"
+}
+
+skip_campaign() { # REASON
+  skip "the upgrade test needs $1"
+  [ $failures = 0 ] || exit 1
+  exit 77
+}
+
+run_case() { # NAME RELEASE
+  local title="$1 from $2"
+  local directory=$work/$1-$2
+  local status=0
+  mkdir "$directory"
+  # shellcheck disable=SC2016 # the inner shell expands them
+  env -i PATH="$PATH" HOME="$directory" XDG_CACHE_HOME="${XDG_CACHE_HOME:-$HOME/.cache}" FROM="$2" RELEASES="$work/releases" \
+    timeout --foreground -s KILL $((3 * WAIT_TIMEOUT)) "${ISOLATE[@]}" bash -c '. "$0"; . "$1"' "$here/lib.sh" "$here/cases/$1.sh" \
+    </dev/null >"$directory/output" 2>&1 || status=$?
+  case $status in
+    0) echo "passed: $title" ;;
+    77) skip "upgrade case $title: $(tail -n 1 "$directory/output")" ;;
+    *) find "$directory" -maxdepth 1 -name '*.log' -exec tail -v -n 8 {} +; tail -v -n 30 "$directory/output"; echo; report_failure "$title" ;;
+  esac
+  rm -rf "$directory"
+}
+
+[ $# != 0 ] || check_coverage
+[ -d "$archives" ] || skip_campaign "the released programs in $archives, or in CVLAN_RELEASES"
+[ "$(uname -m)" = x86_64 ] || skip_campaign "x86-64, like the released programs"
+"${ISOLATE[@]}" true 2>/dev/null || skip_campaign "root, to create namespaces"
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir -p "$work"/releases/{new,share/cvlan/install}
+cp "$programs"/{cvlan-api,cvlanctl,cvland,cvlan-ctrl,cvlancli,vrouterd,vrouterctl} "$work/releases/new"
+# `setup` ends with an install command, whose script a controller finds relative to its program.
+cp deploy/package/machine.sh "$work/releases/share/cvlan/install"
+for release in "${!COMMITS[@]}"; do
+  mkdir "$work/releases/$release"
+  zstd -dc --long=27 "$archives/programs-${COMMITS[$release]}.tar.zst" | tar -x -C "$work/releases/$release"
+done
+
+[ $# != 0 ] || set -- "$here"/cases/*.sh
+for name in "$@"; do
+  name=$(basename "$name" .sh)
+  releases=$(sed -n 's/^# From: //p' "$here/cases/$name.sh")
+  [ -n "$releases" ] || report_failure "$name has no line \"# From:\""
+  for release in $releases; do run_case "$name" "$release"; done
+done
+[ $failures = 0 ]
