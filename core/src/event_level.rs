@@ -8,7 +8,7 @@ use crate::auth::role::Role;
 use crate::auth::scope::FLOWS;
 use crate::event::{
     DETAILS_LEVEL, EDITS_LEVEL, FIRST_LEVEL, GATEWAYS_LEVEL, HISTORY_LEVEL, LEVEL_7, LEVEL_8,
-    LEVEL_9, LEVEL_10, SESSIONS_LEVEL,
+    LEVEL_9, LEVEL_10, LEVEL_11, SESSIONS_LEVEL,
 };
 use crate::nouns::noun_level;
 use crate::policy::rule::needs_level_8;
@@ -131,6 +131,7 @@ fn later_level(body: &Body) -> u32 {
             }
             Some(user_event::Kind::RoleChanged(e)) if is_basic(&e.role) => LEVEL_8,
             Some(user_event::Kind::SessionEnded(_)) => SESSIONS_LEVEL,
+            Some(user_event::Kind::RevocationLifted(_)) => LEVEL_11,
             Some(user_event::Kind::LoggedIn(_)) => LEVEL_9,
             Some(user_event::Kind::RoleChanged(_)) => EDITS_LEVEL,
             _ => FIRST_LEVEL,
@@ -199,6 +200,7 @@ fn node_level_min(event: &v1::NodeEvent) -> u32 {
         {
             LEVEL_8
         }
+        Some(node_event::Kind::Updated(e)) if e.lifted_revocation.is_some() => LEVEL_11,
         Some(node_event::Kind::Deleted(e)) if e.cause.is_some() => LEVEL_8,
         Some(node_event::Kind::Created(e)) if e.exit_id.is_some() => LEVEL_7,
         Some(node_event::Kind::Updated(e)) if e.exit_id.is_some() || e.upgrade_to.is_some() => {

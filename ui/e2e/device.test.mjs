@@ -140,8 +140,16 @@ step("a node is disabled and enabled again", async () => {
   await details("relay").getByRole("status").getByText("Disabled", { exact: true }).waitFor();
   await live(loggedEvent("relay disabled").getByText("“lost”"));
   await shot("node-disabled");
+  await details("relay").getByRole("button", { name: "Disable for another reason" }).click();
+  await dialog("Disable relay?").getByLabel("Reason").fill("stolen");
+  await page.keyboard.press("Enter");
+  await live(loggedEvent("relay disabled").getByText("“stolen”"));
   await details("relay").getByRole("button", { name: "Enable" }).click();
   await dialog("Enable relay?").getByRole("button", { name: "Enable machine" }).click();
+  const result = page.getByRole("status", { name: "Result" });
+  for (const reason of ["lost", "stolen"]) await result.getByText(`reason: ${reason}`).waitFor();
+  await shot("node-enabled");
+  await result.getByRole("button", { name: "Dismiss" }).click();
   await details("relay").getByRole("status").getByText("Unknown: no agent").waitFor();
   await live(loggedEvent("relay enabled"));
 });

@@ -19,6 +19,7 @@ import { renew, type Session, useSession } from "./api/session";
 import type { User } from "./api/types";
 import { FailingTests } from "./features/access/warnings";
 import { TotpGate } from "./features/account/totp";
+import { NoticeBanner } from "./features/change/notices";
 import { PendingBanner } from "./features/change/pending";
 import { GoTo } from "./features/goto";
 import { Help } from "./features/help";
@@ -181,6 +182,7 @@ function Body({ user, route, past }: { user: User; route: Route; past: Past | un
         <ClusterAlertBanner user={user} includeWarnings={pageOf(route) === "machines"} />
       )}
       {tenant && isOpen && ["machines", "access"].includes(pageOf(route)) && <FailingTests tenant={tenant} />}
+      <NoticeBanner key={route.tenant} />
       {tenant && <PendingBanner key={tenant.id} {...{ user, tenant }} />}
       <div className="flex min-h-0 flex-1 phone:flex-col">
         <Navigation {...{ user, tenant, route }} onHelp={help} />

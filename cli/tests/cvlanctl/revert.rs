@@ -107,3 +107,49 @@ fn a_script_applies_a_revert_only_with_yes() {
     let left_out = shell.run(&format!("revert {overwritten} --yes"));
     assert!(left_out.exit == 1 && left_out.out.contains("(changed_since)"), "{left_out:?}");
 }
+
+#[test]
+fn a_revert_removes_only_its_revocation_and_enable_shows_the_others() {
+    let controller = Controller::start();
+    let shell = office(&controller);
+    shell.run("node disable laptop ci --yes --reason incident").ok();
+    let incident = last_event(&shell);
+    shell.run("node disable laptop --reason stolen,gestohlen-ü").ok();
+    shell.run("node disable laptop --reason audit").ok();
+    shell.run(&format!("revert {incident} --yes")).ok();
+    let status = |name| shell.run(&format!("node get {name} -o json")).json()["status"].clone();
+    assert_eq!([status("laptop"), status("ci")], ["disabled", "active"]);
+
+    let enabled = shell.run("node enable laptop");
+    let reasons = enabled.err.lines().filter_map(|it| Some(it.split_once("reason: ")?.1));
+    assert_eq!(Vec::from_iter(reasons), ["stolen,gestohlen-ü", "audit"]);
+    assert_eq!(status("laptop"), "active");
+}
+
+#[test]
+fn work_that_would_leave_more_access_is_reported() {
+    let controller = Controller::start();
+    let shell = office(&controller);
+    let apply = |ports: &str, from: &str| {
+        let file = format!(
+            "policy: {{rules: [{{name: dba, allow: [{ports}], from: [{from}], to: any}}]}}"
+        );
+        shell.with_stdin(&["apply", "-", "--yes", "--keep-restrictions"], &file)
+    };
+    apply("tcp/22", "'tag:app', 'tag:ci'").ok();
+    shell.run("policy allow tag:app,tag:ci any tcp/2222 --name dba").ok();
+    apply("tcp/22", "'tag:app', 'tag:ci'").ok();
+    apply("tcp/22", "'tag:app'").fails(1, "(change_conflict)");
+    apply("tcp/2222", "'tag:app'").ok();
+
+    shell.run("policy deny 10.20.0.2 any all --name held").ok();
+    let moved = shell.run("node update app --address 10.20.0.99");
+    assert!(moved.err.contains("warning: rule held"), "{}", moved.err);
+    moved.ok();
+
+    let file = "{cvlans: {office: {ipv4: 10.20.0.0/23}}, policy: {rules: []}}";
+    shell.with_stdin(&["apply", "-", "--yes", "--confirm-within", "10m"], file).ok();
+    shell.run("cvlan update office --ipv4 10.20.0.0/22 --yes").ok();
+    shell.run("policy rollback").fails(1, "except for ipv4 of cvlan office");
+    assert_eq!(shell.run("policy show -o json").json()["rules"].as_array().unwrap().len(), 2);
+}

@@ -12,6 +12,7 @@ pub mod consequence;
 pub mod document;
 pub mod import;
 pub mod new_file;
+pub mod notice;
 pub mod range_notes;
 pub mod sentence;
 

@@ -1,4 +1,4 @@
-//! The notes of a plan that changes a CVLAN's ranges: what still has an old address, and so needs an administrator.
+//! The notes of a plan that changes ranges or addresses: what still has an old address, and so needs an administrator.
 
 #[cfg(test)]
 mod tests;
@@ -11,7 +11,7 @@ use cvlan_core::net::address::overlap;
 use cvlan_core::node::own::owner_can_replace;
 use cvlan_core::policy::selector::{Pairs, Term};
 use cvlan_core::rules::LEVEL_10;
-use cvlan_core::settings::ResourceKind;
+use cvlan_core::settings::{ResourceKind, address_notes};
 use cvlan_core::state::{CvlanState, Node, State, TenantState};
 use cvlan_proto::v1::ChangeNote;
 use ipnet::IpNet;
@@ -57,6 +57,7 @@ pub fn range_notes(
         notes.extend(change.outdated_vrouters(state));
         notes.extend(change.renumbering());
     }
+    notes.extend(address_notes(before, after, now_ms));
     notes
 }
 

@@ -106,6 +106,7 @@ impl Authorizer<'_> {
             | Kind::RoleChanged(_)
             | Kind::Disabled(_)
             | Kind::Enabled(_)
+            | Kind::RevocationLifted(_)
             | Kind::Provisioned(_) => self.require_active_creator(),
             Kind::LoggedIn(_) => Ok(()),
         }

@@ -1,19 +1,20 @@
 //! Decides any command: unwraps those that run other commands, and passes the rest to their nouns.
 
 use super::pending::{
-    Resolution, check_confirm_within, check_may_join, expire_change, fact, pending_fact,
-    resolve_change, start_timer,
+    Resolution, check_confirm_within, check_may_join, expire_change, pending_fact, resolve_change,
+    start_timer,
 };
+use super::repeat::is_repeat;
 use super::takeover;
 use crate::auth::access::{Permission, permit};
-use crate::event::{Fact, LEVEL_7, LEVEL_8, check_revision, timestamp_ms};
+use crate::event::{Fact, LEVEL_7, LEVEL_8, LEVEL_11, check_revision, timestamp_ms};
 use crate::id::TenantId;
 use crate::machine::Context;
 use crate::meta::Meta;
 use crate::noun::Noun as _;
-use crate::nouns::Command;
-use crate::nouns::change::{ChangeCommand, Origin};
+use crate::nouns::change::{ChangeCommand, Origin, fact};
 use crate::nouns::policy::{PolicyCommand, check_tested};
+use crate::nouns::{Command, CommandEnvelope};
 use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact, roll_back_rules};
 use crate::policy::rule::Policy;
 use crate::rejection::{Rejection, level_needed};
@@ -179,4 +180,13 @@ fn nothing_to_confirm() -> Rejection {
     let detail = "no change to the access rules is awaiting confirmation; `cvlanctl policy show` shows \
          the rules";
     Rejection::conflict("policy_not_on_trial", detail)
+}
+
+/// Returns true if only level 11 records all that the command revokes.
+pub fn needs_each_revocation(state: &State, context: &Context, envelope: &CommandEnvelope) -> bool {
+    let mut raised = state.clone();
+    Arc::make_mut(&mut raised.system).feature_level = LEVEL_11;
+    let context = Context { level: LEVEL_11, ..*context };
+    let facts = decide(&raised, &context, &envelope.meta, &envelope.command).unwrap_or_default();
+    facts.iter().any(|fact| is_repeat(state, fact))
 }

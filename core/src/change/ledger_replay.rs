@@ -1,4 +1,4 @@
-//! Computes what the ledgers would be if the whole history had this version's feature level.
+//! Computes what the ledgers would be if the whole history had at least feature level 10.
 //!
 //! A plan uses that in place of an incomplete ledger. Once the level has risen, the leader writes it to the log.
 
@@ -27,7 +27,8 @@ impl LedgerReplay {
     }
 
     pub fn apply(&mut self, event: &Event) {
-        apply_at_level(&mut self.0, event, LEVEL_10);
+        let level = self.0.system.feature_level.max(LEVEL_10);
+        apply_at_level(&mut self.0, event, level);
     }
 
     pub fn state(&self) -> &State {

@@ -13,7 +13,11 @@ mod pending;
 pub(crate) mod provisional;
 #[cfg(feature = "test-support")]
 mod random;
+mod repeat;
+#[cfg(test)]
+mod repeat_tests;
 mod revoked;
+mod rollback;
 mod ssh_guard;
 pub mod takeover;
 #[cfg(test)]
@@ -22,6 +26,7 @@ mod tests;
 pub use crate::nouns::change::{ChangeCommand, Origin};
 pub use crate::state::pending_change::{CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange};
 pub(crate) use decide::decide;
+pub use decide::needs_each_revocation;
 pub use ledger_replay::LedgerReplay;
 pub use pending::{
     PENDING_ITEMS_MAX, changes_of, check_confirm_within, pending_change_unknown,
@@ -31,4 +36,5 @@ pub use provisional::check_outlasts_timers;
 #[cfg(feature = "test-support")]
 pub(crate) use random::random_change;
 pub(crate) use revoked::check_revocations;
+pub use rollback::{check_rollback_complete, rollback_notes};
 pub(crate) use ssh_guard::check_ssh_access;

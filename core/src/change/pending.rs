@@ -9,43 +9,33 @@
 //! as a whole, so an edit of them either joins the pending change or is rejected.
 
 use super::dependency::Footprint;
-use super::ssh_guard::author::Author;
-use super::ssh_guard::widening::check_not_wider;
-use crate::auth::access::{Permission, administrator_behind, permit, tenant_unknown};
+use super::repeat::is_repeat;
+use super::rollback::{Rollback, refers_to_group};
+use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::effects::{EventOrigin, TimerSupport};
 use crate::event::{Fact, LEVEL_9, timestamp};
 use crate::fold::envelopes;
-use crate::id::{ApiKeyId, Epoch, GroupId, NodeId, RouteId, Seq, TenantId, UserId};
+use crate::id::{Epoch, GroupId, NodeId, RouteId, Seq, TenantId};
 use crate::machine::Context;
 use crate::meta::Meta;
+use crate::nouns::change::fact;
 use crate::nouns::effects_of;
-use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact, roll_back_rules};
-use crate::policy::rule::Policy;
-use crate::policy::selector::Term;
+use crate::policy::rollback::{RULES_PENDING, confirm_rules, policy_fact};
 use crate::rejection::Rejection;
 use crate::settings::{
-    Action, Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Scratch, Verdict,
-    check_range_rules, diff_events, execute, redirects_traffic,
+    Action, ResourceKind, Scratch, diff_events, is_revocation_field, redirects_traffic,
 };
-use crate::state::ledger::{Entry, Source};
 use crate::state::pending_change::{
     CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange, rules_marker,
 };
 use crate::state::{Reached, State, TenantState};
-use cvlan_proto::v1::{self, ResourceChange, change_event::Kind, event::Body};
-use cvlan_proto::v1::{group_event, policy_event};
+use cvlan_proto::v1::{self, ResourceChange, change_event::Kind, event::Body, policy_event};
 use std::sync::Arc;
 
 /// Maximum number of resources in one pending change. The rules do not count.
 pub const PENDING_ITEMS_MAX: usize = 1_000;
-/// Maximum number of notes in one event.
-const NOTES_MAX: usize = 100;
 /// Maximum size of a rollback's events. The log accepts 4 MiB per command; the rest is for notes.
 const ROLLBACK_BYTES_MAX: usize = (4 << 20) - (256 << 10);
-
-pub(super) fn fact(tenant: TenantId, kind: Kind) -> Fact {
-    Fact { tenant, body: Body::Change(v1::ChangeEvent { kind: Some(kind) }) }
-}
 
 /// The rejection of a rollback timer for a request that cannot have one.
 pub fn rollback_impossible(cause: &str) -> Rejection {
@@ -111,9 +101,14 @@ pub(super) fn start_timer(
     if has_rules {
         check_may_join(state, meta, before)?;
     }
+    let only_repeats = facts.iter().all(|fact| is_repeat(state, fact));
     let mut after = Scratch::new(state, ctx, meta);
     let events = after.record(facts);
     let items = without_rules(diff_events(&after.state, state, tenant, &events));
+    // Below level 11 a repeated revocation replaces the first, which no rollback would restore.
+    if items.is_empty() && only_repeats {
+        return Ok(Vec::new());
+    }
     if items.is_empty() && !has_rules {
         return Err(rollback_impossible(
             "this request changes no setting that could be rolled back",
@@ -228,149 +223,12 @@ fn try_rollback(
         return Err(rollback_impossible("the rollback would be too large for one log entry"));
     }
     events.extend(rollback);
-    let remaining = without_rules(diff_events(before, &state, tenant, &events));
+    let mut remaining = without_rules(diff_events(before, &state, tenant, &events));
+    // A revocation returns with the rollback's event.
+    remaining.retain(|item| !item.fields.iter().all(is_revocation_field));
     let Some(ResourceChange { kind, name, .. }) = remaining.first() else { return Ok(()) };
     let cause = notes.first().map(|note| format!(": {}", note.detail)).unwrap_or_default();
     Err(rollback_impossible(&format!("a rollback would not restore {kind} {name} exactly{cause}")))
-}
-
-/// The result of rolling back one change. It cannot fail.
-struct Rollback {
-    state: State,
-    facts: Vec<Fact>,
-    notes: Vec<v1::ChangeNote>,
-}
-
-impl Rollback {
-    /// Runs as the system, because the change's author may have lost their role.
-    fn run(
-        state: &State,
-        ctx: &Context,
-        tenant: TenantId,
-        change: &PendingChange,
-        expired: bool,
-    ) -> Self {
-        Self::run_checked(state, ctx, tenant, change, expired, |_| Ok(()))
-    }
-
-    /// A timer widens SSH access only for an administrator. The SSH rules may be newer than the change.
-    fn run_timer(state: &State, ctx: &Context, tenant: TenantId, change: &PendingChange) -> Self {
-        Self::run_checked(state, ctx, tenant, change, true, |states| {
-            match administrator_behind(state, change.actor.as_ref(), tenant).is_some() {
-                true => Ok(()),
-                false => check_not_wider(states, tenant, Author::Other, ctx.present_ms()),
-            }
-        })
-    }
-
-    /// `check` gets the states before and after the items. If it fails, only the rules are restored.
-    fn run_checked(
-        state: &State,
-        ctx: &Context,
-        tenant: TenantId,
-        change: &PendingChange,
-        expired: bool,
-        check: impl Fn([&State; 2]) -> Result<(), Rejection>,
-    ) -> Self {
-        let event = |notes| {
-            let rolled_back = v1::ChangeRolledBack { change_id: change.id, expired, notes };
-            fact(tenant, Kind::RolledBack(rolled_back))
-        };
-        let mut scratch = Scratch::new(state, ctx, &Meta::default());
-        scratch.record(vec![event(Vec::new())]);
-        let unchanged = scratch.clone();
-        // The rules go first, so that they release the groups that the items delete.
-        let policy = state.tenants.get(&tenant).filter(|_| change.has_rules()).map(|t| t.policy());
-        let rules = policy.as_ref().and_then(|policy| roll_back_rules(policy, ctx.present_ms()));
-        scratch.record(rules.map(|rules| policy_fact(tenant, rules)).into_iter().collect());
-        let mut attempt = scratch.clone();
-        let (items, withheld) = without_revoked_access(state, change, expired);
-        let plan = without_later_revocations(state, tenant, change, items);
-        let executed = execute(&mut attempt, tenant, &plan.items, OnConflict::Skip)
-            .and_then(|notes| check([&scratch.state, &attempt.state]).map(|()| notes));
-        let mut notes = match executed {
-            Ok(notes) => {
-                scratch = attempt;
-                [withheld, plan.notes, notes].concat()
-            }
-            Err(Rejection { code, detail, .. }) => {
-                vec![v1::ChangeNote { code: code.to_owned(), detail, ..Default::default() }]
-            }
-        };
-        for item in change.items() {
-            restore_referenced_group(&mut scratch, tenant, item, &mut notes);
-        }
-        // Rules may name addresses, so they and the ranges return together or not at all.
-        if let Some(note) = range_obstacle(state, &scratch, tenant, change, &notes) {
-            scratch = unchanged;
-            let rules = policy.and_then(|policy| confirm_rules(&policy));
-            scratch.record(rules.map(|rules| policy_fact(tenant, rules)).into_iter().collect());
-            notes = vec![note];
-        }
-        notes.truncate(NOTES_MAX);
-        let state = scratch.state.clone();
-        let facts = [event(notes.clone())].into_iter();
-        Self {
-            state,
-            facts: facts.chain(scratch.into_facts().into_iter().skip(1)).collect(),
-            notes,
-        }
-    }
-}
-
-/// Says why the ranges of a change cannot be restored. `notes` are those of the attempt that led to `after`.
-fn range_obstacle(
-    before: &State,
-    after: &Scratch,
-    tenant: TenantId,
-    change: &PendingChange,
-    notes: &[v1::ChangeNote],
-) -> Option<v1::ChangeNote> {
-    let is_range = |field: &str| matches!(field, "ipv4" | "ipv6");
-    let is_cvlan = |kind: &str| kind == ResourceKind::Cvlan.as_str();
-    let mut updates = change
-        .items()
-        .iter()
-        .filter(|it| is_cvlan(&it.kind) && it.action == Action::Update.as_str());
-    let item = updates.find(|item| item.fields.iter().any(|it| is_range(&it.field)))?;
-    let skipped =
-        notes.iter().find(|it| it.kind.is_empty() || is_cvlan(&it.kind) && is_range(&it.field));
-    let (code, cause) = match skipped {
-        Some(note) => (note.code.clone(), note.detail.clone()),
-        None => {
-            let (earlier, later) =
-                before.tenants.get(&tenant).zip(after.state.tenants.get(&tenant))?;
-            let refusal =
-                check_range_rules(earlier, later, after.context.present_ms(), change.items())
-                    .err()?;
-            (refusal.code.to_owned(), refusal.detail)
-        }
-    };
-    let ResourceChange { kind, id, name, .. } = item.clone();
-    let detail = format!("{cause}; so the whole change stays");
-    Some(v1::ChangeNote { kind, id, name, field: String::new(), code, detail })
-}
-
-/// A timer names only the revocations of its own command.
-fn without_later_revocations(
-    state: &State,
-    tenant: TenantId,
-    change: &PendingChange,
-    items: Vec<ResourceChange>,
-) -> Plan {
-    let Ok(lookup) = Lookup::new(state, tenant) else { return Plan::default() };
-    let verdict = |entry: &Entry| match is_named_by_timer(change.id, entry) {
-        true => Verdict::Named,
-        false => Verdict::Keep,
-    };
-    Review::of(lookup, items, Reviewer { verdict: &verdict, shows_authors: true }).plan
-}
-
-pub(super) fn is_named_by_timer(change_id: u64, entry: &Entry) -> bool {
-    // The rollback of a later change returns to this change's value. An entry without an author precedes the ledger.
-    let is_own =
-        entry.timer == change_id || entry.source == Source::Rollback || entry.author.is_empty();
-    is_own || entry.seq.0 < change_id || !entry.is_revocation()
 }
 
 /// The state after the timer of one change has expired.
@@ -383,40 +241,6 @@ pub(super) fn state_after_timer(
     Rollback::run(state, ctx, tenant, change, true).state
 }
 
-/// Returns the items to execute, and notes for the others. A timer does not restore a node or a role after its author was
-/// deleted or disabled. Otherwise a user could hide access from their own revocation.
-fn without_revoked_access(
-    state: &State,
-    change: &PendingChange,
-    expired: bool,
-) -> (Vec<ResourceChange>, Vec<v1::ChangeNote>) {
-    let is_revoked = change.actor.as_ref().is_some_and(|author| match author.kind.as_str() {
-        "user" => state.users.get(&UserId::of(&author.id)).is_none_or(|user| user.disabled),
-        "api_key" => state.api_keys.get(ApiKeyId::of(&author.id)).is_none(),
-        _ => false,
-    });
-    let enables = |it: &v1::FieldChange| it.field == "status" && it.after == ["active"];
-    let restores_access = |item: &ResourceChange| match ResourceKind::parse(&item.kind) {
-        Some(ResourceKind::Node) => {
-            item.action == Action::Create.as_str() || item.fields.iter().any(enables)
-        }
-        Some(ResourceKind::User) => item.action == Action::Update.as_str(),
-        _ => false,
-    };
-    let (withheld, items): (Vec<_>, Vec<_>) =
-        change.items().iter().cloned().partition(|it| expired && is_revoked && restores_access(it));
-    let note = |ResourceChange { kind, id, name, .. }| v1::ChangeNote {
-        kind,
-        id,
-        name,
-        field: String::new(),
-        code: "author_deleted".to_owned(),
-        detail: "the author of the change was deleted or disabled, so this access is not restored"
-            .to_owned(),
-    };
-    (items, withheld.into_iter().map(note).collect())
-}
-
 /// An edit that joins the pending change of the rules sets its deadline, so it needs that change's permissions.
 pub(super) fn check_may_join(
     state: &State,
@@ -425,56 +249,6 @@ pub(super) fn check_may_join(
 ) -> Result<(), Rejection> {
     let joined = tenant.pending_rules_change();
     joined.map_or(Ok(()), |joined| check_permissions(state, meta, tenant.record.id, joined))
-}
-
-fn refers_to_group(policy: &Policy, group: GroupId) -> bool {
-    let tests = policy.tests.iter().flat_map(|test| test.pairs.terms());
-    policy.rule_terms().chain(tests).any(|term| *term == Term::Group(group))
-}
-
-/// Recreates a group that the restored rules need, if its item was left out. Otherwise a deny rule
-/// would match nothing. The group gets a generated name if its own is taken.
-fn restore_referenced_group(
-    scratch: &mut Scratch,
-    tenant: TenantId,
-    item: &ResourceChange,
-    notes: &mut Vec<v1::ChangeNote>,
-) {
-    let (state, id) = (&scratch.state, GroupId::of(&item.id));
-    let Some(current) = state.tenants.get(&tenant) else { return };
-    let is_missing = item.kind == ResourceKind::Group.as_str() && !current.groups.contains_key(&id);
-    if !is_missing || !refers_to_group(&current.policy(), id) {
-        return;
-    }
-    let values = |name: &'static str| {
-        item.fields.iter().filter(move |it| it.field == name).flat_map(|it| &it.after).cloned()
-    };
-    let is_node = |id: &String| current.nodes.contains_key(&NodeId::of(id));
-    let is_user = |id: &String| state.users.contains_key(&UserId::of(id));
-    let name = match current.group_find(&item.name) {
-        Some(_) => format!("restored-{}", id.0.simple()),
-        None => item.name.clone(),
-    };
-    notes.retain(|note| note.id != item.id);
-    if name != item.name {
-        notes.push(v1::ChangeNote {
-            kind: item.kind.clone(),
-            id: item.id.clone(),
-            name: item.name.clone(),
-            field: "name".to_owned(),
-            code: "group_exists".to_owned(),
-            detail: format!("its name is taken, so it was restored as {name}"),
-        });
-    }
-    let created = v1::GroupCreated {
-        group_id: item.id.clone(),
-        name,
-        description: values("description").collect(),
-        node_ids: values("nodes").filter(is_node).collect(),
-        user_ids: values("users").filter(is_user).collect(),
-    };
-    let kind = Some(group_event::Kind::Created(created));
-    scratch.record(vec![Fact { tenant, body: Body::Group(v1::GroupEvent { kind }) }]);
 }
 
 /// The newest later change that has to be rolled back before this one.

@@ -3,7 +3,7 @@
 //! Every command and change set passes here. The nouns and the plans avoid such results, so that a bulk request does the rest
 //! of its work. This check does not rely on them.
 
-use super::pending::is_named_by_timer;
+use super::rollback::is_named_by_timer;
 use crate::event::tenant_of;
 use crate::fold;
 use crate::id::{Key, NodeId, UserId};
@@ -201,12 +201,15 @@ impl Outcome<'_> {
 
         // Logins and directories lift their own revocations.
         let Some(old) = old else { return Ok(()) };
-        let is_enabled = old.is_disabled_by_administrator() && !user.is_deactivated();
-        let disabling = tenant.ledger.get(&EntryKind::UserDisabled.key(user.id, ""));
+        let mut disablings = self.before.disablings_of(old);
+        disablings.retain(|it| match it.is_from_provider() {
+            true => self.named.is_change_set() && !user.disabled,
+            false => !user.is_deactivated(),
+        });
         let is_raised = user.role.rank() > old.role.rank();
         let demotions =
             tenant.ledger.firm_demotions_undone(user.id, user.role).filter(|_| is_raised);
-        let mut undone = disabling.filter(|_| is_enabled).into_iter().chain(demotions);
+        let mut undone = disablings.iter().chain(demotions);
         let Some(entry) = undone.find(|it| !self.named.includes(it)) else { return Ok(()) };
         if self.named.is_change_set() {
             return Err(not_in_plan("user", &user.name, entry));

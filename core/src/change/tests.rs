@@ -301,11 +301,13 @@ fn a_timer_cannot_undo_a_later_disabling_or_demotion() {
     start(&mut w, 60, status(1, "disabled"));
     start(&mut w, 60, role(2, "readonly"));
     w.when(ann(), role(2, "auditor")).unwrap();
-    for command in [status(1, "disabled"), status(1, "active"), role(2, "readonly")] {
+    w.when(ann(), status(1, "disabled")).unwrap();
+    for command in [status(1, "active"), role(2, "readonly")] {
         assert_eq!(w.when(ann(), command).unwrap_err().code, "pending_change_blocked");
     }
     expire_after(&mut w, 60);
     assert_eq!(w.state.users[&user(2)].role.as_str(), "auditor");
+    assert_eq!(w.stored_node(1).status.as_str(), "disabled");
 
     // An active node can always be disabled.
     w.ok(status(2, "disabled"));

@@ -10,7 +10,7 @@ mod replay;
 mod routes;
 mod users;
 
-use crate::event::{LEVEL_10, tenant_of, timestamp_ms};
+use crate::event::{LEVEL_10, LEVEL_11, tenant_of, timestamp_ms};
 use crate::id::{CommandId, GroupId, Seq};
 use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger, Source};
 use crate::state::{State, TenantState};
@@ -133,6 +133,44 @@ impl Observer<'_> {
         self.insert(self.entry(key));
     }
 
+    /// Returns the revocations that are in force, and stores those that only the node's or user's record shows.
+    fn store_revocations(&mut self, subject: &str, kind: EntryKind) -> Vec<Arc<Entry>> {
+        let in_force = self.state.revocations_of(self.tenant.record.id, subject, kind);
+        for entry in &in_force {
+            if self.tenant.ledger.get(&entry.key) != Some(entry) {
+                self.insert(Entry::clone(entry));
+            }
+        }
+        in_force
+    }
+
+    /// Adds a revocation to those in force. A provider's replaces its earlier one.
+    fn add_revocation(&mut self, entry: Entry) {
+        if self.level < LEVEL_11 {
+            return self.insert(entry);
+        }
+        let mut in_force = self.store_revocations(&entry.key.subject, entry.key.kind);
+        if in_force.is_empty() {
+            // A node that was restored as active still has the entries from before its deletion.
+            self.lift_all(&entry.key.subject, &[entry.key.kind]);
+        }
+        for earlier in
+            in_force.extract_if(.., |it| it.is_from_provider() && it.source == entry.source)
+        {
+            self.lift(&earlier.key);
+        }
+        self.insert(entry.beside(&in_force));
+    }
+
+    fn lift_revocation(&mut self, subject: &str, event: u64) {
+        for kind in EntryKind::REPEATABLE {
+            for entry in self.store_revocations(subject, kind).iter().filter(|it| it.seq.0 == event)
+            {
+                self.lift(&entry.key);
+            }
+        }
+    }
+
     /// Returns true if the ledger had the entry.
     fn lift(&mut self, key: &EntryKey) -> bool {
         let exists = self.ledger.get(key).is_some();
@@ -205,6 +243,18 @@ impl Observer<'_> {
         Arc::make_mut(&mut self.ledger).change_set = Some((command, source));
     }
 
+    /// A file disables a node that is disabled already. The node may have been enabled since the plan.
+    fn add_file_revocation(&mut self, key: EntryKey) {
+        if !self.store_revocations(&key.subject, key.kind).is_empty() {
+            self.add_revocation(Entry {
+                source: Source::File,
+                is_acknowledged: true,
+                outline: self.ledger.outline,
+                ..self.entry(key)
+            });
+        }
+    }
+
     fn acknowledge(&mut self, reference: &v1::LedgerReference) {
         let Some(key) = EntryKey::from_reference(reference) else { return };
         let seq = Seq(reference.seq);
@@ -213,6 +263,9 @@ impl Observer<'_> {
         }
         match (key.kind, self.tenant.ledger.get(&key)) {
             (EntryKind::NameAwaited, _) => self.record(key),
+            (EntryKind::Disabled, _) if seq == Seq(0) && self.level >= LEVEL_11 => {
+                self.add_file_revocation(key);
+            }
             // A saved plan knows only the earlier entry.
             (_, Some(entry)) if entry.seq != seq => {}
             (EntryKind::NameUnaccepted, _) => {

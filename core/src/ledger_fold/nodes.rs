@@ -1,7 +1,7 @@
 //! Records the revocations of nodes and their keys, and the names that are withheld from new machines.
 
 use super::Observer;
-use crate::event::LEVEL_10;
+use crate::event::{LEVEL_10, LEVEL_11};
 use crate::id::{CvlanId, NodeId};
 use crate::nouns::node::app::{LOGGED_OUT, machine_entry};
 use crate::nouns::node::authorization::KEY_EXPIRED;
@@ -26,6 +26,9 @@ impl Observer<'_> {
             Kind::Updated(e) => {
                 if let Some(status) = &e.status {
                     self.observe_status(node, status);
+                }
+                if let Some(event) = e.lifted_revocation {
+                    self.lift_revocation(&e.node_id, event);
                 }
                 if let Some(name) = e.name.as_ref().filter(|_| is_server(node)) {
                     self.hold_name(node);
@@ -96,9 +99,9 @@ impl Observer<'_> {
     fn inherit_disabling(&mut self, created: &v1::NodeCreated) {
         let ledger = &self.tenant.ledger;
         let former = ledger.of_wg_key(&created.wg_public_key).map(|it| &it.key.subject);
-        if let Some(entry) = former.and_then(|id| ledger.get(&EntryKind::Disabled.key(id, ""))) {
-            let key = EntryKind::Disabled.key(&created.node_id, "");
-            self.insert(Entry { key, ..Entry::clone(entry) });
+        for entry in former.into_iter().flat_map(|id| ledger.of_kind(id, EntryKind::Disabled)) {
+            let key = EntryKind::Disabled.key(&created.node_id, &entry.key.detail);
+            self.insert(Entry { key, ..Entry::clone(&entry) });
         }
     }
 
@@ -139,15 +142,16 @@ impl Observer<'_> {
         let key = EntryKind::Disabled.key(node.id, "");
         // A disabled node is restored by two events. Its revocation is still the original one.
         let is_restore = self.source() != Source::Command && node.revision.0 + 1 == self.event.seq;
+        let is_repeat = self.level >= LEVEL_11 && node.status == Status::Disabled;
         if status == Status::Active.as_str() {
-            self.lift(&key);
-        } else if !is_restore || self.ledger.get(&key).is_none() {
-            self.record(key);
+            self.lift_all(&key.subject, &[key.kind]);
+        } else if is_repeat || !is_restore || self.ledger.of_kind(&key.subject, key.kind).is_empty()
+        {
+            self.add_revocation(self.entry(key));
         }
     }
 
     fn observe_deleted_node(&mut self, node: &Node, is_lost: bool) {
-        let disabled = EntryKind::Disabled.key(node.id, "");
         if let Some(app) = node
             .app()
             .filter(|_| is_lost || node.status == Status::Disabled && !node.is_ephemeral())
@@ -158,9 +162,9 @@ impl Observer<'_> {
             });
         }
         if node.status != Status::Disabled || node.is_ephemeral() {
-            self.lift(&disabled);
-        } else if self.ledger.get(&disabled).is_none() {
-            self.insert(Entry::new(disabled, node.revision));
+            self.lift_all(&node.id.text(), &[EntryKind::Disabled]);
+        } else {
+            self.store_revocations(&node.id.text(), EntryKind::Disabled);
         }
         if node.reached == Reached::AsGateway || node.is_ephemeral() && !is_lost {
             return;

@@ -1,7 +1,7 @@
 //! Records the revocations of users, their identities and their roles.
 
 use super::Observer;
-use crate::event::{LEVEL_9, LEVEL_10};
+use crate::event::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::id::UserId;
 use crate::nouns::provider::account::role_provider;
 use crate::nouns::provider::revocation::{
@@ -20,7 +20,26 @@ impl Observer<'_> {
         let find = |id: &str| state.users.get(&UserId::of(id));
         match kind {
             Kind::RoleChanged(e) => self.observe_role(e),
-            Kind::Disabled(e) => self.record(EntryKind::UserDisabled.key(&e.user_id, "")),
+            Kind::Disabled(e) => {
+                let entry = self.entry(EntryKind::UserDisabled.key(&e.user_id, ""));
+                self.add_revocation(if self.level >= LEVEL_11 {
+                    entry.with_cause(e)
+                } else {
+                    entry
+                });
+            }
+            Kind::RevocationLifted(e) => self.lift_revocation(&e.user_id, e.revocation),
+            // The event may clear the identity's only trace of a deletion.
+            Kind::Provisioned(e) if self.level >= LEVEL_11 => {
+                let in_force = self.store_revocations(&e.user_id, EntryKind::UserDisabled);
+                // A deletion outlasts the revert of an earlier suspension.
+                if let Some(own) =
+                    in_force.iter().find(|it| e.deleted && it.source == Source::Directory)
+                {
+                    let renewed = self.entry(EntryKind::UserDisabled.key(&e.user_id, ""));
+                    self.add_revocation(renewed.with_cause(&own.cause()));
+                }
+            }
             Kind::Enabled(e) => {
                 self.lift_all(&e.user_id, &[EntryKind::UserDisabled]);
                 let user = find(&e.user_id).filter(|it| it.is_disabled_by_administrator());
@@ -35,6 +54,8 @@ impl Observer<'_> {
             }
             Kind::Linked(e) => {
                 let Some(identity) = e.identity.as_ref().map(Identity::from_proto) else { return };
+                let user = find(&e.user_id).filter(|it| it.provider() != Some(identity.provider));
+                user.into_iter().for_each(|it| self.detach_disablings(it));
                 self.lift_identity(&identity);
                 self.lift(&EntryKind::UserDeleted.key(identity.provider, &identity.subject));
                 self.succeed_former_user(&e.user_id, find(&e.user_id).map(|it| it.role), &identity);
@@ -51,6 +72,19 @@ impl Observer<'_> {
             | Kind::SessionEnded(_)
             | Kind::LoggedIn(_)
             | Kind::Provisioned(_) => {}
+        }
+    }
+
+    /// The user's next provider must not lift what the former one has revoked.
+    fn detach_disablings(&mut self, user: &User) {
+        if self.level >= LEVEL_11 {
+            for entry in self.state.disablings_of(user).iter().filter(|it| it.is_from_provider()) {
+                self.insert(Entry {
+                    source: Source::Command,
+                    values: Vec::new(),
+                    ..Entry::clone(entry)
+                });
+            }
         }
     }
 
@@ -137,6 +171,14 @@ impl Observer<'_> {
         let Some(user) = self.state.users.get(&UserId::of(&changed.user_id)) else { return };
         let Some(role) = Role::of(&changed.role) else { return };
         let values = vec![changed.role.clone()];
+        if role == user.role && self.level >= LEVEL_11 {
+            let repeated = self.tenant.ledger.of_kind(&changed.user_id, EntryKind::Demoted).pop();
+            if let Some(former) = repeated.and_then(|it| it.former_role()) {
+                let entry = self.entry(EntryKind::Demoted.key(user.id, former.as_str()));
+                self.add_revocation(Entry { values, ..entry });
+            }
+            return;
+        }
         if role == user.role {
             for entry in self.tenant.ledger.demotions_undone(user.id, Role::Superadmin) {
                 self.insert(Entry {
@@ -157,7 +199,7 @@ impl Observer<'_> {
 
         for entry in self.tenant.ledger.demotions_undone(user.id, role) {
             self.lift(&entry.key);
-            if Role::of(&entry.key.detail).is_some_and(|former| role.rank() < former.rank()) {
+            if entry.former_role().is_some_and(|former| role.rank() < former.rank()) {
                 self.insert(Entry { values: values.clone(), ..Entry::clone(entry) });
             }
         }

@@ -75,6 +75,10 @@ impl Origin {
     }
 }
 
+pub(crate) fn fact(tenant: TenantId, kind: Kind) -> Fact {
+    Fact { tenant, body: Body::Change(v1::ChangeEvent { kind: Some(kind) }) }
+}
+
 impl Noun for ChangeCommand {
     type Event = v1::ChangeEvent;
     type Row = v1::SavedChange;

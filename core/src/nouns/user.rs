@@ -15,10 +15,14 @@ use crate::noun::Noun;
 use crate::nouns::provider::account::{
     self, check_not_last_superadmin, check_user_limit, user_fact as fact,
 };
+use crate::nouns::provider::disabling::{
+    enable_unrevoked, keeps_deletion, strongest_cause, suspend,
+};
 use crate::nouns::provider::login::{self, VerifiedLogin};
 use crate::nouns::provider::provisioning::{self, Provision};
 use crate::nouns::provider::standing;
 use crate::rejection::{Rejection, check_limit, level_needed};
+use crate::state::ledger::EntryKind;
 use crate::state::pending_change::check_not_provisional;
 use crate::state::provider::Identity;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
@@ -325,10 +329,11 @@ impl Noun for UserCommand {
                     cause: None,
                 };
                 if user.role.as_str() == role {
-                    let makes_firm =
-                        meta.actor != Actor::System && standing::has_liftable_demotion(state, user);
+                    let demotions =
+                        state.revocations_of(*tenant, &changed.user_id, EntryKind::Demoted);
+                    let is_revocation = meta.actor != Actor::System && !demotions.is_empty();
                     return Ok(Vec::from_iter(
-                        makes_firm.then(|| fact(*tenant, Kind::RoleChanged(changed))),
+                        is_revocation.then(|| fact(*tenant, Kind::RoleChanged(changed))),
                     ));
                 }
                 let lifts_demotion =
@@ -372,14 +377,16 @@ impl Noun for UserCommand {
             {
                 Err(Rejection::forbidden("forbidden", "only a controller may report a login"))
             }
-            Self::Login { new_id, login } => login::decide(state, context.level, *new_id, login),
+            Self::Login { new_id, login } => {
+                Ok(enable_unrevoked(state, login::decide(state, context.level, *new_id, login)?))
+            }
             Self::RefuseLogin { id, tokens } => {
                 let user = state
                     .users
                     .get(id)
                     .filter(|it| it.identity.is_some())
                     .ok_or_else(user_unknown)?;
-                Ok(standing::suspend(user)
+                Ok(suspend(state, user)
                     .into_iter()
                     .chain(account::delete_tokens(state, user, tokens))
                     .collect())
@@ -398,7 +405,9 @@ impl Noun for UserCommand {
                 let enabled = Kind::Enabled(v1::UserEnabled { user_id: id.text() });
                 Ok(Vec::from_iter(user.disabled.then(|| fact(*tenant, enabled))))
             }
-            Self::Provision(provision) => provision.decide(state, context, meta),
+            Self::Provision(provision) => {
+                Ok(enable_unrevoked(state, provision.decide(state, context, meta)?))
+            }
             Self::ReportLogins { logins } => record_logins(state, context, logins),
         }
     }
@@ -477,8 +486,12 @@ impl Noun for UserCommand {
                 }
             }
             Some(Kind::RoleChanged(e)) => {
+                // A repeated demotion changes only the ledger, so the user stays logged in.
+                let ignores_repeat = state.keeps_each_revocation(tenant);
                 let user = state.users.get_mut(&UserId::of(&e.user_id)).map(Arc::make_mut);
-                if let (Some(user), Some(role)) = (user, Role::of(&e.role)) {
+                if let (Some(user), Some(role)) = (user, Role::of(&e.role))
+                    && !(ignores_repeat && role == user.role)
+                {
                     user.role = role;
                     revoke_all_sessions(user, stamp);
                 }
@@ -494,7 +507,15 @@ impl Noun for UserCommand {
                 user.password_hash = "".into();
                 insert(state, user);
             }
-            Some(Kind::Disabled(e)) => set_disabled(state, stamp, &e.user_id, Some(e)),
+            Some(Kind::Disabled(e)) => {
+                let cause = strongest_cause(state, &e.user_id);
+                set_disabled(state, stamp, &e.user_id, cause.as_ref().or(Some(e)));
+            }
+            Some(Kind::RevocationLifted(e)) => {
+                if let Some(cause) = strongest_cause(state, &e.user_id) {
+                    set_disabled(state, stamp, &e.user_id, Some(&cause));
+                }
+            }
             Some(Kind::Enabled(e)) => set_disabled(state, stamp, &e.user_id, None),
             Some(Kind::Provisioned(e)) => provisioning::apply(state, stamp, e),
             Some(Kind::LoggedIn(e)) => {
@@ -517,6 +538,7 @@ impl Noun for UserCommand {
             Some(Kind::Linked(e)) => &e.user_id,
             Some(Kind::Disabled(e)) => &e.user_id,
             Some(Kind::Enabled(e)) => &e.user_id,
+            Some(Kind::RevocationLifted(e)) => &e.user_id,
             Some(Kind::Provisioned(e)) => &e.user_id,
             Some(Kind::LoggedIn(e)) => &e.user_id,
             None => return Vec::new(),
@@ -541,6 +563,8 @@ impl Noun for UserCommand {
             // A caller's link ends the password or the former identity. A login only completes the identity.
             Some(Kind::Linked(_)) => Effects::final_if(!origin.is_system).without_rollback(account),
             Some(Kind::Provisioned(e)) => Effects::final_if(e.deleted).without_rollback(account),
+            Some(Kind::RevocationLifted(_)) => Effects::NONE
+                .without_rollback("a rollback cannot restore one of a user's revocations"),
             Some(Kind::Enabled(_)) => Effects::NONE.without_rollback(account),
             Some(Kind::Created(_) | Kind::LoggedIn(_)) | None => Effects::NONE,
         }
@@ -580,6 +604,7 @@ impl Noun for UserCommand {
                 | Kind::Provisioned(_)
                 | Kind::LoggedIn(_)
                 | Kind::Disabled(_)
+                | Kind::RevocationLifted(_)
                 | Kind::Enabled(_),
             )
             | None => {
@@ -699,6 +724,7 @@ fn identity_key(user: &User) -> Option<(ProviderId, Arc<str>)> {
 }
 
 fn set_disabled(state: &mut State, stamp: Stamp, id: &str, disabled: Option<&v1::UserDisabled>) {
+    let keeps_deletion = keeps_deletion(state, id);
     if let Some(user) = state.users.get_mut(&UserId::of(id)).map(Arc::make_mut) {
         user.disabled = disabled.is_some();
         if let Some(identity) = &mut user.identity {
@@ -706,7 +732,7 @@ fn set_disabled(state: &mut State, stamp: Stamp, id: &str, disabled: Option<&v1:
             identity.is_not_admitted = disabled.is_some_and(|e| e.not_admitted());
             identity.is_active_removed = disabled.is_some_and(|e| e.active_removed());
             identity.is_unlisted = disabled.is_some_and(|e| e.unlisted());
-            identity.is_deleted &= user.disabled;
+            identity.is_deleted &= user.disabled && keeps_deletion;
         }
         revoke_all_sessions(user, stamp);
     }

@@ -9,18 +9,23 @@ use crate::settings::resource::{Lookup, Record, Sides};
 use crate::settings::resources::node::{
     has_obvious_change, has_only_reported_changes, node_record,
 };
+use crate::settings::revocation_fields::RevocationField;
+use crate::state::ledger::EntryKind;
 use crate::state::{Node, Reached, State, TenantState};
-use cvlan_proto::v1::{Event, ResourceChange, event::Body};
+use cvlan_proto::v1::{
+    self, Event, ResourceChange, change_event, event::Body, node_event, user_event,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The change set that leads from `before` to `after`. Swap the states to get its rollback.
 pub fn diff(before: &State, after: &State, tenant: TenantId) -> Vec<ResourceChange> {
     let sides = Sides::new(before, after, tenant);
-    sides.changes(|kind| (kind.resource().candidates)(&sides))
+    sides.changes(|kind| (kind.resource().candidates)(&sides), &[])
 }
 
-/// Like [`diff`], where only `events` lie between the states. It skips the nodes that they do not touch.
+/// Like [`diff`], where only `events` lie between the states. It skips the nodes that they do not touch, and
+/// also shows the revocations that they add or remove without another effect.
 pub fn diff_events(
     before: &State,
     after: &State,
@@ -29,10 +34,11 @@ pub fn diff_events(
 ) -> Vec<ResourceChange> {
     let nodes: BTreeSet<&String> = events.iter().filter_map(node_of).collect();
     let sides = Sides::new(before, after, tenant);
-    sides.changes(|kind| match kind {
+    let candidates = |kind: ResourceKind| match kind {
         ResourceKind::Node => nodes.iter().copied().cloned().collect(),
         _ => (kind.resource().candidates)(&sides),
-    })
+    };
+    sides.changes(candidates, events)
 }
 
 /// Like [`diff`], for one page. Formatting every changed node would take most of its time.
@@ -75,11 +81,11 @@ pub fn diff_first_nodes(
         changed.select_nth_unstable(count);
     }
     compared.extend(changed.into_iter().take(count).map(|(_, _, id)| id));
-    let changes = sides.changes(|kind| match kind {
+    let candidates = |kind: ResourceKind| match kind {
         ResourceKind::Node => compared.clone(),
         _ => (kind.resource().candidates)(&sides),
-    });
-    (changes, omitted)
+    };
+    (sides.changes(candidates, &[]), omitted)
 }
 
 fn node_of(event: &Event) -> Option<&String> {
@@ -87,14 +93,50 @@ fn node_of(event: &Event) -> Option<&String> {
     event.kind.as_ref().map(subject_of)
 }
 
+/// The nodes and users whose revocations the event may change.
+fn revoked_by(event: &Event) -> Vec<(ResourceKind, String)> {
+    match &event.body {
+        Some(Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Updated(e)) }))
+            if e.status.is_some() || e.lifted_revocation.is_some() =>
+        {
+            vec![(ResourceKind::Node, e.node_id.clone())]
+        }
+        Some(Body::User(v1::UserEvent { kind: Some(kind) })) => match kind {
+            user_event::Kind::Disabled(v1::UserDisabled { user_id, .. })
+            | user_event::Kind::RoleChanged(v1::UserRoleChanged { user_id, .. })
+            | user_event::Kind::RevocationLifted(v1::UserRevocationLifted { user_id, .. }) => {
+                vec![(ResourceKind::User, user_id.clone())]
+            }
+            _ => Vec::new(),
+        },
+        Some(Body::Change(v1::ChangeEvent { kind: Some(change_event::Kind::Applied(e)) })) => {
+            let references = e.acknowledged.iter().flat_map(|it| &it.items);
+            let disablings = references.filter(|it| it.kind == EntryKind::Disabled.as_str());
+            disablings.map(|it| (ResourceKind::Node, it.subject.clone())).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 impl<'a> Sides<'a> {
-    fn changes(&self, candidates: impl Fn(ResourceKind) -> Vec<String>) -> Vec<ResourceChange> {
+    fn changes(
+        &self,
+        candidates: impl Fn(ResourceKind) -> Vec<String>,
+        events: &[Event],
+    ) -> Vec<ResourceChange> {
+        let revoked = BTreeSet::from_iter(events.iter().flat_map(revoked_by));
         let mut changes = Vec::new();
         for &kind in ResourceKind::ALL {
-            changes.extend(
-                candidates(kind).iter().filter_map(|id| Some((kind, self.change(kind, id)?))),
-            );
+            let others = candidates(kind)
+                .into_iter()
+                .map(|id| (kind, id))
+                .filter(|it| !revoked.contains(it));
+            changes
+                .extend(others.filter_map(|(_, id)| Some((kind, self.change(kind, &id, false)?))));
         }
+        changes.extend(
+            revoked.iter().filter_map(|(kind, id)| Some((*kind, self.change(*kind, id, true)?))),
+        );
         changes.extend(self.policy_changes());
         changes.sort_by(|(a_kind, a), (b_kind, b)| {
             (a_kind, &a.cvlan, &a.name, &a.id).cmp(&(b_kind, &b.cvlan, &b.name, &b.id))
@@ -102,9 +144,31 @@ impl<'a> Sides<'a> {
         changes.into_iter().map(|(_, change)| change).collect()
     }
 
-    fn change(&self, kind: ResourceKind, id: &str) -> Option<ResourceChange> {
+    /// Adds the revocations behind each setting that is equal on both sides.
+    fn add_revocations(&self, kind: ResourceKind, id: &str, [old, new]: [&mut Fields; 2]) {
+        let [Some((before, _)), Some((after, _))] = self.sides else { return };
+        for field in RevocationField::all_of(kind.as_str()) {
+            if before.keeps_each_revocation(self.tenant)
+                && old.list(field.setting) == new.list(field.setting)
+            {
+                old.set(field.name, field.events(before, self.tenant, id));
+                new.set(field.name, field.events(after, self.tenant, id));
+            }
+        }
+    }
+
+    fn change(
+        &self,
+        kind: ResourceKind,
+        id: &str,
+        shows_revocations: bool,
+    ) -> Option<ResourceChange> {
         let read = |(state, tenant)| kind.read(Lookup { state, tenant }, id);
-        let [before, after] = self.sides.map(|side| side.and_then(read));
+        let [mut before, mut after] = self.sides.map(|side| side.and_then(read));
+        if let Some((old, new)) = before.as_mut().zip(after.as_mut()).filter(|_| shows_revocations)
+        {
+            self.add_revocations(kind, id, [&mut old.fields, &mut new.fields]);
+        }
         let mut change = compare(kind, id, before, after)?;
         if kind != ResourceKind::Node {
             return Some(change);

@@ -10,6 +10,7 @@ use crate::settings::node::move_aside;
 use crate::settings::policy::write_policy;
 use crate::settings::policy_parts::policy_parts;
 use crate::settings::resource::Lookup;
+use crate::settings::revocation_fields::{RevocationField, is_revocation_field, revocation_facts};
 use crate::settings::scratch::Scratch;
 use crate::settings::step::{Conflict, OnConflict, Step, label, note, resolve};
 use crate::settings::write::Writer;
@@ -80,7 +81,7 @@ fn resolve_all<'a>(
             let detail = format!("this version cannot {} a {}", item.action, item.kind);
             Rejection::invalid("change_invalid", detail)
         })?;
-        let current = if kind.is_policy() {
+        let mut current = if kind.is_policy() {
             let parts =
                 parts.get_or_insert_with(|| policy_parts(&tenant_state.policy(), |_, _| true));
             parts.get(&(kind, item.id.clone())).cloned()
@@ -88,6 +89,13 @@ fn resolve_all<'a>(
             kind.read(Lookup { state, tenant: tenant_state }, &item.id)
                 .map(|resource| resource.fields)
         };
+        if let Some(current) =
+            current.as_mut().filter(|_| item.fields.iter().any(is_revocation_field))
+        {
+            for field in RevocationField::all_of(&item.kind) {
+                current.set(field.name, field.events(state, tenant, &item.id));
+            }
+        }
         let is_gone = |id: &String| !tenant_state.nodes.contains_key(&NodeId::of(id));
         let (step, conflicts) = resolve(item, (kind, action), current, on_conflict, is_gone);
         let is_overwritten = on_conflict == OnConflict::Overwrite && step.is_some();
@@ -187,7 +195,7 @@ fn run_tasks(writer: &mut Writer, tasks: &[Task<'_>]) -> Vec<(usize, Rejection)>
         failed.clear();
         waiting.retain(|(index, task)| {
             let result = match task {
-                Task::Resource(step) => writer.write(step),
+                Task::Resource(step) => write_resource(writer, step),
                 Task::Policy(steps) => write_policy(writer, steps),
             };
             result.map_err(|rejection| failed.push((*index, rejection))).is_err()
@@ -197,6 +205,13 @@ fn run_tasks(writer: &mut Writer, tasks: &[Task<'_>]) -> Vec<(usize, Rejection)>
         }
     }
     failed
+}
+
+fn write_resource(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
+    let revocations = revocation_facts(&writer.scratch, writer.tenant, step)?;
+    writer.write(step)?;
+    writer.scratch.record(revocations);
+    Ok(())
 }
 
 fn resource_steps<'t>(tasks: impl Iterator<Item = &'t Task<'t>>) -> Vec<&'t Step<'t>> {

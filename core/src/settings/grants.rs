@@ -7,7 +7,7 @@ use crate::policy::ssh_rule::SshRule;
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::policy::{rule_of, ssh_rule_of};
 use crate::settings::policy_parts::{rule_fields, ssh_rule_fields};
-use crate::settings::resource::{Lookup, new_value};
+use crate::settings::resource::{Lookup, new_value, new_values};
 use crate::state::ledger::Setting;
 use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1::{FieldChange, ResourceChange};
@@ -97,6 +97,8 @@ pub(super) struct Outlook<'s> {
     services: BTreeMap<String, Usage>,
     pub new_prefixes: Vec<IpNet>,
     pub deleted_nodes: BTreeSet<String>,
+    /// The deletions of allow rules and SSH rules that a command has edited.
+    edited_deletions: Vec<ResourceChange>,
 }
 
 impl<'s> Outlook<'s> {
@@ -106,7 +108,15 @@ impl<'s> Outlook<'s> {
             items.iter().filter(move |it| it.kind == kind.as_str() && it.action == action.as_str())
         };
         let new_routes = select(ResourceKind::Route, Action::Create);
+        let deletions = select(ResourceKind::Rule, Action::Delete)
+            .chain(select(ResourceKind::SshRule, Action::Delete));
+        let is_edited = |item: &&ResourceChange| {
+            let mut edits = lookup.tenant.ledger.edits_of(&Setting::new(&item.kind, &item.id));
+            item.fields.iter().all(|it| it.field != "deny")
+                && edits.any(|it| !it.is_acknowledged && !it.key.detail.is_empty())
+        };
         let mut outlook = Self {
+            edited_deletions: deletions.filter(is_edited).cloned().collect(),
             lookup,
             policy: policy.clone(),
             rules: BTreeMap::new(),
@@ -173,6 +183,59 @@ impl<'s> Outlook<'s> {
         }
     }
 
+    /// The edited rule that the set deletes, and creates wider under another name. It differs only in the edited fields.
+    pub fn renamed_from(&self, item: &ResourceChange) -> Option<Setting> {
+        let ledger = &self.lookup.tenant.ledger;
+        let is_known = || ledger.edit(&Setting::new(&item.kind, &item.id).whole()).is_some();
+        if item.action != Action::Create.as_str() || is_known() {
+            return None;
+        }
+        self.edited_deletions.iter().filter(|it| it.kind == item.kind).find_map(|deleted| {
+            let setting = Setting::new(&deleted.kind, &deleted.id);
+            let is_alike = deleted.fields.iter().all(|it| {
+                it.before == new_values(item, &it.field)
+                    || ledger.edit(&setting.field(&it.field)).is_some()
+            });
+            (is_alike && self.is_wider_than(item, &deleted.id)?).then_some(setting)
+        })
+    }
+
+    fn is_wider_than(&self, item: &ResourceChange, former: &str) -> Option<bool> {
+        Some(match item.kind == ResourceKind::Rule.as_str() {
+            true => self.is_wider_rule(&self.rules.get(former)?[0], &self.rules.get(&item.id)?[1]),
+            false => self.is_wider_ssh_rule(
+                &self.ssh_rules.get(former)?[0],
+                &self.ssh_rules.get(&item.id)?[1],
+            ),
+        })
+    }
+
+    /// Returns true if undoing the change of a route, or of a part of the policy, would give access.
+    pub fn takes_access(&self, item: &ResourceChange) -> bool {
+        match ResourceKind::parse(&item.kind) {
+            Some(ResourceKind::Rule) => {
+                self.rules.get(&item.id).is_some_and(|[old, new]| self.is_wider_rule(new, old))
+            }
+            Some(ResourceKind::SshRule) => self
+                .ssh_rules
+                .get(&item.id)
+                .is_some_and(|[old, new]| self.is_wider_ssh_rule(new, old)),
+            Some(ResourceKind::Route) => {
+                item.action == Action::Delete.as_str()
+                    || item.fields.iter().any(|it| it.field == "inbound" && it.before == ["true"])
+            }
+            Some(kind) if kind.is_policy() && kind != ResourceKind::Policy => {
+                let mut inverse = item.clone();
+                inverse
+                    .fields
+                    .iter_mut()
+                    .for_each(|it| std::mem::swap(&mut it.before, &mut it.after));
+                !self.grants_of(&inverse).parts.is_empty()
+            }
+            _ => false,
+        }
+    }
+
     pub fn usage_of(&self, term: &Term) -> Usage {
         self.terms.get(term).copied().unwrap_or_default()
     }
@@ -187,7 +250,10 @@ impl<'s> Outlook<'s> {
 
     /// Returns false only if the rule's new version allows nothing more, and denies nothing less.
     pub fn rule_gives_access(&self, name: &str) -> bool {
-        let Some([old, new]) = self.rules.get(name) else { return true };
+        self.rules.get(name).is_none_or(|[old, new]| self.is_wider_rule(old, new))
+    }
+
+    fn is_wider_rule(&self, old: &Option<Rule>, new: &Option<Rule>) -> bool {
         let exceeds = |effect: Effect, rule: &Option<Rule>, other: &Option<Rule>| {
             let is_covered = |rule: &Rule| other.as_ref().is_some_and(|it| self.covers(it, rule));
             rule.as_ref().is_some_and(|rule| rule.effect == effect && !is_covered(rule))
@@ -197,14 +263,18 @@ impl<'s> Outlook<'s> {
 
     /// Returns false only if the rule's new version allows no further login. `non-root` covers no name, which may have uid 0.
     pub fn ssh_rule_gives_access(&self, name: &str) -> bool {
-        match self.ssh_rules.get(name) {
-            Some([_, None]) => false,
-            Some([Some(old), Some(new)]) => {
+        self.ssh_rules.get(name).is_none_or(|[old, new]| self.is_wider_ssh_rule(old, new))
+    }
+
+    fn is_wider_ssh_rule(&self, old: &Option<SshRule>, new: &Option<SshRule>) -> bool {
+        match (old, new) {
+            (_, None) => false,
+            (Some(old), Some(new)) => {
                 !self.covers(&old.into(), &new.into())
                     || new.accounts.iter().any(|account| !old.accounts.contains(account))
                     || new.check_ms.unwrap_or(u64::MAX) > old.check_ms.unwrap_or(u64::MAX)
             }
-            Some([None, Some(_)]) | None => true,
+            (None, Some(_)) => true,
         }
     }
 

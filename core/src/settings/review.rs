@@ -13,7 +13,9 @@ use crate::settings::grants::{Outlook, Part};
 use crate::settings::merge::{Conflict, conflicting_edits};
 use crate::settings::plan::Plan;
 use crate::settings::resource::{Lookup, new_value};
+use crate::settings::revocation_fields::{RevocationField, restate_revocations};
 use crate::settings::step::note;
+use crate::settings::surplus::Surplus;
 use crate::state::ledger::{Entry, EntryKind};
 use crate::state::{Role, Status};
 use base64::Engine as _;
@@ -84,7 +86,9 @@ impl Intent {
             true => self.undoes_all || self.subjects.contains(&entry.key.subject),
             false => !self.keeps_restrictions,
         };
-        match (self.events.contains(&entry.seq.0), is_undone) {
+        let names_all = self.events == Self::naming_all().events;
+        let is_named = names_all || self.events.contains(&entry.seq.0) && !entry.is_merged();
+        match (is_named, is_undone) {
             (true, _) => Verdict::Named,
             (false, true) => Verdict::Undo,
             (false, false) => Verdict::Keep,
@@ -134,11 +138,12 @@ fn undone_by_user(lookup: Lookup<'_>, item: &ResourceChange) -> Vec<Arc<Entry>> 
     let ledger = &lookup.tenant.ledger;
     let enables = item.action == Action::Update.as_str()
         && item.fields.iter().any(|it| it.field == "disabled" && it.after.is_empty());
-    let disabling = ledger.get(&EntryKind::UserDisabled.key(&item.id, "")).filter(|_| enables);
+    let disablings =
+        lookup.state.revocations_of(lookup.tenant.record.id, &item.id, EntryKind::UserDisabled);
     let role = Role::of(new_value(item, "role"));
     let demotions =
         role.into_iter().flat_map(|it| ledger.demotions_undone(UserId::of(&item.id), it));
-    disabling.into_iter().chain(demotions).cloned().collect()
+    disablings.into_iter().filter(|_| enables).chain(demotions.cloned()).collect()
 }
 
 /// A plan, and what its review has found.
@@ -182,6 +187,7 @@ impl Review {
     ) {
         let lookup = outlook.lookup;
         restore_last_owner(lookup, item);
+        restate_revocations(lookup, item);
         let mut conflicts = undone_revocations(lookup, item);
         conflicts.extend(conflicting_edits(outlook, item));
         let is_kept = |it: &&Conflict| (reviewer.verdict)(&it.entry) == Verdict::Keep;
@@ -189,7 +195,16 @@ impl Review {
             return;
         }
         let original = item.clone();
-        withhold(lookup, item, conflicts.iter().filter(is_kept));
+        let (kept, undone): (Vec<_>, Vec<_>) = conflicts.iter().partition(is_kept);
+        withhold(lookup, item, kept.iter().copied());
+        let is_outlasted = |it: &Conflict| {
+            it.entry.key.kind.is_repeatable() && kept.iter().any(|kept| kept.part == it.part)
+        };
+        remove_revocations(lookup, item, undone.iter().copied().filter(|it| is_outlasted(it)));
+        if let Some(edit) = kept.iter().find(|it| it.part == Part::Whole) {
+            let origin = edit.entry.origin(reviewer.shows_authors);
+            self.plan.surpluses.extend(Surplus::find(outlook, &original, origin));
+        }
 
         let mut noted = BTreeSet::new();
         for conflict in &conflicts {
@@ -202,13 +217,39 @@ impl Review {
             if verdict != Verdict::Keep && entry.is_revocation() {
                 self.plan.basis.undone.push(entry.seq.0);
             }
+            let has_note = match verdict {
+                Verdict::Keep => true,
+                _ if is_outlasted(conflict) => false,
+                Verdict::Undo => true,
+                // The caller may know only one of them.
+                Verdict::Named => undone.len() > 1 && undone.iter().any(|it| it.entry.is_repeat()),
+            };
             // The members that one command changed share a note.
             let field = Some(&conflict.part).filter(|it| matches!(it, Part::Field(_)));
-            if verdict != Verdict::Named && noted.insert((entry.seq, entry.key.kind, field)) {
+            if has_note && noted.insert((entry.seq, entry.key.kind, field)) {
                 let shown = if entry.key.kind == EntryKind::Edited { &original } else { &*item };
                 self.plan.notes.push(describe(shown, conflict, verdict, reviewer.shows_authors));
             }
         }
+    }
+}
+
+/// Removes revocations from a node or user that another one keeps disabled or demoted.
+fn remove_revocations<'c>(
+    lookup: Lookup<'_>,
+    item: &mut ResourceChange,
+    undone: impl Iterator<Item = &'c Conflict> + Clone,
+) {
+    if item.action != Action::Update.as_str()
+        || !lookup.state.keeps_each_revocation(lookup.tenant.record.id)
+    {
+        return;
+    }
+    for field in RevocationField::all_of(&item.kind) {
+        let entries = undone.clone().map(|it| &it.entry);
+        let own = entries.filter(|it| it.key.kind == field.kind && it.key.subject == item.id);
+        let events = Vec::from_iter(own.map(|it| it.seq.to_string()));
+        item.fields.extend((!events.is_empty()).then(|| field.removal(events)));
     }
 }
 
@@ -316,6 +357,10 @@ pub(super) fn describe(
     let (kept, undone) = match entry.key.kind {
         EntryKind::Disabled if is_absent => ("it was disabled, so it stays deleted", ""),
         EntryKind::KeyReplaced if is_absent => ("this key was replaced, so it stays deleted", ""),
+        EntryKind::UserDisabled if entry.is_from_provider() => (
+            "the identity provider has disabled it, so it stays disabled",
+            "the identity provider has disabled it, and it is enabled again",
+        ),
         EntryKind::Disabled | EntryKind::UserDisabled => {
             ("it stays disabled", "it was disabled, and is enabled again")
         }
@@ -327,6 +372,13 @@ pub(super) fn describe(
             ("it belonged to a user, so it stays deleted", "it is created without its last owner")
         }
         EntryKind::Demoted => ("it keeps its lower role", "its lowered role is raised again"),
+        EntryKind::Edited
+            if *part == Part::Whole
+                && item.action == Action::Create.as_str()
+                && !entry.key.detail.is_empty() =>
+        {
+            ("it stays deleted", "it is created without a command's edit, which gives access")
+        }
         _ => describe_edit(item, part),
     };
     let (code, text) = match (entry.is_revocation(), verdict == Verdict::Keep) {

@@ -49,7 +49,7 @@ impl Step<'_> {
     }
 }
 
-pub(super) fn note(item: &ResourceChange, field: &str, code: &str, detail: &str) -> ChangeNote {
+pub(crate) fn note(item: &ResourceChange, field: &str, code: &str, detail: &str) -> ChangeNote {
     ChangeNote {
         kind: item.kind.clone(),
         id: item.id.clone(),

@@ -252,13 +252,10 @@ fn a_timer_yields_to_the_revocation_of_its_author() {
     w.ok(user_create(Some(1), 1, "ann", "member"));
     let (tenant, status) = (tenant(1), Some("disabled".to_owned()));
     let disable = Command::Node(NodeCommand::Update { tenant, id: node(1), name: None, status });
-    for command in [disable.clone(), delete(2)] {
+    for command in [disable, delete(2)] {
         let timed = ChangeCommand::Pending { within_s: 60, command: Box::new(command) };
         w.when(Actor::User(user(1), "ann".into()), Command::Change(timed)).unwrap();
     }
-    // It would change nothing now, and the timer would undo it.
-    let repeated = w.when(Actor::User(user(1), "ann".into()), disable);
-    assert_eq!(repeated.unwrap_err().code, "pending_change_blocked");
     w.ok(Command::User(UserCommand::Delete { tenant, id: user(1) }));
     let revoked = w.state.clone();
     w.now_ms += 60_000;

@@ -30,7 +30,7 @@ named_enum! {
     /// What happened. Each comment names the entry's subject, and then its detail. Snapshots have the entries in this order.
     /// Only `ledger_fold/level_9.rs` knows the kinds without a comment.
     EntryKind {
-        /// A node.
+        /// A node. It can have several: see `revocations.rs`.
         Disabled = "disabled",
         /// A node, and its former key. If its owner replaced the key, the value is that user's id.
         KeyReplaced = "key_replaced",
@@ -218,11 +218,6 @@ impl Entry {
         }
     }
 
-    /// Returns true if a file, a login or a directory could lift it. An administrator who repeats it makes it firm.
-    pub fn is_liftable(&self) -> bool {
-        matches!(self.source, Source::File | Source::Login | Source::Directory)
-    }
-
     pub fn is_revocation(&self) -> bool {
         self.key.kind.is_revocation()
     }
@@ -230,6 +225,7 @@ impl Entry {
     /// `event 12 by ann, reason: stolen`. Authors and reasons are for callers who may list users.
     pub fn origin(&self, shows_author: bool) -> String {
         match (self.author.as_str(), self.reason.as_str()) {
+            ("", _) if self.seq == Seq(0) => "a deletion in the directory".to_owned(),
             ("", _) => format!("event {} or earlier", self.seq),
             _ if !shows_author => format!("event {}", self.seq),
             (author, "") => format!("event {} by {author}", self.seq),
@@ -325,6 +321,14 @@ impl Ledger {
         from.take_while(move |(key, _)| key.subject == subject).map(|(_, entry)| entry)
     }
 
+    /// Oldest first.
+    pub fn of_kind(&self, subject: &str, kind: EntryKind) -> Vec<Arc<Entry>> {
+        let entries = self.of_subject(subject.to_owned()).filter(|it| it.key.kind == kind);
+        let mut entries = Vec::from_iter(entries.cloned());
+        entries.sort_by_key(|it| it.seq);
+        entries
+    }
+
     /// The replacement of this key, or the deletion of the node that had it.
     pub fn of_wg_key(&self, key: &[u8]) -> Option<&Arc<Entry>> {
         if self.by_wg_key.is_empty() {
@@ -360,8 +364,7 @@ impl Ledger {
         user: UserId,
         role: Role,
     ) -> impl Iterator<Item = &Arc<Entry>> {
-        self.demotions_undone(user, role)
-            .filter(|it| !matches!(it.source, Source::Login | Source::Directory))
+        self.demotions_undone(user, role).filter(|it| !it.is_from_provider())
     }
 
     /// The entry that withholds a name.

@@ -31,6 +31,7 @@ pub mod ledger;
 pub mod name_table;
 pub(crate) mod pending_change;
 pub(crate) mod provider;
+pub mod revocations;
 pub(crate) mod rollout;
 pub(crate) mod saved_row;
 pub mod shared_index;

@@ -115,7 +115,14 @@ fn disabling_of_deleted_user(before: &State, event: &Event) -> Option<u64> {
         return None;
     };
     let ledger = &before.tenants.get(&tenant_of(event))?.ledger;
-    Some(ledger.get(&EntryKind::UserDisabled.key(&deleted.user_id, ""))?.seq.0)
+    Some(
+        ledger
+            .of_kind(&deleted.user_id, EntryKind::UserDisabled)
+            .iter()
+            .min_by_key(|it| it.is_from_provider())?
+            .seq
+            .0,
+    )
 }
 
 struct Extent {

@@ -50,6 +50,8 @@ export const session = storeCreate<Session>(refreshTokenRead() ? { state: "resto
 export const controllerVersion = storeCreate("");
 /** True after the controller has refused a request because the user's role requires TOTP. */
 export const totpIsMissing = storeCreate(false);
+/** What the last write did that its response does not show, such as the revocations that it removed. */
+export const notices = storeCreate<string[]>([]);
 export const useSession = () => useStore(session, (value) => value);
 
 let access: { token: string; renewAt: number } | undefined;
@@ -130,6 +132,8 @@ export async function request(method: Method, path: string, options: RequestOpti
   }
   if (response.ok) return response;
   const problem = await problemRead(response);
+  // The change is no longer pending, so its banner cannot show this error.
+  if (problem.code === "rollback_incomplete") notices.set([problem.message]);
   if (problem.code === "totp_enrolment_required") totpIsMissing.set(true);
   // The controller's idempotency table is full and it did nothing. It accepts the request without a key.
   if (options.keys && problem.code === "idempotency_keys_full") {
@@ -149,6 +153,8 @@ export async function requestJson<T>(
   const response = await request(method, path, options);
   const seq = checkpointParse(response.headers.get("Cvlan-Checkpoint"))?.seq ?? 0;
   const total = Number(response.headers.get("X-Total-Count") ?? 0);
+  const notice = response.headers.get("Cvlan-Notice");
+  if (notice) notices.set(notice.split(",").map(decodeURIComponent));
   const text = await response.text();
   return { body: text ? (JSON.parse(text) as Wire<T>) : {}, seq, total };
 }

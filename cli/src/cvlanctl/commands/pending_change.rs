@@ -117,7 +117,10 @@ impl Verb {
         let id = change.find(client, t).await?.id;
         let ended = resolve(client, t, id, roll_back).await?;
         match global.output {
-            Format::Table | Format::Wide => lines(change_lines(&ended)),
+            Format::Table | Format::Wide => {
+                print_message("the change was:");
+                lines(change_lines(&ended))
+            }
             Format::Json | Format::Yaml | Format::Name => show(global, &ended),
         }
     }

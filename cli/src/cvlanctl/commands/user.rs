@@ -115,7 +115,7 @@ The first login whose name claim is ada@example.com becomes the user ada:
         #[command(flatten)]
         target: Target,
     },
-    /// Enable a disabled user again, with the user's nodes
+    /// Enable a disabled user again, with the user's nodes; this removes all revocations, and prints each
     Enable {
         #[command(flatten)]
         target: Target,

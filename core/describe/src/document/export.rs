@@ -16,11 +16,12 @@ use cvlan_core::policy::ssh_rule::ssh_rules_proto;
 use cvlan_core::policy::subnet::subnets_proto;
 use cvlan_core::policy::tag_owner_map::tag_owners_proto;
 use cvlan_core::state::User;
-use cvlan_core::state::ledger::EntryKind;
+use cvlan_core::state::ledger::{Entry, EntryKind};
 use cvlan_core::state::site::Site;
 use cvlan_core::state::{Gateway, Group, Node, Reached, Route, State, Status, TenantState};
 use cvlan_proto::{StringList, v1};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Ephemeral nodes are omitted, also from routes, groups and DNS records. Without `shows_users`, the
 /// document has no users, and its rules have their ids.
@@ -62,7 +63,12 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         let subject = required_subject(user).map(str::to_owned);
         (
             user.name.to_string(),
-            v1::UserSettings { role, subject, seen: seen_of_user(tenant, user) },
+            v1::UserSettings {
+                role,
+                subject,
+                seen: seen_of_user(tenant, user),
+                also_seen: also_seen(&demotions_of(tenant, user)),
+            },
         )
     });
     let policy = tenant.policy();
@@ -134,6 +140,7 @@ pub(super) fn node_settings(state: &State, tenant: &TenantState, node: &Node) ->
     let common = v1::NodeSettings {
         owner: owner_name(state, node),
         seen: seen_of_node(tenant, node),
+        also_seen: also_seen(&tenant.disablings_of(node)),
         tags: Some(node.tags.to_vec().into()),
         description: Some(node.details.description().to_owned()),
         status: Some(node.status.setting().as_str().to_owned()),
@@ -264,15 +271,21 @@ pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {
 
 /// The value of `seen` in the export of a node.
 pub(super) fn seen_of_node(tenant: &TenantState, node: &Node) -> Option<u64> {
-    let disabling = tenant.disabling_of(node);
-    disabling.iter().chain(tenant.unaccepted_name(node)).map(|it| it.seq.0).max()
+    let disablings = tenant.disablings_of(node);
+    disablings.iter().chain(tenant.unaccepted_name(node)).map(|it| it.seq.0).max()
 }
 
 pub(super) fn seen_of_user(tenant: &TenantState, user: &User) -> Option<u64> {
-    tenant
-        .ledger
-        .of_subject(user.id.text())
-        .filter(|it| it.key.kind == EntryKind::Demoted)
-        .map(|it| it.seq.0)
-        .max()
+    demotions_of(tenant, user).last().map(|it| it.seq.0)
+}
+
+fn demotions_of(tenant: &TenantState, user: &User) -> Vec<Arc<Entry>> {
+    tenant.ledger.of_kind(&user.id.text(), EntryKind::Demoted)
+}
+
+/// The events before the one in `seen`, if a file has to name each.
+fn also_seen(revocations: &[Arc<Entry>]) -> Option<cvlan_proto::StringList> {
+    let (_, earlier) = revocations.split_last()?;
+    let is_needed = !earlier.is_empty() && revocations.iter().any(|it| it.is_repeat());
+    is_needed.then(|| Vec::from_iter(earlier.iter().map(|it| it.seq.to_string())).into())
 }

@@ -37,8 +37,8 @@ pub(super) struct Planner {
     pub accepts_machines: bool,
     pub renumbers: bool,
     pub outline: u64,
-    /// The valid values of `seen`, by the id of the node or user.
-    pub seen: BTreeMap<String, u64>,
+    /// The valid values of `seen` and `alsoSeen`, by the id of the node or user.
+    pub seen: BTreeMap<String, BTreeSet<u64>>,
     /// The routes that the document lists.
     pub listed_routes: BTreeSet<Setting>,
     /// The tenant before the plan.
@@ -205,8 +205,15 @@ impl Planner {
         });
     }
 
+    /// An event also covers the earlier ones, unless a revocation was repeated: the end of a maintenance must not enable a
+    /// stolen laptop.
     pub fn has_seen(&self, entry: &Entry) -> bool {
-        self.seen.get(&entry.key.subject).is_some_and(|seen| entry.seq.0 <= *seen)
+        let Some(seen) = self.seen.get(&entry.key.subject) else { return false };
+        let alike = self.original.ledger.of_kind(&entry.key.subject, entry.key.kind);
+        match alike.iter().any(|it| it.is_repeat()) {
+            true => seen.contains(&entry.seq.0),
+            false => seen.last().is_some_and(|last| entry.seq.0 <= *last),
+        }
     }
 
     /// An older copy of a file cannot be told from an edit of it. So a file undoes only the revocations that it made itself.

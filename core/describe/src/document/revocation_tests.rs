@@ -3,11 +3,14 @@
 use super::tests::{Documents as _, key, office, request};
 use cvlan_core::change::{ChangeCommand, Origin};
 use cvlan_core::group::GroupCommand;
+use cvlan_core::id::Seq;
 use cvlan_core::node::{Device, IssueConfig, NodeCommand};
 use cvlan_core::rules::{LEVEL_8, LEVEL_9, LedgerReplay};
+use cvlan_core::settings::Lookup;
+use cvlan_core::state::Status;
 use cvlan_core::testing::fleet::{GROUP, delete, group_of, update};
 use cvlan_core::testing::{
-    World, cvlan_create, device, given, given_at, machine, node, node_create, tenant, user,
+    World, cvlan_create, device, given, given_at, machine, node, node_create, policy, tenant, user,
 };
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Actor, Command};
@@ -40,6 +43,8 @@ fn deny() -> v1::PolicyRule {
 }
 
 const ENABLED: [&str; 2] = ["revocation_undone node web", "update node web"];
+/// The file removes its own revocation, and another one stays.
+const OUTLASTED: [&str; 2] = ["revocation_kept node web", "update node web"];
 
 #[test]
 fn a_stale_file_does_the_rest_of_its_work_and_one_option_undoes_all() {
@@ -103,9 +108,7 @@ fn a_file_that_was_exported_with_a_revocation_undoes_only_that_one() {
 
 #[test]
 fn a_file_undoes_only_the_revocation_that_it_made() {
-    for (is_made_by_hand, expected) in
-        [(false, &ENABLED[..]), (true, &["revocation_kept node web"])]
-    {
+    for (is_made_by_hand, expected) in [(false, &ENABLED[..]), (true, &OUTLASTED)] {
         let mut w = office();
         let stale = w.exported();
         if is_made_by_hand {
@@ -113,8 +116,10 @@ fn a_file_undoes_only_the_revocation_that_it_made() {
         }
         w.apply_document(&status("disabled"));
         w.restart();
-        assert_eq!(w.apply_document(&of(&stale)), ["revocation_kept node web"]);
+        let kept = vec!["revocation_kept node web"; 1 + usize::from(is_made_by_hand)];
+        assert_eq!(w.apply_document(&of(&stale)), kept);
         assert_eq!(w.apply_document(&status("active")), expected);
+        assert_eq!(w.stored_node(1).status == Status::Disabled, is_made_by_hand);
     }
 }
 
@@ -130,6 +135,24 @@ fn a_note_has_the_line_to_add_and_shows_the_author_only_with_users() {
     }
     let edited = request(json!({"nodes": {"net/web": {"status": "active", "seen": event}}}), &[]);
     assert_eq!(w.apply_document(&edited), ENABLED);
+}
+
+#[test]
+fn seen_names_only_its_own_revocation() {
+    let mut w = office();
+    let [theft, maintenance] =
+        [(); 2].map(|()| w.ok(update(1, json!({"status": "disabled"})))[0].seq);
+    let notes = w.plan(tenant(1), &status("active"), true).unwrap().notes;
+    assert!(
+        notes[0].detail.contains(&format!("`seen: {maintenance}, alsoSeen: [{theft}]`")),
+        "{notes:?}"
+    );
+
+    let seeing =
+        |event| request(json!({"nodes": {"net/web": {"status": "active", "seen": event}}}), &[]);
+    assert_eq!(w.apply_document(&seeing(maintenance)), OUTLASTED);
+    assert_eq!(w.stored_node(1).status, Status::Disabled);
+    assert_eq!(w.apply_document(&seeing(theft)), ENABLED);
 }
 
 #[test]
@@ -201,6 +224,65 @@ fn the_merge_writes_a_rule_unless_that_overwrites_an_edit_and_gives_access() {
         allow_by_hand(&mut w, edits);
         let file = v1::ApplyRequest { keep_restrictions: Some(true), ..allowing(ports) };
         assert_eq!(w.apply_document(&file), [format!("{expected} rule ci")], "{edits:?} {ports:?}");
+    }
+}
+
+#[test]
+fn a_kept_rule_may_exceed_the_file_only_by_what_a_command_gave() {
+    const BASE: &str = "r allow tcp/22,tcp/80 from tag:a,tag:b to any";
+    const CLOSED: &str = "r allow tcp/80 from tag:a,tag:b to any";
+    const REPLACED: &str = "r allow tcp/8080 from node:tv to any";
+    const DENY: &str = "r deny all from tag:a to any";
+    let rows: [(&str, &[&str], &str, bool); 9] = [
+        (BASE, &[CLOSED], BASE, true),
+        (BASE, &[REPLACED], BASE, true),
+        (BASE, &[REPLACED, "r allow tcp/81 from node:web to any"], BASE, true),
+        (BASE, &[CLOSED], "r allow all from any to any", true),
+        (BASE, &[CLOSED], "r allow tcp/22,tcp/80 from tag:a to any", false),
+        (BASE, &[CLOSED], "r allow tcp/22 from tag:a,tag:b to any", false),
+        (BASE, &[REPLACED], "r allow tcp/22,tcp/80 from tag:a,tag:b to any except tag:c", false),
+        (DENY, &["r deny all from tag:a,tag:b to any"], DENY, true),
+        (
+            DENY,
+            &["r deny all from tag:a,tag:b to any"],
+            "r deny all from tag:a,tag:c to any",
+            false,
+        ),
+    ];
+    let file = |rule| v1::ApplyRequest {
+        keep_restrictions: Some(true),
+        ..request(json!({"policy": policy::request(&[rule])}), &[])
+    };
+    for (first, commands, second, is_explained) in rows {
+        let mut w = office();
+        w.apply_document(&file(first));
+        let edit = |rule: &&str| (w.state.clone(), Seq(policy::set_rules(&mut w, &[rule])));
+        let edits = Vec::from_iter(commands.iter().map(edit));
+
+        let mut plan = w.plan(tenant(1), &file(second), true).unwrap();
+        assert_eq!(plan.items, [], "{commands:?} {second}");
+        for (before, edit) in edits.iter().rev() {
+            let earlier = Lookup::new(before, tenant(1)).unwrap();
+            plan.surpluses.retain_mut(|it| !it.is_explained_before(*edit, earlier));
+        }
+        assert_eq!(plan.surpluses.is_empty(), is_explained, "{commands:?} {second}");
+    }
+}
+
+#[test]
+fn a_renamed_rule_escapes_no_restriction() {
+    for (renamed, is_refused) in [
+        ("new allow tcp/22,tcp/80 from tag:a to any", true),
+        ("new allow tcp/80 from tag:a to any", false),
+        ("other allow tcp/22 from tag:b to any", false),
+    ] {
+        let mut w = office();
+        policy::set_rules(&mut w, &["old allow tcp/22,tcp/80 from tag:a to any"]);
+        policy::set_rules(&mut w, &["old allow tcp/80 from tag:a to any"]);
+        let mut file = request(json!({"policy": policy::request(&[renamed])}), &[]);
+        file.keep_restrictions = Some(true);
+        let surpluses = w.plan(tenant(1), &file, true).unwrap().surpluses;
+        assert_eq!(surpluses.iter().any(|it| it.edits.is_empty()), is_refused, "{renamed}");
     }
 }
 
@@ -307,8 +389,8 @@ fn an_administrator_who_repeats_a_files_revocation_makes_it_firm() {
     let mut w = office();
     w.apply_document(&status("disabled"));
     assert_eq!(w.ok(update(1, json!({"status": "disabled"}))).len(), 1);
-    assert_eq!(w.ok(update(1, json!({"status": "disabled"}))).len(), 0);
-    assert_eq!(w.apply_document(&status("active")), ["revocation_kept node web"]);
+    assert_eq!(w.apply_document(&status("active")), OUTLASTED);
+    assert_eq!(w.stored_node(1).status, Status::Disabled);
 }
 
 #[test]

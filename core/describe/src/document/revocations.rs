@@ -13,11 +13,12 @@ use cvlan_core::policy::selector::Term;
 use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::settings::{Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Verdict};
-use cvlan_core::state::State;
 use cvlan_core::state::ledger::{Entry, EntryKey, EntryKind, Setting, Source};
-use cvlan_proto::v1;
+use cvlan_core::state::{State, Status};
 use cvlan_proto::v1::{ChangeNote, ResourceChange};
+use cvlan_proto::{StringList, v1};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Maximum number of entries that one apply acknowledges. The next one continues.
 const ACKNOWLEDGED_MAX: usize = 5_000;
@@ -27,7 +28,7 @@ const ACKNOWLEDGED_MAX: usize = 5_000;
 pub(super) fn read_seen(planner: &mut Planner, settings: &v1::Settings) {
     let original = planner.original.clone();
     let nodes = settings.nodes.iter().filter_map(|(name, wanted)| {
-        let seen = wanted.seen?;
+        let seen = listed_events(wanted.seen, &wanted.also_seen)?;
         let by_key = || {
             let wg_key = wg_key_parse(wanted.key()).ok()?;
             let holder = original.holder_of(&planner.scratch.state, &wg_key).map(|it| it.id.text());
@@ -36,13 +37,23 @@ pub(super) fn read_seen(planner: &mut Planner, settings: &v1::Settings) {
         Some((planner.any_node_named(name).map(|it| it.id.text()).or_else(by_key)?, seen))
     });
     let users = settings.users.iter().filter_map(|(name, wanted)| {
-        Some((planner.scratch.state.user_find(planner.tenant_id, name)?.id.text(), wanted.seen?))
+        let seen = listed_events(wanted.seen, &wanted.also_seen)?;
+        Some((planner.scratch.state.user_find(planner.tenant_id, name)?.id.text(), seen))
     });
-    let is_own_event = |(id, seen): &(String, u64)| {
+    let is_own_event = |id: &String, seen: &u64| {
         original.ledger.of_subject(id.clone()).any(|it| it.seq.0 == *seen)
             || original.nodes.get(&NodeId::of(id)).is_some_and(|it| it.revision.0 == *seen)
     };
-    planner.seen = nodes.chain(users).filter(is_own_event).collect();
+    planner.seen = nodes.chain(users).collect();
+    for (id, events) in &mut planner.seen {
+        events.retain(|event| is_own_event(id, event));
+    }
+}
+
+fn listed_events(seen: Option<u64>, also_seen: &Option<StringList>) -> Option<BTreeSet<u64>> {
+    let others = also_seen.clone().into_iter().flat_map(Vec::<String>::from);
+    let events = BTreeSet::from_iter(others.filter_map(|it| it.parse().ok()).chain(seen));
+    (!events.is_empty()).then_some(events)
 }
 
 /// Leaves out what would undo a revocation that the document does not know, and lists what the document acknowledges.
@@ -60,7 +71,7 @@ pub(super) fn review(
     let kept = contested.iter().filter(|(verdict, _)| *verdict == Verdict::Keep);
     let kept: Vec<&Entry> = kept.map(|(_, entry)| &**entry).collect();
     check_moves(planner, &plan.items, &kept)?;
-    add_seen_hints(&mut plan.notes, &kept);
+    add_seen_hints(&mut plan.notes, &contested);
     if !kept.is_empty() {
         let notes = plan.reduce(before, context, planner.tenant_id, OnConflict::Skip)?;
         check_rules_applied(&notes)?;
@@ -71,6 +82,7 @@ pub(super) fn review(
         let undone: BTreeSet<_> = contested.iter().map(|(_, it)| &it.key).collect();
         let mut items = acknowledged(planner, request, !plan.items.is_empty());
         items.retain(|(key, _)| !undone.contains(key));
+        plan.notes.extend(items.iter().filter_map(|it| addition_note(planner, it)));
         let items: Vec<_> =
             items.iter().take(ACKNOWLEDGED_MAX).map(|(key, seq)| key.to_reference(*seq)).collect();
         plan.basis.acknowledged = (!items.is_empty() || !plan.items.is_empty())
@@ -129,17 +141,26 @@ fn check_moves(
 }
 
 /// Names the line with which an entry may enable its node or raise its role.
-fn add_seen_hints(notes: &mut [ChangeNote], kept: &[&Entry]) {
-    let is_status = |it: &&&Entry| matches!(it.key.kind, EntryKind::Disabled | EntryKind::Demoted);
-    let mut events = BTreeMap::new();
-    for entry in kept.iter().filter(is_status) {
-        let event = events.entry(&entry.key.subject).or_insert(entry.seq);
-        *event = entry.seq.max(*event);
+fn add_seen_hints(notes: &mut [ChangeNote], contested: &[(Verdict, Arc<Entry>)]) {
+    let mut by_subject = BTreeMap::<_, BTreeSet<u64>>::new();
+    for (_, entry) in contested.iter().filter(|(_, it)| it.key.kind.is_repeatable()) {
+        by_subject.entry(&entry.key.subject).or_default().insert(entry.seq.0);
     }
-    for note in notes.iter_mut().filter(|it| ["status", "role"].contains(&it.field.as_str())) {
-        if let Some(event) = events.get(&note.id) {
-            note.detail += &format!("; to undo that, add `seen: {event}` to its entry");
-        }
+    let is_kept = |it: &&mut ChangeNote| {
+        it.code == "revocation_kept" && ["status", "role"].contains(&it.field.as_str())
+    };
+    for note in notes.iter_mut().filter(is_kept) {
+        note.detail += &match Vec::from_iter(by_subject.get(&note.id).into_iter().flatten())
+            .as_slice()
+        {
+            [] => continue,
+            [only] => format!("; to undo that, add `seen: {only}` to its entry"),
+            [earlier @ .., last] => {
+                format!(
+                    "; to undo all its revocations, add `seen: {last}, alsoSeen: {earlier:?}` to its entry"
+                )
+            }
+        };
     }
 }
 
@@ -179,7 +200,11 @@ fn acknowledged(
                 .filter(|_| planner.accepts_machines)
                 .map(|it| (it.key.clone(), it.seq)),
         );
-        entries.extend(planner.original.disabling_of(node).filter(|_| wanted.status.is_some()));
+        let disablings = planner.original.disablings_of(node);
+        if wanted.status() == Status::Disabled.as_str() && is_own_decision(planner, &disablings) {
+            names.push((EntryKind::Disabled.key(node.id, ""), Seq(0)));
+        }
+        entries.extend(disablings.into_iter().filter(|_| wanted.status.is_some()));
     }
     for (name, _) in settings.users.iter().filter(|(_, it)| it.role.is_some()) {
         let Some(user) = planner.scratch.state.user_find(planner.tenant_id, name) else { continue };
@@ -202,6 +227,28 @@ fn acknowledged(
     let unknown =
         entries.iter().filter(|it| !planner.was_applied_with(it) && !planner.has_seen(it));
     names.into_iter().chain(unknown.map(|it| (it.key.clone(), it.seq))).collect()
+}
+
+/// Returns true if a file that disables a disabled node adds a revocation. An export has `seen`, and only repeats the state.
+fn is_own_decision(planner: &Planner, disablings: &[Arc<Entry>]) -> bool {
+    let is_known =
+        |it: &Arc<Entry>| it.source == Source::File || it.is_merged() || planner.has_seen(it);
+    planner.scratch.state.keeps_each_revocation(planner.tenant_id)
+        && !disablings.is_empty()
+        && !disablings.iter().any(is_known)
+}
+
+fn addition_note(planner: &Planner, (key, seq): &(EntryKey, Seq)) -> Option<ChangeNote> {
+    let is_addition = key.kind == EntryKind::Disabled && *seq == Seq(0);
+    let node = planner.original.nodes.get(&NodeId::of(&key.subject)).filter(|_| is_addition)?;
+    Some(ChangeNote {
+        kind: ResourceKind::Node.as_str().to_owned(),
+        id: key.subject.clone(),
+        name: node.name.to_string(),
+        field: "status".to_owned(),
+        code: "revocation_added".to_owned(),
+        detail: "it is disabled already, and this file adds a revocation of its own".to_owned(),
+    })
 }
 
 fn awaited_name(planner: &Planner, text: &str, wanted: &v1::NodeSettings) -> Option<EntryKey> {

@@ -63,7 +63,7 @@ impl Documents for World {
     /// Applies a document to tenant 1, and checks that a second plan is empty. Returns the changes and the notes, sorted.
     #[track_caller]
     fn apply_document(&mut self, request: &v1::ApplyRequest) -> Vec<String> {
-        let Plan { items, notes, basis } = self.plan(tenant(1), request, true).unwrap();
+        let Plan { items, notes, basis, .. } = self.plan(tenant(1), request, true).unwrap();
         let changes = items.iter().map(|it| format!("{} {} {}", it.action, it.kind, it.name));
         let notes = notes.iter().map(|it| format!("{} {} {}", it.code, it.kind, it.name));
         let mut lines: Vec<_> = changes.chain(notes).collect();

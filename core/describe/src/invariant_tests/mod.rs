@@ -8,6 +8,7 @@
 //! 5. A missing groups claim gives no pair access (`claims.rs`).
 //! 6. A route that an administrator deleted never approves itself again (`routes.rs`).
 //! 7. Only an administrator gives a key an SSH login (`ssh.rs`).
+//! 8. A node or user is cut off exactly while one of its revocations is in force (`repeats.rs`).
 
 mod apps;
 mod claims;
@@ -16,6 +17,7 @@ mod history;
 mod names;
 mod nodes;
 mod pairs;
+mod repeats;
 mod routes;
 mod ssh;
 mod users;

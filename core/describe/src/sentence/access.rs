@@ -64,6 +64,11 @@ pub(super) fn user(kind: &user_event::Kind) -> Rendered {
         }
         Kind::Disabled(e) => sentence!(Remove, subject(&e.user_id), " disabled"),
         Kind::Enabled(e) => sentence!(Change, subject(&e.user_id), " enabled"),
+        Kind::RevocationLifted(e) => {
+            let text =
+                format!(" no longer has the revocation of event {}, but has another", e.revocation);
+            sentence!(Change, subject(&e.user_id), text)
+        }
         Kind::SessionEnded(e) => sentence!(Quiet, subject(&e.user_id), " logged out"),
         Kind::LoggedIn(e) => sentence!(Quiet, subject(&e.user_id), " logged in"),
         Kind::Deleted(e) => sentence!(Remove, subject(&e.user_id), " deleted"),

@@ -208,8 +208,9 @@ fn bulk_clause(changes: &[&ResourceChange]) -> Parts {
             let sides = sides.into_iter().filter(|(_, tags)| !tags.is_empty());
             join(sides.map(|(verb, tags)| parts![verb, values(tags, "", ",")]), " and ")
         }
+        (Action::Update, _) if changes.iter().all(|it| is_disabling(it)) => parts!["disabled"],
         (Action::Update, [field]) if is_uniform && field.field == "status" => {
-            parts![if field.after == ["active"] { "enabled" } else { "disabled" }]
+            parts!["enabled"]
         }
         (Action::Update, fields) if is_uniform => {
             parts!["changed (", join(fields.iter().map(|it| field_clause(action, it)), ", "), ")"]
@@ -219,6 +220,14 @@ fn bulk_clause(changes: &[&ResourceChange]) -> Parts {
     let names = join(changes.iter().take(LISTED_MAX).map(|it| resource_name(it)), ", ");
     let subject = count(changes.len(), kind_title(first));
     parts![subject, " ", effect, ": ", names, remainder(changes.len())]
+}
+
+/// A node that was disabled already only gets another revocation.
+fn is_disabling(change: &ResourceChange) -> bool {
+    change.fields.iter().all(|it| match it.field.as_str() {
+        "status" => it.after != ["active"],
+        field => field == "disabledBy" && !it.after.is_empty(),
+    })
 }
 
 fn field_clause(action: Action, field: &FieldChange) -> Parts {

@@ -157,6 +157,9 @@ fn node_changes(e: &NodeUpdated) -> Parts {
             .as_deref()
             .map(|status| parts![if status == "active" { "enabled" } else { status }]),
         described(e.description.as_deref()),
+        e.lifted_revocation.map(|event| {
+            parts![format!("no longer has the revocation of event {event}, but stays disabled")]
+        }),
         e.upgrade_to.as_deref().map(|version| match version {
             "" => parts!["keeps its version"],
             version => parts!["is to be upgraded to ", version],

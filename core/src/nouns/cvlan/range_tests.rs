@@ -1,13 +1,14 @@
 //! Changes of a CVLAN's ranges. The world's CVLAN has 10.0.0.0/24 and fd00::/64.
 
-use crate::change::{ChangeCommand, Origin};
+use crate::change::{ChangeCommand, Origin, check_rollback_complete};
 use crate::generator::check_invariants;
 use crate::id::Seq;
 use crate::machine::StateMachine as _;
 use crate::nouns::device::config::Configs;
 use crate::nouns::device::issue::IssueConfig;
 use crate::nouns::node::NodeCommand;
-use crate::settings::{Intent, RevertScope, diff, plan_revert};
+use crate::policy::selector::Term;
+use crate::settings::{Intent, RevertScope, address_notes, diff, plan_revert};
 use crate::sync::network_map::node_view;
 use crate::testing::own::{add_gateway, set_cvlan, set_node};
 use crate::testing::policy::set_rules;
@@ -189,6 +190,12 @@ fn no_rule_that_names_addresses_allows_more_afterwards() {
         ("allow all from any except 10.0.0.2 to any", moved, REFUSED),
         ("allow all from 10.5.0.2 to any", moved, REFUSED),
         ("allow all from 10.0.0.2 to any", moved, Ok(())),
+        ("allow all from 10.0.0.2,10.5.0.2 to any", moved, Ok(())),
+        ("allow all from 10.0.0.0/23 to any", widened, Ok(())),
+        // Later nodes would match it.
+        ("allow all from 10.0.2.0/24 to any", widened, REFUSED),
+        ("allow all from 10.0.0.2,10.0.2.9 to any", widened, REFUSED),
+        ("deny all from any except 10.5.0.99 to any", moved, REFUSED),
     ] {
         let mut w = office();
         set_rules(&mut w, &[&format!("old {rule}")]);
@@ -245,4 +252,122 @@ fn no_node_is_moved_to_the_address_of_a_split_dns_server() {
     w.ok(crate::testing::dns::domain(1, "corp.example", "10.5.0.200"));
     let moved = renumber(&mut w, json!({"ipv4Cidr": "10.5.0.0/24"})).unwrap();
     assert!(moved.starts_with("10.5.0.1 10.5.0.2 10.5.0.3 "), "{moved}");
+}
+
+#[test]
+fn any_other_move_names_the_rule_that_allows_more() {
+    let move_web = || set_node(1, json!({"address": "10.0.0.130"}));
+    for (rule, command, is_named) in [
+        ("deny all from 10.0.0.2 to any", move_web(), true),
+        ("deny all from 10.0.0.0/24 to any", move_web(), false),
+        ("allow all from 10.0.0.128/25 to any", move_web(), true),
+        ("allow all from 10.0.0.2 to any", move_web(), false),
+        ("deny all from fd00::2 to any", set_node(1, json!({"address": "fd00::9"})), true),
+        ("allow all from 10.7.0.8/29 to any", cvlan_create(1, 5, "lab", "10.7.0.0/24", ""), true),
+    ] {
+        let mut w = office();
+        set_rules(&mut w, &[&format!("old {rule}")]);
+        let before = w.first_tenant().clone();
+        w.ok(command);
+        let names =
+            address_notes(&before, w.first_tenant(), w.now_ms).into_iter().map(|it| it.name);
+        assert!(names.eq(is_named.then_some("old")), "{rule}");
+    }
+}
+
+/// One file sets the range, tags `web`, and denies everything.
+fn lockout(rule: &str, range: &str) -> (World, Command) {
+    let [w, mut wanted] = [(); 2].map(|()| {
+        let mut w = office();
+        set_rules(&mut w, &[&format!("old {rule}")]);
+        w
+    });
+    set_rules(&mut wanted, &["mistake deny all from any to any"]);
+    renumber(&mut wanted, json!({"ipv4Cidr": range})).unwrap();
+    wanted.ok(set_node(1, json!({"tags": ["temporary"]})));
+    let file = file_between(&w, &wanted);
+    (w, file)
+}
+
+fn file_between(now: &World, wanted: &World) -> Command {
+    let set = cvlan_proto::v1::ChangeSet {
+        items: diff(&now.state, &wanted.state, tenant(1)),
+        basis: None,
+    };
+    Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set })
+}
+
+#[test]
+fn a_rollback_that_keeps_the_range_restores_the_rest_and_allows_no_more() {
+    let widened = ("10.0.0.0/22", set_cvlan(json!({"ipv4Cidr": "10.0.0.0/21"})));
+    let moved = ("10.5.0.0/24", cvlan_create(1, 5, "lab", "10.0.0.0/24", ""));
+    for (rule, (range, obstacle), sources) in [
+        ("allow all from any to any", &widened, "any".to_owned()),
+        ("allow all from any to any", &moved, "any".to_owned()),
+        ("deny all from 10.0.0.0/24 to any", &widened, format!("10.0.0.0/24 cvlan:{}", cvlan(1))),
+        ("deny all from 10.0.0.2 to any", &moved, format!("10.0.0.2/32 node:{}", node(1))),
+        ("allow all from tag:a,10.5.0.2 to any", &moved, "tag:a".to_owned()),
+    ] {
+        let (mut w, file) = lockout(rule, range);
+        let id = w.seq + 1;
+        w.ok(Command::Change(ChangeCommand::Pending { within_s: 60, command: file.into() }));
+        w.ok(obstacle.clone());
+        w.restart();
+
+        let events = w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
+        let failure = check_rollback_complete(&events).unwrap_err();
+        assert!(failure.detail.contains("ipv4 of cvlan net"), "{failure}");
+        check_invariants(&w.state).unwrap();
+        let policy = w.first_tenant().policy();
+        assert!(policy.pending.is_none() && w.stored_node(1).tags.is_empty());
+        assert!(policy.rules.values().map(|it| &*it.name).eq(["old"]));
+        let restored = policy.rules.values().flat_map(|it| &it.pairs.from.any_of);
+        assert_eq!(Vec::from_iter(restored.map(|it| it.text(Term::to_string))).join(" "), sources);
+    }
+}
+
+#[test]
+fn a_restored_deny_follows_a_node_that_cannot_return_to_its_address() {
+    let (mut w, _) = lockout("deny all from 10.0.0.2 to any", "10.0.0.0/24");
+    let (mut wanted, file) = lockout("deny all from 10.0.0.2 to any", "10.0.0.0/24");
+    wanted.ok(file);
+    wanted.ok(set_node(1, json!({"address": "10.0.0.50"})));
+    let command = file_between(&w, &wanted).into();
+    let id = w.ok(Command::Change(ChangeCommand::Pending { within_s: 60, command }))[0].seq;
+    w.ok(set_node(1, json!({"address": "10.0.0.51"})));
+
+    let events = w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
+    assert!(check_rollback_complete(&events).is_err());
+    assert!(w.first_tenant().restricts(&Term::Node(node(1))));
+}
+
+#[test]
+fn a_revert_restores_no_deny_without_its_range() {
+    let (mut w, file) = lockout("deny all from 10.0.0.2 to any", "10.5.0.0/24");
+    let earlier = w.state.clone();
+    w.ok(file);
+    let wanted = diff(&w.state, &earlier, tenant(1));
+    w.ok(cvlan_create(1, 5, "lab", "10.0.0.0/24", ""));
+    let scope = RevertScope::Command { force: false };
+    let plan = plan_revert(&w.state, &w.context(), tenant(1), wanted, scope, &Intent::naming_all());
+    assert_eq!(plan.unwrap_err().code, "range_opens_access");
+}
+
+#[test]
+fn a_rollback_moves_a_node_out_of_an_older_deny_but_not_of_a_newer_one() {
+    for (is_newer, address) in [(false, "10.0.0.2"), (true, "10.0.0.9")] {
+        let mut w = office();
+        let deny = |w: &mut World| set_rules(w, &["web deny all from 10.0.0.9 to any"]);
+        if !is_newer {
+            deny(&mut w);
+        }
+        let command = set_node(1, json!({"address": "10.0.0.9"})).into();
+        let id = w.ok(Command::Change(ChangeCommand::Pending { within_s: 60, command }))[0].seq;
+        if is_newer {
+            deny(&mut w);
+        }
+        let events = w.ok(Command::Change(ChangeCommand::Rollback { tenant: tenant(1), id }));
+        assert_eq!(w.stored_node(1).ipv4.to_string(), address);
+        assert_eq!(check_rollback_complete(&events).is_err(), is_newer);
+    }
 }

@@ -1,6 +1,6 @@
 //! Validates the deletion of a node, and each field of an update request. A request is applied atomically.
 
-use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, check_revision};
+use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_9, check_revision};
 use crate::machine::Context;
 use crate::meta::{Actor, Meta};
 use crate::name::{endpoints_check, name_check, tags_check};
@@ -10,7 +10,6 @@ use crate::nouns::gateway::lookup::no_gateway;
 use crate::nouns::node::address::change_address;
 use crate::nouns::node::authorization::{change_expiry, change_owner};
 use crate::rejection::{Rejection, level_needed};
-use crate::state::ledger::EntryKind;
 use crate::state::pending_change::check_not_provisional;
 use crate::state::{Node, Reached, State, Status, TenantState};
 use cvlan_proto::v1::{self, node_event::Kind};
@@ -43,10 +42,13 @@ pub(crate) fn decide_update(
     } = request;
     let (node_id, mut kinds) = (node.id.text(), Vec::new());
     let name = name.as_deref().map_or(Ok(None), |name| new_name(tenant, node, name))?;
-    if let Some(status) = status {
+    // A timer removes only its own revocation, so this one outlasts it.
+    let is_revocation =
+        request.status() == Status::Disabled.as_str() && state.keeps_each_revocation(node.tenant);
+    if let Some(status) = status.as_ref().filter(|_| !is_revocation) {
         check_not_provisional(&tenant.pending_changes, &meta.actor, &node.id, ("status", status))?;
     }
-    let status = status.as_deref().map_or(Ok(None), |status| new_status(tenant, node, status))?;
+    let status = status.as_deref().map_or(Ok(None), |status| new_status(ctx, node, status))?;
     let through_gateway = through_gateway
         .map_or(Ok(None), |through| new_through_gateway(tenant, ctx, node, through))?;
     let exit = exit.as_deref().map_or(Ok(None), |exit| exit::change(ctx, tenant, node, exit))?;
@@ -173,23 +175,16 @@ fn new_name(tenant: &TenantState, node: &Node, name: &str) -> Result<Option<Stri
     Ok(Some(name.to_owned()))
 }
 
-fn new_status(
-    tenant: &TenantState,
-    node: &Node,
-    status: &str,
-) -> Result<Option<String>, Rejection> {
+/// A repeated `disabled` is a revocation of its own, so it has an event once there is a ledger.
+fn new_status(ctx: &Context, node: &Node, status: &str) -> Result<Option<String>, Rejection> {
     let requested = Status::of(status).ok_or_else(|| {
         Rejection::invalid(
             "status_invalid",
             format!("unknown status {status:?}; use active or disabled"),
         )
     })?;
-    let is_liftable = node.status == Status::Disabled
-        && tenant
-            .ledger
-            .get(&EntryKind::Disabled.key(node.id, ""))
-            .is_some_and(|it| it.is_liftable());
-    Ok((requested != node.status.setting() || is_liftable).then(|| status.to_owned()))
+    let is_revocation = requested == Status::Disabled && ctx.level >= LEVEL_9;
+    Ok((requested != node.status.setting() || is_revocation).then(|| status.to_owned()))
 }
 
 /// Validates a machine's desired version. Requesting the same version again retries the update.

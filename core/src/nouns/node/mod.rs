@@ -1209,7 +1209,7 @@ mod tests {
             (vec!["a".to_owned(), "b".to_owned()], 1)
         );
         assert_eq!(Some(created.revision), events.last().map(|event| event.seq));
-        assert!(w.ok(wanted).is_empty(), "unchanged");
+        assert_eq!(w.ok(wanted).len(), 1, "only the revocation is repeated");
     }
 
     #[test]

@@ -24,15 +24,6 @@ impl From<&Node> for ResultingNode {
 }
 
 impl TenantState {
-    /// The revocation of a disabled node, also of one that was disabled before the ledger began.
-    pub fn disabling_of(&self, node: &Node) -> Option<Arc<Entry>> {
-        (node.status == Status::Disabled).then(|| {
-            let key = EntryKind::Disabled.key(node.id, "");
-            let entry = self.ledger.get(&key).cloned();
-            entry.unwrap_or_else(|| Arc::new(Entry::new(key, node.revision)))
-        })
-    }
-
     /// The node of this tenant that has the key.
     pub fn holder_of<'s>(&self, state: &'s State, wg_key: &WgKey) -> Option<&'s Node> {
         let (_, node) = state.node_by_key(wg_key)?;
@@ -44,7 +35,7 @@ impl TenantState {
         let existing = self.nodes.get(&result.id).map(|it| &**it);
         let holder = self.holder_of(state, &result.wg_key).filter(|it| it.id != result.id);
         let present = existing.into_iter().chain(holder).filter(|_| result.is_enabled);
-        let mut undone: Vec<_> = present.filter_map(|it| self.disabling_of(it)).collect();
+        let mut undone: Vec<_> = present.flat_map(|it| self.disablings_of(it)).collect();
         if existing.is_some_and(|it| it.wg_key == result.wg_key) {
             return undone;
         }

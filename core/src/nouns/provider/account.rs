@@ -1,7 +1,7 @@
 //! The rules that logins, provisioning and administrators share when they create, link or disable a
 //! user.
 
-use crate::event::{Fact, LEVEL_10};
+use crate::event::{Fact, LEVEL_9, LEVEL_10};
 use crate::id::UserId;
 use crate::id::{ProviderId, TenantId, TokenId};
 use crate::name::{NAME_MAX, text_check};
@@ -320,9 +320,9 @@ pub(crate) fn disable(
     check_not_last_superadmin(state, user)?;
     let disabled =
         Kind::Disabled(v1::UserDisabled { user_id: user.id.text(), ..Default::default() });
-    // If provisioning disabled the user, this event stops it from enabling the user again.
-    let changes = !user.is_deactivated()
-        || user.identity.as_ref().is_some_and(|it| it.is_disabled_by_provisioning);
+    // A repeat is a revocation of its own. Without a ledger, it only stops provisioning from enabling the user.
+    let has_ledger = state.system.feature_level >= LEVEL_9 && !user.tenant.is_nil();
+    let changes = has_ledger || !user.is_disabled_by_administrator();
     let mut facts = Vec::from_iter(changes.then(|| user_fact(user.tenant, disabled)));
     facts.extend(delete_tokens(state, user, tokens));
     Ok(facts)

@@ -2,7 +2,7 @@
 //!
 //! A login that changes none of them has no event, so a returning user needs no leader.
 
-use super::standing::{Memberships, RoleWriter, readmit};
+use super::standing::{Memberships, RoleWriter};
 use crate::auth::access::user_disabled;
 use crate::event::{Fact, LEVEL_10};
 use crate::id::{ProviderId, UserId};
@@ -12,6 +12,7 @@ use crate::nouns::provider::account::{
     Membership, check_user_limit, former_user, is_restricted, membership_fact, new_user_name,
     provider_unknown, user_fact,
 };
+use crate::nouns::provider::disabling::readmit;
 use crate::nouns::provider::provisioning::is_prepared;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::Source;
@@ -187,7 +188,7 @@ pub(crate) fn decide(
         facts.push(user_fact(provider.tenant, account));
     }
     if let Some(user) = user {
-        facts.extend(readmit(user));
+        facts.extend(readmit(state, user));
         facts.extend(RoleWriter { state, level, source: Source::Login }.set(user, role));
     }
     let inherited = former.map(|it| it.inherited_groups(id)).unwrap_or_default();

@@ -4,6 +4,7 @@
 //! pair its meaning, so neither can change, and the provider cannot be deleted, while it has users.
 
 pub mod account;
+pub mod disabling;
 pub mod login;
 pub mod provisioning;
 pub mod request;

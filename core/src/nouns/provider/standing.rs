@@ -1,8 +1,9 @@
 //! Derives a user's role and admission from the groups. Logins, provisioning and changes of a provider all end here.
 //!
-//! Each source lifts only its own revocations: see [`is_held_back`] and [`User::is_deactivated`].
+//! Each source lifts only its own revocations: see [`is_held_back`] and [`super::disabling`].
 
 use super::account::{role_provider, user_fact};
+use super::disabling::suspend;
 use crate::event::{Fact, LEVEL_9};
 use crate::id::{TenantId, UserId};
 use crate::state::ledger::Source;
@@ -64,13 +65,6 @@ pub(crate) fn may_lift_demotion(state: &State, user: &User, role: Role) -> bool 
         && is_held_back(state, user, role, Source::Login)
 }
 
-pub(crate) fn has_liftable_demotion(state: &State, user: &User) -> bool {
-    let ledger = state.tenants.get(&user.tenant).map(|it| &it.ledger);
-    ledger.is_some_and(|it| {
-        it.demotions_undone(user.id, Role::Superadmin).any(|entry| entry.is_liftable())
-    })
-}
-
 /// Who derives roles, and in which state.
 #[derive(Clone, Copy)]
 pub(super) struct RoleWriter<'s> {
@@ -107,24 +101,6 @@ impl RoleWriter<'_> {
 
 pub(super) fn has_logged_in(user: &User) -> bool {
     user.identity.as_ref().is_some_and(|it| !it.subject.is_empty())
-}
-
-pub(super) fn not_admitted(user: &User) -> Kind {
-    Kind::Disabled(v1::UserDisabled {
-        user_id: user.id.text(),
-        not_admitted: Some(true),
-        ..Default::default()
-    })
-}
-
-/// Cuts off the user's sessions and nodes until the provider admits the user again.
-pub(crate) fn suspend(user: &User) -> Option<Fact> {
-    (!user.disabled).then(|| user_fact(user.tenant, not_admitted(user)))
-}
-
-pub(super) fn readmit(user: &User) -> Option<Fact> {
-    (user.disabled && !user.is_deactivated())
-        .then(|| user_fact(user.tenant, Kind::Enabled(v1::UserEnabled { user_id: user.id.text() })))
 }
 
 pub(crate) fn end_sessions(user: &User) -> Fact {
@@ -166,7 +142,7 @@ pub(super) fn follow_settings(
             granted.is_none() && (old.default_role.is_some() || lost_support(user.role));
 
         if is_narrowed && groups.excludes(new, user.id) {
-            facts.extend(suspend(user));
+            facts.extend(suspend(state, user));
         } else if demotion.is_none()
             && !user.disabled
             && (requires_more || lost_role || is_narrowed && !is_allowed)

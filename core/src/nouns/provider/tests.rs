@@ -391,7 +391,7 @@ fn a_disabled_user_can_do_nothing() {
     let command = Command::User(UserCommand::Disable { tenant: tenant(1), id: user(1), tokens });
     assert_eq!(w.ok(command.clone()).len(), 2);
     assert_eq!([1, 2].map(|n| w.state.tenants[&tenant(n)].tokens.len()), [0, 1]);
-    assert!(w.ok(command).is_empty());
+    assert_eq!(w.ok(command).len(), 1, "only the revocation is repeated");
     let enable = Command::User(UserCommand::Enable { tenant: tenant(1), id: user(1) });
     let password = UserCommand::Password { id: user(1), password_hash: "$new".into() };
     for command in [enable.clone(), Command::User(password), remove()] {

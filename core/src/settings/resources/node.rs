@@ -11,6 +11,7 @@ use crate::settings::fields::{Action, Fields, ResourceKind};
 use crate::settings::grants::{Grants, Outlook, member_parts};
 use crate::settings::node::{create_node, update_node};
 use crate::settings::resource::{Field, Lookup, Record, Reference, Resource, TenantRevert};
+use crate::settings::revocation_fields::DISABLED_BY;
 use crate::settings::step::Step;
 use crate::settings::write::Writer;
 use crate::state::{Ambiguous, Node, Reached, Status, TenantState};
@@ -30,6 +31,7 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::unique("ipv4", ResourceKind::Node),
         Field::unique("ipv6", ResourceKind::Node),
         Field::value("status"),
+        Field::set(DISABLED_BY),
         Field::value("owner").referring_to(Reference::User),
         Field::value("ephemeral"),
         Field::read_only("awaitsApproval"),
@@ -204,7 +206,7 @@ fn grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
         outlook.usage_of(&Term::Tag(tag.into())).gives_access(is_added)
             || if is_added { personal.restricts } else { personal.grants }
     };
-    for tags in change.fields.iter().filter(|it| it.is_set) {
+    for tags in change.fields.iter().filter(|it| it.field == "tags") {
         grants.parts.extend(member_parts(tags, gives_access));
     }
     grants

@@ -8,6 +8,7 @@ use crate::rejection::Rejection;
 use crate::settings::fields::{Action, Fields, ResourceKind};
 use crate::settings::grants::{Grants, Outlook};
 use crate::settings::resource::{Field, Lookup, Record, Resource, TenantRevert};
+use crate::settings::revocation_fields::{DEMOTED_BY, DISABLED_BY, is_revocation_field};
 use crate::settings::step::{Step, not_restorable};
 use crate::settings::write::Writer;
 use crate::state::{Role, TenantState};
@@ -21,6 +22,8 @@ pub(super) const RESOURCE: Resource = Resource {
         Field::value("role"),
         Field::value("provider"),
         Field::value("disabled"),
+        Field::set(DISABLED_BY),
+        Field::set(DEMOTED_BY),
         Field::read_only("totp"),
     ],
     permission: Permission::UsersWrite,
@@ -66,7 +69,7 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
     }
     let tenant = writer.tenant;
     let id = UserId::of(&step.item.id);
-    for change in &step.changes {
+    for change in step.changes.iter().filter(|it| !is_revocation_field(it)) {
         let command = match (change.field.as_str(), change.after.first()) {
             ("role", Some(role)) => UserCommand::Role { tenant, id, role: role.clone() },
             ("disabled", None) => UserCommand::Enable { tenant, id },

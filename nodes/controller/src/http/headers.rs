@@ -36,3 +36,5 @@ pub const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed")
 pub const PENDING_CHANGE: HeaderName = HeaderName::from_static("cvlan-pending-change");
 /// The time at which that change is rolled back unless it is confirmed.
 pub const CONFIRM_BY: HeaderName = HeaderName::from_static("cvlan-confirm-by");
+/// What a write did that its response does not show.
+pub const NOTICE: HeaderName = HeaderName::from_static("cvlan-notice");

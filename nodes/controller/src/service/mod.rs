@@ -96,6 +96,7 @@ pub struct Caller {
     /// `Idempotency-Key`, and the request that it applies to.
     pub idempotency: Option<Idempotency>,
     pub timer: RollbackTimer,
+    pub notices: app::notices::Notices,
 }
 
 impl Caller {

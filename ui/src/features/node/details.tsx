@@ -135,6 +135,8 @@ function Paths({ node }: { node: Node }) {
 
 export function NodeActions({ node }: { node: Node }) {
   const isOff = node.status === "disabled";
+  const setStatus = (enable: boolean) =>
+    dialogOpen((close) => <NodeStatusDialog {...{ node, enable }} onClose={close} />);
   return (
     <>
       <IconButton
@@ -142,7 +144,8 @@ export function NodeActions({ node }: { node: Node }) {
         label="Edit"
         onClick={() => dialogOpen((close) => <NodeEditDialog node={node} onClose={close} />)}
       />
-      <Button icon="power" onClick={() => dialogOpen((close) => <NodeStatusDialog node={node} onClose={close} />)}>
+      {isOff && <IconButton icon="alert" label="Disable for another reason" onClick={() => setStatus(false)} />}
+      <Button icon="power" onClick={() => setStatus(isOff)}>
         {isOff ? "Enable" : "Disable"}
       </Button>
       <IconButton

@@ -93,9 +93,8 @@ export function NodeEditDialog({ node, onClose }: { node: Node; onClose: () => v
   );
 }
 
-export function NodeStatusDialog({ node, onClose }: { node: Node; onClose: () => void }) {
+export function NodeStatusDialog({ node, enable, onClose }: { node: Node; enable: boolean; onClose: () => void }) {
   const refresh = useNodesRefresh();
-  const enable = node.status === "disabled";
   const sessions = useOwnerSessions(node);
   return (
     <FormDialog

@@ -11,6 +11,9 @@ export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) =>
   const { created, passwordChanged, roleChanged, deleted, linked, disabled, enabled } = event.user ?? {};
   // The list has the name of a user's provider, and events only its id.
   if (created?.identity || linked || event.user?.provisioned) return undefined;
+  // The user's other revocations decide whether these events change the revision.
+  const repeatsRole = items.some(({ id, role }) => id === roleChanged?.userId && role === roleChanged.role);
+  if (repeatsRole || event.user?.revocationLifted) return undefined;
   const access = disabled ?? enabled;
   if (access) {
     return itemChange(items, access.userId, (item) => ({ ...item, disabled: Boolean(disabled), ...stamp(event) }));

@@ -6,7 +6,7 @@ use crate::api::past::at_refused;
 use crate::api::path::Query;
 use crate::api::rollback_timer::{path_with_timer, record_timer};
 use crate::failure::Failure;
-use crate::output::print::print_message;
+use crate::output::print::{print_message, sanitize};
 use cvlan_link::https::{RequestError, read_body};
 use cvlan_operations::{AccountGet, BASE, ClusterGet};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -222,6 +222,10 @@ impl Client {
         };
         let (retry_after, checkpoint) =
             (text(&response, "retry-after"), text(&response, CHECKPOINT));
+        for notice in text(&response, "cvlan-notice").iter().flat_map(|it| it.split(',')) {
+            let notice = percent_encoding::percent_decode_str(notice).decode_utf8_lossy();
+            print_message(&sanitize(&notice));
+        }
         let time = text(&response, "cvlan-time").unwrap_or_default();
         let position = (checkpoint.clone().unwrap_or_default(), time);
         let complete_from =

@@ -258,7 +258,7 @@ Example:
         #[command(flatten)]
         sessions: OwnerSessions,
     },
-    /// Enable disabled nodes
+    /// Enable disabled nodes; this removes all their revocations, and prints each
     Enable(Selection),
     /// Upgrade machines to the controller's version in a staged rollout
     #[command(after_help = "\

@@ -125,6 +125,7 @@ entry!(NodeEntry => NodeSettings {
     "status" status: String,
     "owner" owner: String,
     "seen" seen: u64,
+    "alsoSeen" also_seen: List,
     "key" key: String,
     "endpoints" endpoints: List,
     "throughGateway" through_gateway: bool,
@@ -164,6 +165,7 @@ entry!(UserEntry => UserSettings {
     "role" role: String,
     "subject" subject: String,
     "seen" seen: u64,
+    "alsoSeen" also_seen: List,
 });
 
 #[derive(Default, Deserialize)]

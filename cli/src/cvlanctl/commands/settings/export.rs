@@ -105,11 +105,13 @@ fn entries(section: Option<&mut Value>) -> Vec<&mut Value> {
 
 /// The API sends 64-bit numbers as strings.
 fn unquote_seen(entry: &mut Value) {
-    if let Some(seen) = entry.get_mut("seen")
-        && let Some(number) = seen.as_str().and_then(|it| it.parse::<u64>().ok())
-    {
-        *seen = number.into();
-    }
+    let unquote = |event: &mut Value| {
+        if let Some(number) = event.as_str().and_then(|it| it.parse::<u64>().ok()) {
+            *event = number.into();
+        }
+    };
+    entry.get_mut("seen").into_iter().for_each(unquote);
+    entry.get_mut("alsoSeen").and_then(Value::as_array_mut).into_iter().flatten().for_each(unquote);
 }
 
 /// An empty section stays, so that `plan --prune` detects its first resource. Users may only be hidden from the caller.
@@ -195,7 +197,11 @@ mod tests {
             ("cvlans", json!({"a": off, "b": on}), "flowLogs taildrop"),
             ("nodes", json!({"a/b": {"description": hostile, "seen": "7"}}), "seen"),
             ("nodes", json!({"a/b": {"description": hostile}}), ""),
-            ("users", json!({"ann": {"role": "basic", "seen": "7"}}), "seen"),
+            (
+                "users",
+                json!({"ann": {"role": "basic", "seen": "7", "alsoSeen": ["3", "5"]}}),
+                "alsoSeen seen",
+            ),
             ("policy", policy, "autoApprovers"),
         ] {
             let whole = parsed(json!({name: section}).to_string());

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 const MARK: &str = "# cvlanctl:";
-const COMMENTED: [&str; 3] = ["flowLogs", "seen", "taildrop"];
+const COMMENTED: [&str; 4] = ["alsoSeen", "flowLogs", "seen", "taildrop"];
 /// They decide which nodes may join, so they stay plain. Exports of 0.4 have them in comments.
 const SWITCHES: [&str; 4] = ["anyRange", "approval", "apps", "selfService"];
 
@@ -143,7 +143,11 @@ impl Extension<'_> {
             .partition(|(key, _)| COMMENTED.iter().chain(&SWITCHES).any(|it| it == key));
 
         let mut merged = serde_json::to_value(&*entry).map_err(|error| error.to_string())?;
-        for (key, value) in known {
+        for (key, mut value) in known {
+            // The API has the events of `alsoSeen` as strings.
+            for event in value.as_array_mut().into_iter().flatten().filter(|it| it.is_number()) {
+                *event = event.to_string().into();
+            }
             if value.is_null() {
                 return Err(format!("{key} has no value"));
             }

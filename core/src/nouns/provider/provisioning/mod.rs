@@ -16,14 +16,14 @@ mod users;
 
 use crate::auth::access::{Permission, permit};
 use crate::auth::role::Role;
-use crate::event::Fact;
+use crate::event::{Fact, LEVEL_9, LEVEL_11};
 use crate::id::{GroupId, ProviderId, TenantId, UserId};
 use crate::machine::Context;
 use crate::meta::Actor;
 use crate::meta::Meta;
 use crate::name::text_check;
 use crate::noun::not_nestable;
-use crate::nouns::provider::account::provider_unknown;
+use crate::nouns::provider::account::{provider_unknown, user_fact};
 use crate::rejection::Rejection;
 use crate::state::State;
 use crate::state::provider::Provider;
@@ -89,8 +89,23 @@ impl Provision {
         };
         if let Some(provider) = state.providers.get(&self.provider).filter(|_| is_offboarded) {
             facts.iter_mut().for_each(|fact| require_name_at_first_login(provider, fact));
+        } else if (LEVEL_9..LEVEL_11).contains(&state.system.feature_level) {
+            facts.extend(self.renew_disabling(state));
         }
         Ok(facts)
+    }
+
+    /// Below level 11 a user has one revocation, and SCIM sends a deactivation only once. So it renews an administrator's
+    /// revocation, which a revert of the administrator's command then no longer names.
+    fn renew_disabling(&self, state: &State) -> Option<Fact> {
+        let (Action::UpdateUser(id, UserEdit { active: Some(false), .. })
+        | Action::RemoveActive(id, _)) = &self.action
+        else {
+            return None;
+        };
+        let user = state.users.get(id).filter(|it| it.is_disabled_by_administrator())?;
+        let disabled = v1::UserDisabled { user_id: id.text(), ..Default::default() };
+        Some(user_fact(user.tenant, v1::user_event::Kind::Disabled(disabled)))
     }
 
     fn decide_action(
@@ -198,7 +213,10 @@ fn revoking_part(state: &State, mut fact: Fact) -> Option<Fact> {
     let user = |id: &str| state.users.get(&UserId::of(id));
     let revokes = match &mut fact.body {
         Body::User(v1::UserEvent { kind: Some(Kind::Disabled(e)) }) => {
-            e.unlisted == Some(false) || user(&e.user_id).is_some_and(|it| !it.is_deactivated())
+            e.unlisted == Some(false)
+                || user(&e.user_id).is_some_and(|it| {
+                    !it.is_deactivated() || state.keeps_each_revocation(it.tenant)
+                })
         }
         Body::User(v1::UserEvent { kind: Some(Kind::RoleChanged(e)) }) => {
             Role::of(&e.role)?.rank() < user(&e.user_id)?.role.rank()

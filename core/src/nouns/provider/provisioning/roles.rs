@@ -7,7 +7,8 @@ use crate::id::UserId;
 use crate::machine::Context;
 use crate::noun::Noun as _;
 use crate::nouns::group::GroupCommand;
-use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, readmit, suspend};
+use crate::nouns::provider::disabling::{readmit, suspend};
+use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in};
 use crate::state::State;
 use crate::state::ledger::Source;
 use crate::state::provider::Provider;
@@ -89,13 +90,13 @@ pub(super) fn follow_groups(
         }
         let allowed = &provider.allowed_groups;
         if allowed.iter().any(|it| has_joined(it)) {
-            derived.extend(readmit(user));
+            derived.extend(readmit(state, user));
         } else if has_logged_in(user)
             && !is_renamed
             && allowed.iter().any(|it| has_left(it))
             && !allowed.iter().any(|it| is_member(it))
         {
-            derived.extend(suspend(user));
+            derived.extend(suspend(state, user));
         }
     }
     derived

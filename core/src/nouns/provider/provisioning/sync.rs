@@ -7,8 +7,9 @@ use crate::event::{LEVEL_9, LEVEL_10};
 use crate::id::{GroupId, TenantId, UserId};
 use crate::name::plural;
 use crate::nouns::provider::account::{USERS_MAX, user_fact};
+use crate::nouns::provider::disabling::{may_disable, readmit, suspend};
 use crate::nouns::provider::provisioning::users::{Account, Directory, UserEdit, name_taken};
-use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, readmit, suspend};
+use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in};
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::Source;
 use crate::state::provider::Provider;
@@ -122,9 +123,9 @@ pub(super) fn decide(
                 && has_logged_in(user)
                 && allowed.iter().any(|it| covered.contains(it) && stored.contains(user.id, it));
             admissions.extend(if is_allowed {
-                readmit(user)
+                readmit(state, user)
             } else {
-                suspend(user).filter(|_| has_left)
+                suspend(state, user).filter(|_| has_left)
             });
         }
 
@@ -147,7 +148,12 @@ pub(super) fn decide(
         );
         return Err(Rejection::conflict("too_many_disabled", detail));
     }
-    for id in leaving.into_iter().filter(|id| !suspended.contains(id)) {
+    let unlisted = directory.accounts.iter().map(|(user, _)| *user).filter(|user| {
+        !active.contains(&user.id)
+            && !suspended.contains(&user.id)
+            && may_disable(state, user, Source::Directory)
+    });
+    for id in Vec::from_iter(unlisted.map(|user| user.id)) {
         directory.disable(id, (mark.level >= LEVEL_10).then_some(true));
     }
     let none = BTreeSet::new();
@@ -283,6 +289,7 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
             was_unlisted: None,
         }
     };
+    let user = |id: &str| after.users.get(&UserId::of(id));
     let (mut plan, mut last_created) = (v1::UserSyncPlan::default(), "");
     for event in events {
         match &event.body {
@@ -295,7 +302,10 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                     plan.changes.pop();
                     plan.changes.push(change("create_disabled", &e.user_id, ""));
                 }
-                Kind::Disabled(e) if e.unlisted == Some(false) => {
+                Kind::Disabled(e)
+                    if e.unlisted == Some(false)
+                        || user(&e.user_id).is_some_and(|it| it.is_disabled_by_administrator()) =>
+                {
                     plan.changes.push(change("update", &e.user_id, ""));
                 }
                 Kind::Disabled(e) => {
@@ -316,6 +326,10 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                     ));
                 }
                 Kind::Enabled(e) => plan.changes.push(change("enable", &e.user_id, "")),
+                // cvlanctl finds the suspensions that a file would lift by this action.
+                Kind::RevocationLifted(e) if user(&e.user_id).is_some_and(|it| it.disabled) => {
+                    plan.changes.push(change("enable", &e.user_id, ""));
+                }
                 Kind::Provisioned(e) if e.role_groups.is_none() => {
                     plan.changes.push(change("update", &e.user_id, ""));
                 }
@@ -340,10 +354,9 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
 /// Marks the users whom the plan enables without lifting a suspension. `before` is the state without its events.
 pub fn mark_unlisted(plan: &mut v1::UserSyncPlan, before: &State, provider: &Provider) {
     for change in plan.changes.iter_mut().filter(|it| it.action == "enable") {
-        let identity =
-            before.user_find(provider.tenant, &change.user).and_then(|it| it.identity.as_ref());
-        change.was_unlisted =
-            identity.is_some_and(|it| it.is_unlisted || it.is_not_admitted).then_some(true);
+        let user = before.user_find(provider.tenant, &change.user);
+        let disabling = user.and_then(|it| before.disabling_by(it, Source::Directory));
+        change.was_unlisted = disabling.is_none_or(|it| it.cause().unlisted()).then_some(true);
     }
 }
 

@@ -7,10 +7,12 @@ use crate::nouns::provider::account::{
     Membership, check_user_limit, former_user, lapsed_membership, membership_fact, new_user_name,
     user_fact,
 };
+use crate::nouns::provider::disabling::{lift, may_disable, not_admitted, suspend};
 use crate::nouns::provider::revocation::revocation_of_identity;
-use crate::nouns::provider::standing::{Memberships, has_logged_in, not_admitted};
+use crate::nouns::provider::standing::{Memberships, has_logged_in};
 use crate::policy::selector::Term;
 use crate::rejection::Rejection;
+use crate::state::ledger::Source;
 use crate::state::provider::{Identity, Provider};
 use crate::state::{Group, Role, State, TenantState, User};
 use cvlan_proto::v1::{self, user_event::Kind};
@@ -175,13 +177,18 @@ impl<'s> Directory<'s> {
         };
         self.push(Kind::Created(created.into()));
         let tenant = self.state.tenants.get(&self.provider.tenant);
-        if tenant.is_some_and(|it| revocation_of_identity(self.state, it, &identity).is_some()) {
+        let is_revoked =
+            tenant.is_some_and(|it| revocation_of_identity(self.state, it, &identity).is_some());
+        if is_revoked {
             // The administrator's revocation continues, so the directory cannot lift it.
             self.push(Kind::Disabled(v1::UserDisabled {
                 user_id: id.text(),
                 ..Default::default()
             }));
-        } else if edit.active == Some(false) {
+        }
+        if edit.active == Some(false)
+            && (!is_revoked || self.state.keeps_each_revocation(self.provider.tenant))
+        {
             self.disable(id, None);
         }
         Ok(())
@@ -209,25 +216,30 @@ impl<'s> Directory<'s> {
         if (name, id) != (&*identity.external_name, &*identity.external_id) || identity.is_deleted {
             self.push(provisioned(user, (name, id), false));
         }
+        let own = own_disabling(self.state, user);
         match edit.active {
-            Some(false) if identity.is_unlisted => self.disable(user.id, Some(false)),
-            Some(false) if !user.is_deactivated() || identity.is_active_removed => {
+            Some(false) if own.unlisted() => self.disable(user.id, Some(false)),
+            Some(false)
+                if may_disable(self.state, user, Source::Directory) || own.active_removed() =>
+            {
                 self.disable(user.id, None)
             }
-            Some(true) if user.disabled && identity.is_disabled_by_provisioning => {
-                let is_excluded = self
-                    .groups
-                    .as_ref()
-                    .is_some_and(|it| has_logged_in(user) && it.excludes(self.provider, user.id));
-                self.push(if is_excluded {
-                    not_admitted(user)
-                } else {
-                    Kind::Enabled(v1::UserEnabled { user_id: user.id.text() })
-                });
-            }
-            Some(_) | None => {}
+            Some(true) => self.reactivate(user),
+            Some(false) | None => {}
         }
         Ok(())
+    }
+
+    /// A user who has left the allowed groups stays disabled until the provider admits the user again.
+    fn reactivate(&mut self, user: &User) {
+        let Some(lifted) = lift(self.state, user, Source::Directory) else { return };
+        let is_excluded = has_logged_in(user)
+            && self.groups.as_ref().is_some_and(|it| it.excludes(self.provider, user.id));
+        if is_excluded && !self.state.keeps_each_revocation(user.tenant) {
+            return self.facts.push(not_admitted(user));
+        }
+        self.facts.extend(suspend(self.state, user).filter(|_| is_excluded));
+        self.facts.push(lifted);
     }
 
     /// Until the first login, the external name decides who gets the account. A rename must not hand
@@ -252,6 +264,11 @@ impl<'s> Directory<'s> {
         self.facts.extend(self.inherited.into_iter().map(unconfirm));
         Ok(self.facts)
     }
+}
+
+/// How the directory has disabled the user. No field is set if it has not.
+fn own_disabling(state: &State, user: &User) -> v1::UserDisabled {
+    state.disabling_by(user, Source::Directory).map(|it| it.cause()).unwrap_or_default()
 }
 
 fn initial_role(provider: &Provider) -> Option<Role> {
@@ -361,11 +378,11 @@ pub(super) fn remove_active(
     id: UserId,
     edit: &UserEdit,
 ) -> Result<Vec<Fact>, Rejection> {
-    let (user, identity) = find_user(state, provider, id)?;
+    let (user, _) = find_user(state, provider, id)?;
     let mut facts = update_all(state, provider, id, &UserEdit { active: None, ..edit.clone() })
         .unwrap_or_default();
-    // An administrator's disabling must not become the directory's.
-    if !user.is_deactivated() || identity.is_disabled_by_provisioning && !identity.is_active_removed
+    let own = own_disabling(state, user);
+    if may_disable(state, user, Source::Directory) || own.by_provisioning() && !own.active_removed()
     {
         let disabled = v1::UserDisabled {
             user_id: id.text(),
@@ -404,8 +421,9 @@ pub(super) fn delete(
 ) -> Result<Vec<Fact>, Rejection> {
     let (user, identity) = find_user(state, provider, id)?;
     let mut directory = Directory::new(state, provider);
-    if !user.is_deactivated() || identity.is_unlisted {
-        directory.disable(id, identity.is_unlisted.then_some(false));
+    let is_unlisted = own_disabling(state, user).unlisted();
+    if may_disable(state, user, Source::Directory) || is_unlisted {
+        directory.disable(id, is_unlisted.then_some(false));
     }
     directory.push(provisioned(user, (&identity.external_name, &identity.external_id), true));
     let mut facts = directory.finish()?;

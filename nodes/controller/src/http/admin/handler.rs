@@ -26,6 +26,7 @@ use crate::security::auth::{PresentedCredential, Principal, Session, session_end
 use crate::service::app::call::CallContext;
 use crate::service::app::list::Params;
 use crate::service::app::read_time::ReadTime;
+use crate::service::app::write::LEVEL_RAISE_TIMEOUT;
 use crate::service::resources::totp;
 use crate::service::{App, Caller};
 use axum::body::{Body, HttpBody as _, to_bytes};
@@ -46,10 +47,6 @@ use cvlan_raft::Head;
 use http::request::Parts;
 use http::{StatusCode, header};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Timeout for raising the log's feature level.
-const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request that has matched a route.
 pub(super) struct RoutedRequest<'a> {
@@ -397,6 +394,7 @@ impl RoutedRequest<'_> {
         }
 
         let timer = call.cx.caller.as_ref().map(|caller| caller.timer.clone());
+        let notices = call.cx.caller.as_ref().map(|caller| caller.notices.clone());
         let result = match tenant {
             Ok(tenant) => {
                 call.cx.tenant = tenant;
@@ -413,6 +411,9 @@ impl RoutedRequest<'_> {
 
         // The response to a write is never limited, because a completed write must not be retried.
         if !self.route.reads() {
+            if let Some(value) = notices.and_then(|it| it.to_header()?.try_into().ok()) {
+                response.headers_mut().insert(crate::http::headers::NOTICE, value);
+            }
             return Ok(with_timer_headers(response, timer.and_then(|timer| timer.started())));
         }
 

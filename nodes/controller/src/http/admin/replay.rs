@@ -108,6 +108,7 @@ impl KeyedRequest {
 
 async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<Response, Problem> {
     let events = all(app, first).await?;
+    cvlan_core::change::check_rollback_complete(&events.body)?;
     let timer = StartedTimer::from_events(&events.body).filter(|_| route.accepts_rollback_timer);
 
     // The original request may have failed after it disabled a user.

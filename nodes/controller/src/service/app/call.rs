@@ -62,6 +62,7 @@ impl CallContext {
             if_revision: None,
             idempotency: None,
             timer: Default::default(),
+            notices: Default::default(),
         }
     }
 

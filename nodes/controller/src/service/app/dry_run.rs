@@ -47,18 +47,22 @@ impl App {
         Self::decide_and_apply(head, &command)
     }
 
-    fn decide_and_apply(
-        head: &Head<State>,
-        command: &CommandEnvelope,
-    ) -> Result<(Head<State>, Vec<cvlan_proto::v1::Event>), Problem> {
-        let context = Context {
+    pub(super) fn next_context(head: &Head<State>) -> Context {
+        Context {
             epoch: head.epoch,
             next_seq: Seq(head.seq.0 + 1),
             time_ms: now_ms().max(head.time_ms),
             clock_ms: now_ms(),
             level: head.feature_level,
             supported_level: Rules::LEVEL,
-        };
+        }
+    }
+
+    fn decide_and_apply(
+        head: &Head<State>,
+        command: &CommandEnvelope,
+    ) -> Result<(Head<State>, Vec<cvlan_proto::v1::Event>), Problem> {
+        let context = Self::next_context(head);
         let mut after = head.clone();
         let events = Rules::decide(&after.state, &context, command)?;
         events.iter().for_each(|event| Rules::apply(&mut after.state, event));

@@ -4,6 +4,7 @@ pub mod call;
 pub mod collection;
 mod dry_run;
 pub mod list;
+pub mod notices;
 pub mod parts;
 pub mod read_consistency;
 pub mod read_time;

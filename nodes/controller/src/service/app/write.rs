@@ -9,11 +9,13 @@ use crate::base::analysis_pool::{Edit, Lane};
 use crate::base::problem::Problem;
 use crate::base::random::uuid;
 use crate::service::Output;
+use crate::service::app::notices;
 use crate::service::policy::write_checks::{
     begin_edit, check, check_command, check_confirmation, has_tests,
 };
 use crate::service::{App, Caller};
 use cvlan_core::change::access_effect::{AccessEffect, AffectsAccess as _};
+use cvlan_core::change::{check_rollback_complete, needs_each_revocation};
 use cvlan_core::id::TenantId;
 use cvlan_core::id::{Checkpoint, CommandId};
 use cvlan_core::machine::StateMachine as _;
@@ -25,6 +27,7 @@ use cvlan_core::{Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_raft::WriteError;
 use cvlan_raft::{CommandResponse, Head};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum number of test runs for one request while rules, groups and tags are edited
 /// concurrently.
@@ -32,6 +35,8 @@ pub const RUNS_MAX: usize = 20;
 /// Maximum number of tenants in which the log detects an edit during one command's tests. Each adds a
 /// level of nesting to the command. Further tenants are tested without that detection.
 const NESTED_TENANTS_MAX: usize = 16;
+/// Timeout for raising the log's feature level.
+pub const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A further check of a change set. It gets the state on which the tests run, and the result of the change.
 pub(in crate::service) type Guard =
@@ -48,8 +53,25 @@ impl App {
         if caller.timer.within_s.is_some() {
             self.require_level(LEVEL_8)?;
         }
+        if self.log.level_is_held() && matches!(command, Command::Node(_) | Command::User(_)) {
+            Box::pin(self.raise_level_for_revocation(caller, command.clone())).await?;
+        }
         // Boxed, or the future of every handler would contain that of the tests.
         Box::pin(guarded_write(self, caller, command, None)).await
+    }
+
+    /// A revocation is never refused for the feature level, so the listener would not raise the level for it.
+    async fn raise_level_for_revocation(
+        &self,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<(), Problem> {
+        let head = self.log.head();
+        let envelope = CommandEnvelope { meta: Self::meta(caller)?, command };
+        if needs_each_revocation(&head.state, &Self::next_context(&head), &envelope) {
+            self.log.level_raise(LEVEL_RAISE_TIMEOUT).await;
+        }
+        Ok(())
     }
 }
 
@@ -152,8 +174,11 @@ async fn submit(
     caller: &Caller,
     command: Command,
 ) -> Result<CommandResponse<Rules>, Problem> {
+    let earlier = app.log.head();
     let response = app.command(App::meta(caller)?, caller.timer.wrap(command)).await?;
     caller.timer.record(&response.events);
+    check_rollback_complete(&response.events)?;
+    notices::record(app, caller, earlier, &response.events).await;
     Ok(response)
 }
 

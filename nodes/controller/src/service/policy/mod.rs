@@ -303,6 +303,8 @@ async fn write_command(
     )
     .await?;
     body.warnings.extend(unreached_by_change(app, &before.state, tenant).await);
+    let notes = cvlan_core::change::rollback_notes(&response.events).iter();
+    body.warnings.extend(notes.map(|it| format!("{} {}: {}", it.kind, it.name, it.detail)));
     let revision = body.revision;
     Ok(app.written(&response, body).revision(revision))
 }

@@ -48,7 +48,7 @@ fn shared_parameters() -> [(&'static str, Parameter, Applies); 10] {
 
 /// The name and meaning of each header of a successful response, and the routes that may send it.
 #[rustfmt::skip]
-const RESPONSE_HEADERS: [(&str, &str, Applies); 13] = [
+const RESPONSE_HEADERS: [(&str, &str, Applies); 14] = [
     ("Cvlan-Checkpoint", "The state that the response shows, as `EPOCH.SEQ`.", |route| route.login_page.is_none()),
     ("Cvlan-Time", "The time of the log at that state.", |route| route.login_page.is_none()),
     ("Cvlan-Version", "The version of the responding controller.", |route| route.login_page.is_none()),
@@ -59,6 +59,7 @@ const RESPONSE_HEADERS: [(&str, &str, Applies); 13] = [
     ("Idempotency-Replayed", "`true` if an earlier request with this `Idempotency-Key` made the change.", is_audited_write),
     ("Cvlan-Pending-Change", "The id of the change, if it has a rollback timer.", |route| route.accepts_rollback_timer),
     ("Cvlan-Confirm-By", "The time at which that change is rolled back.", |route| route.accepts_rollback_timer),
+    ("Cvlan-Notice", "The revocations that the write removed, and warnings: percent-encoded sentences, separated by commas.", |route| route.accepts_rollback_timer),
     ("Cvlan-Next-Seq", "The first event of the next page; absent on the last page.", |route| route.is::<EventList>()),
     ("Cvlan-Complete-From", "The oldest available event, if earlier history is missing.", |route| route.is::<EventList>() || route.is::<ChangeList>()),
     ("Cvlan-No-Majority", "Present if fewer than a majority of the voters signed the tree head.", |route| route.is::<LogExport>() || route.is::<BackupGet>() || route.is::<TreeHeadGet>()),

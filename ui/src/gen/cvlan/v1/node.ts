@@ -566,7 +566,11 @@ export interface NodeUpdated {
     | string
     | undefined;
   /** As in Node. Peers are not notified. Added in feature level 7. */
-  upgradeTo?: string | undefined;
+  upgradeTo?:
+    | string
+    | undefined;
+  /** Removes the revocation that this event made. The node has another one, and stays disabled. Added in feature level 11. */
+  liftedRevocation?: string | undefined;
 }
 
 /** NodeAbout holds the details that a machine reports about itself. */

@@ -182,7 +182,7 @@ export interface OwnAppLogin {
   confirmed?:
     | OwnNode
     | undefined;
-  /** Strings: the tags that the app advertises. A confirmation adds them to its own, and fails unless the caller may use them. */
+  /** Strings: the tags that the app advertises. A confirmation adds those that the caller may use to its own. */
   tags?: Array<any> | undefined;
 }
 

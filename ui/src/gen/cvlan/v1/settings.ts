@@ -144,7 +144,11 @@ export interface NodeSettings {
     | string
     | undefined;
   /** The event of the last revocation that this entry takes into account. Only such an entry undoes it. */
-  seen?: string | undefined;
+  seen?:
+    | string
+    | undefined;
+  /** Strings: the events of the other revocations, if the node was disabled more than once. */
+  alsoSeen?: Array<any> | undefined;
 }
 
 export interface GroupSettings {
@@ -214,6 +218,7 @@ export interface UserSettings {
     | undefined;
   /** As in NodeSettings. */
   seen?: string | undefined;
+  alsoSeen?: Array<any> | undefined;
 }
 
 /** ApplyRequest is the body of POST tenants/{t}/plan, which changes nothing, and of POST tenants/{t}/apply. */

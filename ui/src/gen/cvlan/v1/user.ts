@@ -151,6 +151,7 @@ export interface UserEvent {
   disabled?: UserDisabled | undefined;
   enabled?: UserEnabled | undefined;
   loggedIn?: UserLoggedIn | undefined;
+  revocationLifted?: UserRevocationLifted | undefined;
   provisioned?: UserProvisioned | undefined;
 }
 
@@ -197,6 +198,13 @@ export interface UserDisabled {
 /** UserEnabled allows a disabled user to log in again. Since feature level 8. */
 export interface UserEnabled {
   userId: string;
+}
+
+/** UserRevocationLifted removes one of several revocations. The user stays disabled or demoted. Added in feature level 11. */
+export interface UserRevocationLifted {
+  userId: string;
+  /** The event that made the revocation. */
+  revocation: string;
 }
 
 export interface UserPasswordChanged {

@@ -6,6 +6,7 @@ use crate::base::problem::Problem;
 use crate::service::app::rollback_timer::RollbackTimer;
 use crate::service::app::write::guarded_write;
 use crate::service::history::change::access::{AccessLimits, compare};
+use crate::service::history::change::surplus::check_surpluses;
 use crate::service::history::past::head_at;
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::policy::unreached_by_change;
@@ -17,6 +18,7 @@ use cvlan_core::id::{Checkpoint, Seq, TenantId};
 use cvlan_core::machine::{Context, StateMachine, present_ms};
 use cvlan_core::rules::LEVEL_8;
 use cvlan_core::settings::{Action, Plan, ResourceKind, SettingNames, diff};
+use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
 use cvlan_proto::{Message, v1};
 use cvlan_raft::{Head, Limits};
@@ -114,15 +116,19 @@ pub async fn commit(
     let Proposal {
         tenant,
         base,
-        plan: Plan { items, notes, mut basis },
+        plan: Plan { items, notes, mut basis, surpluses },
         origin,
         dry_run,
         max_lost,
         max_gained,
         replay,
     } = proposal;
-    // A timer needs something to roll back.
-    basis.acknowledged.take_if(|_| items.is_empty() && caller.timer.within_s.is_some());
+    check_surpluses(app, caller, tenant, surpluses).await?;
+    // A timer needs something to roll back: a change, or a file's revocation of a node that is disabled already.
+    let revokes = |it: &v1::LedgerReference| it.kind == EntryKind::Disabled.as_str() && it.seq == 0;
+    basis.acknowledged.take_if(|it| {
+        items.is_empty() && caller.timer.within_s.is_some() && !it.items.iter().any(revokes)
+    });
     let acknowledges = basis.acknowledged.is_some();
     if caller.if_revision.is_some() {
         let detail = "a change set has no revision; omit If-Match, and use plannedAt instead";

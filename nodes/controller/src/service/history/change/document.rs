@@ -50,6 +50,10 @@ pub async fn export(cx: &CallContext) -> Reply<Vec<u8>> {
 /// change without it.
 fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
     let is_0_2 = user_agent.starts_with(b"cvlanctl/0.2.");
+    if is_0_2 || [b"cvlanctl/0.3.", b"cvlanctl/0.4."].iter().any(|it| user_agent.starts_with(*it)) {
+        settings.nodes.values_mut().for_each(|node| node.also_seen = None);
+        settings.users.values_mut().for_each(|user| user.also_seen = None);
+    }
     if is_0_2 {
         settings.nodes.values_mut().for_each(|node| node.seen = None);
         settings.users.values_mut().for_each(|user| user.seen = None);

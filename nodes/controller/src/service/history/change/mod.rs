@@ -9,4 +9,5 @@ pub mod pending;
 pub mod repeat;
 pub mod revert;
 mod revert_target;
+mod surplus;
 pub mod takeover;

@@ -4,7 +4,9 @@ use crate::base::problem::Problem;
 use crate::service::App;
 use crate::service::resources::user;
 use cvlan_core::provider::Provider;
+use cvlan_core::provider::disabling::may_disable;
 use cvlan_core::rules::LEVEL_9;
+use cvlan_core::state::ledger::Source;
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Command, Meta};
 
@@ -21,8 +23,10 @@ pub(super) async fn record(
 ) -> Problem {
     let head = app.log.head();
     let is_proof = NOT_ADMITTED.contains(&refusal.code) && head.feature_level >= LEVEL_9;
-    let Some(user) =
-        head.state.user_by_identity(provider.id, subject).filter(|it| is_proof && !it.disabled)
+    let Some(user) = head
+        .state
+        .user_by_identity(provider.id, subject)
+        .filter(|it| is_proof && may_disable(&head.state, it, Source::Login))
     else {
         return refusal;
     };

@@ -1,0 +1,105 @@
+//! What the author of a command without a plan has to know: the revocations that it removed, and the rules that now allow more.
+
+use cvlan_core::Rules;
+use cvlan_core::id::{CommandId, Key};
+use cvlan_core::machine::StateMachine as _;
+use cvlan_core::rules::{kind_of, tenant_of};
+use cvlan_core::settings::address_notes;
+use cvlan_core::state::ledger::{Entry, EntryKind, Source};
+use cvlan_core::state::{State, Status};
+use cvlan_proto::v1::{self, Event, event::Body, node_event};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of nodes or users that a notice names.
+const NAMED_MAX: usize = 5;
+/// Maximum number of characters of a reason.
+const REASON_MAX: usize = 80;
+
+/// Returns false if [`notices`] would find none. A change set has the notes of its plan instead.
+pub fn may_have_notices(events: &[Event]) -> bool {
+    let is_change_set = events.first().is_some_and(|it| kind_of(it).0 == "change");
+    !is_change_set && events.iter().any(|it| may_undo_revocation(it) || changes_address(it))
+}
+
+fn may_undo_revocation(event: &Event) -> bool {
+    match &event.body {
+        Some(Body::Node(v1::NodeEvent { kind: Some(node_event::Kind::Updated(e)) })) => {
+            e.status() == Status::Active.as_str()
+        }
+        _ => matches!(kind_of(event), ("user", "enabled" | "role_changed")),
+    }
+}
+
+fn changes_address(event: &Event) -> bool {
+    matches!(kind_of(event), ("node", "address_changed" | "replaced") | ("cvlan", "created"))
+}
+
+/// `events` are those of one command, and follow `before`.
+pub fn notices(before: &State, events: &[Event], shows_authors: bool) -> Vec<String> {
+    let mut after = before.clone();
+    events.iter().for_each(|event| Rules::apply(&mut after, event));
+
+    let mut notices = Vec::new();
+    if let Some(event) = events.iter().find(|it| changes_address(it))
+        && let [Some(old), Some(new)] = [before, &after].map(|it| it.tenants.get(&tenant_of(event)))
+    {
+        let notes = address_notes(old, new, Rules::time_ms(event)).into_iter();
+        notices.extend(notes.map(|it| format!("warning: {} {}: {}", it.kind, it.name, it.detail)));
+    }
+    notices.extend(removed_revocations(before, &after, events, shows_authors));
+    notices
+}
+
+/// One sentence for each revoking command. Those for few nodes come first, because a bulk change would hide them.
+fn removed_revocations(
+    before: &State,
+    after: &State,
+    events: &[Event],
+    shows_authors: bool,
+) -> Vec<String> {
+    let touched = events.iter().filter(|it| may_undo_revocation(it)).flat_map(Rules::touched);
+    let mut by_command = BTreeMap::<CommandId, (Entry, BTreeSet<&str>)>::new();
+    for key in BTreeSet::from_iter(touched) {
+        let (tenant, id, name) = match key {
+            Key::Node(tenant, id) => {
+                (tenant, id.text(), before.node_find(id).map(|(_, it)| &*it.name))
+            }
+            Key::User(tenant, id) => (tenant, id.text(), before.users.get(&id).map(|it| &*it.name)),
+            _ => continue,
+        };
+        for kind in EntryKind::REPEATABLE {
+            let remaining = after.revocations_of(tenant, &id, kind);
+            let earlier = before.revocations_of(tenant, &id, kind);
+            for entry in
+                earlier.iter().filter(|it| remaining.iter().all(|other| other.key != it.key))
+            {
+                let (_, names) = by_command
+                    .entry(entry.command)
+                    .or_insert_with(|| (Entry::clone(entry), BTreeSet::new()));
+                names.extend(name);
+            }
+        }
+    }
+
+    let mut commands = Vec::from_iter(by_command.into_values());
+    commands.sort_by_key(|(entry, names)| (names.len(), entry.seq));
+    commands.into_iter().map(|(entry, names)| describe(entry, &names, shows_authors)).collect()
+}
+
+fn describe(mut entry: Entry, names: &BTreeSet<&str>, shows_authors: bool) -> String {
+    if let Some((end, _)) = entry.reason.char_indices().nth(REASON_MAX) {
+        entry.reason.replace_range(end.., "…");
+    }
+    let mut subjects = Vec::from_iter(names.iter().take(NAMED_MAX).copied()).join(", ");
+    if names.len() > NAMED_MAX {
+        subjects += &format!(" and {} more", names.len() - NAMED_MAX);
+    }
+    let what = match entry.source {
+        _ if entry.is_merged() => "removed further revocations",
+        Source::Directory => "warning: removed the directory's revocation",
+        Source::Login => "warning: removed the identity provider's revocation",
+        Source::File => "removed a settings file's revocation",
+        Source::Command | Source::Revert | Source::Rollback => "removed a revocation",
+    };
+    format!("{what} of {subjects}: {}", entry.origin(shows_authors))
+}

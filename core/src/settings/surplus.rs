@@ -1,0 +1,108 @@
+//! Finds access that a change set takes away, and that stays because a command's edit of the same rule is kept.
+//!
+//! A rule, a definition or a route is kept as a whole. The kept version may allow something that the set's version does not.
+//! If a command gave that access, the set is only outdated. Otherwise its author has restricted the rule too, and the set
+//! must fail. The versions before the commands tell the two cases apart.
+
+use crate::id::Seq;
+use crate::rejection::Rejection;
+use crate::settings::fields::{Action, Fields, ResourceKind};
+use crate::settings::grants::Outlook;
+use crate::settings::policy_parts::policy_parts;
+use crate::settings::resource::Lookup;
+use crate::settings::step::label;
+use crate::state::ledger::Setting;
+use cvlan_proto::v1::ResourceChange;
+
+#[derive(Clone, Debug)]
+pub struct Surplus {
+    kind: ResourceKind,
+    item: ResourceChange,
+    setting: Setting,
+    /// The set's version; `None` if the set deletes the resource.
+    wanted: Option<Fields>,
+    /// The kept edit, for the refusal.
+    origin: String,
+    /// The events of the commands that have edited the resource.
+    pub edits: Vec<Seq>,
+}
+
+impl Surplus {
+    /// `item` is left out of the set.
+    pub(super) fn find(
+        outlook: &Outlook<'_>,
+        item: &ResourceChange,
+        origin: String,
+    ) -> Option<Self> {
+        let kind = ResourceKind::parse(&item.kind)?;
+        // Keeping the edit would delete the rule under both names, and no earlier version explains that.
+        if let Some(setting) = outlook.renamed_from(item) {
+            return Some(Self {
+                kind,
+                item: item.clone(),
+                setting,
+                wanted: None,
+                origin,
+                edits: Vec::new(),
+            });
+        }
+        if !outlook.takes_access(item) {
+            return None;
+        }
+        let mut fields = read(outlook.lookup, kind, &item.id)?;
+        item.fields.iter().for_each(|it| fields.apply(it));
+        let setting = outlook.grants_of(item).setting;
+        Some(Self {
+            kind,
+            item: item.clone(),
+            wanted: (item.action != Action::Delete.as_str()).then_some(fields),
+            origin,
+            edits: edits_of(outlook.lookup, &setting),
+            setting,
+        })
+    }
+
+    /// Returns true if the set's version takes nothing from the version before one of [`Self::edits`].
+    pub fn is_explained_before(&mut self, edit: Seq, earlier: Lookup<'_>) -> bool {
+        if !self.edits.contains(&edit) {
+            return false;
+        }
+        // A ledger has only the last edit of a field.
+        self.edits.extend(edits_of(earlier, &self.setting));
+        let version = read(earlier, self.kind, &self.item.id);
+        let Some(wanted) = &self.wanted else {
+            // A route that a command has moved to another router is a new one to a file.
+            return version.is_none()
+                || Outlook::new(earlier, &[]).grants_of(&self.item).setting != self.setting;
+        };
+        version.is_some_and(|version| {
+            let item =
+                ResourceChange { fields: version.compare(wanted, self.kind), ..self.item.clone() };
+            !Outlook::new(earlier, std::slice::from_ref(&item)).takes_access(&item)
+        })
+    }
+
+    pub fn refusal(&self) -> Rejection {
+        let is_rename = self.item.action == Action::Create.as_str();
+        let effect = if is_rename { "renames it" } else { "restricts it differently" };
+        let detail = format!(
+            "{}: a command has restricted it ({}), and this change {effect}; nothing was applied, so write a version that has both edits, or omit --keep-restrictions",
+            label(&self.item),
+            self.origin
+        );
+        Rejection::conflict("change_conflict", detail)
+    }
+}
+
+fn edits_of(lookup: Lookup<'_>, setting: &Setting) -> Vec<Seq> {
+    let edits = lookup.tenant.ledger.edits_of(setting).filter(|it| !it.is_acknowledged);
+    edits.map(|it| it.seq).collect()
+}
+
+fn read(lookup: Lookup<'_>, kind: ResourceKind, id: &str) -> Option<Fields> {
+    match kind.is_policy() {
+        true => policy_parts(&lookup.tenant.policy(), |_, rule| *rule.name == *id)
+            .remove(&(kind, id.to_owned())),
+        false => kind.read(lookup, id).map(|it| it.fields),
+    }
+}
