@@ -101,14 +101,16 @@ fn revoked_by(event: &Event) -> Vec<(ResourceKind, String)> {
         {
             vec![(ResourceKind::Node, e.node_id.clone())]
         }
-        Some(Body::User(v1::UserEvent { kind: Some(kind) })) => match kind {
-            user_event::Kind::Disabled(v1::UserDisabled { user_id, .. })
-            | user_event::Kind::RoleChanged(v1::UserRoleChanged { user_id, .. })
-            | user_event::Kind::RevocationLifted(v1::UserRevocationLifted { user_id, .. }) => {
-                vec![(ResourceKind::User, user_id.clone())]
-            }
-            _ => Vec::new(),
-        },
+        Some(Body::User(v1::UserEvent {
+            kind:
+                Some(
+                    user_event::Kind::Disabled(v1::UserDisabled { user_id, .. })
+                    | user_event::Kind::RoleChanged(v1::UserRoleChanged { user_id, .. })
+                    | user_event::Kind::RevocationLifted(v1::UserRevocationLifted {
+                        user_id, ..
+                    }),
+                ),
+        })) => vec![(ResourceKind::User, user_id.clone())],
         Some(Body::Change(v1::ChangeEvent { kind: Some(change_event::Kind::Applied(e)) })) => {
             let references = e.acknowledged.iter().flat_map(|it| &it.items);
             let disablings = references.filter(|it| it.kind == EntryKind::Disabled.as_str());

@@ -4,7 +4,7 @@
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::{End, Selector, Term};
 use crate::policy::ssh_rule::SshRule;
-use crate::settings::fields::{Action, ResourceKind};
+use crate::settings::fields::{Action, ResourceKind, subtract};
 use crate::settings::policy::{rule_of, ssh_rule_of};
 use crate::settings::policy_parts::{rule_fields, ssh_rule_fields};
 use crate::settings::resource::{Lookup, new_value, new_values};
@@ -99,6 +99,8 @@ pub(super) struct Outlook<'s> {
     pub deleted_nodes: BTreeSet<String>,
     /// The deletions of allow rules and SSH rules that a command has edited.
     edited_deletions: Vec<ResourceChange>,
+    /// The updates of services and subnets, by the text with which a rule names them.
+    definitions: BTreeMap<String, ResourceChange>,
 }
 
 impl<'s> Outlook<'s> {
@@ -115,7 +117,12 @@ impl<'s> Outlook<'s> {
             item.fields.iter().all(|it| it.field != "deny")
                 && edits.any(|it| !it.is_acknowledged && !it.key.detail.is_empty())
         };
+        let services =
+            select(ResourceKind::Service, Action::Update).map(|it| (it.id.clone(), it.clone()));
+        let subnets = select(ResourceKind::Subnet, Action::Update)
+            .map(|it| (format!("subnet:{}", it.id), it.clone()));
         let mut outlook = Self {
+            definitions: services.chain(subnets).collect(),
             edited_deletions: deletions.filter(is_edited).cloned().collect(),
             lookup,
             policy: policy.clone(),
@@ -208,6 +215,12 @@ impl<'s> Outlook<'s> {
                 &self.ssh_rules.get(&item.id)?[1],
             ),
         })
+    }
+
+    /// Returns true if the set restricts a service or subnet that only its own version of this rule names.
+    pub fn restricts_by_definition(&self, rule: &ResourceChange) -> bool {
+        let mut added = rule.fields.iter().flat_map(|it| subtract(&it.after, &it.before));
+        added.any(|name| self.definitions.get(&name).is_some_and(|it| self.takes_access(it)))
     }
 
     /// Returns true if undoing the change of a route, or of a part of the policy, would give access.

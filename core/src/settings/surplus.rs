@@ -23,7 +23,7 @@ pub struct Surplus {
     wanted: Option<Fields>,
     /// The kept edit, for the refusal.
     origin: String,
-    /// The events of the commands that have edited the resource.
+    /// The events of the commands that have edited the resource. Empty if no earlier version can explain the surplus.
     pub edits: Vec<Seq>,
 }
 
@@ -57,7 +57,10 @@ impl Surplus {
             item: item.clone(),
             wanted: (item.action != Action::Delete.as_str()).then_some(fields),
             origin,
-            edits: edits_of(outlook.lookup, &setting),
+            edits: match outlook.restricts_by_definition(item) {
+                true => Vec::new(),
+                false => edits_of(outlook.lookup, &setting),
+            },
             setting,
         })
     }

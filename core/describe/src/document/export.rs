@@ -1,7 +1,7 @@
 //! Builds the document of a tenant's current settings.
 
 use crate::document::access::required_subject;
-use crate::document::planner::GATEWAY_NODE;
+use crate::document::planner::{GATEWAY_NODE, NEW_GATEWAY};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_core::dns::NameEntry;
@@ -15,6 +15,7 @@ use cvlan_core::policy::selector::Term;
 use cvlan_core::policy::ssh_rule::ssh_rules_proto;
 use cvlan_core::policy::subnet::subnets_proto;
 use cvlan_core::policy::tag_owner_map::tag_owners_proto;
+use cvlan_core::rules::LEVEL_11;
 use cvlan_core::state::User;
 use cvlan_core::state::ledger::{Entry, EntryKind};
 use cvlan_core::state::site::Site;
@@ -44,8 +45,12 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
         };
         (cvlan.record.name.to_string(), settings)
     });
-    let nodes =
-        tenant.nodes.values().filter(|node| !node.is_ephemeral() && !is_default_gateway(node));
+    // A controller of version 0.4 refuses the entry of a gateway.
+    let lists_gateways = state.system.feature_level >= LEVEL_11;
+    let nodes = tenant.nodes.values().filter(|node| match node.reached {
+        Reached::AsGateway => lists_gateways && !is_default_gateway(node),
+        _ => !node.is_ephemeral(),
+    });
     let nodes = nodes.map(|node| (node_name(tenant, node), node_settings(state, tenant, node)));
     let groups = tenant
         .groups
@@ -96,8 +101,7 @@ pub fn export(state: &State, tenant: &TenantState, shows_users: bool) -> v1::Set
 
 /// The section `gateways` alone recreates such a node.
 fn is_default_gateway(node: &Node) -> bool {
-    node.reached == Reached::AsGateway
-        && *node.name == *GATEWAY_NODE
+    *node.name == *GATEWAY_NODE
         && node.tags.is_empty()
         && node.details.description().is_empty()
         && node.status.setting() == Status::Active
@@ -147,10 +151,7 @@ pub(super) fn node_settings(state: &State, tenant: &TenantState, node: &Node) ->
         ..Default::default()
     };
     if node.reached == Reached::AsGateway {
-        // The gateway of a copy starts with the default name. `was` must not rename another node that has it.
-        let cvlan = tenant.cvlans.get(&node.cvlan);
-        let is_free = cvlan.is_some_and(|it| tenant.node_named(it, GATEWAY_NODE).is_none());
-        return v1::NodeSettings { was: is_free.then(|| GATEWAY_NODE.to_owned()), ..common };
+        return v1::NodeSettings { was: Some(NEW_GATEWAY.to_owned()), ..common };
     }
     // A file must not recreate a user's device, because it would lack its owner and its key expiry.
     if node.has_client() || node.owner.is_some() {

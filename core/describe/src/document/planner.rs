@@ -22,6 +22,8 @@ use uuid::Uuid;
 const NOTES_MAX: usize = 1_000;
 /// The name that a gateway's node gets once its vrouter has generated a key.
 pub(super) const GATEWAY_NODE: &str = "gateway";
+/// As `was`, it stands for the gateway while that has its first name. No other node can have this name.
+pub(super) const NEW_GATEWAY: &str = "(gateway)";
 
 pub(super) struct Planner {
     pub scratch: Scratch,

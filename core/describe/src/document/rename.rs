@@ -3,7 +3,7 @@
 use crate::document::export::seen_of_node;
 use crate::document::nodes::names_owner;
 use crate::document::path::{Section, split_node_name};
-use crate::document::planner::{GATEWAY_NODE, Planner};
+use crate::document::planner::{GATEWAY_NODE, NEW_GATEWAY, Planner};
 use cvlan_core::Command;
 use cvlan_core::cvlan::CvlanCommand;
 use cvlan_core::group::GroupCommand;
@@ -33,11 +33,9 @@ pub(super) fn rename_nodes_and_groups(
     let mut renames = node_renames(settings)?;
     // `was` must not give a server's name to a node that chose the old one.
     renames.retain(|new, old| {
-        // An export keeps the `was` of a renamed gateway, and a later node may take the default name.
-        if planner.any_node_named(new).is_some_and(|it| it.reached == Reached::AsGateway)
-            && old.rsplit('/').next() == Some(GATEWAY_NODE)
-        {
-            return false;
+        if let Some(cvlan) = old.strip_suffix(NEW_GATEWAY) {
+            *old = format!("{cvlan}{GATEWAY_NODE}");
+            return planner.any_node_named(old).is_some_and(|it| it.reached == Reached::AsGateway);
         }
         let Some((node, wanted)) = planner.any_node_named(old).zip(nodes.get(*new)) else {
             return true;

@@ -477,6 +477,8 @@ fn a_copy_gets_the_name_and_tags_of_the_gateway_once_it_has_one() {
     assert_eq!(json!(new.exported())["nodes"]["net/hub"]["tags"], json!(["edge"]));
 
     old.ok(node_create(1, 1, 2, "gateway"));
-    assert_eq!(old.exported().nodes["net/hub"].was, None);
     assert!(old.apply_document(&document).is_empty());
+    old.ok(own::set_node(90, json!({"name": "core"})));
+    old.apply_document(&document);
+    assert_eq!(&*old.stored_node(2).name, "gateway");
 }

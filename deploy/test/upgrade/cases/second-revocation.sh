@@ -2,7 +2,7 @@
 # A theft that is reported again after the upgrade outlasts the revert of an earlier maintenance, also with the released cvlanctl.
 # Entry: 0.5.0 Second revocations
 # From: 0.2.0 0.3.0 0.4.0
-last_change() { cvlanctl history -o json | jq -r '.items[0].firstSeq'; }
+last_change() { cvlanctl history -o json | jq -r '.items[-1].firstSeq'; }
 
 create_network
 add_device laptop
@@ -15,7 +15,7 @@ upgrade
 released cvlanctl node disable laptop --reason stolen
 theft=$(last_change)
 # Below level 10, the leader first has to read the earlier revocations.
-[ "$FROM" = 0.4.0 ] || eventually prints ledgerCompleted cvlanctl events --global -o json
+[ "$FROM" = 0.4.0 ] || eventually prints ledgerCompleted cvlanctl events -o json
 released cvlanctl revert "$maintenance" --yes
 holds '.status == "active"' node get spare
 holds '.status == "disabled"' node get laptop

@@ -240,18 +240,20 @@ impl Store {
         preferences::prepare(&sql)?;
         refusal::prepare(&sql)?;
         removal::prepare(&sql)?;
-        revoked::prepare(&sql)?;
         let learns = features::needs_resync(&sql)?;
         names::prepare(&sql)?;
         let authorities_changed = watch::Sender::default();
-        Ok(Self {
+        let mut store = Self {
             sql,
             behind: None,
             unsaved: None,
             learns,
             authorities_changed,
             _lock: Some(lock),
-        })
+        };
+        // An upgraded agent has to start on a full disk too.
+        store.change(revoked::prepare)?;
+        Ok(store)
     }
 
     /// Opens the state directory for reading, alongside a running daemon. Returns `None` if no

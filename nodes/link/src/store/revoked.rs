@@ -2,12 +2,12 @@
 
 use super::{Store, StoreError};
 use cvlan_base::id::Checkpoint;
-use rusqlite::{Connection, OptionalExtension, Transaction};
+use rusqlite::{OptionalExtension, Transaction};
 
 /// An older version ignores the table. A row that it leaves behind has no effect once the checkpoint has passed it.
-pub(super) fn prepare(sql: &Connection) -> Result<(), StoreError> {
+pub(super) fn prepare(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     let table = "CREATE TABLE IF NOT EXISTS revoked_through (checkpoint TEXT NOT NULL) STRICT";
-    Ok(sql.execute_batch(table)?)
+    tx.execute_batch(table)
 }
 
 pub(super) fn write(tx: &Transaction<'_>, through: &Checkpoint) -> rusqlite::Result<()> {

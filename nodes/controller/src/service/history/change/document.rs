@@ -59,9 +59,11 @@ fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
         settings.users.values_mut().for_each(|user| user.seen = None);
         for cvlan in settings.cvlans.values_mut() {
             cvlan.self_service = None;
-            cvlan.approval = None;
-            cvlan.apps = None;
-            cvlan.any_range = None;
+            // Otherwise the export stays refused, because a copy would lose the approval.
+            if cvlan.approval.take().is_none_or(|it| it == "off") {
+                cvlan.apps = None;
+                cvlan.any_range = None;
+            }
         }
     }
     if is_0_2 || user_agent.starts_with(b"cvlanctl/0.3.") {
