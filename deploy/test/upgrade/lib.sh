@@ -9,6 +9,7 @@ KIT=$(dirname "${BASH_SOURCE[0]}")
 . "$KIT/../lib.sh"
 PATH=/run/programs:$KIT/bin:$PATH
 CONTROLLER=192.0.2.1
+ISSUER=http://127.0.0.1:9001
 declare -A pids
 next_host=100
 
@@ -73,6 +74,18 @@ add_host() { # NAME
 on() { ip netns exec "$@"; } # HOST COMMAND…
 reaches() { on "$1" ping -nc 1 -W 1 "$2"; } # HOST ADDRESS
 
+# Adds the subnet NET.0/24, in which the router has NET.1 and a new host NET.2.
+add_subnet() { # ROUTER HOST NET
+  ip netns add "$2"
+  on "$1" ip link add "to-$2" up type veth peer name eth0 netns "$2"
+  on "$1" ip address add "$3.1/24" dev "to-$2"
+  on "$1" sysctl -w net.ipv4.ip_forward=1
+  on "$2" ip address add "$3.2/24" dev eth0
+  on "$2" ip link set eth0 up
+  on "$2" ip route add default via "$3.1"
+}
+routes_into() { prints "dev $2 " on "$1" ip route get "$3"; } # HOST INTERFACE ADDRESS
+
 # Controllers
 
 start_controller() { # NUMBER [FLAG…]
@@ -103,6 +116,26 @@ upgrade() { use "${1:-new}"; start_controller 1; } # [RELEASE]
 raise_level() {
   add_controller 2
   eventually grep "raised the log's feature level" controller-1.log
+}
+
+api() { curl -sS --fail-with-body --cacert data-1/keys/ca.pem "https://$CONTROLLER:8443/api/v1/$1" "${@:2}"; } # PATH [FLAG of curl…]
+
+# Users
+
+add_user() { cvlanctl -t acme user create "$1" --role "$2" --password-stdin <<<correct-horse-battery; } # NAME ROLE
+
+# Starts issuer.py, and adds it as the identity provider `corp`.
+add_provider() { # [FLAG of `provider create`…]
+  start_issuer
+  cvlanctl -t acme provider create corp --issuer "$ISSUER" --client-id cvlan --allow-private-addresses --client-secret-file - "$@" <<<secret
+}
+start_issuer() { start issuer python3 "$KIT/issuer.py"; eventually curl -fso jwks.json "$ISSUER/jwks"; }
+# Logs in as the web UI does. The challenge and its verifier are the example of RFC 7636.
+sign_on() { # NAME GROUP
+  local url
+  jq -n --arg name "$1" --arg group "$2" '{sub: $name, preferred_username: $name, groups: [$group]}' >claims.json
+  url=$(api 'auth/start?tenant=acme&return=ui&challenge=E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM' -L -b '' -o /dev/null -w '%{url_effective}')
+  jq -n --arg grant "${url#*grant=}" '{$grant, verifier: "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk"}' | api auth/redeem --json @-
 }
 
 # Nodes

@@ -25,17 +25,12 @@ covered_entries() { sed -n 's/^# Entry: //p' "$here"/cases/*.sh | sort -u; }
 
 check_coverage() {
   local entry
-  local earlier=0
   while read -r entry; do
-    case $entry in
-      0.[123].*) echo "no case: $entry"; earlier=$((earlier + 1)) ;;
-      *) report_failure "no case has the line \"# Entry: $entry\"" ;;
-    esac
+    report_failure "no case has the line \"# Entry: $entry\""
   done < <(comm -23 <(changelog_entries) <(covered_entries))
   while read -r entry; do
     report_failure "a case names \"$entry\", which CHANGELOG.md lacks"
   done < <(comm -13 <(changelog_entries) <(covered_entries))
-  [ $earlier = 0 ] || skip "upgrade: $earlier changelog entries from before 0.4.0 have no case; the log lists them"
 }
 
 skip_campaign() { # REASON

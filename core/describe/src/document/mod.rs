@@ -8,6 +8,7 @@
 mod access;
 #[cfg(test)]
 mod app_tests;
+pub mod carrier;
 mod dns;
 #[cfg(test)]
 mod dns_tests;

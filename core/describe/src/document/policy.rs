@@ -27,7 +27,7 @@ pub(super) fn plan_policy(
     replace_policy(planner, request).map_err(with_path)
 }
 
-/// An older cvlanctl does not send these sections, even if the file's comments have them. Their access must not stay unnoticed.
+/// An older cvlanctl does not export these sections. Their access must not stay unnoticed.
 fn note_kept_sections(planner: &mut Planner, request: &v1::PolicySetRequest) {
     let tenant = planner.original.clone();
     let policy = tenant.policy();
@@ -35,7 +35,7 @@ fn note_kept_sections(planner: &mut Planner, request: &v1::PolicySetRequest) {
     let keeps_approvers = request.auto_approvers.is_none() && !policy.auto_approvers.is_empty();
     for (section, is_kept) in [("ssh", keeps_ssh), ("autoApprovers", keeps_approvers)] {
         if is_kept {
-            let detail = "this section of the policy stays, because the file lacks it or this cvlanctl skips it; to manage it, export and apply with a current cvlanctl";
+            let detail = "this section of the policy stays, because the file lacks it; to manage it, export with a current cvlanctl";
             planner.note_about(
                 ResourceKind::Tenant,
                 &tenant.record.slug,

@@ -1,6 +1,5 @@
 # shellcheck shell=bash
 # Each cvlanctl plans no change for the other's export, also with autoApprovers. A released export deletes no SSH rule.
-# Entry: 0.5.0 Jobs with an earlier `cvlanctl`
 # From: 0.3.0 0.4.0
 exchange_exports() {
   cvlanctl export --out "current-$1.yaml"

@@ -6,13 +6,7 @@ create_network
 start_machine router
 start_machine web
 web=$(address_of web)
-ip netns add printer
-on router ip link add eth1 up type veth peer name eth0 netns printer
-on router ip address add 192.168.7.1/24 dev eth1
-on printer ip address add 192.168.7.2/24 dev eth0
-on printer ip link set eth0 up
-on printer ip route add default via 192.168.7.1
-on router sysctl -w net.ipv4.ip_forward=1
+add_subnet router printer 192.168.7
 cvlanctl route add 192.168.7.0/24 --via router --masquerade=false
 eventually reaches printer "$web"
 

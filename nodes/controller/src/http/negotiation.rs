@@ -74,9 +74,13 @@ pub fn apply_legacy_device_defaults<'d>(
 
 /// Returns false only for a cvlanctl that does not announce the feature.
 pub fn knows_feature(headers: &HeaderMap, wanted: &str) -> bool {
-    let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    !text(header::USER_AGENT.as_str()).starts_with("cvlanctl/")
-        || text(FEATURES).split(',').any(|feature| feature.trim() == wanted)
+    headers.get(header::USER_AGENT).is_none_or(|agent| !agent.as_bytes().starts_with(b"cvlanctl/"))
+        || announces_feature(headers, wanted)
+}
+
+pub fn announces_feature(headers: &HeaderMap, wanted: &str) -> bool {
+    let features = headers.get(FEATURES).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    features.split(',').any(|feature| feature.trim() == wanted)
 }
 
 /// An older cvlanctl rejects a plan or a diff whose preview has an unknown field. Changed logins become a warning.

@@ -107,7 +107,7 @@ impl NetworkOptions {
     }
 
     /// Returns the network that the options name, and creates what is missing of it. `is_new`: the cluster still has its first
-    /// password. An established cluster gets no second tenant or CVLAN, so there an unknown name returns `None` with a warning.
+    /// password. An established cluster gets no second tenant or CVLAN, so there an unknown name goes to [`report_unselected`].
     pub fn select_or_create(
         &self,
         host: &str,
@@ -118,15 +118,18 @@ impl NetworkOptions {
         let is_scripted = is_new && !is_interactive();
         let select = |given: &Option<String>, existing: &[&str], default: &'static str| {
             let given = given.as_deref().or(is_scripted.then_some(default));
-            select_name(given, existing, default).to_owned()
+            select_name(given, existing, default).map(str::to_owned)
         };
 
         let tenants: Vec<ListedTenant> = list(&["tenant", "list"])?;
         let slugs: Vec<&str> = tenants.iter().map(|tenant| tenant.slug.as_str()).collect();
-        let tenant = &*select(&self.tenant, &slugs, DEFAULT_TENANT);
+        let tenant = select(&self.tenant, &slugs, DEFAULT_TENANT);
+        let Some(tenant) = tenant.as_deref() else {
+            return report_unselected("--tenant", None, &slugs, may_ask);
+        };
         if fetch::<ListedTenant>(&["tenant", "get", tenant]).is_err() {
-            if !may_create(is_new, "--tenant", tenant, &slugs) {
-                return Ok(None);
+            if !may_create(is_new, tenant, &slugs) {
+                return report_unselected("--tenant", Some(tenant), &slugs, may_ask);
             }
             output(cvlanctl().args(["tenant", "create", tenant]))?;
             report!("created the tenant {tenant}; this name cannot be changed");
@@ -134,7 +137,10 @@ impl NetworkOptions {
 
         let cvlans: Vec<ListedCvlan> = list(&["-t", tenant, "cvlan", "list"])?;
         let names: Vec<&str> = cvlans.iter().map(|cvlan| cvlan.name.as_str()).collect();
-        let name = &*select(&self.cvlan, &names, DEFAULT_CVLAN);
+        let name = select(&self.cvlan, &names, DEFAULT_CVLAN);
+        let Some(name) = name.as_deref() else {
+            return report_unselected("--cvlan", None, &names, may_ask);
+        };
         let mut network = Network { tenant: tenant.to_owned(), cvlan: name.to_owned() };
         if let Ok(existing) = fetch::<ListedCvlan>(&["-t", tenant, "cvlan", "get", name]) {
             network.cvlan.clone_from(&existing.name);
@@ -144,10 +150,10 @@ impl NetworkOptions {
                 output(cvlanctl().args(["-t", tenant, "cvlan", "update", name, "--apps", "on"]))?;
                 print_apps_accepted(&network);
             }
-        } else if may_create(is_new, "--cvlan", name, &names) {
+        } else if may_create(is_new, name, &names) {
             self.create(&network, host, &cvlans, may_ask)?;
         } else {
-            return Ok(None);
+            return report_unselected("--cvlan", Some(name), &names, may_ask);
         }
         Ok(Some(network))
     }
@@ -222,25 +228,39 @@ impl NetworkOptions {
     }
 }
 
-/// Returns the given name, or else the only one, or else the default.
-fn select_name<'a>(given: Option<&'a str>, existing: &[&'a str], default: &'a str) -> &'a str {
+/// Returns the given name, or else the only one. The default applies if nothing exists, or if it is among several.
+fn select_name<'a>(
+    given: Option<&'a str>,
+    existing: &[&'a str],
+    default: &'a str,
+) -> Option<&'a str> {
     match (given, existing) {
-        (Some(name), _) | (None, &[name]) => name,
-        (None, _) => default,
+        (Some(name), _) | (None, &[name]) => Some(name),
+        (None, _) => (existing.is_empty() || existing.contains(&default)).then_some(default),
     }
 }
 
-/// Warns if it returns false. That is no failure, because a playbook repeats its command after a rename.
-fn may_create(is_new: bool, flag: &str, name: &str, existing: &[&str]) -> bool {
+fn may_create(is_new: bool, name: &str, existing: &[&str]) -> bool {
     // If the list has the name, only its lookup has failed, and so will its creation.
-    let is_allowed = is_new || existing.is_empty() || existing.contains(&name);
-    if !is_allowed {
-        report!(
-            "warning: {name} does not exist, so setup changes no network and prints no install command (hint: pass {flag} with one of {})",
-            existing.join(", ")
-        );
-    }
-    is_allowed
+    is_new || existing.is_empty() || existing.contains(&name)
+}
+
+/// Fails if `setup` asks questions, and so has a user. Otherwise it warns, because a playbook repeats its command after a rename.
+fn report_unselected(
+    flag: &str,
+    name: Option<&str>,
+    existing: &[&str],
+    may_ask: bool,
+) -> anyhow::Result<Option<Network>> {
+    let cause =
+        name.map_or_else(|| format!("{flag} is required"), |name| format!("{name} does not exist"));
+    let message = format!(
+        "{cause}, so setup changes no network and prints no install command (hint: pass {flag} with one of {})",
+        existing.join(", ")
+    );
+    ensure!(!may_ask, message);
+    report!("warning: {message}");
+    Ok(None)
 }
 
 /// Behind NAT, no interface has the address at which machines reach this host.
@@ -289,10 +309,11 @@ mod tests {
     #[test]
     fn the_only_name_wins_over_the_default() {
         for (given, existing, wanted) in [
-            (None, &[][..], "office"),
-            (None, &["corp"], "corp"),
-            (Some("lab"), &["corp"], "lab"),
-            (None, &["corp", "lab"], "office"),
+            (None, &[][..], Some("office")),
+            (None, &["corp"], Some("corp")),
+            (Some("lab"), &["corp"], Some("lab")),
+            (None, &["lab", "office"], Some("office")),
+            (None, &["corp", "lab"], None),
         ] {
             assert_eq!(select_name(given, existing, "office"), wanted);
         }
@@ -303,7 +324,7 @@ mod tests {
         for (is_new, existing, wanted) in
             [(true, &["corp"][..], true), (false, &[], true), (false, &["corp"], false)]
         {
-            assert_eq!(may_create(is_new, "--cvlan", "office", existing), wanted);
+            assert_eq!(may_create(is_new, "office", existing), wanted);
         }
     }
 

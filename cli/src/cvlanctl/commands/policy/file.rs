@@ -5,11 +5,11 @@ use crate::commands::policy::file_values::{
     BLANK_ITEM, SparseList, StringList, check_until, key_present,
 };
 use crate::commands::policy::ssh_section::{SshRule, ssh_present};
-use crate::commands::policy::yaml::uncomment_sections;
 use crate::failure::Failure;
 use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use cvlan_core::released_text::{SSH_NOT_EXPORTED, SSH_NOT_SHOWN};
-use cvlan_proto::v1::{PolicyBase, ProblemLocation};
+use cvlan_proto::v1::{PolicyBase, PolicySetRequest, ProblemLocation};
+use cvlan_views::document::carrier::{APPROVERS_PREFIX, unpack_approvers};
 use serde::de::{self, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -222,6 +222,15 @@ fn parse_lists(
     Ok(all)
 }
 
+/// Moves an export's approvers out of `tagOwners`, where a controller of 0.4 would refuse them.
+fn restore_approvers(body: &mut serde_json::Map<String, Value>) -> Result<(), String> {
+    let mut policy = PolicySetRequest::deserialize(&*body).map_err(|error| error.to_string())?;
+    unpack_approvers(&mut policy).map_err(|rejection| rejection.detail)?;
+    body.insert("tagOwners".to_owned(), json!(policy.tag_owners));
+    body.insert("autoApprovers".to_owned(), json!(policy.auto_approvers));
+    Ok(())
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a policy with the key `rules`")]
 pub struct RawPolicy {
@@ -351,7 +360,6 @@ impl PolicyFile {
     }
 
     fn parse(name: &str, text: &str) -> Result<Self, Failure> {
-        let text = &uncomment_sections(text);
         let is_exported = || {
             parse_yaml::<BTreeMap<String, IgnoredAny>>(name, text)
                 .is_ok_and(|keys| keys.contains_key("policy"))
@@ -416,6 +424,9 @@ impl PolicyFile {
         }
         if let Some(revision) = raw.revision {
             set("base", base(name, &revision, raw.tenant_id)?);
+        }
+        if list_lines.iter().any(|(key, _)| key.starts_with(APPROVERS_PREFIX)) {
+            restore_approvers(&mut body).map_err(|why| Failure::usage(format!("{name}: {why}")))?;
         }
         let body = Value::Object(body);
         if body.to_string().len() > REQUEST_BYTES_MAX {
@@ -527,7 +538,7 @@ impl PolicyFile {
                 };
                 return named
                     .iter()
-                    .find(|(name, _)| **name == location.name)
+                    .find(|(name, _)| name.trim_start_matches(APPROVERS_PREFIX) == location.name)
                     .map(|(_, line)| *line);
             }
             _ => return None,
@@ -666,6 +677,17 @@ tests: [{from: tag:ci, to: tag:db, port: postgres, expect: deny}]
         let located_failure =
             file.with_line_number(Failure::from_released("policy_invalid", "subnet \"b\": why"));
         assert!(located_failure.detail.starts_with("p, line 4: "), "{located_failure}");
+    }
+
+    #[test]
+    fn approvers_among_the_tag_owners_are_sent_as_their_own_section() {
+        let body = |text| PolicyFile::parse("p", &format!("rules: []\n{text}")).unwrap().body;
+        assert_eq!(
+            body(
+                "tagOwners: {db: any, autoApprovers/exit-node: 'tag:a', autoApprovers/others: []}"
+            ),
+            body("tagOwners: {db: any}\nautoApprovers: {exit-node: 'tag:a'}")
+        );
     }
 
     #[test]

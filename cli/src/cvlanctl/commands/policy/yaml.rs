@@ -36,19 +36,6 @@ const OMITTED: [&str; 2] = ["routersNamed", "failingTests"];
 const RESERVED: [&str; 12] =
     ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "inf", "infinity", "nan"];
 
-/// Begins each line of a section that older versions must skip.
-pub const SECTION_MARK: &str = "# cvlanctl 0.5: ";
-
-/// Turns the lines with [`SECTION_MARK`] into YAML. Their numbers and indentation stay.
-pub fn uncomment_sections(text: &str) -> String {
-    let parts =
-        text.split_inclusive(['\n', '\r']).flat_map(|line| match line.split_once(SECTION_MARK) {
-            Some((indent, rest)) if indent.trim().is_empty() => [indent, rest],
-            _ => [line, ""],
-        });
-    parts.collect()
-}
-
 /// The lines of a file that `policy apply` reads.
 pub fn lines(policy: &Value) -> Vec<String> {
     commented_lines(policy, |_| None)

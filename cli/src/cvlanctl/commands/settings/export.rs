@@ -1,9 +1,9 @@
 //! `cvlanctl export`: formats a tenant's settings as YAML, with one line for each resource.
 
-use super::extension::{ALL_OFF, entry_text, policy_lines, prepare_switches};
+use super::extension::{ALL_OFF, entry_text, prepare_switches};
 use crate::Global;
 use crate::api::client::Client;
-use crate::commands::policy::yaml::{flow, scalar};
+use crate::commands::policy::yaml::{self, flow, scalar};
 use crate::failure::Failure;
 use crate::file::{io, write_atomically};
 use crate::output::print::{Format, document, lines, print_message, sanitize};
@@ -11,6 +11,7 @@ use clap::Args;
 use cvlan_operations::SettingsGet;
 use cvlan_proto::v1;
 use cvlan_views::document::Section;
+use cvlan_views::document::carrier::unpack_approvers;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -42,7 +43,7 @@ impl Export {
         }
         let mut client = Client::open(global)?;
         let t = client.select_tenant(global).await?;
-        let sections = sections(client.fetch(SettingsGet { t }).await?.json)?;
+        let sections = sections(client.fetch(SettingsGet { t }).await?.json, global.output)?;
         let filled = sections.iter().filter(is_written);
         let text = || filled.clone().map(section_text).collect::<Vec<_>>().join("\n");
         match out {
@@ -73,13 +74,19 @@ fn write_directory(directory: &Path, sections: &[(&str, Value)]) -> Result<(), F
 }
 
 /// The sections in order, without the fields that only add noise.
-fn sections(response: Value) -> Result<Vec<(&'static str, Value)>, Failure> {
+fn sections(response: Value, format: Format) -> Result<Vec<(&'static str, Value)>, Failure> {
     let json = |error: serde_json::Error| {
         Failure::new("json", format!("cannot read the controller's settings: {error}"))
             .hint("use a cvlanctl of the controller's version")
     };
     // An unknown field is an error, because `plan` could not read it either.
-    let settings: v1::Settings = serde_json::from_value(response).map_err(json)?;
+    let mut settings: v1::Settings = serde_json::from_value(response).map_err(json)?;
+    // Scripts expect the API's form in JSON.
+    if format == Format::Json
+        && let Some(policy) = &mut settings.policy
+    {
+        unpack_approvers(policy).map_err(|it| Failure::new("json", it.detail))?;
+    }
     let mut settings = serde_json::to_value(settings).map_err(json)?;
     let section = |name| {
         let mut section = settings.get_mut(name).map(Value::take).unwrap_or_default();
@@ -142,7 +149,7 @@ fn section_text((name, value): &(&str, Value)) -> String {
 
     let mut lines: Vec<String> = match value {
         _ if is_empty(value) => return format!("{name}: {}\n", flow(value)),
-        _ if *name == "policy" => policy_lines(value),
+        _ if *name == "policy" => yaml::lines(value),
         Value::Object(entries) => entries
             .iter()
             .map(|(key, entry)| format!("{}: {}", scalar(key), entry_text(entry)))
@@ -184,7 +191,7 @@ mod tests {
         let on = json!({"approval": "all", "selfService": true, "apps": true, "anyRange": true, "taildrop": true, "flowLogs": "on"});
         let logged =
             json!({"approval": "off", "selfService": false, "apps": false, "flowLogs": "on"});
-        let hostile = "it's \"a\" \\ # cvlanctl: {seen: 9}\n# cvlanctl 0.5: x";
+        let hostile = "it's \"a\" \\ # cvlanctl: {seen: 9}";
         let policy = json!({
             "rules": [],
             "autoApprovers": {"items": [{"name": "10.0.0.0/8", "approvers": ["tag:a"]}]},
@@ -202,7 +209,7 @@ mod tests {
                 json!({"ann": {"role": "basic", "seen": "7", "alsoSeen": ["3", "5"]}}),
                 "alsoSeen seen",
             ),
-            ("policy", policy, "autoApprovers"),
+            ("policy", policy, ""),
         ] {
             let whole = parsed(json!({name: section}).to_string());
             let text = section_text(&(name, section));

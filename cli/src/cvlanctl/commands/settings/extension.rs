@@ -7,11 +7,11 @@
 //! Older readers and YAML tools drop comments. So a value belongs here only if a reader without it leaves the setting unchanged,
 //! and creates a copy with no more access. Every other value stays plain, and a reader that does not know it refuses the file.
 
-use crate::commands::policy::yaml::{self, SECTION_MARK, flow};
+use crate::commands::policy::yaml::flow;
 use cvlan_proto::v1::CvlanSettings;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 const MARK: &str = "# cvlanctl:";
 const COMMENTED: [&str; 4] = ["alsoSeen", "flowLogs", "seen", "taildrop"];
@@ -30,22 +30,6 @@ pub fn entry_text(entry: &Value) -> String {
         return flow(entry);
     }
     format!("{} {MARK} {}", flow(&first.into()), flow(&later.into()))
-}
-
-/// Formats a policy with `autoApprovers` in comments. `ssh` stays plain: cvlanctl 0.4 deletes the SSH rules that it does not see.
-pub fn policy_lines(policy: &Value) -> Vec<String> {
-    let mut plain = policy.clone();
-    let mut lines = Vec::new();
-    if let Some(approvers) = plain.as_object_mut().and_then(|it| it.remove("autoApprovers")) {
-        let section = yaml::lines(&json!({ "autoApprovers": approvers }));
-        lines.push(
-            "# Older versions skip the marked lines. For cvlanctl 0.4, remove the marks."
-                .to_owned(),
-        );
-        lines.extend(section.iter().map(|line| format!("{SECTION_MARK}{line}")));
-    }
-    lines.extend(yaml::lines(&plain));
-    lines
 }
 
 /// Makes the section `cvlans` manage all three switches. Returns true if they are removed, and [`ALL_OFF`] has to follow.

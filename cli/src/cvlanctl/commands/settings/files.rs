@@ -2,7 +2,6 @@
 
 use super::extension::{extensions, fill_switches, has_all_off};
 use crate::commands::policy::file::{PolicyFile, RawPolicy, parse_error, read_text};
-use crate::commands::policy::yaml::uncomment_sections;
 use crate::commands::settings::entry::{
     CvlanEntry, DomainEntry, EmptyField, Entry, Field, FieldLines, GatewayEntry, GroupEntry,
     NameEntry, NodeEntry, RouteEntry, SiteEntry, UserEntry,
@@ -170,7 +169,6 @@ pub fn parse(sources: &[Source]) -> Result<(v1::Settings, SourceMap), Failure> {
 }
 
 fn parse_documents(Source { name, text }: &Source) -> Result<Vec<RawDocument>, Failure> {
-    let text = &uncomment_sections(text);
     let is_undecoded = |line: &str| {
         let code = if line.contains(['"', '\'']) { None } else { line.split(" #").next() };
         !line.trim_start().starts_with('#') && code.unwrap_or(line).contains('\u{fffd}')

@@ -3,7 +3,8 @@
 use crate::base::problem::Problem;
 use crate::http::admin::reply;
 use crate::http::negotiation::{
-    apply_legacy_device_defaults, knows_feature, omit_ssh_fields, policy_for_client,
+    announces_feature, apply_legacy_device_defaults, knows_feature, omit_ssh_fields,
+    policy_for_client,
 };
 use crate::service::app::call::{Call, Reply};
 use crate::service::history::change::{document, revert};
@@ -13,6 +14,7 @@ use crate::service::resources::node;
 use axum::response::Response;
 use cvlan_operations as op;
 use cvlan_proto::v1;
+use cvlan_views::document::carrier::unpack_approvers;
 use http::{HeaderMap, StatusCode};
 
 pub async fn create_node(mut call: Call<op::NodeCreate>) -> Reply<v1::Node> {
@@ -31,13 +33,15 @@ pub async fn get_policy(call: Call<op::PolicyGet>) -> Reply<v1::Policy> {
     Ok(policy::get(call).await?.map(|policy| policy_for_client(&headers, policy)))
 }
 
-pub async fn set_policy(call: Call<op::PolicySet>) -> Reply<v1::Policy> {
+pub async fn set_policy(mut call: Call<op::PolicySet>) -> Reply<v1::Policy> {
+    unpack_approvers(&mut call.body)?;
     let headers = call.cx.headers.clone();
     Ok(policy::set(call).await?.map(|policy| policy_for_client(&headers, policy)))
 }
 
 pub async fn export_settings(call: Call<op::SettingsGet>) -> Result<Response, Problem> {
-    reply::bytes(op::success::JSON, document::export(&call.cx).await?)
+    let wants_carriers = announces_feature(&call.cx.headers, "carriers");
+    reply::bytes(op::success::JSON, document::export(&call.cx, wants_carriers).await?)
 }
 
 pub async fn plan_settings(call: Call<op::SettingsPlan>) -> Reply<v1::ChangePlan> {

@@ -41,6 +41,7 @@ use cvlan_core::rules::{LEVEL_8, LEVEL_10};
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_operations as op;
 use cvlan_proto::{StringList, v1};
+use cvlan_views::document::carrier::unpack_approvers;
 use http::StatusCode;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -634,8 +635,9 @@ pub async fn report(Call { cx, .. }: Call<op::PolicyCheck>) -> Reply<v1::PolicyC
 
 /// Previews which connections another policy would open and close. Changes nothing.
 pub async fn preview(
-    Call { cx, body: request, .. }: Call<op::PolicyPreview>,
+    Call { cx, body: mut request, .. }: Call<op::PolicyPreview>,
 ) -> Reply<v1::PolicyPreview> {
+    unpack_approvers(&mut request)?;
     let view = View::of(&cx)?;
     let replay = ReplayRequest::of(&cx)?;
     let level = cx.head.feature_level;

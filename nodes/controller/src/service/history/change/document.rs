@@ -18,10 +18,11 @@ use cvlan_core::id::Seq;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::released_text::SSH_NOT_EXPORTED;
+use cvlan_core::rules::LEVEL_11;
 use cvlan_core::settings::Plan;
 use cvlan_operations as op;
 use cvlan_proto::v1;
-use cvlan_views::document;
+use cvlan_views::document::{self, carrier};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
@@ -31,7 +32,9 @@ pub(super) fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool 
 }
 
 /// Returns the settings as JSON. A blocking thread encodes them, because they list every node.
-pub async fn export(cx: &CallContext) -> Reply<Vec<u8>> {
+pub async fn export(cx: &CallContext, wants_carriers: bool) -> Reply<Vec<u8>> {
+    // Every cluster member must be able to apply the file.
+    let packs_approvers = wants_carriers && cx.app.log.head().feature_level >= LEVEL_11;
     let state = cx.head.state.clone();
     let shows_users = shows_users(&cx.app, cx.caller()?, cx.tenant_id());
     let tenant = state.tenants.get(&cx.tenant_id()).ok_or_else(tenant_unknown)?.clone();
@@ -40,6 +43,9 @@ pub async fn export(cx: &CallContext) -> Reply<Vec<u8>> {
         let mut settings = document::export(&state, &tenant, shows_users);
         if let Some(user_agent) = user_agent {
             omit_later_fields(&mut settings, user_agent.as_bytes());
+        }
+        if packs_approvers && let Some(policy) = &mut settings.policy {
+            carrier::pack_approvers(policy);
         }
         serde_json::to_vec(&settings)
     });
@@ -59,12 +65,10 @@ fn omit_later_fields(settings: &mut v1::Settings, user_agent: &[u8]) {
         settings.users.values_mut().for_each(|user| user.seen = None);
         for cvlan in settings.cvlans.values_mut() {
             cvlan.self_service = None;
-            // Otherwise the export stays refused, because a copy would lose the approval.
-            if cvlan.approval.take().is_none_or(|it| it == "off") {
-                cvlan.apps = None;
-                cvlan.any_range = None;
-            }
+            cvlan.apps = None;
+            cvlan.any_range = None;
         }
+        carrier::pack_approval(settings);
     }
     if is_0_2 || user_agent.starts_with(b"cvlanctl/0.3.") {
         for cvlan in settings.cvlans.values_mut() {
@@ -93,12 +97,15 @@ pub async fn apply(Call { cx, body, .. }: Call<op::SettingsApply>) -> Reply<v1::
 
 async fn plan_and_apply(
     cx: &CallContext,
-    request: v1::ApplyRequest,
+    mut request: v1::ApplyRequest,
     dry_run: bool,
 ) -> Reply<v1::ChangePlan> {
     let (app, caller, tenant) = (&cx.app, cx.caller()?, cx.tenant_id());
     let replay = if dry_run { ReplayRequest::of(cx)? } else { None };
     let base = planning_head(app, caller, &request.planned_at).await?;
+    if let Some(settings) = &mut request.settings {
+        carrier::unpack(settings, base.state.tenants.get(&tenant).ok_or_else(tenant_unknown)?)?;
+    }
     let v1::ApplyRequest { max_lost, max_gained, .. } = request;
     // The time is that of the base state, so that the end of a quarantine cannot change a planned address.
     let context = Context { time_ms: base.time_ms, ..planning_context(app, &base) };
