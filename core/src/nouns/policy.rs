@@ -27,6 +27,7 @@ use crate::nouns::node::NodeCommand;
 use crate::policy::draft::Draft;
 #[cfg(feature = "test-support")]
 use crate::policy::names::Names;
+use crate::policy::own_name;
 use crate::policy::rollback::{policy_fact, roll_back_rules, rules_are_pending};
 use crate::policy::rule::{PendingRules, Policy, RULES_MAX, SERVICES_MAX, TESTS_MAX};
 use crate::policy::selector::Term;
@@ -279,11 +280,17 @@ impl Noun for PolicyCommand {
             let mut policy = tenant.policy().with(change);
             (policy.updated_ms, policy.revision, policy.edited) =
                 (stamp.time_ms, stamp.seq, stamp.seq);
+            let published_names = tenant.publishes_own_names();
             tenant.policy = Some(Arc::new(policy));
+            if tenant.publishes_own_names() != published_names {
+                own_name::republish(tenant, stamp.seq);
+            }
         }
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
+        own_name::follow_user(state, tenant, event);
+
         let is_edit = match &event.body {
             Some(Body::Group(_)) => true,
             // Such a policy needs feature level 8, so earlier logs fold as before.

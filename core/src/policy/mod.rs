@@ -33,6 +33,7 @@ mod fallback;
 pub mod interrupt;
 mod invalid;
 pub mod names;
+pub mod own_name;
 mod owned_routers;
 pub mod replace;
 pub(crate) mod rollback;
@@ -60,6 +61,8 @@ mod allow_list_tests;
 mod external_tests;
 #[cfg(test)]
 mod guard_tests;
+#[cfg(test)]
+mod own_name_tests;
 #[cfg(test)]
 mod owner_tests;
 #[cfg(test)]

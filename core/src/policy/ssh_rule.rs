@@ -5,6 +5,7 @@
 use crate::event::{timestamp, timestamp_ms};
 use crate::moment::parse_seconds;
 use crate::policy::selector::{End, Pairs, Selector, Term};
+use cvlan_base::policy::ssh_account::{OWN_NAME, STORED_OWN_NAME, account_text};
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -25,7 +26,7 @@ pub struct SshRule {
     /// Unique among the SSH rules.
     pub name: Arc<str>,
     pub pairs: Pairs,
-    /// Account names, or `non-root`.
+    /// Account names, `non-root` or [`STORED_OWN_NAME`].
     pub accounts: Vec<String>,
     /// Check mode: the maximum age of the owner's login.
     pub check_ms: Option<u64>,
@@ -46,7 +47,7 @@ impl SshRule {
         }
     }
 
-    /// Converts to the form used by the API and the log. `term` formats each term.
+    /// Converts to the log's form. `term` formats each term.
     pub fn to_proto(&self, term: impl Fn(&Term) -> String) -> v1::PolicySshRule {
         let texts = |selectors: &[Selector]| selectors.iter().map(|it| it.text(&term)).collect();
         let Pairs { from, to } = &self.pairs;
@@ -60,6 +61,21 @@ impl SshRule {
             r#as: self.accounts.clone(),
             check: self.check_ms.map(check_text),
         }
+    }
+
+    /// Converts to the API's form.
+    pub fn to_response(&self, term: impl Fn(&Term) -> String) -> v1::PolicySshRule {
+        let accounts = self.accounts.iter().map(|it| account_text(it).to_owned());
+        v1::PolicySshRule { r#as: accounts.collect(), ..self.to_proto(term) }
+    }
+
+    pub fn has_own_name(&self) -> bool {
+        self.accounts.iter().any(|it| it == STORED_OWN_NAME)
+    }
+
+    /// Returns true for a rule of version 0.4 that names an account called `own-name`.
+    pub fn has_literal_own_name(&self) -> bool {
+        self.accounts.iter().any(|it| it == OWN_NAME)
     }
 
     /// Returns true if an exception names the term.
@@ -104,6 +120,10 @@ pub fn check_text(check_ms: u64) -> String {
 
 pub fn ssh_rules_proto(rules: &[SshRule], term: impl Fn(&Term) -> String) -> v1::PolicySshRules {
     v1::PolicySshRules { items: rules.iter().map(|rule| rule.to_proto(&term)).collect() }
+}
+
+pub fn ssh_rules_response(rules: &[SshRule], term: impl Fn(&Term) -> String) -> v1::PolicySshRules {
+    v1::PolicySshRules { items: rules.iter().map(|rule| rule.to_response(&term)).collect() }
 }
 
 /// The allow rule with the same name, selectors and expiry, for the checks that both kinds share.

@@ -61,6 +61,7 @@ fn an_error_names_the_field_and_the_remedy() {
         (rule("as root from any to any check "), "check", "check is \"\""),
         (with_ssh(&[OPS, OPS]), "name", "the same name"),
         (with_test("non-root", "any", "deny"), "ssh", "one account"),
+        (with_test("own-name", "any", "deny"), "ssh", "one account"),
         (with_test("", "any", "deny"), "ssh", "not a valid account"),
         (with_test("root", "internet", "deny"), "to", "only to nodes"),
         (with_test("root", "any", "accept"), "expect", "allow, check or deny"),

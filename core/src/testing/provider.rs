@@ -2,7 +2,9 @@
 
 use crate::Command;
 use crate::id::{ProviderId, TenantId};
+use crate::provider::provisioning::{Action, Provision, UserEdit};
 use crate::provider::{ProviderChange, ProviderCommand, VerifiedLogin};
+use crate::testing::World;
 use crate::testing::{tenant, user};
 use crate::user::UserCommand;
 use cvlan_proto::v1::{self, Sealed};
@@ -42,4 +44,13 @@ pub fn login(n: u128, subject: &str, name: &str, groups: Option<&[&str]>) -> Com
     let login =
         VerifiedLogin { provider: provider(n), subject, name, groups, is_email_unverified: false };
     Command::User(UserCommand::Login { new_id, login })
+}
+
+/// The directory of provider 1 sets a user's external name.
+pub fn rename(w: &World, name: &str, external_name: &str) -> Command {
+    let id = w.state.user_find(tenant(1), name).unwrap().id;
+    let edit = UserEdit { external_name: Some(external_name.to_owned()), ..UserEdit::default() };
+    let action = Action::UpdateUser(id, edit);
+    let provision = Provision { tenant: tenant(1), provider: provider(1), action };
+    Command::User(UserCommand::Provision(provision.into()))
 }

@@ -2,6 +2,7 @@
 
 use super::parts::{Parts, Rendered, join, parts, resource, sentence, time};
 use cvlan_core::policy::rule::DEFAULT_RULE;
+use cvlan_core::policy::ssh_account::account_text;
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{PolicyChanged, PolicyRule, PolicySshRule};
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,13 +116,14 @@ fn rule_values(rule: &PolicyRule) -> Parts {
 
 /// `from group:ops to tag:db as root check 12h`.
 fn ssh_rule_values(rule: &PolicySshRule) -> Parts {
+    let accounts = Vec::from_iter(rule.r#as.iter().map(|it| account_text(it).to_owned()));
     let check = Vec::from_iter(rule.check.clone());
     let lists = [
         ("from ", &rule.from),
         ("except ", &rule.except),
         ("to ", &rule.to),
         ("except ", &rule.to_except),
-        ("as ", &rule.r#as),
+        ("as ", &accounts),
         ("check ", &check),
     ];
     labelled_values(lists, rule.until)

@@ -404,6 +404,22 @@ fn a_key_needs_both_scopes_and_its_creator() {
 }
 
 #[test]
+fn a_new_user_name_widens_a_rule_with_own_name() {
+    let mut w = without_rules();
+    set_ssh_rules(&mut w, &["team as own-name from is:personal to tag:a"]);
+    let users = admin_key(&mut w, &["users"]);
+    w.when(users.clone(), set_user(BOB, false)).unwrap();
+    for (command, is_refused) in [
+        (user_create(Some(1), 30, "deploy", "basic"), true),
+        (user_create(Some(1), 30, "eve@a.example", "basic"), false),
+        (set_user(BOB, true), true),
+    ] {
+        check_as(&w, users.clone(), &command, is_refused);
+        check_as(&w, session(ADMIN), &command, false);
+    }
+}
+
+#[test]
 fn the_provider_fills_its_groups() {
     let mut w = with_rule(JOBS);
     w.ok(create_in(tenant(1), 1, json!({})));

@@ -1,6 +1,6 @@
 //! Finds a right that users have gained. A user's own new machine is never a widening, so the right to add it has to be.
 
-use super::clause::Clause;
+use super::clause::{Clause, guarded_rules};
 use super::port::PortRules;
 use super::transition::{TenantTransition, changed};
 use crate::id::{GroupId, UserId};
@@ -88,6 +88,19 @@ impl UserGains<'_> {
         if administers(new) && !old.is_some_and(administers) {
             let rule = self.transition.ssh_clauses().next()?.name;
             return Some(format!("user {} would be able to edit SSH rule {rule}", new.name));
+        }
+
+        // Every such rule counts, because the user may become its source tomorrow.
+        let has_account = |user: &User| !user.disabled && user.own_name().is_ok();
+        if has_account(new)
+            && !old.is_some_and(has_account)
+            && let Some(rule) = guarded_rules(&after.policy)
+                .find(|rule| rule.has_own_name() && rule.is_live(self.transition.now_ms))
+        {
+            return Some(format!(
+                "user {} would get an account by SSH rule {}",
+                new.name, rule.name
+            ));
         }
 
         old.filter(|old| old.disabled && !new.disabled)?;

@@ -8,7 +8,7 @@ use crate::policy::auto_approver_map::auto_approvers_proto;
 use crate::policy::names::Names;
 use crate::policy::rule::services_proto;
 use crate::policy::selector::Term;
-use crate::policy::ssh_rule::ssh_rules_proto;
+use crate::policy::ssh_rule::ssh_rules_response;
 use crate::policy::subnet::subnets_proto;
 use crate::policy::tag_owner_map::tag_owners_proto;
 use cvlan_proto::v1;
@@ -55,7 +55,7 @@ impl Names<'_> {
                 .then(|| tag_owners_proto(&policy.tag_owners, term)),
             auto_approvers: (!policy.auto_approvers.is_empty())
                 .then(|| auto_approvers_proto(&policy.auto_approvers, term)),
-            ssh: (!policy.ssh.is_empty()).then(|| ssh_rules_proto(&policy.ssh, term)),
+            ssh: (!policy.ssh.is_empty()).then(|| ssh_rules_response(&policy.ssh, term)),
             ..v1::Policy::default()
         }
     }

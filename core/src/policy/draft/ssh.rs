@@ -9,7 +9,9 @@ use crate::policy::ssh_rule::{
     EXPECT_CHECK, SSH_RULES_MAX, SshExpectation, SshRule, access_rule_proto, parse_check,
 };
 use crate::rejection::Rejection;
-use cvlan_base::policy::ssh_account::{ACCOUNT_BYTES_MAX, NON_ROOT, is_account_name};
+use cvlan_base::policy::ssh_account::{
+    ACCOUNT_BYTES_MAX, NON_ROOT, OWN_NAME, STORED_OWN_NAME, account_text, is_account_name,
+};
 use cvlan_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,10 +87,23 @@ impl RuleParser<'_> {
             &item.r#as,
             "name the accounts on the server, such as deploy or non-root",
         )?;
-        item.r#as.iter().try_for_each(|account| check_account("as", account))?;
+        item.r#as.iter().try_for_each(|account| check_account("as", account_text(account)))?;
         let check_ms = item.check.as_deref().map(parse_check).transpose();
         let check_ms = check_ms.map_err(|message| FieldError::new("check", message))?;
-        Ok(SshRule { name, pairs, accounts: item.r#as.clone(), check_ms, until_ms })
+        Ok(SshRule { name, pairs, accounts: self.stored_accounts(item), check_ms, until_ms })
+    }
+
+    /// A rule keeps a literal account `own-name`, or applying an unchanged file would widen it.
+    fn stored_accounts(&self, item: &v1::PolicySshRule) -> Vec<String> {
+        let is_literal = || {
+            let mut current = self.names.policy.ssh.iter();
+            current.any(|rule| *rule.name == *item.name && rule.has_literal_own_name())
+        };
+        let store = |account: &String| match account == OWN_NAME && !is_literal() {
+            true => STORED_OWN_NAME.to_owned(),
+            false => account.clone(),
+        };
+        item.r#as.iter().map(store).collect()
     }
 
     pub(super) fn ssh_test(
@@ -103,10 +118,14 @@ impl RuleParser<'_> {
                 "the test has both ports and ssh; split it into two tests",
             ));
         }
-        if account == NON_ROOT {
+        // A test of version 0.4 may be about an account called `own-name`.
+        let mut tested = self.names.policy.tests.iter().filter_map(|test| test.ssh.as_ref());
+        if account == NON_ROOT || account == OWN_NAME && !tested.any(|it| it.account == OWN_NAME) {
             return Err(FieldError::new(
                 "ssh",
-                "ssh is non-root, but a test is about one account; name it, such as deploy",
+                format!(
+                    "ssh is {account}, but a test is about one account; name it, such as deploy"
+                ),
             ));
         }
         check_account("ssh", account)?;
@@ -151,6 +170,7 @@ fn check_account(field: &'static str, name: &str) -> Result<(), FieldError> {
             "list non-root for ordinary users, and name root and system accounts".to_owned()
         }
         "autogroup:nonroot" if field == "as" => "use non-root".to_owned(),
+        _ if name.starts_with("localpart:") && field == "as" => "use own-name".to_owned(),
         _ if name.contains(',') && field == "as" => {
             "write several accounts as a list: [root, deploy]".to_owned()
         }

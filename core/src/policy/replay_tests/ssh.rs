@@ -9,7 +9,7 @@ use crate::state::Reached;
 use crate::sync::PART_BYTES;
 use crate::sync::agent_feature::SSH;
 use crate::testing::own::{ANN, add_gateway, set_user};
-use crate::testing::provider::{create_in, login};
+use crate::testing::provider::{create_in, login, rename};
 use crate::testing::user_create;
 use cvlan_base::policy::ssh_grant::{SshTargets, matching_grants};
 use serde_json::{Value, from_value};
@@ -54,7 +54,7 @@ fn random_rules(rng: &mut Rng) -> Value {
             .map(|least| Vec::from_iter((0..least + rng.below(2)).map(|_| pick(rng, SELECTORS))));
         json!({
             "name": format!("s{n}"), "from": from, "except": except, "to": to, "toExcept": to_except,
-            "as": [pick(rng, "root deploy non-root")],
+            "as": [pick(rng, "root deploy non-root own-name")],
             "check": rng.one_in(3).then_some("1h"),
             "until": rng.one_in(3).then_some("2024-01-01T00:00:00Z"),
         })
@@ -64,7 +64,7 @@ fn random_rules(rng: &mut Rng) -> Value {
 
 fn change_at_random(cluster: &mut Cluster, rng: &mut Rng) {
     let n = 1 + u128::from(rng.below(5));
-    match rng.below(14) {
+    match rng.below(16) {
         0..=3 => set_ssh(cluster, random_rules(rng)),
         4 | 5 => {
             // The empty name stands for a missing claim.
@@ -76,6 +76,7 @@ fn change_at_random(cluster: &mut Cluster, rng: &mut Rng) {
         8 => cluster.run(set_user(ANN, !rng.one_in(3))),
         9 if cluster.w.first_tenant().gateways.is_empty() => add_gateway(&mut cluster.w),
         10 | 11 => report_agent(cluster, n, rng.one_in(2)),
+        14 | 15 => cluster.run(rename(&cluster.w, "ada", pick(rng, "ada@a.example eve@a.example"))),
         _ => cluster.change_at_random(rng),
     }
 }
@@ -110,13 +111,17 @@ fn check(cluster: &Cluster, agent: &Agent, now_ms: u64, context: &str) -> usize 
         let id = NodeId::of(&peer.node_id);
         let other = Subject::new(tenant, &tenant.nodes[&id]);
         let expected = policy.ssh_rules_between(&other, &own, now_ms);
-        let expected = expected.filter(|_| !tenant.shares_ssh_identity(id));
+        let expected = expected.filter(|_| !tenant.has_ssh_identity_fault(id));
         let expected = expected.map(|it| (&*it.name, &it.accounts, it.check_ms.is_some()));
         let grants = matching_grants(&access, id, &addresses(peer), peer.labels(), now_ms);
         let found =
             grants.iter().map(|it| (&*it.rule.as_ref().unwrap().name, &it.accounts, it.check));
         assert_eq!(Vec::from_iter(found), Vec::from_iter(expected), "{context} from {}", peer.name);
         count += grants.len();
+
+        let owner = tenant.nodes[&id].owner.and_then(|it| cluster.w.state.users.get(&it));
+        let name = owner.and_then(|it| it.own_name().ok()).filter(|_| tenant.publishes_own_names());
+        assert_eq!(peer.own_name.as_deref(), name.map(|it| &**it), "{context} {}", peer.name);
 
         if tenant.nodes[&id].reached != Reached::AsGateway {
             let is_target = SshTargets::of(&access)

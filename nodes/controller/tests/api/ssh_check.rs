@@ -169,3 +169,32 @@ async fn attempts_get_names_from_their_tenant_and_count_once_also_after_a_restar
         assert_eq!(ssh_logins(&admin, filter).await, expected, "{filter}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_and_checks_understand_own_name() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let Machines { db, laptop, .. } = Machines::enrol(&admin).await;
+    let rule =
+        json!({"name": "team", "from": ["any"], "to": ["any"], "as": ["own-name"], "check": "1h"});
+    set_ssh_rules(&admin, json!([rule])).await;
+    for (query, verdict, text) in [
+        ("from=laptop&to=db&ssh=ann", "check", r#""as":["own-name"]"#),
+        ("from=laptop&to=db&ssh=own-name", "check", "team"),
+        ("from=laptop&to=db&ssh=bob", "deny", r#""rules":[]"#),
+        ("from=db&to=laptop&ssh=ann", "deny", "gives db no account, because it has no owner"),
+    ] {
+        let found =
+            admin.get(&format!("/tenants/acme/policy/explain?{query}")).await.expect(200).json();
+        assert!(
+            found["verdict"] == verdict && found.to_string().contains(text),
+            "{query}: {found}"
+        );
+    }
+
+    let ann = controller.session("acme", "ann", PASSWORD).await;
+    ann.post(VERIFY, json!({})).await.expect(200);
+    let request = json!({"sourceId": laptop.id.text()});
+    let (_, check) = db.post_json(&controller, "/client/ssh/check", &request).await;
+    assert_eq!(check["passedRules"], json!(["team"]));
+}

@@ -9,7 +9,7 @@ import { EditBox } from "./preview";
 import { EXPIRED, Small, useExpiry, wordsStart } from "./rule-form";
 import { DeleteBox, Ends, type ListProps, Selectors, useMarked } from "./rules";
 import { RowWarnings } from "./warnings";
-import { accountsText, NON_ROOT } from "./words";
+import { accountsText, NON_ROOT, OWN_NAME } from "./words";
 
 export function SshRuleList(props: ListProps) {
   const { policy, mayWrite, open, onOpen } = props;
@@ -71,7 +71,7 @@ function SshRuleLine(props: ListProps & { rule: PolicySshRule }) {
 const FIELDS = [
   { field: "from", label: "Source", placeholder: "group:ops, user:ann" },
   { field: "to", label: "Destination", placeholder: "tag:server, same-user" },
-  { field: "as", label: "Accounts", placeholder: `deploy, root, ${NON_ROOT}` },
+  { field: "as", label: "Accounts", placeholder: `deploy, root, ${OWN_NAME}, ${NON_ROOT}` },
   { field: "except", label: "Excluded sources", placeholder: "" },
   { field: "toExcept", label: "Excluded destinations", placeholder: "" },
 ] as const;
@@ -96,7 +96,7 @@ function SshRuleForm({ tenant, policy, known, rule, onClose }: FormProps) {
     toExcept: wordsStart(rule?.toExcept ?? []),
     as: wordsStart(rule?.as ?? []),
   }));
-  const accounts = [...new Set([NON_ROOT, "root", ...rules.flatMap((it) => it.as)])];
+  const accounts = [...new Set([NON_ROOT, OWN_NAME, "root", ...rules.flatMap((it) => it.as)])];
   const selectors = known.selectors.filter((selector) => !isExternal(selector));
 
   // The controller rejects empty lists. Placeholders let it validate the other fields.

@@ -136,12 +136,16 @@ export const ruleText = (rule: PolicyRule): string =>
   `${end(rule.from, rule.except)} ${verbOf(rule)} ${end(rule.to, rule.toExcept, destinationOf)}${onPorts(portsOf(rule))}`;
 
 export const NON_ROOT = "non-root";
+export const OWN_NAME = "own-name";
+
+const ACCOUNT_WORDS = new Map([
+  [NON_ROOT, "any non-root account (on machines, no system account)"],
+  [OWN_NAME, "the user name of the source's owner"],
+]);
 
 /** as deploy or root, after a login within 12h. */
 export function accountsText({ as, check }: PolicySshRule): string {
-  const accounts = as.map((account) =>
-    account === NON_ROOT ? "any non-root account (on machines, no system account)" : account,
-  );
+  const accounts = as.map((account) => ACCOUNT_WORDS.get(account) ?? account);
   return `as ${either(accounts)}${check ? `, after a login within ${check}` : ""}`;
 }
 

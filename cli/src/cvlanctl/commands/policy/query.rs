@@ -13,11 +13,14 @@ use crate::commands::policy::output::{
 };
 use crate::commands::policy::replay::{ReplayOption, print_replay};
 use crate::commands::policy::request::PolicyClient;
-use crate::commands::policy::ssh_query::{NON_ROOT_HINT, QueriedAccess, format_login, login_rows};
+use crate::commands::policy::ssh_query::{
+    NON_ROOT_HINT, OWN_NAME_HINT, QueriedAccess, format_login, login_rows,
+};
 use crate::failure::Failure;
 use crate::output::cell::Cell;
 use crate::output::print::{Format, document, lines, print_message};
 use cvlan_core::name::plural;
+use cvlan_core::policy::ssh_account::NON_ROOT;
 use cvlan_operations::{Operation, PolicyCheck, PolicyExplain, PolicyWho};
 use cvlan_proto::v1;
 use serde_json::json;
@@ -102,10 +105,11 @@ impl PolicyClient<'_> {
             return Ok(());
         }
 
+        let has_non_root = rules.iter().any(|rule| rule.r#as.iter().any(|it| it == NON_ROOT));
         let is_named = rules.iter().any(|rule| rule.r#as.iter().any(|it| it == account));
         SSH_RULE.list(self.global, table_rows(rules))?;
         if !is_named {
-            print_message(NON_ROOT_HINT);
+            print_message(if has_non_root { NON_ROOT_HINT } else { OWN_NAME_HINT });
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ pub enum SshVerb {
 Examples:
   cvlanctl policy ssh allow group:ops tag:server root,deploy --name ops
   cvlanctl policy ssh allow any same-user non-root
+  cvlanctl policy ssh allow group:dev tag:server own-name
   cvlanctl policy ssh allow group:dba tag:db postgres --check 12h
   cvlanctl policy ssh allow user:ann node:web-1 root --for 2h")]
     Allow(NewSshRule),
@@ -51,7 +52,7 @@ pub struct NewSshRule {
     from: String,
     /// Servers: tag:server,node:db
     to: String,
-    /// Accounts on the servers: root,deploy; non-root means all but root and, on machines, system accounts
+    /// Accounts on the servers: root,deploy; own-name is the user name of the source's owner; non-root means all but root and, on machines, system accounts
     accounts: String,
     /// Sources to exclude from FROM
     #[arg(long, value_name = "SELECTOR")]
@@ -128,7 +129,7 @@ impl NewSshRule {
         SSH_RULE.row(api.global, &created.unwrap_or_default())?;
         for account in typed.r#as.iter().filter(|it| is_likely_mistake(it)) {
             print_message(&format!(
-                "hint: the rule names an account called {account:?}; ACCOUNTS takes account names or non-root, and no ports"
+                "hint: the rule names an account called {account:?}; ACCOUNTS takes account names, own-name or non-root, and no ports"
             ));
         }
         Ok(warnings(&policy))
@@ -167,9 +168,10 @@ impl SshVerb {
     }
 }
 
-/// Returns true for a port, as `policy allow` takes it, and for a misspelling of `non-root`.
+/// Returns true for a port, as `policy allow` takes it, and for a misspelling of `non-root` or `own-name`.
 fn is_likely_mistake(account: &str) -> bool {
-    account.parse::<u16>().is_ok() || ["all", "any", "nonroot", "non_root"].contains(&account)
+    account.parse::<u16>().is_ok()
+        || ["all", "any", "nonroot", "non_root", "ownname", "own_name"].contains(&account)
 }
 
 async fn update(

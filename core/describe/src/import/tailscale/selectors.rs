@@ -254,6 +254,33 @@ impl<'p> Selectors<'p> {
         name.map(str::to_owned)
     }
 
+    /// The group of the users whose address is their user name at this domain; `None` if users are not converted.
+    pub(super) fn domain_group(&mut self, part: &SpannedValue, domain: &str) -> Option<String> {
+        self.users.as_ref()?;
+        let word = format!("users of {}", domain.to_ascii_lowercase());
+        let name = self.group_name(&word);
+        if !self.members.contains_key(&name) {
+            let mut logins = match self.known {
+                Some(known) => {
+                    Vec::from_iter(known.logins.iter().map(|(login, user)| (&**login, &**user)))
+                }
+                None => self.users.iter().flat_map(Users::logins).collect(),
+            };
+            logins.retain(|(login, user)| {
+                let address = login.split_once('@');
+                address.is_some_and(|(local, rest)| {
+                    local == *user && rest.eq_ignore_ascii_case(domain)
+                })
+            });
+            let users = logins.into_iter().map(|(_, user)| user.to_owned()).collect();
+            self.members.insert(name.clone(), users);
+            self.note(part, format!(
+                "*@{domain} becomes group {name}, with each user NAME whose address is NAME@{domain}; add local and later users to it"
+            ));
+        }
+        Some(self.group(&word))
+    }
+
     /// Reports the groups, hosts and IP sets that no rule and no test uses.
     pub fn note_unused(&mut self) -> Result<(), String> {
         for name in NAMED_SECTIONS {

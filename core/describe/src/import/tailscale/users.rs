@@ -45,6 +45,12 @@ impl<'u> Users<'u> {
         Self { by_login, logins: BTreeMap::new(), conflict: None, guessed: BTreeSet::new() }
     }
 
+    /// Each login name that belongs to one user, with that user's name.
+    pub(super) fn logins(&self) -> impl Iterator<Item = (&str, &str)> {
+        let unique = self.by_login.values().filter(|users| users.len() == 1).flatten();
+        unique.map(|user| (login_name(user), user.name.as_str()))
+    }
+
     /// Returns the user's name, if there is such a user, and a line for the report unless the external name matched.
     pub fn find(&mut self, login: &str) -> (Option<&'u str>, Option<String>) {
         // Headscale writes the user ann as `ann@`.

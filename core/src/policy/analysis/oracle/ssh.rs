@@ -20,7 +20,7 @@ use cvlan_base::policy::ssh_account::Account;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const ACCOUNTS: &str = "root deploy git other";
+const ACCOUNTS: &str = "root deploy git other ann bob";
 const HOUR_MS: u64 = 3_600_000;
 
 fn add_rule_and_test(generator: &mut Generator, policy: &mut Policy) {
@@ -30,7 +30,9 @@ fn add_rule_and_test(generator: &mut Generator, policy: &mut Policy) {
     let rule = SshRule {
         name: format!("s{}", rng.next()).into(),
         pairs,
-        accounts: [(); 2].map(|()| pick(rng, "root deploy git non-root").to_owned()).into(),
+        accounts: [(); 2]
+            .map(|()| pick(rng, "root deploy git non-root $own-name $own-name").to_owned())
+            .into(),
         check_ms: rng.one_in(2).then(|| (1 + rng.below(2)) * HOUR_MS),
         until_ms: rng.one_in(6).then_some(0),
     };
@@ -48,12 +50,16 @@ fn add_rule_and_test(generator: &mut Generator, policy: &mut Policy) {
     policy.tests = policy.tests.iter().cloned().chain(rng.one_in(2).then_some(test)).collect();
 }
 
-/// Keeps only SSH tests, and adds or replaces a gateway.
+/// Keeps only SSH tests, adds or replaces a gateway, and chooses the users' names.
 fn add_ssh(generator: &mut Generator, w: &mut World, count: u64) {
     let tenant = w.state.tenant_mut(tenant(1)).unwrap();
     let gateway = node((FIRST_ADDED - 1).into());
     generator.set_node(tenant, gateway);
     Arc::make_mut(tenant.nodes.get_mut(&gateway).unwrap()).reached = Reached::AsGateway;
+    let mut names = ["git", "ann", "bob"];
+    names.rotate_left(usize::from(generator.rng.one_in(4)));
+    let named = (0..).zip(names).filter(|_| !generator.rng.one_in(6));
+    tenant.own_names = named.map(|(n, name)| (user(n), Arc::<str>::from(name))).collect();
     let policy = Arc::make_mut(tenant.policy.as_mut().unwrap());
     policy.tests = policy.tests.iter().filter(|test| test.ssh.is_some()).cloned().collect();
     (0..count).for_each(|_| add_rule_and_test(generator, policy));
@@ -82,8 +88,11 @@ impl Visit {
         let ids = nodes.map(|node| node.id);
         let [from, to] = nodes.map(|node| Subject::new(tenant, node));
         let rules = Vec::from_iter(policy.ssh_rules_between(&from, &to, 0));
+        let own_name = tenant.own_name(nodes[0]);
         let period = |name: &str| {
-            let rules = rules.iter().filter(|rule| Account::named(name).is_in(&rule.accounts));
+            let rules = rules
+                .iter()
+                .filter(|rule| Account::named(name).is_granted(&rule.accounts, own_name));
             rules.map(|rule| rule.check_ms.unwrap_or(u64::MAX)).max()
         };
         if nodes.iter().all(|node| node.status == Status::Active) {
@@ -199,6 +208,7 @@ fn ssh_rules_of_ten_thousand_nodes_with_five_thousand_owners_are_analysed() {
     for n in (0..10_000).map(|n| u128::from(FIRST_ADDED + n)) {
         let added = Node { id: node(n), owner: Some(user(n / 2)), ..Node::clone(&template) };
         tenant.nodes.insert(node(n), Arc::new(added));
+        tenant.own_names.insert(user(n / 2), format!("u{}", n / 2).into());
     }
 
     let after = with_rule(&tenant, ["any", "same-user"], ("non-root", 0));
@@ -206,4 +216,9 @@ fn ssh_rules_of_ten_thousand_nodes_with_five_thousand_owners_are_analysed() {
     assert_eq!(found.pairs_gaining, 10_000);
     assert!(found.warnings[0].starts_with("SSH: only 200 of the 10000"), "{:?}", found.warnings);
     assert_eq!(check(&after, &after.policy(), 0).ssh, Default::default());
+
+    let after = with_rule(&tenant, ["any", "tag:db"], ("$own-name", 0));
+    let found = compare_logins((&tenant, 0), (&after, 0)).unwrap();
+    let gains = Vec::from_iter(found.gains.iter().map(|it| (it.from.count, &*it.accounts)));
+    assert_eq!(gains, [(10_000, "own-name")]);
 }

@@ -5,11 +5,13 @@
 use crate::policy::analysis::compare::{TenantAt, compare_states};
 use crate::policy::analysis::differences::{Difference, Machines};
 use crate::policy::analysis::ssh::encoding::{Eligibility, ROOT, Slots, as_access_rules};
+use crate::policy::analysis::ssh::own_names::{OTHER_USERS, exchanged_names, other_users, resolve};
+use crate::policy::selector::Term;
 use crate::policy::ssh_rule::{SshRule, check_text};
 use crate::rejection::Rejection;
 use crate::state::TenantState;
 use cvlan_base::policy::port::{Port, Ports};
-use cvlan_base::policy::ssh_account::NON_ROOT;
+use cvlan_base::policy::ssh_account::{NON_ROOT, account_text};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -46,18 +48,21 @@ pub fn compare_logins(
     let policies = [before, after].map(|(tenant, now_ms)| (tenant.policy(), now_ms));
     let [old, new] =
         policies.each_ref().map(|(policy, now_ms)| Vec::from_iter(policy.live_ssh(*now_ms)));
-    let has_same_nodes =
-        before.0.nodes.ptr_eq(&after.0.nodes) && before.0.groups.ptr_eq(&after.0.groups);
+    let has_same_nodes = before.0.nodes.ptr_eq(&after.0.nodes)
+        && before.0.groups.ptr_eq(&after.0.groups)
+        && before.0.own_names.ptr_eq(&after.0.own_names);
     if old == new && (new.is_empty() || has_same_nodes) {
         return Ok(LoginChanges::default());
     }
 
-    let layout = Layout::new(&[&old[..], &new].concat())?;
+    let layout = Layout::new(&[&old[..], &new].concat(), [before.0, after.0])?;
     let eligibility = Eligibility::new(&[before.0, after.0]);
     let [earlier, later] = [before, after].map(|(tenant, now_ms)| {
         let encode = |rule: &SshRule| (eligibility.narrow(&rule.pairs), layout.ports(rule));
-        let policy = Some(Arc::new(as_access_rules(&tenant.policy(), now_ms, encode)));
-        TenantState { policy, routes: Default::default(), ..tenant.clone() }
+        let resolved = resolve(tenant, &tenant.policy(), &layout.slots);
+        let policy = Some(Arc::new(as_access_rules(&resolved, now_ms, encode)));
+        let groups = tenant.groups.update(OTHER_USERS, other_users(tenant, &layout.slots));
+        TenantState { policy, groups, routes: Default::default(), ..tenant.clone() }
     });
     let found = compare_states((&earlier, 0), (&later, 0))?;
 
@@ -66,10 +71,11 @@ pub fn compare_logins(
         warnings
             .push("the SSH rules change, but no enabled node gains or loses a login yet".into());
     }
-    let decode = |Difference { from, to, ports, .. }| LoginDifference {
-        from,
-        to,
-        accounts: layout.describe(&ports),
+    let decode = |Difference { mut from, mut to, ports, .. }| {
+        for machines in [&mut from, &mut to] {
+            machines.terms.retain(|term| *term != Term::Group(OTHER_USERS));
+        }
+        LoginDifference { from, to, accounts: layout.describe(&ports) }
     };
     Ok(LoginChanges {
         gains: found.gains.into_iter().map(decode).collect(),
@@ -92,8 +98,14 @@ struct Layout<'p> {
 }
 
 impl<'p> Layout<'p> {
-    fn new(rules: &[&'p SshRule]) -> Result<Self, Rejection> {
-        let slots = Slots::new(rules.iter().flat_map(|rule| &rule.accounts));
+    fn new(
+        rules: &[&'p SshRule],
+        [before, after]: [&'p TenantState; 2],
+    ) -> Result<Self, Rejection> {
+        let named = rules.iter().flat_map(|rule| &rule.accounts).map(String::as_str);
+        let has_own_name = rules.iter().any(|rule| rule.has_own_name());
+        let exchanged = has_own_name.then(|| exchanged_names(before, after));
+        let slots = Slots::new(named.chain(exchanged.into_iter().flatten()));
         let periods_ms = Vec::from_iter(BTreeSet::from_iter(rules.iter().map(|it| period_ms(it))));
         let steps = rules.iter().map(|it| ((it.accounts.len() * periods_ms.len()) as u64).pow(2));
         if slots.count() * periods_ms.len() > u16::MAX.into()
@@ -134,6 +146,7 @@ impl<'p> Layout<'p> {
         let mut listed = Vec::new();
         let mut excepted = Vec::new();
         for (slot, name) in self.slots.iter() {
+            let name = account_text(name);
             match self.condition(slot, ports) {
                 condition if name != ROOT && condition == general => {}
                 Some(condition) => listed.push(format!("{name}{condition}")),

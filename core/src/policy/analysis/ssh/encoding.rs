@@ -20,8 +20,8 @@ pub(super) struct Slots<'p> {
 impl<'p> Slots<'p> {
     pub(super) const UNNAMED: usize = 2;
 
-    pub(super) fn new(accounts: impl Iterator<Item = &'p String>) -> Self {
-        let named = accounts.map(String::as_str).filter(|name| ![ROOT, NON_ROOT].contains(name));
+    pub(super) fn new(accounts: impl Iterator<Item = &'p str>) -> Self {
+        let named = accounts.filter(|name| ![ROOT, NON_ROOT].contains(name));
         Self { named: BTreeSet::from_iter(named).into_iter().collect() }
     }
 
@@ -31,6 +31,10 @@ impl<'p> Slots<'p> {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &'p str)> {
         (1..).zip([ROOT, NON_ROOT].into_iter().chain(self.named.iter().copied()))
+    }
+
+    pub(super) fn contains(&self, account: &str) -> bool {
+        self.find(account).is_some()
     }
 
     fn find(&self, account: &str) -> Option<RangeInclusive<usize>> {

@@ -4,6 +4,7 @@
 
 use crate::policy::analysis::regression::first_added_failure;
 use crate::policy::analysis::ssh::encoding::{Eligibility, Slots, as_access_rules};
+use crate::policy::analysis::ssh::own_names::resolve;
 use crate::policy::analysis::test_run::{Failure, PolicySnapshot, TestRun};
 use crate::policy::rule::{Effect, Policy, Test};
 use crate::policy::segments::Space;
@@ -28,7 +29,7 @@ struct Encoded<'s> {
 impl<'s> Encoded<'s> {
     fn of<const N: usize>(states: [PolicySnapshot<'s>; N], now_ms: u64) -> [Self; N] {
         let tests = states.iter().flat_map(|state| state.policy.tests.iter());
-        let slots = Slots::new(tests.filter_map(|test| Some(&test.ssh.as_ref()?.account)));
+        let slots = Slots::new(tests.filter_map(|test| Some(&*test.ssh.as_ref()?.account)));
         let eligibility = Eligibility::new(&states.map(|state| state.tenant));
         let ports = |accounts: &[String], kinds: &[&str]| {
             Vec::from_iter(kinds.iter().flat_map(|kind| slots.ports(accounts, kind, 0)))
@@ -36,7 +37,7 @@ impl<'s> Encoded<'s> {
         let both: &[&str] = &[ANY_LOGIN, UNCHECKED_LOGIN];
 
         states.map(|PolicySnapshot { tenant, policy }| {
-            let rules = as_access_rules(policy, now_ms, |rule| {
+            let rules = as_access_rules(&resolve(tenant, policy, &slots), now_ms, |rule| {
                 let kinds = if rule.check_ms.is_some() { &[ANY_LOGIN] } else { both };
                 (rule.pairs.clone(), ports(&rule.accounts, kinds))
             });

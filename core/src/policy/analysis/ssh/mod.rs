@@ -7,3 +7,4 @@
 pub mod changes;
 pub(super) mod encoding;
 pub(super) mod expectations;
+mod own_names;

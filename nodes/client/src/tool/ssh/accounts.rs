@@ -1,7 +1,7 @@
 //! Sets of account names, and their form as patterns of sshd_config(5). No I/O.
 
 use crate::ssh::Grant;
-use cvlan_base::policy::ssh_account::{NON_ROOT, is_account_name};
+use cvlan_base::policy::ssh_account::{NON_ROOT, STORED_OWN_NAME, is_account_name};
 use std::collections::BTreeSet;
 
 /// The first uid of ordinary users, unless login.defs(5) has another.
@@ -39,7 +39,14 @@ impl AccountSet {
         grants: impl IntoIterator<Item = &'a Grant>,
         reserved: &BTreeSet<String>,
     ) -> Self {
-        let accounts = grants.into_iter().flat_map(|grant| &grant.accounts);
+        let accounts = grants.into_iter().flat_map(|grant| {
+            let own =
+                grant.own_name.as_ref().filter(|it| *it != NON_ROOT && !reserved.contains(*it));
+            grant
+                .accounts
+                .iter()
+                .filter_map(move |it| if it == STORED_OWN_NAME { own } else { Some(it) })
+        });
         let mut named = BTreeSet::from_iter(accounts.filter(|it| is_account_name(it)).cloned());
         if named.remove(NON_ROOT) { Self::AllBut(reserved - &named) } else { Self::Only(named) }
     }

@@ -11,7 +11,7 @@ pub(super) struct SessionAccess {
     pub source: SourceAccess,
     /// The result at the start of the connection; `None` without a controller. A session outlasts the check's period.
     pub check: Option<v1::SshCheck>,
-    /// The accounts that `non-root` omits.
+    /// The accounts that `non-root` and `own-name` omit.
     pub reserved: BTreeSet<String>,
 }
 
@@ -41,7 +41,7 @@ impl SessionAccess {
     /// The grant that allows the account, or else one that lacks only its check.
     pub fn best_grant(&self, account: Account) -> Option<&Grant> {
         let covering = self.source.grants.iter().filter(|grant| {
-            account.is_in(&grant.accounts)
+            account.is_granted(&grant.accounts, grant.own_name.as_deref())
                 && AccountSet::of([*grant], &self.reserved).contains(account.name)
         });
         covering.min_by_key(|grant| (!self.has_passed(grant), grant.needs_check))
@@ -69,7 +69,8 @@ mod tests {
 
     fn access(needs_check: bool) -> SessionAccess {
         let accounts = vec!["non-root".to_owned()];
-        let grants = vec![Grant { rule: "ops".to_owned(), accounts, needs_check, until_ms: 0 }];
+        let grants =
+            vec![Grant { rule: "ops".to_owned(), accounts, needs_check, ..Grant::default() }];
         let source = SourceAccess { grants, ..SourceAccess::default() };
         SessionAccess { source, check: None, reserved: ["cvlan".to_owned()].into() }
     }
@@ -92,6 +93,28 @@ mod tests {
         check(|it| it.nodes.source = Uuid::max(), false);
         check(|it| it.nodes.server = Uuid::max(), false);
         check(|it| it.nodes.source_key = [1; 32], false);
+    }
+
+    #[test]
+    fn own_name_opens_only_the_owners_ordinary_account() {
+        for (entry, own_name, expected) in [
+            ("$own-name", Some("ann"), "ann"),
+            ("$own-name", Some("bob"), "bob"),
+            ("$own-name", None, ""),
+            ("$own-name", Some("cvlan"), ""),
+            ("$own-name", Some("non-root"), ""),
+            ("own-name", Some("ann"), "own-name"),
+        ] {
+            let mut access = access(false);
+            access.source.grants[0].accounts = vec![entry.to_owned()];
+            access.source.grants[0].own_name = own_name.map(str::to_owned);
+            for name in ["ann", "bob", "cvlan", "own-name", "$own-name"] {
+                let found =
+                    [access.allowed_accounts().contains(name), access.allows(Account::named(name))];
+                assert_eq!(found, [name == expected; 2], "{entry} {own_name:?} {name}");
+            }
+            assert!(!access.allows(Account { name: "ann", is_reserved: true }));
+        }
     }
 
     #[test]

@@ -3,7 +3,8 @@
 use crate::import::hujson::SpannedValue;
 use crate::import::tailscale::Converter;
 use crate::import::tailscale::selectors::{MEMBERS, SELF, Side, names_users};
-use cvlan_core::policy::ssh_account::{NON_ROOT, is_account_name};
+use crate::import::tailscale::users::PERSONAL;
+use cvlan_core::policy::ssh_account::{NON_ROOT, OWN_NAME, is_account_name};
 
 /// Any other field may restrict what an entry allows.
 const FIELDS: &[&str] = &["action", "src", "dst", "users", "checkPeriod", "acceptEnv", "recorder"];
@@ -75,13 +76,20 @@ impl Nodes<'_> {
 pub(super) struct Accounts<'p>(pub(super) &'p str);
 
 impl<'p> Accounts<'p> {
-    /// `None` if it has no equivalent.
+    /// `None` if it has no equivalent that holds for every source.
     pub(super) fn converted(self) -> Option<&'p str> {
         match self.0 {
             NONROOT => Some(NON_ROOT),
-            // In Tailscale, `non-root` is the name of one account.
-            name => (name != NON_ROOT && is_account_name(name)).then_some(name),
+            // In Tailscale, each of our keywords is the name of one account.
+            name => {
+                (![NON_ROOT, OWN_NAME].contains(&name) && is_account_name(name)).then_some(name)
+            }
         }
+    }
+
+    /// The domain whose users log in as the local part of their address.
+    fn domain(self) -> Option<&'p str> {
+        self.0.strip_prefix("localpart:*@")
     }
 
     fn is_pattern(self) -> bool {
@@ -93,7 +101,8 @@ impl<'p> Accounts<'p> {
     }
 
     pub(super) fn may_overlap(self, other: Self) -> bool {
-        self.is_pattern() || self.covers(other) || other.covers(self)
+        let may_be_own_name = other.domain().is_some() && self.0 != "root";
+        may_be_own_name || self.is_pattern() || self.covers(other) || other.covers(self)
     }
 }
 
@@ -162,8 +171,12 @@ impl<'p> Converter<'p> {
         }
 
         let accounts = Vec::from_iter(words(part, "users").map(Accounts));
-        for Accounts(word) in accounts.iter().filter(|it| it.converted().is_none()) {
-            let remedy = "name each account, with letters, digits, dots, hyphens and underscores";
+        for account @ Accounts(word) in accounts.iter().filter(|it| it.converted().is_none()) {
+            let remedy = match account.domain() {
+                Some(_) if self.selectors.users.is_some() => continue,
+                Some(_) => "it is converted only with --users",
+                None => "name each account, with letters, digits, dots, hyphens and underscores",
+            };
             self.note(part, format!("the SSH user {word:?} is skipped; {remedy}"));
         }
         Ok(Entry {
@@ -178,6 +191,24 @@ impl<'p> Converter<'p> {
         })
     }
 
+    /// The converted account, and the selectors of those sources that get it.
+    pub(super) fn ssh_account<'a>(
+        &mut self,
+        part: &SpannedValue,
+        from: &Nodes<'_>,
+        accounts: Accounts<'a>,
+    ) -> Option<(&'a str, Vec<String>)> {
+        let Some(domain) = accounts.domain().filter(|_| from.kind == Kind::Personal) else {
+            return Some((accounts.converted()?, from.selectors.clone()));
+        };
+        let group = self.selectors.domain_group(part, domain)?;
+        let narrow = |selector: &String| match selector.split('+').any(|term| term == group) {
+            true => selector.clone(),
+            false => format!("{group}+{selector}"),
+        };
+        Some((OWN_NAME, from.selectors.iter().map(narrow).collect()))
+    }
+
     pub(super) fn ssh_end(
         &mut self,
         item: &'p SpannedValue,
@@ -185,6 +216,12 @@ impl<'p> Converter<'p> {
     ) -> Result<Vec<Nodes<'p>>, String> {
         let mut end = Vec::new();
         for word in words(item, if side == Side::Source { "src" } else { "dst" }) {
+            let domain = word.strip_prefix("user:*@").filter(|_| side == Side::Source);
+            if let Some(group) = domain.and_then(|it| self.selectors.domain_group(item, it)) {
+                let selectors = vec![format!("{group}+{PERSONAL}")];
+                end.push(Nodes { word, kind: Kind::Personal, selectors, is_exact: false });
+                continue;
+            }
             let kind = match word {
                 "autogroup:danger-all" => Kind::Either,
                 _ if word.starts_with("tag:") || word == "autogroup:tagged" => Kind::Tagged,

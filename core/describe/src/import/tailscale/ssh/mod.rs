@@ -108,7 +108,8 @@ impl<'p> Converter<'p> {
         let mut rules = Vec::new();
         let mut notes = BTreeSet::new();
         for logins in Logins::combine([&entry.from, &entry.to], &entry.accounts) {
-            let Some(account) = logins.accounts.converted() else { continue };
+            let converted = self.ssh_account(entry.part, logins.from, logins.accounts);
+            let Some((account, from)) = converted else { continue };
             if let Some(refusal) = logins.to.refusal(logins.from) {
                 self.count_expanded(refusal.len())?;
                 notes.insert(refusal);
@@ -125,7 +126,7 @@ impl<'p> Converter<'p> {
                 self.count_expanded(selectors + limits.except.len() + limits.to_except.len())?;
                 rules.push(SshRule {
                     name: String::new(),
-                    from: logins.from.selectors.clone(),
+                    from: from.clone(),
                     except: limits.except.into_iter().collect(),
                     to: logins.to.selectors.clone(),
                     to_except: limits.to_except.into_iter().collect(),

@@ -1,13 +1,14 @@
 //! Compares converted SSH rules and tests with a model of Tailscale's and Headscale's evaluation.
 
-use crate::import::tailscale::users::TenantUser;
+use crate::import::tailscale::users::{Identity, TenantUser};
 use crate::import::tailscale::{Converted, SshRule, convert, convert_bounded};
-use cvlan_core::policy::ssh_account::Account;
+use cvlan_core::policy::ssh_account::{Account, OWN_NAME};
 use cvlan_core::policy::ssh_rule::check_text;
 use cvlan_core::rng::Rng;
 use serde_json::{Value, json};
 
 /// The owner and the tags. The user eve joins the tenant after the import, and ann has the role admin.
+/// Only bob has no address at example.com.
 type Node = (&'static str, &'static str);
 const NODES: [Node; 8] = [
     ("ann", ""),
@@ -19,19 +20,21 @@ const NODES: [Node; 8] = [
     ("", "b"),
     ("", "ab"),
 ];
-const SOURCES: &str = "ann@ bob@ eve@ group:dev group:ops autogroup:member autogroup:member autogroup:admin tag:a tag:b autogroup:tagged";
+const SOURCES: &str = "ann@ bob@ eve@ group:dev group:ops autogroup:member autogroup:member autogroup:admin tag:a tag:b autogroup:tagged user:*@example.com";
 const DESTINATIONS: &str =
     "tag:a tag:a tag:b tag:b autogroup:self autogroup:tagged autogroup:member ann@ *";
-const ACCOUNTS: &str = "root git ann";
+const ACCOUNTS: &str = "root git ann bob";
 /// A login is measured by its check period in minutes.
 const UNCHECKED: u64 = u64::MAX;
 
 fn import(ssh: &Value, tests: &Value) -> Converted {
-    let users =
-        ["ann", "bob"].map(|it| TenantUser { name: it.into(), identity: Default::default() });
+    let users = [("ann", "ann@example.com"), ("bob", "bob@b.example")].map(|(name, address)| {
+        TenantUser { name: name.into(), identity: Identity { external_name: address.into() } }
+    });
     let groups = json!({"group:dev": ["ann@", "bob@"], "group:ops": ["bob@", "eve@"]});
     let file = json!({"acls": [], "groups": groups, "ssh": ssh, "sshTests": tests});
-    convert(&file.to_string(), Some(&users)).unwrap()
+    let text = file.to_string().replace("ann@", "ann@example.com").replace("bob@", "bob@b.example");
+    convert(&text, Some(&users)).unwrap()
 }
 
 fn any_word(list: &Value, is_match: impl Fn(&str) -> bool) -> bool {
@@ -47,6 +50,7 @@ fn has_pair(entry: &Value, [from, to]: [Node; 2]) -> bool {
         "autogroup:self" => from == to,
         "autogroup:member" => true,
         "autogroup:admin" => owner == "ann",
+        "user:*@example.com" => owner != "bob",
         "group:dev" => owner != "eve",
         "group:ops" => owner != "ann",
         _ => word == format!("{owner}@"),
@@ -59,7 +63,7 @@ fn has_pair(entry: &Value, [from, to]: [Node; 2]) -> bool {
 fn original(entries: &[Value], pair: [Node; 2], account: &str, has_posture: bool) -> Option<u64> {
     let has_account = |word: &str| match word {
         "autogroup:nonroot" => account != "root",
-        "localpart:*@example.com" => (account, "") == pair[0],
+        "localpart:*@example.com" => (account, "") == pair[0] && account != "bob",
         _ => word == account,
     };
     let period = |entry: &Value| match entry["checkPeriod"].as_str() {
@@ -98,7 +102,8 @@ fn imported(converted: &Converted, [from, to]: [Node; 2], account: &str) -> Opti
             && !selects(converted, &rule.except, from, to)
             && selects(converted, &rule.to, to, from)
             && !selects(converted, &rule.to_except, to, from)
-            && Account::named(account).is_in(&rule.accounts)
+            && (Account::named(account).is_in(&rule.accounts)
+                || account == from.0 && rule.accounts.iter().any(|it| it == OWN_NAME))
     });
     let minutes =
         |text: &str| [90, 720].into_iter().find(|it| check_text(it * 60_000) == text).unwrap();
@@ -110,8 +115,7 @@ fn pick(rng: &mut Rng, words: &'static str) -> &'static str {
 }
 
 fn random_entry(rng: &mut Rng) -> Value {
-    let users =
-        "root root git autogroup:nonroot autogroup:nonroot non-root localpart:*@example.com";
+    let users = "root root git autogroup:nonroot autogroup:nonroot non-root own-name ann localpart:*@example.com";
     let [src, dst, users] = [SOURCES, DESTINATIONS, users]
         .map(|all| Vec::from_iter((0..=rng.below(2)).map(|_| pick(rng, all))));
     let action = pick(rng, "accept check");
@@ -217,7 +221,7 @@ fn render(rule: &SshRule) -> String {
 
 #[test]
 fn ssh_entries_become_few_rules_and_each_difference_has_a_note() {
-    let cases: [(&[&str], &[&str], &str); 12] = [
+    let cases: [(&[&str], &[&str], &str); 13] = [
         (
             &[
                 "check autogroup:member autogroup:self autogroup:nonroot,root",
@@ -243,8 +247,13 @@ fn ssh_entries_become_few_rules_and_each_difference_has_a_note() {
         (&["check ann@ tag:a root checkPeriod=119s"], &["user:ann > tag:a root 1m"], ""),
         (&["check ann@ tag:a root checkPeriod=always"], &[], "the shortest period is 1m"),
         (&["check ann@ tag:a root checkPeriod=500ms"], &[], "the shortest period is 1m"),
-        (&["accept ann@ tag:a *,non-root,localpart:*@a.example"], &[], "the SSH user \"*\""),
-        (&["accept tag:a,bob@ ann@ root"], &[], "bob@ to ann@ is skipped"),
+        (
+            &["accept user:*@example.com,group:dev,tag:b tag:a localpart:*@example.com"],
+            &["group:users-of-example-com+group:dev,group:users-of-example-com > tag:a own-name"],
+            "becomes group users-of-example-com",
+        ),
+        (&["accept ann@ tag:a *,non-root,own-name"], &[], "the SSH user \"*\""),
+        (&["accept tag:a,bob@ ann@ root"], &[], "to ann@example.com is skipped"),
         (&["accept *,10.0.0.0/8 tag:a root"], &[], "10.0.0.0/8 is skipped for SSH"),
         (&["accept tag:a tag:b git acceptEnv=A"], &["tag:a > tag:b git"], "acceptEnv has no"),
         (&["accept tag:a tag:b git recorder=tag:r"], &["tag:a > tag:b git"], "not recorded"),
@@ -264,6 +273,14 @@ fn ssh_entries_become_few_rules_and_each_difference_has_a_note() {
             "{entries:?}: {notes}"
         );
     }
+}
+
+#[test]
+fn localpart_gives_own_name_to_the_users_of_its_domain() {
+    let entries = json!([entry("accept group:dev tag:a localpart:*@example.com")]);
+    let converted = import(&entries, &json!([]));
+    let logins = ["ann", "bob"].map(|user| imported(&converted, [(user, ""), ("", "a")], user));
+    assert_eq!(logins, [Some(UNCHECKED), None]);
 }
 
 #[test]
