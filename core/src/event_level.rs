@@ -18,6 +18,22 @@ use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, use
 
 /// The lowest log level that may contain this event.
 pub fn event_level_min(body: &Body) -> u32 {
+    match body {
+        Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) })
+            if crate::policy::own_name::needs_level_11(e) =>
+        {
+            return LEVEL_11;
+        }
+        Body::Webhook(v1::WebhookEvent { kind: Some(v1::webhook_event::Kind::KeyRecorded(_)) }) => {
+            return LEVEL_11;
+        }
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::Disabled(e)) })
+            if e.by_sync.is_some() =>
+        {
+            return LEVEL_11;
+        }
+        _ => {}
+    }
     if needs_level_10(body) {
         return LEVEL_10;
     }

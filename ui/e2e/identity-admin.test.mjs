@@ -224,6 +224,8 @@ step("disabling a user names the machines, and cuts them off until the user is e
   await submit("Disable user");
   await live(cutOff);
   await shot("user-disabled");
+  await button("Disable ada for another reason").click();
+  await submit("Disable user");
   await button("Enable ada").click();
   await submit("Enable user");
   await live(cutOff, { state: "detached" });

@@ -88,7 +88,7 @@ impl Authorizer<'_> {
         let is_demotion = |changed: &UserRoleChanged| {
             let user = self.state.users.get(&UserId::of(&changed.user_id));
             user.zip(Role::of(&changed.role))
-                .is_some_and(|(user, role)| role.rank() < user.role.rank())
+                .is_some_and(|(user, role)| role.rank() <= user.role.rank())
         };
         match kind {
             Kind::PasswordChanged(_) | Kind::SessionEnded(_) | Kind::Linked(_) => {

@@ -39,7 +39,7 @@ impl Role {
     }
 
     /// Orders the roles for role mappings and demotions.
-    pub(crate) fn rank(self) -> u8 {
+    pub fn rank(self) -> u8 {
         match self {
             Self::Basic => 0,
             Self::Readonly => 1,

@@ -5,11 +5,11 @@ use crate::event::LEVEL_10;
 use crate::id::{Seq, UserId};
 use crate::provider::provisioning::{Action, Provision, UserEdit};
 use crate::settings::{Intent, RevertScope, diff_events, plan_revert};
-use crate::state::Status;
 use crate::state::revocations::REVOCATIONS_MAX;
+use crate::state::{Role, Status};
 use crate::testing::fleet::{delete, update};
 use crate::testing::provider::{create_in, login, provider};
-use crate::testing::{World, given_at, node_create, tenant};
+use crate::testing::{World, given, given_at, node_create, tenant, user};
 use crate::user::UserCommand;
 use crate::{Command, CommandEnvelope, Meta};
 use cvlan_proto::v1::ResourceChange;
@@ -55,6 +55,12 @@ fn plan(w: &World, Revertible { events, inverse }: Revertible) -> Command {
 fn scim(action: Action) -> Command {
     let provision = Provision { tenant: tenant(1), provider: provider(1), action };
     Command::User(UserCommand::Provision(provision.into()))
+}
+
+fn sync(users: serde_json::Value) -> Command {
+    let new_ids = (77..).map(user).take(users.as_array().unwrap().len()).collect();
+    let request = json!({"users": users, "setsGroups": true, "maxDisabled": 1});
+    scim(Action::Sync { request: serde_json::from_value(request).unwrap(), new_ids })
 }
 
 fn disable() -> Command {
@@ -177,4 +183,74 @@ fn a_directorys_deletion_outlasts_the_revert_of_its_suspension() {
     w.ok(scim(Action::DeleteUser(id)));
     revert(&mut w, suspension);
     assert!(w.state.users[&id].disabled);
+}
+
+#[test]
+fn a_scim_deactivation_outlasts_the_revert_of_a_sync() {
+    let (mut w, id) = released();
+    w.raise_level();
+    let list = |suspended: bool| {
+        sync(
+            json!([{"externalName": "bob@example.com", "externalId": "id", "suspended": suspended}]),
+        )
+    };
+    let deactivation =
+        scim(Action::UpdateUser(id, UserEdit { active: Some(false), ..UserEdit::default() }));
+    w.ok(list(false));
+    let mistake = run(&mut w, list(true));
+    w.restart();
+    w.ok(deactivation.clone());
+    for repeat in [list(true), deactivation] {
+        assert_eq!(w.ok(repeat), []);
+    }
+    revert(&mut w, mistake);
+    assert!(w.state.users[&id].disabled);
+    w.ok(list(false));
+    assert!(!w.state.users[&id].disabled);
+}
+
+#[test]
+fn a_revert_returns_no_role_that_a_sync_contradicts() {
+    // The groups of bob and of a colleague, none of which is mirrored.
+    for (own, other, expected) in [
+        ("admins", "admins", Role::Tenantadmin),
+        ("sales", "admins", Role::Basic),
+        ("sales", "sales", Role::Basic),
+        ("it", "admins", Role::Basic),
+    ] {
+        let list = |own: &str, other: &str| {
+            let entry = |name: &str, group: &str| json!({"externalName": name, "externalId": name, "groups": [group]});
+            sync(json!([entry("bob", own), entry("eve", other)]))
+        };
+        let mut w = given();
+        w.ok(create_in(tenant(1), 1, json!({"roles": ["tenantadmin=admins", "member=it"]})));
+        w.ok(login(1, "bob", "bob", Some(&["admins"])));
+        w.ok(list("admins", "admins"));
+        let id = w.state.user_by_identity(provider(1), "bob").unwrap().id;
+        let demotion = UserCommand::Role { tenant: tenant(1), id, role: "basic".into() };
+        let mistake = run(&mut w, Command::User(demotion));
+        w.ok(list(own, other));
+        w.restart();
+        assert_eq!(w.ok(list(own, other)), []);
+
+        revert(&mut w, mistake);
+        assert_eq!(w.state.users[&id].role, expected, "{own} {other}");
+        w.ok(list("admins", other));
+        assert_eq!(w.state.users[&id].role, Role::Tenantadmin, "{own} {other}");
+    }
+}
+
+#[test]
+fn a_revert_disables_a_user_again() {
+    for index in 0..2 {
+        let (mut w, id) = released();
+        w.raise_level();
+        let command =
+            Command::User(UserCommand::Disable { tenant: tenant(1), id, tokens: Vec::new() });
+        let disablings = [(); 2].map(|()| run(&mut w, command.clone()));
+        let mut removals = Vec::from(disablings.map(|it| revert(&mut w, it)));
+        assert!(!w.state.users[&id].disabled);
+        revert(&mut w, removals.remove(index));
+        assert!(w.state.users[&id].disabled, "{index}");
+    }
 }

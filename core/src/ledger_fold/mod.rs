@@ -13,7 +13,7 @@ mod users;
 use crate::event::{LEVEL_10, LEVEL_11, tenant_of, timestamp_ms};
 use crate::id::{CommandId, GroupId, Seq};
 use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger, Source};
-use crate::state::{State, TenantState};
+use crate::state::{Role, State, TenantState};
 use cvlan_proto::v1;
 use cvlan_proto::v1::event::Body;
 use cvlan_proto::v1::{Event, change_event, group_event};
@@ -243,15 +243,18 @@ impl Observer<'_> {
         Arc::make_mut(&mut self.ledger).change_set = Some((command, source));
     }
 
-    /// A file disables a node that is disabled already. The node may have been enabled since the plan.
+    /// A file repeats a revocation, which may have ended since the plan. The key of a demotion has the file's role.
     fn add_file_revocation(&mut self, key: EntryKey) {
-        if !self.store_revocations(&key.subject, key.kind).is_empty() {
-            self.add_revocation(Entry {
-                source: Source::File,
-                is_acknowledged: true,
-                outline: self.ledger.outline,
-                ..self.entry(key)
-            });
+        let entry = Entry {
+            source: Source::File,
+            is_acknowledged: true,
+            outline: self.ledger.outline,
+            ..self.entry(key)
+        };
+        if let Some(role) = Role::of(&entry.key.detail) {
+            self.repeat_demotion(entry, role);
+        } else if !self.store_revocations(&entry.key.subject, entry.key.kind).is_empty() {
+            self.add_revocation(entry);
         }
     }
 
@@ -263,7 +266,9 @@ impl Observer<'_> {
         }
         match (key.kind, self.tenant.ledger.get(&key)) {
             (EntryKind::NameAwaited, _) => self.record(key),
-            (EntryKind::Disabled, _) if seq == Seq(0) && self.level >= LEVEL_11 => {
+            (EntryKind::Disabled | EntryKind::Demoted, _)
+                if seq == Seq(0) && self.level >= LEVEL_11 =>
+            {
                 self.add_file_revocation(key);
             }
             // A saved plan knows only the earlier entry.

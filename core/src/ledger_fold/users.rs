@@ -167,17 +167,28 @@ impl Observer<'_> {
         }
     }
 
+    /// Adds a demotion to `role` beside those in force, unless the user's role is higher or never was.
+    pub(super) fn repeat_demotion(&mut self, entry: Entry, role: Role) {
+        let id = &entry.key.subject;
+        let user = self.state.users.get(&UserId::of(id));
+        let in_force = self.tenant.ledger.of_kind(id, EntryKind::Demoted);
+        if user.is_some_and(|it| it.role.rank() <= role.rank())
+            && let Some(former) = in_force.iter().rev().find_map(|it| it.former_role_above(role))
+        {
+            let key = EntryKind::Demoted.key(id, former.as_str());
+            let values = vec![role.as_str().to_owned()];
+            self.insert(Entry { key, values, ..entry }.beside(&in_force));
+        }
+    }
+
     fn observe_role(&mut self, changed: &v1::UserRoleChanged) {
         let Some(user) = self.state.users.get(&UserId::of(&changed.user_id)) else { return };
         let Some(role) = Role::of(&changed.role) else { return };
         let values = vec![changed.role.clone()];
         if role == user.role && self.level >= LEVEL_11 {
-            let repeated = self.tenant.ledger.of_kind(&changed.user_id, EntryKind::Demoted).pop();
-            if let Some(former) = repeated.and_then(|it| it.former_role()) {
-                let entry = self.entry(EntryKind::Demoted.key(user.id, former.as_str()));
-                self.add_revocation(Entry { values, ..entry });
-            }
-            return;
+            let entry = self.entry(EntryKind::Demoted.key(user.id, ""));
+            let source = Source::parse(changed.cause()).unwrap_or(entry.source);
+            return self.repeat_demotion(Entry { source, ..entry }, role);
         }
         if role == user.role {
             for entry in self.tenant.ledger.demotions_undone(user.id, Role::Superadmin) {

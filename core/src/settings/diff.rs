@@ -113,8 +113,12 @@ fn revoked_by(event: &Event) -> Vec<(ResourceKind, String)> {
         })) => vec![(ResourceKind::User, user_id.clone())],
         Some(Body::Change(v1::ChangeEvent { kind: Some(change_event::Kind::Applied(e)) })) => {
             let references = e.acknowledged.iter().flat_map(|it| &it.items);
-            let disablings = references.filter(|it| it.kind == EntryKind::Disabled.as_str());
-            disablings.map(|it| (ResourceKind::Node, it.subject.clone())).collect()
+            let revoked = references.filter_map(|it| match EntryKind::parse(&it.kind)? {
+                EntryKind::Disabled => Some((ResourceKind::Node, it.subject.clone())),
+                EntryKind::Demoted => Some((ResourceKind::User, it.subject.clone())),
+                _ => None,
+            });
+            revoked.collect()
         }
         _ => Vec::new(),
     }

@@ -138,7 +138,7 @@ impl RevocationField {
 /// Restates the inverse of a command for the revocations that are in force by now.
 ///
 /// The removal of a revocation becomes the change of status or role, which the review reduces again if another one stays.
-/// A revocation that returns disables an active node, and otherwise joins the others.
+/// A revocation that returns disables an active node or user, and otherwise joins the others.
 pub(super) fn restate_revocations(lookup: Lookup<'_>, item: &mut ResourceChange) {
     let tenant = lookup.tenant.record.id;
     if item.action != Action::Update.as_str() || !lookup.state.keeps_each_revocation(tenant) {
@@ -154,6 +154,9 @@ pub(super) fn restate_revocations(lookup: Lookup<'_>, item: &mut ResourceChange)
             }
             true if field.kind == EntryKind::Disabled && !is_revoked() => {
                 field.setting_change(lookup, &item.id, Some(Status::Disabled.as_str()))
+            }
+            true if field.kind == EntryKind::UserDisabled && !is_revoked() => {
+                field.setting_change(lookup, &item.id, Some("true"))
             }
             false if field.is_done(lookup, &item.id, &change) && is_revoked() => {
                 Some(FieldChange { after: vec![NEW_EVENT.to_owned()], ..field.removal(Vec::new()) })

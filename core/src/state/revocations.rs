@@ -19,6 +19,7 @@ const MERGED: &str = "/more";
 /// Values of a directory's entry. They stand for the fields of [`v1::UserDisabled`].
 const UNLISTED: &str = "unlisted";
 const ACTIVE_REMOVED: &str = "active_removed";
+const BY_SYNC: &str = "by_sync";
 
 impl EntryKind {
     /// The kinds of which a node or user can have several.
@@ -50,6 +51,11 @@ impl Entry {
         Role::of(self.key.detail.split('/').next()?)
     }
 
+    /// The role before a demotion, if it is above `role`.
+    pub fn former_role_above(&self, role: Role) -> Option<Role> {
+        self.former_role().filter(|former| former.rank() > role.rank())
+    }
+
     /// Gives the entry a key that leaves the revocations in force untouched.
     pub(crate) fn beside(mut self, in_force: &[Arc<Self>]) -> Self {
         if in_force.len() >= REVOCATIONS_MAX && !self.is_from_provider() {
@@ -71,6 +77,7 @@ impl Entry {
         let values = [
             cause.unlisted().then_some(UNLISTED),
             cause.active_removed().then_some(ACTIVE_REMOVED),
+            cause.by_sync().then_some(BY_SYNC),
         ];
         Self { source, values: values.into_iter().flatten().map(str::to_owned).collect(), ..self }
     }
@@ -84,6 +91,7 @@ impl Entry {
             not_admitted: Some(self.source == Source::Login),
             active_removed: has_value(ACTIVE_REMOVED),
             unlisted: has_value(UNLISTED),
+            by_sync: has_value(BY_SYNC),
         }
     }
 }
@@ -137,11 +145,11 @@ impl State {
 
         if let [only] = entries.as_mut_slice() {
             let cause = v1::UserDisabled {
-                user_id: String::new(),
                 by_provisioning: Some(identity.is_disabled_by_provisioning),
                 not_admitted: Some(identity.is_not_admitted),
                 active_removed: Some(identity.is_active_removed),
                 unlisted: Some(identity.is_unlisted),
+                ..only.cause()
             };
             *only = Entry::clone(only).with_cause(&cause).into();
         }

@@ -69,7 +69,7 @@ pub fn plan(
     dns::prune_names(&mut planner, settings, &pruned)?;
     rename::rename_nodes_and_groups(&mut planner, settings)?;
     nodes::match_owners(&mut planner, settings);
-    revocations::read_seen(&mut planner, settings);
+    revocations::read_seen(&mut planner, settings)?;
     nodes::plan_keys(&mut planner, settings)?;
     // Deletions come first, because they release ranges, addresses and keys.
     prune::prune_network(&mut planner, settings, &pruned)?;

@@ -6,7 +6,7 @@ use cvlan_core::group::GroupCommand;
 use cvlan_core::id::Seq;
 use cvlan_core::node::{Device, IssueConfig, NodeCommand};
 use cvlan_core::rules::{LEVEL_8, LEVEL_9, LedgerReplay};
-use cvlan_core::settings::Lookup;
+use cvlan_core::settings::{Intent, Lookup, RevertScope, diff_events, plan_revert};
 use cvlan_core::state::Status;
 use cvlan_core::testing::fleet::{GROUP, delete, group_of, update};
 use cvlan_core::testing::{
@@ -507,4 +507,49 @@ fn a_quarantine_a_removed_tag_and_a_narrowed_rule_are_restrictions() {
         w.apply_document(&v1::ApplyRequest { keep_restrictions: Some(true), ..stale }),
         kept
     );
+}
+
+#[test]
+fn a_file_repeats_a_demotion_once_and_each_revert_removes_its_own() {
+    for (role, order) in [("basic", [0, 1]), ("basic", [1, 0]), ("member", [0, 1])] {
+        let mut w = office();
+        w.ok(set_role("tenantadmin"));
+        let file = request(json!({"users": {"ann": {"role": role}}}), &[]);
+        let demotions = [false, true].map(|is_file| {
+            let before = w.state.clone();
+            if is_file {
+                assert_eq!(w.apply_document(&of(&w.exported())), [""; 0]);
+                assert_eq!(w.apply_document(&file)[0], "revocation_added user ann");
+            } else {
+                w.ok(set_role("basic"));
+            }
+            (w.seq, diff_events(&w.state, &before, tenant(1), &[w.events.last().unwrap().clone()]))
+        });
+        w.restart();
+        w.apply_document(&file);
+        assert_eq!(w.seq, demotions[1].0, "an unchanged file writes no event");
+
+        for (index, expected) in order.into_iter().zip(["basic", "tenantadmin"]) {
+            let (event, inverse) = demotions[index].clone();
+            let intent = Intent { events: event..event + 1, ..Intent::default() };
+            let scope = RevertScope::Command { force: false };
+            let plan = plan_revert(&w.state, &w.context(), tenant(1), inverse, scope, &intent);
+            let origin = Origin::RevertCommand(Seq(event));
+            let set = plan.unwrap().to_set();
+            w.ok(Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set }));
+            assert_eq!(w.state.users[&user(1)].role.as_str(), expected, "{role} {order:?}");
+        }
+    }
+}
+
+#[test]
+fn also_seen_takes_only_numbers() {
+    for (section, name) in [("nodes", "net/web"), ("users", "ann")] {
+        let file = json!({section: {name: {"alsoSeen": ["3", "x"]}}});
+        office().assert_rejected_at(
+            file,
+            "settings_invalid",
+            &format!("{section}.{name}.alsoSeen"),
+        );
+    }
 }

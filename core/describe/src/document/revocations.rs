@@ -4,7 +4,7 @@
 //! was applied with it.
 
 use crate::document::export::{node_name, node_name_by_id};
-use crate::document::path::Section;
+use crate::document::path::{Path, Section};
 use crate::document::planner::Planner;
 use cvlan_core::id::{NodeId, Seq, UserId};
 use cvlan_core::machine::Context;
@@ -14,7 +14,7 @@ use cvlan_core::rejection::Rejection;
 use cvlan_core::rules::LEVEL_9;
 use cvlan_core::settings::{Lookup, OnConflict, Plan, ResourceKind, Review, Reviewer, Verdict};
 use cvlan_core::state::ledger::{Entry, EntryKey, EntryKind, Setting, Source};
-use cvlan_core::state::{State, Status};
+use cvlan_core::state::{Role, State, Status};
 use cvlan_proto::v1::{ChangeNote, ResourceChange};
 use cvlan_proto::{StringList, v1};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,14 @@ const ACKNOWLEDGED_MAX: usize = 5_000;
 
 /// Reads the entries' `seen`. A number counts only if it is an event of that node or user, so that a file from another
 /// cluster names nothing.
-pub(super) fn read_seen(planner: &mut Planner, settings: &v1::Settings) {
+pub(super) fn read_seen(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rejection> {
+    for (name, wanted) in &settings.nodes {
+        check_also_seen(Section::Nodes.entry(name), &wanted.also_seen)?;
+    }
+    for (name, wanted) in &settings.users {
+        check_also_seen(Section::Users.entry(name), &wanted.also_seen)?;
+    }
+
     let original = planner.original.clone();
     let nodes = settings.nodes.iter().filter_map(|(name, wanted)| {
         let seen = listed_events(wanted.seen, &wanted.also_seen)?;
@@ -48,6 +55,14 @@ pub(super) fn read_seen(planner: &mut Planner, settings: &v1::Settings) {
     for (id, events) in &mut planner.seen {
         events.retain(|event| is_own_event(id, event));
     }
+    Ok(())
+}
+
+fn check_also_seen(entry: Path<'_>, also_seen: &Option<StringList>) -> Result<(), Rejection> {
+    let mut listed = also_seen.clone().into_iter().flat_map(Vec::<String>::from);
+    let Some(text) = listed.find(|it| it.parse::<u64>().is_err()) else { return Ok(()) };
+    let detail = format!("{text:?} is not the number of an event; copy the list from a new export");
+    Err(entry.field("alsoSeen").invalid(detail))
 }
 
 fn listed_events(seen: Option<u64>, also_seen: &Option<StringList>) -> Option<BTreeSet<u64>> {
@@ -82,6 +97,9 @@ pub(super) fn review(
         let undone: BTreeSet<_> = contested.iter().map(|(_, it)| &it.key).collect();
         let mut items = acknowledged(planner, request, !plan.items.is_empty());
         items.retain(|(key, _)| !undone.contains(key));
+        let users = request.settings.iter().flat_map(|it| &it.users);
+        let demotions = users.filter_map(|(name, it)| repeated_demotion(planner, before, name, it));
+        items.splice(..0, demotions.map(|key| (key, Seq(0))));
         plan.notes.extend(items.iter().filter_map(|it| addition_note(planner, it)));
         let items: Vec<_> =
             items.iter().take(ACKNOWLEDGED_MAX).map(|(key, seq)| key.to_reference(*seq)).collect();
@@ -229,25 +247,52 @@ fn acknowledged(
     names.into_iter().chain(unknown.map(|it| (it.key.clone(), it.seq))).collect()
 }
 
-/// Returns true if a file that disables a disabled node adds a revocation. An export has `seen`, and only repeats the state.
-fn is_own_decision(planner: &Planner, disablings: &[Arc<Entry>]) -> bool {
+/// Returns true if a file that repeats these revocations adds its own. An export has `seen`, and only repeats the state.
+fn is_own_decision(planner: &Planner, in_force: &[Arc<Entry>]) -> bool {
     let is_known =
         |it: &Arc<Entry>| it.source == Source::File || it.is_merged() || planner.has_seen(it);
     planner.scratch.state.keeps_each_revocation(planner.tenant_id)
-        && !disablings.is_empty()
-        && !disablings.iter().any(is_known)
+        && !in_force.is_empty()
+        && !in_force.iter().any(is_known)
+}
+
+/// The file's own demotion, if the revert of another one would raise the user above the file's role.
+fn repeated_demotion(
+    planner: &Planner,
+    before: &State,
+    name: &str,
+    wanted: &v1::UserSettings,
+) -> Option<EntryKey> {
+    let role = Role::of(wanted.role())?;
+    let user =
+        before.user_find(planner.tenant_id, name).filter(|it| it.role.rank() <= role.rank())?;
+    let ledger = &planner.original.ledger;
+    let demotions = ledger.of_kind(&user.id.text(), EntryKind::Demoted);
+    let former =
+        demotions.iter().filter_map(|it| it.former_role_above(role)).min_by_key(|it| it.rank())?;
+    let obstacles = Vec::from_iter(ledger.demotions_undone(user.id, former).cloned());
+    is_own_decision(planner, &obstacles).then(|| EntryKind::Demoted.key(user.id, role.as_str()))
 }
 
 fn addition_note(planner: &Planner, (key, seq): &(EntryKey, Seq)) -> Option<ChangeNote> {
-    let is_addition = key.kind == EntryKind::Disabled && *seq == Seq(0);
-    let node = planner.original.nodes.get(&NodeId::of(&key.subject)).filter(|_| is_addition)?;
+    let (kind, name, field, state) = match (key.kind, seq.0) {
+        (EntryKind::Disabled, 0) => {
+            let node = planner.original.nodes.get(&NodeId::of(&key.subject))?;
+            (ResourceKind::Node, node.name.to_string(), "status", "disabled")
+        }
+        (EntryKind::Demoted, 0) => {
+            let user = planner.scratch.state.users.get(&UserId::of(&key.subject))?;
+            (ResourceKind::User, user.name.to_string(), "role", "demoted")
+        }
+        _ => return None,
+    };
     Some(ChangeNote {
-        kind: ResourceKind::Node.as_str().to_owned(),
+        kind: kind.as_str().to_owned(),
         id: key.subject.clone(),
-        name: node.name.to_string(),
-        field: "status".to_owned(),
+        name,
+        field: field.to_owned(),
         code: "revocation_added".to_owned(),
-        detail: "it is disabled already, and this file adds a revocation of its own".to_owned(),
+        detail: format!("it is {state} already, and this file adds a revocation of its own"),
     })
 }
 

@@ -10,6 +10,16 @@ pub(super) fn webhook(kind: &Kind) -> Rendered {
             let name = named("webhook", &e.webhook_id, &e.name);
             return sentence!(Remove, "webhook ", name, " deleted");
         }
+        Kind::KeyRecorded(e) => {
+            let name = named("webhook", &e.webhook_id, &e.name);
+            return sentence!(
+                Quiet,
+                "webhook ",
+                name,
+                " has its URL from API key ",
+                e.api_key_name.clone()
+            );
+        }
     };
 
     let settings = set.settings.clone().unwrap_or_default();

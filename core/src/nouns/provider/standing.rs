@@ -86,11 +86,14 @@ impl RoleWriter<'_> {
         {
             return None;
         }
+        Some(self.fact(user, role))
+    }
 
+    pub fn fact(&self, user: &User, role: Role) -> Fact {
         let cause = (self.level >= LEVEL_9).then(|| self.source.as_str().to_owned());
         let changed =
             v1::UserRoleChanged { user_id: user.id.text(), role: role.as_str().to_owned(), cause };
-        Some(user_fact(user.tenant, Kind::RoleChanged(changed)))
+        user_fact(user.tenant, Kind::RoleChanged(changed))
     }
 
     pub fn lower(&self, user: &User, role: Option<Role>) -> Option<Fact> {

@@ -34,7 +34,18 @@ pub const WEBHOOKS_MAX: usize = 8;
 pub enum WebhookCommand {
     Create(Box<WebhookChange>),
     Update(Box<WebhookChange>),
-    Delete { tenant: TenantId, id: WebhookId },
+    Delete {
+        tenant: TenantId,
+        id: WebhookId,
+    },
+    /// Stores the API key of the event `url_seq`, as in [`v1::WebhookKeyRecorded`].
+    RecordKey {
+        tenant: TenantId,
+        id: WebhookId,
+        url_seq: Seq,
+        key_name: String,
+        key: Option<ApiKeyId>,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -216,6 +227,7 @@ fn webhook_id(event: &v1::WebhookEvent) -> Option<WebhookId> {
     Some(WebhookId::of(match event.kind.as_ref()? {
         Kind::Created(e) | Kind::Updated(e) => &e.settings.as_ref()?.webhook_id,
         Kind::Deleted(e) => &e.webhook_id,
+        Kind::KeyRecorded(e) => &e.webhook_id,
     }))
 }
 
@@ -226,7 +238,7 @@ impl Noun for WebhookCommand {
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
         let (tenant, id) = match self {
             Self::Create(change) | Self::Update(change) => (change.tenant, change.id),
-            Self::Delete { tenant, id } => (*tenant, *id),
+            Self::Delete { tenant, id } | Self::RecordKey { tenant, id, .. } => (*tenant, *id),
         };
         permit(state, &meta.actor, Permission::UsersWrite, tenant)?;
         if !state.tenants.contains_key(&tenant) {
@@ -244,6 +256,19 @@ impl Noun for WebhookCommand {
                 let name = existing()?.name.clone();
                 Some(Kind::Deleted(v1::WebhookDeleted { webhook_id: id.text(), name }))
             }
+            Self::RecordKey { url_seq, key_name, key, .. } => {
+                let webhook = state.webhooks.get(&(tenant, id));
+                let unrecorded = webhook
+                    .filter(|it| it.url_seq == *url_seq && it.settings.url_set_with.is_none());
+                unrecorded.map(|it| {
+                    Kind::KeyRecorded(v1::WebhookKeyRecorded {
+                        webhook_id: id.text(),
+                        name: it.settings.name.clone(),
+                        api_key_name: key_name.clone(),
+                        api_key_id: key.map(|it| it.text()),
+                    })
+                })
+            }
         };
         let fact =
             |kind| Fact { tenant, body: Body::Webhook(v1::WebhookEvent { kind: Some(kind) }) };
@@ -255,11 +280,21 @@ impl Noun for WebhookCommand {
             Self::Create(_) => (TrustedSender::User, "webhook.create"),
             Self::Update(_) => (TrustedSender::User, "webhook.update"),
             Self::Delete { .. } => (TrustedSender::User, "webhook.delete"),
+            Self::RecordKey { .. } => (TrustedSender::None, "webhook.record_key"),
         }
     }
 
     fn apply(state: &mut State, stamp: Stamp, tenant: TenantId, event: &v1::WebhookEvent) {
         let Some(id) = webhook_id(event) else { return };
+        if let Some(Kind::KeyRecorded(e)) = &event.kind {
+            // The revision stays, because a new one restarts the delivery.
+            if let Some(webhook) = state.webhooks.get_mut(&(tenant, id)).map(Arc::make_mut) {
+                webhook.settings.url_set_with = Some(e.api_key_name.clone());
+                webhook.settings.url_set_with_id.clone_from(&e.api_key_id);
+            }
+            return;
+        }
+
         let old = state.webhooks.remove(&(tenant, id));
         let Some(Kind::Created(set) | Kind::Updated(set)) = &event.kind else { return };
 
@@ -308,7 +343,7 @@ impl Noun for WebhookCommand {
             // An update may replace the URL or the secret, or withhold events from the receiver.
             Some(Kind::Updated(e)) => Effects { replaces_key: e.url.is_some(), ..Effects::FINAL },
             Some(Kind::Deleted(_)) => Effects::FINAL,
-            Some(Kind::Created(_)) | None => Effects::NONE,
+            Some(Kind::Created(_) | Kind::KeyRecorded(_)) | None => Effects::NONE,
         };
         effects.without_rollback("a rollback cannot undo a change of a webhook")
     }

@@ -1,4 +1,4 @@
-//! The settings of users. A change set writes the role, and enables a user.
+//! The settings of users. A change set writes the role, and enables or disables a user.
 
 use crate::auth::access::Permission;
 use crate::id::{Key, UserId};
@@ -73,8 +73,9 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
         let command = match (change.field.as_str(), change.after.first()) {
             ("role", Some(role)) => UserCommand::Role { tenant, id, role: role.clone() },
             ("disabled", None) => UserCommand::Enable { tenant, id },
+            ("disabled", Some(_)) => UserCommand::Disable { tenant, id, tokens: Vec::new() },
             _ => {
-                let detail = "a revert only restores a user's role, or enables the user; see `cvlanctl user --help`";
+                let detail = "a revert only restores a user's role, or enables or disables the user; see `cvlanctl user --help`";
                 return Err(Rejection::conflict("not_restorable", detail));
             }
         };

@@ -22,5 +22,14 @@ eventually has_received pager after
 start_controller 1
 cvlanctl group create restarted
 eventually has_received pager restarted
+fails grep "raised the log's feature level" controller-1.log
+
+# The new level stores both decisions.
+raise_level
+eventually prints 'webhook pager has its URL from API key pager' cvlanctl events
+eventually prints 'webhook stolen has its URL from API key stolen' cvlanctl events
+cvlanctl group create recorded
+eventually has_received pager recorded
+prints 'outlives API key pager' cvlanctl status
 holds '.state == "paused"' webhook get stolen
 fails has_received stolen after

@@ -71,6 +71,7 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
         tokio::spawn(maintenance::run(app.clone())),
         tokio::spawn(warnings::watch(app.clone())),
         tokio::spawn(sinks::webhook::tenants::run(app.clone())),
+        tokio::spawn(sinks::webhook::url_key::run_recording(app.clone())),
     ];
     for sink in &app.copies.sinks {
         let (ca, certificate) = (options.sink_ca.clone(), options.sink_certificate.clone());

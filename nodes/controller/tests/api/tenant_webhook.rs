@@ -1,5 +1,6 @@
 //! Tests the webhooks of tenants: isolation, secrecy, the address guard, reverts and offboarding.
 
+use crate::archive::trimming;
 use crate::common::{Controller, Machine, PASSWORD, Session, wg_key};
 use cvlan_api::service::delivery::sinks::webhook::url_key::{effective_record, with_api_key};
 use cvlan_api::service::resources::api_key::sweep;
@@ -303,6 +304,51 @@ async fn the_webhook_of_a_deleted_key_is_paused_and_names_the_key() {
 
     admin.patch(CHAT, idle_webhook("chat")).await.expect(200);
     assert_eq!(admin.get(CHAT).await.json()["state"], "unused");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhook_of_level_9_stays_paused_after_its_history_is_trimmed() {
+    let controller = Controller::with(|data| {
+        let mut options = trimming(data, None);
+        options.log_limits.level = Some(9);
+        options.log_limits.history_ms = 0;
+        options
+    })
+    .await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let request = json!({"name": "leaked", "role": "tenantadmin"});
+    let created = admin.post("/tenants/acme/api-keys", request).await.expect(201).json();
+    let mut key = admin.clone();
+    key.token = created["secret"].as_str().unwrap().to_owned();
+    key.post(WEBHOOKS, idle_webhook("chat")).await.expect(201);
+    admin.delete("/tenants/acme/api-keys/leaked").await.expect(204);
+    let before = admin.get(CHAT).await.json();
+    assert_eq!(before["state"], "paused");
+    let stored = |it: &Controller| {
+        it.running.app().log.head().state.webhooks.values().next().unwrap().clone()
+    };
+    assert_eq!(stored(&controller).url_key(), None);
+
+    let controller = controller.restart().await;
+    let log = &controller.running.app().log;
+    until_true("the level is held", || log.level_is_held()).await;
+    assert!(log.level_raise(cvlan_testkit::TEST_TIMEOUT).await);
+    until_true("the key is recorded", || stored(&controller).url_key().is_some()).await;
+
+    let controller = controller.restart_with(|data| trimming(data, None)).await;
+    let admin = controller.admin().await;
+    for number in 0..200 {
+        add_group(&admin, "acme", &format!("g{number}")).await;
+    }
+    until("the history is trimmed", async || {
+        let app = controller.running.app();
+        add_group(&admin, "acme", &format!("h{}", app.log.head().seq)).await;
+        let event = app.retained_event(stored(&controller).url_seq).await.unwrap();
+        event.map_or(Ok(()), |it| Err(format!("event {} is retained", it.seq)))
+    })
+    .await;
+    assert_eq!(admin.get(CHAT).await.json(), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]

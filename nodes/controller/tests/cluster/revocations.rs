@@ -1,4 +1,4 @@
-//! Tests revocations and restrictions that precede the ledger.
+//! Tests revocations and restrictions that precede the ledger, and revocations on both sides of a failover.
 
 use crate::common::Cluster;
 use crate::life::{node, prod};
@@ -33,11 +33,12 @@ async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_fa
     }
     until("the level rises", async || {
         let levels = levels(&cluster).await;
-        if levels.iter().all(|it| *it >= 10) { Ok(()) } else { Err(format!("{levels:?}")) }
+        if levels.iter().all(|it| *it >= 11) { Ok(()) } else { Err(format!("{levels:?}")) }
     })
     .await;
 
     let leader = cluster.leader().await;
+    let mut disablings = Vec::new();
     for (at, stage) in [(leader, "upgrade"), ((leader + 1) % 3, "failover")] {
         if at != leader {
             cluster.members[leader].kill();
@@ -51,6 +52,9 @@ async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_fa
         assert_eq!(node["description"], stage);
         assert_eq!(node["wgPublicKey"], wg_key_of(2), "{stage}");
         assert_eq!(cluster.get(at, ADA).await.body["role"], "readonly", "{stage}");
+
+        cluster.write(at, Method::PATCH, NODE, json!({"status": "disabled"})).await.expect(200);
+        disablings.push(cluster.seen.rsplit('.').next().unwrap().to_owned());
     }
 
     // Only a complete ledger knows the replaced key.
@@ -69,4 +73,9 @@ async fn a_stale_file_keeps_the_revocations_of_level_8_after_an_upgrade_and_a_fa
     again["name"] = json!("again");
     let created = cluster.post(at, "/tenants/acme/nodes", again).await.expect(201).body;
     assert_eq!(created["status"], "disabled");
+
+    for (event, status) in disablings.into_iter().zip(["disabled", "active"]) {
+        cluster.post(at, "/tenants/acme/revert", json!({"event": event})).await.expect(200);
+        assert_eq!(cluster.get(at, NODE).await.expect(200).body["status"], status);
+    }
 }

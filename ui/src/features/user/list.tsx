@@ -184,6 +184,13 @@ function UserActions({ user, own }: Pick<UserRowProps, "user" | "own">) {
         label={`Change the role of ${name}`}
         onClick={() => action({ what: "role", user, own })}
       />
+      {disabled && (
+        <IconButton
+          icon="alert"
+          label={`Disable ${name} for another reason`}
+          onClick={() => action({ what: "disable", user, own })}
+        />
+      )}
       <IconButton
         icon="power"
         label={`${disabled ? "Enable" : "Disable"} ${name}`}

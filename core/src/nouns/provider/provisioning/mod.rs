@@ -219,7 +219,7 @@ fn revoking_part(state: &State, mut fact: Fact) -> Option<Fact> {
                 })
         }
         Body::User(v1::UserEvent { kind: Some(Kind::RoleChanged(e)) }) => {
-            Role::of(&e.role)?.rank() < user(&e.user_id)?.role.rank()
+            Role::of(&e.role)?.rank() <= user(&e.user_id)?.role.rank()
         }
         Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) }) => {
             e.added_user_ids.clear();

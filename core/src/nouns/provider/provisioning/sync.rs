@@ -9,7 +9,7 @@ use crate::name::plural;
 use crate::nouns::provider::account::{USERS_MAX, user_fact};
 use crate::nouns::provider::disabling::{may_disable, readmit, suspend};
 use crate::nouns::provider::provisioning::users::{Account, Directory, UserEdit, name_taken};
-use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in};
+use crate::nouns::provider::standing::{Memberships, RoleWriter, has_logged_in, may_lift_demotion};
 use crate::rejection::{Rejection, check_limit};
 use crate::state::ledger::Source;
 use crate::state::provider::Provider;
@@ -96,6 +96,7 @@ pub(super) fn decide(
     }
     let mut directory = Directory::new(state, provider);
     let matches = match_entries(&directory, &request.users)?;
+    directory.is_sync = true;
     directory.groups.take_if(|_| request.sets_groups);
     let stored = Memberships::new(state, provider);
     let covered = covered_groups(&stored, provider, request);
@@ -177,10 +178,17 @@ pub(super) fn decide(
     facts.extend(admissions);
     let roles = ListedRoles { provider, members: &members, stored: &stored, covered: &covered };
     for user in state.provider_users(provider) {
-        let change = roles.change(user);
-        facts.extend(change.and_then(|(role, source)| {
-            RoleWriter { state, level: mark.level, source }.set(user, role)
-        }));
+        let writer = |source| RoleWriter { state, level: mark.level, source };
+        let mut role = user.role;
+        if let Some((listed, source)) = roles.change(user, user.role)
+            && let Some(fact) = writer(source).set(user, listed)
+        {
+            facts.push(fact);
+            role = listed;
+        }
+        facts.extend(
+            roles.repeated_demotion(state, user, role).map(|it| writer(it).fact(user, role)),
+        );
     }
     if mark.level >= LEVEL_10 {
         let existing = state.provider_users(provider).map(|user| user.id);
@@ -207,8 +215,8 @@ impl ListedRoles<'_> {
         self.members.get(&value.to_ascii_lowercase()).is_some_and(|users| users.contains(&user))
     }
 
-    /// The user's role by the list, and the source of that change; `None` if the list does not contradict the role.
-    fn change(&self, user: &User) -> Option<(Role, Source)> {
+    /// The user's role by the list, and the source of that change; `None` if the list does not contradict `held`.
+    fn change(&self, user: &User, held: Role) -> Option<(Role, Source)> {
         let is_member = |value: &str| self.is_member(user.id, value);
         let was_member = |value: &str| {
             let mut recorded = user.identity.iter().flat_map(|it| &it.role_groups);
@@ -217,11 +225,11 @@ impl ListedRoles<'_> {
         };
         let mappings = &self.provider.roles;
         let support: Vec<&String> =
-            mappings.iter().filter(|(role, _)| *role == user.role).map(|(_, it)| it).collect();
+            mappings.iter().filter(|(role, _)| *role == held).map(|(_, it)| it).collect();
         let is_covered = support.iter().all(|it| self.covered.contains(it) || was_member(it));
         let has_left = support.iter().any(|it| was_member(it) && !is_member(it));
         let is_overridden = mappings.iter().any(|(role, value)| {
-            is_member(value) && (support.is_empty() || role.rank() > user.role.rank())
+            is_member(value) && (support.is_empty() || role.rank() > held.rank())
         });
         if !(has_left || is_overridden || is_covered && !support.is_empty()) {
             return None;
@@ -229,8 +237,27 @@ impl ListedRoles<'_> {
 
         let role = self.provider.granted_role(is_member).unwrap_or(Role::Basic);
         // A login may show that the user is in a group that the list does not cover.
-        let is_doubtful = role.rank() < user.role.rank() && !is_covered;
+        let is_doubtful = role.rank() < held.rank() && !is_covered;
         Some((role, if is_doubtful { Source::Login } else { Source::Directory }))
+    }
+
+    /// The source of a further demotion, if a revert could return a role that the list contradicts. `role` is the user's
+    /// role after the sync.
+    fn repeated_demotion(&self, state: &State, user: &User, role: Role) -> Option<Source> {
+        if !state.keeps_each_revocation(user.tenant) || role.rank() < user.role.rank() {
+            return None;
+        }
+        let ledger = &state.tenants.get(&user.tenant)?.ledger;
+        let is_recorded = |former| {
+            let mut obstacles = ledger.demotions_undone(user.id, former);
+            obstacles.any(|it| it.is_from_provider() && it.former_role_above(role).is_some())
+        };
+        ledger.firm_demotions_undone(user.id, Role::Superadmin).find_map(|demotion| {
+            let former = demotion.former_role_above(role).filter(|it| !is_recorded(*it))?;
+            let (listed, source) = self.change(user, former)?;
+            (listed.rank() < former.rank() && may_lift_demotion(state, user, former))
+                .then_some(source)
+        })
     }
 
     /// Records the user's mapped groups, because a later list does not name a group that has lost its last user.

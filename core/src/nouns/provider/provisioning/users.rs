@@ -60,6 +60,7 @@ pub(super) struct Directory<'s> {
     state: &'s State,
     provider: &'s Provider,
     pub accounts: Vec<Account<'s>>,
+    pub is_sync: bool,
     /// `None` if the command replaces the groups.
     pub groups: Option<Memberships<'s>>,
     /// The unconfirmed memberships that new users inherit from deleted ones.
@@ -92,6 +93,7 @@ impl<'s> Directory<'s> {
             state,
             provider,
             accounts,
+            is_sync: false,
             groups: Some(Memberships::new(state, provider)),
             inherited: Vec::new(),
             by_name,
@@ -196,10 +198,14 @@ impl<'s> Directory<'s> {
 
     /// `unlisted` is as in [`v1::UserDisabled`].
     pub fn disable(&mut self, id: UserId, unlisted: Option<bool>) {
+        let by_sync = self.is_sync
+            && unlisted != Some(true)
+            && self.state.keeps_each_revocation(self.provider.tenant);
         let disabled = v1::UserDisabled {
             user_id: id.text(),
             by_provisioning: Some(true),
             unlisted,
+            by_sync: by_sync.then_some(true),
             ..Default::default()
         };
         self.push(Kind::Disabled(disabled));
@@ -219,6 +225,8 @@ impl<'s> Directory<'s> {
         let own = own_disabling(self.state, user);
         match edit.active {
             Some(false) if own.unlisted() => self.disable(user.id, Some(false)),
+            // SCIM sends a deactivation once, so it has to outlast the revert of a mistaken sync.
+            Some(false) if own.by_sync() && !self.is_sync => self.disable(user.id, None),
             Some(false)
                 if may_disable(self.state, user, Source::Directory) || own.active_removed() =>
             {

@@ -145,6 +145,12 @@ fn span_of(webhook: &Webhook) -> tracing::Span {
 /// Returns only if the settings cannot be read.
 async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
     let record = url_key::effective_record(&app, &webhook).await;
+    let undecided = record.as_ref().err().map(|problem| problem.detail.clone());
+    // Without the audit view the key's deletion counts, so the metrics show a pause.
+    let record = match record {
+        Err(_) => url_key::with_api_key(&app, &webhook).await,
+        record => record,
+    };
     let settings = match record.and_then(|it| open_settings(&app, &it)) {
         Ok(settings) => settings,
         Err(problem) => {
@@ -155,6 +161,10 @@ async fn send_messages(app: Arc<App>, webhook: Arc<Webhook>) {
 
     let sink = Arc::new(Sink::new(0, Target::Webhook(Box::new(settings.clone()))));
     app.copies.tenant_sinks.lock().insert(webhook.revision, sink.clone());
+    if let Some(detail) = undecided {
+        tracing::warn!(%detail, "the webhook is paused until the deletion of its API key can be read");
+        return sleep(RESTART_DELAY).await;
+    }
     let file = PositionFile::of_tenant_webhook(&app.site.data, webhook.created_seq);
     match sender::run_with(&app, &sink, &settings, &file).await {}
 }

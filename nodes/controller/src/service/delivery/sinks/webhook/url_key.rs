@@ -2,23 +2,70 @@
 //!
 //! Version 0.3 did not record that key, and kept delivering after its deletion. An upgrade neither pauses nor resumes a
 //! webhook, so the versions that the cluster members announced in the log decide whether a deletion counts. The feature
-//! level cannot decide it, because it rises up to an hour after an upgrade.
+//! level cannot decide it, because it rises up to an hour after an upgrade. At level 11 the leader stores the key and
+//! that decision, which then depend on neither the history nor the audit view.
 
 use crate::base::problem::Problem;
 use crate::service::App;
 use cvlan_core::id::{ApiKeyId, Seq, TenantId};
-use cvlan_core::webhook::Webhook;
+use cvlan_core::rules::LEVEL_11;
+use cvlan_core::webhook::{Webhook, WebhookCommand};
+use cvlan_core::{Command, Meta};
 use cvlan_projections::AuditQuery;
 use cvlan_proto::v1::{self, event::Body, member_event::Kind};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum number of events about cluster members that are read.
 const MEMBER_EVENTS_MAX: usize = 10_000;
+const RECORDING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until it is dropped, and acts while this cluster member is the leader. It never raises the feature level.
+pub async fn run_recording(app: Arc<App>) {
+    // By the event that set the URL. That event may be trimmed before the level rises.
+    let mut records = BTreeMap::new();
+    loop {
+        tokio::time::sleep(RECORDING_INTERVAL).await;
+        let webhooks = app.log.head().state.webhooks.clone();
+        let mut earlier = std::mem::take(&mut records);
+        for stored in webhooks.values().filter(|it| it.settings.url_set_with.is_none()) {
+            records.extend(earlier.remove_entry(&stored.url_seq));
+            if app.log.is_leader()
+                && let Err(problem) = record_key(&app, stored, records.entry(stored.url_seq)).await
+            {
+                tracing::debug!(detail = %problem.detail, "cannot record a webhook's API key; will retry");
+            }
+        }
+    }
+}
+
+async fn record_key(
+    app: &App,
+    stored: &Webhook,
+    cached: Entry<'_, Seq, Webhook>,
+) -> Result<(), Problem> {
+    let record = match cached {
+        Entry::Occupied(it) => it.into_mut(),
+        // The event may still arrive from another cluster member.
+        Entry::Vacant(_) if stored.url_seq.0 < app.log.status().history_from => return Ok(()),
+        Entry::Vacant(it) => it.insert(effective_record(app, stored).await?),
+    };
+    let level = app.log.head().feature_level;
+    if let Some(key_name) = record.settings.url_set_with.clone().filter(|_| level >= LEVEL_11) {
+        let Webhook { tenant, id, url_seq, .. } = *record;
+        let command =
+            WebhookCommand::RecordKey { tenant, id, url_seq, key_name, key: record.url_key() };
+        app.command(Meta::default(), Command::Webhook(command)).await?;
+    }
+    Ok(())
+}
 
 /// Below feature level 10, only the event that set the URL names its API key.
 pub async fn with_api_key(app: &App, webhook: &Webhook) -> Result<Webhook, Problem> {
     let mut webhook = webhook.clone();
-    if webhook.settings.url_set_with_id.is_none()
+    if webhook.settings.url_set_with.is_none()
         && let Some(event) = app.retained_event(webhook.url_seq).await?
         && let Some(key) = event.actor.filter(|it| it.kind == "api_key")
     {
