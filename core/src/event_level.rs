@@ -182,6 +182,7 @@ fn later_level(body: &Body) -> u32 {
                 presence_event::Kind::FaultsChanged(_) | presence_event::Kind::DevicesHeard(_),
             ) => LEVEL_7,
             Some(presence_event::Kind::DnsChanged(_)) => LEVEL_8,
+            Some(presence_event::Kind::SshChanged(_)) => LEVEL_11,
             _ => FIRST_LEVEL,
         },
         Body::Gateway(e) => match &e.kind {

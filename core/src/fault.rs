@@ -116,8 +116,8 @@ impl TenantState {
         self.faults(node).iter().any(|fault| *fault.code == *IPV6_OFF)
     }
 
-    /// Returns true if forwarded packets can have the node's address at an SSH server. It then gets no login by identity.
-    pub fn shares_ssh_identity(&self, node: NodeId) -> bool {
+    /// Servers of 0.4 refuse a source only for this fault, through a label. Its absence confirms nothing.
+    pub(crate) fn has_ssh_identity_fault(&self, node: NodeId) -> bool {
         self.faults(node).iter().any(|fault| *fault.code == *SSH_IDENTITY_SHARED)
     }
 

@@ -24,6 +24,7 @@ pub mod provider;
 pub mod rollout;
 pub mod route;
 pub mod site;
+pub mod ssh_state;
 pub mod system;
 pub mod tenant;
 pub mod token;

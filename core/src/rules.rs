@@ -51,6 +51,7 @@ impl StateMachine for Rules {
         }
         let facts = change::decide(state, ctx, meta, &command.command)?;
         change::provisional::check_command(state, ctx, meta, &command.command, &facts)?;
+        let facts = change::vouch_notices::add_vouch_notices(state, ctx, meta, facts);
         let level = facts.iter().map(|fact| event_level_min(&fact.body)).max();
         level_needed(ctx.level, level.unwrap_or_default())?;
         if let (Some(_), Some(first)) = (&meta.idempotency, facts.first()) {

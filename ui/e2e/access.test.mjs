@@ -371,7 +371,7 @@ step("SSH rules and tests are edited, explained, and survive other saves", async
   await save("Add rule");
   await confirmChange();
   assert.deepEqual(await counts(), [1, 1]);
-  await ask("can desk ssh to host as Deploy?", "Yes, after a check. SSH rule ssh-1 allows it");
+  await ask("can desk ssh to host as Deploy?", "No, SSH is off at the server. SSH rule ssh-1 allows it");
   await page.keyboard.press("Escape");
   await page.goto(`${controller.url}#/${slug}/prod/host`);
   await page.getByRole("link", { name: "ssh-1" }).click();

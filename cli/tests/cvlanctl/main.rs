@@ -35,6 +35,7 @@ mod route;
 mod session;
 mod settings;
 mod ssh_rules;
+mod ssh_state;
 mod sso;
 mod support_bundle;
 mod takeover;

@@ -289,7 +289,8 @@ impl AffectsAccess for PresenceCommand {
             | Self::Expire { .. }
             | Self::Faults { .. }
             | Self::Devices { .. }
-            | Self::Dns { .. } => Unchanged,
+            | Self::Dns { .. }
+            | Self::Ssh { .. } => Unchanged,
         }
     }
 }

@@ -22,6 +22,7 @@ mod ssh_guard;
 pub mod takeover;
 #[cfg(test)]
 mod tests;
+pub(crate) mod vouch_notices;
 
 pub use crate::nouns::change::{ChangeCommand, Origin};
 pub use crate::state::pending_change::{CONFIRM_WITHIN_MAX_S, PENDING_CHANGES_MAX, PendingChange};

@@ -13,6 +13,7 @@
 //! after it has moved.
 
 use super::route::choice::record_peer_change;
+use super::ssh_state::{self, SshRecord};
 use crate::auth::access::require_same_vrouter;
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
@@ -104,6 +105,15 @@ pub enum PresenceCommand {
         node: NodeId,
         answers_dns: bool,
     },
+    /// Reports the SSH state of a cluster member's nodes. Added in [`LEVEL_11`](crate::rules::LEVEL_11).
+    Ssh {
+        tenant: TenantId,
+        /// The reporting cluster member.
+        member: MemberId,
+        /// At most [`FAULTY_NODES_MAX`](crate::fault::FAULTY_NODES_MAX).
+        #[serde(with = "crate::proto_serde")]
+        nodes: v1::PresenceSshChanged,
+    },
 }
 
 impl State {
@@ -140,9 +150,13 @@ pub fn transitions(event: &v1::Event) -> Option<&[v1::PresenceTransition]> {
     match &event.body {
         Some(Body::Presence(e)) => Some(match &e.kind {
             Some(Kind::Changed(changed)) => &changed.transitions,
-            Some(Kind::FaultsChanged(_) | Kind::DevicesHeard(_) | Kind::DnsChanged(_)) | None => {
-                &[]
-            }
+            Some(
+                Kind::FaultsChanged(_)
+                | Kind::DevicesHeard(_)
+                | Kind::DnsChanged(_)
+                | Kind::SshChanged(_),
+            )
+            | None => &[],
         }),
         _ => None,
     }
@@ -270,6 +284,11 @@ impl Noun for PresenceCommand {
                     tenant_state.and_then(|it| it.dns_change_due(*member, *node, *answers_dns));
                 Ok(changed.map(|e| fact_of(*tenant, Kind::DnsChanged(e))).into_iter().collect())
             }
+            Self::Ssh { tenant, member, nodes } => {
+                let kind =
+                    state.tenants.get(tenant).and_then(|it| ssh_state::decide(it, *member, nodes));
+                Ok(Vec::from_iter(kind.map(|kind| fact_of(*tenant, kind))))
+            }
             // Reported by a vrouter and handled above.
             Self::Devices { .. } => Ok(Vec::new()),
         }
@@ -282,6 +301,7 @@ impl Noun for PresenceCommand {
             Self::Faults { member, .. } => (TrustedSender::Own(member.0), "presence.faults"),
             Self::Devices { .. } => (TrustedSender::VRouter, "presence.devices"),
             Self::Dns { member, .. } => (TrustedSender::Own(member.0), "presence.dns"),
+            Self::Ssh { member, .. } => (TrustedSender::Own(member.0), "presence.ssh"),
         }
     }
 
@@ -310,6 +330,11 @@ impl Noun for PresenceCommand {
                     super::dns_exit::apply(tenant, stamp.seq, e);
                 }
             }
+            Some(Kind::SshChanged(e)) => {
+                if let Some(tenant) = state.tenant_mut(tenant) {
+                    ssh_state::apply(tenant, stamp.seq, e);
+                }
+            }
             None => {}
         }
     }
@@ -325,7 +350,8 @@ impl Noun for PresenceCommand {
                 Kind::Changed(_)
                 | Kind::FaultsChanged(_)
                 | Kind::DevicesHeard(_)
-                | Kind::DnsChanged(_),
+                | Kind::DnsChanged(_)
+                | Kind::SshChanged(_),
             )
             | None => Effects::NONE,
         }
@@ -347,7 +373,8 @@ impl Noun for PresenceCommand {
         let rows_of = tenant.presence.iter().map(|(node, last)| {
             let faults = tenant.faults(*node).iter().map(Fault::to_proto).collect();
             let answers_dns = tenant.dns_exits.contains(node);
-            v1::SavedPresence { faults, answers_dns, ..presence_row(*node, last) }
+            let ssh = tenant.ssh_records.get(node).map(SshRecord::to_proto);
+            v1::SavedPresence { faults, answers_dns, ssh, ..presence_row(*node, last) }
         });
         let devices = tenant.devices.iter().map(|(node, last)| v1::SavedPresence {
             node_id: raw(node.0),
@@ -369,6 +396,7 @@ impl Noun for PresenceCommand {
         let tenant = saved_row::tenant(state, tenant)?;
         fault::insert(tenant, node, &row.faults);
         tenant.dns_exits.extend(row.answers_dns.then_some(node));
+        ssh_state::insert(tenant, node, row.ssh.as_ref());
         Ok(())
     }
 
@@ -501,6 +529,7 @@ pub(crate) fn remove(state: &mut State, tenant: TenantId, node: NodeId) {
     tenant.faults.remove(&node);
     tenant.devices.remove(&node);
     tenant.dns_exits.remove(&node);
+    tenant.ssh_records.remove(&node);
     let Some(last) = tenant.presence.remove(&node) else { return };
     state.online.remove(&(last.member, node));
 }

@@ -37,7 +37,7 @@ pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
 /// The labels in a machine's peer entry.
 pub(crate) fn peer_labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     let mut all = labels(tenant, node);
-    if tenant.shares_ssh_identity(node.id) {
+    if tenant.has_ssh_identity_fault(node.id) {
         all.extend(shared_identity_label().to_be_bytes());
     }
     all

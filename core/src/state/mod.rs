@@ -38,6 +38,7 @@ pub mod shared_index;
 pub(crate) mod signing_key;
 pub mod site;
 pub(crate) mod snapshot;
+pub(crate) mod ssh;
 pub(crate) mod system;
 pub(crate) mod totp;
 pub(crate) mod webhook;
@@ -137,6 +138,8 @@ pub struct TenantState {
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     /// The nodes that have an owner, who may have been deleted.
     pub owned_nodes: OrdSet<(UserId, NodeId)>,
+    /// The users whose names count for `own-name` in SSH rules. Derived from the users, and not saved.
+    pub own_names: OrdMap<UserId, Arc<str>>,
     /// The nodes whose key has yet to expire, by the time of expiry.
     pub key_expiries: OrdSet<(u64, NodeId)>,
     pub ephemeral_nodes: OrdSet<NodeId>,
@@ -172,6 +175,8 @@ pub struct TenantState {
     pub names: NameTable,
     /// The current and former exit nodes whose agents answer DNS queries. Each has an entry in `presence`.
     pub dns_exits: OrdSet<NodeId>,
+    /// What machines and apps have reported about SSH. Each has an entry in `presence`.
+    pub ssh_records: OrdMap<NodeId, ssh::SshRecord>,
     /// The access rules; `None` = the default rules.
     pub policy: Option<Arc<Policy>>,
     /// Oldest first; at most [`crate::rollout::ROLLOUTS_RETAINED_MAX`].
@@ -194,6 +199,7 @@ impl TenantState {
             ranges6: OrdMap::new(),
             nodes: OrdMap::new(),
             owned_nodes: OrdSet::new(),
+            own_names: OrdMap::new(),
             key_expiries: OrdSet::new(),
             ephemeral_nodes: OrdSet::new(),
             lapsed_nodes: OrdMap::new(),
@@ -213,6 +219,7 @@ impl TenantState {
             sites: OrdMap::new(),
             names: NameTable::default(),
             dns_exits: OrdSet::new(),
+            ssh_records: OrdMap::new(),
             policy: None,
             rollouts: Vec::new(),
             pending_changes: Vec::new(),

@@ -2,7 +2,7 @@
 
 use cvlan_base::sync::agent_feature::{
     CA_ROTATION, DNS_ONLY, EXITS, FLOWS, FORMER_RANGES, GATEWAYS, INBOUND, LABELS, LOGIN, NAMES,
-    POLICY, PREFIXES, SSH, SUBNETS, TRANSLATION, UPGRADE,
+    POLICY, PREFIXES, SSH, SUBNETS, TRANSLATION, UPGRADE, VOUCH,
 };
 
 /// The optional parts of a map that a client supports.
@@ -40,6 +40,8 @@ pub struct Capabilities {
     pub flows: bool,
     /// See [`SSH`].
     pub ssh: bool,
+    /// See [`VOUCH`].
+    pub vouch: bool,
 }
 
 /// The capabilities that add fields to peers. Clients that agree in them share encoded peers.
@@ -49,6 +51,7 @@ pub(crate) struct PeerFields {
     pub(crate) exits: bool,
     pub(crate) policy: bool,
     pub(crate) names: bool,
+    pub(crate) vouch: bool,
 }
 
 impl Capabilities {
@@ -72,11 +75,12 @@ impl Capabilities {
             former_ranges: supports(FORMER_RANGES),
             flows: supports(FLOWS),
             ssh: supports(SSH),
+            vouch: supports(VOUCH),
         }
     }
 
     pub(crate) fn peer_fields(self) -> PeerFields {
-        let Self { gateways, exits, policy, names, .. } = self;
-        PeerFields { gateways, exits, policy, names }
+        let Self { gateways, exits, policy, names, vouch, .. } = self;
+        PeerFields { gateways, exits, policy, names, vouch }
     }
 }

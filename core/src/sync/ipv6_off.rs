@@ -9,13 +9,16 @@
 
 use crate::id::{CvlanId, NodeId};
 use crate::presence::fault_changes;
+use crate::ssh_state::ssh_changes;
 use crate::state::TenantState;
 use cvlan_proto::v1;
 
-/// The CVLANs in which this event begins or ends a fault that changes a machine's peer entry.
+/// The CVLANs in which a fault or an SSH report in this event changes a machine's peer entry.
 pub(crate) fn scopes_switched(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
     let switched = fault_changes(event).iter().filter(|node| node.peer_changed());
-    let nodes = switched.filter_map(|node| tenant.nodes.get(&NodeId::of(&node.node_id)));
+    let reported = ssh_changes(event).iter().filter(|node| node.peer_changed);
+    let ids = switched.map(|it| &it.node_id).chain(reported.map(|it| &it.node_id));
+    let nodes = ids.filter_map(|id| tenant.nodes.get(&NodeId::of(id)));
     nodes.map(|node| node.cvlan).collect()
 }
 

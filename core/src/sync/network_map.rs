@@ -13,11 +13,13 @@ use crate::node::{Node, Reached, Status};
 use crate::nouns;
 use crate::policy::access::peer_labels;
 use crate::policy::compiled::Compiled;
+use crate::policy::own_name::renamed_scopes;
 use crate::policy::rule::Policy;
 use crate::policy::same_user::compared_owners;
 use crate::policy::tenant::scopes_affected_by_rules;
 use crate::policy::visibility::{Inputs, PeerSet, PeerVisibility, Viewer, VisibilityCache};
 use crate::route;
+use crate::ssh_state::SshSource;
 use crate::state::change_index::{ChangedResource, Row};
 use crate::state::{CvlanState, State, TenantState};
 use crate::sync::ipv6_off::scopes_switched;
@@ -72,6 +74,8 @@ pub struct NodeView {
     pub tenant: Arc<TenantState>,
     pub cvlan: Arc<CvlanState>,
     pub node: Arc<Node>,
+    /// It depends on a vrouter, which belongs to no tenant.
+    gateway_ssh_source: SshSource,
     /// Peer visibility, computed on first use.
     visibility: OnceLock<Arc<PeerVisibility>>,
 }
@@ -84,7 +88,8 @@ pub fn node_view(state: &State, id: NodeId) -> Result<NodeView, Refusal> {
         return Err(Refusal::Disabled);
     }
     let (tenant, cvlan, node) = (tenant.clone(), cvlan.clone(), node.clone());
-    Ok(NodeView { tenant, cvlan, node, visibility: OnceLock::new() })
+    let gateway_ssh_source = state.gateway_ssh_source(&tenant, node.cvlan);
+    Ok(NodeView { tenant, cvlan, node, gateway_ssh_source, visibility: OnceLock::new() })
 }
 
 /// The squashed changes for one agent: upserts and removals.
@@ -258,10 +263,19 @@ impl NodeView {
     pub(crate) fn peer_for_features(
         &self,
         node: &Node,
-        PeerFields { gateways, exits, policy, names }: PeerFields,
+        PeerFields { gateways, exits, policy, names, vouch }: PeerFields,
     ) -> v1::Peer {
         let mut peer = self.peer(node, gateways, exits);
         peer.answers_dns = (names && self.tenant.answers_dns(node.id)).then_some(true);
+        let own_name = self.tenant.own_name(node);
+        peer.own_name =
+            own_name.filter(|_| vouch && self.tenant.publishes_own_names()).map(str::to_owned);
+        peer.must_vouch = vouch.then(|| match node.reached {
+            Reached::Directly => self.tenant.direct_ssh_source(node) != SshSource::Shared,
+            Reached::AsGateway => self.gateway_ssh_source != SshSource::Shared,
+            // Only the gateway's entry exempts its devices, so a failover changes one entry.
+            Reached::ThroughGateway => true,
+        });
         if policy && self.rules().is_some() {
             peer.labels = Some(peer_labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
         }
@@ -428,12 +442,14 @@ pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantI
     let switched = tenant_state.map(|tenant| scopes_switched(tenant, event)).unwrap_or_default();
     let owned = tenant_state.map(|tenant| switched_scopes(tenant, event)).unwrap_or_default();
     let named = tenant_state.map(|tenant| scopes_with_names(tenant, event)).unwrap_or_default();
+    let renamed = tenant_state.map(|tenant| renamed_scopes(tenant, event)).unwrap_or_default();
     let scopes = nouns::scope(tenant_state, event)
         .into_iter()
         .chain(moved)
         .chain(ruled)
         .chain(switched)
         .chain(owned)
+        .chain(renamed)
         .chain(named);
     scopes.map(move |cvlan| (tenant, cvlan))
 }

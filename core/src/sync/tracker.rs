@@ -10,7 +10,7 @@ use super::shared_peers::SharedPeers;
 use crate::id::{Checkpoint, Epoch, NodeId, Seq, UserId};
 use crate::node::Node;
 use crate::policy::visibility::{Key, PeerVisibility, Viewer};
-use cvlan_base::sync::LEARNS;
+use cvlan_base::sync::agent_feature::{LEARNS, LEARNS_VOUCH};
 use cvlan_proto::v1;
 use std::mem::{replace, take};
 use std::sync::Arc;
@@ -80,7 +80,8 @@ impl MapTracker {
 
     pub(super) fn of_hello(hello: &v1::Hello) -> Self {
         Self {
-            needs_map: hello.checkpoint.is_empty(),
+            needs_map: hello.checkpoint.is_empty()
+                || hello.features.iter().any(|name| name == LEARNS_VOUCH),
             has_legacy_peers: hello.features.iter().any(|name| name == LEARNS),
             // A poll sends no version. If it counted as resumed, every poll would return immediately.
             is_resumed: !hello.agent_version.is_empty(),

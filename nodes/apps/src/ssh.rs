@@ -5,7 +5,7 @@ use crate::response::{SshAction, SshPolicy, SshPolicyRule, SshPrincipal, time_te
 use crate::status::AppStatus;
 use cvlan_core::id::NodeId;
 use cvlan_core::policy::rule::Effect;
-use cvlan_core::policy::ssh_account::NON_ROOT;
+use cvlan_core::policy::ssh_account::{NON_ROOT, is_account_name};
 use cvlan_core::policy::ssh_rule::SshRule;
 use cvlan_core::policy::subject::Subject;
 use cvlan_core::state::{Node, Status, TenantState};
@@ -29,7 +29,7 @@ const NON_ROOT_OMITTED: &str = "SSH rules for non-root need Tailscale 1.102.5 or
 
 /// Either condition changes only together with the node's record.
 fn is_source(tenant: &TenantState, node: &Node) -> bool {
-    node.status == Status::Active && !tenant.shares_ssh_identity(node.id)
+    node.status == Status::Active && tenant.has_ssh_identity(node)
 }
 
 /// Returns true if the same SSH rules match the same nodes in both states. Its cost follows the size of the change.
@@ -178,7 +178,8 @@ fn for_named_accounts(
     principals: &[SshPrincipal],
     check_url: &str,
 ) -> Option<SshPolicyRule> {
-    let names = rule.accounts.iter().filter(|it| *it != NON_ROOT);
+    // This omits `own-name`, because an app cannot recognise system accounts.
+    let names = rule.accounts.iter().filter(|it| *it != NON_ROOT && is_account_name(it));
     let ssh_users = BTreeMap::from_iter(names.map(|name| (name.clone(), name.clone())));
     (!ssh_users.is_empty())
         .then(|| SshPolicyRule { ssh_users, ..without_accounts(rule, principals, check_url) })

@@ -164,7 +164,7 @@ fn member(peer: &MapPeer) -> FilterMember {
     }
 }
 
-/// The fields of a peer that the filter reads.
+/// The fields of a peer that decide its access.
 pub fn saved_peer(peer: &MapPeer) -> v1::Peer {
     let address = |is_ipv4: bool| {
         let of_family = peer.addresses.iter().find(|ip| ip.is_ipv4() == is_ipv4);
@@ -176,6 +176,7 @@ pub fn saved_peer(peer: &MapPeer) -> v1::Peer {
         ipv4: address(true),
         ipv6: address(false),
         labels: Some(peer.labels.clone()),
+        must_vouch: peer.must_vouch.then_some(true),
         ..v1::Peer::default()
     }
 }

@@ -49,6 +49,10 @@ pub struct MapPeer {
     pub labels: Vec<u8>,
     /// It is an exit node whose agent answers DNS queries for its users.
     pub answers_dns: bool,
+    /// The account that `own-name` stands for when it logs in.
+    pub own_name: Option<String>,
+    /// Its SSH connections have its identity only if it vouches for them. For a device, the gateway's flag decides.
+    pub must_vouch: bool,
 }
 
 /// How a machine reaches a peer.
@@ -83,6 +87,8 @@ impl From<&v1::Peer> for MapPeer {
             exit_node: peer.exit_id.as_ref().and_then(|id| id.parse().ok()),
             labels: peer.labels.clone().unwrap_or_default(),
             answers_dns: peer.answers_dns(),
+            own_name: peer.own_name.clone(),
+            must_vouch: peer.must_vouch(),
         }
     }
 }

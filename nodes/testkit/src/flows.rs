@@ -18,7 +18,7 @@ pub struct FlowReporter {
 
 impl FlowReporter {
     pub async fn enrol(controller: &impl AgentListener, token: &str, name: &str) -> Self {
-        let machine = Machine::new(name);
+        let machine = Machine { version: env!("CARGO_PKG_VERSION"), ..Machine::new(name) };
         let given = machine.register(controller, token).await;
         Self { machine, id: NodeId::of(&given.node_id), certificate: given.certificate }
     }

@@ -51,6 +51,8 @@ pub struct Machine {
     pub wg: StaticSecret,
     pub nonce: [u8; 16],
     pub name: String,
+    /// The agent version with which it registers.
+    pub version: &'static str,
 }
 
 impl Machine {
@@ -60,6 +62,7 @@ impl Machine {
             wg: StaticSecret::from(random::<32>()),
             nonce: random(),
             name: name.to_owned(),
+            version: "0",
         }
     }
 
@@ -100,7 +103,7 @@ impl Machine {
             "nonce": BASE64.encode(self.nonce),
             "hostname": self.name,
             "os": "test",
-            "agentVersion": "0",
+            "agentVersion": self.version,
             "endpoints": ["192.0.2.1:51820"],
         })
     }
@@ -311,6 +314,14 @@ impl Sync {
             ..v1::Hello::default()
         };
         self.send(Frame::Hello(hello)).await;
+    }
+
+    /// Reports an SSH server in this state, on a machine that vouches.
+    pub async fn report_ssh(&mut self, server: &str, detail: &str) {
+        let ssh =
+            Some(v1::SshReport { vouches: true, server: server.into(), detail: detail.into() });
+        let health = Some(v1::Health { ssh, ..Default::default() });
+        self.send(Frame::Heartbeat(v1::Heartbeat { health, ..Default::default() })).await;
     }
 
     /// Returns the next frame, or `None` if the stream has ended.

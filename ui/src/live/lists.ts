@@ -149,10 +149,11 @@ function statesOverlay(
   const items = snapshot.items.map((node) => {
     const update = updates.get(node.id);
     if (!update || Number(update.seq) < minSeq) return node;
-    const { state, attention } = update;
-    if (state === node.state && attention === node.attention) return node;
+    const { state, attention, ssh } = update;
+    const isSameSsh = JSON.stringify(ssh) === JSON.stringify(node.ssh);
+    if (state === node.state && attention === node.attention && isSameSsh) return node;
     changed = true;
-    return { ...node, state, attention };
+    return { ...node, state, attention, ssh };
   });
   return changed ? { ...snapshot, items } : snapshot;
 }

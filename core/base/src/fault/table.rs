@@ -15,6 +15,7 @@ pub const PORT_TAKEN: &str = "port_taken";
 pub const ROUTE_SHADOWED: &str = "route_shadowed";
 pub const RULES_NOT_INSTALLED: &str = "rules_not_installed";
 pub const RULES_UNENFORCED: &str = "rules_unenforced";
+pub const SSH_BROKEN: &str = "ssh_broken";
 pub const SSH_INTERCEPTED: &str = "ssh_intercepted";
 pub const SSH_IDENTITY_SHARED: &str = "ssh_identity_shared";
 pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
@@ -240,12 +241,20 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         remedy: "Add an SSH rule, or run `tailscale set --ssh=false` on the machine.",
     },
     FaultKind {
+        code: SSH_BROKEN,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "SSH broken",
+        meaning: "The machine has SSH by identity turned on, but cannot serve it. The detail names the cause.",
+        remedy: "Fix the cause, and check with `cvlancli ssh status` on the machine.",
+    },
+    FaultKind {
         code: SSH_IDENTITY_SHARED,
         severity: Severity::Warning,
         listed: Listed::Always,
         title: "No SSH by identity",
         meaning: "An SSH rule has the machine as a source, but servers refuse its identity, because the containers behind its NAT would share it. Keys still work.",
-        remedy: "Upgrade CVLAN on the machine and install nftables, or except the machine from the rule.",
+        remedy: "Upgrade CVLAN on the machine and restart `cvland`, or except the machine from the rule.",
     },
     FaultKind {
         code: ROUTE_SHADOWED,

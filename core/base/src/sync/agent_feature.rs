@@ -34,6 +34,11 @@ pub const FORMER_RANGES: &str = "former-ranges";
 pub const FLOWS: &str = "flows";
 /// The agent receives its SSH rules, and keeps forwarded packets from logging in with its identity.
 pub const SSH: &str = "ssh";
+/// The agent reports its SSH state, and is sent which peers must vouch for their SSH connections.
+pub const VOUCH: &str = "vouch";
+/// An agent advertises this while it holds a peer without `must_vouch`, and gets a full map. Unlike [`LEARNS`], it also
+/// covers peers from an older controller, which ignores it.
+pub const LEARNS_VOUCH: &str = "learns-vouch";
 
 /// The feature of agents that install the desired version set by an administrator.
 pub const UPGRADE: &str = "upgrade";

@@ -198,6 +198,9 @@ pub(super) fn presence(kind: &presence_event::Kind) -> Rendered {
             let online = e.devices.iter().filter(|it| it.online).count();
             sentence!(Quiet, totals("device", online, e.devices.len()))
         }
+        Kind::SshChanged(e) => {
+            sentence!(Quiet, "the SSH state changed on ", count(e.nodes.len(), "node"))
+        }
         Kind::FaultsChanged(e) => {
             sentence!(Quiet, "faults changed on ", count(e.nodes.len(), "node"))
         }

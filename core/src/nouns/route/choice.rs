@@ -87,7 +87,9 @@ pub(crate) fn affected_nodes(event: &v1::PresenceEvent) -> Vec<NodeId> {
     match &event.kind {
         Some(Kind::Changed(e)) => e.transitions.iter().map(|t| NodeId::of(&t.node_id)).collect(),
         Some(Kind::FaultsChanged(e)) => e.nodes.iter().map(|n| NodeId::of(&n.node_id)).collect(),
-        Some(Kind::DevicesHeard(_) | Kind::DnsChanged(_)) | None => Vec::new(),
+        Some(Kind::DevicesHeard(_) | Kind::DnsChanged(_) | Kind::SshChanged(_)) | None => {
+            Vec::new()
+        }
     }
 }
 

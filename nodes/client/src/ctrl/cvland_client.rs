@@ -32,6 +32,7 @@ pub(crate) struct CvlandInfo {
     pub listen_port: u16,
     pub ifname: String,
     pub protects_ssh_identity: bool,
+    pub ssh: Option<cvlan_proto::v1::SshReport>,
 }
 
 impl CvlandInfo {
@@ -42,6 +43,7 @@ impl CvlandInfo {
             listen_port,
             ifname: status.ifname.clone(),
             protects_ssh_identity: status.protects_ssh_identity,
+            ssh: super::health::ssh_report(status),
         }
     }
 }

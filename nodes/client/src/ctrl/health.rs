@@ -47,7 +47,7 @@ pub(crate) struct SshBlock {
 }
 
 impl SshBlock {
-    /// Every report passes here. Servers accept a source while it lacks `ssh_identity_shared`, so only a confirmation ends that fault.
+    /// Every report passes here. Servers of 0.4 accept a source while it lacks `ssh_identity_shared`, so only a confirmation ends that fault.
     pub fn complete(
         &self,
         mut faults: Vec<v1::Fault>,
@@ -57,7 +57,7 @@ impl SshBlock {
         faults.retain(|fault| fault.code != SSH_IDENTITY_SHARED);
         if !self.is_confirmed && store.position()?.own.is_none_or(is_source) {
             let detail = "cvland has not confirmed that it keeps containers from using this machine's \
-                identity; it needs to run in this version, with nftables: check `cvlancli status` there";
+                identity; it needs to run in this version: check `cvlancli status` there";
             faults.insert(0, new_fault(SSH_IDENTITY_SHARED, detail));
         }
         faults.truncate(FAULTS_MAX);
@@ -120,6 +120,7 @@ pub(crate) async fn watch(
             if shared.is_dns_complete.replace(is_dns_complete) != is_dns_complete {
                 shared.map_changed.send_replace(());
             }
+            let ssh = ssh_report(&status);
             if polls >= POLLS_PER_SUMMARY {
                 polls = 0;
                 report = match summary(shared, status) {
@@ -127,6 +128,7 @@ pub(crate) async fn watch(
                     Err(error) => return error,
                 };
             }
+            report.ssh = ssh;
             report.ipv6_off = is_ipv6_off.then_some(true);
             found.extend(shared.upgrade.faults());
             report.faults = faults.update(found, Instant::now());
@@ -138,6 +140,12 @@ pub(crate) async fn watch(
                 report.faults = faults.update(vec![fault], Instant::now());
             }
         }
+        if let Some(ssh) = report.ssh.as_mut().filter(|ssh| ssh.server == "on")
+            && report.faults.iter().any(|it| [TUNNEL_DOWN, USER_DOWN].contains(&it.code.as_str()))
+        {
+            ssh.server = "unknown".to_owned();
+            ssh.detail = "its tunnel is down".to_owned();
+        }
         report.faults = match ssh_block.complete(report.faults, &shared.store.borrow()) {
             Ok(faults) => faults,
             Err(error) => return error,
@@ -148,6 +156,11 @@ pub(crate) async fn watch(
             changed
         });
     }
+}
+
+/// A data daemon of 0.4 has no report, and does not vouch. It is exempt from vouching only if it blocks its containers.
+pub(super) fn ssh_report(status: &local::Status) -> Option<v1::SshReport> {
+    status.ssh.clone().or_else(|| status.protects_ssh_identity.then(v1::SshReport::default))
 }
 
 /// The fault for a warning that administrators need to see.
@@ -256,7 +269,9 @@ fn summary(shared: &Shared, status: local::Status) -> Result<v1::Health, StoreEr
         with_path(UNREACHED).take(UNREACHED_MAX).filter_map(|peer| peer.node_id.parse().ok());
     let unreached: Vec<Uuid> = unreached.collect();
     // Being attached to a subnet that another machine routes is not a problem.
-    warnings.retain(|warning| warning.code != NETWORK_IS_OWN);
+    // SSH has its own report, which is more recent.
+    warnings
+        .retain(|warning| ![NETWORK_IS_OWN, "ssh_unavailable"].contains(&warning.code.as_str()));
     warnings.extend(shared.hosts_warning.borrow().clone());
     warnings.extend(shared.offers_warning.borrow().clone());
     Ok(v1::Health {

@@ -143,6 +143,10 @@ impl Sink for Shared {
         self.store.borrow().revoked_through()
     }
 
+    fn lacks_vouch_flags(&self) -> Result<bool, StoreError> {
+        self.store.borrow().lacks_vouch_flags()
+    }
+
     fn needs_resync(&self) -> bool {
         self.store.borrow().needs_resync()
     }

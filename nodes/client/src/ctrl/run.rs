@@ -402,9 +402,10 @@ async fn sync_until_removed(
     let ipv6_off = is_ipv6_off(&info.ifname).then_some(true);
     let ssh_block = health::SshBlock { is_confirmed: info.protects_ssh_identity };
     let faults = ssh_block.complete(faults, &store)?;
+    let ssh = info.ssh.clone();
     let (info_tx, infos) = watch::channel(info);
     let (health_tx, health) =
-        watch::channel(v1::Health { ipv6_off, faults, ..v1::Health::default() });
+        watch::channel(v1::Health { ipv6_off, faults, ssh, ..v1::Health::default() });
     let tls = enrol::identity_tls(&identity, store.authorities()?)?;
     let controller = ControllerClient::new(&tls)?;
     let follow_with = Follow {

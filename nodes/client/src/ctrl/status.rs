@@ -147,6 +147,9 @@ pub struct Status {
     /// The machine uses an exit node without LAN access.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub blocks_lan: bool,
+    /// Absent if the data daemon is down, or older than 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ssh_report: Option<cvlan_proto::v1::SshReport>,
 }
 
 /// The status of a peer.
@@ -382,6 +385,7 @@ impl Status {
         self.down = plane.down;
         self.ignores_routes = plane.ignores_routes;
         self.blocks_lan = plane.blocks_lan;
+        self.ssh_report = plane.ssh;
         // Otherwise the relay may be about to reconnect, and a controller knows which peers are online.
         let is_cut_off = self.relay.is_empty() && !self.connected;
         let mut by_id: BTreeMap<String, PeerState> =

@@ -67,7 +67,9 @@ fn text(status: &Status, verbose: bool) -> String {
     if let Some(summary) = flow_logs_summary(status) {
         line("flow logs", summary);
     }
-    if status.ssh {
+    if let Some(ssh) = status.ssh_report.as_ref().filter(|ssh| ssh.server == "broken") {
+        line("ssh", &format!("broken: {}", ssh.detail));
+    } else if status.ssh {
         line("ssh", "on: SSH rules grant logins on this machine; see `sudo cvlancli ssh status`");
     }
     if verbose {

@@ -2,9 +2,11 @@
 //! `service/agents/presence.rs`); the rest stays in memory.
 
 use cvlan_core::fault::{
-    AGENT_OLD, HEALTH, faults_of_agent, ipv6_off, ssh_fault_of_agent, translation_fault_of_agent,
+    AGENT_OLD, HEALTH, SSH_BROKEN, faults_of_agent, ipv6_off, new_fault, ssh_fault_of_agent,
+    translation_fault_of_agent,
 };
-use cvlan_core::sync::network_map::NAMES;
+use cvlan_core::ssh_state::{SshRecord, SshServerState, SshSource};
+use cvlan_core::sync::agent_feature::{NAMES, SSH, VOUCH};
 use cvlan_proto::v1::{Fault, Health};
 use std::time::{Duration, Instant};
 
@@ -35,6 +37,8 @@ pub struct AgentHealth {
     translation_fault: Option<Box<Fault>>,
     /// The agent supports [`NAMES`]; `None` until it has listed its features.
     answers_dns: Option<bool>,
+    /// `None` until it is known.
+    ssh: Option<SshRecord>,
     /// `None` until the agent has reported them.
     faults: Option<Vec<Fault>>,
     /// When a change of the faults was last committed to the log.
@@ -48,8 +52,13 @@ impl AgentHealth {
         self.version_faults = faults_of_agent(features);
         self.version_faults.extend(ssh_fault_of_agent(features));
         self.translation_fault = translation_fault_of_agent(features).map(Box::new);
-        self.answers_dns = Some(features.iter().any(|feature| feature == NAMES));
-        let reports = features.iter().any(|feature| feature == HEALTH);
+        let supports = |feature: &str| features.iter().any(|it| it == feature);
+        self.answers_dns = Some(supports(NAMES));
+        if !supports(VOUCH) {
+            let source = if supports(SSH) { SshSource::Shared } else { SshSource::Refused };
+            self.ssh = Some(SshRecord::new(source, SshServerState::Unknown));
+        }
+        let reports = supports(HEALTH);
         self.faults = self.faults.take().or_else(|| (!reports).then(Vec::new));
     }
 
@@ -61,13 +70,31 @@ impl AgentHealth {
     /// Records a health report.
     pub fn record_report(&mut self, mut health: Health) {
         let ipv6_off = health.ipv6_off.take().unwrap_or_default().then(ipv6_off);
-        self.faults = Some(ipv6_off.into_iter().chain(health.faults.drain(..)).collect());
+        if let Some(report) = health.ssh.take() {
+            self.ssh = Some(SshRecord::of_report(&report));
+        }
+        let broken = self.ssh.as_ref().filter(|ssh| ssh.server == SshServerState::Broken);
+        let broken =
+            broken.map(|ssh| new_fault(SSH_BROKEN, format!("SSH is broken: {}", ssh.detail)));
+        self.faults =
+            Some(ipv6_off.into_iter().chain(health.faults.drain(..)).chain(broken).collect());
         self.paths = Some(Box::new(health));
     }
 
     /// Records the faults of an app, which reports no paths. Returns true if they have changed.
     pub fn set_faults(&mut self, faults: Vec<Fault>) -> bool {
         self.faults.replace(faults) != self.faults
+    }
+
+    /// Records whether an app runs Tailscale SSH. Returns true if that has changed.
+    pub fn set_runs_ssh(&mut self, runs_ssh: bool) -> bool {
+        let server = if runs_ssh { SshServerState::On } else { SshServerState::Off };
+        self.ssh.replace(SshRecord::new(SshSource::Shared, server)) != self.ssh
+    }
+
+    /// The node's SSH state; `None` until it is known.
+    pub fn ssh(&self) -> Option<SshRecord> {
+        self.ssh.clone()
     }
 
     /// The machine's paths to its peers; `None` until it has reported them.

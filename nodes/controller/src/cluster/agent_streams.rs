@@ -19,6 +19,7 @@ use crate::cluster::vrouters::Vrouters;
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, MemberId, NodeId, TenantId};
 use cvlan_core::presence;
+use cvlan_core::ssh_state::SshRecord;
 use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
 use cvlan_proto::v1::{Event, Fault, Health};
 use parking_lot::{Mutex, MutexGuard};
@@ -393,11 +394,29 @@ impl Streams {
 
     /// Records a health report from the agent on this stream.
     pub fn set_health(&self, stream: &Stream, health: Health) {
-        let before = stream.health().faults();
+        let logged = || {
+            let health = stream.health();
+            (health.faults(), health.ssh())
+        };
+        let before = logged();
         stream.health().record_report(health);
-        if stream.health().faults() != before {
+        if logged() != before {
             self.mark_dirty([stream.node]);
         }
+    }
+
+    /// Records whether the app on this stream runs Tailscale SSH.
+    pub fn set_runs_ssh(&self, stream: &Stream, runs_ssh: bool) {
+        if stream.health().set_runs_ssh(runs_ssh) {
+            self.mark_dirty([stream.node]);
+        }
+    }
+
+    /// Like [`Self::faults`], for the node's SSH state.
+    pub fn ssh(&self, node: NodeId) -> Option<(SshRecord, Duration)> {
+        let stream = self.stream(node)?;
+        let health = stream.health();
+        Some((health.ssh()?, health.commit_delay()))
     }
 
     /// Returns the node's faults, and how long a change to them must wait. Returns `None` if the

@@ -55,6 +55,14 @@ async fn an_apps_ssh_policy_follows_every_grant_and_revocation() {
     let [mut wiki, mut laptop] = join_both(&admin).await;
     let peer = next_with(&mut laptop.map, "sshHostKeys").await;
     assert_eq!(peer["PeersChanged"][0]["Hostinfo"]["sshHostKeys"], json!([HOST_KEY]));
+    for (name, server) in [("wiki", "on"), ("laptop", "off")] {
+        until("the app's SSH state", async || {
+            let ssh = admin.get(&format!("/tenants/acme/nodes/{name}")).await.json()["ssh"].clone();
+            let is_shown = ssh["server"] == server && ssh["source"] == "shared";
+            if is_shown { Ok(()) } else { Err(ssh.to_string()) }
+        })
+        .await;
+    }
 
     add_owner(&admin, "ann", &["laptop"]).await;
     admin.post("/tenants/acme/groups", json!({"name": "ops"})).await.expect(201);
@@ -88,8 +96,7 @@ async fn an_older_app_gets_no_wildcard_and_an_expired_rule_is_withdrawn() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     let [mut wiki, _laptop] = join_both(&admin).await;
-    let mut rule =
-        json!({"name": "ops", "from": ["any"], "to": ["any"], "as": ["git", "non-root"]});
+    let mut rule = json!({"name": "ops", "from": ["any"], "to": ["any"], "as": ["git", "non-root", "own-name"]});
     rule["until"] = rfc3339(now_ms() + 3_600_000).into();
     set_ssh_rules(&admin, json!([rule])).await;
     let rules = wiki.next_ssh_rules().await;
@@ -141,4 +148,18 @@ async fn only_the_server_gets_a_delegated_decision_and_each_is_recorded() {
     logins.sort();
     let expected = ["deploy/checked/", "root/checked/check_required", "toor//account_not_allowed"];
     assert_eq!(logins, expected.map(|it| format!("ann/laptop/wiki/{it}/1")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explain_reports_that_an_app_ignores_own_name() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let _apps = join_both(&admin).await;
+    add_owner(&admin, "ann", &["laptop"]).await;
+    let rule = json!({"name": "team", "from": ["any"], "to": ["any"], "as": ["own-name"]});
+    set_ssh_rules(&admin, json!([rule])).await;
+
+    let found = admin.get("/tenants/acme/policy/explain?from=laptop&to=wiki&ssh=ann").await.json();
+    assert_eq!(found["verdict"], "deny");
+    assert!(found["warnings"].to_string().contains("wiki does not apply own-name"), "{found}");
 }

@@ -61,6 +61,14 @@ async fn an_ssh_check_sees_the_newest_verification_or_fails() {
         assert!(list["items"][0]["count"] == "1" && list["items"][1].is_null(), "{list}");
     }
 
+    let mut stream = db.connect(&cluster.members[2]).await;
+    stream.report_ssh("broken", "no sshd").await;
+    until("another controller shows the SSH state", async || {
+        let ssh = cluster.get(1, "/tenants/acme/nodes/db").await.body["ssh"].clone();
+        if ssh["detail"] == "no sshd" { Ok(()) } else { Err(ssh.to_string()) }
+    })
+    .await;
+
     cluster.members[0].kill();
     cluster.members[1].kill();
     assert_eq!(db.post_json(&cluster.members[2], CHECK, &source).await.0, 503);

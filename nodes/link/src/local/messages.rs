@@ -291,6 +291,9 @@ pub struct Status {
     /// It can keep forwarded packets from logging in with this machine's identity. False for an earlier version.
     #[prost(bool, tag = "34")]
     pub protects_ssh_identity: bool,
+    /// Absent from an earlier version, which does not vouch.
+    #[prost(message, optional, tag = "35")]
+    pub ssh: Option<v1::SshReport>,
 }
 
 /// A user has taken the tunnel down. Tools print it as JSON.

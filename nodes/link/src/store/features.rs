@@ -3,6 +3,7 @@
 //! asks for a resync.
 
 use super::{Store, StoreError};
+use crate::sync::Effect;
 use cvlan_base::id::Checkpoint;
 use cvlan_base::sync::SUPPORTED_FEATURES;
 use rusqlite::{Connection, OptionalExtension, Transaction};
@@ -40,13 +41,45 @@ impl Store {
     pub fn needs_resync(&self) -> bool {
         self.learns
     }
+
+    /// Returns true if a stored peer has no `must_vouch`, because an older agent received it or an older controller sent it.
+    pub fn lacks_vouch_flags(&self) -> Result<bool, StoreError> {
+        if let Some(is_lacking) = self.lacks_vouch_flags.get() {
+            return Ok(is_lacking);
+        }
+        let is_lacking = self.peers()?.iter().any(|peer| peer.must_vouch.is_none());
+        self.lacks_vouch_flags.set(Some(is_lacking));
+        Ok(is_lacking)
+    }
+
+    pub(super) fn track_vouch_flags(&self, effect: &Effect) {
+        match effect {
+            Effect::Replace { .. } => self.lacks_vouch_flags.set(None),
+            Effect::Patch { upserts, .. } if upserts.iter().any(|it| it.must_vouch.is_none()) => {
+                self.lacks_vouch_flags.set(Some(true));
+            }
+            _ => {}
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::cp;
+    use super::super::tests::{cp, peer};
     use super::*;
-    use crate::sync::Effect;
+
+    #[test]
+    fn a_peer_without_the_vouch_flag_is_noticed_until_a_full_map_replaces_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path()).unwrap();
+        for must_vouch in [None, Some(false), None, Some(true)] {
+            let peers = vec![cvlan_proto::v1::Peer { must_vouch, ..peer(1, "db") }];
+            let map =
+                Effect::Replace { checkpoint: cp(5), own: None, peers, names: Default::default() };
+            store.apply_effect(&map).unwrap();
+            assert_eq!(store.lacks_vouch_flags().unwrap(), must_vouch.is_none());
+        }
+    }
 
     #[test]
     fn upgraded_agent_needs_a_resync_until_a_controller_responds() {

@@ -34,6 +34,7 @@ use cvlan_proto::v1;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, Transaction, params};
 use rustix::fs::OFlags;
 use rustix::fs::{FlockOperation, flock, statfs};
+use std::cell::Cell;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -205,6 +206,8 @@ pub struct Store {
     behind: Option<StaleDisk>,
     unsaved: Option<Unsaved>,
     learns: bool,
+    /// Caches [`Self::lacks_vouch_flags`].
+    lacks_vouch_flags: Cell<Option<bool>>,
     authorities_changed: watch::Sender<()>,
     _lock: Option<File>,
 }
@@ -248,6 +251,7 @@ impl Store {
             behind: None,
             unsaved: None,
             learns,
+            lacks_vouch_flags: Cell::default(),
             authorities_changed,
             _lock: Some(lock),
         };
@@ -279,6 +283,7 @@ impl Store {
                     behind: None,
                     unsaved: None,
                     learns: false,
+                    lacks_vouch_flags: Cell::default(),
                     authorities_changed,
                     _lock: None,
                 }))
@@ -496,6 +501,7 @@ impl Store {
 
     /// Stores an update from the sync stream: peers and checkpoint, in one transaction.
     pub fn apply_effect(&mut self, effect: &Effect) -> Result<(), StoreError> {
+        self.track_vouch_flags(effect);
         let is_due = self.learns || self.unsaved.as_ref().is_some_and(Unsaved::is_due);
         if !is_due && let Some(later) = Unsaved::of(effect, |id| self.peer(id))? {
             match &mut self.unsaved {

@@ -19,6 +19,7 @@ use crate::controller::{ControllerClient, ControllerUrl, DELETED, DISABLED, SUPE
 use crate::store::StoreError;
 use cvlan_base::fault::{DUPLICATE_IDENTITY, DUPLICATES, HEALTH};
 use cvlan_base::id::Checkpoint;
+use cvlan_base::sync::agent_feature::LEARNS_VOUCH;
 use cvlan_base::sync::{
     AWAIT_ENABLED, CA_ROTATION, DEAD_TIMEOUT_MS, HEARTBEAT_MS, LEARNS, own_features,
 };
@@ -57,6 +58,10 @@ pub trait Sink: Stored<Error = StoreError> {
     fn revoked_through(&self) -> Result<Option<Checkpoint>, StoreError>;
     /// Returns true while the stored data comes from an older version of this agent.
     fn needs_resync(&self) -> bool;
+    /// Returns true if a stored peer has no `must_vouch`. Only a sink that can be an SSH server needs the flag.
+    fn lacks_vouch_flags(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
     /// Applies a map, a delta or a checkpoint advance.
     fn apply_effect(&self, effect: Effect) -> Result<(), StoreError>;
     /// Stores the URLs of all controllers for the next start.
@@ -291,6 +296,7 @@ impl Follow {
         if let Some(Frame::Hello(hello)) = &mut hello.frame {
             (hello.hostname, hello.os) = (host.name, host.os);
             hello.features.extend(sink.needs_resync().then(|| LEARNS.to_owned()));
+            hello.features.extend(sink.lacks_vouch_flags()?.then(|| LEARNS_VOUCH.to_owned()));
             hello.features.extend(own_features(sink.own()?));
             // Polls do not report these features.
             hello.features.extend([HEALTH, CA_ROTATION, DUPLICATES].map(str::to_owned));

@@ -12,6 +12,7 @@ use crate::controller::{ControllerClient, ControllerError, ControllerUrl};
 use crate::store::StoreError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_base::sync::agent_feature::LEARNS_VOUCH;
 use cvlan_base::sync::{FEATURES, HEALTH_HEADER, own_features};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
@@ -101,6 +102,7 @@ impl Follow {
             let Some(Frame::Hello(mut hello)) = session.hello(endpoints).frame else {
                 return Ok(broken("no hello".to_owned(), received));
             };
+            hello.features.extend(sink.lacks_vouch_flags()?.then(|| LEARNS_VOUCH.to_owned()));
             hello.features.extend(own_features(sink.own()?));
             let features = hello.features.join(",");
             let (controller, request) = (self.controller.clone(), poll_request(hello));
@@ -108,7 +110,7 @@ impl Follow {
             let response = tokio::select! {
                 response = send_poll(&controller, url, request, &health, features) => response,
                 // Otherwise the value would stay locked during the wait.
-                true = async { self.health.wait_for(|now| (&now.faults, now.ipv6_off) != (&health.faults, health.ipv6_off)).await.is_ok() } => {
+                true = async { self.health.wait_for(|now| (&now.faults, now.ipv6_off, &now.ssh) != (&health.faults, health.ipv6_off, &health.ssh)).await.is_ok() } => {
                     sleep_until(started + POLL_INTERVAL_MIN).await;
                     continue;
                 }
@@ -168,6 +170,7 @@ fn encode_health(health: &v1::Health) -> String {
         tx_bytes,
         faults,
         ipv6_off,
+        ssh: health.ssh.clone(),
         ..v1::Health::default()
     };
     BASE64.encode(short.encode_to_vec())

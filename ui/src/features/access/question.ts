@@ -1,5 +1,6 @@
 /** Parses search queries such as "can web reach db on tcp/5432?" and "why can web not reach db?". */
 import type { PolicyExplanation } from "../../gen/cvlan/v1/policy";
+import { isSshDown } from "../node/ssh";
 import type { Question, ReachQuestion } from "./api";
 import { accountsText, either, openText } from "./words";
 
@@ -44,5 +45,6 @@ export function sshVerdictText({ verdict, ssh }: PolicyExplanation): string {
   if (!ssh?.rules.length) return "No. No SSH rule allows it.";
   const why = ssh.rules.map((rule) => `SSH rule ${rule.name} allows it ${accountsText(rule)}.`).join(" ");
   if (!ssh.portOpen) return `No, tcp/22 is closed. ${why}`;
+  if (isSshDown(ssh.state)) return `No, SSH is ${ssh.state?.server} at the server. ${why}`;
   return `${verdict === "allow" ? "Yes" : verdict === "check" ? "Yes, after a check" : "No"}. ${why}`;
 }

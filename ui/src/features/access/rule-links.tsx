@@ -1,5 +1,6 @@
 import type { PolicyMatch, PolicySshAccess } from "../../gen/cvlan/v1/policy";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
+import { isSshDown, sshSourceText } from "../node/ssh";
 import { accountsText } from "./words";
 
 /** The URL that highlights a rule on the Access rules page. */
@@ -34,6 +35,11 @@ export const SshLinks = ({ tenant, access }: { tenant: string; access: PolicySsh
         {rule.name}
       </a>
       {!access.portOpen && <span className="text-warn">, but tcp/22 is closed</span>}
+      {isSshDown(access.state) && <span className="text-warn">; SSH is {access.state?.server} at the server</span>}
+      {access.state?.server === "unknown" && "; the server's SSH state is unknown"}
+      {access.state?.source === "refused" && (
+        <span className="text-warn">; the source {sshSourceText(access.state)}</span>
+      )}
     </span>
   ));
 

@@ -3,7 +3,7 @@
  * filter.cases.json has the examples; another program that takes these words should pass them, too.
  *
  *   filter  = { [ "not" ] term }
- *   term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way)
+ *   term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way), ssh-server
  *           | "version" [ "below" | "above" ] NUMBERS
  *           | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
  *           | "trouble"
@@ -29,6 +29,7 @@ export interface Facts {
   state: string;
   /** Its paths to peers. */
   ways: readonly string[];
+  sshServer?: string | undefined;
   version: string;
   /** It needs attention. */
   trouble: boolean;
@@ -54,6 +55,7 @@ export const STATES = [
   ...["online", "faulty", "offline", "disabled", "device", "refused"],
   ...["expired", "pending_approval", "owner_disabled", "apps_off"],
 ] as const;
+const SSH_STATES = ["on", "off", "broken", "unknown"] as const;
 const WAYS = ["direct", "relayed", "gateway"] as const;
 
 const MINUTE_MS = 60_000;
@@ -137,6 +139,7 @@ const FIELDS: Readonly<Record<string, Read>> = {
   state: named("state offline", ({ state }, name) => state === name, STATES),
   path: named("path relayed", ({ ways }, name) => ways.includes(name), WAYS),
   way: named("way relayed", ({ ways }, name) => ways.includes(name), WAYS),
+  "ssh-server": named("ssh-server broken", ({ sshServer }, name) => sshServer === name, SSH_STATES),
   version,
   off,
   trouble: () => ({ value: "", holds: ({ trouble }) => trouble }),
@@ -145,7 +148,7 @@ const FIELDS: Readonly<Record<string, Read>> = {
 /** `tag:db`, as access rules write it, is `tag db`. */
 function wordsOf(text: string): Words {
   const all = (text.toLowerCase().match(/"[^"]*"?|\S+/g) ?? []).flatMap((word) => {
-    const [, field, value] = /^(tag|network|owner|system|state|path|way)[:=](.*)$/.exec(word) ?? [];
+    const [, field, value] = /^(tag|network|owner|system|state|path|way|ssh-server)[:=](.*)$/.exec(word) ?? [];
     return field === undefined || value === undefined ? [word] : [field, value];
   });
   let at = 0;

@@ -93,6 +93,7 @@ function machineOf(node: Node, network: string, losses: readonly Loss[] | undefi
       // The versions of apps are not comparable with those of the agent.
       version: node.app ? "" : agentVersion,
       ways: nodePaths(node),
+      sshServer: node.ssh?.server,
       system: os.toLowerCase(),
       trouble: node.attention !== "",
       offSinceMs: since ? timeMs(since) : undefined,

@@ -72,11 +72,21 @@ const isSame = (old: Node, now: Node) =>
   old.os === now.os &&
   old.agentVersion === now.agentVersion &&
   old.exit === now.exit &&
+  old.ssh?.server === now.ssh?.server &&
+  old.ssh?.detail === now.ssh?.detail &&
+  old.ssh?.source === now.ssh?.source &&
   old.configState === now.configState &&
   old.configReplaceable === now.configReplaceable &&
   (old.configChanges === now.configChanges || old.configChanges.join() === now.configChanges.join()) &&
   (old.faults === now.faults || JSON.stringify(old.faults) === JSON.stringify(now.faults)) &&
   (old.health === now.health || JSON.stringify(old.health) === JSON.stringify(now.health));
+
+function sshStates(wire: Wire<NodeColumns>): Column<Node["ssh"]> {
+  const server = shared(wire.sshServers, text);
+  const detail = shared(wire.sshDetails, text);
+  const source = shared(wire.sshSources, text);
+  return (index) => wire.sshServers && { server: server(index), detail: detail(index), source: source(index) };
+}
 
 function columnReaders(wire: Wire<NodeColumns>) {
   return {
@@ -97,6 +107,7 @@ function columnReaders(wire: Wire<NodeColumns>) {
     status: shared(wire.statuses, text),
     state: shared(wire.states, text),
     attention: shared(wire.attentions, text),
+    ssh: sshStates(wire),
     createdAt: times(wire.createdS),
     lastSeenAt: times(wire.lastSeenS),
     online: yes(wire.online),
@@ -159,6 +170,7 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       exit: exits.get(exitId) ?? "",
       upgradeTo: of.upgradeTo(index),
       configReplaceable: of.configReplaceable(index) || undefined,
+      ssh: of.ssh(index),
       configState: of.config(index).state,
       configChanges: of.config(index).changes,
     };

@@ -20,6 +20,7 @@ import { DeviceConfig, DeviceKeyDialog } from "./device";
 import { NodeEditDialog, NodeGatewayDialog, NodeStatusDialog } from "./edit";
 import { NODE_TEXTS } from "./fields";
 import { KeyExpiry, KeyExpiryActions, NodeOwner } from "./owner";
+import { sshServerText, sshSourceText } from "./ssh";
 import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
 import { systemOf } from "./system";
 
@@ -99,6 +100,8 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
           <System key="m" text={node.gateway ? `The gateway of ${cvlan.name}` : about} {...{ node, mayWrite }} />,
         ]
       : ["Configuration", <Settings key="s" {...{ tenant, cvlan, node, mayWrite }} />],
+    ["SSH server", (node.tokenId || node.app) && node.ssh && sshServerText(node.ssh)],
+    ["SSH source", !node.gateway && sshSourceText(node.ssh)],
     ["Lifetime", node.ephemeral && "Ephemeral: removed when it leaves or stays offline"],
     ["Exit node", node.exitId && <Text key="x" text={node.exit || "deleted"} />],
     ["Paths", node.tokenId && !node.app && node.state === "online" && <Paths key="p" node={node} />],

@@ -43,6 +43,8 @@ pub const NOUN: Noun<Node> = Noun {
         "key-expires" wide: node.key_expires_at,
         "ephemeral" wide: node.ephemeral,
         "app" wide: node.app,
+        "ssh-server" wide: ssh_server(node),
+        "ssh-source" wide: ssh_source(node),
     },
 };
 
@@ -66,6 +68,28 @@ resource!(Node, "node", NodeList, NodeGet, has_address);
 fn has_address(node: &Node, wanted: &str) -> bool {
     let Ok(wanted) = wanted.parse::<IpAddr>() else { return false };
     [&node.ipv4, &node.ipv6].iter().any(|address| address.parse() == Ok(wanted))
+}
+
+fn ssh_server(node: &Node) -> String {
+    match &node.ssh {
+        Some(ssh) if ssh.detail.is_empty() => ssh.server.clone(),
+        Some(ssh) => format!("{}: {}", ssh.server, ssh.detail),
+        None => String::new(),
+    }
+}
+
+fn ssh_source(node: &Node) -> &str {
+    match node.ssh.as_ref().map_or("", |ssh| &ssh.source) {
+        "shared" if node.gateway || node.through_gateway => {
+            "shared: a device shares its identity until the vrouter is upgraded and serves DNS"
+        }
+        "shared" if node.app() || node.agent_version.is_empty() => {
+            "shared: it shares its identity with the hosts behind its NAT"
+        }
+        "shared" => "shared: it shares its identity until it is upgraded",
+        "refused" => "refused: upgrade CVLAN and restart cvland there",
+        other => other,
+    }
 }
 
 /// A deleted user has only an id.

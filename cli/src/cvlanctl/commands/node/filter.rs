@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  filter  = { [ "not" ] term }
-//!  term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way)
+//!  term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way), ssh-server
 //!          | "version" [ "below" | "above" ] NUMBERS
 //!          | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
 //!          | "trouble"
@@ -34,6 +34,7 @@ struct NodeAttributes {
     system: String,
     state: String,
     ways: Vec<String>,
+    ssh_server: String,
     /// The agent's version. Empty for an app, whose version is Tailscale's.
     version: String,
     trouble: bool,
@@ -70,7 +71,7 @@ const STATES: [&str; 10] = [
 ];
 const PATHS: [&str; 3] = ["direct", "relayed", "gateway"];
 /// The fields that take values: name, allowed values (empty for any), and an example.
-const FIELDS: [(&str, &[&str], &str); 7] = [
+const FIELDS: [(&str, &[&str], &str); 8] = [
     ("tag", &[], "tag db"),
     ("network", &[], "network office"),
     ("owner", &[], "owner mara"),
@@ -78,6 +79,7 @@ const FIELDS: [(&str, &[&str], &str); 7] = [
     ("state", &STATES, "state offline"),
     ("path", &PATHS, "path relayed"),
     ("way", &PATHS, "way relayed"),
+    ("ssh-server", &["on", "off", "broken", "unknown"], "ssh-server broken"),
 ];
 /// Minimum length of a word that is compared with the start of an id.
 const ID_PREFIX_MIN: usize = 8;
@@ -240,6 +242,7 @@ impl NodeFilter {
 fn suggestion(word: &str) -> Option<String> {
     let term = match word {
         "cvlan" => "network NAME".to_owned(),
+        "ssh" => "ssh-server STATE".to_owned(),
         "os" => "system NAME".to_owned(),
         _ if STATES.contains(&word) => format!("state {word}"),
         _ if PATHS.contains(&word) => format!("path {word}"),
@@ -290,6 +293,7 @@ impl Term {
                 "system" => facts.system.contains(name),
                 "network" => facts.network == *name,
                 "owner" => facts.owner == *name,
+                "ssh-server" => facts.ssh_server == *name,
                 _ => facts.state == *name,
             }),
             Self::Version(ordering, wanted) => {
@@ -328,6 +332,7 @@ fn node_attributes(node: &Node, cvlan: &str) -> NodeAttributes {
         state: node.state.clone(),
         ways: ways.map(|(way, _)| way.to_owned()).collect(),
         version: if node.app() { String::new() } else { node.agent_version.clone() },
+        ssh_server: node.ssh.as_ref().map_or("unknown", |ssh| &ssh.server).to_owned(),
         trouble: !node.attention.is_empty(),
         off_since_ms: off_since.map(|it| u64::try_from(it.seconds).unwrap_or_default() * 1_000),
     }

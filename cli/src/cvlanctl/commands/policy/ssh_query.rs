@@ -10,6 +10,8 @@ use cvlan_proto::v1;
 /// The controller knows no uids, so its verdicts cannot reflect this.
 pub const NON_ROOT_HINT: &str =
     "hint: on a machine, non-root omits system accounts such as postgres; name those in a rule";
+pub const OWN_NAME_HINT: &str =
+    "hint: own-name needs an ordinary account of that name on the server";
 
 /// The ports or the login that a query is about.
 #[derive(Args)]
@@ -54,8 +56,14 @@ const SSH_PEER: Noun<v1::PolicyReach> = Noun {
         "tcp/22": peer.ssh.as_ref().map(|ssh| if ssh.port_open { "open" } else { "closed" }),
         "rules": peer.ssh.as_ref().map(describe_rules),
         "id" wide: peer.node.as_ref().map(|node| &node.id),
+        "ssh-server" wide: ssh_state(peer.ssh.as_ref()).map(|it| &it.server),
+        "ssh-source" wide: ssh_state(peer.ssh.as_ref()).map(|it| &it.source),
     },
 };
+
+fn ssh_state(access: Option<&v1::PolicySshAccess>) -> Option<&v1::SshState> {
+    access?.state.as_ref()
+}
 
 /// `ops, prod (check 12h)`
 fn describe_rules(access: &v1::PolicySshAccess) -> String {
@@ -69,10 +77,19 @@ fn describe_rules(access: &v1::PolicySshAccess) -> String {
 /// Formats the result of `policy explain --ssh` as a sentence.
 pub fn format_login(found: &v1::PolicyExplanation, account: &str) -> String {
     let [from, to] = [&found.from, &found.to].map(|end| end.as_ref().map_or("", |it| &it.name));
+    let server = ssh_state(found.ssh.as_ref()).map_or("", |it| &it.server);
+    let condition = if server == "unknown" { ", if SSH is on there" } else { "" };
     match found.verdict.as_str() {
-        "allow" => format!("{from} may log in to {to} as {account}"),
+        "allow" | "check" if matches!(server, "off" | "broken") => {
+            format!(
+                "{from} cannot log in to {to} as {account}: a rule allows it, but SSH is {server} there"
+            )
+        }
+        "allow" => format!("{from} may log in to {to} as {account}{condition}"),
         "check" => {
-            format!("{from} may log in to {to} as {account} after a recent login of its owner")
+            format!(
+                "{from} may log in to {to} as {account} after a recent login of its owner{condition}"
+            )
         }
         _ => format!("{from} may not log in to {to} as {account}"),
     }

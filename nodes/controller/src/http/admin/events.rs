@@ -355,10 +355,10 @@ fn write_presence(state: &State, event: &Event, chunk: &mut String) -> Result<bo
         let faults =
             tenant.map(|tenant| tenant.visible_faults(NodeId::of(node_id))).unwrap_or_default();
         let faults = serde_json::to_string(&faults).map_err(Problem::internal)?;
-        // The log records fault changes only for connected nodes.
+        let online = state.presence(NodeId::of(node_id)).is_some_and(|last| last.online);
         let _ = write!(
             chunk,
-            "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":true,\"faults\":{faults}}}\n\n"
+            "event: presence\ndata: {{\"nodeId\":\"{node_id}\",\"online\":{online},\"faults\":{faults}}}\n\n"
         );
     }
     Ok(true)

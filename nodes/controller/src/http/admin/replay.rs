@@ -131,7 +131,7 @@ async fn replay(app: &App, route: &Route, actor: &Actor, first: Seq) -> Result<R
         }
         Replay::CreatedNodes => reply::json(
             StatusCode::CREATED,
-            events.map(|it| service::resources::node::created_nodes(&it)),
+            events.map(|it| service::resources::node::created_nodes(&app.log.head().state, &it)),
         ),
         Replay::Checkpoint => reply::ok(service::app::replay::checkpoint(app, first).await?),
         Replay::ChangePlan => {

@@ -23,7 +23,7 @@ use cvlan_apps::session::{MapSession, SIGNED_OUT, SentSection, Sources};
 use cvlan_apps::status::AppStatus;
 use cvlan_core::id::CvlanId;
 use cvlan_core::state::{Node, State, Status};
-use cvlan_core::sync::agent_feature::SSH;
+use cvlan_core::sync::agent_feature::{SSH, VOUCH};
 use cvlan_core::sync::network_map::{GATEWAYS, POLICY, SUBNETS};
 use cvlan_core::sync::{SharedPeers, View};
 use std::io;
@@ -155,8 +155,10 @@ impl MapStream {
         if node.status == Status::Disabled {
             connection.set_primary(false);
         }
-        app.streams
-            .set_features(&connection.stream, &[GATEWAYS, POLICY, SUBNETS, SSH].map(str::to_owned));
+        app.streams.set_features(
+            &connection.stream,
+            &[GATEWAYS, POLICY, SUBNETS, SSH, VOUCH].map(str::to_owned),
+        );
 
         let mut delay = Duration::ZERO;
         loop {
@@ -172,6 +174,10 @@ impl MapStream {
                 return self.sign_out_of(node).await;
             };
             app.streams.set_faults(&connection.stream, self.session.faults());
+            let runs_ssh = feed.statuses.borrow().get(node.id).map(|status| status.runs_ssh);
+            if let Some(runs_ssh) = runs_ssh {
+                app.streams.set_runs_ssh(&connection.stream, runs_ssh);
+            }
 
             if connection.set_primary(update.status != Status::Disabled) {
                 connection.stream.wake.notify_one();

@@ -17,7 +17,7 @@ use crate::service::agents::duplicate_identity::other_member;
 use cvlan_core::fault::{FAULTY_NODES_MAX, IPV6_OFF, faults_due};
 use cvlan_core::id::{MemberId, NodeId, TenantId};
 use cvlan_core::presence::{PresenceCommand, TRANSITIONS_MAX, Transition, pending_transition};
-use cvlan_core::rules::{LEVEL_7, LEVEL_8, LEVEL_9};
+use cvlan_core::rules::{LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_11};
 use cvlan_core::{Command, Meta, State};
 use cvlan_proto::v1;
 use cvlan_raft::{Head, Status};
@@ -75,11 +75,16 @@ async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
     let head = app.log.head();
     let mut all: BTreeMap<TenantId, Vec<Transition>> = BTreeMap::new();
     let mut faulty: BTreeMap<TenantId, Vec<v1::NodeFaults>> = BTreeMap::new();
-    let mut dns_reports = Vec::new();
+    let mut ssh_states: BTreeMap<TenantId, Vec<v1::NodeSsh>> = BTreeMap::new();
+    let mut service_reports = Vec::new();
     for node in nodes {
-        dns_reports.extend(dns_changed(app, &head, *node).map(|it| report_dns(app, *node, it)));
+        service_reports
+            .extend(dns_changed(app, &head, *node).map(|it| report_service(app, vec![*node], it)));
         if let Some((tenant, changed)) = faults_changed(app, &head, *node) {
             faulty.entry(tenant).or_default().push(changed);
+        }
+        if let Some((tenant, changed)) = ssh_changed(app, &head, *node) {
+            ssh_states.entry(tenant).or_default().push(changed);
         }
         let open = app.streams.session(*node);
         match pending_transition(&head.state, app.member, *node, open) {
@@ -106,7 +111,15 @@ async fn reconcile(app: &App, nodes: &[NodeId]) -> Vec<NodeId> {
         reports.extend(fault_batches.map(|batch| report_faults(app, tenant, batch.to_vec())));
     }
     pending.extend(stream::iter(reports).buffer_unordered(IN_FLIGHT_MAX).concat().await);
-    pending.extend(stream::iter(dns_reports).buffer_unordered(IN_FLIGHT_MAX).concat().await);
+    for (tenant, all) in ssh_states {
+        for batch in all.chunks(FAULTY_NODES_MAX) {
+            let ids = batch.iter().map(|node| NodeId::of(&node.node_id)).collect();
+            let nodes = v1::PresenceSshChanged { nodes: batch.to_vec() };
+            let report = PresenceCommand::Ssh { tenant, member: app.member, nodes };
+            service_reports.push(report_service(app, ids, report));
+        }
+    }
+    pending.extend(stream::iter(service_reports).buffer_unordered(IN_FLIGHT_MAX).concat().await);
     pending
 }
 
@@ -118,13 +131,29 @@ fn dns_changed(app: &App, head: &Head<State>, node: NodeId) -> Option<PresenceCo
     Some(PresenceCommand::Dns { tenant: tenant.record.id, member: app.member, node, answers_dns })
 }
 
-/// Returns the node if its report may have failed.
-async fn report_dns(app: &App, node: NodeId, report: PresenceCommand) -> Vec<NodeId> {
+/// Returns the change of a node's SSH state to record now. It waits for the feature level, and never raises it.
+fn ssh_changed(app: &App, head: &Head<State>, node: NodeId) -> Option<(TenantId, v1::NodeSsh)> {
+    let (reported, pause) = app.streams.ssh(node).filter(|_| head.feature_level >= LEVEL_11)?;
+    let (tenant, _) = head.state.node_find(node)?;
+    let changed = tenant.ssh_change_due(app.member, node, &reported)?;
+    // Only later reports can flap. They share the rate limit of faults.
+    if tenant.ssh_records.contains_key(&node) {
+        if !pause.is_zero() {
+            retry_after(app, node, pause);
+            return None;
+        }
+        app.streams.mark_faults_committed(node);
+    }
+    Some((tenant.record.id, changed))
+}
+
+/// Returns the nodes if their report may have failed.
+async fn report_service(app: &App, nodes: Vec<NodeId>, report: PresenceCommand) -> Vec<NodeId> {
     match app.command(Meta::default(), Command::Presence(report)).await {
         Ok(_) => Vec::new(),
         Err(problem) => {
-            tracing::debug!(code = problem.code, detail = %problem.detail, "failed to report an exit node's DNS service; will retry");
-            vec![node]
+            tracing::debug!(code = problem.code, detail = %problem.detail, "failed to report a node's DNS or SSH service; will retry");
+            nodes
         }
     }
 }
@@ -148,12 +177,16 @@ fn faults_changed(
     if pause.is_zero() {
         return Some(changed);
     }
+    retry_after(app, node, pause);
+    None
+}
+
+fn retry_after(app: &App, node: NodeId, pause: Duration) {
     let streams = app.streams.clone();
     tokio::spawn(async move {
         sleep(pause).await;
         streams.mark_dirty([node]);
     });
-    None
 }
 
 /// Reports faults in one command. Returns its nodes if it may have failed.

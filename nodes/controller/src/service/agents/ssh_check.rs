@@ -83,7 +83,7 @@ pub async fn decide_for_app(app: &App, login: DelegatedLogin<'_>) -> Result<(), 
 fn rules_from(server: &NodeView, source: &Node) -> Vec<SshRule> {
     if source.status != Status::Active
         || server.node.status != Status::Active
-        || server.tenant.shares_ssh_identity(source.id)
+        || !server.tenant.has_ssh_identity(source)
     {
         return Vec::new();
     }

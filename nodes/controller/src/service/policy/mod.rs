@@ -8,7 +8,9 @@ mod named_endpoint;
 pub(crate) mod query;
 pub mod reach_cache;
 pub mod separate;
+mod ssh_own_name;
 mod ssh_query;
+mod ssh_warnings;
 pub mod traffic;
 pub mod write_checks;
 

@@ -8,7 +8,8 @@ use crate::service::app::list::Params;
 use crate::service::policy::View;
 use crate::service::policy::named_endpoint;
 use crate::service::policy::reach_cache::Reachable;
-use crate::service::policy::ssh_query::{Requested, shared_identity_warnings};
+use crate::service::policy::ssh_query::Requested;
+use crate::service::policy::ssh_warnings::{login_warnings, unserved_rules};
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::resources::node;
 use cvlan_core::id::{CvlanId, NodeId};
@@ -30,6 +31,7 @@ use cvlan_core::policy::analysis::warnings::{
 };
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
+use cvlan_core::policy::own_name::needs_level_11;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::{needs_level_8, needs_level_10};
 use cvlan_core::policy::selector::{End, Selector, Term};
@@ -37,7 +39,7 @@ use cvlan_core::policy::subject::Subject;
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
 use cvlan_core::rejection::level_needed;
 use cvlan_core::route::auto_approval::approvals_warning;
-use cvlan_core::rules::{LEVEL_8, LEVEL_10};
+use cvlan_core::rules::{LEVEL_8, LEVEL_10, LEVEL_11};
 use cvlan_core::state::{Reached, Status, TenantState};
 use cvlan_operations as op;
 use cvlan_proto::{StringList, v1};
@@ -360,7 +362,7 @@ fn explain_machines(
         rules: deciding.into_iter().map(|rule| match_proto(&names, rule)).collect(),
         enforced: true,
         warnings,
-        ssh: requested.ssh_access(view, &ssh_rules, &found.open),
+        ssh: requested.ssh_access(view, [from, to], &ssh_rules, &found.open),
     };
     requested.conclude(view, &mut explanation, [from, to]);
     Ok(explanation)
@@ -558,9 +560,7 @@ fn reach_page(
     let is_login = requested.account.is_some();
     let is_open = |open: &OpenPorts| is_enabled && open.some.overlaps(&requested.ports);
     let ssh_rules = |other: &Node| match endpoint.node().filter(|_| is_enabled) {
-        Some(node) => {
-            requested.ssh_rules(view, if is_source { [node, other] } else { [other, node] })
-        }
+        Some(node) => requested.ssh_rules(view, source_first(is_source, node, other)),
         None => Vec::new(),
     };
     let all_nodes = is_login.then(|| with_unreachable(tenant, found));
@@ -569,10 +569,9 @@ fn reach_page(
     });
     let machines = Vec::from_iter(machines);
     if is_login {
-        warnings.extend(match is_source {
-            true => shared_identity_warnings(view, endpoint.node()),
-            false => shared_identity_warnings(view, machines.iter().map(|(node, _)| &**node)),
-        });
+        let others = Vec::from_iter(machines.iter().map(|(node, _)| &**node));
+        let [sources, servers] = source_first(is_source, Vec::from_iter(endpoint.node()), others);
+        warnings.extend(login_warnings(&view.names(), &sources, &servers));
     }
     let has_external = cursor.is_none() && !is_login;
     let external =
@@ -583,7 +582,10 @@ fn reach_page(
     });
     let page = machines.iter().skip(skipped).take(limit);
     let items = Vec::from_iter(page.map(|(other, open)| v1::PolicyReach {
-        ssh: requested.ssh_access(view, &ssh_rules(other), &open.some),
+        ssh: endpoint.node().and_then(|node| {
+            let ends = source_first::<&Node>(is_source, node, other);
+            requested.ssh_access(view, ends, &ssh_rules(other), &open.some)
+        }),
         ..reach_proto(node_proto(tenant, other), open, &requested.ports)
     }));
     let last = items.last().and_then(|item| item.node.as_ref());
@@ -607,6 +609,10 @@ fn reach_page(
     Ok((total, v1::PolicyReachList { items, next_cursor, external, warnings, findings }))
 }
 
+fn source_first<T>(is_source: bool, subject: T, other: T) -> [T; 2] {
+    if is_source { [subject, other] } else { [other, subject] }
+}
+
 /// The results of a policy's tests, and warnings about selectors that match nothing.
 pub(crate) fn test_results(
     names: &Names<'_>,
@@ -619,7 +625,9 @@ pub(crate) fn test_results(
         holds: !report.failing.contains_key(&at),
         detail: report.failing.get(&at).cloned().unwrap_or_default(),
     });
-    (tests.collect(), report_warnings(names, &report, baseline))
+    let mut warnings = report_warnings(names, &report, baseline);
+    warnings.extend(unserved_rules(names, baseline.map(|it| it.snapshot.policy), now_ms));
+    (tests.collect(), warnings)
 }
 
 /// Runs the policy tests against the current state.
@@ -651,6 +659,9 @@ pub async fn preview(
         }
         if needs_level_10(&change) {
             level_needed(level, LEVEL_10)?;
+        }
+        if needs_level_11(&change) {
+            level_needed(level, LEVEL_11)?;
         }
         let after = view.policy.with(&change);
         check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;

@@ -3,15 +3,17 @@
 use crate::base::problem::Problem;
 use crate::service::app::list::Params;
 use crate::service::policy::View;
+use crate::service::policy::ssh_own_name::own_name_warnings;
+use crate::service::policy::ssh_warnings::{login_warnings, offline_warning};
 use cvlan_core::node::Node;
 use cvlan_core::policy::port::{Port, Ports};
-use cvlan_core::policy::ssh_account::{Account, NON_ROOT, is_account_name};
+use cvlan_core::policy::ssh_account::{Account, NON_ROOT, OWN_NAME, is_account_name};
 use cvlan_core::policy::ssh_grant::SSH_PORT;
 use cvlan_core::policy::ssh_rule::SshRule;
 use cvlan_core::policy::subject::Subject;
 use cvlan_proto::v1;
 
-/// Maximum number of SSH rules, and of sources, that warnings name.
+/// Maximum number of SSH rules that warnings name.
 const NAMED_MAX: usize = 5;
 const PORT: Port = Port::Tcp(SSH_PORT);
 
@@ -45,22 +47,34 @@ impl Requested {
             return Vec::new();
         }
         let [from, to] = nodes.map(|node| Subject::new(&view.tenant, node));
-        let account = self.account.as_deref().map(Account::named);
         let rules = view.policy.ssh_rules_between(&from, &to, view.now_ms);
-        rules.filter(|rule| account.is_none_or(|it| it.is_in(&rule.accounts))).collect()
+        rules.filter(|rule| self.is_covered(view, rule, nodes)).collect()
+    }
+
+    fn is_covered(&self, view: &View, rule: &SshRule, [from, to]: [&Node; 2]) -> bool {
+        let own_name = view.tenant.own_name(from);
+        let account = match self.account.as_deref() {
+            None => return true,
+            Some(OWN_NAME) if !rule.has_literal_own_name() => own_name,
+            named => named,
+        };
+        let applied = own_name.filter(|_| view.tenant.applies_own_name(to));
+        account.is_some_and(|it| Account::named(it).is_granted(&rule.accounts, applied))
     }
 
     /// `None` if no rule matches, and the query is not about a login.
     pub(super) fn ssh_access(
         &self,
         view: &View,
+        nodes: [&Node; 2],
         rules: &[&SshRule],
         open: &Ports,
     ) -> Option<v1::PolicySshAccess> {
         let names = view.names();
         (self.account.is_some() || !rules.is_empty()).then(|| v1::PolicySshAccess {
-            rules: rules.iter().map(|rule| rule.to_proto(|term| names.text(term))).collect(),
+            rules: rules.iter().map(|rule| rule.to_response(|term| names.text(term))).collect(),
             port_open: open.contains(PORT),
+            state: Some(names.state.ssh_state(&view.tenant, nodes)),
         })
     }
 
@@ -71,7 +85,7 @@ impl Requested {
         found: &mut v1::PolicyExplanation,
         [from, to]: [&Node; 2],
     ) {
-        let Some(v1::PolicySshAccess { rules, port_open }) = &found.ssh else { return };
+        let Some(v1::PolicySshAccess { rules, port_open, .. }) = &found.ssh else { return };
         if !port_open && self.ports.contains(PORT) {
             found.warnings.extend(rules.iter().take(NAMED_MAX).map(|rule| {
                 format!(
@@ -80,15 +94,16 @@ impl Requested {
                 )
             }));
         }
-        let is_shared = view.tenant.shares_ssh_identity(from.id);
-        if self.ports.contains(PORT) {
-            found.warnings.extend(shared_identity_warnings(view, [from]));
+        if self.ports.contains(PORT) && !rules.is_empty() {
+            found.warnings.extend(login_warnings(&view.names(), &[from], &[to]));
+        } else if self.account.is_some() {
+            found.warnings.extend(offline_warning(&view.tenant, to));
         }
         if self.account.is_none() {
             return;
         }
 
-        let verdict = if !port_open || is_shared || rules.is_empty() {
+        let verdict = if !port_open || !view.tenant.has_ssh_identity(from) || rules.is_empty() {
             "deny"
         } else if rules.iter().any(|rule| rule.check.is_none()) {
             "allow"
@@ -98,24 +113,9 @@ impl Requested {
         if verdict == "check" && from.owner.is_none() {
             found.warnings.push(format!("{} has no owner, so it cannot pass a check", from.name));
         }
-        if verdict != "deny" && to.is_device() && !to.is_app() {
-            found.warnings.push(format!("{} has no agent, so it cannot apply SSH rules", to.name));
+        if verdict != "allow" {
+            found.warnings.extend(own_name_warnings(view, [from, to]));
         }
         found.verdict = verdict.to_owned();
     }
-}
-
-/// Names the sources that their SSH rules give no login yet.
-pub(super) fn shared_identity_warnings<'n>(
-    view: &View,
-    sources: impl IntoIterator<Item = &'n Node>,
-) -> Vec<String> {
-    let shared = sources.into_iter().filter(|node| view.tenant.shares_ssh_identity(node.id));
-    let warning = |node: &Node| {
-        format!(
-            "{} cannot log in by identity, because its containers would share it; upgrade CVLAN and install nftables there",
-            node.name
-        )
-    };
-    shared.take(NAMED_MAX).map(warning).collect()
 }

@@ -4,7 +4,7 @@
 /* eslint-disable */
 import type { CaPins } from "./ca";
 import type { NodeFaults } from "./presence";
-import type { Fault, Health, Map } from "./sync";
+import type { Fault, Health, Map, SshState } from "./sync";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -117,7 +117,11 @@ export interface Node {
     | boolean
     | undefined;
   /** True or absent. The device's owner can replace its key and its file. A key from an administrator ends that permanently. */
-  configReplaceable?: boolean | undefined;
+  configReplaceable?:
+    | boolean
+    | undefined;
+  /** The node as a server and as a source of SSH by identity. Identical on every cluster member. */
+  ssh?: SshState | undefined;
 }
 
 /** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
@@ -128,6 +132,7 @@ export interface NodeStateUpdate {
   attention: string;
   /** The last event that the values reflect. A list with a later checkpoint supersedes them. */
   seq: string;
+  ssh?: SshState | undefined;
 }
 
 /**
@@ -415,7 +420,13 @@ export interface NodeColumns {
   /** 1 or 0 for each node. Each is absent if it would have no 1. */
   app?: string | undefined;
   loggedOut?: string | undefined;
-  configReplaceable?: string | undefined;
+  configReplaceable?:
+    | string
+    | undefined;
+  /** The fields of Node.ssh. */
+  sshServers?: SharedTexts | undefined;
+  sshDetails?: SharedTexts | undefined;
+  sshSources?: SharedTexts | undefined;
 }
 
 /** SharedTexts is a dictionary-encoded column of strings. */

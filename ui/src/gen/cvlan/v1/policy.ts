@@ -3,6 +3,7 @@
 
 /* eslint-disable */
 import type { FlowCoverage, FlowReplay, RuleUsage } from "./flow";
+import type { SshState } from "./sync";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -111,7 +112,10 @@ export interface PolicySshRule {
   until?:
     | string
     | undefined;
-  /** Account names on the server. non-root stands for the accounts of ordinary users. */
+  /**
+   * Account names on the server. non-root stands for the accounts of ordinary users, and own-name for the user name of the
+   * source's owner. Events have `$own-name` for the latter, which needs feature level 11.
+   */
   as: string[];
   /** Check mode: the source's owner must have confirmed it with a login within this time, such as 12h. From 1m to 7d. */
   check?: string | undefined;
@@ -334,6 +338,8 @@ export interface PolicySshAccess {
   rules: PolicySshRule[];
   /** The access rules allow tcp/22, without which no login succeeds. */
   portOpen: boolean;
+  /** The destination as a server, and the source as a source. */
+  state?: SshState | undefined;
 }
 
 /** PolicyMatch is a rule that matches a pair of machines. */

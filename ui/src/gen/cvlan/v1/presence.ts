@@ -2,7 +2,7 @@
 // source: cvlan/v1/presence.proto
 
 /* eslint-disable */
-import type { Fault } from "./sync";
+import type { Fault, SshState } from "./sync";
 
 export const protobufPackage = "cvlan.v1";
 
@@ -20,6 +20,7 @@ export interface PresenceEvent {
   faultsChanged?: PresenceFaultsChanged | undefined;
   devicesHeard?: PresenceDevicesHeard | undefined;
   dnsChanged?: PresenceDnsChanged | undefined;
+  sshChanged?: PresenceSshChanged | undefined;
 }
 
 /**
@@ -50,7 +51,7 @@ export interface PresenceFaultsChanged {
 export interface NodeFaults {
   nodeId: string;
   faults: Fault[];
-  /** In events, from feature level 8: the fault ipv6_off or ssh_identity_shared begins or ends, so the node's peers get a delta. */
+  /** In events, from feature level 8: the node's entry in the network map has changed, so its peers get a delta. */
   peerChanged?: boolean | undefined;
 }
 
@@ -76,4 +77,20 @@ export interface DeviceHeard {
 export interface PresenceDnsChanged {
   nodeId: string;
   answersDns: boolean;
+}
+
+/** PresenceSshChanged records what some nodes of one tenant report about SSH by identity. Added in feature level 11. */
+export interface PresenceSshChanged {
+  /** At most 64, each once. */
+  nodes: NodeSsh[];
+}
+
+/** NodeSsh is the SSH state of one node. */
+export interface NodeSsh {
+  nodeId: string;
+  state?:
+    | SshState
+    | undefined;
+  /** The node's peers get a delta. */
+  peerChanged: boolean;
 }

@@ -17,7 +17,7 @@ import type {
   PolicyTest,
 } from "./policy";
 import type { ProviderSettings } from "./provider";
-import type { Fault } from "./sync";
+import type { Fault, SshState } from "./sync";
 import type { CheckpointRecord, JwtKey, NoiseKeyImported, Sealed } from "./system";
 import type { TokenLifecycle, TokenOwner } from "./token";
 import type { SavedTotp } from "./totp";
@@ -340,6 +340,8 @@ export interface SavedPresence {
   faults: Fault[];
   /** As in PresenceDnsChanged. */
   answersDns: boolean;
+  /** As in PresenceSshChanged. */
+  ssh?: SshState | undefined;
 }
 
 /** SavedGroup is a named set of nodes and users. */

@@ -73,7 +73,21 @@ export interface Peer {
    * It is an exit node whose agent answers DNS queries for its users. Absent if false, and for agents without the
    * feature "names".
    */
-  answersDns?: boolean | undefined;
+  answersDns?:
+    | boolean
+    | undefined;
+  /**
+   * The account that own-name stands for when this peer logs in. Absent if it has none, while no SSH rule has own-name,
+   * and for agents without the feature "vouch".
+   */
+  ownName?:
+    | string
+    | undefined;
+  /**
+   * Its SSH connections have its identity only if it vouches for them. A device behind the gateway follows the gateway's
+   * entry. Absent only from controllers before 0.5, and for agents without the feature "vouch".
+   */
+  mustVouch?: boolean | undefined;
 }
 
 /** Self is the machine's own configuration. */
@@ -173,7 +187,7 @@ export interface SshGrant {
   rule?:
     | AccessRule
     | undefined;
-  /** As PolicySshRule.as. */
+  /** As PolicySshRule.as in events. */
   accounts: string[];
   /** The rule is in check mode, so each login needs an SshCheck. */
   check: boolean;
@@ -458,7 +472,31 @@ export interface Health {
    * True if IPv6 is disabled on the machine. From feature level 8 its peers then get no Peer.ipv6
    * for it.
    */
-  ipv6Off?: boolean | undefined;
+  ipv6Off?:
+    | boolean
+    | undefined;
+  /** Absent until the data daemon has responded. The controller then keeps the previous report. */
+  ssh?: SshReport | undefined;
+}
+
+/** SshReport is a machine's own report on SSH by identity. */
+export interface SshReport {
+  /** It confirms its own SSH connections to their servers. */
+  vouches: boolean;
+  /** on, off or broken; empty while unknown. */
+  server: string;
+  /** Why the server is broken. */
+  detail: string;
+}
+
+/** SshState is what the controller knows about the two ends of a login by identity. */
+export interface SshState {
+  /** on, off, broken or unknown. */
+  server: string;
+  /** The cause of that state, if there is one. */
+  detail: string;
+  /** vouches, shared (hosts behind its NAT can use its identity) or refused (it gets no login by identity). */
+  source: string;
 }
 
 /**

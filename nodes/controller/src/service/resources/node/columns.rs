@@ -60,6 +60,9 @@ struct Columns {
     configs: DictionaryColumn,
     states: DictionaryColumn,
     attentions: DictionaryColumn,
+    ssh_servers: DictionaryColumn,
+    ssh_details: DictionaryColumn,
+    ssh_sources: DictionaryColumn,
 }
 
 impl Columns {
@@ -146,6 +149,14 @@ impl Columns {
         self.upgrades_to.add(upgrade.unwrap_or_default());
         self.statuses.add(Status::as_str(node.status));
         self.add_config(config);
+        self.add_ssh(state, tenant, node);
+    }
+
+    fn add_ssh(&mut self, state: &State, tenant: &TenantState, node: &Node) {
+        let (server, detail) = tenant.ssh_server(node);
+        self.ssh_servers.add(server.as_str());
+        self.ssh_details.add(detail);
+        self.ssh_sources.add(state.ssh_source(tenant, node).as_str());
     }
 
     fn add_config(&mut self, state: Option<ConfigState>) {
@@ -180,6 +191,9 @@ impl Columns {
             configs: self.configs.finish(),
             states: self.states.finish(),
             attentions: self.attentions.finish(),
+            ssh_servers: self.ssh_servers.finish(),
+            ssh_details: self.ssh_details.finish(),
+            ssh_sources: self.ssh_sources.finish(),
             ephemeral: Some(self.ephemeral).filter(|flags| flags.contains('1')),
             app: Some(self.app).filter(|flags| flags.contains('1')),
             logged_out: Some(self.logged_out).filter(|flags| flags.contains('1')),

@@ -115,6 +115,7 @@ pub(in crate::service) fn complete(
         let is_replaceable =
             owner.is_some() && owner_can_replace(state, node, app.log.head().feature_level);
         shown.config_replaceable = is_replaceable.then_some(true);
+        shown.ssh = Some(state.node_ssh_state(node));
         shown.ephemeral = node.is_ephemeral().then_some(true);
         shown.key_expires_at = node.details.authorization().key_expires_ms.map(timestamp);
         if let Some(config) = configs.state_of(node) {
@@ -135,6 +136,7 @@ fn to_proto(app: &App, state: &State, time: ReadTime, node: &Node) -> v1::Node {
     if configs.is_none() && node.is_device() {
         // A replayed response can outlive its tenant.
         ConfigState::Unknown.code().clone_into(&mut proto.config_state);
+        proto.ssh = Some(state.node_ssh_state(node));
     }
     complete(app, state, time, configs.as_mut().map(|configs| (configs, node)), &mut proto);
     proto
@@ -247,7 +249,7 @@ pub async fn bulk(Call { cx, body, .. }: Call<op::NodeBulkCreate>) -> Reply<v1::
     let command = Command::Node(NodeCommand::add(tenant, app.log.head().feature_level, items)?);
     await_revocations(app, caller, tenant, &command).await?;
     let response = app.write(caller, command).await?;
-    Ok(app.written(&response, created_nodes(&response.events)))
+    Ok(app.written(&response, created_nodes(&app.log.head().state, &response.events)))
 }
 
 /// Runs every check of [`bulk`]. With `in_batches`, the items represent consecutive requests.
@@ -293,7 +295,7 @@ fn renumber(problem: Problem, offset: usize, count: usize) -> Problem {
 }
 
 /// Returns the nodes that these events created, as of their creation.
-pub fn created_nodes(events: &[v1::Event]) -> v1::NodeBulkResponse {
+pub fn created_nodes(state: &State, events: &[v1::Event]) -> v1::NodeBulkResponse {
     let config_state = || ConfigState::Unknown.code().to_owned();
     // The only update in such a command disables a device whose key was revoked.
     let disabled: Vec<_> = events
@@ -306,7 +308,8 @@ pub fn created_nodes(events: &[v1::Event]) -> v1::NodeBulkResponse {
         if disabled.contains(&Key::Node(node.tenant, node.id)) {
             node.status = cvlan_core::node::Status::Disabled;
         }
-        let mut shown = v1::Node { config_state: config_state(), ..node.to_proto() };
+        let ssh = Some(state.node_ssh_state(&node));
+        let mut shown = v1::Node { config_state: config_state(), ssh, ..node.to_proto() };
         set_state(&mut shown, false);
         shown
     });

@@ -9,6 +9,7 @@ use cvlan_core::machine::StateMachine as _;
 use cvlan_core::node::authorization::switched_nodes;
 use cvlan_core::presence::{devices, fault_changes, transitions};
 use cvlan_core::rules::tenant_of;
+use cvlan_core::ssh_state::ssh_changes;
 use cvlan_core::state::TenantState;
 use cvlan_core::{Rules, State};
 use cvlan_proto::v1::{self, Event};
@@ -30,6 +31,7 @@ pub fn updates(app: &App, head: &Head<State>, events: &[Event]) -> Vec<v1::NodeS
             let ids = transitions.iter().map(|it| &it.node_id);
             let ids = ids.chain(devices(event).iter().map(|it| &it.node_id));
             let ids = ids.chain(fault_changes(event).iter().map(|it| &it.node_id));
+            let ids = ids.chain(ssh_changes(event).iter().map(|it| &it.node_id));
             affected.nodes.extend(ids.map(|id| NodeId::of(id)));
             continue;
         }
@@ -59,8 +61,8 @@ pub fn updates(app: &App, head: &Head<State>, events: &[Event]) -> Vec<v1::NodeS
                 Some((&mut configs, node)),
                 &mut shown,
             );
-            let v1::Node { id: node_id, state, attention, .. } = shown;
-            updates.push(v1::NodeStateUpdate { node_id, state, attention, seq: head.seq.0 });
+            let v1::Node { id: node_id, state, attention, ssh, .. } = shown;
+            updates.push(v1::NodeStateUpdate { node_id, state, attention, ssh, seq: head.seq.0 });
         }
     }
     updates
