@@ -31,7 +31,10 @@ fn may_undo_revocation(event: &Event) -> bool {
 }
 
 fn changes_address(event: &Event) -> bool {
-    matches!(kind_of(event), ("node", "address_changed" | "replaced") | ("cvlan", "created"))
+    matches!(
+        kind_of(event),
+        ("node", "address_changed" | "replaced" | "deleted") | ("cvlan", "created")
+    )
 }
 
 /// `events` are those of one command, and follow `before`.

@@ -55,7 +55,11 @@ impl Gain<'_> {
             Version::Unchanged | Version::Edited => "this change",
         };
         let verb = if self.restricts { "stops matching" } else { "begins to match" };
-        let subject = if self.first.node.is_some() { "node" } else { "nodes that join CVLAN" };
+        let subject = match self.first.node {
+            Some(_) if self.first.is_vacancy => "the next node that gets the address of",
+            Some(_) => "node",
+            None => "nodes that join CVLAN",
+        };
         let others =
             if self.first.node.is_some() && self.moves.len() > 1 { " and others" } else { "" };
         format!(

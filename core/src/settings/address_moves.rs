@@ -22,6 +22,8 @@ pub(super) struct Move<'t> {
     pub to: Addresses,
     /// It returns to earlier addresses, and so regains their access.
     pub is_restored: bool,
+    /// The node is deleted, and the move is that of the next node that gets its addresses.
+    pub is_vacancy: bool,
 }
 
 impl<'t> Move<'t> {
@@ -35,6 +37,7 @@ impl<'t> Move<'t> {
             from,
             to,
             is_restored: false,
+            is_vacancy: false,
         })
     }
 
@@ -47,6 +50,7 @@ impl<'t> Move<'t> {
             from,
             to,
             is_restored: false,
+            is_vacancy: false,
         })
     }
 }
@@ -108,6 +112,20 @@ pub(super) fn other_moves<'t>(before: &TenantState, after: &'t TenantState) -> V
         }));
     }
     moves
+}
+
+/// The addresses of deleted nodes. Each move starts at the enclosing prefix, so only a selector of that one address gains.
+pub(super) fn vacancies<'t>(
+    before: &'t TenantState,
+    after: &TenantState,
+) -> impl Iterator<Item = Move<'t>> {
+    let deleted = before
+        .nodes
+        .values()
+        .filter(|it| !after.nodes.contains_key(&it.id) && after.cvlans.contains_key(&it.cvlan));
+    let moves =
+        deleted.filter_map(|node| Move::of_node(node, addresses(node).map(|it| it?.supernet())));
+    moves.map(|it| Move { is_vacancy: true, ..it })
 }
 
 /// The CVLANs and nodes that did not get the addresses that `items` ask for. Each move leads from the wanted addresses.

@@ -4,7 +4,7 @@
 //! node, and for the whole ranges, which stand for the nodes that join later. Every change passes one [`Search`]:
 //!
 //! - A change of ranges is refused.
-//! - Any other move gets a warning.
+//! - Any other move gets a warning. So does a deletion, which frees an address for the next node.
 //! - A rollback cannot be refused. It leaves the addresses as they are, or adapts the rules that it restores.
 
 use crate::id::NodeId;
@@ -12,7 +12,7 @@ use crate::policy::rule::{Effect, Policy, Rule, is_restricting};
 use crate::policy::selector::{Pairs, Term};
 use crate::rejection::Rejection;
 use crate::settings::address_gains::{AddressRule, Gain, Search, Version};
-use crate::settings::address_moves::{Move, kept_addresses, other_moves, range_moves};
+use crate::settings::address_moves::{Move, kept_addresses, other_moves, range_moves, vacancies};
 use crate::settings::fields::ResourceKind;
 use crate::state::TenantState;
 use cvlan_proto::v1::{ChangeNote, ResourceChange};
@@ -58,7 +58,8 @@ pub fn address_notes(before: &TenantState, after: &TenantState, now_ms: u64) -> 
     if address_rules(before, after, now_ms).is_empty() {
         return Vec::new();
     }
-    let moves = other_moves(before, after);
+    let mut moves = other_moves(before, after);
+    moves.extend(vacancies(before, after));
     let describe = |gain: &Gain<'_>| {
         let detail = format!("it {}; if that is not intended, {}", gain.effect(), gain.remedy());
         rule_note(gain.kind, &gain.rule, OPENS_ACCESS, detail)

@@ -4,10 +4,10 @@
 use crate::policy::rule::{Effect, Policy, Rule};
 use crate::policy::selector::{End, Selector, Term};
 use crate::policy::ssh_rule::SshRule;
-use crate::settings::fields::{Action, ResourceKind, subtract};
+use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::policy::{rule_of, ssh_rule_of};
 use crate::settings::policy_parts::{rule_fields, ssh_rule_fields};
-use crate::settings::resource::{Lookup, new_value, new_values};
+use crate::settings::resource::{Lookup, new_value};
 use crate::state::ledger::Setting;
 use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1::{FieldChange, ResourceChange};
@@ -97,10 +97,6 @@ pub(super) struct Outlook<'s> {
     services: BTreeMap<String, Usage>,
     pub new_prefixes: Vec<IpNet>,
     pub deleted_nodes: BTreeSet<String>,
-    /// The deletions of allow rules and SSH rules that a command has edited.
-    edited_deletions: Vec<ResourceChange>,
-    /// The updates of services and subnets, by the text with which a rule names them.
-    definitions: BTreeMap<String, ResourceChange>,
 }
 
 impl<'s> Outlook<'s> {
@@ -110,20 +106,7 @@ impl<'s> Outlook<'s> {
             items.iter().filter(move |it| it.kind == kind.as_str() && it.action == action.as_str())
         };
         let new_routes = select(ResourceKind::Route, Action::Create);
-        let deletions = select(ResourceKind::Rule, Action::Delete)
-            .chain(select(ResourceKind::SshRule, Action::Delete));
-        let is_edited = |item: &&ResourceChange| {
-            let mut edits = lookup.tenant.ledger.edits_of(&Setting::new(&item.kind, &item.id));
-            item.fields.iter().all(|it| it.field != "deny")
-                && edits.any(|it| !it.is_acknowledged && !it.key.detail.is_empty())
-        };
-        let services =
-            select(ResourceKind::Service, Action::Update).map(|it| (it.id.clone(), it.clone()));
-        let subnets = select(ResourceKind::Subnet, Action::Update)
-            .map(|it| (format!("subnet:{}", it.id), it.clone()));
         let mut outlook = Self {
-            definitions: services.chain(subnets).collect(),
-            edited_deletions: deletions.filter(is_edited).cloned().collect(),
             lookup,
             policy: policy.clone(),
             rules: BTreeMap::new(),
@@ -188,39 +171,6 @@ impl<'s> Outlook<'s> {
             Some(kind) => (kind.resource().grants)(self, item),
             None => no_grants(self, item),
         }
-    }
-
-    /// The edited rule that the set deletes, and creates wider under another name. It differs only in the edited fields.
-    pub fn renamed_from(&self, item: &ResourceChange) -> Option<Setting> {
-        let ledger = &self.lookup.tenant.ledger;
-        let is_known = || ledger.edit(&Setting::new(&item.kind, &item.id).whole()).is_some();
-        if item.action != Action::Create.as_str() || is_known() {
-            return None;
-        }
-        self.edited_deletions.iter().filter(|it| it.kind == item.kind).find_map(|deleted| {
-            let setting = Setting::new(&deleted.kind, &deleted.id);
-            let is_alike = deleted.fields.iter().all(|it| {
-                it.before == new_values(item, &it.field)
-                    || ledger.edit(&setting.field(&it.field)).is_some()
-            });
-            (is_alike && self.is_wider_than(item, &deleted.id)?).then_some(setting)
-        })
-    }
-
-    fn is_wider_than(&self, item: &ResourceChange, former: &str) -> Option<bool> {
-        Some(match item.kind == ResourceKind::Rule.as_str() {
-            true => self.is_wider_rule(&self.rules.get(former)?[0], &self.rules.get(&item.id)?[1]),
-            false => self.is_wider_ssh_rule(
-                &self.ssh_rules.get(former)?[0],
-                &self.ssh_rules.get(&item.id)?[1],
-            ),
-        })
-    }
-
-    /// Returns true if the set restricts a service or subnet that only its own version of this rule names.
-    pub fn restricts_by_definition(&self, rule: &ResourceChange) -> bool {
-        let mut added = rule.fields.iter().flat_map(|it| subtract(&it.after, &it.before));
-        added.any(|name| self.definitions.get(&name).is_some_and(|it| self.takes_access(it)))
     }
 
     /// Returns true if undoing the change of a route, or of a part of the policy, would give access.

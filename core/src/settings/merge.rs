@@ -17,7 +17,6 @@ pub(super) struct Conflict {
 pub(super) fn conflicting_edits(outlook: &Outlook<'_>, item: &ResourceChange) -> Vec<Conflict> {
     let ledger = &outlook.lookup.tenant.ledger;
     let Grants { setting, parts } = outlook.grants_of(item);
-    let setting = outlook.renamed_from(item).unwrap_or(setting);
     let mut conflicts = Vec::new();
     for part in parts {
         let edits: Vec<&Arc<Entry>> = match &part {

@@ -8,10 +8,12 @@
 mod address_gains;
 mod address_moves;
 mod address_rules;
+mod baselines;
 mod diff;
 
 #[cfg(test)]
 mod dns_tests;
+mod edit_target;
 mod execute;
 mod fields;
 mod grants;
@@ -37,6 +39,7 @@ mod write;
 pub(crate) use address_moves::is_address_field;
 pub use address_rules::address_notes;
 pub(crate) use address_rules::{adapt_to_kept_addresses, check_range_rules, escaping_nodes};
+pub use baselines::{Merge, MergeInput};
 pub use diff::{diff, diff_events, diff_first_nodes};
 pub use execute::{CHANGES_MAX, execute};
 pub use fields::{Action, ResourceKind};

@@ -5,6 +5,7 @@ use crate::machine::Context;
 use crate::meta::Meta;
 use crate::rejection::Rejection;
 use crate::settings::address_rules::{check_kept_addresses, check_range_rules};
+use crate::settings::baselines::Merge;
 use crate::settings::diff::diff;
 use crate::settings::execute::execute;
 use crate::settings::resource::Lookup;
@@ -25,6 +26,8 @@ pub struct Plan {
     pub basis: v1::ChangeBasis,
     /// The plan must not be applied until each of these is explained.
     pub surpluses: Vec<Surplus>,
+    /// Nor until this has passed `check_merge`.
+    pub merge: Option<Box<Merge>>,
 }
 
 impl Plan {

@@ -232,7 +232,7 @@ pub(super) fn not_deletable(_: &TenantState, step: &Step<'_>) -> Result<Command,
 }
 
 /// The values that a change gives a field, or adds to a set.
-pub(super) fn new_values<'c>(change: &'c ResourceChange, field: &str) -> &'c [String] {
+fn new_values<'c>(change: &'c ResourceChange, field: &str) -> &'c [String] {
     change.fields.iter().find(|it| it.field == field).map_or(&[], |it| &it.after)
 }
 

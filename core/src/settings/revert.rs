@@ -3,6 +3,7 @@
 use crate::id::TenantId;
 use crate::machine::Context;
 use crate::rejection::Rejection;
+use crate::settings::baselines::{Merge, MergeInput};
 use crate::settings::fields::{Action, ResourceKind};
 use crate::settings::plan::Plan;
 use crate::settings::resource::{Lookup, TenantRevert};
@@ -178,8 +179,20 @@ pub fn plan_revert(
     let on_conflict = if forced { OnConflict::Overwrite } else { OnConflict::Skip };
     let reviewer =
         Reviewer { verdict: &|it| intent.verdict(it), shows_authors: intent.shows_authors };
-    let mut plan = Review::of(lookup, wanted, reviewer).plan;
+    let mut plan = Review::of(lookup, wanted.clone(), reviewer).plan;
     let mut notes = plan.reduce(now, context, tenant, on_conflict)?;
+    if intent.keeps_restrictions {
+        plan.merge = Merge::of(&MergeInput {
+            state: now,
+            context,
+            tenant,
+            wanted: &wanted,
+            on_conflict,
+            reviewed: plan.to_set(),
+            named: intent.events.clone(),
+            shows_authors: intent.shows_authors,
+        })?;
+    }
     for item in &plan.items {
         match classify(item) {
             Some((ResourceKind::Cvlan, Action::Create)) => {

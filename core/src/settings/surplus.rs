@@ -3,6 +3,8 @@
 //! A rule, a definition or a route is kept as a whole. The kept version may allow something that the set's version does not.
 //! If a command gave that access, the set is only outdated. Otherwise its author has restricted the rule too, and the set
 //! must fail. The versions before the commands tell the two cases apart.
+//!
+//! This check also covers what opens no connection yet, such as a tag owner. `policy/analysis/merge` covers indirect edits.
 
 use crate::id::Seq;
 use crate::rejection::Rejection;
@@ -23,7 +25,7 @@ pub struct Surplus {
     wanted: Option<Fields>,
     /// The kept edit, for the refusal.
     origin: String,
-    /// The events of the commands that have edited the resource. Empty if no earlier version can explain the surplus.
+    /// The events of the commands that have edited the resource.
     pub edits: Vec<Seq>,
 }
 
@@ -35,17 +37,6 @@ impl Surplus {
         origin: String,
     ) -> Option<Self> {
         let kind = ResourceKind::parse(&item.kind)?;
-        // Keeping the edit would delete the rule under both names, and no earlier version explains that.
-        if let Some(setting) = outlook.renamed_from(item) {
-            return Some(Self {
-                kind,
-                item: item.clone(),
-                setting,
-                wanted: None,
-                origin,
-                edits: Vec::new(),
-            });
-        }
         if !outlook.takes_access(item) {
             return None;
         }
@@ -57,10 +48,7 @@ impl Surplus {
             item: item.clone(),
             wanted: (item.action != Action::Delete.as_str()).then_some(fields),
             origin,
-            edits: match outlook.restricts_by_definition(item) {
-                true => Vec::new(),
-                false => edits_of(outlook.lookup, &setting),
-            },
+            edits: edits_of(outlook.lookup, &setting),
             setting,
         })
     }
@@ -86,10 +74,8 @@ impl Surplus {
     }
 
     pub fn refusal(&self) -> Rejection {
-        let is_rename = self.item.action == Action::Create.as_str();
-        let effect = if is_rename { "renames it" } else { "restricts it differently" };
         let detail = format!(
-            "{}: a command has restricted it ({}), and this change {effect}; nothing was applied, so write a version that has both edits, or omit --keep-restrictions",
+            "{}: a command has restricted it ({}), and this change restricts it differently; nothing was applied, so write a version that has both edits, or omit --keep-restrictions",
             label(&self.item),
             self.origin
         );

@@ -13,6 +13,8 @@ mod dns;
 #[cfg(test)]
 mod dns_tests;
 mod export;
+#[cfg(test)]
+mod merge_tests;
 mod network;
 mod nodes;
 mod path;
@@ -35,7 +37,7 @@ use crate::document::planner::Planner;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::rejection::Rejection;
-use cvlan_core::settings::{Intent, Plan};
+use cvlan_core::settings::{Intent, Merge, MergeInput, OnConflict, Plan};
 use cvlan_core::state::State;
 use cvlan_core::state::ledger::outline_of;
 use cvlan_proto::v1;
@@ -91,7 +93,19 @@ pub fn plan(
     prune::prune_groups(&mut planner, settings, &pruned)?;
 
     let items = planner.changes(state)?;
-    let mut plan = revocations::review(&planner, request, state, context, items)?;
+    let mut plan = revocations::review(&planner, request, state, context, items.clone())?;
+    if request.keep_restrictions() {
+        plan.merge = Merge::of(&MergeInput {
+            state,
+            context,
+            tenant,
+            wanted: &items,
+            on_conflict: OnConflict::Skip,
+            reviewed: plan.to_set(),
+            named: 0..0,
+            shows_authors: shows_users,
+        })?;
+    }
     plan.notes.extend(planner.into_notes());
     Ok(plan)
 }

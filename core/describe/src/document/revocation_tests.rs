@@ -270,38 +270,6 @@ fn a_kept_rule_may_exceed_the_file_only_by_what_a_command_gave() {
 }
 
 #[test]
-fn a_kept_rule_escapes_no_restriction_of_the_service_that_it_had() {
-    let mut w = office();
-    let mut rules = policy::request(&["r allow postgres,tcp/22 from tag:a to any"]);
-    w.apply_document(&request(json!({"policy": rules}), &[]));
-    policy::set_rules(&mut w, &["r allow tcp/5432 from tag:a to any"]);
-
-    rules.services[0].ports = vec!["tcp/6432".to_owned()];
-    let file = v1::ApplyRequest {
-        keep_restrictions: Some(true),
-        ..request(json!({"policy": rules}), &[])
-    };
-    assert!(w.plan(tenant(1), &file, true).unwrap().surpluses[0].edits.is_empty());
-}
-
-#[test]
-fn a_renamed_rule_escapes_no_restriction() {
-    for (renamed, is_refused) in [
-        ("new allow tcp/22,tcp/80 from tag:a to any", true),
-        ("new allow tcp/80 from tag:a to any", false),
-        ("other allow tcp/22 from tag:b to any", false),
-    ] {
-        let mut w = office();
-        policy::set_rules(&mut w, &["old allow tcp/22,tcp/80 from tag:a to any"]);
-        policy::set_rules(&mut w, &["old allow tcp/80 from tag:a to any"]);
-        let mut file = request(json!({"policy": policy::request(&[renamed])}), &[]);
-        file.keep_restrictions = Some(true);
-        let surpluses = w.plan(tenant(1), &file, true).unwrap().surpluses;
-        assert_eq!(surpluses.iter().any(|it| it.edits.is_empty()), is_refused, "{renamed}");
-    }
-}
-
-#[test]
 fn the_rollback_of_a_file_restores_its_restrictions_and_adds_none() {
     let mut w = office();
     allow_by_hand(&mut w, &[&["tcp/22", "tcp/80"], &["tcp/80"]]);

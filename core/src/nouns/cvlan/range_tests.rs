@@ -262,6 +262,10 @@ fn any_other_move_names_the_rule_that_allows_more() {
         ("deny all from 10.0.0.0/24 to any", move_web(), false),
         ("allow all from 10.0.0.128/25 to any", move_web(), true),
         ("allow all from 10.0.0.2 to any", move_web(), false),
+        ("allow all from 10.0.0.2 to any", crate::testing::fleet::delete(1), true),
+        ("allow all from 10.0.0.0/25 to any", crate::testing::fleet::delete(1), false),
+        ("deny all from any except fd00::2 to any", crate::testing::fleet::delete(1), true),
+        ("deny all from 10.0.0.2 to any", crate::testing::fleet::delete(1), false),
         ("deny all from fd00::2 to any", set_node(1, json!({"address": "fd00::9"})), true),
         ("allow all from 10.7.0.8/29 to any", cvlan_create(1, 5, "lab", "10.7.0.0/24", ""), true),
     ] {

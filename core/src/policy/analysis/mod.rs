@@ -15,6 +15,7 @@ pub mod enforcement;
 pub mod explain;
 mod matrix;
 mod memo;
+pub mod merge;
 mod owned_names;
 mod pair_counter;
 mod port_line;

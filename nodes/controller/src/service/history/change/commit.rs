@@ -6,7 +6,7 @@ use crate::base::problem::Problem;
 use crate::service::app::rollback_timer::RollbackTimer;
 use crate::service::app::write::guarded_write;
 use crate::service::history::change::access::{AccessLimits, compare};
-use crate::service::history::change::surplus::check_surpluses;
+use crate::service::history::change::surplus::{check_merged_access, check_surpluses};
 use crate::service::history::past::head_at;
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::policy::unreached_by_change;
@@ -116,7 +116,7 @@ pub async fn commit(
     let Proposal {
         tenant,
         base,
-        plan: Plan { items, notes, mut basis, surpluses },
+        plan: Plan { items, notes, mut basis, surpluses, merge },
         origin,
         dry_run,
         max_lost,
@@ -124,6 +124,9 @@ pub async fn commit(
         replay,
     } = proposal;
     check_surpluses(app, caller, tenant, surpluses).await?;
+    if let Some(merge) = merge {
+        check_merged_access(app, caller, tenant, Lane::of_change(dry_run), merge).await?;
+    }
     // A timer needs something to roll back: a change, or a file's revocation of a node that is disabled already.
     let revokes = |it: &v1::LedgerReference| it.kind == EntryKind::Disabled.as_str() && it.seq == 0;
     basis.acknowledged.take_if(|it| {

@@ -1,13 +1,16 @@
-//! Refuses a plan that would drop one of its own restrictions in order to keep a command's.
+//! Refuses a plan that cannot keep both its own restrictions and those of commands.
 
+use crate::base::analysis_pool::Lane;
 use crate::base::problem::Problem;
 use crate::service::history::past::{earliest_moment, head_at};
 use crate::service::{App, Caller};
 use cvlan_core::id::{Seq, TenantId};
-use cvlan_core::settings::{Lookup, Surplus};
+use cvlan_core::policy::analysis::merge::check_merge;
+use cvlan_core::settings::{Lookup, Merge, Surplus};
 use std::collections::BTreeSet;
+use tokio::task::spawn_blocking;
 
-/// Maximum number of past states that one plan reads.
+/// Maximum number of past states that one check reads.
 const STATES_MAX: usize = 100;
 
 /// Reads the state before each edit, newest first. A surplus that none of them explains fails the plan.
@@ -34,4 +37,25 @@ pub(super) async fn check_surpluses(
         open.retain_mut(|it| !it.is_explained_before(edit, earlier));
     }
     open.first().map_or(Ok(()), |it| Err(it.refusal().into()))
+}
+
+/// Reads the state before each edit, and compares the resulting access with both sides.
+pub(super) async fn check_merged_access(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    lane: Lane,
+    mut merge: Box<Merge>,
+) -> Result<(), Problem> {
+    let (earliest, _) = earliest_moment(app).await?;
+    for _ in 0..STATES_MAX {
+        let Some(edit) = merge.next_edit().filter(|it| *it > earliest) else { break };
+        let past = head_at(app, caller.session.tenant(), Seq(edit.0 - 1)).await?;
+        let rewind = move || {
+            merge.rewind(edit, Lookup::new(&past.state, tenant)?.tenant);
+            Ok::<_, Problem>(merge)
+        };
+        merge = spawn_blocking(rewind).await.map_err(Problem::internal)??;
+    }
+    Ok(app.analyses.run(tenant, lane, move || check_merge(merge)).await??)
 }

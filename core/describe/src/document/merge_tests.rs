@@ -1,0 +1,342 @@
+//! A file is applied, commands edit the tenant, and a commit edits the file. The result must respect both sides.
+
+use super::tests::{Documents as _, office, request};
+use cvlan_core::change::{ChangeCommand, Origin};
+use cvlan_core::id::Seq;
+use cvlan_core::policy::analysis::merge::check_merge;
+use cvlan_core::rng::Rng;
+use cvlan_core::settings::Lookup;
+use cvlan_core::testing::{World, policy, tenant};
+use cvlan_core::{Command, State};
+use cvlan_proto::v1;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+const NODES: [&str; 3] = ["web", "printer", "tv"];
+
+/// Statements, separated by `; `: a rule, an SSH rule, `service NAME PORTS`, `subnet NAME PREFIX`, `group NAME NODES`,
+/// `tags NODE TAGS`, or `route PREFIX in|out`. A rule that ends in ` briefly` expires.
+fn file(text: &str) -> v1::ApplyRequest {
+    let mut settings = json!({"groups": {}, "routes": [], "policy": {"rules": [], "services": [], "ssh": {"items": []}, "subnets": {"items": []}}});
+    NODES.iter().for_each(|it| settings["nodes"][format!("net/{it}")] = json!({"tags": []}));
+    let list = |text: &str| Vec::from_iter(text.split(',').map(str::to_owned));
+    for line in text.split("; ").filter(|it| !it.is_empty()) {
+        let mut push = |path, value: Value| {
+            settings.pointer_mut(path).unwrap().as_array_mut().unwrap().push(value)
+        };
+        match Vec::from_iter(line.split(' '))[..] {
+            ["service", name, ports] => {
+                push("/policy/services", json!({"name": name, "ports": list(ports)}))
+            }
+            ["subnet", name, prefix] => {
+                push("/policy/subnets/items", json!({"name": name, "prefixes": [prefix]}))
+            }
+            ["route", prefix, mode] => push(
+                "/routes",
+                json!({"prefix": prefix, "via": "net/web", "masquerade": false, "inbound": mode == "in"}),
+            ),
+            ["group", name, nodes] => {
+                settings["groups"][name] =
+                    json!({"nodes": Vec::from_iter(nodes.split(',').map(|it| format!("net/{it}")))})
+            }
+            ["tags", node, tags] => {
+                settings["nodes"][format!("net/{node}")] = json!({"tags": list(tags)})
+            }
+            [_, "as", ..] => push("/policy/ssh/items", json!(policy::ssh_rule(line))),
+            _ => {
+                let mut rule = json!(policy::rule(line));
+                if line.ends_with(" briefly") {
+                    rule["until"] = json!("2100-01-01T00:00:00Z");
+                }
+                push("/policy/rules", rule);
+            }
+        }
+    }
+    request(settings, &["routes", "groups"])
+}
+
+struct Pipeline {
+    world: World,
+    /// The state before each command, by its first event.
+    history: BTreeMap<Seq, State>,
+}
+
+impl Pipeline {
+    fn new(first: &str) -> Self {
+        let mut world = office();
+        world.apply_document(&file(first));
+        Self { world, history: BTreeMap::new() }
+    }
+
+    fn command(&mut self, text: &str) {
+        let items = self.world.plan(tenant(1), &file(text), true).unwrap().items;
+        self.history.insert(Seq(self.world.seq + 1), self.world.state.clone());
+        let set = v1::ChangeSet { items, basis: None };
+        let origin = Origin::RevertTo(Default::default());
+        self.world.ok(Command::Change(ChangeCommand::Apply { tenant: tenant(1), origin, set }));
+    }
+
+    /// Runs the controller's checks, and applies the file.
+    fn commit(&mut self, text: &str) -> Result<(), String> {
+        let file = v1::ApplyRequest { keep_restrictions: Some(true), ..file(text) };
+        let mut plan = self.world.plan(tenant(1), &file, true).map_err(|it| it.detail)?;
+        let before = |edit: Seq| {
+            Some((
+                edit,
+                Lookup::new(self.history.range(..=edit).next_back()?.1, tenant(1)).unwrap(),
+            ))
+        };
+        for (edit, earlier) in (1..=self.world.seq).rev().map(Seq).filter_map(before) {
+            plan.surpluses.retain_mut(|it| !it.is_explained_before(edit, earlier));
+        }
+        if let Some(surplus) = plan.surpluses.first() {
+            return Err(surplus.refusal().detail);
+        }
+        if let Some(mut merge) = plan.merge.take() {
+            while let Some((edit, earlier)) = merge.next_edit().and_then(before) {
+                merge.rewind(edit, earlier.tenant);
+            }
+            check_merge(merge).map_err(|it| it.detail)?;
+        }
+        let apply =
+            ChangeCommand::Apply { tenant: tenant(1), origin: Origin::Apply, set: plan.to_set() };
+        self.world.ok(Command::Change(apply));
+        Ok(())
+    }
+}
+
+/// `OLD>NEW` replaces text, and `+LINE` appends a statement. ` & ` separates edits.
+fn edited(text: &str, edits: &str) -> String {
+    edits.split(" & ").fold(text.to_owned(), |text, edit| match edit.split_once('>') {
+        Some((old, new)) => {
+            assert!(text.contains(old), "{old} in {text}");
+            text.replace(old, new)
+        }
+        None => format!("{text}; {}", edit.trim_start_matches('+')),
+    })
+}
+
+const RULE: &str = "old allow 22,80 from tag:a to any";
+const UNRELATED: &str = "+dns allow udp/53 from node:tv to node:web";
+
+#[test]
+fn an_indirect_edit_undoes_the_restriction_of_neither_side() {
+    const OPEN: &str = "r allow tcp from any to any; service admin 22,3389; subnet lab 192.168.7.0/24; route 192.168.7.0/24 in";
+    const DENY: &str = "+no deny admin from node:tv to node:web";
+    const MEMBERS: &str =
+        "r allow 22 from group:ops,tag:a to node:web; group ops tv,web; tags printer a";
+    const SSH: &str = "old as root,deploy from node:tv to node:web";
+    const SERVICE: &str = "r allow db,22 from tag:a to any; service db 5432";
+    // The first file, the commands, the commit, and the refused access.
+    let rows: [(&str, &[&str], &str, &str); 27] = [
+        (OPEN, &[" in> out"], "/24 in>/25 in", "tcp from addresses in 192.168.7.0/25"),
+        (OPEN, &[" in> out"], "/24 in>/25 out", ""),
+        (OPEN, &[" in> out"], "+route 192.168.8.0/24 in", ""),
+        (
+            OPEN,
+            &["route 192.168.7.0/24 in>"],
+            "7.0/24 in>0.0/16 out",
+            "to addresses in 192.168.7.0/24",
+        ),
+        (OPEN, &[DENY], "22,3389>22", "tcp/3389 from node:tv to node:web, which a command took"),
+        (OPEN, &[DENY], "22,3389>22,23,3389", ""),
+        (
+            OPEN,
+            &["+no deny 22 from any to subnet:lab"],
+            "lab 192.168.7.0/24>lab 192.168.7.0/25",
+            "tcp/22",
+        ),
+        ("service admin 22,3389", &[DENY], "22,3389>22 & +r allow tcp from any to any", "tcp/3389"),
+        (RULE, &["22,80>80"], "old>new", "tcp/22 from a new node (tag:a)"),
+        (RULE, &["22,80>80"], "old allow 22,80>new allow 80", ""),
+        (RULE, &["22,80>80"], "old allow 22,80 from tag:a>other allow 22 from tag:b", ""),
+        (RULE, &["22,80>80"], "22,80>80 & +split allow 22 from tag:a to any", "tcp/22"),
+        (RULE, &["22,80>80", "80>81"], "old allow 22,80>new allow 22", "tcp/22"),
+        (RULE, &["any>any briefly"], "old>new", "tcp/22, tcp/80"),
+        (RULE, &["old allow 22,80 from tag:a to any>"], "old>new", "tcp/22, tcp/80"),
+        (RULE, &["+sos allow all from any to any", "sos allow all from any to any>"], "80>81", ""),
+        ("", &[RULE, "22,80>80"], "+new allow 22,80 from tag:a to any", "tcp/22"),
+        (RULE, &["22,80>80", "+freeze deny tcp from any to any"], "old>new", "tcp/22"),
+        (
+            "",
+            &[RULE, "old allow 22,80 from tag:a to any>"],
+            "+new allow 80 from tag:a to any",
+            "tcp/80",
+        ),
+        ("old as own-name,git from any to node:web", &["own-name,>"], "old>new", "own-name"),
+        (SERVICE, &["db,22>5432"], "5432>6432", "which this change forbids"),
+        (MEMBERS, &["tv,web>web"], "ops>sre", "tcp/22 from node:tv"),
+        (MEMBERS, &["tags printer a>"], "tag:a>tag:b & printer a>printer b", "from node:printer"),
+        (
+            MEMBERS,
+            &["+no deny 22 from group:ops to any"],
+            "tv,web>web & +tags tv a",
+            "from node:tv",
+        ),
+        (SSH, &["root,>"], "old>new", "SSH logins as root"),
+        (SSH, &["root,>"], "old as root,>new as ", ""),
+        (SSH, &["web>web check 1h"], "old>new", "(no check)"),
+    ];
+    for (first, commands, commit, refused) in rows {
+        for (commit, refused) in [(commit, refused), ("+", ""), (UNRELATED, "")] {
+            let mut pipeline = Pipeline::new(first);
+            let mut text = first.to_owned();
+            for command in commands {
+                text = edited(&text, command);
+                pipeline.command(&text);
+            }
+            let detail = pipeline.commit(&edited(first, commit)).err().unwrap_or_default();
+            let is_expected = detail.contains(refused) && detail.is_empty() == refused.is_empty();
+            assert!(is_expected, "{first} | {commands:?} | {commit}: {detail}");
+        }
+    }
+}
+
+#[test]
+fn a_file_may_replace_a_deleted_catch_all_but_not_rename_it() {
+    let mut pipeline = Pipeline::new("old allow all from any to any");
+    pipeline.command("");
+    assert!(pipeline.commit("new allow all from any to any").is_err());
+    assert_eq!(pipeline.commit("web allow 443 from any to any"), Ok(()));
+}
+
+#[test]
+fn trimmed_history_refuses_a_rename_but_no_unrelated_grant() {
+    let mut pipeline = Pipeline::new(RULE);
+    pipeline.command(&edited(RULE, "22,80>80"));
+    pipeline.history.clear();
+    assert!(pipeline.commit(&edited(RULE, "old>new")).unwrap_err().contains("too old"));
+    assert!(pipeline.commit(&edited(RULE, "+copy allow 22 from tag:a to any")).is_err());
+    assert_eq!(pipeline.commit(&edited(RULE, UNRELATED)), Ok(()));
+}
+
+/// The alternatives for each statement of a random file.
+fn random_line(rng: &mut Rng, slot: usize) -> String {
+    let mut pick =
+        |all: &str| (*rng.pick(Vec::from_iter(all.split('|')).iter()).unwrap()).to_owned();
+    let ends = "any|any|tag:a|tag:b|group:g|node:tv|tag:a,group:g|any except tag:b";
+    let ports = "1|2|s|1,2,3|s,3";
+    let pairs = format!("from {} to {}", pick(ends), pick(ends));
+    match slot {
+        0 | 1 => format!("r{slot} allow {} {pairs}", pick(ports)),
+        2 => format!("r2 deny {} {pairs}", pick(ports)),
+        3 => format!("r3 as {} {pairs}", pick("root|deploy|root,deploy")),
+        4 => {
+            format!("r4 {} s from {}", pick("allow|deny"), pick("subnet:n to any|any to subnet:n"))
+        }
+        5 => format!("service s {}", pick("1|2|1,2|1,2,3")),
+        6 => format!("group g {}", pick("tv|tv,web|printer|tv,printer")),
+        7 => format!("subnet n 192.168.7.{}", pick("0/24|0/25|128/25")),
+        8 => format!("route 192.168.7.{} {}", pick("0/24|0/24|0/25"), pick("in|out")),
+        _ => format!("tags {} {}", NODES[slot - 9], pick("a|b|a,b|c")),
+    }
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Evaluates an export without the product's matching: each open port and login, as text.
+fn access(world: &World) -> BTreeSet<String> {
+    let settings = json!(world.exported());
+    let texts = |value: &Value| {
+        Vec::from_iter(items(value).iter().map(|it| it.as_str().unwrap().to_owned()))
+    };
+    let prefix = |value: &Value| value.as_str().unwrap().parse::<ipnet::IpNet>().unwrap();
+    let has = |net: &Value, end: &str| {
+        end.parse::<std::net::IpAddr>().is_ok_and(|it| prefix(net).contains(&it))
+    };
+    let policy = &settings["policy"];
+    let selects = |list: &Value, end: &str| {
+        let node = if NODES.contains(&end) { end } else { "web" };
+        let key = format!("net/{node}");
+        texts(list).iter().any(|selector| match selector.split_once(':') {
+            Some(("tag", tag)) => {
+                texts(&settings["nodes"][&key]["tags"]).iter().any(|it| it == tag)
+            }
+            Some(("group", name)) => texts(&settings["groups"][name]["nodes"]).contains(&key),
+            Some(("node", name)) => name.contains(node),
+            Some(_) => has(&policy["subnets"]["items"][0]["prefixes"][0], end),
+            None => true,
+        })
+    };
+    let route = |end: &str| {
+        items(&settings["routes"])
+            .iter()
+            .filter(|it| has(&it["prefix"], end))
+            .max_by_key(|it| prefix(&it["prefix"]).prefix_len())
+    };
+
+    let ends = || NODES.into_iter().chain(["192.168.7.1", "192.168.7.200"]);
+    let mut open = BTreeSet::new();
+    for (from, to) in ends().flat_map(|from| ends().map(move |to| (from, to))) {
+        let listed = |rules: &Value, field: &str| {
+            let rules = items(rules).iter().filter(|it| {
+                selects(&it["from"], from)
+                    && !selects(&it["except"], from)
+                    && selects(&it["to"], to)
+                    && !selects(&it["toExcept"], to)
+            });
+            let resolve = |name: String| {
+                if name == "s" { texts(&policy["services"][0]["ports"]) } else { vec![name] }
+            };
+            BTreeSet::from_iter(rules.flat_map(|it| texts(&it[field])).flat_map(resolve))
+        };
+        let mut allowed = &listed(&policy["rules"], "allow") - &listed(&policy["rules"], "deny");
+        match [from, to].map(|it| NODES.contains(&it)) {
+            [true, true] if from != to => allowed.extend(listed(&policy["ssh"]["items"], "as")),
+            [true, false] if route(to).is_some() => {}
+            [false, true] if route(from).is_some_and(|it| it["inbound"] == true) => {}
+            _ => continue,
+        }
+        open.extend(allowed.iter().map(|it| format!("{from} {to} {it}")));
+    }
+    open
+}
+
+#[test]
+fn a_random_merge_fails_or_keeps_what_either_side_took_away() {
+    const SLOTS: usize = 12;
+    let seeds = if std::env::var_os("CVLAN_SOAK").is_some() { 1_500 } else { 80 };
+    let mut refused = 0;
+    let mut failures = Vec::new();
+    // The last two have a subnet that loses its route.
+    for seed in (0..seeds).chain([192, 296]) {
+        let mut rng = Rng(seed);
+        let first = Vec::from_iter((0..SLOTS).map(|slot| random_line(&mut rng, slot)));
+        let mut pipeline = Pipeline::new(&first.join("; "));
+        let base = access(&pipeline.world);
+        let mut untouched = base.clone();
+        let mut commands = first.clone();
+        let mut commit = first.clone();
+        for _ in 0..=rng.below(3) {
+            for lines in [&mut commands, &mut commit] {
+                let slot = rng.below(SLOTS as u64) as usize;
+                lines[slot] = random_line(&mut rng, slot);
+            }
+            pipeline.command(&commands.join("; "));
+            untouched = &untouched & &access(&pipeline.world);
+        }
+        let current = access(&pipeline.world);
+        commit[rng.below(5) as usize].insert_str(0, "renamed-");
+        commit.rotate_left(rng.below(5) as usize);
+        let is_unrelated = seed % 4 == 0;
+        let commit =
+            if is_unrelated { edited(&first.join("; "), UNRELATED) } else { commit.join("; ") };
+
+        let story = format!("seed {seed}\n{}\n{}\n{commit}", first.join("; "), commands.join("; "));
+        match pipeline.commit(&commit) {
+            Err(detail) if is_unrelated => failures.push(format!("{story}\n{detail}")),
+            Err(_) => refused += 1,
+            Ok(()) => {
+                // Access that one command removed and another gave again is that command's grant.
+                let by_file = &untouched - &access(&Pipeline::new(&commit).world);
+                let taken = &(&base - &current) | &by_file;
+                let returned = &taken & &access(&pipeline.world);
+                failures.extend(returned.first().map(|it| format!("{story}\nallows {it}")));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    assert!((seeds / 20..seeds / 2).contains(&refused), "{refused} of {seeds} were refused");
+}
