@@ -394,9 +394,12 @@ impl Noun for UserCommand {
             Self::EndSessions { tenant, id } => {
                 Ok(vec![standing::end_sessions(managed_user(state, meta, *tenant, *id)?)])
             }
-            Self::Link { tenant, id, request } => {
-                account::link(state, managed_user(state, meta, *tenant, *id)?, request)
-            }
+            Self::Link { tenant, id, request } => account::link(
+                state,
+                managed_user(state, meta, *tenant, *id)?,
+                request,
+                context.level,
+            ),
             Self::Disable { tenant, id, tokens } => {
                 account::disable(state, managed_user(state, meta, *tenant, *id)?, tokens)
             }
@@ -620,7 +623,11 @@ impl Noun for UserCommand {
     }
 
     fn load(state: &mut State, _: TenantId, row: v1::SavedUser) -> Result<(), Unreadable> {
-        insert(state, user_of(row)?);
+        let user = user_of(row)?;
+        if let (Ok(name), Some(tenant)) = (user.own_name(), state.tenant_mut(user.tenant)) {
+            tenant.own_names.insert(user.id, name.clone());
+        }
+        insert(state, user);
         Ok(())
     }
 }

@@ -162,9 +162,16 @@ pub struct Identity {
     pub is_unlisted: bool,
     /// The groups of [`Provider::roles`] in which the last sync listed the user. Sorted, in lower case.
     pub role_groups: Vec<String>,
+    /// An administrator has linked the user by the subject.
+    pub is_subject_confirmed: bool,
 }
 
 impl Identity {
+    /// Returns true if only a name claim ties the subject to this user.
+    pub fn is_matched_by_name(&self) -> bool {
+        !self.subject.is_empty() && self.subject != self.external_id && !self.is_subject_confirmed
+    }
+
     /// Returns true if provisioning or an administrator admitted the user, and not a login.
     pub fn is_provisioned(&self) -> bool {
         !self.external_name.is_empty()
@@ -182,6 +189,7 @@ impl Identity {
             is_not_admitted: identity.not_admitted(),
             is_active_removed: identity.active_removed(),
             is_unlisted: identity.unlisted(),
+            is_subject_confirmed: identity.subject_confirmed(),
             role_groups: identity.role_groups.clone().map(Vec::from).unwrap_or_default(),
         }
     }
@@ -198,6 +206,7 @@ impl Identity {
             not_admitted: self.is_not_admitted.then_some(true),
             active_removed: self.is_active_removed.then_some(true),
             unlisted: self.is_unlisted.then_some(true),
+            subject_confirmed: self.is_subject_confirmed.then_some(true),
             role_groups: (!self.role_groups.is_empty()).then(|| self.role_groups.clone().into()),
         }
     }

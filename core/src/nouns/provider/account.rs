@@ -1,7 +1,7 @@
 //! The rules that logins, provisioning and administrators share when they create, link or disable a
 //! user.
 
-use crate::event::{Fact, LEVEL_9, LEVEL_10};
+use crate::event::{Fact, LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::id::UserId;
 use crate::id::{ProviderId, TenantId, TokenId};
 use crate::name::{NAME_MAX, text_check};
@@ -254,6 +254,7 @@ pub(crate) fn link(
     state: &State,
     user: &User,
     request: &v1::UserLinkRequest,
+    level: u32,
 ) -> Result<Vec<Fact>, Rejection> {
     let v1::UserLinkRequest { provider, subject, external_name } = request;
     let provider = state.provider_find(user.tenant, provider).ok_or_else(provider_unknown)?;
@@ -287,6 +288,7 @@ pub(crate) fn link(
         provider: provider.id,
         subject: subject.as_str().into(),
         external_name,
+        is_subject_confirmed: !subject.is_empty() && level >= LEVEL_11,
         external_id: with_id.map(|identity| identity.external_id.clone()).unwrap_or_default(),
         ..current.cloned().unwrap_or_default()
     };
