@@ -134,7 +134,8 @@ case $units in *cvlan-ctrl*)
   cat >>"$out/prerm" <<'END'
 stop_units cvlan-helper.socket
 # A later installation must not find root's consent to SSH by identity.
-[ ! -e /var/lib/cvlan-ssh ] || cvlancli ssh off >/dev/null || rm -rf /var/lib/cvlan-ssh /etc/pam.d/cvlan-sshd || true
+[ ! -e /var/lib/cvlan-ssh ] || cvlancli ssh off >/dev/null ||
+  { rm -rf /var/lib/cvlan-ssh /etc/pam.d/cvlan-sshd; sed -i --follow-symlinks '/cvlancli service ssh-pam/d; /cvlancli ssh off/d' /etc/pam.d/sshd; } || true
 find /run/wireguard -lname '/run/cvlan/*' -delete 2>/dev/null || true
 # Removes the peers from /etc/hosts, because they become unreachable.
 cvlan-ctrl remove-names || true

@@ -29,7 +29,7 @@ pub mod cvland;
 pub mod names_mode;
 pub mod preferences;
 mod removal_mark;
-mod ssh;
+pub mod ssh;
 mod state_file;
 pub mod tool;
 pub mod update;

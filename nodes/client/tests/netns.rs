@@ -10,6 +10,7 @@
 
 mod host_guard;
 mod reject_routes;
+mod ssh_ident;
 mod web_page;
 
 use cvlan_link::local::{Client, Config, Reply, Request, Status, StatusQuery};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-pub use crate::platform::tcp_connections;
+pub use crate::platform::{is_local_client, tcp_connections, tcp_listeners};
 
 /// An open TCP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,4 +11,18 @@ pub struct TcpConnection {
     pub remote: SocketAddr,
     /// A socket listens at the local end, so the other end opened the connection.
     pub is_inbound: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TcpEnds {
+    pub client: SocketAddr,
+    pub server: SocketAddr,
+}
+
+/// A listening socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct TcpListenerEntry {
+    pub address: SocketAddr,
+    /// Identifies the socket among the file descriptors of a process.
+    pub inode: u32,
 }

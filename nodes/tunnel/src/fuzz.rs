@@ -9,7 +9,7 @@ use crate::packet::{
     GroBatch, GroProtocols, GsoPacket, addresses, clamp_mss, content, deny_reply, quoted,
     too_big_reply,
 };
-use crate::{Filter, MTU_MIN};
+use crate::{Filter, IdentMessage, MTU_MIN, SshFlow};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,11 +19,12 @@ const PEER: [u8; 32] = [2; 32];
 pub type Target = fn(&[u8]);
 
 /// All targets, named after their files in `fuzz/fuzz_targets`.
-pub const TARGETS: [(&str, Target); 4] = [
+pub const TARGETS: [(&str, Target); 5] = [
     ("device_frame", device_frame),
     ("peer_packets", peer_packets),
     ("handshake", handshake),
     ("path_message", path_message),
+    ("ident_message", ident_message),
 ];
 
 /// Segments a GSO packet from the TUN device.
@@ -112,6 +113,14 @@ pub fn path_message(bytes: &[u8]) {
     let _ = DiscoMessage::decode(bytes);
     let _ = cvlan_base::net::stun::parse_response(bytes);
     let _ = cvlan_base::net::stun::parse_request(bytes);
+}
+
+/// Reads a peer's ident message, and checks that its encoding reads the same.
+pub fn ident_message(bytes: &[u8]) {
+    let _ = SshFlow::of_syn(bytes);
+    if let Some(message) = IdentMessage::parse(bytes) {
+        assert_eq!(IdentMessage::parse(&message.encode()), Some(message));
+    }
 }
 
 #[cfg(test)]

@@ -94,10 +94,11 @@ pub use filter::{
     RuleCount, SAVED_TABLE_BYTES_MAX, SavedTableError,
 };
 pub use hub::{Hub, Outlet, Switch};
-pub use packet::{DnsFlow, Volume};
+pub use packet::{DnsFlow, IdentKind, IdentMessage, SshFlow, Volume};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{
-    DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, PacketPort, UserStack, Verdict,
+    DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, IdentHook, IdentPort, PacketPort,
+    UserStack, Verdict,
 };
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use source_address::HubEndpoints;
@@ -430,6 +431,9 @@ pub trait Tunnel: Send {
     fn exit_dns_set(&mut self, handler: Arc<dyn ExitDns>) {
         let _ = handler;
     }
+
+    /// Sets the receiver of ident messages. Call this before the tunnel comes up.
+    fn set_ident_hook(&mut self, _hook: Arc<dyn IdentHook>) {}
 
     /// The filter's statistics.
     fn filter_report(&self) -> FilterReport {

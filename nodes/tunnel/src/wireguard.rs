@@ -1,6 +1,5 @@
 //! Implements [`Tunnel`] with the userspace WireGuard data plane of `plane`.
 
-use crate::ExitDns;
 use crate::address_plan::AddressPlan;
 use crate::clock::clock;
 use crate::datagram::Destination;
@@ -15,6 +14,7 @@ use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
     Patch, Peer, PeerStats, PrefixAction, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
+use crate::{ExitDns, IdentHook};
 use cvlan_system::routing::{
     DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
 };
@@ -66,6 +66,7 @@ pub struct WireGuard {
     dns_hook: Option<Arc<dyn DnsHook>>,
     prefixes: PrefixTable,
     exit_dns: Option<Arc<dyn ExitDns>>,
+    ident_hook: Option<Arc<dyn IdentHook>>,
     timestamp_floor: Duration,
 }
 
@@ -129,6 +130,7 @@ impl WireGuard {
             dns_hook: None,
             prefixes,
             exit_dns: None,
+            ident_hook: None,
             timestamp_floor: Duration::ZERO,
         }
     }
@@ -171,6 +173,9 @@ impl WireGuard {
             plane.plane.filter_set(self.filter.clone());
             if let Some(hook) = &self.dns_hook {
                 plane.plane.dns_hook_set(hook.clone());
+            }
+            if let Some(hook) = &self.ident_hook {
+                plane.plane.set_ident_hook(hook.clone());
             }
             if let Some(handler) = &self.exit_dns {
                 plane.plane.exit_dns_set(handler.clone());
@@ -351,6 +356,10 @@ impl Tunnel for WireGuard {
             running.share_prefixes();
         }
         self.prefixes = prefixes;
+    }
+
+    fn set_ident_hook(&mut self, hook: Arc<dyn IdentHook>) {
+        self.ident_hook = Some(hook);
     }
 
     fn exit_dns_set(&mut self, handler: Arc<dyn ExitDns>) {

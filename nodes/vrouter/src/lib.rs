@@ -38,6 +38,7 @@ mod gateways;
 mod heartbeat;
 mod hpke;
 pub mod icmp;
+mod ident;
 mod join;
 mod on_active;
 mod run;

@@ -9,6 +9,7 @@
 use crate::dns::{Dns, Resolvers};
 use crate::exits::exit_for;
 use crate::icmp::{Unreachable, echo_reply, is_icmp_error, unreachable};
+use crate::ident::vouch;
 use cvlan_base::net::address::dns_ipv4;
 use cvlan_link::network_map::SharedMap;
 use cvlan_link::networks::is_internet;
@@ -174,7 +175,9 @@ impl Switch for CvlanSwitch {
             };
         }
         let is_own = table.own.iter().any(|own| own.addr() == to);
-        if is_own && let Some(reply) = echo_reply(packet) {
+        if is_own
+            && let Some(reply) = echo_reply(packet).or_else(|| vouch(self.network_map(), packet))
+        {
             return Verdict::Reply(reply);
         }
         if is_own && let Some(verdict) = self.dns.handle_packet(packet) {

@@ -188,7 +188,8 @@ Examples:
 
 With `on`, the tenant's administrators and the controllers can grant any account of this machine. \
 That includes root, whatever PermitRootLogin says; DenyUsers and AllowUsers in sshd_config still apply.
-Other accounts keep their keys and passwords. It needs systemd, nftables, and OpenSSH with PAM."
+Other accounts keep their keys and passwords. It needs systemd, nftables, and OpenSSH with PAM.
+`on` adds three steps to /etc/pam.d/sshd, and `off` removes them."
     )]
     Ssh(SshCommand),
     /// Show the settings that cvlan-ctrl and cvland run with

@@ -223,12 +223,13 @@ async fn run(args: &Args) -> Result<ExitCode> {
         }
         None => Box::pin(cvland.forwarder().run()),
     };
+    let ident = cvland.start_ident();
     let listener = local::listen(&args.socket).context("--socket")?;
     release_other_block(&args.state_dir, Some((ifname, args.listen_port))).await;
     if !args.userspace {
         cvland.open_block_file(&args.state_dir);
         tasks.spawn(cvland.start_host_guard().await.run());
-        tasks.spawn(cvland.start_ssh(&args.socket).await.run());
+        tasks.spawn(cvland.start_ssh(&args.socket, ident).await.run());
         cvland.watch_host_firewall();
     }
     tracing::info!(

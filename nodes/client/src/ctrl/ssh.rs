@@ -1,9 +1,8 @@
 //! Talks to the controllers for the SSH acceptors: checks of recent logins, and the records of attempts.
 
 use super::Shared;
-use super::public_status::ACCEPT_INTERVAL;
 use crate::ssh::spool::Spool;
-use crate::ssh::{CHECK_TIMEOUT, ControlRequest, control_socket};
+use crate::ssh::{CHECK_TIMEOUT, ControlRequest, control_socket, serve_acceptors};
 use anyhow::{Context, Result};
 use cvlan_link::controller::{ControllerClient, ControllerError, ControllerUrl};
 use cvlan_link::local::{self, Reply, Request};
@@ -14,12 +13,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-/// Maximum number of acceptors that are served at once.
-const CONNECTIONS_MAX: usize = 64;
 /// Minimum time between two reports, so that a burst of logins shares one.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -54,24 +50,11 @@ impl SshControl {
                 return std::future::pending().await;
             }
         };
-        let mut connections = JoinSet::new();
-        loop {
-            match listener.accept().await {
-                Ok((stream, _)) if local::is_authorized(&stream) => {
-                    let control = self.clone();
-                    connections.spawn(async move {
-                        local::serve(stream, CHECK_TIMEOUT, |it| control.respond(it)).await
-                    });
-                }
-                Ok(_) | Err(_) => sleep(ACCEPT_INTERVAL).await,
-            }
-            if connections.len() >= CONNECTIONS_MAX {
-                connections.join_next().await;
-            }
-        }
+        let control = self.clone();
+        serve_acceptors(listener, move |request| control.clone().respond(request)).await
     }
 
-    async fn respond(&self, request: Request) -> Reply {
+    async fn respond(self, request: Request) -> Reply {
         let Request::Query(json) = request else { return Reply::unknown() };
         match serde_json::from_str(&json) {
             Ok(ControlRequest::Check(source)) => {

@@ -342,7 +342,6 @@ impl<T: Tunnel> Daemon<T> {
             None => self.map.apply_full_with_names(own.as_ref(), &peers, &names),
         };
         self.access.invalidate(&diff);
-        self.update_ssh_source(&diff);
         let is_map_changed = saved_names::is_changed(&diff)
             || rows.is_some_and(|rows| self.map.read().names().ne(&rows));
         if is_map_changed || base.is_none() {
@@ -504,7 +503,7 @@ impl<T: Tunnel> Daemon<T> {
         self.end_block_once_up();
         self.update_dns();
         let until_rule_expiry = self.update_filter();
-        let until_tick = self.tunnel.tick(now).await.min(self.update_ssh_exemptions(now.into()));
+        let until_tick = self.tunnel.tick(now).await;
         self.update_host_guard();
         self.save_host_state();
         until_tick.min(until_rule_expiry).min(until_up).min(until_location)
@@ -650,7 +649,6 @@ impl<T: Tunnel> Daemon<T> {
         // Clear the rules only after the tunnel is down; otherwise packets would pass unfiltered.
         let diff = self.map.apply_full(None, &[]);
         self.ssh.invalidate();
-        self.update_ssh_source(&diff);
         self.access.invalidate(&diff);
         self.update_filter();
         self.update_stack(&diff, &self.routes);

@@ -1,8 +1,9 @@
 //! The part of the network map that DNS needs. It is saved, so private names resolve before `cvlan-ctrl` starts.
 
 use cvlan_link::local;
-use cvlan_link::network_map::{MapDiff, MapName, MapPeer, NetworkMap, SharedMap};
+use cvlan_link::network_map::{MapDiff, MapName, MapPeer, NetworkMap, PeerKind, SharedMap};
 use cvlan_proto::{Message as _, v1};
+use ipnet::IpNet;
 
 /// Returns true if this update has changed the node's own entry, or a saved field of a peer.
 pub(super) fn is_changed(diff: &MapDiff) -> bool {
@@ -45,11 +46,17 @@ pub(super) fn replay(map: &SharedMap, delta: local::Config) -> MapDiff {
     map.apply_delta_with_names(delta.own.as_ref(), &delta.peers, &removed, &names)
 }
 
-/// The packet filter reads the same map, so this includes its fields.
+/// The packet filter reads the same map, so this includes its fields. SSH needs the peer's kind.
 fn saved_peer(peer: &MapPeer) -> v1::Peer {
+    // A route that contains the peer's own address marks the gateway.
+    let own = peer.addresses.first().filter(|_| peer.kind == PeerKind::Gateway);
+    let mut routes = peer.subnets.clone();
+    routes.extend(own.copied().map(IpNet::from));
     v1::Peer {
         name: peer.name.clone(),
-        routes: Some(texts(&peer.subnets).into()),
+        own_name: peer.own_name.clone(),
+        routes: Some(texts(&routes).into()),
+        behind_gateway: (peer.kind == PeerKind::Device).then_some(true),
         ..cvlan_dataplane::access::saved_peer(peer)
     }
 }

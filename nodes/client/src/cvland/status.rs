@@ -65,7 +65,8 @@ impl<T: Tunnel> Daemon<T> {
             down: self.down_status(now),
             ignores_routes: !self.preferences.values.accept_routes,
             blocks_lan: self.blocks_lan(),
-            protects_ssh_identity: !*self.host_guard.is_failing.borrow(),
+            protects_ssh_identity: true,
+            ssh: Some(self.ssh_report()),
             proxy: self.proxy.map(|at| at.to_string()).unwrap_or_default(),
         }
     }

@@ -11,10 +11,11 @@ use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::thread;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Timeout for asking cvland for its proxy address.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Connect timeout per address. The proxy's own timeout is shorter.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
 const BUFFER_BYTES: usize = 1 << 16;
@@ -22,7 +23,7 @@ const BUFFER_BYTES: usize = 1 << 16;
 /// Copies bytes in both directions until the remote side closes.
 pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
     let (status, proxy) = match Store::open_read_only(&daemon.state_dir) {
-        Ok(store) => (store.and_then(|store| from_store(&store).ok()), proxy(daemon).await),
+        Ok(store) => (store.and_then(|store| from_store(&store).ok()), proxy(daemon).await?),
         // Other users may read neither the state nor cvland's socket.
         Err(_) => {
             let status = daemon.status().await.ok();
@@ -47,14 +48,21 @@ fn machine(status: &Status, name: &str) -> Option<(String, Vec<IpAddr>)> {
 }
 
 /// Returns the address of cvland's proxy, if it runs in userspace mode.
-async fn proxy(daemon: &DaemonLocation) -> Option<SocketAddr> {
-    let socket = daemon.cvland_socket().ok()?;
-    let question = Request::Status(StatusQuery { without_peers: true });
-    let request = async { Client::connect(&socket).await?.call(question).await };
-    match timeout(STATUS_TIMEOUT, request).await {
-        Ok(Ok(Reply::Status(status))) => status.proxy.parse().ok(),
-        _ => None,
-    }
+async fn proxy(daemon: &DaemonLocation) -> Result<Option<SocketAddr>> {
+    let request = async {
+        let socket = daemon.cvland_socket().ok()?;
+        // cvland closes the connections beyond its limit, as with the parallel logins of Ansible.
+        loop {
+            let question = Request::Status(StatusQuery { without_peers: true });
+            match Client::connect(&socket).await.ok()?.call(question).await {
+                Ok(Reply::Status(status)) => return status.proxy.parse().ok(),
+                _ => sleep(RETRY_INTERVAL).await,
+            }
+        }
+    };
+    timeout(STATUS_TIMEOUT, request)
+        .await
+        .context("cvland is not responding; see `cvlancli status`")
 }
 
 fn connect(host: &str, resolved: &[IpAddr], port: u16) -> Result<TcpStream> {

@@ -186,7 +186,7 @@ impl SocketTable {
         SocketRef { handle, aborted }
     }
 
-    fn has_connection(&self, ends: FlowKey) -> bool {
+    pub fn has_connection(&self, ends: FlowKey) -> bool {
         let socket =
             self.egress.flows.get(&ends).map(|flow| self.sockets.get::<Socket>(flow.handle));
         socket.is_some_and(|socket| socket.remote_endpoint().is_some())

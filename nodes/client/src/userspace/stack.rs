@@ -9,6 +9,7 @@ use cvlan_dns::PacketClient;
 use cvlan_link::local::Warning;
 use cvlan_link::network_map::{MapDiff, NetworkMap};
 use cvlan_system::routing::{RouteTarget, RoutingPlan};
+use cvlan_system::tcp_sockets::TcpEnds;
 use cvlan_tunnel::{PacketPort, UserStack};
 use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard};
@@ -122,6 +123,10 @@ impl Stack {
         let mut connections = self.lock();
         connections.update_peers(map, diff, networks);
         self.flush(&mut connections);
+    }
+
+    pub(crate) fn is_local_client(&self, ends: TcpEnds) -> bool {
+        self.lock().has_connection((ends.client, ends.server))
     }
 
     pub(super) fn set_proxy_full(&self, is_full: bool) {

@@ -1,20 +1,18 @@
 //! Private traffic uses the tunnel or fails, whatever the local network and other programs do.
 
-mod ssh_source;
-
 use crate::namespaces::{Netns, ip, tool, wait_for};
 use crate::{Lan, connected, connected_with_clocks, device, routed};
 use cvlan_link::local::{Reply, Request, StatusQuery, Warning};
 use cvlan_proto::v1;
 use cvlan_testkit::{skip, until_blocking};
 
-fn output(netns: &Netns, line: &str) -> String {
+pub fn output(netns: &Netns, line: &str) -> String {
     let output = netns.command("sh").args(["-ec", line]).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn has_nft() -> bool {
+pub fn has_nft() -> bool {
     let is_installed = tool("nft", &["--version"]);
     if !is_installed {
         skip("nft is missing (apt-get install nftables)");

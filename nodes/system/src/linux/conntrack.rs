@@ -1,36 +1,83 @@
-//! Deletes entries of the kernel's connection tracking table.
+//! Reads and deletes entries of the kernel's connection tracking table.
 
-use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, netlink};
+use super::raw_netlink::{IPPROTO_TCP, RawRequest, address_family, field, octets, read_address};
+use crate::tcp_sockets::TcpEnds;
+use netlink_sys::protocols::NETLINK_NETFILTER;
 use std::io;
+use std::net::SocketAddr;
 
-/// `IPCTNL_MSG_CT_DELETE` of `NFNL_SUBSYS_CTNETLINK`.
+/// `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE` of `NFNL_SUBSYS_CTNETLINK`.
+const CT_GET: u16 = 0x101;
 const CT_DELETE: u16 = 0x102;
-const NLM_F_REQUEST: u16 = 1;
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_MARK: u16 = 8;
 const CTA_MARK_MASK: u16 = 21;
-/// `nlmsghdr`, `nfgenmsg` and two attributes.
-const MESSAGE_BYTES: u32 = 16 + 4 + 2 * ATTRIBUTE_BYTES as u32;
-const ATTRIBUTE_BYTES: u16 = 8;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_PROTO_NUM: u16 = 1;
+/// The attribute of each destination follows that of its source.
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const NLA_F_NESTED: u16 = 0x8000;
+const NLA_HDRLEN: usize = 4;
+const NFGENMSG_BYTES: usize = 4;
 
-/// Deletes the entries with exactly this connection mark.
+/// Deletes the entries with exactly this connection mark, in all address families.
 pub fn delete_connections(mark: u32) -> io::Result<()> {
-    let mut message = MESSAGE_BYTES.to_ne_bytes().to_vec();
-    message.extend(CT_DELETE.to_ne_bytes());
-    message.extend(NLM_F_REQUEST.to_ne_bytes());
-    // The sequence number, the port id, and an `nfgenmsg` for all address families.
-    message.extend([0; 12]);
-    for (attribute, value) in [(CTA_MARK, mark), (CTA_MARK_MASK, u32::MAX)] {
-        message.extend(ATTRIBUTE_BYTES.to_ne_bytes());
-        message.extend(attribute.to_ne_bytes());
-        message.extend(value.to_be_bytes());
-    }
+    let mut payload = vec![0; NFGENMSG_BYTES];
+    payload.extend(attribute(CTA_MARK, &mark.to_be_bytes()));
+    payload.extend(attribute(CTA_MARK_MASK, &u32::MAX.to_be_bytes()));
+    request(CT_DELETE, &payload).send().map(drop)
+}
 
-    let socket = rustix::net::socket_with(
-        AddressFamily::NETLINK,
-        SocketType::RAW,
-        SocketFlags::CLOEXEC,
-        Some(netlink::NETFILTER),
-    )?;
-    rustix::net::send(&socket, &message, SendFlags::empty())?;
-    Ok(())
+/// Returns the ends that an outbound connection had before NAT, or `None` if the kernel does not track it.
+pub(super) fn find_original(translated: TcpEnds) -> Option<TcpEnds> {
+    let TcpEnds { client, server } = translated;
+    let family = address_family(client.ip());
+    let source_address = if client.is_ipv4() { CTA_IP_V4_SRC } else { CTA_IP_V6_SRC };
+    let mut addresses = Vec::new();
+    let mut ports = attribute(CTA_PROTO_NUM, &[IPPROTO_TCP]);
+    for (side, end) in [(0, server), (1, client)] {
+        addresses.extend(attribute(source_address + side, &octets(end.ip())));
+        ports.extend(attribute(CTA_PROTO_SRC_PORT + side, &end.port().to_be_bytes()));
+    }
+    let mut tuple = attribute(CTA_TUPLE_IP | NLA_F_NESTED, &addresses);
+    tuple.extend(attribute(CTA_TUPLE_PROTO | NLA_F_NESTED, &ports));
+    let mut payload = vec![family, 0, 0, 0];
+    payload.extend(attribute(CTA_TUPLE_REPLY | NLA_F_NESTED, &tuple));
+
+    let entry = request(CT_GET, &payload).exchange().ok()?.pop()?;
+    let original = find_attribute(entry.get(NFGENMSG_BYTES..)?, CTA_TUPLE_ORIG)?;
+    let end = |side: u16| {
+        let address =
+            find_attribute(find_attribute(original, CTA_TUPLE_IP)?, source_address + side)?;
+        let port =
+            find_attribute(find_attribute(original, CTA_TUPLE_PROTO)?, CTA_PROTO_SRC_PORT + side)?;
+        Some(SocketAddr::new(read_address(family, address)?, u16::from_be_bytes(field(port, 0)?)))
+    };
+    Some(TcpEnds { client: end(0)?, server: end(1)? })
+}
+
+fn request(message_type: u16, payload: &[u8]) -> RawRequest<'_> {
+    RawRequest { protocol: NETLINK_NETFILTER, message_type, flags: 0, payload }
+}
+
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = NLA_HDRLEN + value.len();
+    let mut bytes = [&(length as u16).to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    bytes.resize(length.next_multiple_of(4), 0);
+    bytes
+}
+
+fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+    loop {
+        let length = usize::from(u16::from_ne_bytes(field(attributes, 0)?));
+        let value = attributes.get(NLA_HDRLEN..length)?;
+        if u16::from_ne_bytes(field(attributes, 2)?) & !NLA_F_NESTED == kind {
+            return Some(value);
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
 }

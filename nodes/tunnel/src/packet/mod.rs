@@ -11,6 +11,7 @@ mod content;
 mod dns;
 mod gro;
 mod gso;
+mod ident;
 mod mss;
 mod reject;
 mod translate;
@@ -21,6 +22,7 @@ pub(crate) use content::{Content, Segment, content, flow, later_fragments, quote
 pub use dns::DnsFlow;
 pub(crate) use gro::{GroBatch, GroProtocols, PACKETS_MAX};
 pub(crate) use gso::{GsoPacket, frame_volume, write_vnet_header};
+pub use ident::{IdentKind, IdentMessage, SshFlow};
 pub(crate) use mss::clamp_mss;
 pub(crate) use reject::{deny_reply, reject_route_reply, too_big_reply};
 pub(crate) use translate::Translator;

@@ -247,6 +247,9 @@ impl Plane {
         {
             return Ok(0);
         }
+        if self.receive_ident(&series.peer.key, packet) {
+            return Ok(0);
+        }
 
         if series.source.is_none_or(|(cached, _)| cached != source) {
             series.source = Some((source, self.peers().is_source_of(source, &series.peer)));

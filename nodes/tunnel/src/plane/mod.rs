@@ -18,6 +18,7 @@ mod control;
 mod dns_hook;
 mod exit_dns;
 mod gso_support;
+mod ident_hook;
 mod incoming;
 mod outgoing;
 mod peers;
@@ -30,6 +31,7 @@ mod wait;
 
 pub use dns_hook::{DevicePort, DnsHook};
 pub use exit_dns::{EXIT_RESOLVER, ExitDns, ExitDnsPort};
+pub use ident_hook::{IdentHook, IdentPort};
 pub(crate) use peers::PeerState;
 pub(crate) use socket::Socket;
 pub use user_stack::{PacketPort, UserStack};
@@ -101,6 +103,7 @@ pub(crate) struct Plane {
     pub drops: DropCounters,
     output: Output,
     dns_hook: OnceLock<Arc<dyn DnsHook>>,
+    ident_hook: OnceLock<Arc<dyn IdentHook>>,
     /// `None` for a hub, which follows its peers' source addresses.
     transport: Option<Arc<PeerTransport>>,
     commands: Sender<Command>,
@@ -182,6 +185,7 @@ impl Plane {
             drops: DropCounters::default(),
             output,
             dns_hook: OnceLock::new(),
+            ident_hook: OnceLock::new(),
             transport: transport.clone(),
             commands,
             messages: AtomicUsize::new(0),

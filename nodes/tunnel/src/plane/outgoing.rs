@@ -32,12 +32,12 @@ impl Plane {
             match device.recv(&mut frame) {
                 Ok(length) => {
                     let frame = frame.in_bounds_mut(..length);
-                    let is_dns = self.divert_dns(frame);
-                    if !is_dns {
+                    let is_diverted = self.divert_dns(frame) || self.divert_ssh_syn(frame);
+                    if !is_diverted {
                         self.seal(frame, &mut batch);
                     }
                     // A flood of queries keeps the device readable, and must not hold back a batch.
-                    if is_dns || (SHORT_BYTES..BULK_BYTES).contains(&length) {
+                    if is_diverted || (SHORT_BYTES..BULK_BYTES).contains(&length) {
                         self.flush(&mut batch);
                     }
                 }

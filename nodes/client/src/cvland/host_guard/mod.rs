@@ -5,7 +5,6 @@
 
 mod dropped;
 mod rules;
-mod ssh_source;
 mod syntax;
 
 pub(super) use dropped::DropReader;
@@ -13,9 +12,8 @@ pub(super) use dropped::DropReader;
 use super::Daemon;
 use super::dns::{CaptureReport, is_user_defined_bridge};
 use super::forward::remove_table;
-use cvlan_base::fault::{HOST_UNPROTECTED, SSH_IDENTITY_SHARED};
+use cvlan_base::fault::HOST_UNPROTECTED;
 use cvlan_link::local::Warning;
-use cvlan_link::network_map::MapDiff;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{
@@ -24,29 +22,20 @@ use cvlan_system::packet_filter::{
 use cvlan_tunnel::Tunnel;
 use ipnet::IpNet;
 use rules::{ALL_INTERFACES, CONTAINER_DNS_MARK, GuardRules, GuardedState};
-use ssh_source::SshSource;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 /// Begins the names of the tables that only version 0.3 creates.
 pub(super) const RETIRED_TABLE_PREFIX: &str = "cvlan-egress-";
 const RELOAD_FAULT_LIFETIME: Duration = Duration::from_secs(600);
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum interval between updates of the peers that forwarded packets may reach by SSH. Each reads the whole map.
-const SSH_EXEMPTION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The daemon's side of the guard.
 #[derive(Default)]
 pub(super) struct HostGuardHandle {
     state: watch::Sender<GuardedState>,
     pub warnings: watch::Sender<Vec<Warning>>,
-    /// The last write to nftables has failed. It stays false in userspace mode, which needs no rules.
-    pub is_failing: watch::Sender<bool>,
-    are_exemptions_stale: bool,
-    exemptions_held_until: Option<Instant>,
 }
 
 /// The task that maintains the rules.
@@ -58,7 +47,6 @@ pub struct HostGuard {
     state: watch::Receiver<GuardedState>,
     capture: watch::Receiver<CaptureReport>,
     warnings: watch::Sender<Vec<Warning>>,
-    is_failing: watch::Sender<bool>,
     /// The script in force, and the kernel's listing of it.
     script: String,
     listing: String,
@@ -71,9 +59,8 @@ pub struct HostGuard {
 impl<T: Tunnel> Daemon<T> {
     /// Installs the rules for the saved state. Call this before the first tick, which adds the addresses.
     pub async fn start_host_guard(&self) -> HostGuard {
-        self.host_guard.is_failing.send_replace(!remove_retired_tables(self.listen_port).await);
+        remove_retired_tables(self.listen_port).await;
         self.update_host_guard();
-        self.read_ssh_source();
         let table = table(self.listen_port);
         let mut guard = HostGuard {
             ifname: self.ifname.clone(),
@@ -83,7 +70,6 @@ impl<T: Tunnel> Daemon<T> {
             state: self.host_guard.state.subscribe(),
             capture: self.dns.report.subscribe(),
             warnings: self.host_guard.warnings.clone(),
-            is_failing: self.host_guard.is_failing.clone(),
             dns_servers: Vec::new(),
             reload_reported_until: None,
             script: String::new(),
@@ -91,44 +77,6 @@ impl<T: Tunnel> Daemon<T> {
         };
         guard.reconcile().await;
         guard
-    }
-
-    /// Applies new SSH rules and new targets at once. Other changes of peers wait for a tick.
-    pub(super) fn update_ssh_source(&mut self, diff: &MapDiff) {
-        let source = self.host_guard.state.borrow().ssh_source.clone();
-        if diff.own.iter().any(|own| own.changes(|own| (&own.ssh, &own.addresses))) {
-            self.read_ssh_source();
-        } else if let Some(source) = source
-            && diff.peers.iter().any(|peer| peer.changes(|peer| (&peer.addresses, &peer.labels)))
-        {
-            let is_urgent = source.exempts_target(&self.map.read(), diff);
-            self.host_guard.are_exemptions_stale = !is_urgent;
-            if is_urgent {
-                self.read_ssh_source();
-            }
-        }
-    }
-
-    /// Returns the delay until the next call.
-    pub(super) fn update_ssh_exemptions(&mut self, now: Instant) -> Duration {
-        let guard = &mut self.host_guard;
-        if !guard.are_exemptions_stale {
-            return Duration::MAX;
-        }
-        if let Some(until) = guard.exemptions_held_until.filter(|until| *until > now) {
-            return until - now;
-        }
-        guard.are_exemptions_stale = false;
-        guard.exemptions_held_until = Some(now + SSH_EXEMPTION_INTERVAL);
-        self.read_ssh_source();
-        Duration::MAX
-    }
-
-    fn read_ssh_source(&self) {
-        let source = SshSource::of(&self.map.read()).map(Arc::new);
-        if self.host_guard.state.borrow().ssh_source != source {
-            self.host_guard.state.send_modify(|state| state.ssh_source = source);
-        }
     }
 
     pub(super) fn update_host_guard(&self) {
@@ -141,7 +89,6 @@ impl<T: Tunnel> Daemon<T> {
             routes: self.tunnel.routes(),
             dns_address: self.dns_address(),
             trusted: trusted.map(|name| name.as_str().to_owned()).collect(),
-            ssh_source: self.host_guard.state.borrow().ssh_source.clone(),
         };
         if *self.host_guard.state.borrow() != desired {
             self.host_guard.state.send_replace(desired);
@@ -154,7 +101,6 @@ impl HostGuard {
     pub async fn run(mut self) {
         loop {
             let expiry = self.reload_reported_until;
-            let needs_retry = *self.is_failing.borrow() && self.state.borrow().ssh_source.is_some();
             tokio::select! {
                 changed = self.state.changed() => if changed.is_err() { break },
                 Ok(()) = self.capture.changed() => {}
@@ -163,7 +109,6 @@ impl HostGuard {
                     self.reload_reported_until = None;
                 }
                 () = self.network.changed() => {}
-                () = sleep(RETRY_INTERVAL), if needs_retry => {}
             }
             self.reconcile().await;
         }
@@ -190,16 +135,7 @@ impl HostGuard {
             warnings.push(Warning { code: code.to_owned(), detail, ..Warning::default() })
         };
         let error = self.apply().await.err();
-        let state = self.state.borrow().clone();
-        if let Some(error) = &error
-            && state.ssh_source.is_some()
-        {
-            let detail = format!(
-                "this machine cannot log in by identity, because its containers would share it: {error}"
-            );
-            warn(SSH_IDENTITY_SHARED, detail);
-        }
-        if !state.guards_host() {
+        if !self.state.borrow().guards_host() {
             self.reload_reported_until = None;
         } else if let Some(error) = error {
             let detail = format!(
@@ -222,7 +158,7 @@ impl HostGuard {
 
     async fn apply(&mut self) -> Result<(), FilterError> {
         let state = self.state.borrow_and_update().clone();
-        if !state.guards_host() && state.ssh_source.is_none() {
+        if !state.guards_host() {
             self.script.clear();
             self.reload_reported_until = None;
             remove_table(&self.table).await;
@@ -234,7 +170,7 @@ impl HostGuard {
         dns_servers.extend(state.dns_address);
         let interfaces = Interfaces::read().unwrap_or_default();
         let networks = interfaces.container_networks();
-        if !state.guards_host() || !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
+        if !networks.iter().any(|(name, _)| is_user_defined_bridge(name)) {
             dns_servers.clear();
         }
         let rules = GuardRules {
@@ -244,16 +180,11 @@ impl HostGuard {
             interfaces: &interfaces,
         };
         let script = rules.script(self.table.name());
-        if script == self.script
-            && !*self.is_failing.borrow()
-            && self.table.rules().await.is_ok_and(|now| now == self.listing)
-        {
+        if script == self.script && self.table.rules().await.is_ok_and(|now| now == self.listing) {
             return Ok(());
         }
 
-        let applied = self.table.apply(&script).await;
-        self.is_failing.send_replace(applied.is_err());
-        applied?;
+        self.table.apply(&script).await?;
         self.script = script;
         self.set_dns_servers(dns_servers);
         // This fails if a reload has just removed the table, which the watch then reports.
@@ -277,12 +208,12 @@ pub(super) fn release_container_dns() {
     }
 }
 
-/// A killed process or a saved ruleset may have left them. Returns false if nftables is missing.
-async fn remove_retired_tables(port: u16) -> bool {
+/// A killed process or a saved ruleset may have left them.
+async fn remove_retired_tables(port: u16) {
     let name = format!("{RETIRED_TABLE_PREFIX}{port}");
     let deletions = ["ip", "ip6", "netdev"]
         .map(|family| format!("add table {family} {name}\ndelete table {family} {name}\n"));
-    table(port).apply(&deletions.concat()).await.is_ok()
+    let _ = table(port).apply(&deletions.concat()).await;
 }
 
 fn table(port: u16) -> FilterTable {

@@ -2,7 +2,6 @@
 //!
 //! The filter rules are stateless, because one `ct` expression would make the kernel track all connections of the host.
 
-use super::ssh_source::SshSource;
 use super::syntax::{chain, family};
 use crate::cvland::dns::is_user_defined_bridge;
 use cvlan_system::dns_capture::RESPONSE_MARK;
@@ -37,11 +36,9 @@ pub(super) struct GuardedState {
     pub dns_address: Option<IpAddr>,
     /// The interfaces that the administrator exempts.
     pub trusted: Vec<String>,
-    pub ssh_source: Option<Arc<SshSource>>,
 }
 
 impl GuardedState {
-    /// If this is false, only the rules of an SSH source remain. They protect other machines, from the first packet after `cvlancli up`.
     pub fn guards_host(&self) -> bool {
         !self.addresses.is_empty() && self.trusted.iter().all(|name| name != ALL_INTERFACES)
     }
@@ -58,18 +55,13 @@ pub(super) struct GuardRules<'a> {
 impl GuardRules<'_> {
     /// Renders a script that replaces the rules atomically. It keeps the chains, because removing a hook drops queued packets.
     pub fn script(&self, table: &str) -> String {
-        let GuardedState { ssh_source, inbound, .. } = self.state;
-        let chains = [
-            if self.state.guards_host() { self.host_chains() } else { String::new() },
-            ssh_source.as_ref().map(|it| it.chains(self.ifname, inbound)).unwrap_or_default(),
-        ];
         format!(
             "add table inet {table}
 add set inet {table} {DROPPED} {{ type ifname; size 16; flags dynamic,timeout; timeout 10m; }}
 flush table inet {table}
 flush set inet {table} {DROPPED}
 table inet {table} {{\n{}}}\n",
-            chains.concat()
+            self.host_chains()
         )
     }
 

@@ -29,7 +29,7 @@ pub enum ServiceStep {
     },
     /// Close the SSH connection on standard input
     SshClose,
-    /// Run a step of the PAM service cvlan-sshd
+    /// Run a PAM step of SSH by identity
     SshPam {
         /// The step
         step: pam::PamStep,

@@ -5,9 +5,10 @@ use crate::ssh::{
     CHECK_TIMEOUT, ControlRequest, GrantRequest, RedirectState, SourceAccess, control_socket,
     grant_socket,
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cvlan_link::local::Client;
 use cvlan_proto::v1;
+use cvlan_system::tcp_sockets::TcpEnds;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::net::IpAddr;
@@ -19,6 +20,7 @@ use uuid::Uuid;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
+#[derive(Clone)]
 pub struct AgentPaths {
     pub cvland_socket: PathBuf,
     /// The state directory of `cvlan-ctrl`.
@@ -28,6 +30,21 @@ pub struct AgentPaths {
 impl AgentPaths {
     pub(super) async fn look_up(&self, address: IpAddr) -> Result<Option<SourceAccess>> {
         query(&grant_socket(&self.cvland_socket), GrantRequest::Lookup(address)).await
+    }
+
+    /// Fails unless the node, or its gateway, confirms the connection.
+    pub(super) async fn require_vouching(&self, node: Uuid, ends: TcpEnds) -> Result<()> {
+        let request = GrantRequest::Vouch { node, client: ends.client, server: ends.server.ip() };
+        let verdict: Option<bool> = query(&grant_socket(&self.cvland_socket), request).await?;
+        let is_confirmed = verdict
+            .context("its agent or gateway does not respond, or is too old to vouch for it")?;
+        ensure!(is_confirmed, "the node {node} has not opened this connection itself");
+        Ok(())
+    }
+
+    pub(super) async fn suspend_redirect(&self, problem: &anyhow::Error) -> Result<()> {
+        query(&grant_socket(&self.cvland_socket), GrantRequest::Suspend(format!("{problem:#}")))
+            .await
     }
 
     pub(super) async fn refresh_redirect(&self) -> Result<RedirectState> {

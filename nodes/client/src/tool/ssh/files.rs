@@ -1,24 +1,29 @@
 //! Root's files and commands for SSH by identity.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow};
 use std::fs::{self, File, Permissions};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 pub(super) const SOCKET_UNIT: &str = "cvlan-ssh.socket";
+/// Only root may enter it.
+pub(super) const RUNTIME_DIRECTORY: &str = "/run/cvlan-ssh";
+/// `ssh on` writes this file. A host that 0.4 has set up lacks it, and keeps the behaviour of that version.
+pub(super) const SETUP_FILE: &str = "/var/lib/cvlan-ssh/as-host-sshd";
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Replaces a file atomically, also while other acceptors do the same. Every user may read it.
-pub(super) fn replace_file(path: &str, text: &str) -> Result<()> {
+pub(super) fn replace_file(path: &str, text: impl AsRef<[u8]>) -> Result<()> {
     let partial = format!("{path}.{}", std::process::id());
     let write = || {
         let mut file = File::create(&partial)?;
         file.set_permissions(Permissions::from_mode(0o644))?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(text.as_ref())?;
         file.sync_all()?;
         fs::rename(&partial, path)
     };
@@ -40,7 +45,23 @@ pub(super) async fn run_command(program: &str, arguments: &[&str]) -> Result<Str
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(COMMAND_TIMEOUT, command.output()).await.context(line.clone())?;
     let output = output.with_context(|| format!("cannot run {line}"))?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{line} failed: {}", error.trim());
+    if !output.status.success() {
+        let error = Vec::from_iter(String::from_utf8_lossy(&output.stderr).lines()).join("; ");
+        return Err(anyhow!(error).context(format!("{line} failed")));
+    }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+pub(super) fn has_current_setup() -> bool {
+    Path::new(SETUP_FILE).exists()
+}
+
+pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Closes the connection on standard input for every process that has it.
+pub fn close_connection() {
+    let _ = rustix::net::shutdown(io::stdin(), rustix::net::Shutdown::Both);
 }

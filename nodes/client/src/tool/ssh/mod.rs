@@ -3,8 +3,14 @@
 pub(super) mod acceptor;
 mod accounts;
 mod agent;
+mod connection;
 mod files;
+mod host_check;
+mod journal;
+mod last_valid_config;
+mod listen_addresses;
 pub(super) mod pam;
+mod pam_service;
 mod processes;
 mod session;
 mod sshd;

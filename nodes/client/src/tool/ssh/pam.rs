@@ -1,6 +1,6 @@
-//! The PAM service `cvlan-sshd`, whose steps ask the acceptor of their connection. It succeeds for no other program.
+//! The PAM steps, which ask the acceptor of their connection. They authenticate no client of another program.
 
-use super::files::{create_directory, replace_file};
+use super::files::{RUNTIME_DIRECTORY, create_directory};
 use super::processes::parent_of;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -11,10 +11,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
-pub(super) const SERVICE: &str = "cvlan-sshd";
-pub(super) const SERVICE_FILE: &str = "/etc/pam.d/cvlan-sshd";
-/// Has a directory for each acceptor, named after its process id. Only root may enter it.
-const RUNTIME_DIRECTORY: &str = "/run/cvlan-ssh";
 const SOCKET: &str = "pam.sock";
 /// Maximum number of generations between a hook and its acceptor.
 const ANCESTORS_MAX: usize = 4;
@@ -27,6 +23,8 @@ pub enum PamStep {
     Identity,
     /// Succeed if the host's own authentication decides about the account
     Host,
+    /// Succeed if it must not. Unlike `host`, this step lets the host decide if the program is missing
+    Veto,
     /// Report that the session begins
     Session,
 }
@@ -35,43 +33,29 @@ pub enum PamStep {
 pub(super) struct PamRequest {
     pub step: PamStep,
     pub account: String,
-}
-
-/// Writes the service unless it is current. Without its file, PAM would use the service `other`.
-pub(super) fn install_service() -> Result<()> {
-    let program = std::env::current_exe()?.with_file_name("cvlancli");
-    let hook = format!("{} service ssh-pam", program.display());
-    let text = format!(
-        "# cvlancli overwrites this file. Edit the service sshd instead.
-auth sufficient pam_exec.so quiet {hook} identity
-auth requisite pam_exec.so quiet {hook} host
-auth include sshd
-account include sshd
-password include sshd
-session optional pam_exec.so quiet type=open_session {hook} session
-session include sshd
-"
-    );
-    if fs::read_to_string(SERVICE_FILE).is_ok_and(|found| found == text) {
-        return Ok(());
-    }
-    replace_file(SERVICE_FILE, &text)
+    /// sshd has authenticated the client by a key.
+    #[serde(default)]
+    pub has_key: bool,
 }
 
 /// Runs under pam_exec(8), and returns the acceptor's verdict.
 pub async fn run_hook(step: PamStep) -> Result<bool> {
     let account = std::env::var("PAM_USER").context("PAM_USER")?;
+    let has_key = std::env::var("SSH_AUTH_INFO_0").is_ok_and(|it| it.starts_with("publickey "));
     let ancestors = std::iter::successors(Some(std::os::unix::process::parent_id()), parent_of);
     for process in ancestors.take(ANCESTORS_MAX) {
         if let Ok(mut acceptor) = UnixStream::connect(directory_of(process).join(SOCKET)).await {
-            acceptor.write_all(&serde_json::to_vec(&PamRequest { step, account })?).await?;
+            acceptor
+                .write_all(&serde_json::to_vec(&PamRequest { step, account, has_key })?)
+                .await?;
             acceptor.shutdown().await?;
             return Ok(acceptor.read_u8().await? == 1);
         }
     }
-    Ok(false)
+    Ok(matches!(step, PamStep::Session))
 }
 
+/// Each acceptor has a directory, named after its process id.
 fn directory_of(process: u32) -> PathBuf {
     Path::new(RUNTIME_DIRECTORY).join(process.to_string())
 }

@@ -2,9 +2,11 @@
 
 use super::accounts::AccountSet;
 use super::files::{COMMAND_TIMEOUT, create_directory, replace_file, run_command};
-use super::pam::{self, HookListener};
+use super::pam::HookListener;
+use super::pam_service::{HOST_FILE, PamService};
 use super::unseen_limits;
 use anyhow::{Context, Result, bail, ensure};
+use cvlan_system::tcp_sockets::TcpEnds;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -14,7 +16,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 pub(super) const PROGRAM: &str = "/usr/sbin/sshd";
-const HOST_CONFIG: &str = "/etc/ssh/sshd_config";
+pub(super) const HOST_CONFIG: &str = "/etc/ssh/sshd_config";
 /// Debian's sshd needs this directory, which exists only while its own service runs.
 const PRIVSEP_DIRECTORY: &str = "/run/sshd";
 /// Has the [`Sshd`] that last passed the self-test.
@@ -27,11 +29,12 @@ PasswordAuthentication yes
 PermitEmptyPasswords yes
 PermitRootLogin yes";
 
-/// An sshd that is known to use our PAM service.
+/// An sshd that is known to run our PAM steps.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Sshd {
-    /// Changes when the program is replaced.
+    /// Changes with the program and with the host's PAM files.
     file_version: String,
+    service: String,
     /// It has `PAMServiceName` (OpenSSH 9.8). Earlier versions use their program name.
     has_service_option: bool,
 }
@@ -46,37 +49,31 @@ pub(super) struct Offer {
 }
 
 impl Sshd {
-    /// Repeats the self-test only after the program has changed.
-    pub async fn load() -> Result<Self> {
+    /// Installs the PAM steps. Repeats the self-test only after the program or PAM has changed.
+    pub async fn load(service: PamService) -> Result<Self> {
+        service.install().await?;
         let file_version = read_file_version()?;
         let tested =
             fs::read(TESTED_FILE).ok().and_then(|it| serde_json::from_slice::<Self>(&it).ok());
-        match tested.filter(|tested| tested.file_version == file_version) {
-            Some(tested) => pam::install_service().map(|()| tested),
-            None => Self::test().await,
+        match tested.filter(|it| it.file_version == file_version && it.service == service.name()) {
+            Some(tested) => Ok(tested),
+            None => Self::test(service).await,
         }
     }
 
-    pub async fn test() -> Result<Self> {
+    pub async fn test(service: PamService) -> Result<Self> {
         let _ = fs::remove_file(TESTED_FILE);
-        let file_version = read_file_version()?;
-        let settings = read_settings().await?.to_lowercase();
-        let setting = |name: &str| settings.lines().find_map(|line| line.strip_prefix(name));
-        ensure!(
-            setting("usepam ") == Some("yes"),
-            "sshd does not use PAM; set `UsePAM yes` in {HOST_CONFIG}"
-        );
-        let service = setting("pamservicename ");
-        ensure!(
-            service.is_none_or(|name| name == "sshd") && Path::new("/etc/pam.d/sshd").exists(),
-            "sshd does not use /etc/pam.d/sshd, whose account and session steps a login by identity needs"
-        );
-
-        pam::install_service()?;
-        let sshd = Self { file_version, has_service_option: service.is_some() };
+        let settings = Settings::read().await?;
+        settings.check_pam()?;
+        service.install().await?;
+        let sshd = Self {
+            file_version: read_file_version()?,
+            service: service.name().to_owned(),
+            has_service_option: settings.get("pamservicename").is_some(),
+        };
         timeout(COMMAND_TIMEOUT, sshd.try_login()).await.context("the self-test of sshd")??;
         // On a full disk, each connection repeats the test.
-        let _ = replace_file(TESTED_FILE, &serde_json::to_string(&sshd)?);
+        let _ = replace_file(TESTED_FILE, serde_json::to_string(&sshd)?);
         Ok(sshd)
     }
 
@@ -99,44 +96,49 @@ impl Sshd {
             "-oUserKnownHostsFile=/dev/null",
             "-oLogLevel=ERROR",
         ]);
-        client.args([&format!("-oProxyCommand={server}"), "-l", TEST_ACCOUNT, "self-test.invalid"]);
+        client.args([
+            &format!("-oProxyCommand={server} -e"),
+            "-l",
+            TEST_ACCOUNT,
+            "self-test.invalid",
+        ]);
         client.env("SHELL", "/bin/sh").stdin(Stdio::null()).kill_on_drop(true);
         let mut output = std::pin::pin!(client.output());
         let mut is_reached = false;
-        // Each hook is refused here. A later one would find the acceptor of the caller's own session.
+        // sshd refuses the unknown account. A refusal by the hook would run the host's steps, which log a failure.
         let output = loop {
             tokio::select! {
-                hook = hooks.accept() => is_reached |= hook?.read().await?.account == TEST_ACCOUNT,
+                hook = hooks.accept() => {
+                    let mut hook = hook?;
+                    is_reached |= hook.read().await?.account == TEST_ACCOUNT;
+                    hook.reply(is_reached).await;
+                }
                 output = &mut output => break output,
             }
         };
         let output = output.context("the self-test needs ssh; install the OpenSSH client")?;
         if !is_reached {
             bail!(
-                "sshd does not use the PAM service {}; it needs pam_exec, and OpenSSH 8.4 without a built-in service \
+                "sshd does not use the PAM service {}; it needs valid PAM files, pam_exec, and OpenSSH 8.4 without a built-in service \
                  name, or 9.8. Its self-test printed:\n{}",
-                pam::SERVICE,
+                self.service,
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
         Ok(())
     }
 
-    /// Writes the configuration, and returns an sshd that serves standard input and logs to standard error.
+    /// Writes the configuration, and returns an sshd that serves standard input.
     pub fn command(&self, directory: &Path, offer: &Offer) -> Result<Command> {
         let path = directory.display();
         let mut settings = IDENTITY_SETTINGS.to_owned();
-        let mut command = Command::new(directory.join(pam::SERVICE));
-        command.args([
-            "-i",
-            "-e",
-            "-oUsePAM=yes",
-            "-oLogLevel=VERBOSE",
-            &format!("-f{path}/config"),
-        ]);
+        let mut command = Command::new(directory.join(&self.service));
+        command.args(["-i", "-oUsePAM=yes", &format!("-f{path}/config")]);
         if self.has_service_option {
-            command.arg(format!("-oPAMServiceName={}", pam::SERVICE));
-            settings += &format!("\nPAMServiceName {}", pam::SERVICE);
+            if self.service != PamService::Host.name() {
+                command.arg(format!("-oPAMServiceName={}", self.service));
+            }
+            settings += &format!("\nPAMServiceName {}", self.service);
         }
 
         // The first matching block wins, and a block ends with its file.
@@ -148,7 +150,7 @@ impl Sshd {
             directory.join("config"),
             format!("Include {path}/accounts\nInclude {HOST_CONFIG}\n"),
         )?;
-        symlink(PROGRAM, directory.join(pam::SERVICE))?;
+        symlink(PROGRAM, directory.join(&self.service))?;
         Ok(command)
     }
 }
@@ -157,27 +159,58 @@ pub(super) fn create_privsep_directory() -> Result<()> {
     create_directory(PRIVSEP_DIRECTORY, 0o755)
 }
 
-/// Fails if the host's configuration or keys are unusable.
-pub(super) async fn read_settings() -> Result<String> {
-    create_privsep_directory()?;
-    unseen_limits::check().await?;
-    // Without a connection, sshd cannot evaluate some `Match` blocks.
-    let connection = format!("user={TEST_ACCOUNT},host=localhost,addr=::1,laddr=::1,lport=22");
-    run_command(PROGRAM, &["-T", "-C", &connection, "-f", HOST_CONFIG]).await
+/// The host's effective configuration, as `sshd -T` prints it.
+pub(super) struct Settings(String);
+
+impl Settings {
+    /// Fails if the host's configuration or keys are unusable.
+    pub async fn read() -> Result<Self> {
+        // Without a connection, sshd cannot evaluate some `Match` blocks.
+        let loopback = "[::1]:22".parse()?;
+        Self::read_for(TEST_ACCOUNT, TcpEnds { client: loopback, server: loopback }).await
+    }
+
+    pub async fn read_for(account: &str, ends: TcpEnds) -> Result<Self> {
+        read_file_version()?;
+        create_privsep_directory()?;
+        let client = ends.client.ip();
+        let server = ends.server.ip();
+        let connection =
+            format!("user={account},host={client},addr={client},laddr={server},lport=22");
+        match run_command(PROGRAM, &["-T", "-C", &connection, "-f", HOST_CONFIG]).await {
+            Ok(text) => Ok(Self(text.to_lowercase())),
+            Err(error) => bail!("sshd rejects its configuration: {}", error.root_cause()),
+        }
+    }
+
+    pub fn check_pam(&self) -> Result<()> {
+        ensure!(
+            self.get("usepam") == Some("yes"),
+            "sshd does not use PAM; set `UsePAM yes` in {HOST_CONFIG} and the files that it includes"
+        );
+        let configured = self.get("pamservicename");
+        ensure!(
+            configured.is_none_or(|name| name == "sshd") && Path::new(HOST_FILE).exists(),
+            "sshd does not use {HOST_FILE}, whose account and session steps a login by identity needs"
+        );
+        Ok(())
+    }
+
+    pub fn values(&self, keyword: &'static str) -> impl Iterator<Item = &str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(keyword)?.strip_prefix(' '))
+    }
+
+    pub fn get(&self, keyword: &'static str) -> Option<&str> {
+        self.values(keyword).next()
+    }
 }
 
 fn read_file_version() -> Result<String> {
     let file = fs::metadata(PROGRAM)
         .with_context(|| format!("{PROGRAM} is missing; install the package openssh-server"))?;
-    Ok(format!("{} {} {}", file.ino(), file.size(), file.ctime()))
-}
-
-/// Returns the account in sshd's last line about a client that has not logged in. PAM never sees such a client.
-/// The client can forge the line, so it serves only for the record of the client's own refusal.
-pub(super) fn refused_account(line: &str) -> Option<&str> {
-    let ends =
-        ["Connection closed by ", "Connection reset by ", "Disconnected from ", "Disconnecting "];
-    let client = ends.iter().find_map(|end| line.strip_prefix(end))?;
-    let kinds = ["authenticating user ", "invalid user "];
-    kinds.iter().find_map(|kind| client.strip_prefix(kind))?.split(' ').next()
+    let pam = unseen_limits::list_pam_files().flat_map(fs::metadata);
+    Ok(pam
+        .chain([file])
+        .map(|it| format!("{} {} {}.{};", it.ino(), it.size(), it.ctime(), it.ctime_nsec()))
+        .collect())
 }

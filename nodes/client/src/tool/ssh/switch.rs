@@ -1,18 +1,25 @@
 //! `cvlancli ssh on`, `off` and `status`.
 
 use super::agent::AgentPaths;
-use super::files::{SOCKET_UNIT, create_directory, replace_file, run_command};
-use super::pam;
+use super::files::{
+    SETUP_FILE, SOCKET_UNIT, create_directory, has_current_setup, ignore_missing, replace_file,
+    run_command,
+};
+use super::listen_addresses::find_excluded;
 use super::processes::ignore_hangup;
-use super::sshd::{self, Sshd};
+use super::sshd::{Settings, Sshd};
+use super::{pam_service, unseen_limits};
 use crate::ctrl::status::{DELETED, DaemonLocation};
 use crate::ssh::{RedirectState, consent};
 use crate::tool::{Format, print, print_json};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 use std::fmt::Write;
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
+
+/// Maximum number of peers that the table names.
+const NAMED_MAX: usize = 5;
 
 #[derive(Clone, Copy, clap::Subcommand)]
 pub enum SshCommand {
@@ -30,7 +37,10 @@ struct SshStatus {
     on: bool,
     rules: Vec<String>,
     sources: usize,
+    /// The sources that log in without vouching.
+    sharing: Vec<String>,
     problems: Vec<String>,
+    warnings: Vec<String>,
 }
 
 /// Returns false if SSH by identity is on, and does not work.
@@ -79,17 +89,23 @@ async fn turn_on(daemon: &DaemonLocation) -> Result<()> {
     );
 
     let was_on = consent::covers(&status.node_id);
+    let had_current_setup = has_current_setup();
     let result = install(daemon, &status.node_id).await;
     if result.is_err() && !was_on {
         let _ = turn_off(daemon).await;
+    } else if result.is_err() && !had_current_setup {
+        let _ = fs::remove_file(SETUP_FILE);
     }
     result
 }
 
 async fn install(daemon: &DaemonLocation, node_id: &str) -> Result<()> {
+    unseen_limits::check_command_line().await?;
+    find_excluded(&Settings::read().await?, &refresh_redirect(daemon).await?.addresses).await?;
     create_directory(consent::DIRECTORY, 0o755)?;
-    Sshd::test().await?;
-    replace_file(consent::FILE, &format!("{node_id}\n"))?;
+    replace_file(SETUP_FILE, "")?;
+    Sshd::test(unseen_limits::select_service()?).await?;
+    replace_file(consent::FILE, format!("{node_id}\n"))?;
     run_command("systemctl", &["enable", SOCKET_UNIT]).await?;
     run_command("systemctl", &["start", SOCKET_UNIT]).await?;
     match refresh_redirect(daemon).await?.error {
@@ -107,12 +123,7 @@ async fn turn_off(daemon: &DaemonLocation) -> Result<()> {
     }
     ignore_missing(fs::remove_dir_all(consent::DIRECTORY)).context(consent::DIRECTORY)?;
     let _ = refresh_redirect(daemon).await;
-    ignore_missing(fs::remove_file(pam::SERVICE_FILE)).context(pam::SERVICE_FILE)
-}
-
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    pam_service::uninstall().await
 }
 
 async fn read_status(daemon: &DaemonLocation) -> Result<SshStatus> {
@@ -121,23 +132,26 @@ async fn read_status(daemon: &DaemonLocation) -> Result<SshStatus> {
         error: Some(error.to_string()),
         ..RedirectState::default()
     });
-    let mut problems = Vec::new();
-    if on {
-        problems.extend(redirect.error);
-        if run_command("systemctl", &["is-active", SOCKET_UNIT]).await.is_err() {
-            problems.push(format!("{SOCKET_UNIT} is not listening; run `cvlancli ssh on` again"));
-        }
-        let sshd = Sshd::load().await.and(sshd::read_settings().await);
-        problems.extend(sshd.err().map(|error| format!("{error:#}")));
+    let RedirectState { rules, sources, sharing, doubt, error, .. } = redirect;
+    let mut status = SshStatus { on, rules, sources, sharing, ..SshStatus::default() };
+    if !on {
+        return Ok(status);
     }
-    Ok(SshStatus { on, rules: redirect.rules, sources: redirect.sources, problems })
+    status.problems.extend(error);
+    if !has_current_setup() {
+        let advice = "version 0.4 set this host up, so fail2ban and ListenAddress may not cover peers with a rule; run `cvlancli ssh on` again";
+        status.warnings.push(advice.to_owned());
+    }
+    status.warnings.extend(doubt);
+    Ok(status)
 }
 
 impl SshStatus {
     fn text(&self) -> String {
         let mut text = String::new();
         let mut line = |term: &str, value: &str| _ = writeln!(text, "{term:<12} {value}");
-        line("ssh", if self.on { "on" } else { "off" });
+        let on = if self.problems.is_empty() { "on" } else { "on, but broken" };
+        line("ssh", if self.on { on } else { "off" });
         let rules = self.rules.join(", ");
         line("rules", if rules.is_empty() { "none for this machine" } else { &rules });
         if self.on {
@@ -146,6 +160,19 @@ impl SshStatus {
                 &format!("{} with a rule; all others reach the ordinary sshd", self.sources),
             );
         }
+        if !self.sharing.is_empty() {
+            let mut names = Vec::from_iter(self.sharing.iter().take(NAMED_MAX).cloned()).join(", ");
+            if self.sharing.len() > NAMED_MAX {
+                names += &format!(" and {} more", self.sharing.len() - NAMED_MAX);
+            }
+            line(
+                "sharing",
+                &format!(
+                    "{names}: an app shares its identity with the hosts behind it, as does a machine or gateway of 0.4 until it is upgraded"
+                ),
+            );
+        }
+        self.warnings.iter().for_each(|warning| line("warning", warning));
         self.problems.iter().for_each(|problem| line("problem", problem));
         text
     }

@@ -1,27 +1,23 @@
-//! Finds limits of the ordinary sshd that the acceptor's sshd would skip. The two differ in their command line and in the
-//! name of their PAM service, so no setting may depend on either.
+//! Finds limits of the host that the acceptor's sshd would skip: options on the ordinary sshd's command line, and lines for
+//! another service name.
 
-use super::files::run_command;
-use super::pam::SERVICE;
-use anyhow::{Result, ensure};
+use super::files::{has_current_setup, run_command};
+use super::pam_service::PamService;
+use anyhow::{Result, bail, ensure};
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-const UNITS: [&str; 2] = ["ssh.service", "sshd.service"];
+pub(super) const UNITS: [&str; 2] = ["ssh.service", "sshd.service"];
 const PAM_DIRECTORY: &str = "/etc/pam.d";
 /// The tables of pam_time and pam_group, whose lines begin with services.
 const PAM_TABLES: [&str; 2] = ["/etc/security/time.conf", "/etc/security/group.conf"];
+const WRAPPER_TABLES: [&str; 2] = ["/etc/hosts.allow", "/etc/hosts.deny"];
 /// The options of sshd(8) that take no value.
 const FLAGS: [char; 7] = ['4', '6', 'D', 'd', 'e', 'i', 'q'];
 
-pub(super) async fn check() -> Result<()> {
-    check_command_line().await?;
-    check_service_name()
-}
-
 /// Reads the unit instead of the process, because sshd may be stopped or wait for socket activation.
-async fn check_command_line() -> Result<()> {
+pub(super) async fn check_command_line() -> Result<()> {
     let show = ["show", "--property=ExecStart,Environment,EnvironmentFiles"];
     for property in run_command("systemctl", &[show, UNITS].concat()).await?.lines() {
         let file = property.strip_prefix("EnvironmentFiles=").and_then(|it| it.rsplit_once(" ("));
@@ -39,26 +35,63 @@ async fn check_command_line() -> Result<()> {
     Ok(())
 }
 
+/// Selects the name under which all of the host's lines for a service apply.
+///
+/// A host that 0.4 has set up keeps the separate service until a line needs the name `sshd`.
+pub(super) fn select_service() -> Result<PamService> {
+    let pam = read_pam_files();
+    let wrappers = WRAPPER_TABLES.map(|path| ConfigFile::read(path.into()));
+    let is_needed = |service| pam.iter().chain(&wrappers).any(|file| file.singles_out(service));
+    if !is_needed(PamService::Separate) && (has_current_setup() || is_needed(PamService::Host)) {
+        return Ok(PamService::Host);
+    }
+    if let Some(file) = pam.iter().find(|file| file.singles_out(PamService::Host)) {
+        bail!(
+            "{} has a line for the service sshd, which SSH by identity would skip, because other lines name cvlan-sshd \
+             alone; name both services in it",
+            file.path.display()
+        );
+    }
+    Ok(PamService::Separate)
+}
+
+pub(super) fn list_pam_files() -> impl Iterator<Item = PathBuf> {
+    read_pam_files().into_iter().map(|file| file.path)
+}
+
+struct ConfigFile {
+    path: PathBuf,
+    lines: Vec<String>,
+}
+
+impl ConfigFile {
+    fn read(path: PathBuf) -> Self {
+        Self { lines: read_lines(&path), path }
+    }
+
+    fn singles_out(&self, service: PamService) -> bool {
+        self.lines.iter().any(|line| find_sole_service(line) == Some(service))
+    }
+}
+
 /// Reads sshd's PAM service, the files that it includes, and the tables.
-fn check_service_name() -> Result<()> {
+fn read_pam_files() -> Vec<ConfigFile> {
     let mut unread = Vec::from_iter(PAM_TABLES.into_iter().chain(["sshd"]).map(str::to_owned));
     let mut included = BTreeSet::new();
+    let mut files = Vec::new();
     while let Some(name) = unread.pop() {
-        let path = Path::new(PAM_DIRECTORY).join(name);
-        for line in read_lines(&path) {
-            match Vec::from_iter(line.split_whitespace()).as_slice() {
-                ["@include", file] | [_, "include" | "substack", file] => {
-                    unread.extend(included.insert((*file).to_owned()).then(|| (*file).to_owned()));
-                }
-                _ => ensure!(
-                    !names_only_sshd(&line),
-                    "{} has a line for the service sshd, which SSH by identity would skip; name {SERVICE} in it too",
-                    path.display()
-                ),
+        let file = ConfigFile::read(Path::new(PAM_DIRECTORY).join(name));
+        for line in &file.lines {
+            if let ["@include", name] | [_, "include" | "substack", name] =
+                Vec::from_iter(line.split_whitespace()).as_slice()
+                && included.insert((*name).to_owned())
+            {
+                unread.push((*name).to_owned());
             }
         }
+        files.push(file);
     }
-    Ok(())
+    files
 }
 
 /// Omits comments. A missing file has no lines.
@@ -75,8 +108,8 @@ fn sets_configuration(line: &str) -> bool {
     options.any(|option| option.trim_start_matches(FLAGS).starts_with(['o', 'f']))
 }
 
-/// Returns true if the line tells the two services apart.
-fn names_only_sshd(line: &str) -> bool {
+/// Returns the service that the line names without the other one.
+fn find_sole_service(line: &str) -> Option<PamService> {
     let names = |name: &str| {
         let mut words = line.split(|it: char| !it.is_alphanumeric() && !"-_./*".contains(it));
         words.any(|word| match word.strip_suffix('*') {
@@ -84,7 +117,9 @@ fn names_only_sshd(line: &str) -> bool {
             None => word == name,
         })
     };
-    names("sshd") && !names(SERVICE)
+    let mut named =
+        [PamService::Host, PamService::Separate].into_iter().filter(|it| names(it.name()));
+    named.next().filter(|_| named.next().is_none())
 }
 
 #[cfg(test)]
@@ -117,7 +152,8 @@ mod tests {
             ("*;*;sshuser;Wk0800-1800", false),
             ("auth required pam_listfile.so item=user file=/etc/sshd/sshd.deny", false),
         ] {
-            assert_eq!(names_only_sshd(line), is_unseen, "{line}");
+            assert_eq!(find_sole_service(line), is_unseen.then_some(PamService::Host), "{line}");
         }
+        assert_eq!(find_sole_service("cvlan-sshd: 10.64."), Some(PamService::Separate));
     }
 }

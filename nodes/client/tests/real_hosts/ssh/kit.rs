@@ -20,7 +20,6 @@ pub struct Office<'a> {
     pub host: &'a DebianHost,
     pub host_netns: &'a Netns,
     pub laptop: &'a Netns,
-    pub laptop_agent: Machine<'a>,
     pub controller: Controller<'a>,
     pub admin: Session<'a>,
     pub token: String,
@@ -37,7 +36,7 @@ pub fn with_office(image: &str, test: impl FnOnce(&mut Office)) {
 
     let (controller, token) = Controller::new(&site.net, site.dir.path(), 8444);
     controller.ctl("-t acme cvlan update office --ipv6 fd20::/64");
-    let laptop_agent = Machine::start(&laptop, "laptop", &token);
+    let _laptop_agent = Machine::start(&laptop, "laptop", &token);
     let _gw_agent = Machine::start(&site.gw, "gw", &token);
     host.run(&format!(
         "mkdir -p /etc/cvlan; echo {token} >/etc/cvlan/token; echo CVLAN_HOSTNAME=host >/etc/cvlan/machine.env
@@ -72,7 +71,6 @@ pub fn with_office(image: &str, test: impl FnOnce(&mut Office)) {
         host: &host,
         host_netns: &host_netns,
         laptop: &laptop,
-        laptop_agent,
         controller,
         admin,
         token,
@@ -147,14 +145,15 @@ impl Office<'_> {
         session
     }
 
-    /// Replaces an nftables table with an empty one that only the returned process may change.
-    pub fn seize_table(&self, netns: &Netns, table: &str) -> Running {
-        let mut nft = self.command(netns, "exec nft --interactive");
-        let mut nft = Running(nft.stdin(Stdio::piped()).spawn().unwrap());
-        let input = nft.0.stdin.as_mut().unwrap();
-        writeln!(input, "delete table inet {table}; add table inet {table} {{ flags owner; }}")
-            .unwrap();
-        nft
+    /// Waits until the controller shows this state of the server, with this text in its cause.
+    #[track_caller]
+    pub fn wait_for_state(&self, state: &str, cause: &str) {
+        until_blocking(&format!("SSH is {state}: {cause}"), || {
+            let ssh =
+                self.admin.try_send("GET", "tenants/acme/nodes/host", &json!({}))?["ssh"].clone();
+            let has_cause = ssh["detail"].as_str().unwrap_or("").contains(cause);
+            if ssh["server"] == state && has_cause { Ok(()) } else { Err(ssh.to_string()) }
+        });
     }
 
     /// Waits on the server, because a revoked client may get no further packet.

@@ -1,6 +1,7 @@
 //! SSH by identity with the stock client, and with the OpenSSH of Debian 12 and 13 under systemd.
 
 mod guide;
+mod host_sshd;
 mod kit;
 
 use super::HOST;
@@ -9,6 +10,10 @@ use crate::namespaces::{Netns, ip};
 use crate::{Machine, filter, wire};
 use cvlan_base::rng::Rng;
 use cvlan_testkit::{DebianHost, until_blocking};
+use host_sshd::{
+    a_host_of_0_4_changes_only_where_it_must, our_sshd_is_the_hosts_sshd,
+    port_22_stays_with_its_owner,
+};
 use kit::{IPV4, IPV6, Office, rule, with_office};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -38,6 +43,9 @@ on_both_releases!(
     every_revocation_ends_a_session,
     only_check_mode_needs_a_controller,
     a_fault_locks_no_key_out,
+    our_sshd_is_the_hosts_sshd,
+    port_22_stays_with_its_owner,
+    a_host_of_0_4_changes_only_where_it_must,
 );
 
 fn run_scenario(image: &str, scenario: fn(&mut Office)) {
@@ -50,7 +58,7 @@ fn run_scenario(image: &str, scenario: fn(&mut Office)) {
 
 fn assert_cleaned_up(host: &DebianHost) {
     host.wait_for("! { nft list tables; find /var/lib /etc/pam.d /etc/systemd/system/*.wants/ -maxdepth 1; } | grep cvlan-ssh");
-    host.run("! systemctl is-active cvlan-ssh.socket");
+    host.run("! systemctl is-active cvlan-ssh.socket && ! grep cvlancli /etc/pam.d/sshd");
 }
 
 #[test]
@@ -61,7 +69,9 @@ fn a_rule_and_roots_consent_give_a_login_until_the_rule_is_removed() {
         assert!(host.run("! runuser -u cvlan cvlancli ssh on").contains("only root"));
         office.assert_refusal(laptop, "deploy", IPV4);
 
+        office.wait_for_state("off", "");
         host.run("cvlancli ssh on; cvlancli status | grep '^ssh  *on'");
+        office.wait_for_state("on", "");
         office.assert_login(laptop, "deploy", IPV6);
         office.assert_refusal(laptop, "other", IPV4);
         office.assert_refusal(laptop, "deploy", HOST);
@@ -205,9 +215,8 @@ fn only_the_node_itself_is_a_source(office: &mut Office) {
         "table ip nat { chain out { type nat hook postrouting priority srcnat; ip saddr 172.29.0.2 masquerade; }; }\n",
     );
     masqueraded.wait_until_reachable(IPV4);
-    office
-        .run(&masqueraded, &format!("ssh -F config -oConnectTimeout=2 deploy@{IPV4} true"))
-        .unwrap_err();
+    office.assert_refusal(&masqueraded, "deploy", IPV4);
+    office.assert_login(&masqueraded, "git", IPV4);
 
     // A LAN host has the laptop's address. The host guard is off, and even the replies reach that host.
     ip(&format!("-n {} addr add {address}/32 dev br0", site.net.0));
@@ -229,46 +238,19 @@ fn only_the_node_itself_is_a_source(office: &mut Office) {
 }
 
 #[test]
-fn a_source_that_cannot_block_its_containers_gets_no_login_in_soak() {
+fn own_name_opens_only_the_owners_account_in_soak() {
     run_scenario(DebianHost::DEBIAN_13, |office| {
-        let Office { laptop, .. } = *office;
-        let verdict = || {
-            let query = "tenants/acme/policy/explain?from=laptop&to=host&ssh=deploy";
-            office.admin.send("GET", query, &json!({}))["verdict"].clone()
-        };
-        let _session = office.open("deploy");
+        let Office { host, laptop, site, .. } = *office;
+        host.run("useradd -r ann");
+        office.set_rules(&[rule("team", "any", &["own-name"])]);
+        office.assert_refusal(laptop, "ann", IPV4);
 
-        // A table that another process owns keeps the agent from installing its rules.
-        let owner = office.seize_table(laptop, "cvlan-host-51820");
-        office.wait_for_end("deploy");
+        host.run("userdel ann; useradd -m ann");
         office.assert_refusal(laptop, "deploy", IPV4);
-        office.assert_login(laptop, "git", IPV4);
-        assert_eq!(verdict(), "deny");
-        let who = office.controller.ctl("policy who host --ssh deploy -o json");
-        assert!(who.contains("laptop"), "an audit still lists it: {who}");
-
-        // Each of these states replaces the machine's other faults.
-        let assert_denied_with = |fault: &str| {
-            until_blocking(fault, || {
-                assert_eq!(verdict(), "deny", "before {fault}");
-                let node = office.controller.ctl("-t acme node get laptop -o json");
-                if node.contains(fault) { Ok(()) } else { Err(node) }
-            });
-            assert_eq!(verdict(), "deny", "with {fault}");
-        };
-        office.laptop_agent.cli(&["down"]);
-        assert_denied_with("user_down");
-        drop(office.laptop_agent.daemons.remove(0));
-        assert_denied_with("tunnel_down");
-        office.laptop_agent.restart("laptop", &office.token);
-        assert_denied_with("user_down");
-        office.laptop_agent.cli(&["up"]);
-        laptop.wait_until_reachable(IPV4);
-        office.assert_refusal(laptop, "deploy", IPV4);
-
-        drop(owner);
-        until_blocking("a login", || office.log_in(laptop, "deploy", IPV4));
-        assert_eq!(verdict(), "allow");
+        office.assert_refusal(&site.gw, "ann", IPV4);
+        let _session = office.open("ann");
+        office.controller.ctl("-t acme user disable ann");
+        office.wait_for_end("ann");
     });
 }
 
@@ -344,27 +326,30 @@ fn only_check_mode_needs_a_controller(office: &mut Office) {
 fn a_fault_locks_no_key_out(office: &mut Office) {
     let Office { host, laptop, .. } = *office;
     let mut session = office.open("deploy");
-    host.run("nft flush ruleset; rm /etc/pam.d/cvlan-sshd; passwd -d deploy");
+    host.run("nft flush ruleset; sed -i /cvlancli/d /etc/pam.d/sshd; passwd -d deploy");
     host.wait_for("nft list table inet cvlan-ssh-51820");
     office.assert_login(laptop, "deploy", IPV4);
 
     let check = |fault: &str, problem: &str, repair: &str| {
         host.run(fault);
-        until_blocking("a login with a key", || office.log_in(laptop, "git", IPV4));
+        office.assert_login(laptop, "git", IPV4);
+        office.wait_for_state("broken", problem);
+        office.assert_login(laptop, "git", IPV4);
         office.assert_refusal(laptop, "deploy", IPV4);
         let status = host.run("! cvlancli ssh status");
         assert!(status.contains(problem), "{status}");
         host.run(repair);
-        until_blocking("a login by identity", || office.log_in(laptop, "deploy", IPV4));
+        office.wait_for_state("on", "");
+        office.assert_login(laptop, "deploy", IPV4);
     };
     check("systemctl stop cvlan-ssh.socket", "is not listening", "cvlancli ssh on");
     // This sshd ignores both its name and our option.
     check(
-        r#"mv /usr/sbin/sshd /opt
-        printf '#!/bin/bash\nsed -si /PAMService/d /run/cvlan-ssh/*/accounts 2>&-\nexec /opt/sshd "${@/=cvlan-sshd/=sshd}"' >/usr/sbin/sshd
+        r#"mv /usr/sbin/sshd /opt/other
+        printf '#!/bin/bash\nsed -si "s/Name sshd/Name other/" /run/cvlan-ssh/*/accounts 2>&-\nexec /opt/other "$@"' >/usr/sbin/sshd
         chmod +x /usr/sbin/sshd"#,
         "does not use the PAM service",
-        "mv /opt/sshd /usr/sbin",
+        "mv /opt/other /usr/sbin/sshd",
     );
     check(
         "echo SSHD_OPTS=-oDenyUsers=deploy >/etc/default/ssh",
@@ -377,7 +362,10 @@ fn a_fault_locks_no_key_out(office: &mut Office) {
             "/etc/systemd/system/ssh.service.d/own.conf",
             "[Service]\nExecStart=\nExecStart=sshd -D -f /etc/strict",
         ),
-        ("/etc/pam.d/common-account", "account required pam_succeed_if.so service != sshd"),
+        (
+            "/etc/pam.d/common-account",
+            "account required pam_succeed_if.so service != sshd\nsession optional pam_succeed_if.so service = cvlan-sshd",
+        ),
     ] {
         host.run(&format!(
             "mkdir -p $(dirname {path}); touch {path}; cp {path} /root/saved

@@ -12,11 +12,14 @@ use cvlan_core::id::NodeId;
 use cvlan_core::name::sanitize_text;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::rules::DETAILS_LEVEL;
+use cvlan_core::ssh_state::is_version_outdated;
+use cvlan_core::state::Node;
 use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, HEALTH_HEADER};
 use cvlan_core::{Actor, Command, Meta};
 use cvlan_proto::Message;
 use cvlan_proto::v1::{self, SyncFrame, sync_frame::Frame};
 use http::HeaderMap;
+use http::header::USER_AGENT;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +47,17 @@ pub fn handle_frame(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &Syn
         }
         _ => {}
     }
+}
+
+/// A poll has no hello, so an agent that only polls keeps the version of its enrolment. Corrects that if SSH depends on it.
+pub fn record_polled_version(app: &Arc<App>, node: &Node, source: IpAddr, headers: &HeaderMap) {
+    let version = headers.get(USER_AGENT).and_then(|it| it.to_str().ok()?.strip_prefix("cvlan/"));
+    let Some(version) = version.filter(|version| is_version_outdated(node, version)) else {
+        return;
+    };
+    let [hostname, os, _] = node.about().map(str::to_owned);
+    let about = v1::NodeAbout { hostname, os, agent_version: version.to_owned() };
+    tokio::spawn(record_details(app.clone(), node.id, source, about));
 }
 
 /// Reads the health that a polling agent reports in a header. No header means nothing to report.

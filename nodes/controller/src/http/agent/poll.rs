@@ -62,6 +62,7 @@ pub async fn poll(
     let view = authenticate_node(&app, &client, request.uri(), request.headers()).await?;
     require_json(request.headers())?;
     let (features, health) = (features(request.headers()), about::health_of(request.headers()));
+    about::record_polled_version(&app, &view.node, client.address, request.headers());
     let poll_request: PollRequest = parse_json(&read_body(request.into_body(), BODY_MAX).await?)?;
     if poll_request.wait > WAIT_MAX_S {
         return Err(invalid(format!("wait must be at most {WAIT_MAX_S} seconds")));

@@ -483,9 +483,9 @@ export interface Health {
 export interface SshReport {
   /** It confirms its own SSH connections to their servers. */
   vouches: boolean;
-  /** on, off or broken; empty while unknown. */
+  /** on, off, broken or unknown. Empty is unknown too. */
   server: string;
-  /** Why the server is broken. */
+  /** The cause of that state. */
   detail: string;
 }
 

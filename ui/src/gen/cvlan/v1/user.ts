@@ -87,7 +87,11 @@ export interface UserIdentity {
     | boolean
     | undefined;
   /** As in UserProvisioned. */
-  roleGroups?: Array<any> | undefined;
+  roleGroups?:
+    | Array<any>
+    | undefined;
+  /** True if an administrator has named the subject. Since feature level 11. */
+  subjectConfirmed?: boolean | undefined;
 }
 
 /**
@@ -192,7 +196,11 @@ export interface UserDisabled {
    * A sync's list lacks the user, or has the user in no allowed group. False: the directory now suspends such a
    * user. Since feature level 10.
    */
-  unlisted?: boolean | undefined;
+  unlisted?:
+    | boolean
+    | undefined;
+  /** A sync's list has the user as suspended. SCIM renews such a revocation. Added in feature level 11. */
+  bySync?: boolean | undefined;
 }
 
 /** UserEnabled allows a disabled user to log in again. Since feature level 8. */

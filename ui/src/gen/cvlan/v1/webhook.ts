@@ -114,6 +114,7 @@ export interface WebhookEvent {
   created?: WebhookSet | undefined;
   updated?: WebhookSet | undefined;
   deleted?: WebhookDeleted | undefined;
+  keyRecorded?: WebhookKeyRecorded | undefined;
 }
 
 /** WebhookSet has all settings of a webhook, and the secrets that the event replaces. */
@@ -144,6 +145,15 @@ export interface WebhookSettings {
 export interface WebhookDeleted {
   webhookId: string;
   name: string;
+}
+
+/** WebhookKeyRecorded stores the API key that set a URL below feature level 10. Added in feature level 11. */
+export interface WebhookKeyRecorded {
+  webhookId: string;
+  name: string;
+  apiKeyName: string;
+  /** Absent if version 0.3 deleted the key, which paused nothing. */
+  apiKeyId?: string | undefined;
 }
 
 /** SavedWebhook is a webhook's row in a snapshot. */

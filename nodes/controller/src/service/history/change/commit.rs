@@ -127,8 +127,9 @@ pub async fn commit(
     if let Some(merge) = merge {
         check_merged_access(app, caller, tenant, Lane::of_change(dry_run), merge).await?;
     }
-    // A timer needs something to roll back: a change, or a file's revocation of a node that is disabled already.
-    let revokes = |it: &v1::LedgerReference| it.kind == EntryKind::Disabled.as_str() && it.seq == 0;
+    // A timer needs something to roll back: a change, or a file's repetition of a revocation.
+    let revocations = [EntryKind::Disabled, EntryKind::Demoted].map(EntryKind::as_str);
+    let revokes = |it: &v1::LedgerReference| revocations.contains(&&*it.kind) && it.seq == 0;
     basis.acknowledged.take_if(|it| {
         items.is_empty() && caller.timer.within_s.is_some() && !it.items.iter().any(revokes)
     });

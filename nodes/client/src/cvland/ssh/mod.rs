@@ -3,22 +3,29 @@
 //! The redirect is `tproxy` on the SYN, not NAT. The port stays 22 for the host's firewall, and an open connection needs no
 //! rule. Without a listener, the kernel skips the rule, and the ordinary sshd gets the connection.
 
+mod host_watch;
+mod ident;
+
 use super::Daemon;
 use super::forward::remove_table;
 use crate::ssh::{
-    Grant, GrantRequest, LISTENER_PORT, NodePair, RedirectState, SourceAccess, consent,
-    grant_socket,
+    CHECK_PORTS, Grant, GrantRequest, HostCheck, LISTENER_PORT, NodePair, RedirectState,
+    SourceAccess, consent, grant_socket, serve_acceptors,
 };
 use cvlan_base::id::NodeId;
 use cvlan_base::policy::access::Access;
 use cvlan_base::policy::ssh_grant::{SSH_PORT, matching_grants};
 use cvlan_link::flows::unix_ms;
 use cvlan_link::local::{self, Reply, Request, Warning};
-use cvlan_link::network_map::{MapPeer, NetworkMap, PeerKind, SharedMap};
+use cvlan_link::network_map::{MapPeer, NetworkMap, SharedMap};
 use cvlan_proto::v1;
 use cvlan_system::packet_filter::{FilterTable, PacketFilter, TableWatch};
+use cvlan_tunnel::{SshFlow, Tunnel};
+use host_watch::{HostState, HostWatch};
+use ident::{Ident, Sockets, find_voucher};
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -52,6 +59,7 @@ pub struct SshRedirect {
     ifname: String,
     map: SharedMap,
     map_changed: watch::Receiver<()>,
+    host: watch::Receiver<HostState>,
     refreshes: mpsc::Receiver<RefreshReply>,
     state: watch::Sender<RedirectState>,
     table: FilterTable,
@@ -62,15 +70,41 @@ pub struct SshRedirect {
     next_update: Option<Duration>,
 }
 
-impl<T> Daemon<T> {
+impl<T: Tunnel> Daemon<T> {
+    /// Call this before the tunnel comes up, and after the start of userspace mode.
+    pub fn start_ident(&mut self) -> Arc<Ident> {
+        let sockets = match &self.stack {
+            Some(stack) => Sockets::Userspace(stack.clone()),
+            None => Sockets::Kernel { ifname: self.ifname.clone() },
+        };
+        let ident = Ident::start(self.map.clone(), sockets);
+        self.tunnel.set_ident_hook(ident.clone());
+        ident
+    }
+
+    /// What the controllers learn about this machine as a source and as a server.
+    pub(super) fn ssh_report(&self) -> v1::SshReport {
+        let state = self.ssh.state.borrow();
+        let (server, detail) = match &state.error {
+            _ if self.stack.is_some() => ("off", "cvland runs with --userspace"),
+            Some(error) => ("broken", error.as_str()),
+            None if state.addresses.is_empty() => ("", ""),
+            None if !state.has_consent => ("off", ""),
+            None if !state.is_checked => ("", ""),
+            None => state.doubt.as_deref().map_or(("on", ""), |doubt| ("unknown", doubt)),
+        };
+        v1::SshReport { vouches: true, server: server.to_owned(), detail: detail.to_owned() }
+    }
+
     /// Installs the rules for the saved map, and serves acceptors beside the daemon's socket.
-    pub async fn start_ssh(&self, socket: &Path) -> SshRedirect {
+    pub async fn start_ssh(&self, socket: &Path, ident: Arc<Ident>) -> SshRedirect {
         let (refresh, refreshes) = mpsc::channel(1);
-        let map = self.map.clone();
+        let host = HostWatch::start(self.map.clone());
+        let service = GrantService { map: self.map.clone(), ident, host: host.clone(), refresh };
         match local::listen(&grant_socket(socket)) {
-            Ok(listener) => drop(tokio::spawn(async move {
-                local::respond(&listener, |request| respond(request, &map, &refresh)).await
-            })),
+            Ok(listener) => drop(tokio::spawn(serve_acceptors(listener, move |request| {
+                service.clone().respond(request)
+            }))),
             Err(error) => tracing::warn!("SSH by identity is unavailable: {error}"),
         }
         let table = table(self.listen_port);
@@ -78,6 +112,7 @@ impl<T> Daemon<T> {
             ifname: self.ifname.clone(),
             map: self.map.clone(),
             map_changed: self.ssh.map_changed.subscribe(),
+            host: host.state.subscribe(),
             refreshes,
             state: self.ssh.state.clone(),
             table_watch: TableWatch::new(table.name()),
@@ -98,6 +133,7 @@ impl SshRedirect {
             let mut caller = None;
             tokio::select! {
                 changed = self.map_changed.changed() => if changed.is_err() { break },
+                Ok(()) = self.host.changed() => {}
                 Some(reply) = self.refreshes.recv() => caller = Some(reply),
                 _ = self.table_watch.rules_lost() => self.script.iter_mut().for_each(String::clear),
                 () = sleep(self.next_update.unwrap_or_default()), if self.next_update.is_some() => {}
@@ -128,15 +164,37 @@ impl SshRedirect {
         state.rules.extend(rules.iter().map(|rule| rule.name.clone()));
         state.rules.dedup();
 
-        let is_on = self.map.read().own().is_some_and(|own| consent::covers(&own.node_id));
-        if is_on {
+        state.addresses.extend(self.map.read().own_addresses().iter().map(|own| own.addr()));
+        state.has_consent = self.map.read().own().is_some_and(|own| consent::covers(&own.node_id));
+        if state.has_consent {
+            let host = self.host.borrow_and_update().clone();
+            let mut served = state.addresses.clone();
+            let is_undecided = host == HostState::Unchecked;
+            let problem = match host {
+                HostState::Unchecked | HostState::Starting => None,
+                HostState::Unreachable(problem) => Some(problem),
+                // The ordinary sshd keeps running after a bad edit of its configuration, so it gets all connections.
+                HostState::Checked(HostCheck { problem, doubt, excluded }) => {
+                    state.doubt = doubt;
+                    state.is_checked = true;
+                    served.retain(|own| problem.is_none() && !excluded.contains(own));
+                    problem
+                }
+            };
             let script = {
                 let map = self.map.read();
                 let sources = find_sources(&map, &Access::read(&rules, now_ms));
                 state.sources = sources.len();
-                self.render(&map, &sources)
+                let sharing = sources.iter().filter(|source| !must_vouch(&map, source));
+                state.sharing = sharing.map(|source| source.name.clone()).collect();
+                self.render(&served, &sources, is_undecided)
             };
-            state.error = self.apply(script).await.err();
+            let error = self.apply(script).await.err();
+            if error.is_some() {
+                // The previous rules may drop connections.
+                self.remove().await;
+            }
+            state.error = error.or(problem);
         } else {
             self.remove().await;
         }
@@ -157,28 +215,36 @@ impl SshRedirect {
     }
 
     /// The redirect follows destination NAT, so a container that publishes port 22 keeps it.
-    fn render(&self, map: &NetworkMap, sources: &[&MapPeer]) -> String {
+    fn render(&self, served: &[IpAddr], sources: &[&MapPeer], is_undecided: bool) -> String {
         let mut redirects = String::new();
-        for own in map.own_addresses().iter().map(|own| own.addr()) {
+        for own in served {
             let addresses = sources.iter().flat_map(|peer| &peer.addresses);
             let addresses = addresses.filter(|address| address.is_ipv4() == own.is_ipv4());
             let addresses = Vec::from_iter(addresses.map(ToString::to_string)).join(", ");
             let (ip, loopback) = if own.is_ipv4() { ("ip", "127.0.0.1") } else { ("ip6", "[::1]") };
+            // Either sshd could be the wrong one before the first check, so the client repeats its SYN.
+            let action = if is_undecided {
+                "drop".to_owned()
+            } else {
+                format!("tproxy {ip} to {loopback}:{LISTENER_PORT}")
+            };
             if !addresses.is_empty() {
                 redirects += &format!(
                     "    tcp dport {SSH_PORT} tcp flags & (syn | ack) == syn iifname \"{}\" {ip} daddr {own} \
-                     {ip} saddr {{ {addresses} }} tproxy {ip} to {loopback}:{LISTENER_PORT}\n",
+                     {ip} saddr {{ {addresses} }} {action}\n",
                     self.ifname
                 );
             }
         }
         let table = self.table.name();
+        let check_ports = format!("{}-{}", CHECK_PORTS.start(), CHECK_PORTS.end());
         format!(
             "add table inet {table}
 flush table inet {table}
 table inet {table} {{
   chain prerouting {{
     type filter hook prerouting priority -90;
+    tcp dport {LISTENER_PORT} iif lo tcp sport {check_ports} accept
     tcp dport {LISTENER_PORT} ip daddr 127.0.0.1 drop
     tcp dport {LISTENER_PORT} ip6 daddr ::1 drop
 {redirects}  }}
@@ -198,21 +264,17 @@ fn find_sources<'a>(map: &'a NetworkMap, rules: &Access) -> Vec<&'a MapPeer> {
         let class = rules.class(NodeId(peer.id), &peer.addresses, &peer.labels);
         rules.sides(&class).from.iter().next().is_some()
     };
-    map.peers().filter(|peer| is_authenticated(map, peer)).filter(has_grant).collect()
+    map.peers().filter(|peer| find_voucher(map, peer).is_some()).filter(has_grant).collect()
 }
 
-/// Returns true if the tunnel accepts this peer's addresses only from that node.
-fn is_authenticated(map: &NetworkMap, peer: &MapPeer) -> bool {
-    match peer.kind {
-        PeerKind::Direct => true,
-        PeerKind::Device => map.gateway().is_some(),
-        PeerKind::Gateway => false,
-    }
+/// Returns false for the sources that the controller exempts: apps, and those of 0.4.
+fn must_vouch(map: &NetworkMap, source: &MapPeer) -> bool {
+    find_voucher(map, source).is_none_or(|voucher| voucher.must_vouch)
 }
 
-fn look_up(map: &NetworkMap, address: IpAddr) -> Option<SourceAccess> {
+fn look_up(map: &NetworkMap, address: IpAddr, is_host_checked: bool) -> Option<SourceAccess> {
     let own = map.own()?;
-    let peer = map.peer_at(address).filter(|peer| is_authenticated(map, peer))?;
+    let peer = map.peer_at(address).filter(|peer| find_voucher(map, peer).is_some())?;
     let access = own.ssh.as_ref()?;
     let grants = matching_grants(access, NodeId(peer.id), &peer.addresses, &peer.labels, unix_ms());
     let grants = grants.into_iter().filter_map(|grant| {
@@ -220,28 +282,54 @@ fn look_up(map: &NetworkMap, address: IpAddr) -> Option<SourceAccess> {
         Some(Grant {
             rule: rule.name.clone(),
             accounts: grant.accounts.clone(),
+            own_name: peer.own_name.clone(),
             needs_check: grant.check,
             until_ms: rule.until_ms,
         })
     });
     let server = own.node_id.parse().ok()?;
     let nodes = NodePair { server, source: peer.id, source_key: peer.public_key };
-    Some(SourceAccess { nodes, grants: grants.collect() })
+    Some(SourceAccess {
+        nodes,
+        grants: grants.collect(),
+        must_vouch: must_vouch(map, peer),
+        is_host_checked,
+    })
 }
 
-async fn respond(request: Request, map: &SharedMap, refresh: &mpsc::Sender<RefreshReply>) -> Reply {
-    let Request::Query(json) = request else { return Reply::unknown() };
-    match serde_json::from_str(&json) {
-        Ok(GrantRequest::Lookup(address)) => Reply::json_response(&look_up(&map.read(), address)),
-        Ok(GrantRequest::Refresh) => {
-            let (reply, state) = oneshot::channel();
-            let _ = refresh.send(reply).await;
-            match state.await {
-                Ok(state) => Reply::json_response(&state),
-                Err(_) => Reply::error("ending", "cvland is shutting down"),
+#[derive(Clone)]
+struct GrantService {
+    map: SharedMap,
+    ident: Arc<Ident>,
+    host: Arc<HostWatch>,
+    refresh: mpsc::Sender<RefreshReply>,
+}
+
+impl GrantService {
+    async fn respond(self, request: Request) -> Reply {
+        let Request::Query(json) = request else { return Reply::unknown() };
+        match serde_json::from_str(&json) {
+            Ok(GrantRequest::Lookup(address)) => {
+                let is_host_checked = matches!(&*self.host.state.borrow(), HostState::Checked(check) if check.problem.is_none());
+                Reply::json_response(&look_up(&self.map.read(), address, is_host_checked))
             }
+            Ok(GrantRequest::Vouch { node, client, server }) => {
+                Reply::json_response(&self.ident.ask_origin(node, SshFlow { client, server }).await)
+            }
+            Ok(GrantRequest::Suspend(problem)) => {
+                Reply::json_response(&self.host.suspend(problem).await)
+            }
+            Ok(GrantRequest::Refresh) => {
+                self.host.update(true).await;
+                let (reply, state) = oneshot::channel();
+                let _ = self.refresh.send(reply).await;
+                match state.await {
+                    Ok(state) => Reply::json_response(&state),
+                    Err(_) => Reply::error("ending", "cvland is shutting down"),
+                }
+            }
+            Err(_) => Reply::unknown(),
         }
-        Err(_) => Reply::unknown(),
     }
 }
 

@@ -1,0 +1,289 @@
+//! Vouches for this machine's SSH connections, and asks peers about theirs.
+//!
+//! A server cannot tell a masqueraded container from its host, so it asks the host. Servers of 0.4 and apps never ask. The
+//! source therefore holds a forwarded SYN to one of its SSH destinations until that server confirms that it will ask.
+//! Neither exchange relies on the two maps being equally recent.
+
+use crate::ssh::consent;
+use crate::userspace::Stack;
+use cvlan_base::id::NodeId;
+use cvlan_base::net::address::dns_ipv4;
+use cvlan_base::policy::ssh_grant::{SSH_PORT, SshTargets};
+use cvlan_link::network_map::{MapPeer, NetworkMap, PeerKind, SharedMap};
+use cvlan_system::tcp_sockets::{TcpEnds, is_local_client};
+use cvlan_tunnel::{IdentHook, IdentKind, IdentMessage, IdentPort, PublicKey, SshFlow};
+use ipnet::IpNet;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::sleep;
+use uuid::Uuid;
+
+/// A silent peer delays a login with a key by this time.
+const ORIGIN_TIMEOUT: Duration = Duration::from_millis(900);
+/// This query may have to wait for a WireGuard handshake.
+const ENFORCEMENT_TIMEOUT: Duration = Duration::from_secs(6);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(150);
+/// Maximum numbers of queued lookups and of held SYNs. Further packets are dropped, and their senders repeat them.
+const LOOKUPS_MAX: usize = 1_024;
+const HELD_SYNS_MAX: usize = 256;
+
+type Nonce = [u8; 16];
+
+/// Where this machine's own TCP sockets are.
+pub(super) enum Sockets {
+    Kernel { ifname: String },
+    Userspace(Arc<Stack>),
+}
+
+/// Work that needs system calls, and so leaves the threads of the data plane.
+enum Lookup {
+    Query { peer: PublicKey, query: IdentMessage },
+    Syn { flow: SshFlow, packet: Vec<u8> },
+}
+
+struct PendingQuery {
+    peer: PublicKey,
+    query: IdentMessage,
+    verdict: oneshot::Sender<bool>,
+}
+
+pub struct Ident {
+    map: SharedMap,
+    sockets: Sockets,
+    port: Mutex<IdentPort>,
+    pending: Mutex<BTreeMap<Nonce, PendingQuery>>,
+    lookups: mpsc::Sender<Lookup>,
+    held_syns: Semaphore,
+}
+
+/// The other end of the WireGuard session that carries this peer's packets. A gateway is no source itself.
+pub(super) fn find_voucher<'a>(map: &'a NetworkMap, source: &'a MapPeer) -> Option<&'a MapPeer> {
+    match source.kind {
+        PeerKind::Direct => Some(source),
+        PeerKind::Device => map.gateway(),
+        PeerKind::Gateway => None,
+    }
+}
+
+impl Ident {
+    pub(super) fn start(map: SharedMap, sockets: Sockets) -> Arc<Self> {
+        let (lookups, mut queue) = mpsc::channel(LOOKUPS_MAX);
+        let ident = Arc::new(Self {
+            map,
+            sockets,
+            port: Mutex::default(),
+            pending: Mutex::default(),
+            lookups,
+            held_syns: Semaphore::new(HELD_SYNS_MAX),
+        });
+        // On a busy host, each change of thread costs a time slice. One thread therefore drains the whole queue.
+        let worker = Arc::downgrade(&ident);
+        let runtime = Handle::current();
+        std::thread::spawn(move || {
+            let _context = runtime.enter();
+            while let Some(lookup) = queue.blocking_recv()
+                && let Some(worker) = worker.upgrade()
+            {
+                worker.look_up(lookup);
+            }
+        });
+        ident
+    }
+
+    /// Asks whether `node` has opened a connection to this machine. Returns `None` without a response.
+    pub(super) async fn ask_origin(&self, node: Uuid, flow: SshFlow) -> Option<bool> {
+        let voucher = {
+            let map = self.map.read();
+            find_voucher(&map, map.peer(&node)?)?.public_key
+        };
+        self.ask(voucher, self.new_query(IdentKind::OriginQuery, node, flow)?, ORIGIN_TIMEOUT).await
+    }
+
+    async fn ask_enforcement(&self, flow: SshFlow) -> Option<bool> {
+        let server = self.map.read().peer_at(flow.server)?.public_key;
+        let query = self.new_query(IdentKind::EnforcementQuery, self.own_id()?, flow)?;
+        self.ask(server, query, ENFORCEMENT_TIMEOUT).await
+    }
+
+    fn new_query(&self, kind: IdentKind, node: Uuid, flow: SshFlow) -> Option<IdentMessage> {
+        let own = self.map.read().own_addresses().into_iter().find_map(|own| match own {
+            IpNet::V4(own) => Some(own),
+            IpNet::V6(_) => None,
+        })?;
+        let mut nonce = Nonce::default();
+        getrandom::fill(&mut nonce).ok()?;
+        Some(IdentMessage {
+            from: own.addr(),
+            to: dns_ipv4(own),
+            kind,
+            nonce,
+            node: node.into_bytes(),
+            flow,
+        })
+    }
+
+    async fn ask(&self, peer: PublicKey, query: IdentMessage, limit: Duration) -> Option<bool> {
+        let (verdict, response) = oneshot::channel();
+        self.pending.lock().insert(query.nonce, PendingQuery { peer, query, verdict });
+        let retransmit = async {
+            // Counting intervals keeps a stall of this process from using up the peer's time.
+            for _ in 0..limit.as_millis() / RETRANSMIT_INTERVAL.as_millis() {
+                self.port().send(&peer, &query);
+                sleep(RETRANSMIT_INTERVAL).await;
+            }
+        };
+        let verdict = tokio::select! {
+            biased;
+            verdict = response => verdict.ok(),
+            () = retransmit => None,
+        };
+        self.pending.lock().remove(&query.nonce);
+        verdict
+    }
+
+    fn receive_response(&self, peer: PublicKey, response: IdentMessage) {
+        let is_yes = response.kind == IdentKind::Yes;
+        let mut pending = self.pending.lock();
+        let asked = pending.get(&response.nonce);
+        if asked.is_some_and(|it| it.peer == peer && it.query.response(is_yes) == response)
+            && let Some(asked) = pending.remove(&response.nonce)
+        {
+            let _ = asked.verdict.send(is_yes);
+        }
+    }
+
+    fn look_up(self: Arc<Self>, lookup: Lookup) {
+        match lookup {
+            Lookup::Query { peer, query } => {
+                self.port().send(&peer, &query.response(self.answer(peer, query)))
+            }
+            Lookup::Syn { flow, packet } if self.is_own(flow) => self.port().transmit(&packet),
+            Lookup::Syn { flow, packet } => drop(tokio::spawn(self.forward_syn(flow, packet))),
+        }
+    }
+
+    /// A peer learns only about its own connections.
+    fn answer(&self, peer: PublicKey, query: IdentMessage) -> bool {
+        let sender_at = |address: IpAddr| {
+            self.map.read().peer_at(address).filter(|it| it.public_key == peer).cloned()
+        };
+        let Some(own) = self.own_id() else { return false };
+        if query.kind == IdentKind::OriginQuery {
+            sender_at(query.flow.server).is_some()
+                && query.node == own.into_bytes()
+                && self.is_own(query.flow)
+        } else {
+            let source = sender_at(query.flow.client.ip());
+            source.is_some_and(|source| source.must_vouch || consent::read() != Some(own))
+        }
+    }
+
+    async fn forward_syn(self: Arc<Self>, flow: SshFlow, packet: Vec<u8>) {
+        let Ok(_permit) = self.held_syns.try_acquire() else { return };
+        match self.ask_enforcement(flow).await {
+            Some(true) => self.port().transmit(&packet),
+            Some(false) | None => self.port().reset(&packet),
+        }
+    }
+
+    fn is_own(&self, flow: SshFlow) -> bool {
+        let ends = TcpEnds { client: flow.client, server: SocketAddr::new(flow.server, SSH_PORT) };
+        match &self.sockets {
+            Sockets::Kernel { ifname } => is_local_client(ends, ifname),
+            Sockets::Userspace(stack) => stack.is_local_client(ends),
+        }
+    }
+
+    fn own_id(&self) -> Option<Uuid> {
+        self.map.read().own()?.node_id.parse().ok()
+    }
+
+    fn port(&self) -> IdentPort {
+        self.port.lock().clone()
+    }
+}
+
+/// Returns true if the connection has this machine's address, and an SSH rule gives that an account on the server.
+fn could_log_in(map: &NetworkMap, flow: SshFlow) -> bool {
+    let Some(targets) = map.own().and_then(|own| SshTargets::of(own.ssh.as_ref()?)) else {
+        return false;
+    };
+    let server = map.peer_at(flow.server).filter(|peer| peer.kind == PeerKind::Direct);
+    map.own_addresses().iter().any(|own| own.addr() == flow.client.ip())
+        && server.is_some_and(|it| targets.contains(NodeId(it.id), &it.addresses, &it.labels))
+}
+
+impl IdentHook for Ident {
+    fn connect(&self, port: IdentPort) {
+        *self.port.lock() = port;
+    }
+
+    fn receive(&self, peer: PublicKey, message: IdentMessage) {
+        match message.kind {
+            IdentKind::Yes | IdentKind::No => self.receive_response(peer, message),
+            IdentKind::OriginQuery | IdentKind::EnforcementQuery => {
+                let _ = self.lookups.try_send(Lookup::Query { peer, query: message });
+            }
+        }
+    }
+
+    fn hold_syn(&self, flow: SshFlow, packet: Vec<u8>) -> bool {
+        let is_held = could_log_in(&self.map.read(), flow);
+        if is_held {
+            let _ = self.lookups.try_send(Lookup::Syn { flow, packet });
+        }
+        is_held
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cvlan_proto::v1;
+    use tokio::time::Instant;
+
+    const SOURCE: PublicKey = [2; 32];
+
+    /// Returns the verdict if `peer` sends this edit of a confirmation after `delay_ms`.
+    async fn verdict(peer: PublicKey, delay_ms: u64, edit: fn(&mut IdentMessage)) -> Option<bool> {
+        let own = v1::Self_ { addresses: vec!["10.0.0.1/24".into()], ..Default::default() };
+        let source = v1::Peer {
+            node_id: Uuid::max().to_string(),
+            wg_public_key: SOURCE.to_vec(),
+            ..Default::default()
+        };
+        let map = SharedMap::default();
+        map.apply_full(Some(&own), &[source]);
+        let ident = Ident::start(map, Sockets::Kernel { ifname: String::new() });
+        let responder = ident.clone();
+        tokio::spawn(async move {
+            let mut response =
+                responder.pending.lock().values().next().unwrap().query.response(true);
+            edit(&mut response);
+            sleep(Duration::from_millis(delay_ms)).await;
+            responder.receive(peer, response);
+        });
+
+        let started = Instant::now();
+        let flow = SshFlow { client: ([10, 0, 0, 2], 40_000).into(), server: [10, 0, 0, 1].into() };
+        let verdict = ident.ask_origin(Uuid::max(), flow).await;
+        assert!(started.elapsed() < Duration::from_secs(1) && ident.pending.lock().is_empty());
+        verdict
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_timely_and_exact_response_of_the_source_counts() {
+        assert_eq!(verdict(SOURCE, 800, |_| {}).await, Some(true));
+        assert_eq!(verdict(SOURCE, 0, |it| it.kind = IdentKind::No).await, Some(false));
+        assert_eq!(verdict(SOURCE, 1_000, |_| {}).await, None);
+        assert_eq!(verdict([3; 32], 0, |_| {}).await, None);
+        assert_eq!(verdict(SOURCE, 0, |it| it.nonce[0] ^= 1).await, None);
+        assert_eq!(verdict(SOURCE, 0, |it| it.node[0] ^= 1).await, None);
+        assert_eq!(verdict(SOURCE, 0, |it| it.flow.client.set_port(1)).await, None);
+    }
+}
