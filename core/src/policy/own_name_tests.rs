@@ -42,6 +42,9 @@ fn a_login_that_only_its_name_matches_gets_no_account() {
     w.ok(link(&w, "ann", ""));
     w.ok(login(1, "mallory", "ann", None));
     assert_eq!(error(&w), Some(Unconfirmed));
+    w.ok(update(1, json!({"owner": "ann"})));
+    set_ssh_rules(&mut w, &[TEAM]);
+    assert_eq!(w.code(link(&w, "ann", "a")), "link_invalid");
     let mut user = (**w.state.user_find(tenant(1), "ann").unwrap()).clone();
     user.identity.as_mut().unwrap().external_id = "mallory".into();
     assert!(user.own_name().is_ok(), "the directory has the subject as its id");

@@ -10,7 +10,7 @@ use crate::policy::selector::Term;
 use crate::rejection::{Rejection, check_limit};
 use crate::state::Ambiguous;
 use crate::state::provider::{Identity, Provider};
-use crate::state::{Group, Role, State, User};
+use crate::state::{Group, Role, State, Status, User};
 use cvlan_proto::v1::{self, event::Body, group_event, token_event, user_event::Kind};
 use std::sync::Arc;
 
@@ -282,6 +282,9 @@ pub(crate) fn link(
         );
         return Err(Rejection::conflict("identity_exists", detail));
     }
+    if current.is_some_and(|it| it.is_matched_by_name() && *it.subject != **subject) {
+        check_no_node_gains_account(state, user)?;
+    }
     // A first login matches the external id, so it would return the account to the dropped subject.
     let with_id = current.filter(|it| !subject.is_empty() || it.external_id != it.subject);
     let identity = Identity {
@@ -311,6 +314,18 @@ pub(crate) fn link(
         facts.extend(left.map(|(group, _)| membership_fact(group, user.id, Membership::Absent)));
     }
     Ok(facts)
+}
+
+/// A wrong subject may have enrolled nodes. After its replacement, `own-name` would give them the user's account.
+fn check_no_node_gains_account(state: &State, user: &User) -> Result<(), Rejection> {
+    let tenant = state.tenants.get(&user.tenant).filter(|it| it.publishes_own_names());
+    let mut nodes = tenant.into_iter().flat_map(|it| it.nodes_owned_by(user.id));
+    let Some(node) = nodes.find(|node| node.status != Status::Disabled) else { return Ok(()) };
+    let detail = format!(
+        "node {} may belong to the former subject, and would log in as {} by own-name; disable or delete it first",
+        node.name, user.name
+    );
+    Err(Rejection::invalid("link_invalid", detail))
 }
 
 /// Disables a user, and deletes those of `tokens` that exist in a tenant that the user can access.

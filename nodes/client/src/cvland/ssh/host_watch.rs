@@ -8,7 +8,7 @@ use cvlan_link::network_map::SharedMap;
 use cvlan_system::tcp_sockets::tcp_listeners;
 use ipnet::IpNet;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Intervals of checks without a visible change. Each check writes to the journal.
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(600);
 const BROKEN_INTERVAL: Duration = Duration::from_secs(30);
+/// New connections wait at most this long for the first check.
+const UNCHECKED_MAX: Duration = Duration::from_millis(800);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
@@ -47,7 +49,7 @@ pub(super) enum HostState {
     /// The first check is under way.
     #[default]
     Unchecked,
-    /// As `Unreachable`, within [`STARTUP_GRACE`].
+    /// As `Unreachable`, but no fault: the first check is slow, or has failed within [`STARTUP_GRACE`].
     Starting,
     /// The check has no result. Each acceptor then checks for itself.
     Unreachable(String),
@@ -93,7 +95,15 @@ impl HostWatch {
             return;
         }
 
-        let result = timeout(RESPONSE_TIMEOUT, request_check(&addresses)).await;
+        let mut check = std::pin::pin!(timeout(RESPONSE_TIMEOUT, request_check(&addresses)));
+        let is_first = *self.state.borrow() == HostState::Unchecked;
+        let result = tokio::select! {
+            result = &mut check => result,
+            () = sleep(UNCHECKED_MAX), if is_first => {
+                self.publish(HostState::Starting);
+                check.await
+            }
+        };
         let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
         if result.is_err()
             && !is_requested
@@ -154,6 +164,8 @@ async fn request_check(addresses: &[IpAddr]) -> io::Result<HostCheck> {
 fn read_fingerprint(addresses: &[IpAddr]) -> u64 {
     let mut hasher = DefaultHasher::new();
     addresses.hash(&mut hasher);
+    let is_tunnel_up = addresses.first().is_some_and(|own| UdpSocket::bind((*own, 0)).is_ok());
+    is_tunnel_up.hash(&mut hasher);
     let acceptor = std::env::current_exe().map(|it| it.with_file_name("cvlancli"));
     for path in WATCHED.map(PathBuf::from).into_iter().chain(acceptor) {
         let entries = fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path());

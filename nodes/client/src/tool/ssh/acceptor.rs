@@ -60,7 +60,12 @@ pub async fn serve(agent: AgentPaths) -> Result<()> {
         }
     };
     if !is_served {
-        tokio::join!(run_ordinary_sshd(last_valid_config::FILE), agent.refresh_redirect()).0?;
+        let suspension = async {
+            if let Err(problem) = Settings::read().await {
+                let _ = agent.suspend_redirect(&problem).await;
+            }
+        };
+        tokio::join!(run_ordinary_sshd(last_valid_config::FILE), suspension).0?;
     }
     close_connection();
     Ok(())

@@ -14,7 +14,7 @@ use super::unseen_limits;
 use crate::ssh::{SourceAccess, consent};
 use anyhow::{Result, ensure};
 use cvlan_base::name::sanitize_text;
-use cvlan_base::policy::ssh_account::{Account, is_account_name};
+use cvlan_base::policy::ssh_account::Account;
 use cvlan_link::flows::unix_ms;
 use cvlan_proto::{Timestamp, v1};
 use cvlan_system::tcp_sockets::TcpEnds;
@@ -50,10 +50,21 @@ struct HostAccount {
 impl HostAccount {
     /// `getent` also knows the accounts of a directory service.
     async fn find(name: String) -> Self {
-        let entry = run_command("getent", &["passwd", "--", &name]).await.unwrap_or_default();
+        let entry = Self::read_entry(&name).await.unwrap_or_default();
         let is_reserved = is_reserved(entry.trim_end(), read_uid_min());
         let is_root = entry.split(':').nth(2).is_none_or(|uid| uid == "0");
         Self { name, exists: !entry.is_empty(), is_root, is_reserved }
+    }
+
+    async fn read_entry(name: &str) -> Result<String> {
+        if name.parse::<i64>().is_err() {
+            return run_command("getent", &["passwd", "--", name]).await;
+        }
+        // `getent` takes a number for a uid.
+        let uid = run_command("id", &["-u", "--", name]).await?;
+        let entry = run_command("getent", &["passwd", uid.trim()]).await?;
+        ensure!(entry.split(':').next() == Some(name), "another account has that uid");
+        Ok(entry)
     }
 
     fn as_account(&self) -> Account<'_> {
@@ -210,7 +221,7 @@ impl Connection {
     /// identity for them. Returns true if the host's own settings accept a key alone too.
     async fn does_key_suffice(&self) -> bool {
         let Some(account) =
-            self.account.as_ref().filter(|it| !it.is_root && is_account_name(&it.name))
+            self.account.as_ref().filter(|it| !it.is_root && !it.name.contains(','))
         else {
             return false;
         };

@@ -36,26 +36,28 @@ async fn check(addresses: &[IpAddr]) -> Result<HostCheck> {
     let mut result = HostCheck { excluded: check_limits(addresses).await?, ..HostCheck::default() };
     let service = unseen_limits::select_service()?;
     Sshd::load(service).await?;
-    if let Err(error) = last_valid_config::save().await {
-        tracing::warn!("cannot copy sshd's configuration: {error:#}");
-    }
-    // The tables may admit the peers and not this machine, so a refusal proves no fault.
-    if let Some(address) = addresses.first()
-        && let Ok(false) = probe_tcp(service, *address).await
-    {
-        result.doubt = Some(format!(
+    let Some(address) = addresses.first() else { return Ok(result) };
+    result.doubt = match probe_tcp(service, *address).await {
+        Ok(true) => None,
+        // The tables may admit the peers and not this machine, so a refusal proves no fault.
+        Ok(false) => Some(format!(
             "{} refuses connections from {address}; admit that address and the peers in /etc/hosts.allow",
             service.name()
-        ));
-    }
+        )),
+        Err(error) => Some(format!("the probe of sshd at {address} has no result: {error}")),
+    };
     Ok(result)
 }
 
 /// Fails if our sshd would admit clients that the ordinary one does not. Returns the addresses that it must not serve.
+/// Also saves the configuration as the last valid one.
 pub(super) async fn check_limits(addresses: &[IpAddr]) -> Result<Vec<IpAddr>> {
     unseen_limits::check_command_line().await?;
     let settings = Settings::read().await?;
     settings.check_pam()?;
+    if let Err(error) = last_valid_config::save().await {
+        tracing::warn!("cannot copy sshd's configuration: {error:#}");
+    }
     if has_current_setup() { find_excluded(&settings, addresses).await } else { Ok(Vec::new()) }
 }
 

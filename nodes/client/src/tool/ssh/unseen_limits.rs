@@ -37,15 +37,18 @@ pub(super) async fn check_command_line() -> Result<()> {
 
 /// Selects the name under which all of the host's lines for a service apply.
 ///
-/// A host that 0.4 has set up keeps the separate service until a line needs the name `sshd`.
+/// A host that 0.4 has set up keeps the separate service until a line of PAM needs the name `sshd`. That version served
+/// no login with such a line. It did with any line for TCP wrappers, which could lock its peers out under the other name.
 pub(super) fn select_service() -> Result<PamService> {
     let pam = read_pam_files();
     let wrappers = WRAPPER_TABLES.map(|path| ConfigFile::read(path.into()));
-    let is_needed = |service| pam.iter().chain(&wrappers).any(|file| file.singles_out(service));
-    if !is_needed(PamService::Separate) && (has_current_setup() || is_needed(PamService::Host)) {
+    let needs_separate =
+        pam.iter().chain(&wrappers).any(|file| file.singles_out(PamService::Separate));
+    let for_host = pam.iter().find(|file| file.singles_out(PamService::Host));
+    if !needs_separate && (has_current_setup() || for_host.is_some()) {
         return Ok(PamService::Host);
     }
-    if let Some(file) = pam.iter().find(|file| file.singles_out(PamService::Host)) {
+    if let Some(file) = for_host {
         bail!(
             "{} has a line for the service sshd, which SSH by identity would skip, because other lines name cvlan-sshd \
              alone; name both services in it",

@@ -68,13 +68,14 @@ pub fn a_host_of_0_4_changes_only_where_it_must(office: &mut Office) {
     let Office { host, laptop, .. } = *office;
     host.run(&format!(
         "rm /var/lib/cvlan-ssh/as-host-sshd; cvlancli ssh status; sed -i /cvlancli/d /etc/pam.d/sshd
+        echo 'sshd: 192.0.2.99' >/etc/hosts.deny
         echo ListenAddress {HOST} >/etc/ssh/sshd_config.d/listen.conf; systemctl restart ssh"
     ));
     assert!(host.run("cvlancli ssh status").contains("run `cvlancli ssh on` again"));
     office.assert_login(laptop, "deploy", IPV4);
     host.run("! grep cvlancli /etc/pam.d/sshd");
 
-    host.run("echo 'ALL: ALL' >/etc/hosts.deny; echo 'sshd: ALL' >/etc/hosts.allow");
+    host.run("echo 'session optional pam_exec.so /usr/bin/logger -t sshd login' >>/etc/pam.d/sshd");
     office.assert_login(laptop, "deploy", IPV4);
     office.assert_login(laptop, "git", IPV4);
 }

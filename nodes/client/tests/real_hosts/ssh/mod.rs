@@ -171,6 +171,8 @@ fn files_forwarding_and_the_hosts_settings_work(office: &mut Office) {
     );
     office.set_rules(&[rule("own", "user:ann", &["non-root", "absent"])]);
     office.assert_login(laptop, "deploy", IPV4);
+    host.run("echo '204711:*:5001:100::/:/bin/sh' >>/etc/passwd");
+    office.assert_login(laptop, "204711", IPV4);
     assert_eq!(office.log_in(laptop, "git", IPV4).unwrap(), "forced");
     for account in ["root", "toor", "gitea", "cvlan", "other", "missing", "absent"] {
         office.assert_refusal(laptop, account, IPV4);
