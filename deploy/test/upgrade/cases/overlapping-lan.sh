@@ -20,6 +20,19 @@ routes_into web hotel 192.168.7.2
 
 upgrade
 start_machine web
-eventually routes_into web cvlan0 192.168.7.2
-eventually cli web set --overlap local
+# The LAN on which the machine was upgraded counts as known.
+cvlanctl route add 192.168.9.0/24 --via router
+eventually routes_into web cvlan0 192.168.9.2
 eventually routes_into web hotel 192.168.7.2
+
+on web ip link delete hotel
+on web ip link add cafe up type veth peer name guests netns neighbour
+on web ip address add 192.168.8.50/24 dev cafe
+on neighbour ip address add 192.168.8.1/24 dev guests
+on neighbour ip link set guests up
+on web ip route add default via 192.168.8.1
+# The exception for its gateway shows that the machine has noticed the new LAN.
+eventually routes_into web cafe 192.168.8.1
+routes_into web cvlan0 192.168.8.2
+cli web set --overlap local
+eventually routes_into web cafe 192.168.8.2
