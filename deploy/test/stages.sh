@@ -10,6 +10,8 @@ stages_begin() {
   flock -n 8 || { echo "Another run uses $logs. Wait until it has finished." >&2; exit 1; }
   rm -f "$logs"/*
   : >"$logs/results"
+  CVLAN_COSTS=$(realpath "$logs")
+  export CVLAN_COSTS
   # A script's background jobs ignore Ctrl-C, but not SIGTERM.
   trap 'trap "" INT TERM HUP; kill -TERM 0; wait; exit 130' INT TERM HUP
 }
@@ -53,6 +55,15 @@ test_times() {
   sed -n 's/^ *[✔✖] \(.*\) (\([0-9.]*\)ms)$/\2 \1/p' "$logs/browser.log" 2>/dev/null | awk '{ $1 = $1 / 1000 " browser"; print }'
 }
 
+# Prints the ten largest entries of a list of .cargo/costs.sh, and any further ones above the limit.
+costs_report() { # LIST HEADING [LIMIT]
+  [ -s "$logs/$1.cpu" ] || return 0
+  awk '/^[0-9]/ { $2 += $1; $1 = ""; print }' "$logs/$1.cpu" | sort -rn | awk -v heading="$2" -v limit="${3-}" '
+    { seconds = $1; total += seconds; $1 = "" }
+    NR <= 10 || (limit && seconds > limit) { rows = rows sprintf("%6.0f s %s\n", seconds, $0) }
+    END { printf "\n%s: %.0f s\n%s", heading, total, rows }'
+}
+
 # Prints the logs of failed stages and the summary. Returns 1 if a stage has failed.
 stages_report() {
   local name skipped failed
@@ -65,6 +76,8 @@ stages_report() {
   printf '\n%-12s %-8s %8s %12s\n' Stage Result Seconds 'CPU seconds'
   awk -v elapsed=$SECONDS '{ printf "%-12s %-8s %8d %12d\n", $1, $2, $3, $4; cpu += $4 }
     END { printf "%-21s %8d %12d\n", "total", elapsed, cpu }' "$logs/results"
+  costs_report crates 'CPU time to compile our own crates'
+  costs_report tests 'CPU time of the Rust tests' 5
   test_times | sort -rn | awk 'NR == 1 { print "\nSlowest tests" } NR <= 10 { seconds = $1; $1 = ""; printf "%6.0f s %s\n", seconds, $0 }'
   skipped=$(skipped_in "$logs"/*.log "$logs"/*.xml)
   printf '\n%s\n\n' "${skipped:-Nothing was skipped.}"
