@@ -8,7 +8,7 @@ use crate::crypto::cluster_key::{self, KeyReplacement, Secret, SecretOf};
 use crate::crypto::noise_key;
 use crate::crypto::seal::clear;
 use crate::effects::{Effects, EventOrigin};
-use crate::event::{Fact, HISTORY_LEVEL, LEVEL_7, Stamp, timestamp, timestamp_ms};
+use crate::event::{Fact, HISTORY_LEVEL, LEVEL_7, LEVEL_10, Stamp, timestamp, timestamp_ms};
 use crate::id::{Epoch, Key, MemberId, Seq, TenantId, UserId};
 use crate::log_time;
 use crate::machine::{CLOCK_SKEW_MAX_MS, Context, SystemFact, Unreadable};
@@ -231,6 +231,9 @@ impl Noun for SystemCommand {
     fn apply(state: &mut State, stamp: Stamp, _: TenantId, event: &v1::SystemEvent) {
         let system = Arc::make_mut(&mut state.system);
         if let Some(level) = level_of(event).filter(|level| *level >= LEVEL_7) {
+            let is_raise = matches!(event.kind, Some(Kind::FeatureLevelRaised(_)));
+            system.skipped_level_10 |=
+                is_raise && system.feature_level < LEVEL_10 && level > LEVEL_10;
             system.feature_level = level;
         }
         match &event.kind {
@@ -396,6 +399,7 @@ impl Noun for SystemCommand {
             checkpoints: r.checkpoints,
             history_from: Seq(r.history_from),
             feature_level: r.feature_level,
+            skipped_level_10: r.skipped_level_10,
             ca: ca::ca_of(r.ca)?,
             noise_keys: r.noise_keys,
         });
@@ -417,6 +421,7 @@ pub(crate) fn system_row(state: &State) -> v1::SavedSystem {
         founder_gone: s.founder_removed,
         history_from: s.history_from.0,
         feature_level: s.feature_level,
+        skipped_level_10: s.skipped_level_10,
         ca: ca::ca_row(&s.ca),
         noise_keys: s.noise_keys.clone(),
     }

@@ -117,6 +117,35 @@ impl Merge {
         Ok(Some(Box::new(merge)))
     }
 
+    /// Compares the result of a plan with the edits that commands have made since `planned`. `None` if there are none.
+    pub fn of_later_edits(
+        planned: &TenantState,
+        current: Lookup<'_>,
+        result: &TenantState,
+        now_ms: u64,
+    ) -> Option<Box<Self>> {
+        let is_later = |entry: &&Arc<Entry>| {
+            !entry.is_acknowledged
+                && planned.ledger.get(&entry.key).is_none_or(|it| it.seq < entry.seq)
+        };
+        let edits = current.tenant.ledger.iter().filter(is_later).filter_map(|entry| {
+            Some(Edit { target: EditTarget::of(&entry.key, current)?, entry: entry.clone() })
+        });
+        let mut merge = Self {
+            state: current.state.clone(),
+            current: current.tenant.clone(),
+            wanted: result.clone(),
+            result: result.clone(),
+            baselines: Vec::new(),
+            now_ms,
+            shows_authors: false,
+            unread: Vec::new(),
+            undone_last: Vec::new(),
+        };
+        merge.undo_in_steps(edits.collect(), |target, tenant| target.copy(planned, tenant));
+        (!merge.baselines.is_empty()).then(|| Box::new(merge))
+    }
+
     /// The first event of the newest command whose edits are unread.
     pub fn next_edit(&self) -> Option<Seq> {
         let entries = self.unread.iter().map(|it| &it.entry);

@@ -28,6 +28,8 @@ pub struct Plan {
     pub surpluses: Vec<Surplus>,
     /// Nor until this has passed `check_merge`.
     pub merge: Option<Box<Merge>>,
+    /// The write must also keep the edits that follow the plan: see [`Merge::of_later_edits`].
+    pub keeps_restrictions: bool,
 }
 
 impl Plan {

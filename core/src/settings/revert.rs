@@ -182,6 +182,7 @@ pub fn plan_revert(
     let mut plan = Review::of(lookup, wanted.clone(), reviewer).plan;
     let mut notes = plan.reduce(now, context, tenant, on_conflict)?;
     if intent.keeps_restrictions {
+        plan.keeps_restrictions = true;
         plan.merge = Merge::of(&MergeInput {
             state: now,
             context,

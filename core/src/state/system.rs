@@ -25,6 +25,8 @@ pub struct SystemState {
     pub history_from: Seq,
     /// The log's feature level from [`LEVEL_7`](crate::rules::HEALTH_LEVEL) on, and 0 below it.
     pub feature_level: u32,
+    /// The cluster was upgraded from 0.3 or earlier without running 0.4, so its jobs expect the exports of those versions.
+    pub skipped_level_10: bool,
     /// Former Noise keys and those of other control servers, oldest first.
     pub noise_keys: Vec<NoiseKeyImported>,
 }

@@ -95,6 +95,7 @@ pub fn plan(
     let items = planner.changes(state)?;
     let mut plan = revocations::review(&planner, request, state, context, items.clone())?;
     if request.keep_restrictions() {
+        plan.keeps_restrictions = true;
         plan.merge = Merge::of(&MergeInput {
             state,
             context,

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # A job with the released cvlanctl removes the approvers that were deleted from a new export, also the last one.
-# From: 0.2.0 0.3.0 0.4.0
+# From: 0.2.0 0.3.0
 create_network
 upgrade
 raise_level

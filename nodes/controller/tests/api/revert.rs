@@ -442,3 +442,24 @@ async fn the_revert_of_an_older_deletion_keeps_a_later_revocation() {
         assert_eq!(node(&admin, "db").await["status"], "disabled");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_saved_plan_keeps_the_restriction_of_a_later_command() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    devices(&admin, &["web", "db"]).await;
+    let open = json!({"name": "open", "allow": ["all"], "from": ["any"], "to": ["any"]});
+    let deny = json!({"name": "incident", "deny": ["tcp/22"], "from": ["tag:web"], "to": ["any"]});
+    let written = admin.put(POLICY, json!({"rules": [open]})).await.expect(200);
+    let planned_at = written.header("cvlan-checkpoint");
+    admin.put(POLICY, json!({"rules": [open, deny]})).await.expect(200);
+
+    let untag = |node: &str| {
+        let settings = json!({"nodes": {node: {"tags": []}}});
+        let request =
+            json!({"settings": settings, "keepRestrictions": true, "plannedAt": planned_at});
+        admin.post("/tenants/acme/apply", request)
+    };
+    untag("prod/web").await.problem(409, "change_conflict");
+    untag("prod/db").await.expect(200);
+}

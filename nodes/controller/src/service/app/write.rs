@@ -57,7 +57,7 @@ impl App {
             Box::pin(self.raise_level_for_revocation(caller, command.clone())).await?;
         }
         // Boxed, or the future of every handler would contain that of the tests.
-        Box::pin(guarded_write(self, caller, command, None)).await
+        Box::pin(guarded_write(self, caller, command, Vec::new())).await
     }
 
     /// A revocation is never refused for the feature level, so the listener would not raise the level for it.
@@ -80,7 +80,7 @@ pub(in crate::service) async fn guarded_write(
     app: &App,
     caller: &Caller,
     command: Command,
-    guard: Option<Guard>,
+    guards: Vec<Guard>,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let mut runs = 1;
     loop {
@@ -93,7 +93,8 @@ pub(in crate::service) async fn guarded_write(
             return submit(app, caller, command).await;
         }
 
-        match Box::pin(test_and_submit(app, caller, command.clone(), guard.clone(), runs - 1)).await
+        match Box::pin(test_and_submit(app, caller, command.clone(), guards.clone(), runs - 1))
+            .await
         {
             Err(problem) if problem.code == EDITED && runs < RUNS_MAX => runs += 1,
             done => return done,
@@ -123,7 +124,7 @@ async fn test_and_submit(
     app: &App,
     caller: &Caller,
     mut command: Command,
-    guard: Option<Guard>,
+    guards: Vec<Guard>,
     earlier_runs: usize,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let lane_owner = lane_owner(&app.log.head().state, &command);
@@ -145,7 +146,7 @@ async fn test_and_submit(
             Err(rejection) if is_cluster_wide => Err(name_tenant(rejection, after, tenant)),
             result => result,
         })?;
-        guard.map_or(Ok(()), |guard| guard(before, after))
+        guards.iter().try_for_each(|guard| guard(before, after))
     };
     check_command(app, (lane_owner, Lane::Write), head, caller, command.clone(), check_all).await?;
 

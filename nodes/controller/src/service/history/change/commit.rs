@@ -6,7 +6,9 @@ use crate::base::problem::Problem;
 use crate::service::app::rollback_timer::RollbackTimer;
 use crate::service::app::write::guarded_write;
 use crate::service::history::change::access::{AccessLimits, compare};
-use crate::service::history::change::surplus::{check_merged_access, check_surpluses};
+use crate::service::history::change::surplus::{
+    check_merged_access, check_surpluses, later_edits_guard,
+};
 use crate::service::history::past::head_at;
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
 use crate::service::policy::unreached_by_change;
@@ -116,7 +118,7 @@ pub async fn commit(
     let Proposal {
         tenant,
         base,
-        plan: Plan { items, notes, mut basis, surpluses, merge },
+        plan: Plan { items, notes, mut basis, surpluses, merge, keeps_restrictions },
         origin,
         dry_run,
         max_lost,
@@ -142,6 +144,7 @@ pub async fn commit(
     if items.iter().any(edits_group_users) {
         permit(&head.state, &caller.actor(), Permission::UsersRead, tenant)?;
     }
+    let merge_guard = keeps_restrictions.then(|| later_edits_guard(base.clone(), tenant));
     let rehearsal = Rehearsal {
         context: planning_context(app, &head),
         meta: App::meta(caller)?,
@@ -173,8 +176,8 @@ pub async fn commit(
         return Ok(Output::read(&head, body));
     }
     app.require_level(LEVEL_8)?;
-    let guard = limits.guard(tenant, &head.state);
-    let response = Box::pin(guarded_write(app, caller, command, guard)).await?;
+    let guards = Vec::from_iter(limits.guard(tenant, &head.state).into_iter().chain(merge_guard));
+    let response = Box::pin(guarded_write(app, caller, command, guards)).await?;
     body.first_seq = response.events.first().map_or(0, |event| event.seq);
     body.last_seq = response.events.last().map_or(0, |event| event.seq);
     if let Some((access, warning)) =

@@ -18,7 +18,6 @@ use cvlan_core::id::Seq;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::Context;
 use cvlan_core::released_text::SSH_NOT_EXPORTED;
-use cvlan_core::rules::LEVEL_11;
 use cvlan_core::settings::Plan;
 use cvlan_operations as op;
 use cvlan_proto::v1;
@@ -33,8 +32,8 @@ pub(super) fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool 
 
 /// Returns the settings as JSON. A blocking thread encodes them, because they list every node.
 pub async fn export(cx: &CallContext, wants_carriers: bool) -> Reply<Vec<u8>> {
-    // Every cluster member must be able to apply the file.
-    let packs_approvers = wants_carriers && cx.app.log.head().feature_level >= LEVEL_11;
+    // cvlanctl 0.3 refuses the plain section, and scripts for 0.4 edit it. Each cluster keeps the form that its jobs read.
+    let packs_approvers = wants_carriers && cx.app.log.head().state.system.skipped_level_10;
     let state = cx.head.state.clone();
     let shows_users = shows_users(&cx.app, cx.caller()?, cx.tenant_id());
     let tenant = state.tenants.get(&cx.tenant_id()).ok_or_else(tenant_unknown)?.clone();

@@ -1,13 +1,19 @@
 //! Refuses a plan that cannot keep both its own restrictions and those of commands.
 
 use crate::base::analysis_pool::Lane;
+use crate::base::clock::now_ms;
 use crate::base::problem::Problem;
+use crate::service::app::write::Guard;
 use crate::service::history::past::{earliest_moment, head_at};
 use crate::service::{App, Caller};
+use cvlan_core::State;
 use cvlan_core::id::{Seq, TenantId};
+use cvlan_core::machine::present_ms;
 use cvlan_core::policy::analysis::merge::check_merge;
 use cvlan_core::settings::{Lookup, Merge, Surplus};
+use cvlan_raft::Head;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 /// Maximum number of past states that one check reads.
@@ -58,4 +64,17 @@ pub(super) async fn check_merged_access(
         merge = spawn_blocking(rewind).await.map_err(Problem::internal)??;
     }
     Ok(app.analyses.run(tenant, lane, move || check_merge(merge)).await??)
+}
+
+/// Covers the commands between a plan and its write, as while a prompt waits.
+pub(super) fn later_edits_guard(planned: Arc<Head<State>>, tenant: TenantId) -> Guard {
+    Arc::new(move |before: &Head<State>, after: &State| {
+        let merge = Merge::of_later_edits(
+            Lookup::new(&planned.state, tenant)?.tenant,
+            Lookup::new(&before.state, tenant)?,
+            Lookup::new(after, tenant)?.tenant,
+            present_ms(before.time_ms, now_ms()),
+        );
+        Ok(merge.map_or(Ok(()), check_merge)?)
+    })
 }
