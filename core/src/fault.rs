@@ -26,7 +26,7 @@ pub use cvlan_base::fault::*;
 /// Maximum number of nodes in one command or event.
 pub const FAULTY_NODES_MAX: usize = 64;
 /// The faults that change a node's entry in its peers' maps.
-const PUBLISHED: [&str; 2] = [IPV6_OFF, SSH_IDENTITY_SHARED];
+const PUBLISHED: [&str; 3] = [IPV6_OFF, SSH_IDENTITY_SHARED, SSH_UNVOUCHED];
 /// Maximum number of machines named in one message.
 const NAMED_MAX: usize = 5;
 

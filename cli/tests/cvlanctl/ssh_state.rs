@@ -51,6 +51,11 @@ async fn every_query_shows_a_server_that_is_not_on() {
         let has_fault = printed(&shell, "node get db -o json").contains("ssh_broken");
         assert_eq!(has_fault, server == "broken");
     }
+
+    drop(agent);
+    until_printed(&shell, WHO, "db is offline");
+    let deleted = shell.run("policy ssh delete deploy --yes").ok().err;
+    assert!(deleted.contains("db is offline"), "{deleted}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

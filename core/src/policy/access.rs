@@ -34,10 +34,10 @@ pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     labels_with(node, node.tags.iter().map(|tag| tag_label(tag)), groups)
 }
 
-/// The labels in a machine's peer entry.
-pub(crate) fn peer_labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
+/// The labels in a machine's peer entry. `is_asked` is true if the receiver asks SSH sources to vouch.
+pub(crate) fn peer_labels(tenant: &TenantState, node: &Node, is_asked: bool) -> Vec<u8> {
     let mut all = labels(tenant, node);
-    if tenant.has_ssh_identity_fault(node.id) {
+    if tenant.has_ssh_identity_fault(node.id) || !is_asked && tenant.lacks_ssh_rule(node.id) {
         all.extend(shared_identity_label().to_be_bytes());
     }
     all

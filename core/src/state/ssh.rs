@@ -59,6 +59,8 @@ impl SshServerState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SshRecord {
     pub source: SshSource,
+    /// The source has received no SSH rule, so it forwards its containers' connections to every server.
+    pub lacks_rule: bool,
     pub server: SshServerState,
     /// The cause of `server`; at most [`DETAIL_MAX`] bytes.
     pub detail: Box<str>,
@@ -66,7 +68,7 @@ pub struct SshRecord {
 
 impl SshRecord {
     pub fn new(source: SshSource, server: SshServerState) -> Self {
-        Self { source, server, detail: Box::default() }
+        Self { source, lacks_rule: false, server, detail: Box::default() }
     }
 
     /// Sanitises a machine's report.
@@ -74,12 +76,18 @@ impl SshRecord {
         let source = if report.vouches { SshSource::Vouches } else { SshSource::Shared };
         let mut detail = errno_strip(&sanitize_text(&report.detail));
         detail.truncate(detail.floor_char_boundary(DETAIL_MAX));
-        Self { source, server: SshServerState::of(&report.server), detail: detail.into() }
+        Self {
+            source,
+            lacks_rule: report.lacks_rule,
+            server: SshServerState::of(&report.server),
+            detail: detail.into(),
+        }
     }
 
     pub(crate) fn of(state: &v1::SshState) -> Self {
         Self {
             source: SshSource::of(&state.source),
+            lacks_rule: state.lacks_rule(),
             server: SshServerState::of(&state.server),
             detail: state.detail.as_str().into(),
         }
@@ -88,6 +96,7 @@ impl SshRecord {
     pub(crate) fn to_proto(&self) -> v1::SshState {
         v1::SshState {
             source: self.source.as_str().to_owned(),
+            lacks_rule: self.lacks_rule.then_some(true),
             server: self.server.as_str().to_owned(),
             detail: self.detail.to_string(),
         }

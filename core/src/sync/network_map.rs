@@ -270,6 +270,7 @@ impl NodeView {
         let own_name = self.tenant.own_name(node);
         peer.own_name =
             own_name.filter(|_| vouch && self.tenant.publishes_own_names()).map(str::to_owned);
+        peer.trusts_address = (vouch && self.tenant.trusts_ssh_address(node)).then_some(true);
         peer.must_vouch = vouch.then(|| match node.reached {
             Reached::Directly => self.tenant.direct_ssh_source(node) != SshSource::Shared,
             Reached::AsGateway => self.gateway_ssh_source != SshSource::Shared,
@@ -277,7 +278,8 @@ impl NodeView {
             Reached::ThroughGateway => true,
         });
         if policy && self.rules().is_some() {
-            peer.labels = Some(peer_labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
+            peer.labels =
+                Some(peer_labels(&self.tenant, node, vouch)).filter(|labels| !labels.is_empty());
         }
         peer
     }

@@ -27,9 +27,11 @@ const TRUNCATED: &str =
     "the SSH rules for this app have too many sources, so some allowed logins to it are refused";
 const NON_ROOT_OMITTED: &str = "SSH rules for non-root need Tailscale 1.102.5 or later; update this app, or name the accounts in the rules";
 
-/// Either condition changes only together with the node's record.
+/// Each condition changes only together with the node's record.
 fn is_source(tenant: &TenantState, node: &Node) -> bool {
-    node.status == Status::Active && tenant.has_ssh_identity(node)
+    node.status == Status::Active
+        && tenant.has_ssh_identity(node)
+        && !tenant.lacks_ssh_rule(node.id)
 }
 
 /// Returns true if the same SSH rules match the same nodes in both states. Its cost follows the size of the change.

@@ -177,6 +177,7 @@ pub fn saved_peer(peer: &MapPeer) -> v1::Peer {
         ipv6: address(false),
         labels: Some(peer.labels.clone()),
         must_vouch: peer.must_vouch.then_some(true),
+        trusts_address: peer.trusts_address.then_some(true),
         ..v1::Peer::default()
     }
 }

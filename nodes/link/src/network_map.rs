@@ -53,6 +53,8 @@ pub struct MapPeer {
     pub own_name: Option<String>,
     /// Its SSH connections have its identity only if it vouches for them. For a device, the gateway's flag decides.
     pub must_vouch: bool,
+    /// It may serve SSH by identity without asking this machine to vouch.
+    pub trusts_address: bool,
 }
 
 /// How a machine reaches a peer.
@@ -89,6 +91,7 @@ impl From<&v1::Peer> for MapPeer {
             answers_dns: peer.answers_dns(),
             own_name: peer.own_name.clone(),
             must_vouch: peer.must_vouch(),
+            trusts_address: peer.trusts_address(),
         }
     }
 }

@@ -318,8 +318,12 @@ impl Sync {
 
     /// Reports an SSH server in this state, on a machine that vouches.
     pub async fn report_ssh(&mut self, server: &str, detail: &str) {
-        let ssh =
-            Some(v1::SshReport { vouches: true, server: server.into(), detail: detail.into() });
+        let ssh = Some(v1::SshReport {
+            vouches: true,
+            lacks_rule: false,
+            server: server.into(),
+            detail: detail.into(),
+        });
         let health = Some(v1::Health { ssh, ..Default::default() });
         self.send(Frame::Heartbeat(v1::Heartbeat { health, ..Default::default() })).await;
     }

@@ -18,6 +18,7 @@ pub const RULES_UNENFORCED: &str = "rules_unenforced";
 pub const SSH_BROKEN: &str = "ssh_broken";
 pub const SSH_INTERCEPTED: &str = "ssh_intercepted";
 pub const SSH_IDENTITY_SHARED: &str = "ssh_identity_shared";
+pub const SSH_UNVOUCHED: &str = "ssh_unvouched";
 pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
 pub const TRANSLATION_UNSUPPORTED: &str = "translation_unsupported";
 pub const TUNNEL_DOWN: &str = "tunnel_down";
@@ -255,6 +256,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "No SSH by identity",
         meaning: "An SSH rule has the machine as a source, but servers refuse its identity, because the containers behind its NAT would share it. Keys still work.",
         remedy: "Upgrade CVLAN on the machine and restart `cvland`, or except the machine from the rule.",
+    },
+    FaultKind {
+        code: SSH_UNVOUCHED,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "SSH without vouching",
+        meaning: "An upgraded machine still runs `cvland` 0.4, so it logs in as a machine of 0.4 does.",
+        remedy: "Restart `cvland` on the machine.",
     },
     FaultKind {
         code: ROUTE_SHADOWED,

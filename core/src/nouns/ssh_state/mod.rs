@@ -12,7 +12,7 @@
 mod tests;
 
 use super::route::choice::record_peer_change;
-use crate::fault::{DETAIL_MAX, FAULTY_NODES_MAX};
+use crate::fault::{DETAIL_MAX, FAULTY_NODES_MAX, SSH_UNVOUCHED};
 use crate::id::{CvlanId, MemberId, NodeId, Seq};
 use crate::node::NodeKind;
 use crate::state::{Node, Reached, State, TenantState};
@@ -70,8 +70,11 @@ impl State {
     pub fn node_ssh_state(&self, node: &Node) -> v1::SshState {
         let Some(tenant) = self.tenants.get(&node.tenant) else {
             let source = source_by_version(node);
-            return SshRecord { source, server: SshServerState::Off, detail: NO_AGENT.into() }
-                .to_proto();
+            return SshRecord {
+                detail: NO_AGENT.into(),
+                ..SshRecord::new(source, SshServerState::Off)
+            }
+            .to_proto();
         };
         self.ssh_state(tenant, [node; 2])
     }
@@ -79,8 +82,14 @@ impl State {
     /// The API form of a login's two ends.
     pub fn ssh_state(&self, tenant: &TenantState, [from, to]: [&Node; 2]) -> v1::SshState {
         let (server, detail) = tenant.ssh_server(to);
-        SshRecord { source: self.ssh_source(tenant, from), server, detail: detail.into() }
-            .to_proto()
+        let lacks_rule = tenant.lacks_ssh_rule(from.id);
+        SshRecord {
+            source: self.ssh_source(tenant, from),
+            lacks_rule,
+            server,
+            detail: detail.into(),
+        }
+        .to_proto()
     }
 }
 
@@ -90,7 +99,24 @@ impl TenantState {
         if self.has_ssh_identity_fault(node.id) {
             return SshSource::Refused;
         }
-        self.ssh_records.get(&node.id).map_or_else(|| source_by_version(node), |it| it.source)
+        self.ssh_records.get(&node.id).map_or_else(|| self.unrecorded_source(node), |it| it.source)
+    }
+
+    /// A node's version is that of `cvlan-ctrl`. A fault shows that its `cvland` is older.
+    fn unrecorded_source(&self, node: &Node) -> SshSource {
+        let has_older_daemon = self.faults(node.id).iter().any(|it| *it.code == *SSH_UNVOUCHED);
+        if has_older_daemon { SshSource::Shared } else { source_by_version(node) }
+    }
+
+    /// Returns true if the machine has reported that it knows no SSH rule. A server that trusts addresses must refuse it.
+    pub fn lacks_ssh_rule(&self, node: NodeId) -> bool {
+        self.ssh_records.get(&node).is_some_and(|it| it.lacks_rule)
+    }
+
+    /// Returns true if the node may serve SSH by identity without asking its sources to vouch.
+    pub fn trusts_ssh_address(&self, node: &Node) -> bool {
+        self.direct_ssh_source(node) == SshSource::Shared
+            && self.ssh_server(node).0 != SshServerState::Off
     }
 
     /// Returns true if SSH rules can give this node a login.
@@ -128,7 +154,7 @@ impl TenantState {
         self.presence.get(&id).filter(|last| last.online && last.member == member)?;
         let node = self.nodes.get(&id).filter(|node| node.has_client())?;
         let recorded = self.ssh_records.get(&id);
-        let assumed = SshRecord::new(source_by_version(node), SshServerState::Unknown);
+        let assumed = SshRecord::new(self.unrecorded_source(node), SshServerState::Unknown);
         let current = recorded.unwrap_or(&assumed);
         if current == reported || reported.detail.len() > DETAIL_MAX {
             return None;
@@ -136,7 +162,14 @@ impl TenantState {
 
         // A leader of 0.4 records an agent's upgrade without notifying its peers.
         let may_be_stale = recorded.is_none() && node.runs_agent() && !self.policy().ssh.is_empty();
-        let peer_changed = may_be_stale || current.source != reported.source;
+        let published = |it: &SshRecord| {
+            (
+                it.source,
+                it.lacks_rule,
+                it.source == SshSource::Shared && it.server != SshServerState::Off,
+            )
+        };
+        let peer_changed = may_be_stale || published(current) != published(reported);
         Some(v1::NodeSsh { node_id: id.text(), state: Some(reported.to_proto()), peer_changed })
     }
 }

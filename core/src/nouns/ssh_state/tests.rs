@@ -6,9 +6,11 @@ use super::*;
 use crate::Command;
 use crate::event::LEVEL_10;
 use crate::event_level::event_level_min;
+use crate::fault::new_fault;
 use crate::gateway::{GatewayCommand, GatewayMove, MoveReason};
 use crate::machine::StateMachine as _;
 use crate::node::NodeCommand;
+use crate::policy::access::peer_labels;
 use crate::presence::PresenceCommand;
 use crate::sync::Capabilities;
 use crate::sync::network_map::{node_view, scopes};
@@ -55,7 +57,11 @@ fn runs(version: &str) -> Command {
 }
 
 fn report(member: MemberId, source: SshSource, server: SshServerState) -> Command {
-    let state = Some(SshRecord::new(source, server).to_proto());
+    report_of(member, &SshRecord::new(source, server))
+}
+
+fn report_of(member: MemberId, record: &SshRecord) -> Command {
+    let state = Some(record.to_proto());
     let nodes = vec![v1::NodeSsh { node_id: node(1).text(), state, peer_changed: false }];
     let nodes = v1::PresenceSshChanged { nodes };
     Command::Presence(PresenceCommand::Ssh { tenant: tenant(1), member, nodes })
@@ -144,5 +150,36 @@ fn a_gateway_follows_its_active_vrouter() {
         (about(2, "0.4.0", true), Shared),
     ] {
         check(&mut w, command, GATEWAY, expected);
+    }
+}
+
+#[test]
+fn a_server_that_trusts_addresses_refuses_a_source_until_that_has_a_rule() {
+    let mut w = world();
+    w.ok(runs("0.5.0"));
+    w.ok(presence(1, true));
+    for lacks_rule in [true, false] {
+        let events = w.ok(report_of(
+            MemberId::FOUNDER,
+            &SshRecord { lacks_rule, ..SshRecord::new(Vouches, Off) },
+        ));
+        assert!(ssh_changes(&events[0])[0].peer_changed);
+        let tenant = &w.state.tenants[&tenant(1)];
+        let labels = |is_asked| peer_labels(tenant, &tenant.nodes[&node(1)], is_asked);
+        assert_eq!(labels(false).len() > labels(true).len(), lacks_rule);
+    }
+}
+
+#[test]
+fn an_older_data_daemon_is_exempt_without_a_new_feature_level() {
+    let mut w = world();
+    w.ok(runs("0.5.0"));
+    w.ok(presence(1, true));
+    for (faults, expected) in [(vec![new_fault(SSH_UNVOUCHED, "old")], Shared), (vec![], Vouches)] {
+        let nodes = vec![v1::NodeFaults { node_id: node(1).text(), faults, peer_changed: None }];
+        let nodes = v1::PresenceFaultsChanged { nodes };
+        let report =
+            PresenceCommand::Faults { tenant: tenant(1), member: MemberId::FOUNDER, nodes };
+        check(&mut w, Command::Presence(report), 1, expected);
     }
 }

@@ -76,20 +76,22 @@ pub(crate) async fn watch(
     let mut gateway = GatewayReach::default();
     let mut authorities = AuthorityRefresh::default();
     loop {
+        // A new stream first has to deliver the missed changes.
+        let was_connected = shared.live.borrow().connected;
         sleep(POLL_INTERVAL).await;
         polls += 1;
         if let Err(error) = authorities.poll(&shared.store.borrow()) {
             return error;
         }
+        let is_synced = was_connected && shared.live.borrow().connected;
+        let query = StatusQuery { without_peers: polls < POLLS_PER_SUMMARY, is_synced };
         let cvland_fault = shared.cvland_fault.borrow().clone();
         let mut report = health.borrow().clone();
         if let Some((fault, since)) = cvland_fault {
             if since.elapsed() >= RESTART_GRACE {
                 report.faults = faults.update(vec![fault], Instant::now());
             }
-        } else if let Some(status) =
-            shared.cvland_status(StatusQuery { without_peers: polls < POLLS_PER_SUMMARY }).await
-        {
+        } else if let Some(status) = shared.cvland_status(query).await {
             timeouts = 0;
             ssh_block.is_confirmed = status.protects_ssh_identity;
             let own = || shared.store.borrow().position().ok()?.own;

@@ -286,7 +286,12 @@ impl<T: Tunnel> Daemon<T> {
     /// endpoints, durable.
     pub async fn handle(&mut self, request: Request, now: Instant) -> Reply {
         let reply = match request {
-            Request::Status(query) => Reply::Status(Box::new(self.status(query, now).await)),
+            Request::Status(query) => {
+                if query.is_synced {
+                    self.ssh.sync_lease.renew();
+                }
+                Reply::Status(Box::new(self.status(query, now).await))
+            }
             Request::Prove(challenge) => self.prove(&challenge),
             Request::Configure(config) => to_reply(self.apply_config(*config, now).await),
             Request::Down(()) => to_reply(self.remove_tunnel().await),

@@ -53,7 +53,8 @@ async fn proxy(daemon: &DaemonLocation) -> Result<Option<SocketAddr>> {
         let socket = daemon.cvland_socket().ok()?;
         // cvland closes the connections beyond its limit, as with the parallel logins of Ansible.
         loop {
-            let question = Request::Status(StatusQuery { without_peers: true });
+            let question =
+                Request::Status(StatusQuery { without_peers: true, ..StatusQuery::default() });
             match Client::connect(&socket).await.ok()?.call(question).await {
                 Ok(Reply::Status(status)) => return status.proxy.parse().ok(),
                 _ => sleep(RETRY_INTERVAL).await,

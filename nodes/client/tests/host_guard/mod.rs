@@ -38,7 +38,10 @@ fn cvlan_addresses_are_closed_to_the_lan_also_after_a_firewall_reload() {
     let ruleset = || output(&a.netns, "nft list ruleset");
     // The daemon schedules a tick after it has replied. A second request shows that it has done so.
     let tick = || {
-        daemon_a.request(Request::Status(StatusQuery { without_peers: true }));
+        daemon_a.request(Request::Status(StatusQuery {
+            without_peers: true,
+            ..StatusQuery::default()
+        }));
         clocks.add(1, 1);
     };
 
@@ -64,7 +67,10 @@ fn cvlan_addresses_are_closed_to_the_lan_also_after_a_firewall_reload() {
         lan.there.wait_until_reachable("192.168.7.1");
     }
     wait_for("the fault", || {
-        let reply = daemon_a.request(Request::Status(StatusQuery { without_peers: true }));
+        let reply = daemon_a.request(Request::Status(StatusQuery {
+            without_peers: true,
+            ..StatusQuery::default()
+        }));
         matches!(reply, Reply::Status(status) if status.warnings.iter().any(|it| it.code == "host_unprotected"))
     });
 

@@ -123,7 +123,7 @@ fn a_server_that_would_not_ask_gets_no_forwarded_connection() {
     daemon_a.apply_config(change(
         "x.2",
         "x.3",
-        vec![v1::Peer { labels: Some(server_label()), ..server }],
+        vec![v1::Peer { labels: Some(server_label()), ..server.clone() }],
     ));
     assert_eq!(results(&lan.there, 22), refused);
     assert_eq!(results(&lan.there, 80), [Ok(()); 2]);
@@ -131,7 +131,10 @@ fn a_server_that_would_not_ask_gets_no_forwarded_connection() {
 
     // As after a reboot without a controller.
     daemon_a.kill();
-    let _daemon_a = a.start();
+    let daemon_a = a.start();
     a.netns.wait_until_reachable(SERVER[0]);
     assert_eq!(results(&lan.there, 22), refused);
+
+    daemon_a.apply_config(change("x.3", "x.4", vec![server]));
+    assert_eq!(results(&lan.there, 22), [Ok(()); 2], "the server has left the rule");
 }

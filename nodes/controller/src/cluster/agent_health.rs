@@ -2,8 +2,8 @@
 //! `service/agents/presence.rs`); the rest stays in memory.
 
 use cvlan_core::fault::{
-    AGENT_OLD, HEALTH, SSH_BROKEN, faults_of_agent, ipv6_off, new_fault, ssh_fault_of_agent,
-    translation_fault_of_agent,
+    AGENT_OLD, HEALTH, SSH_BROKEN, SSH_UNVOUCHED, faults_of_agent, ipv6_off, new_fault,
+    ssh_fault_of_agent, translation_fault_of_agent,
 };
 use cvlan_core::ssh_state::{SshRecord, SshServerState, SshSource};
 use cvlan_core::sync::agent_feature::{NAMES, SSH, VOUCH};
@@ -72,6 +72,10 @@ impl AgentHealth {
         let ipv6_off = health.ipv6_off.take().unwrap_or_default().then(ipv6_off);
         if let Some(report) = health.ssh.take() {
             self.ssh = Some(SshRecord::of_report(&report));
+            // Below feature level 11, the log has faults but no SSH reports.
+            if !report.vouches {
+                health.faults.push(new_fault(SSH_UNVOUCHED, "cvland 0.4 still runs; restart it"));
+            }
         }
         let broken = self.ssh.as_ref().filter(|ssh| ssh.server == SshServerState::Broken);
         let broken =

@@ -140,6 +140,9 @@ pub struct StatusQuery {
     /// Omit all peers except the gateway, since there may be thousands.
     #[prost(bool, tag = "1")]
     pub without_peers: bool,
+    /// The control daemon confirms that it receives changes from a controller.
+    #[prost(bool, tag = "2")]
+    pub is_synced: bool,
 }
 
 /// The input of a proof; see `cvlan_base::token::registration::compute_proof`.

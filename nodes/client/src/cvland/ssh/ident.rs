@@ -2,7 +2,9 @@
 //!
 //! A server cannot tell a masqueraded container from its host, so it asks the host. Servers of 0.4 and apps never ask. The
 //! source therefore holds a forwarded SYN to one of its SSH destinations until that server confirms that it will ask.
-//! Neither exchange relies on the two maps being equally recent.
+//!
+//! Such a server may have a rule that the source has not received. The controllers withhold a source's first rule from it until
+//! the source reports that rule. For later rules, a source without a controller treats all such servers as its destinations.
 
 use crate::ssh::consent;
 use crate::userspace::Stack;
@@ -10,6 +12,7 @@ use cvlan_base::id::NodeId;
 use cvlan_base::net::address::dns_ipv4;
 use cvlan_base::policy::ssh_grant::{SSH_PORT, SshTargets};
 use cvlan_link::network_map::{MapPeer, NetworkMap, PeerKind, SharedMap};
+use cvlan_proto::v1;
 use cvlan_system::tcp_sockets::{TcpEnds, is_local_client};
 use cvlan_tunnel::{IdentHook, IdentKind, IdentMessage, IdentPort, PublicKey, SshFlow};
 use ipnet::IpNet;
@@ -20,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 /// A silent peer delays a login with a key by this time.
@@ -32,7 +35,24 @@ const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(150);
 const LOOKUPS_MAX: usize = 1_024;
 const HELD_SYNS_MAX: usize = 256;
 
+/// `cvlan-ctrl` renews the lease every second.
+const SYNC_LEASE: Duration = Duration::from_secs(3);
+
 type Nonce = [u8; 16];
+
+/// The time at which the network map was last known to be current.
+#[derive(Clone, Default)]
+pub struct SyncLease(Arc<Mutex<Option<Instant>>>);
+
+impl SyncLease {
+    pub fn renew(&self) {
+        *self.0.lock() = Some(Instant::now());
+    }
+
+    fn is_valid(&self) -> bool {
+        self.0.lock().is_some_and(|renewed| renewed.elapsed() < SYNC_LEASE)
+    }
+}
 
 /// Where this machine's own TCP sockets are.
 pub(super) enum Sockets {
@@ -54,6 +74,7 @@ struct PendingQuery {
 
 pub struct Ident {
     map: SharedMap,
+    sync_lease: SyncLease,
     sockets: Sockets,
     port: Mutex<IdentPort>,
     pending: Mutex<BTreeMap<Nonce, PendingQuery>>,
@@ -71,10 +92,11 @@ pub(super) fn find_voucher<'a>(map: &'a NetworkMap, source: &'a MapPeer) -> Opti
 }
 
 impl Ident {
-    pub(super) fn start(map: SharedMap, sockets: Sockets) -> Arc<Self> {
+    pub(super) fn start(map: SharedMap, sync_lease: SyncLease, sockets: Sockets) -> Arc<Self> {
         let (lookups, mut queue) = mpsc::channel(LOOKUPS_MAX);
         let ident = Arc::new(Self {
             map,
+            sync_lease,
             sockets,
             port: Mutex::default(),
             pending: Mutex::default(),
@@ -185,10 +207,23 @@ impl Ident {
 
     async fn forward_syn(self: Arc<Self>, flow: SshFlow, packet: Vec<u8>) {
         let Ok(_permit) = self.held_syns.try_acquire() else { return };
-        match self.ask_enforcement(flow).await {
-            Some(true) => self.port().transmit(&packet),
-            Some(false) | None => self.port().reset(&packet),
+        if self.ask_enforcement(flow).await == Some(true) || !self.could_log_in(flow) {
+            self.port().transmit(&packet);
+        } else {
+            self.port().reset(&packet);
         }
+    }
+
+    /// Returns true if the connection has this machine's address, and an SSH rule may give that an account on the server.
+    fn could_log_in(&self, flow: SshFlow) -> bool {
+        let map = self.map.read();
+        let Some(targets) = map.own().and_then(|own| find_targets(own)) else { return false };
+        let server = map.peer_at(flow.server).filter(|peer| peer.kind == PeerKind::Direct);
+        map.own_addresses().iter().any(|own| own.addr() == flow.client.ip())
+            && server.is_some_and(|it| {
+                targets.contains(NodeId(it.id), &it.addresses, &it.labels)
+                    || it.trusts_address && !self.sync_lease.is_valid()
+            })
     }
 
     fn is_own(&self, flow: SshFlow) -> bool {
@@ -208,14 +243,9 @@ impl Ident {
     }
 }
 
-/// Returns true if the connection has this machine's address, and an SSH rule gives that an account on the server.
-fn could_log_in(map: &NetworkMap, flow: SshFlow) -> bool {
-    let Some(targets) = map.own().and_then(|own| SshTargets::of(own.ssh.as_ref()?)) else {
-        return false;
-    };
-    let server = map.peer_at(flow.server).filter(|peer| peer.kind == PeerKind::Direct);
-    map.own_addresses().iter().any(|own| own.addr() == flow.client.ip())
-        && server.is_some_and(|it| targets.contains(NodeId(it.id), &it.addresses, &it.labels))
+/// The servers at which this machine has a login; `None` if no SSH rule has it as a source.
+pub(super) fn find_targets(own: &v1::Self_) -> Option<SshTargets> {
+    SshTargets::of(own.ssh.as_ref()?)
 }
 
 impl IdentHook for Ident {
@@ -233,7 +263,7 @@ impl IdentHook for Ident {
     }
 
     fn hold_syn(&self, flow: SshFlow, packet: Vec<u8>) -> bool {
-        let is_held = could_log_in(&self.map.read(), flow);
+        let is_held = self.could_log_in(flow);
         if is_held {
             let _ = self.lookups.try_send(Lookup::Syn { flow, packet });
         }
@@ -244,8 +274,6 @@ impl IdentHook for Ident {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cvlan_proto::v1;
-    use tokio::time::Instant;
 
     const SOURCE: PublicKey = [2; 32];
 
@@ -259,7 +287,8 @@ mod tests {
         };
         let map = SharedMap::default();
         map.apply_full(Some(&own), &[source]);
-        let ident = Ident::start(map, Sockets::Kernel { ifname: String::new() });
+        let ident =
+            Ident::start(map, SyncLease::default(), Sockets::Kernel { ifname: String::new() });
         let responder = ident.clone();
         tokio::spawn(async move {
             let mut response =
@@ -274,6 +303,36 @@ mod tests {
         let verdict = ident.ask_origin(Uuid::max(), flow).await;
         assert!(started.elapsed() < Duration::from_secs(1) && ident.pending.lock().is_empty());
         verdict
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_source_without_a_controller_expects_a_rule_at_each_server_that_would_not_ask() {
+        let elsewhere = v1::AccessEnd { any_of: vec![vec![7; 8]], except: Vec::new() };
+        let rule = v1::AccessRule { to: Some(elsewhere), ..Default::default() };
+        let flow = SshFlow { client: ([10, 0, 0, 1], 40_000).into(), server: [10, 0, 0, 2].into() };
+        for (rules, trusts_address, is_held) in
+            [(1, true, true), (1, false, false), (0, true, false)]
+        {
+            let ssh =
+                Some(v1::SshAccess { targets: vec![rule.clone(); rules], ..Default::default() });
+            let own =
+                v1::Self_ { addresses: vec!["10.0.0.1/24".into()], ssh, ..Default::default() };
+            let server = v1::Peer {
+                ipv4: "10.0.0.2".into(),
+                trusts_address: Some(trusts_address),
+                ..Default::default()
+            };
+            let map = SharedMap::default();
+            map.apply_full(Some(&own), &[server]);
+            let ident =
+                Ident::start(map, SyncLease::default(), Sockets::Kernel { ifname: String::new() });
+
+            assert_eq!(ident.could_log_in(flow), is_held, "after a start");
+            ident.sync_lease.renew();
+            assert!(!ident.could_log_in(flow));
+            sleep(SYNC_LEASE).await;
+            assert_eq!(ident.could_log_in(flow), is_held, "after the lease");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,7 +22,7 @@ use cvlan_proto::v1;
 use cvlan_system::packet_filter::{FilterTable, PacketFilter, TableWatch};
 use cvlan_tunnel::{SshFlow, Tunnel};
 use host_watch::{HostState, HostWatch};
-use ident::{Ident, Sockets, find_voucher};
+use ident::{Ident, Sockets, SyncLease, find_targets, find_voucher};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ type RefreshReply = oneshot::Sender<RedirectState>;
 /// The daemon's side of the redirect.
 #[derive(Default)]
 pub(super) struct SshHandle {
+    pub sync_lease: SyncLease,
     map_changed: watch::Sender<()>,
     state: watch::Sender<RedirectState>,
 }
@@ -77,13 +78,14 @@ impl<T: Tunnel> Daemon<T> {
             Some(stack) => Sockets::Userspace(stack.clone()),
             None => Sockets::Kernel { ifname: self.ifname.clone() },
         };
-        let ident = Ident::start(self.map.clone(), sockets);
+        let ident = Ident::start(self.map.clone(), self.ssh.sync_lease.clone(), sockets);
         self.tunnel.set_ident_hook(ident.clone());
         ident
     }
 
     /// What the controllers learn about this machine as a source and as a server.
     pub(super) fn ssh_report(&self) -> v1::SshReport {
+        let lacks_rule = self.map.read().own().is_some_and(|own| find_targets(own).is_none());
         let state = self.ssh.state.borrow();
         let (server, detail) = match &state.error {
             _ if self.stack.is_some() => ("off", "cvland runs with --userspace"),
@@ -93,7 +95,12 @@ impl<T: Tunnel> Daemon<T> {
             None if !state.is_checked => ("", ""),
             None => state.doubt.as_deref().map_or(("on", ""), |doubt| ("unknown", doubt)),
         };
-        v1::SshReport { vouches: true, server: server.to_owned(), detail: detail.to_owned() }
+        v1::SshReport {
+            vouches: true,
+            lacks_rule,
+            server: server.to_owned(),
+            detail: detail.to_owned(),
+        }
     }
 
     /// Installs the rules for the saved map, and serves acceptors beside the daemon's socket.

@@ -5,7 +5,7 @@
 use crate::Log;
 use crate::base::analysis_pool::{AnalysisPool, Lane};
 use crate::base::clock::now_ms;
-use crate::service::policy::ssh_warnings::unserved_rules;
+use crate::service::policy::ssh_warnings::{undelivered_revocations, unserved_rules};
 use cvlan_core::State;
 use cvlan_core::id::TenantId;
 use cvlan_core::machine::present_ms;
@@ -85,6 +85,7 @@ pub(crate) fn changed_policy(
     Findings { failing: report.failing, routers_named }.add_to(&mut body);
     body.warnings.extend(sentences(&warnings));
     body.warnings.extend(sentences(&unserved_rules(names, before, now_ms)));
+    body.warnings.extend(before.into_iter().flat_map(|it| undelivered_revocations(names, it)));
     body.warnings
         .extend(before.and_then(|it| open_after_change(names.tenant, it, names.policy, now_ms)));
     body.warnings.extend(approvals_warning(names.tenant, names.policy));

@@ -22,13 +22,19 @@ pub(super) fn login_warnings(
     // A refusal must not be lost among the sources that merely share their identity.
     let mut sources = sources.to_vec();
     sources.sort_by_cached_key(|node| names.tenant.has_ssh_identity(node));
-    let sources = sources.iter().filter_map(|node| source_warning(names, node));
+    let trusting = servers.iter().copied().find(|it| names.tenant.trusts_ssh_address(it));
+    let sources = sources.iter().filter_map(|node| source_warning(names, node, trusting));
     let servers = servers.iter().filter_map(|node| server_warning(names.tenant, node));
     sources.take(NAMED_MAX).chain(servers.take(NAMED_MAX)).collect()
 }
 
-fn source_warning(names: &Names<'_>, node: &Node) -> Option<String> {
+/// `trusting` is one of the node's servers that does not ask it to vouch.
+fn source_warning(names: &Names<'_>, node: &Node, trusting: Option<&Node>) -> Option<String> {
     let effect = match names.state.ssh_source(names.tenant, node) {
+        SshSource::Vouches if names.tenant.lacks_ssh_rule(node.id) => &format!(
+            "has not received its SSH rule, so {} refuses its identity for now",
+            trusting?.name
+        ),
         SshSource::Vouches => return None,
         SshSource::Refused => {
             "cannot log in by identity, because its containers would share it; upgrade CVLAN and restart cvland there"
@@ -67,6 +73,26 @@ pub(super) fn offline_warning(tenant: &TenantState, node: &Node) -> Option<Strin
     })
 }
 
+/// Warns of the offline servers of each SSH rule that a change has edited or deleted.
+pub(super) fn undelivered_revocations(names: &Names<'_>, before: &Policy) -> Vec<String> {
+    let Names { tenant, policy, .. } = *names;
+    let former = Vec::from_iter(before.ssh.iter().filter(|it| !policy.ssh.contains(it)));
+    if former.is_empty() {
+        return Vec::new();
+    }
+    let warnings = tenant.nodes.values().filter_map(|node| {
+        let warning = offline_warning(tenant, node)?;
+        let ends = [&Subject::new(tenant, node), &Subject::unknown(node.cvlan)];
+        former.iter().any(|rule| is_server(before, rule, ends)).then_some(warning)
+    });
+    warnings.take(NAMED_MAX).collect()
+}
+
+/// Returns true if the rule has this server, for its owner's machines or for those of others.
+fn is_server(policy: &Policy, rule: &SshRule, ends @ [server, _]: [&Subject<'_>; 2]) -> bool {
+    ends.iter().any(|it| server.matched((policy, Effect::Allow), &rule.pairs.to, it).is_some())
+}
+
 /// Warns of each SSH rule that has servers, of which none reports that SSH is on. It skips the rules that `before` had too.
 pub(super) fn unserved_rules(
     names: &Names<'_>,
@@ -89,10 +115,9 @@ pub(super) fn unserved_rules(
         nodes.into_iter().map(|it| (it, Subject::new(tenant, it), Subject::unknown(it.cvlan))),
     );
     let warning = |rule: &SshRule| {
-        let (best, ..) = servers.iter().find(|(_, server, stranger)| {
-            let mut sources = [server, stranger].into_iter();
-            sources.any(|it| server.matched((policy, Effect::Allow), &rule.pairs.to, it).is_some())
-        })?;
+        let (best, ..) = servers
+            .iter()
+            .find(|(_, server, stranger)| is_server(policy, rule, [server, stranger]))?;
         let example = server_warning(tenant, best)?;
         let detail =
             format!("SSH rule {} has no server that is known to work; {example}", rule.name);
