@@ -6,6 +6,7 @@ use crate::policy::rule::{Policy, Rule, is_restricting};
 use crate::policy::selector::{End, Selector, Term};
 use crate::state::{Group, Node, TenantState};
 use cvlan_base::policy::port::Ports;
+use cvlan_base::policy::ssh_grant::{shared_identity_label, vouched_only_labels};
 use cvlan_proto::v1;
 use std::collections::BTreeSet;
 
@@ -34,18 +35,15 @@ pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     labels_with(node, node.tags.iter().map(|tag| tag_label(tag)), groups)
 }
 
-/// The labels in a machine's peer entry. `is_asked` is true if the receiver asks SSH sources to vouch.
-pub(crate) fn peer_labels(tenant: &TenantState, node: &Node, is_asked: bool) -> Vec<u8> {
+/// The labels in a machine's peer entry.
+pub(crate) fn peer_labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
     let mut all = labels(tenant, node);
-    if tenant.has_ssh_identity_fault(node.id) || !is_asked && tenant.lacks_ssh_rule(node.id) {
+    if tenant.has_ssh_identity_fault(node.id) {
         all.extend(shared_identity_label().to_be_bytes());
+    } else if tenant.lacks_ssh_rule(node.id) {
+        all.extend(vouched_only_labels());
     }
     all
-}
-
-/// Every SSH grant excepts the peers with this label.
-pub(super) fn shared_identity_label() -> Label {
-    label("ssh:identity-shared")
 }
 
 /// The label that denies and exceptions require, if the group has unconfirmed users. Those have only this label, and

@@ -142,7 +142,16 @@ impl Merge {
             unread: Vec::new(),
             undone_last: Vec::new(),
         };
-        merge.undo_in_steps(edits.collect(), |target, tenant| target.copy(planned, tenant));
+        let policy = planned.policy();
+        let edits = edits.filter(|edit| match &edit.target {
+            EditTarget::Rule(name) => {
+                !rule_named(&policy, name).is_some_and(|it| is_catch_all(it))
+                    || !merge.is_abandoned(&policy, name)
+            }
+            _ => true,
+        });
+        let edits = Vec::from_iter(edits);
+        merge.undo_in_steps(edits, |target, tenant| target.copy(planned, tenant));
         (!merge.baselines.is_empty()).then(|| Box::new(merge))
     }
 

@@ -453,7 +453,7 @@ impl Session {
                 bytes += REMOVAL_BYTES;
                 removed.push(id.to_string());
             } else if let Some(node) = transfer.relabelled.pop_front() {
-                let labels = peer_labels(&transfer.node.tenant, &node, features.vouch);
+                let labels = peer_labels(&transfer.node.tenant, &node);
                 let peer = v1::RelabelledPeer { node_id: node.id.0.as_bytes().to_vec(), labels };
                 bytes += peer.encoded_len() + 4;
                 relabelled.push(peer);

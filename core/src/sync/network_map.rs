@@ -278,8 +278,7 @@ impl NodeView {
             Reached::ThroughGateway => true,
         });
         if policy && self.rules().is_some() {
-            peer.labels =
-                Some(peer_labels(&self.tenant, node, vouch)).filter(|labels| !labels.is_empty());
+            peer.labels = Some(peer_labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
         }
         peer
     }

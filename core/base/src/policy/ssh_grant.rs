@@ -3,13 +3,24 @@
 //! A map omits the IPv6 address of a peer that has disabled IPv6. Both evaluations then assume the worse case for IPv6 selectors.
 
 use crate::id::NodeId;
-use crate::policy::access::Access;
+use crate::policy::access::{Access, Label, label};
 use cvlan_proto::v1;
 use ipnet::Ipv6Net;
 use std::net::IpAddr;
 
 /// The TCP port on which servers accept logins by identity.
 pub const SSH_PORT: u16 = 22;
+
+/// Every SSH grant excepts the peers with this label.
+pub fn shared_identity_label() -> Label {
+    label("ssh:identity-shared")
+}
+
+/// The last labels of a source that would share its identity unless it is asked to vouch. A server that asks ignores both,
+/// and a server of 0.4 refuses the source.
+pub fn vouched_only_labels() -> Vec<u8> {
+    [shared_identity_label(), label("ssh:vouched-only")].map(Label::to_be_bytes).concat()
+}
 
 /// The unexpired grants that have this peer as a source. `addresses` and `labels` are all those of its map entry.
 pub fn matching_grants<'a>(

@@ -19,6 +19,7 @@ use crate::testing::{World, cvlan, given, machine, node, tenant, vrouter, vroute
 use crate::vrouter::VRouterCommand;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cvlan_base::policy::ssh_grant::vouched_only_labels;
 
 const SERVER: u128 = 2;
 
@@ -165,8 +166,8 @@ fn a_server_that_trusts_addresses_refuses_a_source_until_that_has_a_rule() {
         ));
         assert!(ssh_changes(&events[0])[0].peer_changed);
         let tenant = &w.state.tenants[&tenant(1)];
-        let labels = |is_asked| peer_labels(tenant, &tenant.nodes[&node(1)], is_asked);
-        assert_eq!(labels(false).len() > labels(true).len(), lacks_rule);
+        let labels = peer_labels(tenant, &tenant.nodes[&node(1)]);
+        assert_eq!(labels.ends_with(&vouched_only_labels()), lacks_rule);
     }
 }
 

@@ -5,14 +5,13 @@
 
 use super::RuleSet;
 use crate::id::{CvlanId, NodeId};
-use crate::policy::access::{
-    Endpoints, compile_rule, has_both_ends, label, owner_label, shared_identity_label,
-};
+use crate::policy::access::{Endpoints, compile_rule, has_both_ends, label, owner_label};
 use crate::policy::rule::{Policy, Rule};
 use crate::policy::same_user::{excepting, requiring};
 use crate::policy::selector::Term;
 use crate::policy::ssh_rule::SshRule;
 use crate::state::{Node, Reached, TenantState};
+use cvlan_base::policy::ssh_grant::shared_identity_label;
 use cvlan_proto::v1::{self, AccessEnd, AccessRule};
 use ipnet::Ipv4Net;
 use std::sync::Arc;

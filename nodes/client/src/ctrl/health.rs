@@ -76,14 +76,14 @@ pub(crate) async fn watch(
     let mut gateway = GatewayReach::default();
     let mut authorities = AuthorityRefresh::default();
     loop {
-        // A new stream first has to deliver the missed changes.
-        let was_connected = shared.live.borrow().connected;
+        // The delay lets the data daemon apply the missed changes.
+        let was_caught_up = shared.live.borrow().is_caught_up;
         sleep(POLL_INTERVAL).await;
         polls += 1;
         if let Err(error) = authorities.poll(&shared.store.borrow()) {
             return error;
         }
-        let is_synced = was_connected && shared.live.borrow().connected;
+        let is_synced = was_caught_up && shared.live.borrow().is_caught_up;
         let query = StatusQuery { without_peers: polls < POLLS_PER_SUMMARY, is_synced };
         let cvland_fault = shared.cvland_fault.borrow().clone();
         let mut report = health.borrow().clone();

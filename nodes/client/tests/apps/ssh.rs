@@ -153,6 +153,7 @@ fn ssh_to_an_app_in_check_mode_needs_a_confirmation_and_is_recorded_in_soak() {
         let ann = Session::login(office.controller.net, "acme", "ann", PASSWORD);
         ann.send("POST", "me/nodes/laptop/verify", &json!({}));
         assert_eq!(office.uid(laptop, "root").unwrap(), "0");
+        until_blocking("the machine has its rules", || office.uid(office.ci.netns, "deploy"));
         office.assert_refused(office.ci.netns, "root", "has no owner");
 
         let table = office.controller.ctl("-t acme logins --server wiki --user ann");

@@ -135,6 +135,6 @@ fn a_server_that_would_not_ask_gets_no_forwarded_connection() {
     a.netns.wait_until_reachable(SERVER[0]);
     assert_eq!(results(&lan.there, 22), refused);
 
-    daemon_a.apply_config(change("x.3", "x.4", vec![server]));
+    daemon_a.apply_config(Config { checkpoint: "x.4".into(), ..config(&a, server) });
     assert_eq!(results(&lan.there, 22), [Ok(()); 2], "the server has left the rule");
 }

@@ -86,6 +86,8 @@ pub trait Sink: Stored<Error = StoreError> {
 pub struct SyncStatus {
     /// A stream is open.
     pub connected: bool,
+    /// That stream has delivered the changes that the agent had missed. A change of this field wakes no receiver.
+    pub is_caught_up: bool,
     /// The current controller, or the last one tried.
     pub url: String,
     /// Why the last stream ended or could not be opened.
@@ -246,7 +248,19 @@ impl Follow {
     }
 
     pub(super) fn set_status(&self, url: &ControllerUrl, connected: bool, error: Option<String>) {
-        self.live.send_replace(SyncStatus { connected, url: url.to_string(), error });
+        self.live.send_replace(SyncStatus {
+            connected,
+            is_caught_up: false,
+            url: url.to_string(),
+            error,
+        });
+    }
+
+    pub(super) fn record_progress(&self, session: &Session) {
+        self.live.send_if_modified(|status| {
+            status.is_caught_up = session.is_caught_up;
+            false
+        });
     }
 
     async fn stream(
@@ -356,6 +370,7 @@ impl Follow {
                     if let Some(ended) = handle_frames(&mut session, &mut wire.decoder, &mut received, sink)? {
                         return Ok(ended);
                     }
+                    self.record_progress(&session);
                     learned.compare(session.controllers.take());
                     // A heartbeat may ask for the acknowledgement of a checkpoint that is already running.
                     self.running.mark_changed();

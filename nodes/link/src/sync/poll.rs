@@ -105,7 +105,7 @@ impl Follow {
             hello.features.extend(sink.lacks_vouch_flags()?.then(|| LEARNS_VOUCH.to_owned()));
             hello.features.extend(own_features(sink.own()?));
             let features = hello.features.join(",");
-            let (controller, request) = (self.controller.clone(), poll_request(hello));
+            let (controller, request) = (self.controller.clone(), poll_request(hello, received));
             let health = self.health.borrow_and_update().clone();
             let response = tokio::select! {
                 response = send_poll(&controller, url, request, &health, features) => response,
@@ -143,6 +143,7 @@ impl Follow {
             if let Some(ended) = handle_frame(&mut session, frame, sink)? {
                 return Ok(ended);
             }
+            self.record_progress(&session);
             if Instant::now() >= until {
                 return Ok(StreamEnd::RetryStream);
             }
@@ -155,8 +156,10 @@ fn broken(error: String, received: bool) -> StreamEnd {
     StreamEnd::Broken { error, received }
 }
 
-fn poll_request(hello: v1::Hello) -> v1::PollRequest {
-    v1::PollRequest { checkpoint: hello.checkpoint, endpoints: hello.endpoints, wait: LONG_POLL_S }
+/// The first poll is short, because only a response confirms the connection.
+fn poll_request(hello: v1::Hello, is_connected: bool) -> v1::PollRequest {
+    let wait = if is_connected { LONG_POLL_S } else { 1 };
+    v1::PollRequest { checkpoint: hello.checkpoint, endpoints: hello.endpoints, wait }
 }
 
 /// Encodes the health for a header, because older controllers reject unknown fields in the body.

@@ -146,6 +146,8 @@ pub struct Session {
     /// The newest event whose revocations the agent has applied ahead of its checkpoint.
     revoked_through: Option<Checkpoint>,
     parts: Option<Parts>,
+    /// The controller has delivered all changes that the agent had missed.
+    pub(super) is_caught_up: bool,
     /// The last received checksum of the controller list.
     pub(super) controllers: Option<u32>,
     /// The last received relays.
@@ -175,6 +177,7 @@ impl Session {
             controllers,
             relays,
             upgrade,
+            is_caught_up: false,
             owes_ack: true,
             acked: None,
             edits,
@@ -210,6 +213,7 @@ impl Session {
                     edits: Edits::default(),
                     names: map.names.unwrap_or_default(),
                 };
+                self.is_caught_up |= !map.more;
                 self.add_part(part, map.more)
             }
             Some(Frame::Delta(delta)) => {
@@ -233,6 +237,7 @@ impl Session {
                     },
                     names: delta.names.unwrap_or_default(),
                 };
+                self.is_caught_up |= !delta.more;
                 self.add_part(part, delta.more)
             }
             Some(Frame::Heartbeat(heartbeat)) => {
@@ -245,6 +250,8 @@ impl Session {
                 let ahead = self.have.is_some_and(|have| {
                     have.epoch == checkpoint.epoch && have.seq < checkpoint.seq
                 });
+                self.is_caught_up |=
+                    self.parts.is_none() && (ahead || self.have == Some(checkpoint));
                 if !ahead || self.parts.is_some() {
                     return Ok(None);
                 }

@@ -217,7 +217,7 @@ impl Ident {
     /// Returns true if the connection has this machine's address, and an SSH rule may give that an account on the server.
     fn could_log_in(&self, flow: SshFlow) -> bool {
         let map = self.map.read();
-        let Some(targets) = map.own().and_then(|own| find_targets(own)) else { return false };
+        let Some(targets) = map.own().and_then(find_targets) else { return false };
         let server = map.peer_at(flow.server).filter(|peer| peer.kind == PeerKind::Direct);
         map.own_addresses().iter().any(|own| own.addr() == flow.client.ip())
             && server.is_some_and(|it| {

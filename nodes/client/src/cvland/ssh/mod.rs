@@ -14,7 +14,7 @@ use crate::ssh::{
 };
 use cvlan_base::id::NodeId;
 use cvlan_base::policy::access::Access;
-use cvlan_base::policy::ssh_grant::{SSH_PORT, matching_grants};
+use cvlan_base::policy::ssh_grant::{SSH_PORT, matching_grants, vouched_only_labels};
 use cvlan_link::flows::unix_ms;
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapPeer, NetworkMap, SharedMap};
@@ -25,7 +25,7 @@ use host_watch::{HostState, HostWatch};
 use ident::{Ident, Sockets, SyncLease, find_targets, find_voucher};
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -268,10 +268,16 @@ fn current_rules(map: &NetworkMap, now_ms: u64) -> Vec<v1::AccessRule> {
 
 fn find_sources<'a>(map: &'a NetworkMap, rules: &Access) -> Vec<&'a MapPeer> {
     let has_grant = |peer: &&MapPeer| {
-        let class = rules.class(NodeId(peer.id), &peer.addresses, &peer.labels);
+        let class = rules.class(NodeId(peer.id), &peer.addresses, grant_labels(peer));
         rules.sides(&class).from.iter().next().is_some()
     };
     map.peers().filter(|peer| find_voucher(map, peer).is_some()).filter(has_grant).collect()
+}
+
+/// The labels that this server's grants see.
+fn grant_labels(peer: &MapPeer) -> &[u8] {
+    static IGNORED: LazyLock<Vec<u8>> = LazyLock::new(vouched_only_labels);
+    peer.labels.strip_suffix(IGNORED.as_slice()).filter(|_| peer.must_vouch).unwrap_or(&peer.labels)
 }
 
 /// Returns false for the sources that the controller exempts: apps, and those of 0.4.
@@ -283,7 +289,8 @@ fn look_up(map: &NetworkMap, address: IpAddr, is_host_checked: bool) -> Option<S
     let own = map.own()?;
     let peer = map.peer_at(address).filter(|peer| find_voucher(map, peer).is_some())?;
     let access = own.ssh.as_ref()?;
-    let grants = matching_grants(access, NodeId(peer.id), &peer.addresses, &peer.labels, unix_ms());
+    let grants =
+        matching_grants(access, NodeId(peer.id), &peer.addresses, grant_labels(peer), unix_ms());
     let grants = grants.into_iter().filter_map(|grant| {
         let rule = grant.rule.as_ref()?;
         Some(Grant {
