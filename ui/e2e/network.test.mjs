@@ -44,14 +44,18 @@ step("a network has a gateway on two vrouters", async () => {
   }
   await until(async () => {
     const { items } = await api("GET", "/vrouters");
-    assert.equal(items.filter(({ name, state }) => vrouters.has(name) && state === "joined").length, 2);
+    assert.equal(items.filter(({ name, online }) => vrouters.has(name) && online).length, 2);
   });
-  await api("PUT", `/tenants/${slug}/cvlans/office/gateway`, { vrouters: [one, two] });
+  // The standby is added last. It would take over from a vrouter that starts slowly, generate the key, and stay active.
+  const gateway = `/tenants/${slug}/cvlans/office/gateway`;
+  await api("PUT", gateway, { vrouters: [one] });
   await logIn(page, controller.user, controller.password);
   await title("office").waitFor();
-  await box(two, "is on standby").waitFor();
+  await box(one, "has no devices yet").waitFor();
   await api("POST", `/tenants/${slug}/nodes`, { cvlan: "office", name: "phone", wgPublicKey: wgKey() });
   await live(box(one, "serves 1 device"));
+  await api("PUT", gateway, { vrouters: [one, two] });
+  await box(two, "is on standby").waitFor();
   await shot("network-gateway");
 });
 

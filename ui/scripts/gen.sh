@@ -1,5 +1,5 @@
 #!/bin/sh
-# Generates src/gen from proto/, the table of kinds and docs/openapi.json. With --check it uses a temporary directory,
+# Generates src/gen from proto/, the table of kinds, Rust constants and docs/openapi.json. With --check it uses a temporary directory,
 # and fails if the committed files differ.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -18,6 +18,7 @@ kinds() {
 generate() {
   "$buf" generate --output "$1"
   kinds >"$1/ui/src/gen/kinds.ts"
+  node ui/scripts/constants.mjs >"$1/ui/src/gen/constants.ts"
   node ui/scripts/api.mjs "$1/ui/src/gen" >"$1/ui/src/gen/api.ts"
 }
 

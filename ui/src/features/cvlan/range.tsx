@@ -3,6 +3,7 @@ import { useState } from "react";
 import { call } from "../../api/call";
 import type { Cvlan, User } from "../../api/types";
 import * as api from "../../gen/api";
+import { DISRUPTIVE } from "../../gen/constants";
 import type { ChangePlan } from "../../gen/cvlan/v1/history";
 import { Button } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
@@ -13,9 +14,6 @@ import { ipv4Widened } from "../../lib/address";
 import { Plan } from "../change/revert";
 import { mayManageNetworks } from "../user/model";
 import { cvlanParams, isFull, rangeAlert, usageText, useCvlans } from "./model";
-
-/** The codes of the notes that need a confirmation, because connections may end. */
-const DISRUPTIVE = ["renumbering", "local_overlap", "vrouter_outdated"];
 
 export function RangeUsage({ cvlan }: { cvlan: Cvlan }) {
   if (cvlan.capacity === undefined) return null;

@@ -1,8 +1,8 @@
 /** Cluster alerts, by severity. Pure. */
 import type { ClusterStatus, Member } from "../../api/types";
+import { LAG_MAX, SKEW_ALARM_MS } from "../../gen/constants";
 import { millis, plural, remaining } from "../../lib/format";
 import {
-  BEHIND_MAX,
   leaderOf,
   memberBehind,
   memberIsUnreachable,
@@ -10,7 +10,6 @@ import {
   memberReachability,
   memberSkew,
   quorumOf,
-  SKEW_MAX_MS,
   skewWords,
 } from "./model";
 
@@ -129,7 +128,7 @@ function clocks(members: readonly Member[], own: string, about: About): Alert[] 
     const skew = member.id === own ? undefined : memberSkew(member, own);
     return skew === undefined ? [] : [{ member, skew }];
   });
-  const off = seen.filter(({ skew }) => Math.abs(skew) > SKEW_MAX_MS);
+  const off = seen.filter(({ skew }) => Math.abs(skew) > SKEW_ALARM_MS);
   const what = "Synchronize it with NTP. Events, tokens and certificates depend on the controllers' clocks.";
   const answering = members.find(({ id }) => id === own);
   const alike = off.length === seen.length && new Set(off.map(({ skew }) => skew > 0)).size === 1;
@@ -165,7 +164,7 @@ function presence(member: Member, own: string, now: number, about: About): Alert
     return [about(member, "lost", voter ? "bad" : "warn", `${name} is unreachable`, `${since} ${remedy}`)];
   }
   const behind = memberBehind(member) ?? 0;
-  if (behind <= BEHIND_MAX) return [];
+  if (behind <= LAG_MAX) return [];
   const then = voter
     ? "Until it catches up, writes depend on the other voters."
     : "It can be promoted once it has caught up.";

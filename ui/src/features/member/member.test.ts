@@ -1,12 +1,11 @@
 import { describe, expect, it } from "vitest";
 import type { Member } from "../../api/types";
 import { MEMBER } from "../../gen/api";
+import { LAG_MAX, LOST_MS, SKEW_ALARM_MS } from "../../gen/constants";
 import { alertsOf, alertsSentence, alertsUrgent } from "./alerts";
 import { type Box, layoutMembers } from "./layout";
 import {
-  BEHIND_MAX,
   joinCommand,
-  LOST_MS,
   memberPart,
   memberReachability,
   memberSkew,
@@ -16,7 +15,6 @@ import {
   quorumSentence,
   quorumWithout,
   removalRefusal,
-  SKEW_MAX_MS,
   skewToLeader,
   skewWords,
   successors,
@@ -94,7 +92,7 @@ describe("predicted rejections", () => {
 
   it.each<[string, Member, string | undefined]>([
     ["in step", learner(2), undefined],
-    ["far behind", learner(2, { behind: String(BEHIND_MAX + 1) }), "1,001 log entries"],
+    ["far behind", learner(2, { behind: String(LAG_MAX + 1) }), "1,001 log entries"],
     ["unreachable", { ...lost(2), role: "learner", voter: false }, "unreachable"],
   ])("promotion of a member that is %s", (_, member, why) => {
     const refusal = promotionRefusal([leader(), member], member, "1");
@@ -127,7 +125,7 @@ describe("the quorum", () => {
 
 describe("alerts", () => {
   const three = [leader(), voter(2), voter(3)];
-  const ahead = String(SKEW_MAX_MS + 1);
+  const ahead = String(SKEW_ALARM_MS + 1);
   type More = { role?: string; divergedSeq?: string; warnings?: string[] };
   const expectAlerts = (members: Member[], wanted: string[], more: More = {}) => {
     const titles = alertsOf({ members, memberId: "1", role: "leader", ...more }, NOW);
@@ -140,7 +138,7 @@ describe("alerts", () => {
     ["three", three, []],
     [
       "at the bounds",
-      [leader(), voter(2, { behind: String(BEHIND_MAX) }), voter(3, { skewMs: String(-SKEW_MAX_MS) })],
+      [leader(), voter(2, { behind: String(LAG_MAX) }), voter(3, { skewMs: String(-SKEW_ALARM_MS) })],
       [],
     ],
     ["two that vote", [leader(), voter(2)], ["warn: The cluster cannot tolerate a voter failure"]],
@@ -169,7 +167,7 @@ describe("alerts", () => {
       [...three, learner(4, { heardMs: undefined, joinedAt: at(-10) })],
       ["warn: m4 is unreachable"],
     ],
-    ["one behind", [leader(), voter(2), voter(3, { behind: String(BEHIND_MAX + 1) })], ["warn: m3 is behind"]],
+    ["one behind", [leader(), voter(2), voter(3, { behind: String(LAG_MAX + 1) })], ["warn: m3 is behind"]],
     ["a clock", [leader(), voter(2), voter(3, { skewMs: `-${ahead}` })], ["warn: The clock of m3 is wrong"]],
     [
       "its own clock",

@@ -1,15 +1,10 @@
 /** Members of the cluster: the part of each and the quorum. Pure. */
 import type { ClusterStatus, Member } from "../../api/types";
+import { LAG_MAX, LOST_MS } from "../../gen/constants";
 import { millis, plural, shellWord } from "../../lib/format";
 
-/** A member is unreachable if its last response is older. Matches LOST_MS in raft/src/peer. */
-export const LOST_MS = 2_500;
 /** Grace period for a new member's first response. */
 const FRESH_MS = 10_000;
-/** Maximum lag, in log entries, for promotion or leadership. Matches CAUGHT_UP in raft/src/membership.rs. */
-export const BEHIND_MAX = 1_000;
-/** Maximum clock skew. Matches SKEW_ALARM_MS in raft/src/peer/ping.rs. */
-export const SKEW_MAX_MS = 5_000;
 
 /** `joining`: recorded in the log, but not yet in Raft's configuration. */
 export type Part = "leader" | "voter" | "learner" | "joining" | "admitted" | "expired";
@@ -121,7 +116,7 @@ export function promotionRefusal(members: readonly Member[], { id }: Member, own
   if (!member) return undefined;
   if (!present(member, own)) return "It is unreachable. Start cvlan-api on its host first.";
   const behind = memberBehind(member) ?? 0;
-  return behind > BEHIND_MAX
+  return behind > LAG_MAX
     ? `It is ${plural(behind, "log entry", "log entries")} behind. It can be promoted once it has caught up.`
     : undefined;
 }

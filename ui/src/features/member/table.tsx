@@ -1,19 +1,10 @@
 import type { ReactNode } from "react";
 import type { ClusterStatus, Member } from "../../api/types";
+import { LAG_MAX, SKEW_ALARM_MS } from "../../gen/constants";
 import { IconButton } from "../../kit/button";
 import { Pill } from "../../kit/panel";
 import { count, millis, remaining, timeFull, versionShort } from "../../lib/format";
-import {
-  BEHIND_MAX,
-  memberBehind,
-  memberIsUnreachable,
-  memberPart,
-  memberSkew,
-  PART_WORDS,
-  type Part,
-  SKEW_MAX_MS,
-  skewWords,
-} from "./model";
+import { memberBehind, memberIsUnreachable, memberPart, memberSkew, PART_WORDS, type Part, skewWords } from "./model";
 
 export interface MemberActions {
   onPromote: (member: Member) => void;
@@ -111,7 +102,7 @@ function Row({ member, own, now, actions }: RowProps) {
   const behind = memberBehind(member);
   const since = member.joinedAt ?? member.admittedAt;
   const heard = <LastSeenCell member={member} own={own} isUnreachable={isUnreachable} />;
-  const lag = behind === undefined ? <None /> : <Highlight isActive={behind > BEHIND_MAX}>{count(behind)}</Highlight>;
+  const lag = behind === undefined ? <None /> : <Highlight isActive={behind > LAG_MAX}>{count(behind)}</Highlight>;
   const skew = <SkewCell skew={memberSkew(member, own)} />;
   return (
     <tr className="h-11 hover:bg-raised/60">
@@ -182,7 +173,7 @@ function SkewCell({ skew }: { skew: number | undefined }) {
   if (skew === undefined) return <None />;
   const sign = skew > 0 ? "+" : skew < 0 ? "−" : "";
   return (
-    <Highlight isActive={Math.abs(skew) > SKEW_MAX_MS}>
+    <Highlight isActive={Math.abs(skew) > SKEW_ALARM_MS}>
       <span title={skew === 0 ? undefined : skewWords(skew)}>
         {sign}
         {millis(Math.abs(skew))}

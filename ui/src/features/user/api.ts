@@ -1,11 +1,9 @@
 import { useQuery } from "@tanstack/react-query";
 import type { User } from "../../api/types";
 import * as api from "../../gen/api";
+import { USERS_MAX } from "../../gen/constants";
 import { listRead } from "../../live/list";
 import { useList } from "../../live/queries";
-
-/** Matches USERS_MAX in core/src/user.rs. */
-const USERS_MAX = 10_000;
 
 /** An empty tenant id selects the cluster-wide users. */
 export const useUsers = (tenant: string, enabled: boolean) =>

@@ -1,7 +1,8 @@
 import { useId } from "react";
+import { PASSWORD_MIN } from "../../gen/constants";
 import { Choice, Field } from "../../kit/field";
 import { rolesOf } from "./model";
-import { generatePassword, type NewPassword, PASSWORD_MIN, passwordDiffers } from "./password";
+import { generatePassword, type NewPassword, passwordDiffers } from "./password";
 
 interface RoleFieldProps {
   /** Empty for a cluster-wide user. */

@@ -1,7 +1,5 @@
 /** Password generation and validation. */
-
-/** Characters: PASSWORD_MIN in core/src/user.rs. */
-export const PASSWORD_MIN = 12;
+import { PASSWORD_MIN } from "../../gen/constants";
 
 /** Letters and digits that do not look alike. There are 32: five bits each. */
 const ALPHABET = "abcdefghijkmnpqrstuvwxyz23456789";

@@ -1,15 +1,9 @@
 import { describe, expect, it } from "vitest";
 import { USER } from "../../gen/api";
+import { PASSWORD_MIN } from "../../gen/constants";
 import { event, TENANT_ID } from "../fixtures";
 import { isLastSuperadmin, mayManageUsers, mayReadUsers, rolesOf, userFold, userMatches } from "./model";
-import {
-  generatePassword,
-  PASSWORD_MIN,
-  PASSWORD_NONE,
-  passwordDiffers,
-  passwordReady,
-  passwordText,
-} from "./password";
+import { generatePassword, PASSWORD_NONE, passwordDiffers, passwordReady, passwordText } from "./password";
 
 const IDENTITY = { providerId: "p", subject: "s", externalName: "Lovelace@example.com", externalId: "" };
 

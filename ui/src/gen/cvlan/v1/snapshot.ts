@@ -92,6 +92,8 @@ export interface SavedSystem {
     | undefined;
   /** Oldest first. */
   noiseKeys: NoiseKeyImported[];
+  /** The feature level was raised past 10 in one step. */
+  skippedLevel10: boolean;
 }
 
 /**

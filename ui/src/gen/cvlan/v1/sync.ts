@@ -87,7 +87,11 @@ export interface Peer {
    * Its SSH connections have its identity only if it vouches for them. A device behind the gateway follows the gateway's
    * entry. Absent only from controllers before 0.5, and for agents without the feature "vouch".
    */
-  mustVouch?: boolean | undefined;
+  mustVouch?:
+    | boolean
+    | undefined;
+  /** It may serve SSH by identity without asking the source to vouch. Absent if false, and for agents without the feature "vouch". */
+  trustsAddress?: boolean | undefined;
 }
 
 /** Self is the machine's own configuration. */
@@ -487,6 +491,8 @@ export interface SshReport {
   server: string;
   /** The cause of that state. */
   detail: string;
+  /** No SSH rule in its network map has it as a source. */
+  lacksRule: boolean;
 }
 
 /** SshState is what the controller knows about the two ends of a login by identity. */
@@ -497,6 +503,8 @@ export interface SshState {
   detail: string;
   /** vouches, shared (hosts behind its NAT can use its identity) or refused (it gets no login by identity). */
   source: string;
+  /** The source has received no SSH rule. Apps and servers of 0.4 refuse its identity until it has. Absent if false. */
+  lacksRule?: boolean | undefined;
 }
 
 /**
