@@ -175,9 +175,13 @@ impl Run {
 }
 
 #[test]
-fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
+fn replay_and_snapshot_match_the_live_state_and_invariants_hold_at_scale() {
+    const CODES: [&str; 2] = ["idempotency_repeated", "idempotency_key_reused"];
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 84 } else { 28 };
     let (mut kinds, mut bodies, mut codes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for seed in 0..84 {
+    for round in 0..84 {
+        // This permutation reaches every mix of weights early.
+        let seed = round * 13 % 84;
         let mut run = Run::new(seed);
         if seed >= 60 {
             run.grammar.set_weight("lifecycle", 80);
@@ -227,9 +231,15 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold() {
                 Rules::event_fact(event).is_some() || matches!(event.body, Some(Body::Presence(_)));
             assert_eq!(Rules::touched(event).is_empty(), nowhere, "{event:?}");
         }
+        let is_covered = kinds == BTreeSet::from(KINDS)
+            && CODES.iter().all(|code| codes.contains(*code))
+            && ALL_EVENTS.iter().all(|kind| bodies.contains(*kind));
+        if round + 1 >= seeds_min && is_covered {
+            break;
+        }
     }
     assert_eq!(kinds, BTreeSet::from(KINDS), "a generator was never drawn");
-    for code in ["idempotency_repeated", "idempotency_key_reused"] {
+    for code in CODES {
         assert!(codes.contains(code), "nothing was rejected with {code}");
     }
     // Every event kind that a command can produce has occurred (raft/ produces the checkpoints).
@@ -423,9 +433,13 @@ impl Agent {
 }
 
 #[test]
-fn a_delta_from_any_checkpoint_gives_what_a_full_map_gives() {
+fn a_delta_from_any_checkpoint_gives_what_a_full_map_gives_at_scale() {
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 90 } else { 24 };
     let (mut by_delta, mut removed, mut moved) = (0, 0, 0);
     for seed in 0..90 {
+        if seed >= seeds_min && by_delta > 1000 && removed > 100 && moved > 10 {
+            break;
+        }
         let mut run = Run::new(seed);
         if seed % 4 == 0 {
             run.grammar.set_weight("lifecycle", 60);

@@ -367,10 +367,10 @@ pub(crate) mod tests {
     /// Runs the same check against each database backend, and against the lists in memory.
     fn for_each_backend(check: impl Fn(World, &dyn Lists)) {
         let dir = tempfile::tempdir().unwrap();
-        for views in all_backends(&World::new(11, 1500), dir.path()) {
-            check(World::new(11, 1500), &*views);
-        }
         let world = World::new(11, 1500);
+        for views in all_backends(&world, dir.path()) {
+            check(world.clone(), &*views);
+        }
         let in_memory = InMemory(world.state.clone().into());
         check(world, &in_memory);
     }

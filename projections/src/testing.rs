@@ -30,6 +30,7 @@ use std::path::Path;
 use uuid::Uuid;
 
 /// A log in memory.
+#[derive(Clone)]
 pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) events: Vec<Event>,

@@ -298,10 +298,14 @@ mod tests {
     }
 
     proptest::proptest! {
+        #![proptest_config(proptest::test_runner::Config::with_cases(
+            if std::env::var_os("CVLAN_SOAK").is_some() { 256 } else { 32 }
+        ))]
+
         /// With numbers that are early, late, missing or too late, the session keeps what a plain
         /// map keeps and little more.
         #[test]
-        fn window_is_kept_in_any_arrival_order(steps in proptest::collection::vec((0u64..40, 0u64..1300, 0u32..3), 1..3000)) {
+        fn window_is_kept_in_any_arrival_order_at_scale(steps in proptest::collection::vec((0u64..40, 0u64..1300, 0u32..3), 1..3000)) {
             let (mut sessions, mut all, mut highest) = (Sessions::default(), BTreeMap::new(), 1u64);
             for ((ahead, late, more), seq) in steps.into_iter().zip(1..) {
                 let n = if late < 1200 { highest + ahead } else { (highest + 1).saturating_sub(late - 1200).max(1) };

@@ -389,11 +389,15 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_of_a_router_gets_the_rules_of_a_whole_compilation() {
+    fn the_owner_of_a_router_gets_the_rules_of_a_whole_compilation_at_scale() {
+        let rounds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 400 } else { 100 };
         let base = base();
         let mut rng = Rng(71);
         let mut differing = 0;
         for round in 0..400 {
+            if round >= rounds_min && differing > 100 {
+                break;
+            }
             let w = random_world(&base, &mut rng);
             let tenant = tenant_state(&w);
             let policy = stored(&w, &random_request(&mut rng));

@@ -231,10 +231,14 @@ impl Agent {
 }
 
 #[test]
-fn replayed_deltas_equal_the_full_map() {
+fn replayed_deltas_equal_the_full_map_at_scale() {
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 8 } else { 3 };
     let base = base();
     let mut totals = [0; 3];
     for seed in 0..8 {
+        if seed >= seeds_min && totals.iter().all(|count| *count > 50) {
+            break;
+        }
         let mut rng = Rng(seed);
         let mut cluster = Cluster::new(copy(&base));
         let mut agents = Vec::new();

@@ -280,12 +280,17 @@ macro_rules! parallel_tests {
     };
 }
 
-parallel_tests!(agents_evaluate_random_policies_like_explain: a = 11, b = 111, c = 211, d = 311);
+parallel_tests!(agents_evaluate_random_policies_like_explain:
+    a_at_scale = 11, b_at_scale = 111, c_at_scale = 211, d_at_scale = 311);
 
 fn agents_evaluate_random_policies_like_explain(rng_seed: u64) {
+    let policies_min = if std::env::var_os("CVLAN_SOAK").is_some() { 250 } else { 64 };
     let (base, mut rng) = (empty_world().state, Rng(rng_seed));
     let (mut opened, mut closed) = (0, 0);
     for seed in 0..250 {
+        if seed >= policies_min && opened > 2_000 && closed > 2_000 {
+            break;
+        }
         let mut state = base.clone();
         shuffle(&mut state, &mut rng);
         let (tenant, policy) = (&state.tenants[&tenant(1)], random_policy(&state, &mut rng));
@@ -413,10 +418,12 @@ fn resumed_stream(id: NodeId, now_ms: u64, checkpoint: String) -> Session {
     session
 }
 
-parallel_tests!(deltas_match_the_full_map_after_rule_group_tag_and_owner_changes: a = 0, b = 1, c = 2);
+parallel_tests!(deltas_match_the_full_map_after_rule_group_tag_and_owner_changes:
+    a_at_scale = 0, b_at_scale = 1, c_at_scale = 2);
 
 /// Every call runs the same history, and checks one third of the agents.
 fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes(third: usize) {
+    let steps_min = if std::env::var_os("CVLAN_SOAK").is_some() { 600 } else { 200 };
     let (mut w, mut rng) = (empty_world(), Rng(13));
     let group = |n: u64| GroupId(Uuid::from_u128(0x8000 + u128::from(n)));
     for n in 0..3 {
@@ -428,6 +435,10 @@ fn deltas_match_the_full_map_after_rule_group_tag_and_owner_changes(third: usize
     let (mut deltas, mut relabelled, mut seen) = (0, 0, [0; 2]);
     let shared = SharedPeers::default();
     for step in 1..=600 {
+        let is_covered = relabelled > 10 && deltas > 167 && seen.iter().all(|count| *count > 33);
+        if step > steps_min && is_covered {
+            break;
+        }
         let (tenant, id) = (tenant(1), node(1 + u128::from(rng.below(NODES as u64))));
         let command = match rng.below(8) {
             0 | 1 => {

@@ -60,7 +60,8 @@ fn granting_kinds() -> impl Iterator<Item = KeyKind> {
 }
 
 #[test]
-fn the_deletion_of_a_resource_that_grants_access_is_final_or_a_revertible_setting() {
+fn the_deletion_of_a_resource_that_grants_access_is_final_or_a_revertible_setting_at_scale() {
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 40 } else { 12 };
     let (mut deleted_kinds, mut unreported) = (BTreeSet::new(), BTreeSet::new());
     for seed in 0..40 {
         let (mut state, mut existing) = (State::default(), BTreeSet::new());
@@ -84,6 +85,9 @@ fn the_deletion_of_a_resource_that_grants_access_is_final_or_a_revertible_settin
                 }
             }
             existing = remaining;
+        }
+        if seed + 1 >= seeds_min && granting_kinds().all(|it| deleted_kinds.contains(&it)) {
+            break;
         }
     }
     let missed: Vec<_> = granting_kinds().filter(|it| !deleted_kinds.contains(it)).collect();

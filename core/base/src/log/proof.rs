@@ -217,10 +217,11 @@ mod tests {
     }
 
     #[test]
-    fn inclusion_proofs_verify_only_for_the_right_leaf() {
-        let leaves = Leaves::new(ALL);
+    fn inclusion_proofs_verify_only_for_the_right_leaf_at_scale() {
+        let count = if std::env::var_os("CVLAN_SOAK").is_some() { ALL } else { 34 };
+        let leaves = Leaves::new(count);
         let roots = roots(&leaves);
-        for size in 1..=ALL {
+        for size in 1..=count {
             let head = &roots[size as usize];
             assert_eq!(root(&leaves, size), Ok(Some(*head)));
             for index in 0..size {

@@ -235,9 +235,13 @@ fn revoked_apps_stay_revoked_at_scale() {
 
 #[test]
 fn only_administrators_widen_ssh_access_at_scale() {
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { seeds() } else { 6 };
     let mut narrowed = 0;
     let mut refused = 0;
     check_seeds(seeds(), |seed| {
+        if seed >= seeds_min && usize::min(narrowed, refused) > 2 * seeds() as usize {
+            return Ok(());
+        }
         let mut run = Run::new(seed, |_| apps::Model::default());
         let mut ssh = ssh::Model::new(&mut run.history);
         for _ in 0..STEPS / 3 {

@@ -237,8 +237,12 @@ pub fn gains(before: &State, after: &State, time_ms: u64) -> u64 {
 
 #[test]
 fn an_unedited_file_gives_back_no_access_at_scale() {
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 2 * seeds() } else { 12 };
     let mut kept = 0;
     check_seeds(2 * seeds(), |seed| {
+        if seed >= seeds_min && kept > 10 * seeds() as usize {
+            return Ok(());
+        }
         let mut history = start(seed);
         let mut file = history.world.exported();
         for _ in 0..STEPS {

@@ -192,9 +192,13 @@ fn an_exit_node_answers_dns_only_while_its_agent_has_the_feature() {
 
 /// Each agent syncs only when it is woken. Some of them reconnect, also across a restart of the controller.
 #[test]
-fn a_map_and_its_deltas_equal_the_full_map() {
+fn a_map_and_its_deltas_equal_the_full_map_at_scale() {
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 12 } else { 4 };
     let (mut rows_seen, mut offline_seen) = (0, 0);
     for seed in 0..12 {
+        if seed >= seeds_min && rows_seen > 1000 && offline_seen > 100 {
+            break;
+        }
         let (mut w, mut generator) = (world(), Generator::new(seed));
         for (kind, weight) in
             [("dns", 80), ("presence_report", 30), ("lifecycle", 20), ("tenant_create", 0)]

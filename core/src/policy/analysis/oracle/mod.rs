@@ -305,10 +305,14 @@ fn an_analysis_that_is_stopped_at_any_point_has_no_result() {
 }
 
 #[test]
-fn incremental_peer_visibility_equals_a_fresh_one() {
+fn incremental_peer_visibility_equals_a_fresh_one_at_scale() {
+    let seeds_min = if std::env::var_os("CVLAN_SOAK").is_some() { 300 } else { 100 };
     let base = base_with_group();
     let mut changes = 0;
     for seed in 0..300 {
+        if seed >= seeds_min && changes > 50 {
+            break;
+        }
         let mut generator = Generator { rng: Rng(seed), size: 1 };
         let before = generator.world(&base);
         let mut after = copy(&before);
