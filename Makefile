@@ -13,14 +13,12 @@ UI_IS_CURRENT = [ "$$(ui/scripts/sources.sh)" = "$$(cat ui/dist.sources 2>/dev/n
 # With --workspace every build has the same features: see nodes/features/Cargo.toml.
 BUILD_DEMO = $(CARGO) build --workspace --bin cvlan-api --bin cvlanctl --bin cvland --bin cvlan-ctrl --bin cvlancli
 # Only the two excluded crates, and dev-dependencies, enable the feature `test-support`.
-PRODUCT := --workspace --exclude cvlan-sim --exclude cvlan-lab
+PRODUCT := --workspace --exclude cvlan-simulation --exclude cvlan-lab
 DENY = deploy/test/install.sh cargo-deny && . deploy/test/lib.sh && $(CARGO) deny
-BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli
-# Each program costs minutes of link-time optimisation, so these are only the ones that benchmarks start.
-BENCH_BINS := -p cvlan-api -p cvlan-client -p cvlan-vrouter -p cvlan-cli -p cvlan-lab --bin cvlanctl --bin cvlan-api --bin cvlan-machine --bin vrouterd --bin cvlan-lab
+BINS := -p cvlan-controller -p cvlan-client -p cvlan-vrouter -p cvlan-cli
 
 .DEFAULT_GOAL := help
-.PHONY: help build release dist dist-images demo demo-ready cluster test changed soak t stress cc test-tools test-rust test-deploy test-release test-ui torture torture-short same lint check check-tidy check-rest fix bench sim gen docs picture sqlx released ui audit clean
+.PHONY: help build release dist dist-images demo demo-ready cluster test changed soak t stress cc torture same lint lint-product check check-tidy check-rest fix bench sim gen docs picture sqlx released ui audit clean
 
 # Each target works in a fresh clone: its prerequisites list everything that it needs.
 
@@ -68,7 +66,7 @@ soak: ui cc ## the long campaigns: simulation, updates under systemd, API contra
 t: cc ## the Rust tests of one crate: make t P=core T=part_of_a_name
 	@deploy/test/crate.sh "$(P)" $(T)
 
-stress: ui cc ## repeat tests under CPU load and pauses: those of changed crates, or P=api T=name, P=ui, P=all; TIMES=10
+stress: ui cc ## repeat tests under CPU load and pauses: those of changed crates, or P=controller T=name, P=ui, P=all; TIMES=10
 	@deploy/test/stress-crates.sh "$(TIMES)" "$(P)" $(T)
 
 cc:
@@ -84,34 +82,23 @@ torture: ui ## 100 power cuts of each log store; three real controllers under fa
 
 same: ## check that three simulation seeds give the same digests in a debug and in a release build
 	@$(CARGO) build --workspace --bin cvlan-sim
-	@$(CARGO) build --release -p cvlan-sim --bin cvlan-sim
+	@$(CARGO) build --release -p cvlan-simulation --bin cvlan-sim
 	@$${CARGO_TARGET_DIR:-target}/debug/cvlan-sim same --other $${CARGO_TARGET_DIR:-target}/release/cvlan-sim
 
-# Older names for stages of `test` and `soak`.
-test-tools: cc
-	@. deploy/test/stages.sh && set -e && stage_tools
-test-rust:
-	@$(MAKE) --no-print-directory test ONLY=rust,simulation,doctests
-test-ui:
-	@$(MAKE) --no-print-directory test ONLY=vitest,browser
-test-deploy:
-	@$(MAKE) --no-print-directory test ONLY=manifests
-test-release:
-	@$(MAKE) --no-print-directory soak ONLY=fleet,kubernetes
-torture-short:
-	@$(MAKE) --no-print-directory soak ONLY=cuts,torture
+lint: lint-product ## the first part of `make check`: rustfmt, clippy, and whether ui/dist is current
+	@$(CARGO) clippy --workspace --all-targets --test soak -- -D warnings
 
-lint: cc ## the first part of `make check`: rustfmt, clippy, and whether ui/dist is current
+# The lints that compiling the tests with Clippy, as .ci/run does, cannot replace.
+lint-product: cc
 	@$(CARGO) fmt --all --check
 	@$(UI_IS_CURRENT) || { echo 'ui/dist is older than its sources: run `make ui`, and commit it'; exit 1; }
-	@$(CARGO) clippy --workspace --all-targets --test soak -- -D warnings
 	@$(CARGO) clippy $(PRODUCT) -- -D warnings
 
 check: lint check-tidy check-rest ## read-only: formatting, lints, licences, generated files, protocol compatibility
 
 # `make test` includes these tests, so .ci/run omits this target.
 check-tidy: cc
-	@$(CARGO) test -q -p cvlan-proto --test tidy
+	@$(CARGO) test -q -p cvlan-tidy
 
 check-rest: cc ui/node_modules/.stamp
 	@deploy/test/features.sh
@@ -135,19 +122,17 @@ bench: ui/node_modules/.stamp ## benchmarks, one CVLAN_BENCH line per figure; ON
 	@$(if $(filter-out postgres_view,$(ONLY)),,deploy/tools.sh cc postgres)
 	@$(if $(filter-out postgres_view,$(ONLY)),,set -o pipefail; CVLAN_FIGURES=1 $(CARGO) test -q --profile $(BENCH_PROFILE) -p cvlan-projections --lib \
 		figures -- --nocapture --test-threads=1 | grep -E 'CVLAN_BENCH|SKIPPED')
-	@$(if $(filter postgres_view,$(ONLY)),,$(CARGO) build --profile $(BENCH_PROFILE) $(BENCH_BINS))
 	@$(if $(filter-out ssh_login,$(ONLY)),,[ "$$(id -u)" != 0 ] || { deploy/tools.sh ssh systemd-nspawn && deploy/test/install.sh debian; })
-	@$(if $(filter-out page,$(ONLY)),,cd ui && PROFILE=$(BENCH_PROFILE) node e2e/figures.mjs)
-	@$(if $(filter postgres_view page,$(ONLY)),,$${CARGO_TARGET_DIR:-target}/$(BENCH_PROFILE)/cvlan-lab bench $(if $(ONLY),--only $(ONLY)))
+	@$(if $(filter postgres_view,$(ONLY)),,deploy/bench.sh $(BENCH_PROFILE) $(ONLY))
 
 sim: ## one simulated history: make sim SEED=42
-	@$(CARGO) run -q -p cvlan-sim -- run --seed $(SEED)
+	@$(CARGO) run -q -p cvlan-simulation -- run --seed $(SEED)
 
 gen: ui/node_modules/.stamp ## generate TypeScript from the .proto files, the table of kinds and docs/openapi.json
 	@cd ui && $(NPM) run --silent gen
 
 docs: build ## regenerate docs/openapi.json and the tables in docs/reference from the code
-	@CVLAN_WRITE_DOCS=1 $(CARGO) test -q -p cvlan-api --test reference
+	@CVLAN_WRITE_DOCS=1 $(CARGO) test -q -p cvlan-controller --test reference
 
 picture: build ui/node_modules/.stamp ## regenerate the pictures of the web UI in docs/images
 	@deploy/tools.sh chromium fonts-inter

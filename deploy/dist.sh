@@ -53,7 +53,7 @@ compile() {
   done
   [[ " ${archs[*]} " = " $native "* ]] || { echo "ARCH has to begin with $native: man pages and completions come from native programs" >&2; exit 2; }
   for arch in "${archs[@]}"; do
-    build "$arch" "" -p cvlan-api -p cvlan-cli -p cvlan-client -p cvlan-vrouter \
+    build "$arch" "" -p cvlan-controller -p cvlan-cli -p cvlan-client -p cvlan-vrouter \
       --bin cvlan-api --bin cvlanctl --bin cvlan-machine --bin vrouterd --bin vrouterctl
     build "$arch" "-C target-feature=+crt-static" -p cvlan-client --bin cvlan-machine --target-dir "$built/static"
   done

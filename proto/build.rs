@@ -170,15 +170,18 @@ fn with_null(generated: &str) -> Result<String, String> {
     Ok(text)
 }
 
-/// Generates `verb()` for a noun's event: the name of the field that is set in its oneof `kind`.
+/// Generates `verb()` for a noun's event: the name of the field that is set in its oneof `kind`. `VERBS` has all those names.
 fn verb_method(event: &DescriptorProto) -> Option<String> {
     let kind = event.oneof_decl.iter().position(|oneof| oneof.name() == "kind")?;
     let (name, module) = (event.name(), event.name().to_snake_case());
     let mut arms = String::new();
+    let mut verbs = Vec::new();
     for field in event.field.iter().filter(|field| field.oneof_index == Some(kind as i32)) {
         let (verb, variant) = (field.name(), field.name().to_upper_camel_case());
+        verbs.push(verb);
         arms += &format!("Some({module}::Kind::{variant}(_)) => {verb:?},\n");
     }
     let body = format!("match &self.kind {{\n{arms}None => \"\",\n}}");
-    Some(format!("impl {name} {{ pub fn verb(&self) -> &'static str {{ {body} }} }}\n"))
+    let all = format!("pub const VERBS: &[&str] = &{verbs:?};");
+    Some(format!("impl {name} {{ {all} pub fn verb(&self) -> &'static str {{ {body} }} }}\n"))
 }

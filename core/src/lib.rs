@@ -12,7 +12,7 @@
 //!
 //! Start reading at `nouns.rs`, then at one noun ([`cvlan`] is the simplest), then [`state`],
 //! [`network_map`] and [`sync`]. Deliberately absent: sockets, files, SQL, async, any knowledge of
-//! Raft. This crate re-exports `cvlan-base`, and `cvlan-views` builds on it.
+//! Raft. This crate re-exports `cvlan-base`, and `cvlan-describe` builds on it.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)

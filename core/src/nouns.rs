@@ -154,6 +154,14 @@ macro_rules! nouns {
             }
         }
 
+        /// The verbs of a noun's events; none for an unknown noun.
+        pub fn verbs_of(noun: &str) -> &'static [&'static str] {
+            match noun {
+                $( stringify!($noun) => <<$noun::$Command as Noun>::Event>::VERBS, )*
+                _ => &[],
+            }
+        }
+
         /// Returns false for an event from a newer version.
         pub(crate) fn is_known(event: &Event) -> bool {
             match &event.body {

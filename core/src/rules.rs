@@ -20,7 +20,7 @@ pub use crate::event::{
 };
 pub use crate::event_level::event_level_min;
 pub use crate::id::Key;
-pub use crate::nouns::{NOUNS, effects, kind_of};
+pub use crate::nouns::{NOUNS, effects, kind_of, verbs_of};
 
 /// CVLAN as a deterministic state machine.
 #[derive(Clone, Copy, Debug)]

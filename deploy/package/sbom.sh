@@ -44,5 +44,5 @@ package() { # NAME, parts on standard input
   }' >"$out/$1_$version.cdx.json"
 }
 { crate nodes/client/cvlan-client; libc; } | package cvlan
-{ crate nodes/controller/cvlan-api; crate cli/cvlan-cli; page; } | package cvlan-controller
+{ crate nodes/controller/cvlan-controller; crate cli/cvlan-cli; page; } | package cvlan-controller
 crate nodes/vrouter/cvlan-vrouter | package cvlan-gateway

@@ -14,8 +14,8 @@ commit=$(git rev-parse --short "$(git merge-base HEAD "$base" || echo "$base")")
 files=$(git -c core.quotePath=false diff --name-only --no-renames "$commit" -- && git -c core.quotePath=false ls-files --others --exclude-standard)
 [ -n "$files" ] || { echo "Nothing differs from $commit. To test the last commit, run: make changed BASE=HEAD~1"; exit; }
 
-# The tests of cvlan-proto check the whole tree.
-selection=$'stage rust\ntests package(=cvlan-proto)'
+# The tests of cvlan-tidy check the whole tree.
+selection=$'stage rust\ntests package(=cvlan-tidy)'
 echo "Changes since $commit:"
 while read -r file; do
   lines=$(select_for_file "$file")

@@ -38,8 +38,8 @@ check() { # CHANGE EXPECTED-PATTERN [BASE]
   git clean -qfd
 }
 
-tree='package(=cvlan-proto)'
-manual='binary_id(=cvlan-api::reference)'
+tree='package(=cvlan-tidy)'
+manual='binary_id(=cvlan-controller::reference)'
 crates="demo,rust,simulation $tree"
 everything="default,rust all()|$tree"
 check 'edit rules/lib.rs' "$crates|rdeps(=rules)"

@@ -31,7 +31,7 @@ select_for_file() { # PATH
 select_everything() { printf '%s\n' 'stage default' 'tests all()'; }
 
 select_for_manual() { # PATH
-  echo 'tests binary_id(=cvlan-api::reference)'
+  echo 'tests binary_id(=cvlan-controller::reference)'
   case $1 in
     docs/automation.md) echo 'stage recipes' ;;
     docs/getting-started.md) echo 'stage packages' ;;
@@ -52,6 +52,7 @@ select_for_deploy() { # PATH
     test/resolvers/*) echo 'stage resolvers' ;;
     test/upgrade/*) echo 'campaign upgrade' ;;
     test/changed.sh | test/selection*.sh) echo 'stage selection' ;;
+    tidy/tests/*) echo 'tests package(=cvlan-tidy)' ;;
     demo.sh) echo 'stage demo' ;;
     *) select_everything ;;
   esac
@@ -66,12 +67,12 @@ select_for_crate() { # PATH
 
   # Cargo does not know which tests start a program, or include a module by its path.
   case $1 in
-    core/operations/* | nodes/controller/src/http/admin/handlers.rs) echo 'campaign contract' ;;&
+    core/operations/* | nodes/controller/admin/src/http/admin/handlers.rs) echo 'campaign contract' ;;&
     nodes/client/src/update/*) printf '%s\n' 'stage packages' 'campaign packages' 'campaign fleet' ;;&
     nodes/client/src/cvland/dns/* | nodes/dns/* | */resolved.rs) echo 'campaign resolvers' ;;&
-    cli/src/* | nodes/vrouter/src/*) echo 'tests binary_id(=cvlan-api::reference)' ;;
-    core/* | projections/* | raft/* | nodes/controller/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;&
-    nodes/client/src/*) printf 'tests package(=%s)\n' cvlan-api cvlan-cli cvlan-vrouter ;;
+    cli/src/* | nodes/vrouter/src/*) echo 'tests binary_id(=cvlan-controller::reference)' ;;
+    core/* | projections/* | raft/* | nodes/controller/src/* | nodes/controller/*/src/*) printf 'tests package(=%s)\n' cvlan-cli cvlan-client cvlan-vrouter ;;&
+    nodes/client/src/*) printf 'tests package(=%s)\n' cvlan-controller cvlan-cli cvlan-vrouter ;;
     raft/* | simulation/lab/*) printf 'stage %s\n' cuts torture ;;
     simulation/tests/soak.rs | simulation/tests/corpus/*) echo 'campaign simulation' ;;
   esac

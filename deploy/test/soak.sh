@@ -8,9 +8,12 @@ programs=${CARGO_TARGET_DIR:-target}/debug
 logs=${CARGO_TARGET_DIR:-target}/soak-logs
 export CVLAN_SOAK=1
 
-stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim --test soak; }
+stage_simulation() {
+  renice -n 15 $BASHPID >/dev/null
+  nextest simulation -p cvlan-simulation --test '*' -E 'binary(soak) | test(/_at_scale$/)'
+}
 # At full size most of these tests are CPU-bound, so more concurrency only makes each one slower.
-stage_rust() { nextest default --workspace --test-threads num-cpus --ignore-default-filter -E 'test(/_(at_scale|in_soak)$/)'; }
+stage_rust() { nextest default --workspace --test-threads num-cpus --ignore-default-filter -E 'not package(cvlan-simulation) & test(/_(at_scale|in_soak)$/)'; }
 stage_browser() { cd ui && isolated npm run --silent e2e; }
 stage_packages() { deploy/package/test.sh "$programs" lifecycle "$package_build"; }
 stage_fleet() { deploy/package/test.sh "$programs" fleet "$package_build"; }

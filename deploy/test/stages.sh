@@ -121,7 +121,7 @@ stage_recipes() { deploy/recipes/test.sh "${programs:?}"; }
 stage_resolvers() { deploy/test/resolvers/test.sh "$programs"; }
 stage_contract() { deploy/contract/test.sh "$programs"; }
 
-stage_compile() { cargo build --workspace --bins --tests --examples; }
+stage_compile() { cargo build --workspace --bins --tests --examples --test soak; }
 
 # Installs and compiles in parallel. Exits if either fails.
 stages_prepare() {

@@ -16,7 +16,7 @@ if [ -z "$crates" ]; then
       if [ "$path" = ui ]; then echo ui; else sed -n '0,/^name = "\(.*\)"$/s//\1/p' "$path/Cargo.toml"; fi
     done | sort -u
   ) || true
-  [ -n "$crates" ] || { echo "No source has changed. Name the tests: make stress P=api T=part_of_a_name" >&2; exit 2; }
+  [ -n "$crates" ] || { echo "No source has changed. Name the tests: make stress P=controller T=part_of_a_name" >&2; exit 2; }
 fi
 
 # Installs and compiles before the busy loops start.

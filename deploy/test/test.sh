@@ -9,9 +9,9 @@ programs=${CARGO_TARGET_DIR:-target}/debug
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 filter=${RUST_FILTER:-all()}
 
-stage_rust() { nextest default --workspace -E "not package(cvlan-sim) & ($filter)"; }
+stage_rust() { nextest default --workspace -E "not package(cvlan-simulation) & ($filter)"; }
 # The simulation is CPU-bound, so it uses the time that the other stages leave idle.
-stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-sim -E "$filter" ${RUST_FILTER:+--no-tests=pass}; }
+stage_simulation() { renice -n 15 $BASHPID >/dev/null; nextest simulation -p cvlan-simulation -E "$filter" ${RUST_FILTER:+--no-tests=pass}; }
 stage_doctests() { cargo test -q --workspace --doc; }
 stage_vitest() { cd ui && npm run --silent test; }
 stage_browser() { cd ui && isolated npm run --silent e2e; }

@@ -182,5 +182,5 @@ impl Setup {
 
 /// Returns the command that reproduces a seed.
 pub fn reproduce(seed: u64, setup: &Setup) -> String {
-    format!("cargo run -q -p cvlan-sim -- run {} --trace trace.txt", setup.arguments(seed))
+    format!("cargo run -q -p cvlan-simulation -- run {} --trace trace.txt", setup.arguments(seed))
 }

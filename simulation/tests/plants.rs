@@ -1,8 +1,8 @@
 //! Injects bugs into the real code, and checks that each is found within a bounded number of seeds.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
-use cvlan_sim::runner::seeds;
-use cvlan_sim::setup::{GatewayFaults, INJECTABLE_BUGS, Script, Setup};
+use cvlan_simulation::runner::seeds;
+use cvlan_simulation::setup::{GatewayFaults, INJECTABLE_BUGS, Script, Setup};
 
 /// Maximum number of seeds in which a bug must be found in a cluster.
 const MAX_SEEDS: u64 = 40;
@@ -44,29 +44,36 @@ fn every_bug_is_found_in_a_cluster() {
 }
 
 #[test]
-fn a_script_exposes_its_bug_in_every_seed_and_passes_without_it() {
+fn a_script_exposes_its_bug_in_every_seed_and_passes_without_it_at_scale() {
+    let count = if std::env::var_os("CVLAN_SOAK").is_some() { 3 } else { 1 };
     for (name, script) in SCRIPTED_BUGS {
         let mut setup = Setup::scripted(script);
         setup.faults.no_fence = name == "wrong_root";
-        let summary = seeds(1..=3, 1, &setup, false, &|_| {});
+        let summary = seeds(1..=count, 1, &setup, false, &|_| {});
         assert_eq!(summary.failed.first_key_value(), None, "{script:?}");
-        assert_eq!(summary.seeds, 3, "{script:?}");
+        assert_eq!(summary.seeds, count, "{script:?}");
 
         let setup = setup.with_injected_bug(name).unwrap();
-        let summary = seeds(1..=3, 1, &setup, false, &|_| {});
-        assert_eq!(summary.failed.len(), 3, "{name} was found only in {:?}", summary.failed);
+        let summary = seeds(1..=count, 1, &setup, false, &|_| {});
+        assert_eq!(
+            summary.failed.len() as u64,
+            count,
+            "{name} was found only in {:?}",
+            summary.failed
+        );
     }
 }
 
 #[test]
-fn false_durability_is_found_in_most_single_member_seeds() {
+fn false_durability_is_found_in_most_single_member_seeds_at_scale() {
+    let count = if std::env::var_os("CVLAN_SOAK").is_some() { 20 } else { 6 };
     for name in ["skip_fsync", "early_ack"] {
         let setup = Setup::alone().with_injected_bug(name).unwrap();
-        let summary = seeds(1..=20, 1, &setup, false, &|_| {});
+        let summary = seeds(1..=count, 1, &setup, false, &|_| {});
         eprintln!("{name}: found in {} of {} seeds", summary.failed.len(), summary.seeds);
         assert!(
-            summary.failed.len() >= 10,
-            "{name}: found in {} of 20 seeds",
+            summary.failed.len() as u64 >= count / 2,
+            "{name}: found in {} of {count} seeds",
             summary.failed.len()
         );
     }

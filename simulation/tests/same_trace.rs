@@ -1,8 +1,8 @@
 //! The same seed yields the same trace: in one process, across two, and for every scheduler step.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
-use cvlan_sim::cluster::run;
-use cvlan_sim::setup::Setup;
+use cvlan_simulation::cluster::run;
+use cvlan_simulation::setup::Setup;
 use std::process::{Command, Output};
 
 fn cvlan_sim(arguments: &[&str]) -> Output {
@@ -27,17 +27,34 @@ fn check_same(setup: Setup, seeds: impl IntoIterator<Item = u64>, lines_min: u64
 }
 
 #[test]
-fn seed_is_deterministic_within_one_process() {
-    check_same(Setup { minutes: 2, commands: 300, ..Setup::alone() }, 301..=304, 10_000);
-    // The second seed has vrouters.
-    check_same(Setup { minutes: 2, commands: 200, ..Setup::cluster() }, [11, 21], 50_000);
+fn seed_is_deterministic_within_one_process_at_scale() {
+    // Seed 11 has an upgrade, 21 has vrouters, and 28 has both.
+    let (alone, cluster) = if std::env::var_os("CVLAN_SOAK").is_some() {
+        (301..=304, vec![11, 21, 28])
+    } else {
+        (301..=302, vec![28])
+    };
+    check_same(Setup { minutes: 2, commands: 300, ..Setup::alone() }, alone, 10_000);
+    check_same(Setup { minutes: 2, commands: 200, ..Setup::cluster() }, cluster, 50_000);
 }
 
 #[test]
-fn seed_is_deterministic_across_processes() {
-    let one = cvlan_sim(&["run", "--minutes", "2", "--seeds", "21..23"]);
-    let beside =
-        cvlan_sim(&["seeds", "--minutes", "2", "--from", "21", "--to", "22", "--threads", "3"]);
+fn seed_is_deterministic_across_processes_at_scale() {
+    let commands = if std::env::var_os("CVLAN_SOAK").is_some() { "2000" } else { "200" };
+    let one = cvlan_sim(&["run", "--commands", commands, "--minutes", "2", "--seeds", "21..23"]);
+    let beside = cvlan_sim(&[
+        "seeds",
+        "--commands",
+        commands,
+        "--minutes",
+        "2",
+        "--from",
+        "21",
+        "--to",
+        "22",
+        "--threads",
+        "3",
+    ]);
     assert!(one.status.success(), "{}", String::from_utf8_lossy(&one.stdout));
     let digest = last_line(&one);
     assert!(digest.strip_prefix("digest ").is_some_and(|hex| hex.len() == 64), "{digest}");
@@ -52,7 +69,9 @@ fn violation_sets_exit_code_and_prints_reproduce_command() {
     assert_eq!(output.status.code(), Some(1), "{text}");
     let again = text
         .lines()
-        .find(|line| line.trim_start().starts_with("cargo run -q -p cvlan-sim -- run --seed "))
+        .find(|line| {
+            line.trim_start().starts_with("cargo run -q -p cvlan-simulation -- run --seed ")
+        })
         .unwrap();
     let arguments: Vec<&str> = again.split(" -- ").nth(1).unwrap().split(' ').collect();
     let trace = std::env::temp_dir().join(format!("cvlan-sim-{}.txt", std::process::id()));

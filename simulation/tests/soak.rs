@@ -5,7 +5,7 @@
 mod common;
 
 use common::{check_coverage, cluster, run_seeds};
-use cvlan_sim::setup::Setup;
+use cvlan_simulation::setup::Setup;
 use std::sync::Mutex;
 
 #[test]

@@ -1,5 +1,5 @@
 //! The state as users read and write it: a [`sentence`] for each event, the settings [`document`], and each
-//! [`consequence`] of a deletion. It also has the [`import`] of policy files. Pure, like `cvlan-core`.
+//! [`consequence`] of a deletion. Pure, like `cvlan-core`.
 //!
 //! Nothing here runs while the leader decides a command or a controller replays the log.
 #![cfg_attr(
@@ -10,7 +10,6 @@
 pub mod access_warning;
 pub mod consequence;
 pub mod document;
-pub mod import;
 pub mod new_file;
 pub mod notice;
 pub mod range_notes;

@@ -94,7 +94,7 @@ fn filter(netns: &Netns, rules: &str) {
 fn net() -> Option<Netns> {
     let here = ["cvlan-api", "cvlanctl"].iter().all(|name| program(name).exists());
     if !here || !tool("nft", &["--version"]) || !tool("ping", &["-V"]) {
-        skip("it needs nft, ping, and cargo build -p cvlan-api -p cvlan-cli");
+        skip("it needs nft, ping, and cargo build -p cvlan-controller -p cvlan-cli");
         return None;
     }
     let Some(net) = Netns::new("net") else {

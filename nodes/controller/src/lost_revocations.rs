@@ -8,11 +8,11 @@ use cvlan_core::rules::{LedgerReplay, effects, tenant_of};
 use cvlan_core::settings::{LostRestrictions, revived_tokens};
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Rules, State};
+use cvlan_describe::sentence::{Names, plain_text};
 use cvlan_proto::v1::{
     CvlanEvent, Event, ExportRecord, UserEvent, cvlan_event, event::Body, export_record::Kind,
     user_event,
 };
-use cvlan_views::sentence::{Names, plain_text};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};

@@ -4,27 +4,27 @@
 use anyhow::Context;
 use clap::builder::Resettable;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
-use cvlan_api::base::recent_log::RecentLog;
-use cvlan_api::base::single_line::SingleLine;
-use cvlan_api::cluster::runtime_error::RuntimeError;
-use cvlan_api::http::proxied::TrustedProxies;
-use cvlan_api::process::config::{ConfigError, Settings};
-use cvlan_api::process::reachability::{AdvertisedListener, missing_settings};
-use cvlan_api::process::start::{Options, Running, StartError, StopReason, start_with};
+use cvlan_controller::process::config::{ConfigError, Settings};
+use cvlan_controller::process::reachability::{AdvertisedListener, missing_settings};
+use cvlan_controller::process::start::{Options, Running, StartError, StopReason, start_with};
 use cvlan_core::rejection::with_causes;
 use cvlan_core::released_text::{BANNER_LOGIN, BANNER_METRICS, BANNER_SUPERADMIN};
 use cvlan_core::version;
+use cvlan_runtime::base::recent_log::RecentLog;
+use cvlan_runtime::base::single_line::SingleLine;
+use cvlan_runtime::cluster::runtime_error::RuntimeError;
+use cvlan_runtime::http::proxied::TrustedProxies;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use tracing::Level;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
 mod data_owner;
 mod env_file;
+mod log_filter;
 mod lost_revocations;
 mod offline;
 mod ready;
@@ -215,7 +215,7 @@ enum AdminSub {
     /// Generate a new password for a global user, and print it
     ResetPassword {
         /// Login name of the user
-        #[arg(long, default_value = cvlan_api::cluster::bootstrap::ADMIN)]
+        #[arg(long, default_value = cvlan_runtime::cluster::bootstrap::ADMIN)]
         name: String,
     },
 }
@@ -228,9 +228,6 @@ fn main() -> ExitCode {
     // its user.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     raise_file_limit();
-    let log_filter = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok());
-    let default_filter =
-        || Targets::new().with_default(Level::INFO).with_target("openraft", Level::ERROR);
     let colours = std::io::stderr().is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
     let lines = tracing_subscriber::fmt::layer()
@@ -240,7 +237,7 @@ fn main() -> ExitCode {
     tracing_subscriber::registry()
         .with(lines)
         .with(recent.with_filter(LevelFilter::WARN))
-        .with(log_filter.unwrap_or_else(default_filter))
+        .with(log_filter::parse(std::env::var("RUST_LOG").ok().as_deref()))
         .init();
     let print_error = |error: anyhow::Error| eprintln!("cvlan-api: {}", with_causes(&*error));
     if let Some(Sub::Setup(setup)) = &cli.command {
@@ -440,7 +437,10 @@ fn print_banner(running: &Running, has_proxy: bool) {
     }
     println!("  UI and API     {ui}");
     if let Some(password) = running.password() {
-        println!("  {BANNER_SUPERADMIN}     {}  {password}", cvlan_api::cluster::bootstrap::ADMIN);
+        println!(
+            "  {BANNER_SUPERADMIN}     {}  {password}",
+            cvlan_runtime::cluster::bootstrap::ADMIN
+        );
         println!("                 shown once; also in keys/bootstrap until it is changed");
     }
     println!("  {BANNER_LOGIN}    cvlanctl login {ui} --ca-pin {}", running.ca_pin());

@@ -5,17 +5,7 @@ use crate::data_owner::{DataOwner, reject_symlinks};
 use crate::lost_revocations;
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use cvlan_api::base::clock::now_ms;
-use cvlan_api::cluster::bootstrap::remove_if_password_changed;
-use cvlan_api::cluster::rebuild;
-use cvlan_api::cluster::restore::{self, RestoreError};
-use cvlan_api::cluster::runtime::MemberRuntime;
-use cvlan_api::cluster::runtime_error::RuntimeError;
-use cvlan_api::process::start::{self, Options};
-use cvlan_api::security::auth::password;
-use cvlan_api::security::key_files::BOOTSTRAP;
-use cvlan_api::service::delivery::sinks;
-use cvlan_api::service::maintenance::stats;
+use cvlan_controller::process::start::{self, Options};
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::log::export::{check_majority, origin};
 use cvlan_core::log::note::{Note, TreeHead, Verifier};
@@ -28,6 +18,16 @@ use cvlan_core::user::UserCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, Rules};
 use cvlan_proto::v1::{LogSink, LogStats};
 use cvlan_raft::{Disk, LogStore, OpenError, VerifyError, VerifyReport, read_dir};
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::cluster::bootstrap::remove_if_password_changed;
+use cvlan_runtime::cluster::log_files;
+use cvlan_runtime::cluster::rebuild;
+use cvlan_runtime::cluster::restore::{self, RestoreError};
+use cvlan_runtime::cluster::runtime::MemberRuntime;
+use cvlan_runtime::cluster::runtime_error::RuntimeError;
+use cvlan_runtime::security::auth::password;
+use cvlan_runtime::security::key_files::BOOTSTRAP;
+use cvlan_runtime::service::sinks;
 use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -253,7 +253,7 @@ pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let data = &options.data_dir;
     let (log_bytes, segments) =
-        stats::segments(data).with_context(|| data.display().to_string())?;
+        log_files::segments(data).with_context(|| data.display().to_string())?;
     let sinks = sinks::stored_positions(data).with_context(|| data.display().to_string())?;
     // A sink of another epoch starts from the beginning.
     let sinks = sinks.into_iter().map(|(sink, at)| LogSink {
@@ -271,7 +271,7 @@ pub async fn log_stats(options: &Options) -> anyhow::Result<ExitCode> {
         first_time,
         tree_size: report.events,
         tree_root: hex::encode(report.root),
-        snapshots: stats::snapshots(data).with_context(|| data.display().to_string())?,
+        snapshots: log_files::snapshots(data).with_context(|| data.display().to_string())?,
         sinks: sinks.collect(),
         store: LogStore::detect(data)?.unwrap_or_default().to_string(),
         ..LogStats::default()

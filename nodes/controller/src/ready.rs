@@ -14,7 +14,7 @@ pub async fn check(mut metrics: SocketAddr) -> anyhow::Result<ExitCode> {
         metrics.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     // The client requires a crypto provider, even for plain HTTP.
-    let _ = cvlan_api::base::tls::crypto_provider().install_default();
+    let _ = cvlan_runtime::base::tls::crypto_provider().install_default();
     // By default the client loads the system's CA certificates, and fails on a system without them.
     let client = reqwest::Client::builder().tls_certs_only([]);
     let client = client.no_proxy().timeout(RESPONSE_TIMEOUT).build()?;

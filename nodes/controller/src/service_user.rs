@@ -7,7 +7,7 @@
 use crate::data_owner::contents;
 use crate::env_file::EnvFile;
 use anyhow::{Context, ensure};
-use cvlan_api::service::delivery::sinks::SinkContent;
+use cvlan_runtime::service::sinks::SinkContent;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};

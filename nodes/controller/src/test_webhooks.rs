@@ -1,6 +1,6 @@
 //! `cvlan-api test-webhooks`: sends a test message to each webhook. It needs no running controller.
 
-use cvlan_api::service::delivery::sinks::{Target, webhook};
+use cvlan_runtime::service::sinks::{Target, webhook};
 use std::process::ExitCode;
 
 pub async fn run(sinks: &[Target]) -> anyhow::Result<ExitCode> {

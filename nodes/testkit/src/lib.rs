@@ -5,7 +5,7 @@
 //! program ─► command ─► Member: a controller as a process, with a directory and ports of its own
 //!                                  ▲ Machine: an agent, with a certificate and a stream; VRouter: likewise
 //! ```
-//! To run a controller inside the test's own process, use `cvlan_api::process::start`.
+//! To run a controller inside the test's own process, use `cvlan_controller::process::start`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 

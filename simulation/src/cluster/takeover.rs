@@ -5,7 +5,7 @@
 //!  a vrouter's heartbeat ─► any voter ─► the leader ─► VRouterMemory ─► due ─► Move
 //!                                            └─► recorded here, too ─► allowed? ◄┘
 //! ```
-//! The tracker and its rules come from core. The rest mirrors `service/takeover.rs` of nodes/controller.
+//! The tracker and its rules come from core. The rest mirrors `runtime/src/service/agents/failover.rs`.
 
 use super::Cluster;
 use super::client::user_actor;

@@ -1,8 +1,8 @@
 //! Runs ranges of seeds for `seeds.rs` and `soak.rs`.
 
-use cvlan_sim::report::Tally;
-use cvlan_sim::runner::seeds;
-use cvlan_sim::setup::{Setup, reproduce};
+use cvlan_simulation::report::Tally;
+use cvlan_simulation::runner::seeds;
+use cvlan_simulation::setup::{Setup, reproduce};
 use std::ops::RangeInclusive;
 
 const THREADS: usize = 2;

@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use cvlan_proto::v1;
 use serde::de::value::{BorrowedStrDeserializer, MapDeserializer, SeqDeserializer};
-use serde::de::{DeserializeOwned, Deserializer, IntoDeserializer, Visitor};
+use serde::de::{DeserializeOwned, Deserializer, IntoDeserializer, MapAccess, Visitor};
 use serde_json::Value;
 use std::ops::Deref;
 
@@ -93,39 +93,43 @@ struct KnownFields<'a>(&'a Value);
 type Visited<'a, V> = serde_json::Result<<V as Visitor<'a>>::Value>;
 
 impl<'a> KnownFields<'a> {
-    /// Null, which stands for an empty body, has no fields.
-    fn visit_fields<V: Visitor<'a>>(
+    /// Null, which stands for an empty body, has no fields. All messages share the iterator's type, and so its code.
+    fn fields(
         self,
-        visitor: V,
-        is_known: impl Fn(&str) -> bool,
-    ) -> Visited<'a, V> {
-        let fields = self.0.as_object().into_iter().flatten().filter(|(name, _)| is_known(name));
-        let fields = fields.map(|(name, value)| (BorrowedStrDeserializer::new(name), Self(value)));
-        visitor.visit_map(MapDeserializer::new(fields))
+        known: Option<&'static [&'static str]>,
+    ) -> impl MapAccess<'a, Error = serde_json::Error> {
+        let fields = self.0.as_object().into_iter().flatten();
+        let fields =
+            fields.filter(move |(name, _)| known.is_none_or(|it| it.contains(&name.as_str())));
+        MapDeserializer::new(
+            fields.map(|(name, value)| (BorrowedStrDeserializer::new(name), Self(value))),
+        )
     }
 }
 
 impl<'a> Deserializer<'a> for KnownFields<'a> {
     type Error = serde_json::Error;
 
+    /// Delegating to [`Value`] would compile a second parser of every message.
     fn deserialize_any<V: Visitor<'a>>(self, visitor: V) -> Visited<'a, V> {
         match self.0 {
             Value::Array(items) => visitor.visit_seq(SeqDeserializer::new(items.iter().map(Self))),
-            Value::Object(_) => self.visit_fields(visitor, |_| true),
-            scalar => scalar.deserialize_any(visitor),
+            Value::Object(_) => visitor.visit_map(self.fields(None)),
+            Value::String(text) => visitor.visit_borrowed_str(text),
+            Value::Number(number) => number.deserialize_any(visitor),
+            Value::Bool(value) => visitor.visit_bool(*value),
+            Value::Null => visitor.visit_unit(),
         }
     }
 
     fn deserialize_struct<V: Visitor<'a>>(
         self,
         _: &str,
-        known: &[&str],
+        known: &'static [&'static str],
         visitor: V,
     ) -> Visited<'a, V> {
         match self.0 {
-            Value::Object(_) | Value::Null => {
-                self.visit_fields(visitor, |name| known.contains(&name))
-            }
+            Value::Object(_) | Value::Null => visitor.visit_map(self.fields(Some(known))),
             _ => self.deserialize_any(visitor),
         }
     }

@@ -15,9 +15,9 @@ use crate::output::diff::diff_lines;
 use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
 use cvlan_core::name::plural;
+use cvlan_describe::sentence::render_actor;
 use cvlan_operations::{DiffGet, PolicyGet};
 use cvlan_proto::v1;
-use cvlan_views::sentence::render_actor;
 
 /// `cvlanctl diff`
 #[derive(Args)]

@@ -10,11 +10,11 @@ use crate::output::noun::{Noun, columns};
 use crate::output::print::{fault_label, print_message, with_fault};
 use crate::output::prompt::confirm;
 use clap::{Args, Subcommand};
+use cvlan_describe::new_file::general_advice;
 use cvlan_operations::{
     GatewayConsequenceList, GatewayDelete, GatewayGet, GatewayList, GatewaySet,
 };
 use cvlan_proto::v1::{Cvlan, Fault, Gateway, GatewaySetRequest};
-use cvlan_views::new_file::general_advice;
 
 /// Maximum number of devices named in a warning.
 const NAMED_MAX: usize = 20;

@@ -5,7 +5,7 @@
 //! Drain ─► VRouterDrained, and its gateways fail over: see `gateway/failover.rs`
 //! Remove ─► VRouterRemoved; its gateways fail over to their standby vrouters, or are deleted
 //! ```
-//! `nouns/vrouter/token.rs` defines the token that a new vrouter receives.
+//! `core/base/src/token/vrouter.rs` defines the token that a new vrouter receives.
 
 pub mod memory;
 

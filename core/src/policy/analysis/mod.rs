@@ -1,7 +1,7 @@
 //! Answers questions about access rules: explanations, reachability, tests, previews and warnings.
 //!
 //! Neither the state machine nor the network maps use these modules, so they cannot affect a replay or what agents enforce.
-//! `proto/tests/tidy/layers.rs` checks this.
+//! `deploy/tidy/tests/tidy/layers.rs` checks this.
 
 mod affected;
 pub mod app_limits;

@@ -6,10 +6,10 @@
 use super::config::{Config, Patch, Peer, Routes};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_dataplane::access::AccessTable;
-use cvlan_dataplane::files::{FileError, dir_sync, replace};
 use cvlan_link::local;
 use cvlan_proto::Message as _;
+use cvlan_tunnel_state::access::AccessTable;
+use cvlan_tunnel_state::files::{FileError, dir_sync, replace};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

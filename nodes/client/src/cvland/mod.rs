@@ -35,13 +35,13 @@ mod user_control;
 pub mod watchdog;
 
 use crate::userspace::Stack;
-use cvlan_dataplane::access::AccessTable;
-use cvlan_dataplane::connections::ConnectionFile;
-use cvlan_dataplane::files::{FileError, key_load};
-use cvlan_dataplane::flow_log::FlowLog;
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapDiff, SharedMap};
 use cvlan_tunnel::{self as tunnel, HostNetwork, Tunnel, TunnelError};
+use cvlan_tunnel_state::access::AccessTable;
+use cvlan_tunnel_state::connections::ConnectionFile;
+use cvlan_tunnel_state::files::{FileError, key_load};
+use cvlan_tunnel_state::flow_log::FlowLog;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,7 +1,7 @@
 //! `preferences.json`: the user's settings, and the networks that the machine knows.
 
 use crate::preferences::{HostPreferences, InterfacePattern, OverlapMode};
-use cvlan_dataplane::files::{FileError, read, replace};
+use cvlan_tunnel_state::files::{FileError, read, replace};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};

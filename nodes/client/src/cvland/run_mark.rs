@@ -3,7 +3,7 @@
 //!
 //! The modification time of the key file records how far the timestamps have come.
 
-use cvlan_dataplane::files::KEY;
+use cvlan_tunnel_state::files::KEY;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};

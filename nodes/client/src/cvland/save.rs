@@ -4,10 +4,10 @@ use super::config::Patch;
 use super::files::SavedState;
 use super::{Daemon, RunningConfig, saved_names};
 use cvlan_base::id::Checkpoint;
-use cvlan_dataplane::files::FileError;
 use cvlan_link::local::{self, Warning};
 use cvlan_link::store::ENDPOINTS_AGE_MAX;
 use cvlan_tunnel::Tunnel;
+use cvlan_tunnel_state::files::FileError;
 use std::collections::BTreeMap;
 use std::time::Instant;
 

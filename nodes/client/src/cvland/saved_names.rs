@@ -57,7 +57,7 @@ fn saved_peer(peer: &MapPeer) -> v1::Peer {
         own_name: peer.own_name.clone(),
         routes: Some(texts(&routes).into()),
         behind_gateway: (peer.kind == PeerKind::Device).then_some(true),
-        ..cvlan_dataplane::access::saved_peer(peer)
+        ..cvlan_tunnel_state::access::saved_peer(peer)
     }
 }
 

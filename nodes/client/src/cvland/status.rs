@@ -3,12 +3,12 @@
 use super::Daemon;
 use super::config::Peer;
 use cvlan_base::fault::IPV6_OFF;
-use cvlan_dataplane::report::{connection_counts, drop_counters, dropped, rule_count};
 use cvlan_link::local::{
     AWAY, DIRECT, PeerState, RELAYED, Status, StatusQuery, UNREACHED, Warning,
 };
 use cvlan_system::interfaces::is_ipv6_off;
 use cvlan_tunnel::{self as tunnel, Conflict, Tunnel};
+use cvlan_tunnel_state::report::{connection_counts, drop_counters, dropped, rule_count};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -4,12 +4,12 @@ mod deltas;
 
 use super::*;
 use cvlan_base::id::{TenantId, TokenId};
-use cvlan_dataplane::connections;
 use cvlan_link::local::{Challenge, Proof};
 use cvlan_link::store::ENDPOINTS_AGE_MAX;
 use cvlan_proto::v1;
 use cvlan_testkit::until;
 use cvlan_tunnel::Conflict;
+use cvlan_tunnel_state::connections;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::SystemTime;

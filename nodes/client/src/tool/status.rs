@@ -167,8 +167,8 @@ fn names_summary(dns: &DnsStatus) -> String {
 mod tests {
     use super::*;
     use crate::ctrl::status::PeerStatus;
-    use cvlan_dataplane::report::drop_counters;
     use cvlan_tunnel::DropReason;
+    use cvlan_tunnel_state::report::drop_counters;
 
     #[test]
     fn the_verbose_form_has_every_value_that_cvlan_ctrl_prints() {

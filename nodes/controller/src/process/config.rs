@@ -6,23 +6,23 @@
 //!                                                              └─► Options: checked, what a controller runs with
 //! ```
 
-use crate::base::clock::now_ms;
-use crate::cluster::force::Force;
-use crate::http::install;
-use crate::http::proxied::TrustedProxies;
 pub use crate::process::config_error::ConfigError;
 use crate::process::external_ca::{parse_acme, parse_step_ca};
-use crate::security::acme::AcmeSettings;
-use crate::security::ca::{CertificateFiles, certificates_read, server_read};
-use crate::service::agents::presence;
-use crate::service::delivery::backup::Schedule;
-use crate::service::delivery::sinks::{SINKS_MAX, Target, webhook};
-use crate::service::maintenance::certificates::step_ca::StepCaSettings;
-use crate::service::observations::shared_store::StoreLimits;
-use crate::service::resources::ephemeral;
+use cvlan_admin::service::delivery::backup::Schedule;
 use cvlan_core::name::path_mistake;
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::cluster::force::Force;
+use cvlan_runtime::http::install;
+use cvlan_runtime::http::proxied::TrustedProxies;
+use cvlan_runtime::security::acme::AcmeSettings;
+use cvlan_runtime::security::ca::{CertificateFiles, certificates_read, server_read};
+use cvlan_runtime::service::agents::ephemeral;
+use cvlan_runtime::service::agents::presence;
+use cvlan_runtime::service::maintenance::certificates::step_ca::StepCaSettings;
+use cvlan_runtime::service::observations::shared_store::StoreLimits;
+use cvlan_runtime::service::sinks::{SINKS_MAX, Target, webhook};
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
@@ -493,7 +493,9 @@ impl Settings {
             log_limits,
             presence_expiry: seconds(set.presence_expiry).unwrap_or(presence::EXPIRY),
             ephemeral_timeout: seconds(set.ephemeral_timeout).unwrap_or(ephemeral::TIMEOUT),
-            login_report_interval: Some(crate::service::resources::user_details::REPORT_INTERVAL),
+            login_report_interval: Some(
+                cvlan_admin::service::resources::user_details::REPORT_INTERVAL,
+            ),
             trusted_proxies: parse_proxies(&set.trusted_proxies.unwrap_or_default())?,
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),

@@ -1,8 +1,8 @@
 //! Errors in the settings, with their remedies.
 
 use crate::process::config::{PROXIES_MAX, URLS_MAX};
-use crate::security::ca::CertificateError;
-use crate::service::delivery::sinks::{SINKS_MAX, SinkError};
+use cvlan_runtime::security::ca::CertificateError;
+use cvlan_runtime::service::sinks::{SINKS_MAX, SinkError};
 use std::path::PathBuf;
 
 /// An error in the settings.

@@ -2,8 +2,8 @@
 
 use crate::process::config::{Settings, URLS_MAX, parse_urls};
 use crate::process::config_error::ConfigError;
-use crate::security::acme::{AcmeSettings, INITIAL_RETRY_DELAY};
-use crate::service::maintenance::certificates::step_ca::StepCaSettings;
+use cvlan_runtime::security::acme::{AcmeSettings, INITIAL_RETRY_DELAY};
+use cvlan_runtime::service::maintenance::certificates::step_ca::StepCaSettings;
 use std::net::Ipv6Addr;
 
 /// Parses the ACME settings. ACME is disabled unless a domain is set.

@@ -1,21 +1,19 @@
 //! The controller's background jobs.
 
-use crate::cluster::membership_reconciler::{self, Reconciler};
-use crate::cluster::tree_head_signer;
-use crate::http::challenge;
-use crate::http::peer::certificates;
 use crate::process::config::Options;
-use crate::security::ca::LiveCertificate;
-use crate::service::agents::{partition, presence};
-use crate::service::delivery::{archive, backup, sinks};
-use crate::service::history::change::pending;
-use crate::service::maintenance::certificates::{acme, ca, step_ca};
-use crate::service::maintenance::{disk, warnings};
-use crate::service::observations::{maintenance, replication, subjects};
-use crate::service::resources::gateway::failover;
-use crate::service::resources::node::expiry;
-use crate::service::resources::{api_key, ephemeral, rollout, token, user_details};
-use crate::service::{App, policy};
+use cvlan_admin::service::delivery::{archive, backup};
+use cvlan_admin::service::resources::user_details;
+use cvlan_runtime::base::task::spawn;
+use cvlan_runtime::cluster::membership_reconciler::{self, Reconciler};
+use cvlan_runtime::cluster::tree_head_signer;
+use cvlan_runtime::http::challenge;
+use cvlan_runtime::http::peer::certificates;
+use cvlan_runtime::security::ca::LiveCertificate;
+use cvlan_runtime::service::App;
+use cvlan_runtime::service::agents::ephemeral;
+use cvlan_runtime::service::agents::{partition, presence};
+use cvlan_runtime::service::maintenance::certificates::acme;
+use cvlan_runtime::service::sinks;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -44,56 +42,36 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
     };
     let signer = (app.peers.tree_head_signer.clone(), app.peers.voters.clone());
     let mut jobs = vec![
-        tokio::spawn(membership_reconciler::run_reconciler(reconciler)),
-        tokio::spawn(tree_head_signer::run_checkpoint_signing(signer.0, signer.1)),
-        tokio::spawn(certificates::renew(app.clone(), server, names, member)),
-        tokio::spawn(token::run_sweeper(app.clone())),
-        tokio::spawn(expiry::run_expiry(app.clone())),
-        tokio::spawn(api_key::run_maintenance(app.clone())),
-        tokio::spawn(crate::service::resources::totp::run_recorder(app.clone())),
-        tokio::spawn(crate::service::observations::logins::run_flusher(app.clone())),
-        tokio::spawn(ca::run_retirement(app.clone())),
-        tokio::spawn(step_ca::run_refresh(app.clone())),
-        tokio::spawn(crate::service::agents::app_maps::run(app.clone())),
-        tokio::spawn(presence::report(app.clone())),
-        tokio::spawn(presence::expire(app.clone(), options.presence_expiry)),
-        tokio::spawn(ephemeral::run_removal(app.clone(), options.ephemeral_timeout)),
-        tokio::spawn(failover::run_failover(app.clone())),
-        tokio::spawn(policy::run_expiry(app.clone())),
-        tokio::spawn(crate::service::history::change::ledger::run_completion(app.clone())),
-        tokio::spawn(crate::service::resources::route_approval::run_approvals(app.clone())),
-        tokio::spawn(pending::run_timers(app.clone())),
-        tokio::spawn(rollout::run_rollouts(app.clone())),
-        tokio::spawn(partition::watch(app.clone(), options.presence_expiry)),
-        tokio::spawn(disk::watch(app.clone())),
-        tokio::spawn(subjects::run(app.clone())),
-        tokio::spawn(replication::run(app.clone())),
-        tokio::spawn(maintenance::run(app.clone())),
-        tokio::spawn(warnings::watch(app.clone())),
-        tokio::spawn(sinks::webhook::tenants::run(app.clone())),
-        tokio::spawn(sinks::webhook::url_key::run_recording(app.clone())),
+        spawn(membership_reconciler::run_reconciler(reconciler)),
+        spawn(tree_head_signer::run_checkpoint_signing(signer.0, signer.1)),
+        spawn(certificates::renew(app.clone(), server, names, member)),
+        spawn(presence::expire(app.clone(), options.presence_expiry)),
+        spawn(ephemeral::run_removal(app.clone(), options.ephemeral_timeout)),
+        spawn(partition::watch(app.clone(), options.presence_expiry)),
     ];
+    jobs.extend(cvlan_runtime::service::jobs::start(app));
+    jobs.extend(cvlan_admin::service::jobs::start(app));
     for sink in &app.copies.sinks {
         let (ca, certificate) = (options.sink_ca.clone(), options.sink_certificate.clone());
         let (data, tls) = (options.data_dir.clone(), sinks::TlsFiles { ca, certificate });
-        jobs.push(tokio::spawn(sinks::feed(app.clone(), sink.clone(), data, tls)));
+        jobs.push(spawn(sinks::feed(app.clone(), sink.clone(), data, tls)));
     }
     if let Some(interval) = options.login_report_interval {
-        jobs.push(tokio::spawn(user_details::run_login_reports(app.clone(), interval)));
+        jobs.push(spawn(user_details::run_login_reports(app.clone(), interval)));
     }
     if let Some(dir) = options.history_export.clone() {
         let every = Duration::from_millis(options.log_limits.history_check_ms);
-        jobs.push(tokio::spawn(archive::run_archiver(app.clone(), dir, every)));
+        jobs.push(spawn(archive::run_archiver(app.clone(), dir, every)));
     }
     if let Some(schedule) = options.backup.clone() {
-        jobs.push(tokio::spawn(backup::run_schedule(app.clone(), schedule)));
+        jobs.push(spawn(backup::run_schedule(app.clone(), schedule)));
     }
     if let Some((files, public)) = options.certificate.clone().zip(public) {
-        jobs.push(tokio::spawn(files.run_reload(public)));
+        jobs.push(spawn(files.run_reload(public)));
     }
     if let Some(page) = &app.security.web_cert {
-        jobs.push(tokio::spawn(challenge::serve_challenges(app.clone(), page.clone())));
-        jobs.push(tokio::spawn(acme::run_renewal(app.clone(), page.clone())));
+        jobs.push(spawn(challenge::serve_challenges(app.clone(), page.clone())));
+        jobs.push(spawn(acme::run_renewal(app.clone(), page.clone())));
     }
     jobs
 }

@@ -1,6 +1,6 @@
 //! Checks whether other hosts can reach a controller, and names the settings that would allow it.
 
-use crate::base::urls::is_local;
+use cvlan_runtime::base::urls::is_local;
 use std::net::SocketAddr;
 
 /// A listener and its advertised URLs.

@@ -12,50 +12,51 @@
 pub use crate::process::config::Options;
 pub use crate::process::start_error::StartError;
 
-use crate::base::agent_runtime;
-use crate::base::clock::now_ms;
-use crate::base::counters::Metrics;
-use crate::base::disk::{DiskSpace, is_full};
-use crate::base::problem::Problem;
-use crate::base::quota::{FairQueue, Slots};
-use crate::base::random::RequestIds;
-use crate::base::rate_limits::Limits;
-use crate::base::tls_acceptor::TlsAcceptor;
-use crate::base::urls::host_of;
-use crate::cluster::force::force;
-use crate::cluster::runtime::{
-    MemberRuntime, PeerContext, PreparedMember, RuntimeOptions, ServePeers, close, is_sole_member,
-};
-use crate::cluster::voter_client::VoterClient;
-use crate::http;
-use crate::http::admin::events::{AUDITS_SHARE, FOLLOWERS_MAX, FOLLOWERS_SHARE};
-use crate::http::admin::export::{BACKUPS_MAX, EXPORTS_MAX, EXPORTS_SHARE};
-use crate::http::admin::{RESPONSES_MAX, RESPONSES_SHARE};
-use crate::http::agent::stream::WRITE_TIMEOUT;
-use crate::http::peer::PeerServer;
-use crate::http::peer::certificates::server_certificate;
-use crate::http::peer::voter_server::Routers;
-use crate::http::relay;
-use crate::http::server::{Listener, serve};
 use crate::process::jobs::{self, Certificates};
-use crate::security::acme::{WebCertificate, no_certificate};
-use crate::security::auth::Auth;
-use crate::security::ca::{CertificateResolver, InUse, LiveCertificate, MachineCas};
-use crate::security::identity::{IdentityError, ca_publish, key_sha256, own_key};
-use crate::security::tickets::Tickets;
-use crate::service::App;
-use crate::service::agents::refusals::Refusals;
-use crate::service::app::parts::{Copies, Lifecycle, Peers, Quotas, Security, Site};
-use crate::service::delivery::sinks::Sink;
-use crate::service::maintenance::certificates::restored_ca;
-use crate::service::maintenance::certificates::step_ca::StepCa;
-use crate::service::observations::shared_store::SharedStore;
+use cvlan_admin::http::admin::events::{AUDITS_SHARE, FOLLOWERS_MAX, FOLLOWERS_SHARE};
+use cvlan_admin::http::admin::export::{BACKUPS_MAX, EXPORTS_MAX, EXPORTS_SHARE};
+use cvlan_admin::http::admin::{RESPONSES_MAX, RESPONSES_SHARE};
 use cvlan_core::id::MemberId;
 use cvlan_core::member::MemberCommand;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, Meta, version};
 use cvlan_raft::{Disk, LogStore, Role};
 use cvlan_relay::{Relay, stun};
+use cvlan_runtime::base::agent_runtime;
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::base::counters::Metrics;
+use cvlan_runtime::base::disk::{DiskSpace, is_full};
+use cvlan_runtime::base::problem::Problem;
+use cvlan_runtime::base::quota::{FairQueue, Slots};
+use cvlan_runtime::base::random::RequestIds;
+use cvlan_runtime::base::rate_limits::Limits;
+use cvlan_runtime::base::task::spawn;
+use cvlan_runtime::base::tls_acceptor::TlsAcceptor;
+use cvlan_runtime::base::urls::host_of;
+use cvlan_runtime::cluster::force::force;
+use cvlan_runtime::cluster::runtime::{
+    MemberRuntime, PeerContext, PreparedMember, RuntimeOptions, ServePeers, close, is_sole_member,
+};
+use cvlan_runtime::cluster::voter_client::VoterClient;
+use cvlan_runtime::http;
+use cvlan_runtime::http::agent::stream::WRITE_TIMEOUT;
+use cvlan_runtime::http::peer::PeerServer;
+use cvlan_runtime::http::peer::certificates::server_certificate;
+use cvlan_runtime::http::peer::voter_server::Routers;
+use cvlan_runtime::http::relay;
+use cvlan_runtime::http::server::{Listener, serve};
+use cvlan_runtime::security::acme::{WebCertificate, no_certificate};
+use cvlan_runtime::security::auth::Auth;
+use cvlan_runtime::security::ca::{CertificateResolver, InUse, LiveCertificate, MachineCas};
+use cvlan_runtime::security::identity::{IdentityError, ca_publish, key_sha256, own_key};
+use cvlan_runtime::security::tickets::Tickets;
+use cvlan_runtime::service::App;
+use cvlan_runtime::service::agents::refusals::Refusals;
+use cvlan_runtime::service::app::parts::{Copies, Lifecycle, Peers, Quotas, Security, Site};
+use cvlan_runtime::service::maintenance::certificates::restored_ca;
+use cvlan_runtime::service::maintenance::certificates::step_ca::StepCa;
+use cvlan_runtime::service::observations::shared_store::SharedStore;
+use cvlan_runtime::service::sinks::Sink;
 use futures_util::future::join_all;
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCert;
@@ -155,7 +156,7 @@ pub async fn start_with(
 
 async fn start_inner(options: Options) -> Result<Running, StartError> {
     // A second call in the same process finds it already installed, which is fine.
-    let _ = crate::base::tls::crypto_provider().install_default();
+    let _ = cvlan_runtime::base::tls::crypto_provider().install_default();
     agent_runtime::start().map_err(|e| StartError::Setup(format!("starting threads: {e}")))?;
     let public = match &options.certificate {
         None => None,
@@ -192,7 +193,7 @@ async fn start_inner(options: Options) -> Result<Running, StartError> {
     let at = cluster.local_addr().unwrap_or(options.cluster_listen);
     let peers: ServePeers = Box::new(move |context: PeerContext| {
         let server = PeerServer { listener: cluster, trusted_proxies, context, routers: routed };
-        tokio::spawn(http::peer::serve(server))
+        spawn(http::peer::serve(server))
     });
     let mut member = open(&options, disk, address.clone(), Some(peers)).await?;
     let (log, views, peers) = (member.log.clone(), member.views.clone(), member.peers.take());
@@ -315,7 +316,7 @@ async fn assemble(
         announcement.announce(&app).await?;
         restored_ca::adopt(&app).await?;
     } else {
-        jobs.push(tokio::spawn(announcement.announce_with_retry(app.clone())));
+        jobs.push(spawn(announcement.announce_with_retry(app.clone())));
     }
     if let Some(url) = &options.views {
         app.views.start_postgres(url, &app.log)?;
@@ -444,9 +445,9 @@ fn serve_all(
         }
     };
     let agent_tls = tls(app, certificate.clone(), true)?;
-    let admin_router =
-        http::admin::router(app.clone()).map_err(|e| StartError::Setup(e.detail.into()))?;
-    let pages = http::admin::fallback(app.clone(), options.hsts_max_age);
+    let admin_router = cvlan_admin::http::admin::router(app.clone())
+        .map_err(|e| StartError::Setup(e.detail.into()))?;
+    let pages = cvlan_admin::http::admin::fallback(app.clone(), options.hsts_max_age);
     let relay = options.relay.then(|| Relay::new(app.clone(), app.metrics.relay.clone()));
     let agent_router = http::agent::router(app.clone(), relay.clone());
     let listen = |port: Port, tls, connections_max, write_timeout, address_share| {
@@ -491,13 +492,13 @@ fn serve_all(
     let pages = http::apps::serve_beside(app, pages.merge(derp.clone()));
     let draining = || app.lifecycle.draining.subscribe();
     let mut serving = vec![
-        tokio::spawn(serve(admin, admin_router.fallback_service(pages), draining())),
+        spawn(serve(admin, admin_router.fallback_service(pages), draining())),
         agent_runtime::spawn(serve(
             agent,
             http::apps::serve_beside(app, agent_router.merge(derp)),
             draining(),
         )),
-        tokio::spawn(serve(metrics, http::metrics::router(app.clone()), draining())),
+        spawn(serve(metrics, cvlan_admin::http::metrics::router(app.clone()), draining())),
     ];
     if let Some(relay) = relay {
         serving.push(agent_runtime::spawn(relay::run_maintenance(app.clone(), relay)));
@@ -699,7 +700,7 @@ impl Running {
             servers.iter().for_each(JoinHandle::abort);
             join_all(servers).await;
         }
-        crate::service::observations::logins::flush(&self.app).await;
+        cvlan_runtime::service::observations::logins::flush(&self.app).await;
         close(&self.app.log, self.app.views.clone(), self.peers).await;
     }
 }

@@ -1,14 +1,14 @@
 //! Errors that prevent a controller from starting, and their remedies.
 
-use crate::base::problem::Problem;
-use crate::cluster::force::ForceError;
-use crate::cluster::rebuild::RebuildError;
-use crate::cluster::restore::RestoreError;
-use crate::cluster::runtime_error::RuntimeError;
-use crate::http::peer::certificates::ServerCertificateError;
-use crate::security::ca::{CaError, CertificateError};
-use crate::security::identity::IdentityError;
 use cvlan_raft::OpenError;
+use cvlan_runtime::base::problem::Problem;
+use cvlan_runtime::cluster::force::ForceError;
+use cvlan_runtime::cluster::rebuild::RebuildError;
+use cvlan_runtime::cluster::restore::RestoreError;
+use cvlan_runtime::cluster::runtime_error::RuntimeError;
+use cvlan_runtime::http::peer::certificates::ServerCertificateError;
+use cvlan_runtime::security::ca::{CaError, CertificateError};
+use cvlan_runtime::security::identity::IdentityError;
 use std::net::SocketAddr;
 use std::path::Path;
 

@@ -9,7 +9,7 @@ use crate::setup::settings::port_of;
 use crate::setup::vrouter::{self, LocalVRouter, SETTINGS, UNIT};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use cvlan_views::new_file::general_advice;
+use cvlan_describe::new_file::general_advice;
 use serde::Deserialize;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};

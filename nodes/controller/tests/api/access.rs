@@ -2,7 +2,7 @@
 //! with every role.
 
 use crate::common::{Controller, Machine, PASSWORD, Response, Session, send, wg_key};
-use cvlan_api::service::resources::api_key::report_uses;
+use cvlan_admin::service::resources::api_key::report_uses;
 use cvlan_core::auth::access::{Permission, Role, allowed};
 use cvlan_core::id::TenantId;
 use cvlan_operations::{Access, PermissionScope, Route, routes};

@@ -1,7 +1,7 @@
 //! Tests identity providers, links and disabled users through the API.
 
 use crate::common::{Controller, PASSWORD, Session, send};
-use cvlan_api::security::cluster_keys::purpose;
+use cvlan_runtime::security::cluster_keys::purpose;
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! Tests obtaining the web UI's certificate from an ACME server, here a real step-ca.
 
 use crate::common::{Controller, Session, options};
-use cvlan_api::process::start::Options;
-use cvlan_api::security::acme::AcmeSettings;
+use cvlan_controller::process::start::Options;
+use cvlan_runtime::security::acme::AcmeSettings;
 use cvlan_testkit::{StepCa, free_ports, http_client, until, web_certificate};
 use serde_json::{Value, json};
 use std::path::Path;

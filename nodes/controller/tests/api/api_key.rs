@@ -2,7 +2,7 @@
 //! role.
 
 use crate::common::{Controller, Session, send};
-use cvlan_api::service::resources::api_key::{report_uses, sweep};
+use cvlan_admin::service::resources::api_key::{report_uses, sweep};
 use cvlan_testkit::TEST_TIMEOUT;
 use reqwest::Method;
 use serde_json::{Value, json};

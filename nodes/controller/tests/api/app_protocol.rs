@@ -1,8 +1,8 @@
 //! The control protocol of apps, with our own client: maps, revocations, tenants and limits.
 
 use crate::common::{Controller, PASSWORD, Session, http_client, options, random, send};
-use cvlan_api::http::apps::client::{AppClient, MapReader};
-use cvlan_api::process::config::Options;
+use cvlan_controller::process::config::Options;
+use cvlan_runtime::http::apps::client::{AppClient, MapReader};
 use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -2,14 +2,14 @@
 //! what is missing.
 
 use crate::common::{Controller, Session, options, send};
-use cvlan_api::cluster::restore::restore_backup;
-use cvlan_api::process::start::{Options, Running, start};
+use cvlan_controller::process::start::{Options, Running, start};
 use cvlan_core::id::Seq;
 use cvlan_core::log::export::{Checker, FORMAT, MAGIC};
 use cvlan_core::log::records::{Splitter, write_record};
 use cvlan_core::log::{backup, entry_decode};
 use cvlan_proto::v1::backup_record::Kind;
 use cvlan_proto::v1::{BackupRecord, ExportRecord};
+use cvlan_runtime::cluster::restore::restore_backup;
 use cvlan_testkit::{random, until, until_true};
 use reqwest::Method;
 use serde_json::json;

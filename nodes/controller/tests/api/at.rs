@@ -2,11 +2,11 @@
 
 use crate::common::{Controller, Machine, PASSWORD, Response, Session, options, send, wg_key};
 use crate::site::{berlin, gateway};
-use cvlan_api::base::clock::rfc3339;
-use cvlan_api::process::start::Options;
+use cvlan_controller::process::start::Options;
 use cvlan_core::auth::access::{Permission, Role, allowed};
 use cvlan_core::id::TenantId;
 use cvlan_operations::{Access, PermissionScope, Route, Timeline, routes};
+use cvlan_runtime::base::clock::rfc3339;
 use cvlan_testkit::{until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};

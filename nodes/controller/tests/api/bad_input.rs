@@ -6,8 +6,8 @@ use crate::common::{
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as BASE64URL};
-use cvlan_api::security::cluster_keys::purpose;
 use cvlan_core::token::{token_parse, token_sign};
+use cvlan_runtime::security::cluster_keys::purpose;
 use cvlan_testkit::until;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P384_SHA384};
@@ -663,13 +663,13 @@ async fn certificates() {
     let unmoved = UnchangedLog::new(&controller);
 
     // Signed by another CA, for the same node.
-    let now = cvlan_api::base::clock::now_ms();
-    let (key, der) = cvlan_api::security::ca::generate_ca(now).unwrap();
-    let ca = std::sync::Arc::new(cvlan_api::security::ca::Ca::read(&der).unwrap());
-    let other = cvlan_api::security::ca::Signer::open(&key, ca).unwrap();
+    let now = cvlan_runtime::base::clock::now_ms();
+    let (key, der) = cvlan_runtime::security::ca::generate_ca(now).unwrap();
+    let ca = std::sync::Arc::new(cvlan_runtime::security::ca::Ca::read(&der).unwrap());
+    let other = cvlan_runtime::security::ca::Signer::open(&key, ca).unwrap();
     let ours = controller.running.app().security.cluster_keys.get().unwrap();
     let csr = CertificateParams::default().serialize_request(&machine.key).unwrap().pem().unwrap();
-    let csr = cvlan_api::security::ca::Csr::read(&csr).unwrap();
+    let csr = cvlan_runtime::security::ca::Csr::read(&csr).unwrap();
     let node = cvlan_core::id::NodeId::of(&given.node_id);
     let forged = other.node(node, &csr, &[0; 32], now, 0).unwrap();
     let refused = machine.sync(&controller, &forged).await.err().unwrap();
@@ -677,7 +677,7 @@ async fn certificates() {
     // Signed by our CA, but expired.
     let old = ours
         .signer
-        .node(node, &csr, &[0; 32], now - 2 * cvlan_api::security::ca::NODE_LIFETIME_MS, 0)
+        .node(node, &csr, &[0; 32], now - 2 * cvlan_runtime::security::ca::NODE_LIFETIME_MS, 0)
         .unwrap();
     let refused = machine.sync(&controller, &old).await.err().unwrap();
     assert!(!refused.contains("HTTP/1.1"), "a TLS alert: {refused}");

@@ -1,8 +1,8 @@
 //! Tests rotation of the certificate authority.
 
 use crate::common::{Controller, Machine, Session, options, tls_connect};
-use cvlan_api::process::start::start;
-use cvlan_api::security::key_files::Keys;
+use cvlan_controller::process::start::start;
+use cvlan_runtime::security::key_files::Keys;
 use cvlan_testkit::until_true;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -215,7 +215,7 @@ async fn controller_that_crashed_between_two_files_starts_with_either_key() {
     }
 }
 
-struct Listener<'a>(&'a cvlan_api::process::start::Running);
+struct Listener<'a>(&'a cvlan_controller::process::start::Running);
 
 impl cvlan_testkit::AgentListener for Listener<'_> {
     fn node_address(&self) -> std::net::SocketAddr {

@@ -1,11 +1,7 @@
 //! Tests admission at the peer listener, and that rejected joins leave no state behind.
 
 use crate::common::{Controller, Machine, Session, options, random};
-use cvlan_api::cluster::runtime_error::RuntimeError;
-use cvlan_api::process::start::{Options, Running, StartError, start};
-use cvlan_api::security::ca::{ANY_MEMBER, Ca, Signer, generate_ca, member_name, member_read};
-use cvlan_api::security::identity::key_sha256;
-use cvlan_api::security::pin::joiner_config;
+use cvlan_controller::process::start::{Options, Running, StartError, start};
 use cvlan_core::id::{CommandId, MemberId, TenantId, UserId};
 use cvlan_core::machine::SystemFact;
 use cvlan_core::member::{MemberCommand, join_token_encode, join_token_parse};
@@ -16,6 +12,10 @@ use cvlan_core::{Actor, Command, CommandEnvelope, Meta};
 use cvlan_proto::v1::voter_question::Kind;
 use cvlan_proto::v1::{CertificateRequest, JoinTokenClaims};
 use cvlan_raft::{FileDisk, MemberError, WriteError};
+use cvlan_runtime::cluster::runtime_error::RuntimeError;
+use cvlan_runtime::security::ca::{ANY_MEMBER, Ca, Signer, generate_ca, member_name, member_read};
+use cvlan_runtime::security::identity::key_sha256;
+use cvlan_runtime::security::pin::joiner_config;
 use cvlan_testkit::{TEST_TIMEOUT, until_true};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -310,7 +310,7 @@ async fn member_certificates_are_required_and_valid_only_on_the_peer_listener() 
     let own_ca = signer(&read("ca.key"), &ca);
     let (foreign_key, foreign_der) = generate_ca(1_700_000_000_000).unwrap();
     let foreign_ca = signer(&foreign_key, &foreign_der);
-    let now = cvlan_api::base::clock::now_ms();
+    let now = cvlan_runtime::base::clock::now_ms();
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let founders_key = KeyPair::from_pem(&read("member.key")).unwrap();
     let seq = founder.seq();
@@ -374,7 +374,7 @@ async fn member_certificates_are_required_and_valid_only_on_the_peer_listener() 
 async fn joiner_that_sends_garbage_is_disconnected() {
     let founder = founder().await;
     let seq = founder.seq();
-    let pin = cvlan_api::security::pin::spki_sha256(
+    let pin = cvlan_runtime::security::pin::spki_sha256(
         &CertificateDer::from_pem_slice(founder.running.ca_pem().as_bytes()).unwrap(),
     );
     for nonsense in [

@@ -1,8 +1,8 @@
 //! Test fixtures: a controller, user sessions and machines.
 
-use cvlan_api::http::exposition::render;
-use cvlan_api::process::config::Settings;
-use cvlan_api::process::start::{Options, Running, start};
+use cvlan_admin::http::exposition::render;
+use cvlan_controller::process::config::Settings;
+use cvlan_controller::process::start::{Options, Running, start};
 use cvlan_core::id::{NodeId, Seq};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::presence::transitions;
@@ -164,7 +164,7 @@ impl Controller {
         running.stop().await;
         let mut ahead = cvlan_raft::Options::single(FileDisk::open(dir.path()).unwrap());
         ahead.clock = Arc::new(OffsetClock(SystemClock::default(), later_ms));
-        let log = cvlan_api::Log::open(ahead, NoTransport).await.unwrap();
+        let log = cvlan_runtime::Log::open(ahead, NoTransport).await.unwrap();
         assert!(log.writable(TEST_TIMEOUT).await);
         let tenant = log.head().state.slugs["acme"];
         let command = TenantCommand::Update { id: tenant, name: Some("later".into()) };

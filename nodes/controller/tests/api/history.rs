@@ -1,7 +1,7 @@
 //! Tests the list of changes, the diff between two moments, and the activity histogram.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, send, wg_key};
-use cvlan_views::sentence::plain_text;
+use cvlan_describe::sentence::plain_text;
 use reqwest::Method;
 use serde_json::{Value, from_value, json};
 

@@ -3,9 +3,9 @@
 
 use crate::common::{Controller, Machine, Response, Session, options, send};
 use crate::rest::{assert_a_write_wakes, keep_alives};
-use cvlan_api::http::proxied::TrustedProxies;
-use cvlan_api::process::start::Options;
+use cvlan_controller::process::start::Options;
 use cvlan_operations::routes;
+use cvlan_runtime::http::proxied::TrustedProxies;
 use cvlan_testkit::{TEST_TIMEOUT, until};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tests the installation files that a new machine downloads from its controller.
 
 use crate::common::{Controller, options, send};
-use cvlan_api::process::start::Options;
+use cvlan_controller::process::start::Options;
 use reqwest::Method;
 use serde_json::json;
 use std::fs;

@@ -2,9 +2,9 @@
 
 use crate::common::{Controller, PASSWORD, Response, Session, http_client, options, send};
 use crate::{app_protocol, sso, trust};
-use cvlan_api::http::proxied::TrustedProxies;
-use cvlan_api::process::start::Options;
-use cvlan_api::service::observations::shared_store::DIR;
+use cvlan_controller::process::start::Options;
+use cvlan_runtime::http::proxied::TrustedProxies;
+use cvlan_runtime::service::observations::shared_store::DIR;
 use cvlan_testkit::credentials::OfflineIssuer;
 use cvlan_testkit::{Member, free_ports, until_true};
 use reqwest::Method;

@@ -2,9 +2,9 @@
 
 use crate::common::{Controller, PASSWORD, options};
 use crate::sink::{collector, messages, syslog};
-use cvlan_api::process::start::Options;
-use cvlan_api::service::delivery::sinks::Target;
+use cvlan_controller::process::start::Options;
 use cvlan_proto::v1;
+use cvlan_runtime::service::sinks::Target;
 use cvlan_testkit::{FlowReporter, flow_batch, flow_record, until, until_true};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

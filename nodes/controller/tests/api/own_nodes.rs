@@ -1,16 +1,16 @@
 //! Tests self-service, approval and key expiry, and that a basic user reaches nothing else.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, options, send, wg_key};
-use cvlan_api::base::clock::now_ms;
-use cvlan_api::process::start::Options;
-use cvlan_api::service::resources::node::expiry::expire_keys;
-use cvlan_api::service::resources::user_details::report_logins;
+use cvlan_admin::service::resources::node::expiry::expire_keys;
+use cvlan_admin::service::resources::user_details::report_logins;
+use cvlan_controller::process::start::Options;
 use cvlan_core::id::{NodeId, UserId};
 use cvlan_core::node::NodeCommand;
 use cvlan_core::node::authorization::{POSTPONEMENT_MS, expiring_nodes};
 use cvlan_core::node::own::{OwnAction, OwnCommand};
 use cvlan_core::{Command, Meta};
 use cvlan_operations::{Access, routes};
+use cvlan_runtime::base::clock::now_ms;
 use cvlan_testkit::{AgentListener as _, OidcProvider, sso_login, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};

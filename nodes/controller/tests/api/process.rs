@@ -265,7 +265,7 @@ fn snapshot(data: &Path) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let options = cvlan_raft::Options::single(cvlan_raft::LogStore::open(None, data).unwrap());
-        let log = cvlan_api::Log::open(options, cvlan_raft::NoTransport).await.unwrap();
+        let log = cvlan_runtime::Log::open(options, cvlan_raft::NoTransport).await.unwrap();
         assert!(log.writable(TEST_TIMEOUT).await);
         log.snapshot().await.unwrap();
         log.shutdown().await;

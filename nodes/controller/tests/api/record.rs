@@ -4,13 +4,13 @@
 use crate::common::{Controller, PASSWORD, options, random};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_api::process::start::{Options, start};
-use cvlan_api::service::delivery::backup::Schedule;
-use cvlan_api::service::delivery::sinks::Target;
+use cvlan_admin::service::delivery::backup::Schedule;
+use cvlan_controller::process::start::{Options, start};
 use cvlan_core::log::backup::{Checker, FORMAT, MAGIC};
 use cvlan_core::log::records::Splitter;
 use cvlan_core::name::{NAME_MAX, TAGS_MAX};
 use cvlan_proto::v1::BackupRecord;
+use cvlan_runtime::service::sinks::Target;
 use cvlan_testkit::until_true;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -170,7 +170,7 @@ async fn derp_is_served_only_while_a_cvlan_accepts_apps() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_can_be_disabled() {
-    let controller = Controller::with(|dir| cvlan_api::process::config::Options {
+    let controller = Controller::with(|dir| cvlan_controller::process::config::Options {
         relay: false,
         ..options(dir)
     })

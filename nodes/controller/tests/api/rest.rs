@@ -1,9 +1,9 @@
 //! Tests behaviour common to the whole API: errors, lists, read consistency and events.
 
 use crate::common::{Controller, Machine, PASSWORD, Session, options, send, wg_key};
-use cvlan_api::http::admin::events::FOLLOWERS_SHARE;
-use cvlan_api::http::admin::export::EXPORTS_SHARE;
-use cvlan_api::process::start::Options;
+use cvlan_admin::http::admin::events::FOLLOWERS_SHARE;
+use cvlan_admin::http::admin::export::EXPORTS_SHARE;
+use cvlan_controller::process::start::Options;
 use cvlan_core::id::TenantId;
 use cvlan_testkit::{TEST_TIMEOUT, until, until_true};
 use reqwest::Method;
@@ -621,18 +621,18 @@ async fn probes_metrics_and_web_ui() {
     let page = send(controller.request(Method::GET, "/")).await.expect(200);
     assert_eq!(
         page.header("content-security-policy"),
-        cvlan_api::http::admin::ui::CONTENT_SECURITY_POLICY
+        cvlan_admin::http::admin::ui::CONTENT_SECURITY_POLICY
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_requests() {
     let dir = tempfile::tempdir().unwrap();
-    let options = cvlan_api::process::start::Options {
+    let options = cvlan_controller::process::start::Options {
         rate_limits: true,
         ..crate::common::options(dir.path())
     };
-    let running = cvlan_api::process::start::start(options).await.unwrap();
+    let running = cvlan_controller::process::start::start(options).await.unwrap();
     let http = crate::common::http_client(running.ca_pem());
     let url = format!("https://{}/client/register", running.node_address());
     let register = || send(http.post(&url).header("content-type", "application/json").body("{}"));
@@ -736,7 +736,7 @@ async fn tokens_are_deleted_a_month_after_expiry() {
     let (now_ms, day_ms) = (app.log.head().time_ms, 24 * 3_600_000);
     let mut left = Vec::new();
     for days in [0, 29, 31, 39, 41] {
-        cvlan_api::service::resources::token::sweep(app, now_ms + days * day_ms).await.unwrap();
+        cvlan_admin::service::resources::token::sweep(app, now_ms + days * day_ms).await.unwrap();
         let listed = admin.get("/tenants/acme/tokens").await.expect(200).json();
         left.push(listed["items"].as_array().unwrap().len());
     }

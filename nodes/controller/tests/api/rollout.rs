@@ -1,7 +1,7 @@
 //! Rollouts over HTTP. `cli/tests/cvlanctl/rollout.rs` covers failures and a change of leader.
 
 use crate::common::{Controller, Machine, options, send};
-use cvlan_api::process::start::Options;
+use cvlan_controller::process::start::Options;
 use cvlan_core::id::NodeId;
 use cvlan_core::node::NodeCommand;
 use cvlan_core::{Command, Meta};

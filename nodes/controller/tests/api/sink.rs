@@ -2,10 +2,10 @@
 
 use crate::archive::{filled, trimming, write_until_trimmed};
 use crate::common::{Controller, Session, options};
-use cvlan_api::http::exposition::render;
-use cvlan_api::process::start::Options;
-use cvlan_api::security::ca::CertificateFiles;
-use cvlan_api::service::delivery::sinks::Target;
+use cvlan_admin::http::exposition::render;
+use cvlan_controller::process::start::Options;
+use cvlan_runtime::security::ca::CertificateFiles;
+use cvlan_runtime::service::sinks::Target;
 use cvlan_testkit::until_true;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -83,7 +83,7 @@ async fn a_file_has_everything_over_restarts_and_rotations() {
     let Controller { running, dir: data, .. } = controller;
     running.stop().await;
     let before = seqs(&read()).len();
-    let running = cvlan_api::process::start::start(with(data.path())).await.unwrap();
+    let running = cvlan_controller::process::start::start(with(data.path())).await.unwrap();
     let last = running.app().log.head().seq.0;
     until_true("all is in the file", || is_complete(&seqs(&read()), last)).await;
     assert!(seqs(&read()).len() <= before + (last as usize - before) + 1, "sent again");
@@ -372,7 +372,9 @@ async fn events_trimmed_before_delivery_are_counted() {
     let path = dir.path().join("events.ndjson");
     let sinks = vec![target(&format!("file:{}", path.display()))];
     let running =
-        cvlan_api::process::start::start(Options { sinks, ..options(data.path()) }).await.unwrap();
+        cvlan_controller::process::start::start(Options { sinks, ..options(data.path()) })
+            .await
+            .unwrap();
     let (app, read) = (running.app(), || seqs(&std::fs::read_to_string(&path).unwrap_or_default()));
     let (first, last) = (app.log.status().history_from, app.log.head().seq.0);
     assert!(first > 2 && first < last, "{first} {last}");

@@ -3,7 +3,7 @@
 use crate::app_protocol::{JoinedApp, create_network, next_with};
 use crate::common::{Controller, Session};
 use crate::ssh_check::{add_owner, set_ssh_rules, ssh_logins};
-use cvlan_api::base::clock::{now_ms, rfc3339};
+use cvlan_runtime::base::clock::{now_ms, rfc3339};
 use cvlan_testkit::until;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use crate::common::{Controller, PASSWORD, Session, send};
 use crate::sso::Fixture;
-use cvlan_api::base::clock::{now_ms, rfc3339};
+use cvlan_runtime::base::clock::{now_ms, rfc3339};
 use cvlan_testkit::{AgentListener as _, Browser, FlowReporter, PKCE_VERIFIER, sso_start_url};
 use reqwest::Method;
 use serde_json::{Value, json};

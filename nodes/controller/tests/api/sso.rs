@@ -3,9 +3,9 @@
 use crate::common::{Controller, Machine, PASSWORD, Session, send};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_api::base::clock::now_ms;
-use cvlan_api::security::auth::PresentedCredential;
-use cvlan_api::service::resources::oidc::is_reachable;
+use cvlan_admin::service::resources::oidc::is_reachable;
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::security::auth::PresentedCredential;
 use cvlan_testkit::{
     AgentListener as _, Browser, OidcProvider, PKCE_CHALLENGE, PKCE_VERIFIER, sso_login,
     sso_start_url,

@@ -1,10 +1,10 @@
 //! Tests issuing machine and gateway certificates with a real step-ca.
 
 use crate::common::{Controller, Machine, VRouter, options, tls_connect};
-use cvlan_api::process::start::Options;
-use cvlan_api::security::ca::Csr;
-use cvlan_api::service::maintenance::certificates::step_ca::{Holder, StepCaSettings, token};
+use cvlan_controller::process::start::Options;
 use cvlan_core::id::VRouterId;
+use cvlan_runtime::security::ca::Csr;
+use cvlan_runtime::service::maintenance::certificates::step_ca::{Holder, StepCaSettings, token};
 use cvlan_testkit::{StepCa, http_client, until};
 use reqwest::Method;
 use rustls::pki_types::CertificateDer;

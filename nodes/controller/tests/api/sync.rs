@@ -1,12 +1,12 @@
 //! Tests machine registration, the sync stream, presence and restarts.
 
 use crate::common::{Controller, IdleStream, Machine, tls_connect};
-use cvlan_api::base::clock::now_ms;
-use cvlan_api::base::counters::Sent;
-use cvlan_api::http::agent::poll::WAIT_MAX_S;
-use cvlan_api::security::ca::Csr;
 use cvlan_core::id::{NodeId, TenantId};
 use cvlan_proto::v1::{self, sync_frame::Frame};
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::base::counters::Sent;
+use cvlan_runtime::http::agent::poll::WAIT_MAX_S;
+use cvlan_runtime::security::ca::Csr;
 use cvlan_testkit::{AgentListener, TEST_TIMEOUT, until, until_true};
 use reqwest::Method;
 use serde_json::{Value, json};

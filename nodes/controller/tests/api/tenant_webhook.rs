@@ -2,10 +2,10 @@
 
 use crate::archive::trimming;
 use crate::common::{Controller, Machine, PASSWORD, Session, wg_key};
-use cvlan_api::service::delivery::sinks::webhook::url_key::{effective_record, with_api_key};
-use cvlan_api::service::resources::api_key::sweep;
+use cvlan_admin::service::resources::api_key::sweep;
 use cvlan_core::id::Seq;
 use cvlan_core::webhook::WEBHOOKS_MAX;
+use cvlan_runtime::service::sinks::webhook::url_key::{effective_record, with_api_key};
 use cvlan_testkit::{WEBHOOK_PATH, WebhookReceiver, WebhookRequest, until, until_true};
 use serde_json::{Value, json};
 

@@ -147,7 +147,7 @@ async fn totp_guesses_on_both_routes_share_one_lockout_that_a_new_password_lifts
         let body = json!({"tenant": "acme", "name": "ann", "password": PASSWORD, "code": "wrong"});
         let (request, source) = (serde_json::from_value(body).unwrap(), [192, 0, 2, n].into());
         let refused =
-            cvlan_api::service::resources::totp::login(controller.running.app(), request, source);
+            cvlan_admin::service::resources::totp::login(controller.running.app(), request, source);
         assert_eq!(refused.await.unwrap_err().code, "totp_code_invalid");
     }
     login(&controller, PASSWORD, &codes.next).await.problem(429, "totp_locked");

@@ -1,9 +1,9 @@
 //! Tests the warnings about latent problems that an operator has to fix.
 
 use crate::common::*;
-use cvlan_api::process::start::Options;
-use cvlan_api::security::ca::CertificateFiles;
-use cvlan_api::service::delivery::backup::Schedule;
+use cvlan_admin::service::delivery::backup::Schedule;
+use cvlan_controller::process::start::Options;
+use cvlan_runtime::security::ca::CertificateFiles;
 use cvlan_testkit::{until, until_true};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ async fn warnings(admin: &Session<'_>) -> Vec<String> {
 fn left_ms(time: &Value) -> i64 {
     let time: cvlan_proto::Timestamp = serde_json::from_value(time.clone()).unwrap();
     let (time_ms, now_ms) =
-        (cvlan_core::rules::timestamp_ms(&time), cvlan_api::base::clock::now_ms());
+        (cvlan_core::rules::timestamp_ms(&time), cvlan_runtime::base::clock::now_ms());
     time_ms as i64 - now_ms as i64
 }
 

@@ -2,13 +2,13 @@
 
 use crate::archive::{filled, trimming, write_until_trimmed};
 use crate::common::{Controller, Machine, PASSWORD, Session, Sync, options, wg_key};
-use cvlan_api::process::start::Options;
-use cvlan_api::service::delivery::sinks::Target;
+use cvlan_controller::process::start::Options;
 use cvlan_core::fault::{HEALTH, TUNNEL_DOWN, new_fault};
 use cvlan_core::id::NodeId;
 use cvlan_core::presence::{PresenceCommand, Transition};
 use cvlan_core::{Command, Meta};
 use cvlan_proto::v1::{Health, Heartbeat, RegisterResponse, sync_frame::Frame};
+use cvlan_runtime::service::sinks::Target;
 use cvlan_testkit::{
     Process, WEBHOOK_PATH, WebhookReceiver, WebhookRequest, free_ports, program, until_true,
 };

@@ -4,7 +4,7 @@
 use crate::common::{Cluster, Member, copy_keys, free_ports, roles, voters};
 use crate::life::node;
 use crate::presence::agents;
-use cvlan_api::cluster::backup_file::check;
+use cvlan_runtime::cluster::backup_file::check;
 use cvlan_testkit::{Machine, Sync, tls_connect, until};
 use serde_json::json;
 use std::path::Path;

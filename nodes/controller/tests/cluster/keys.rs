@@ -185,7 +185,7 @@ async fn learner_has_no_keys_and_serves_every_request() {
     // It serves backups like the others, because a backup does not contain the keys that it lacks.
     let file = cluster.dir("of-a-learner.cvbackup");
     crate::backup::backup(&cluster, 1, &file).await;
-    let report = cvlan_api::cluster::backup_file::check(&file, Vec::new()).unwrap();
+    let report = cvlan_runtime::cluster::backup_file::check(&file, Vec::new()).unwrap();
     let (epoch, seq) = cluster.seen.split_once('.').unwrap();
     assert!(
         report.events >= seq.parse().unwrap() && epoch == report.epoch.to_string(),

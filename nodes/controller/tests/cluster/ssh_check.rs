@@ -1,7 +1,7 @@
 //! Tests check mode and SSH login records across controllers.
 
 use crate::common::{Cluster, send};
-use cvlan_api::base::clock::{now_ms, rfc3339};
+use cvlan_runtime::base::clock::{now_ms, rfc3339};
 use cvlan_testkit::{FlowReporter, Member, until};
 use reqwest::Method;
 use serde_json::{Value, json};

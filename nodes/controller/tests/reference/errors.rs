@@ -3,6 +3,7 @@
 use crate::error_codes::ERROR_CODES;
 use crate::{check_page, code, literals_after, product_code, root, table};
 use http::StatusCode;
+use std::collections::BTreeSet;
 
 const INTRODUCTION: &str = "\
 # Error codes
@@ -29,6 +30,9 @@ fn controller_code() -> String {
         "core/base/src",
         "core/src",
         "core/describe/src",
+        "core/import/src",
+        "nodes/controller/admin/src",
+        "nodes/controller/runtime/src",
         "nodes/controller/src",
         "raft/src/error.rs",
         "projections/src/error.rs",
@@ -71,8 +75,9 @@ fn every_code_in_the_source_has_a_row_with_its_status() {
 #[test]
 fn every_row_is_a_code_in_the_source() {
     let source = controller_code();
+    let between_quotes: BTreeSet<&str> = source.split('"').collect();
     let names = ERROR_CODES.iter().map(|row| row.0);
-    let unused: Vec<_> = names.filter(|name| !source.contains(&format!("\"{name}\""))).collect();
+    let unused: Vec<_> = names.filter(|name| !between_quotes.contains(name)).collect();
     assert!(unused.is_empty(), "remove these from error_codes.rs: {unused:?}");
     for pair in ERROR_CODES.windows(2) {
         assert!(pair[0].0 < pair[1].0, "{} is out of order, or a duplicate", pair[1].0);

@@ -1,7 +1,7 @@
 //! The page of metrics.
 
 use crate::{check_page, code, literals_after, product_code, root, table};
-use cvlan_api::http::metric_table::METRICS;
+use cvlan_admin::http::metric_table::METRICS;
 use cvlan_testkit::Member;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -20,13 +20,13 @@ fn the_page_matches_the_table() {
         [code(metric.name), metric.kind.to_owned(), labels.join(", "), metric.help.to_owned()]
     });
     let table = table(["name", "type", "labels", "meaning"], rows);
-    let source = "nodes/controller/src/http/metric_table.rs";
+    let source = "nodes/controller/admin/src/http/metric_table.rs";
     check_page("metrics.md", source, &format!("{INTRODUCTION}\n{table}"));
 }
 
 #[test]
 fn the_table_has_exactly_the_metrics_that_the_code_writes() {
-    let sources = root().join("nodes/controller/src");
+    let sources = root().join("nodes/controller/admin/src");
     let source =
         product_code(&sources).replace(&product_code(&sources.join("http/metric_table.rs")), "");
     let written = literals_after(&source, "").into_iter().filter(|name| name.starts_with("cvlan_"));

@@ -1,8 +1,8 @@
 //! Delivers the flow reports of a software gateway, in the name of its node.
 
 use super::Gateway;
-use cvlan_dataplane::flow_log::FlowLog;
 use cvlan_link::flows;
+use cvlan_tunnel_state::flow_log::FlowLog;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;

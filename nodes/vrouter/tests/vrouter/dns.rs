@@ -181,7 +181,7 @@ fn a_device_resolves_only_the_machines_that_the_rules_connect_it_with() {
     let own = map.read().own().cloned().unwrap();
     let own = v1::Self_ { access: Some(v1::AccessRules { rules, ..Default::default() }), ..own };
     let peers = [peer(3, "web"), peer(4, "monitor"), peer(9, "phone")];
-    let mut table = cvlan_dataplane::access::AccessTable::of_gateway(map.clone());
+    let mut table = cvlan_tunnel_state::access::AccessTable::of_gateway(map.clone());
     table.invalidate(&map.apply_delta(Some(&own), &peers, &[]));
     table.update_filter(|filter| switch.set_filter(filter));
     for (n, name) in [(1, "gateway"), (2, "db"), (3, "web"), (4, "monitor"), (9, "phone")] {

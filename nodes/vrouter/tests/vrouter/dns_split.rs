@@ -2,9 +2,9 @@
 
 use crate::devices::{Device, GATEWAY, LAN, destination, free_port, loopback, public, source};
 use crate::dns::{addresses, answer_addresses, builder, fill, hold_clock, message, packet, query};
-use cvlan_dataplane::access::AccessTable;
 use cvlan_proto::v1;
 use cvlan_tunnel::{Config, Hub, Peer};
+use cvlan_tunnel_state::access::AccessTable;
 use cvlan_vrouter::switch::CvlanSwitch;
 use domain::base::Message;
 use domain::base::iana::{Rcode, Rtype};

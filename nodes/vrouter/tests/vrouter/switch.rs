@@ -2,9 +2,9 @@
 
 use crate::devices::{self, destination, public};
 use crate::process::{self, subnet_router, uses_exit};
-use cvlan_dataplane::access::AccessTable;
 use cvlan_proto::v1;
 use cvlan_tunnel::{Config, Patch, Peer, PrefixAction, Switch, Verdict};
+use cvlan_tunnel_state::access::AccessTable;
 use cvlan_vrouter::switch::CvlanSwitch;
 use etherparse::icmpv4::DestUnreachableHeader;
 use etherparse::icmpv6::DestUnreachableCode;

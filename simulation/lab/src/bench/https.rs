@@ -13,10 +13,10 @@ use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::post;
-use cvlan_api::base::counters::Metrics;
-use cvlan_api::http::body::{BODY_MAX, read_body};
-use cvlan_api::http::server::{Listener, serve};
-use cvlan_api::security::ca::{Ca, Signer, generate_ca};
+use cvlan_runtime::base::counters::Metrics;
+use cvlan_runtime::http::body::{BODY_MAX, read_body};
+use cvlan_runtime::http::server::{Listener, serve};
+use cvlan_runtime::security::ca::{Ca, Signer, generate_ca};
 use cvlan_testkit::Process;
 use std::path::Path;
 use std::process::Command;
@@ -213,7 +213,7 @@ pub fn floor_serve(dir: &Path) -> anyhow::Result<()> {
         std::fs::write(dir.join("ca.pem"), ca.pem())?;
         let certificate =
             ca.chain(signer.server(&["localhost".to_owned()], &server_key, now_ms)?, &server_key)?;
-        let tls = cvlan_api::base::tls_acceptor::TlsAcceptor::new(|provider| {
+        let tls = cvlan_runtime::base::tls_acceptor::TlsAcceptor::new(|provider| {
             Ok(rustls::ServerConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()?
                 .with_no_client_auth()

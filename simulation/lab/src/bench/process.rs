@@ -4,8 +4,8 @@
 use super::wire::Target;
 use super::{Bench, on_one_thread, on_tokio};
 use anyhow::Context;
-use cvlan_api::cluster::membership_reconciler::VOTERS_MAX;
 use cvlan_proto::v1;
+use cvlan_runtime::cluster::membership_reconciler::VOTERS_MAX;
 use cvlan_testkit::{
     AgentListener, LISTEN_FLAGS, Process, announced, command, free_ports, poll, start,
 };

@@ -11,9 +11,9 @@ use crate::output::print::{Format, print_message};
 use crate::output::prompt::confirm;
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use cvlan_describe::range_notes::DISRUPTIVE;
 use cvlan_operations::{CvlanPlan, CvlanUpdate};
 use cvlan_proto::v1::{ChangePlan, Cvlan, CvlanUpdateRequest};
-use cvlan_views::range_notes::DISRUPTIVE;
 
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]

@@ -5,9 +5,9 @@ use crate::api::parsed::{Parsed, parse};
 use crate::api::path::Query;
 use crate::commands::event::selection::Selection;
 use crate::failure::Failure;
+use cvlan_describe::sentence::{Names, plain_text};
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{Event, Sentence};
-use cvlan_views::sentence::{Names, plain_text};
 use serde_json::Value;
 
 /// Maximum number of names that one command looks up. Further resources are shown by id.

@@ -12,9 +12,9 @@ use crate::output::diff::diff_lines;
 use crate::output::noun::Noun;
 use crate::output::print::{lines, print_message, sanitize};
 use cvlan_core::name::plural;
+use cvlan_describe::sentence::{plain_text, render_actor};
 use cvlan_operations::Operation;
 use cvlan_proto::v1::{Change, ChangeList};
-use cvlan_views::sentence::{plain_text, render_actor};
 
 /// Number of changes shown by default.
 const DEFAULT_LIMIT: usize = 100;

@@ -9,9 +9,9 @@ use crate::failure::Failure;
 use crate::nouns::NOUNS;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use cvlan_core::settings::ResourceKind;
+use cvlan_describe::sentence::{name_in, render};
 use cvlan_operations::TenantGet;
 use cvlan_proto::v1::{Event, Rollout};
-use cvlan_views::sentence::{name_in, render};
 use std::collections::BTreeMap;
 
 /// The policy, and those of its parts that have a name.

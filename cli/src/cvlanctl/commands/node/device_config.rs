@@ -7,11 +7,11 @@ use crate::commands::cvlan::routes;
 use crate::failure::Failure;
 use crate::output::print::print_message;
 use cvlan_core::device::file::{FileOptions, FileSource, Peers};
+use cvlan_describe::new_file::{self, OWNER_STEP};
 use cvlan_operations::{
     CvlanConfigSummaryGet, CvlanGet, GatewayGet, NodeConfigGet, NodeGet, NodeList,
 };
 use cvlan_proto::v1::{DeviceConfigSummary, DeviceFile, Node, Route};
-use cvlan_views::new_file::{self, OWNER_STEP};
 
 /// Returns true if the cluster has a member that is too old to record files.
 pub fn is_unsupported(failure: &Failure) -> bool {

@@ -8,10 +8,10 @@ use crate::failure::Failure;
 use crate::file::{io, write_atomically};
 use crate::output::print::{Format, document, lines, print_message, sanitize};
 use clap::Args;
+use cvlan_describe::document::Section;
+use cvlan_describe::document::carrier::unpack_approvers;
 use cvlan_operations::SettingsGet;
 use cvlan_proto::v1;
-use cvlan_views::document::Section;
-use cvlan_views::document::carrier::unpack_approvers;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 

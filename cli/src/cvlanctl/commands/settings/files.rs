@@ -9,8 +9,8 @@ use crate::commands::settings::entry::{
 use crate::failure::{FAILED, Failure};
 use crate::file::io;
 use crate::output::print::{print_message, sanitize};
+use cvlan_describe::document::Section;
 use cvlan_proto::v1;
-use cvlan_views::document::Section;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_saphyr::Spanned;

@@ -11,11 +11,11 @@ use crate::import::headscale::database::Database;
 use crate::import::headscale::node::{ParsedNode, parse_node};
 use cvlan_core::change::takeover::{ADDED, SKIPPED, report_item};
 use cvlan_core::name::{NAME_MAX, login_check, name_check, name_from_hostname, plural};
+use cvlan_import::hujson::SpannedValue;
+use cvlan_import::tailscale::addresses::has_public_address;
+use cvlan_import::tailscale::selectors::KnownNetwork;
+use cvlan_import::tailscale::{Converted, Rule, convert_known};
 use cvlan_proto::v1;
-use cvlan_views::import::hujson::SpannedValue;
-use cvlan_views::import::tailscale::addresses::has_public_address;
-use cvlan_views::import::tailscale::selectors::KnownNetwork;
-use cvlan_views::import::tailscale::{Converted, Rule, convert_known};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 

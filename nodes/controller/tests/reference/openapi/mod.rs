@@ -6,9 +6,9 @@ mod schemas;
 use crate::check_file;
 use crate::routes::allowed_roles;
 use common::component;
-use cvlan_api::http::headers::BASE;
 use cvlan_operations::success::{EVENT_STREAM, JSON, NDJSON, Success};
 use cvlan_operations::{AREAS, Access, Route, routes};
+use cvlan_runtime::http::headers::BASE;
 use schemas::reference;
 use serde_json::{Value, json};
 

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Runs benchmarks of cvlan-lab for `make bench`: deploy/bench.sh PROFILE [NAME]
+# Each optimised program costs minutes, so a benchmark gets only those that it measures. Its set-up uses the development build.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+profile=$1
+name=${2-}
+target=${CARGO_TARGET_DIR:-target}
+
+measured=(cvlan-lab cvlan-api)
+supporting=()
+case $name in
+  '') measured+=(cvlan-machine vrouterd cvlanctl) ;;
+  # The kernel or OpenSSH generates their load.
+  tunnel | tunnel_singly | tunnel_narrow | tunnel_rules | tunnel_flows | ssh_login)
+    measured=(cvlan-machine)
+    supporting=(cvlan-lab cvlan-api)
+    ;;
+  floor_* | seq_write_* | store_* | bulk_* | replay_* | disk_* | filter_* | first_map) measured=(cvlan-lab) ;;
+  export_* | snapshot_p99 | backup_p99 | etcd_* | tailscale_*) measured=(cvlan-lab) ;;
+  tunnel_small | dns | dns_flood | pairs | rss_agent | userspace) measured+=(cvlan-machine) ;;
+  hub | vpp_*) measured+=(vrouterd) ;;
+  growth | fleet | flows_store) measured+=(cvlanctl) ;;
+  page) measured=(cvlan-api) ;;
+esac
+
+# The list of packages decides the features, so only the programs vary.
+cargo build --profile "$profile" --package=cvlan-{controller,client,vrouter,cli,lab} "${measured[@]/#/--bin=}"
+[ ${#supporting[@]} = 0 ] || cargo build --workspace "${supporting[@]/#/--bin=}"
+if [[ $name = '' || $name = page ]]; then (cd ui && PROFILE=$profile node e2e/figures.mjs); fi
+[ "$name" != page ] || exit 0
+
+# cvlan-lab starts the programs beside it. In a new directory, none is left from an earlier build.
+programs=$(mktemp -d "$target/bench.XXXXXX")
+trap 'rm -r "$programs"' EXIT
+ln -t "$programs" "${measured[@]/#/"$target/$profile/"}" "${supporting[@]/#/"$target/debug/"}"
+"$programs/cvlan-lab" bench ${name:+--only "$name"}

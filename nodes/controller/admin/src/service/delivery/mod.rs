@@ -1,0 +1,4 @@
+//! Copies of the log that leave this controller: backups and the archive.
+
+pub mod archive;
+pub mod backup;

@@ -1,0 +1,277 @@
+//! `POST tenants/{t}/revert`: undoes a command, or restores a resource or a tenant to a moment.
+
+use crate::service::call::{Call, Reply};
+use crate::service::history::change::commit::{Proposal, commit, planning_context, planning_head};
+use crate::service::history::change::document::shows_users;
+use crate::service::history::change::ledger::with_complete_ledger;
+use crate::service::history::change::revert_target::Target;
+use crate::service::history::past::{head_at, resolve_moment};
+use crate::service::replay;
+use cvlan_core::auth::access::{Permission, permit, tenant_unknown};
+use cvlan_core::change::Origin;
+use cvlan_core::id::{Seq, TenantId};
+use cvlan_core::machine::StateMachine;
+use cvlan_core::moment::Moment;
+use cvlan_core::rules::{tenant_of, timestamp};
+use cvlan_core::settings::{Action, Intent, Plan, RevertScope, diff, diff_events, plan_revert};
+use cvlan_core::{Rules, State};
+use cvlan_operations as op;
+use cvlan_proto::v1::{self, Event, ResourceChange};
+use cvlan_raft::Head;
+use cvlan_runtime::base::problem::Problem;
+use cvlan_runtime::base::task::spawn_blocking;
+use cvlan_runtime::security::ca::NODE_LIFETIME_MS;
+use cvlan_runtime::service::app::rollback_timer::StartedTimer;
+use cvlan_runtime::service::{App, Caller};
+use http::StatusCode;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Number of events per read.
+const BATCH: usize = 512;
+
+/// The changes that a request asks for, before conflicts with the current state are considered.
+struct Requested {
+    base: Arc<Head<State>>,
+    changes: Vec<ResourceChange>,
+    /// The changes lead to the state after this event.
+    since: Seq,
+    /// The events whose revocations the request names.
+    named: Range<u64>,
+    scope: RevertScope,
+    origin: Origin,
+    /// When the machines that are restored last existed, at the earliest; milliseconds since 1970.
+    time_ms: u64,
+    reverts: Option<v1::ChangeOrigin>,
+    to: Option<v1::Moment>,
+}
+
+/// Plans the revert, and applies it unless the request is a dry run.
+pub async fn revert(
+    Call { cx, body: request, .. }: Call<op::ChangeRevert>,
+) -> Reply<v1::ChangePlan> {
+    let app = &cx.app;
+    let caller = cx.caller()?;
+    let tenant = cx.tenant_id();
+    if !request.dry_run {
+        permit(&app.log.head().state, &caller.actor(), Permission::NetworkWrite, tenant)?;
+    }
+    check_request(&request).map_err(|detail| Problem::invalid("revert_invalid", detail))?;
+    let intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
+        .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
+    let Requested { base, changes, since, named, scope, origin, time_ms, reverts, to } =
+        match request.event {
+            0 => changes_to_moment(app, caller, tenant, &request).await?,
+            _ => changes_of_command(app, caller, tenant, &request).await?,
+        };
+
+    let context = planning_context(app, &base);
+    let intent =
+        Intent { events: named, shows_authors: shows_users(app, caller, tenant), ..intent };
+    let now = with_complete_ledger(app, caller.session.tenant(), &base, tenant, since).await?;
+    let planned =
+        spawn_blocking(move || plan_revert(&now, &context, tenant, changes, scope, &intent));
+    let mut plan = planned.await.map_err(Problem::internal)??;
+
+    if context.time_ms.saturating_sub(time_ms) > NODE_LIFETIME_MS {
+        note_expired_certificates(&mut plan);
+    }
+    let v1::RevertRequest { dry_run, max_lost, max_gained, .. } = request;
+    let output = commit(
+        app,
+        caller,
+        Proposal { tenant, base, plan, origin, dry_run, max_lost, max_gained, replay: None },
+    )
+    .await?;
+    Ok(output.map(|plan| v1::ChangePlan { reverts, to, ..plan }))
+}
+
+fn check_request(request: &v1::RevertRequest) -> Result<(), &'static str> {
+    let v1::RevertRequest { event, to, kind, name, force, prune, planned_at, .. } = request;
+    let is_age = matches!(to.parse(), Ok(Moment::Age(_) | Moment::Now));
+    if (*event == 0) == to.is_empty() {
+        Err("specify either `event`, to revert a command, or `to`, to restore a moment")
+    } else if *event != 0 && (*prune || !kind.is_empty() || !name.is_empty()) {
+        Err("`kind`, `name` and `prune` need `to`; a command is always reverted as a whole")
+    } else if *event == 0 && *force {
+        Err("`force` needs `event`; a revert to a moment always overwrites later changes")
+    } else if kind.is_empty() && !name.is_empty() {
+        Err("`name` needs `kind`, such as node or group")
+    } else if is_age && !planned_at.is_empty() {
+        Err("an age names another moment than it did in the plan; set `to` to the plan's `to.seq`")
+    } else {
+        Ok(())
+    }
+}
+
+async fn changes_of_command(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    request: &v1::RevertRequest,
+) -> Result<Requested, Problem> {
+    let base = planning_head(app, caller, &request.planned_at).await?;
+    let seq = Seq(request.event);
+    let not_found = || {
+        let detail =
+            format!("this tenant has no event {seq}; `cvlanctl history` lists its changes");
+        Problem::not_found("event_not_found", detail)
+    };
+    let event = if seq <= base.seq { read_event(app, seq).await? } else { None };
+    let event = event.filter(|event| tenant_of(event) == tenant).ok_or_else(not_found)?;
+    let first = first_of_command(app, &event).await?;
+    let events = replay::all(app, first).await?.body;
+    check_not_pending(&app.log.head().state, tenant, first, &events)?;
+    let named = first.0..first.0 + events.len() as u64;
+    let before = head_at(app, caller.session.tenant(), Seq(first.0.saturating_sub(1))).await?;
+    let compared = spawn_blocking(move || {
+        let mut after = before.state.clone();
+        events.iter().for_each(|event| Rules::apply(&mut after, event));
+        let had_tenant = before.state.tenants.contains_key(&tenant);
+        had_tenant.then(|| diff_events(&after, &before.state, tenant, &events))
+    });
+    let changes = compared.await.map_err(Problem::internal)?.ok_or_else(|| {
+        let detail =
+            format!("event {seq} created the tenant; use `cvlanctl tenant delete` instead");
+        Problem::new(StatusCode::CONFLICT, "nothing_to_revert", detail)
+    })?;
+    if changes.is_empty() {
+        let detail = format!(
+            "event {seq} changed no setting, so there is nothing to revert; `cvlanctl history` \
+             lists the changes"
+        );
+        return Err(Problem::new(StatusCode::CONFLICT, "nothing_to_revert", detail));
+    }
+
+    Ok(Requested {
+        base,
+        changes,
+        since: Seq(first.0.saturating_sub(1)),
+        named,
+        scope: RevertScope::Command { force: request.force },
+        origin: Origin::RevertCommand(first),
+        time_ms: Rules::time_ms(&event),
+        reverts: Some(v1::ChangeOrigin { seq: first.0, ..origin_of(&event) }),
+        to: None,
+    })
+}
+
+/// A revert would leave the rollback timer running.
+fn check_not_pending(
+    state: &State,
+    tenant: TenantId,
+    first: Seq,
+    events: &[Event],
+) -> Result<(), Problem> {
+    let tenant = state.tenants.get(&tenant).ok_or_else(tenant_unknown)?;
+    let policy = tenant.policy();
+    // A change of the rules may have joined an earlier one, and then has that one's id.
+    let id = StartedTimer::from_events(events).map_or(first.0, |timer| timer.change_id);
+    let command = if tenant.pending_change(id).is_some() {
+        format!("change rollback {id}")
+    } else if policy.pending.is_some() && events.iter().any(|it| it.seq == policy.revision.0) {
+        "policy rollback".to_owned()
+    } else {
+        return Ok(());
+    };
+    let detail =
+        format!("change {first} is awaiting confirmation; roll it back with `cvlanctl {command}`");
+    Err(Problem::new(StatusCode::CONFLICT, "revert_of_pending_change", detail))
+}
+
+async fn changes_to_moment(
+    app: &App,
+    caller: &Caller,
+    tenant: TenantId,
+    request: &v1::RevertRequest,
+) -> Result<Requested, Problem> {
+    let target = Target::parse(&request.kind, &request.name)?;
+    // The revert of one resource names it.
+    let named = if target.is_some() { Intent::naming_all().events } else { 0..0 };
+    let reader = caller.session.tenant();
+    let seq = resolve_moment(app, reader, "to", &request.to).await?;
+    let base = planning_head(app, caller, &request.planned_at).await?;
+    if seq > base.seq {
+        let detail = format!("event {seq} is later than `plannedAt`; plan again");
+        return Err(Problem::invalid("revert_invalid", detail));
+    }
+    let then = head_at(app, reader, seq).await?;
+    if !then.state.tenants.contains_key(&tenant) {
+        let detail = format!(
+            "the tenant did not exist yet at {:?}; choose a later moment from `cvlanctl history`",
+            request.to
+        );
+        return Err(Problem::invalid("revert_invalid", detail));
+    }
+    let (now, time_ms, prune) = (base.clone(), then.time_ms, request.prune);
+    let scope = match target {
+        Some(_) => RevertScope::Resource { prune },
+        None => RevertScope::Tenant { prune },
+    };
+    let compared = spawn_blocking(move || {
+        let all = diff(&now.state, &then.state, tenant);
+        match target {
+            Some(target) => target.select(all, [&then.state, &now.state], tenant),
+            None => Ok(all),
+        }
+    });
+    let changes = compared.await.map_err(Problem::internal)??;
+
+    Ok(Requested {
+        base,
+        changes,
+        since: seq,
+        named,
+        scope,
+        origin: Origin::RevertTo(seq),
+        time_ms,
+        reverts: None,
+        to: Some(v1::Moment { seq: seq.0, time: Some(timestamp(time_ms)) }),
+    })
+}
+
+/// A deleted machine cannot renew its certificate.
+fn note_expired_certificates(plan: &mut Plan) {
+    let is_restored_machine = |item: &&ResourceChange| {
+        item.action == Action::Create.as_str()
+            && item.record.as_ref().is_some_and(|record| record.enrolment.is_some())
+    };
+    let notes = plan.items.iter().filter(is_restored_machine).map(|item| v1::ChangeNote {
+        kind: item.kind.clone(),
+        id: item.id.clone(),
+        name: item.name.clone(),
+        field: String::new(),
+        code: "certificate_expired".to_owned(),
+        detail:
+            "its certificate may have expired; if it cannot connect, delete it and enrol it again"
+                .to_owned(),
+    });
+    plan.notes.extend(notes);
+}
+
+pub(super) fn origin_of(event: &Event) -> v1::ChangeOrigin {
+    let (actor, reason) = (event.actor.clone(), event.reason.clone());
+    v1::ChangeOrigin { seq: event.seq, time: event.time, actor, reason }
+}
+
+pub(super) async fn read_event(app: &App, seq: Seq) -> Result<Option<Event>, Problem> {
+    let page = app.log.history(seq, 1).await?;
+    page.first().map(|(_, bytes)| Rules::decode(bytes).map_err(Problem::internal)).transpose()
+}
+
+/// A command's events are adjacent in one log entry, so the search starts at that entry.
+async fn first_of_command(app: &App, event: &Event) -> Result<Seq, Problem> {
+    let entry = app.log.entries_from(Seq(event.seq), 1).await?;
+    let mut from = entry.first().map_or(Seq(event.seq), |entry| entry.first_seq);
+    while from.0 < event.seq {
+        let page = app.log.history(from, BATCH).await?;
+        let Some((last, _)) = page.last() else { break };
+        for (seq, bytes) in &page {
+            if Rules::same_command(&Rules::decode(bytes).map_err(Problem::internal)?, event) {
+                return Ok(*seq);
+            }
+        }
+        from = Seq(last.0 + 1);
+    }
+    Ok(Seq(event.seq))
+}

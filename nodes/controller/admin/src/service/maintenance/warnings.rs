@@ -1,0 +1,125 @@
+//! Warnings about latent problems that an operator must fix: a wrong clock, log time that is ahead,
+//! or an expiring certificate. The cluster status, the metrics and the process log report the same
+//! warnings.
+
+use crate::service::call::{Call, Reply};
+use cvlan_core::Command;
+use cvlan_core::fault::errno_strip;
+use cvlan_core::machine::CLOCK_SKEW_MAX_MS;
+use cvlan_core::system::SystemCommand;
+use cvlan_operations as op;
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::security::ca::{InUse, Validity};
+use cvlan_runtime::service::App;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which a persisting warning is logged again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// Formats a time to the second, as in 2026-12-22T03:00:00Z.
+fn format_time(ms: u64) -> String {
+    let text = cvlan_runtime::base::clock::rfc3339(ms);
+    text.split_once('.').map_or(text.clone(), |(whole, _)| format!("{whole}Z"))
+}
+
+/// How far the log's time is ahead of the clock, in ms; 0 if negligible. Log time behind the clock
+/// is normal.
+pub fn log_ahead_ms(app: &App) -> u64 {
+    let clock_ms = now_ms().saturating_add_signed(app.log.status().clock_offset_ms);
+    let ahead_ms = app.log.head().time_ms.saturating_sub(clock_ms);
+    if ahead_ms > CLOCK_SKEW_MAX_MS { ahead_ms } else { 0 }
+}
+
+/// The certificates in use, by purpose.
+pub fn certificates(app: &App) -> Vec<(&'static str, Validity)> {
+    let in_use = app.security.certificates.get().into_iter().flatten();
+    in_use.filter_map(|one: &InUse| Some((one.purpose, one.validity()?))).collect()
+}
+
+/// Returns each current warning with a stable key, because the message may change.
+fn detected(app: &App) -> Vec<(&'static str, String)> {
+    let (mut detected, now_ms) = (Vec::new(), now_ms());
+    let offset_ms = app.log.status().clock_offset_ms;
+    if offset_ms != 0 {
+        let theirs = format_time(now_ms.saturating_add_signed(offset_ms));
+        detected.push((
+            "clock",
+            format!(
+                "this controller's clock reads {}, but most controllers' clocks read {theirs}; \
+             correct it. Until then this controller cannot be the leader",
+                format_time(now_ms)
+            ),
+        ));
+    }
+    if log_ahead_ms(app) > 0 {
+        detected.push((
+            "log time",
+            format!(
+                "the log's time is {}, but the clock reads {}: either the clock was ahead when an \
+             event was written, or it is behind now. If the clock is correct, run `cvlanctl log \
+             repair-time` to reset the log's time",
+                format_time(app.log.head().time_ms),
+                format_time(now_ms)
+            ),
+        ));
+    }
+    let browsers = app.security.certificates.get().into_iter().flatten();
+    let is_missing = |one: &InUse| one.purpose == "browsers" && one.validity().is_none();
+    if app.security.web_cert.is_none() && browsers.into_iter().any(is_missing) {
+        let message = "the --tls-cert and --tls-key files cannot be used; see this controller's log and \
+             fix them. Until then browsers warn about the web UI's certificate";
+        detected.push(("page certificate", message.to_owned()));
+    }
+    for (purpose, validity) in certificates(app) {
+        if validity.expires_soon(now_ms) {
+            let verb = if validity.to_ms <= now_ms { "expired on" } else { "expires on" };
+            let remedy = match purpose {
+                "browsers" if app.security.web_cert.is_none() => "renew the --tls-cert file",
+                "ca" => "all other certificates expire with it",
+                _ => "automatic renewal has not succeeded; see this controller's log for the cause",
+            };
+            let to = format_time(validity.to_ms);
+            detected
+                .push((purpose, format!("the certificate for {purpose} {verb} {to}: {remedy}")));
+        }
+    }
+    detected
+}
+
+/// Returns a message for each problem that an operator must fix, as seen by this member.
+pub fn warnings(app: &App) -> Vec<String> {
+    let detected = detected(app).into_iter().map(|(_, message)| message);
+    // These are logged where they occur.
+    let acme_faults =
+        app.security.web_cert.iter().flat_map(|web_certificate| web_certificate.faults());
+    let step_ca = app.security.step_ca.iter().flat_map(|step_ca| step_ca.faults());
+    let logged = acme_faults.chain(step_ca).chain(app.observations.failure());
+    detected.chain(logged).map(|message| errno_strip(&message)).collect()
+}
+
+/// Logs each warning when it appears, and again daily. Runs until dropped.
+pub async fn watch(app: Arc<App>) {
+    let mut logged: Vec<(&'static str, Instant)> = Vec::new();
+    loop {
+        let detected = detected(&app);
+        logged.retain(|(key, at)| {
+            at.elapsed() < REPEAT_INTERVAL
+                && detected.iter().any(|(current_key, _)| current_key == key)
+        });
+        for (key, message) in detected {
+            if !logged.iter().any(|(logged_key, _)| *logged_key == key) {
+                tracing::error!("{message}");
+                logged.push((key, Instant::now()));
+            }
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Sets the log's time back to the leader's clock.
+pub async fn repair_log_time(Call { cx, .. }: Call<op::LogTimeRepair>) -> Reply {
+    cx.write(Command::System(SystemCommand::RepairTime)).await
+}

@@ -1,0 +1,292 @@
+//! Diagnoses why one endpoint cannot reach another: lists every link of the connection in order,
+//! with a remedy for each broken one.
+//!
+//! ```text
+//!  subnet behind it ─► sender ─► rules ─► path ─► receiver ─► subnet or internet behind it ─► program
+//! ```
+
+pub(crate) mod end;
+pub(crate) mod link;
+pub(crate) mod rules;
+mod shadowed;
+
+use crate::service::call::{CallContext, Reply};
+use crate::service::policy;
+use crate::service::policy::View;
+use crate::service::policy::chain::end::{Addresses, End};
+use crate::service::policy::chain::link::{LinkStatus, broken, ok, unknown};
+use crate::service::policy::chain::rules::Connection;
+use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, requested_ports};
+use crate::service::resources::device_config::{Finding, check_connection};
+use cvlan_core::State;
+use cvlan_core::fault::{GATEWAY_UNREACHED, SSH_INTERCEPTED};
+use cvlan_core::id::{CvlanId, NodeId};
+use cvlan_core::node::Node;
+use cvlan_core::policy::analysis::reach::{External, explain_external};
+use cvlan_core::state::{Reached, Status, TenantState};
+use cvlan_proto::v1;
+use cvlan_runtime::base::problem::Problem;
+use cvlan_runtime::service::App;
+use cvlan_runtime::service::app::list::Params;
+
+/// The chain between the endpoints that the parameters `from` and `to` name.
+pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
+    let explained = policy::query::explain_ports(cx)?;
+    let (state, tenant, params) = (&cx.head.state, cx.tenant()?, &cx.query);
+    let view = View::of(cx)?;
+    let from = QueryEndpoint::parse(&view, params.get("from"), true)?;
+    let to = QueryEndpoint::parse(&view, params.get("to"), false)?;
+    let open_exits = open_exits(&view, [&from, &to], &explained, params)?;
+    let cvlan = cvlan_of(tenant, [&from, &to], &explained);
+    let source = match &from {
+        QueryEndpoint::Machine(node) => End::machine(node),
+        QueryEndpoint::External { text, selector, .. } => {
+            Addresses { name: text, selector, cvlan }.source(&view, to.endpoint().node())
+        }
+    };
+    let destination = match &to {
+        QueryEndpoint::Machine(node) => End::machine(node),
+        QueryEndpoint::External { selector, .. } => {
+            let name = display_name(&to);
+            Addresses { name, selector, cvlan }.destination(&view, source.node, &open_exits)
+        }
+    };
+
+    let nodes = source.node.zip(destination.node).filter(|(one, other)| one.id != other.id);
+    // Access rules apply only to enabled machines of the same CVLAN, and to addresses that are
+    // routed in this direction.
+    let is_routed =
+        |policy_end: &v1::PolicyNode| policy_end.external.is_none() || policy_end.via.is_some();
+    let subject_to_rules = nodes.filter(|(one, other)| {
+        [one, other].iter().all(|node| node.status == Status::Active)
+            && one.cvlan == other.cvlan
+            && explained.from.iter().chain(&explained.to).all(is_routed)
+    });
+    let rules = subject_to_rules.map(|(one, other)| {
+        let (ends, nodes, is_exit_open) =
+            ([&from, &to], [one, other], open_exits.contains(&other.id));
+        Connection { state, view: &view, ends, nodes, explained: &explained, is_exit_open }
+            .rules_link()
+    });
+    let (rules, warning) = rules.unzip();
+    let file = |device, peer, address| {
+        check_connection(&cx.head, tenant, device, (peer, address)).map(config)
+    };
+    let is_transit = [&from, &to].iter().all(|policy_end| policy_end.endpoint().node().is_none());
+    let is_site_to_site = source.is_translated(tenant) && destination.is_translated(tenant);
+    let path = |(one, other)| match is_transit && !is_site_to_site {
+        true => broken(
+            NO_TRANSIT.to_owned(),
+            "install the agent on one of the two hosts, or translate both subnets".to_owned(),
+        ),
+        false => {
+            check_path(cx.read_time().is_present().then_some(&cx.app), state, tenant, one, other)
+        }
+    };
+    let sender = source.node.map(|node| {
+        shadowed::check(tenant, node, &destination)
+            .unwrap_or_else(|| check_node(state, tenant, node))
+    });
+    let settings = app_settings(&source, &destination);
+    let ssh = to.endpoint().node().and_then(|node| check_ssh(tenant, node, &explained.asked));
+    let links = [
+        ("sender_network", source.network),
+        ("sender", sender),
+        ("config", nodes.and_then(|(one, other)| file(one, other, destination.address))),
+        ("rules", rules),
+        ("way", nodes.map(path)),
+        ("receiver", destination.node.map(|node| check_node(state, tenant, node))),
+        ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
+        ("network", destination.network),
+        ("program", Some(ssh.unwrap_or_else(|| program(display_name(&to)).with_remedy(settings)))),
+    ];
+    let passes = !links.iter().any(|(_, found)| found.as_ref().is_some_and(LinkStatus::is_broken));
+    let links = links.into_iter().filter_map(|(kind, found)| Some(found?.into_proto(kind)));
+    let (one, other, ports) = (from.name(), display_name(&to), ports(&explained.asked));
+    let summary = match passes {
+        true => format!("{one} can reach {other}{ports}, as far as the controller knows"),
+        false => format!("{one} cannot reach {other}{ports}"),
+    };
+    let v1::PolicyExplanation { from, to, asked: requested, mut warnings, .. } = explained;
+    warnings.extend(warning.flatten());
+    let (links, warnings) = (links.collect(), Some(warnings.into()));
+    Ok(cx.read(v1::Chain { from, to, asked: requested, passes, summary, links, warnings }))
+}
+
+/// The name of an endpoint in a sentence. A node that is named `internet` keeps its name.
+fn display_name(end: &QueryEndpoint) -> &str {
+    match end {
+        QueryEndpoint::External { text, .. } if text.as_str() == "internet" => "the internet",
+        _ => end.name(),
+    }
+}
+
+/// The CVLAN of the machine at either end, or else of a router.
+fn cvlan_of(
+    tenant: &TenantState,
+    ends: [&QueryEndpoint; 2],
+    explained: &v1::PolicyExplanation,
+) -> Option<CvlanId> {
+    let of_machine =
+        ends.iter().find_map(|policy_end| policy_end.endpoint().node()).map(|node| node.cvlan);
+    let mut ends_explained = explained.from.iter().chain(&explained.to);
+    of_machine.or_else(|| {
+        ends_explained
+            .find_map(|policy_end| tenant.cvlan_names.get(policy_end.cvlan.as_str()).copied())
+    })
+}
+
+/// If the verdict differs between exit nodes: those through which all requested ports are open.
+fn open_exits(
+    view: &View,
+    [from, to]: [&QueryEndpoint; 2],
+    explained: &v1::PolicyExplanation,
+    params: &Params,
+) -> Result<Vec<NodeId>, Problem> {
+    if explained.verdict != "partly" || to.endpoint().node().is_some() {
+        return Ok(Vec::new());
+    }
+    let (ends, requested) =
+        ((from.endpoint(), to.endpoint()), requested_ports(&view.policy, params)?);
+    let parts = explain_external(&view.tenant, &view.policy, ends, &requested, view.now_ms).parts;
+    let (open, closed): (Vec<&External>, Vec<&External>) =
+        parts.iter().partition(|it| it.open.all.covers(&requested));
+    // A subnet has one active router, so addresses that are open and closed at once are behind exit nodes.
+    let is_shared = |part: &&External| closed.iter().any(|it| it.addresses == part.addresses);
+    let exits = open.into_iter().filter(is_shared).flat_map(|part| &part.via);
+    Ok(exits.filter(|exit| !closed.iter().any(|it| it.via.contains(exit))).copied().collect())
+}
+
+fn ports(requested: &str) -> String {
+    if requested == "all" { String::new() } else { format!(" on {requested}") }
+}
+
+/// Checks the machine at one end.
+fn check_node(state: &State, tenant: &TenantState, node: &Node) -> LinkStatus {
+    let name = &node.name;
+    if node.status == Status::Disabled {
+        return broken(
+            format!("{name} is disabled"),
+            format!("enable it: `cvlanctl node enable {name}`"),
+        );
+    }
+    if let Some((cause, remedy)) = node.explain_status() {
+        return broken(format!("{name} {cause}"), remedy);
+    }
+    if node.is_device() {
+        let device = state.device_presence(tenant, node);
+        return match (device.is_known, device.online) {
+            (true, true) => ok(format!("{name} is connected to the gateway")),
+            (true, false) => broken(
+                format!("{name} is not connected to the gateway"),
+                format!("activate the tunnel in the WireGuard app on {name}"),
+            ),
+            (false, _) => unknown(format!("{name} has no agent to report its status")),
+        };
+    }
+    match tenant.fault_of(node.id) {
+        Some(fault) => broken(format!("{name}: {}", fault.code.replace('_', " ")), fault.detail),
+        None => ok(format!("{name} is connected to a controller")),
+    }
+}
+
+/// The WireGuard file of a device at one end.
+fn config(Finding { blocks, text, remedy }: Finding) -> LinkStatus {
+    if blocks { broken(text, remedy) } else { unknown(text).with_remedy(remedy) }
+}
+
+/// Checks the path between the two machines. `live` is `None` in the past, because the log has no
+/// path reports.
+fn check_path(
+    live: Option<&App>,
+    state: &State,
+    tenant: &TenantState,
+    from: &Node,
+    to: &Node,
+) -> LinkStatus {
+    if from.cvlan != to.cvlan {
+        let remedy = "enrol one of them in the other's CVLAN";
+        return broken("they are in different CVLANs, which are isolated from each other", remedy);
+    }
+    let ends = [from, to];
+    if ends.iter().any(|node| node.reached == Reached::ThroughGateway) {
+        return through_gateway(state, tenant, ends);
+    }
+    let Some(app) = live else { return unknown("the log does not record paths between machines") };
+    let silent = |a: &Node, b: &Node| {
+        let health = app.streams.health(a.id)?;
+        let is_silent = health.unreached.iter().any(|name| **name == *b.name);
+        // The report of a machine that reaches no peer at all proves nothing.
+        (is_silent || health.direct + health.relayed > 0).then_some(is_silent)
+    };
+    let (name, other) = (&from.name, &to.name);
+    match [silent(from, to), silent(to, from)] {
+        [Some(true), _] => broken(
+            format!("{name} gets no response from {other}, although both are online"),
+            format!("run `cvlancli peers` on {name} to see why"),
+        ),
+        [_, Some(true)] => broken(
+            format!("{other} gets no response from {name}, although both are online"),
+            format!("run `cvlancli peers` on {other} to see why"),
+        ),
+        [None, None] if from.is_app() => {
+            unknown(format!("an app reports no paths; run `tailscale ping {other}` on {name}"))
+        }
+        [None, None] => unknown("neither has reported its path to the other to this controller"),
+        _ => ok("no path problem is reported"),
+    }
+}
+
+/// Checks the path if at least one end is a device, such as a phone.
+fn through_gateway(state: &State, tenant: &TenantState, ends: [&Node; 2]) -> LinkStatus {
+    let gateway = ends.first().and_then(|node| tenant.gateways.get(&node.cvlan));
+    let Some(gateway) = gateway.map(|gateway| gateway.to_proto(state)) else {
+        let remedy = "create one with `cvlanctl gateway set`";
+        return broken("the CVLAN has no gateway for devices", remedy);
+    };
+    if let Some(fault) = gateway.fault {
+        return broken("the gateway has a fault", fault.detail);
+    }
+    let faults = ends.iter().flat_map(|node| tenant.faults(node.id));
+    match faults.into_iter().find(|fault| *fault.code == *GATEWAY_UNREACHED) {
+        Some(fault) => broken("the gateway gets no response from the machine", &*fault.detail),
+        None => ok(format!("packets go through the gateway on {}", gateway.active)),
+    }
+}
+
+/// The settings of apps that this connection needs, which the controller does not check.
+fn app_settings(source: &End<'_>, destination: &End<'_>) -> String {
+    let mut needed = Vec::new();
+    // Replies to a subnet need its route too.
+    for (near, far) in [(source.node, destination.prefix), (destination.node, source.prefix)] {
+        let is_subnet = far.is_some_and(|prefix| prefix.prefix_len() > 0);
+        if let Some(app) = near.filter(|node| node.is_app() && is_subnet) {
+            needed.push(format!("on Linux, {} needs `tailscale set --accept-routes`", app.name));
+        }
+    }
+    if let Some(app) = destination.node.filter(|node| node.is_app()) {
+        needed.push(format!("{} needs `tailscale set --shields-up=false`", app.name));
+    }
+    needed.join("; ")
+}
+
+/// An app with Tailscale SSH takes port 22 from its host.
+fn check_ssh(tenant: &TenantState, node: &Node, requested: &str) -> Option<LinkStatus> {
+    tenant.faults(node.id).iter().find(|fault| *fault.code == *SSH_INTERCEPTED)?;
+    let name = &node.name;
+    let text = format!(
+        "{name} runs Tailscale SSH, which refuses every login on tcp/22 without an SSH rule"
+    );
+    let remedy = format!("add an SSH rule, or run `tailscale set --ssh=false` on {name}");
+    match requested {
+        "tcp/22" => Some(broken(text, remedy)),
+        other_port if other_port.contains('/') => None,
+        _ => Some(unknown(text).with_remedy(remedy)),
+    }
+}
+
+fn program(name: &str) -> LinkStatus {
+    unknown(format!(
+        "a program on {name} must be listening, and the host firewall must allow the traffic"
+    ))
+}

@@ -1,0 +1,29 @@
+//! One module for each kind of resource, with the handlers of its operations; also logins, provisioning and the consequences of a deletion.
+
+pub mod access_warning;
+pub mod api_key;
+pub mod consequence;
+pub mod cvlan;
+pub mod device_config;
+pub mod dns;
+pub mod dns_access;
+pub mod gateway;
+pub mod group;
+pub mod lineage;
+pub mod member;
+pub mod node;
+pub mod oidc;
+pub mod provider;
+pub mod provisioning;
+pub mod rollout;
+pub mod route;
+pub mod route_approval;
+pub mod site;
+pub mod tenant;
+pub mod token;
+pub mod totp;
+pub mod trust;
+pub mod user;
+pub mod user_details;
+pub mod vrouter;
+pub mod webhook;

@@ -1,9 +1,0 @@
-//! Checks of the source tree itself: dependencies, layers, file headers and the manual.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
-
-mod crates;
-mod files;
-mod imports;
-mod layers;
-mod manual;
-mod source;
