@@ -563,6 +563,10 @@ impl Generator {
                     let role = if n == 3 { "member" } else { "auditor" };
                     UserCommand::Role { tenant: some.0, id: some.1, role: role.to_owned() }
                 }
+                // No user has the inverted id, so it stands for a deleted user.
+                7 => {
+                    UserCommand::Erase { tenant, id: UserId(Uuid::from_u128(!some.1.0.as_u128())) }
+                }
                 8 => UserCommand::ReportLogins { logins: vec![(some.1, u64::MAX)] },
                 n => UserCommand::Password { id: some.1, password_hash: format!("$argon2id${n}") },
             },

@@ -51,7 +51,7 @@ use crate::rejection::{Rejection, level_needed};
 #[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows};
-use crate::state::{State, TenantState};
+use crate::state::{State, TenantState, erasure};
 use cvlan_proto::v1::{Event, event::Body, saved_row::Row};
 use serde::{Deserialize, Serialize};
 
@@ -218,6 +218,7 @@ macro_rules! nouns {
                 $( Row::$Noun(row) => $noun::$Command::load(state, tenant, row), )*
                 Row::Ledger(row) => saved_row::ledger(state, tenant)?.load_header(&row),
                 Row::LedgerEntry(row) => saved_row::ledger(state, tenant)?.load_entry(row),
+                Row::Erasure(row) => erasure::load(state, &row),
                 Row::Nonce(row) => token::load_nonce(state, tenant, row),
                 Row::Replacement(row) => node::replacement::load(state, tenant, &row),
                 Row::UsedKey(row) => idempotency::load(&mut state.used_keys, row),

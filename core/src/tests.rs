@@ -323,6 +323,7 @@ const ALL_EVENTS: &[&str] = &[
     "userDeleted",
     "userDisabled",
     "userEnabled",
+    "userErased",
     "userLinked",
     "userLoggedIn",
     "userPasswordChanged",

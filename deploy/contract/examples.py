@@ -175,7 +175,7 @@ def change_accounts(admin: Client, api: Client, tenant: str, scoped: Callable[[s
     api.call(scoped("providerSync"), {"users": [{"externalName": "bob"}], "dryRun": True})
     api.call(scoped("userUpdate"), {"role": "auditor"})
     api.call(scoped("userLink"), {"provider": "example", "subject": "1"})
-    for name in ("userDelete", "providerDelete", "apiKeyDelete"):
+    for name in ("userDelete", "userErase", "providerDelete", "apiKeyDelete"):
         api.call(scoped(name))
 
 

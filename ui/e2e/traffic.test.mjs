@@ -45,7 +45,7 @@ step("the empty page turns flow logs on", async () => {
   await button("Turn on in office…").click();
   await button("Save").click();
   await page.getByText("No connections were recorded").waitFor();
-  await page.getByText("Partial coverage").waitFor();
+  await page.getByText(/Recorded since .* in office/).waitFor();
 });
 
 step("the keyboard leads from a denied line to its flows, and to a rule that would allow them", async () => {
@@ -87,6 +87,13 @@ step("the table has pages, and its filters are in the URL", async () => {
   await hasRows("Flows", 5);
 });
 
+step("a bar of the time axis narrows the time", async () => {
+  const bars = page.getByRole("toolbar", { name: "Connections over time" });
+  await bars.getByRole("link", { name: /0 allowed, 55 denied/ }).press("Enter");
+  await page.waitForURL(/since=.*until=/);
+  await hasRows("Flows", 50);
+});
+
 step("the pages of a machine and a user show their connections and logins", async () => {
   await page.request.post(`${origin}/api/v1/auth/login`, {
     data: { name: "bob.okafor", password: "wrong", tenant: "main" },
@@ -123,9 +130,40 @@ step("the suggested rules replace one that allows everything", async () => {
     .getByText(/may reach .* on tcp\/5432/)
     .waitFor();
   await region("Recorded traffic").getByText("this would block none").waitFor();
+  assert.equal(await page.getByRole("dialog").getByText("Recorded since").count(), 1);
   await shot("traffic-suggestion");
+  for (const box of await region("Added rules")
+    .getByRole("checkbox", { name: /tcp\/445/ })
+    .all())
+    await box.uncheck();
+  await region("Recorded traffic").getByText("Blocks bobs-thinkpad (Bob Okafor) to nas on tcp/445").waitFor();
   await button("Apply").click();
   await region("Allow rules").getByText("tcp/5432").waitFor();
+  assert.equal(await region("Allow rules").getByText("tcp/445").count(), 0);
+});
+
+step("a replay sums a scan, and pages through its probes", async () => {
+  await flowsReport(Array.from({ length: 95 }, (_, at) => ["carlas-pixel", "nas", 8100 + at, 1]));
+  await api("PUT", "/tenants/main/policy", {
+    rules: [
+      { name: "open", from: ["any"], to: ["any"], allow: ["all"] },
+      { name: "closed", from: ["any"], to: ["any"], deny: ["tcp/8000-8999"] },
+    ],
+  });
+  await button("Delete closed").click();
+  await region("Recorded traffic")
+    .getByText(/Allows a scan of nas by carlas-pixel.*150 probes/)
+    .waitFor();
+  await button("Show probes (150 left)").click();
+  await button("Show probes (50 left)").click();
+  await button("All are shown").waitFor();
+  assert.equal(
+    await region("Recorded traffic")
+      .getByText(/to nas on tcp\/8/)
+      .count(),
+    150,
+  );
+  await button("Cancel").click();
 });
 
 step("the network's page follows the switch", async () => {

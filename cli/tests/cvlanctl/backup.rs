@@ -98,6 +98,10 @@ fn documented_drill_restores_everything() {
             None => {
                 let output = run_line(line, &at, &shell, ports);
                 assert!(
+                    !line.contains("restore --from") || output.contains("no flow logs"),
+                    "{output}"
+                );
+                assert!(
                     !line.contains("restore --from") || output.contains("signed by   cvlan/"),
                     "{output}"
                 );

@@ -146,6 +146,54 @@ async fn a_plan_replays_changes_of_tags_and_counts_deleted_nodes() {
 }
 
 #[tokio::test]
+async fn a_replay_sums_a_scan_unless_it_lists_all() {
+    let office = Office::with_traffic().await;
+    let [_, db, laptop] = &office.machines[..] else { unreachable!() };
+    let probes = (1000..1200).map(|port| FlowRecord {
+        packets_sent: 1,
+        packets_received: 0,
+        bytes_received: 0,
+        ..flow_record(laptop.end(), db.end(), port)
+    });
+    db.report(&office.controller.member, probes.collect()).await;
+
+    let file = office.write("closed.yaml", "policy: {rules: []}");
+    for command in [format!("policy preview -f {file}"), format!("plan {file}")] {
+        let run = |flags: &str| office.admin.run(&format!("{command} {flags}"));
+        let summed = run("--replay 1d");
+        assert_eq!(summed.out.matches("\nblocked ").count(), 4, "{summed:?}");
+        assert!(summed.out.contains("scan (200 probes)") && summed.err.contains("--replay-all"));
+        assert_eq!(run("--replay-all").out.matches("\nblocked ").count(), 203);
+        assert_eq!(run("--replay-all -o json").out.matches(r#""probe": true"#).count(), 200);
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_is_replayed_before_its_prompt_and_needs_no_flows_scope() {
+    let office = Office::with_traffic().await;
+    let asked = office.admin.run("policy delete within-cvlan");
+    assert!(asked.exit == 2 && asked.out.is_empty(), "{asked:?}");
+    assert!(asked.err.contains("would be blocked: web to db, tcp/5432"), "{asked:?}");
+
+    let create = "-t acme api-key create ci --role tenantadmin --scope network -o name";
+    let key = office.admin.run(create).ok().out;
+    let deleted = office.admin.with_key(key.trim(), "policy delete within-cvlan --yes").ok();
+    assert!(deleted.out.is_empty() && !deleted.err.contains("replay"), "{deleted:?}");
+}
+
+#[tokio::test]
+async fn the_start_of_recording_is_shown_once_and_is_no_warning() {
+    let office = Office::with_traffic().await;
+    let preview = format!("policy preview -f {}", office.write("closed.yaml", "rules: []"));
+    for line in ["flows", "policy show --usage", "policy suggest", preview.as_str()] {
+        let output = office.admin.run(line).ok();
+        let lines = output.out.lines().chain(output.err.lines());
+        let starts = Vec::from_iter(lines.filter(|it| it.contains("recorded since")));
+        assert!(starts.len() == 1 && !starts[0].to_lowercase().contains("warning"), "{output:?}");
+    }
+}
+
+#[tokio::test]
 async fn only_a_reader_of_flow_logs_gets_a_replay() {
     let office = Office::with_traffic().await;
     let admin = &office.admin;

@@ -18,6 +18,14 @@ pub const BATCH_RECORDS_MAX: usize = 4096;
 /// Maximum number of records that one node reports for one hour.
 pub const HOUR_RECORDS_MAX: usize = 65_536;
 
+/// A smaller offset of a reporter's clock is not corrected, because it may be the batch's time in transit.
+pub const CLOCK_CORRECTION_MIN_S: u64 = 15;
+/// Maximum number of steps in a record.
+pub const RECORD_STEPS_MAX: usize = 256;
+const RECORD_STEP_BYTES_MAX: usize = 72;
+/// The sum of both directions is still exact as a JSON number.
+const COUNTER_MAX: u64 = 1 << 52;
+
 /// The process ended without saving its counters.
 pub const LOSS_CRASH: &str = "crash";
 /// Unsent reports were dropped.
@@ -64,6 +72,34 @@ impl FlowLogs {
     /// Messages omit the field if it is off.
     pub fn to_proto(self) -> Option<String> {
         self.is_on().then(|| self.as_str().to_owned())
+    }
+}
+
+/// The address family of a report's packets. It is a part of the run, which programs of version 0.4 pass on and keep apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+impl Family {
+    pub const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
+
+    pub fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::Ipv4 } else { Self::Ipv6 }
+    }
+
+    /// `None` for a reporter before version 0.5, which sums both families.
+    pub fn of_run(run: u64) -> Option<Self> {
+        Self::ALL.into_iter().find(|family| family.mark_run(run) == run)
+    }
+
+    pub fn mark_run(self, run: u64) -> u64 {
+        let mark = match self {
+            Self::Ipv4 => b"IP4\0\0\0\0\0",
+            Self::Ipv6 => b"IP6\0\0\0\0\0",
+        };
+        u64::from_be_bytes(*mark) | (run & (u64::MAX >> 24))
     }
 }
 
@@ -128,12 +164,23 @@ pub fn parse_batch(bytes: &[u8]) -> Result<v1::FlowBatch, String> {
 fn check_record(record: &v1::FlowRecord) -> Result<(), &'static str> {
     let protocol = u8::try_from(record.protocol).map_err(|_| "a protocol is above 255")?;
     let port_max = if matches!(protocol, TCP | UDP) { u16::MAX } else { 0 };
+    let counters = [
+        record.connections,
+        record.packets_sent,
+        record.bytes_sent,
+        record.packets_received,
+        record.bytes_received,
+    ];
     if End::parse(&record.initiator).and(End::parse(&record.responder)).is_none() {
         Err("an end is neither a node nor an address")
     } else if record.port > u32::from(port_max) {
         Err("a port does not fit its protocol")
     } else if record.first_s > record.last_s || u64::from(record.last_s) * 1000 >= HOUR_MS {
         Err("a record's times are not in order within its hour")
+    } else if counters.into_iter().any(|counter| counter > COUNTER_MAX) {
+        Err("a counter is above 2^52")
+    } else if record.steps.len() > RECORD_STEPS_MAX * RECORD_STEP_BYTES_MAX {
+        Err("a record has too many steps")
     } else {
         Ok(())
     }

@@ -23,6 +23,8 @@ twins! {
     GlobalUserTotpReset = UserTotpReset;
     /// Deletes a global user.
     GlobalUserDelete = UserDelete;
+    /// Erases the logins of a deleted global user.
+    GlobalUserErase = UserErase;
     /// Lists what deleting a global user would affect.
     GlobalUserConsequenceList = UserConsequenceList;
     /// Returns the global roles that need a second factor.

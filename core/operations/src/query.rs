@@ -5,6 +5,8 @@ use cvlan_core::change::CONFIRM_WITHIN_MAX_S;
 
 /// Maximum number of items on a page.
 pub const LIMIT_MAX: usize = 1000;
+/// Maximum number of conversations in each list of a replay's page.
+pub const REPLAY_LIMIT_MAX: u64 = 10_000;
 /// Maximum number of intervals of a tenant's activity.
 pub const BUCKETS_MAX: u64 = 1000;
 
@@ -228,10 +230,22 @@ pub(crate) const FLOW_GRAPH: &[Parameter] = &[
 ];
 pub(crate) const USAGE: &[Parameter] =
     &[text("since", "The start: an RFC 3339 time, or an age; `30d` by default."), WINDOW_UNTIL];
-pub(crate) const REPLAY: &[Parameter] = &[text(
-    "replay",
-    "Replays the traffic since an RFC 3339 time or an age, or `off`; `7d` by default if the caller may read flow logs.",
-)];
+pub(crate) const REPLAY: &[Parameter] = &[
+    text(
+        "replay",
+        "Replays the traffic since an RFC 3339 time or an age, or `off`; `7d` by default if the caller may read flow logs.",
+    ),
+    count(
+        "replayLimit",
+        REPLAY_LIMIT_MAX,
+        "The number of conversations in each list of the replay; 100 by default.",
+    ),
+    Parameter::new(
+        "replayOffset",
+        Kind::Integer { min: 0, max: None },
+        "The number of conversations that each list of the replay skips.",
+    ),
+];
 pub(crate) const LOGINS: &[Parameter] = &[
     TENANT,
     text("user", "Selects one user or trust."),

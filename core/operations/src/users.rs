@@ -30,6 +30,9 @@ operations! {
     AccessWarningList { t }: GET(Live) "/tenants/{t}/access-warnings" Requires(UsersRead, Tenant), () => OK AccessWarningList;
     /// Deletes a user.
     UserDelete { t: Option, user }: DELETE "/tenants/{t}/users/{user}" Requires(UsersWrite, Tenant), () => NO_CONTENT () [event: "user.deleted"];
+    /// Erases the flows and logins of a deleted user.
+    UserErase { t: Option, user }: DELETE "/tenants/{t}/users/{user}/records" Requires(UsersWrite, Tenant), () => NO_CONTENT ()
+        [event: "user.erased", accepts_rollback_timer: false];
     /// Lists what deleting a user would affect.
     UserConsequenceList { t: Option, user }: GET(Live) "/tenants/{t}/users/{user}/consequences" Requires(UsersRead, Tenant), () => OK ConsequenceList;
     /// Returns the roles that need a second factor.

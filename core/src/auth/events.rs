@@ -107,6 +107,7 @@ impl Authorizer<'_> {
             | Kind::Disabled(_)
             | Kind::Enabled(_)
             | Kind::RevocationLifted(_)
+            | Kind::Erased(_)
             | Kind::Provisioned(_) => self.require_active_creator(),
             Kind::LoggedIn(_) => Ok(()),
         }

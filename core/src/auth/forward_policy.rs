@@ -195,6 +195,7 @@ mod tests {
             user_create(None, 1, "ann", "superadmin"),
             Command::User(UserCommand::Role { tenant, id: user(1), role: "member".into() }),
             Command::User(UserCommand::Delete { tenant, id: user(1) }),
+            Command::User(UserCommand::Erase { tenant, id: user(1) }),
             Command::User(UserCommand::Link { tenant, id: user(1), request: Default::default() }),
             Command::User(UserCommand::Disable { tenant, id: user(1), tokens: vec![] }),
             Command::User(UserCommand::Enable { tenant, id: user(1) }),

@@ -182,6 +182,7 @@ impl AffectsAccess for UserCommand {
             | Self::EndSession { .. }
             | Self::EndSessions { .. }
             | Self::ReportLogins { .. }
+            | Self::Erase { .. }
             | Self::Role { .. } => Unchanged,
         }
     }

@@ -71,6 +71,7 @@ impl Observer<'_> {
             Kind::PasswordChanged(_)
             | Kind::SessionEnded(_)
             | Kind::LoggedIn(_)
+            | Kind::Erased(_)
             | Kind::Provisioned(_) => {}
         }
     }

@@ -40,7 +40,7 @@ pub enum TenantCommand {
         /// `None` = unchanged.
         name: Option<String>,
     },
-    /// Deletes a tenant. Rejected while it has CVLANs or users.
+    /// Deletes a tenant, with its flows and logins. Rejected while it has CVLANs or users.
     Delete { id: TenantId },
 }
 
@@ -177,6 +177,7 @@ impl Noun for TenantCommand {
             Some(Kind::Deleted(e)) => {
                 if let Some(tenant) = state.tenants.remove(&TenantId::of(&e.tenant_id)) {
                     state.slugs.remove(&tenant.record.slug);
+                    state.erase_tenant(tenant.record.id);
                 }
             }
             None => {}
@@ -365,6 +366,22 @@ mod tests {
             let stamp = Stamp { seq: Seq(99), time_ms: 1 };
             TenantCommand::apply(&mut state, stamp, tenant(1), &event);
             assert_eq!(&*state.tenant_find("tenant1").unwrap().record.name, name);
+        }
+    }
+
+    #[test]
+    fn a_deletion_replaces_the_erasures_of_its_users_from_level_11() {
+        use crate::testing::user;
+
+        let (own, other) = ((tenant(1), user(1)), (tenant(2), user(2)));
+        let deleted = v1::TenantDeleted { tenant_id: tenant(1).text() };
+        let event = v1::TenantEvent { kind: Some(Kind::Deleted(deleted)) };
+        for (level, expected) in [(10, own), (11, (tenant(1), Default::default()))] {
+            let mut state = given().state;
+            Arc::make_mut(&mut state.system).feature_level = level;
+            state.erasures.extend([own, other]);
+            TenantCommand::apply(&mut state, Stamp { seq: Seq(99), time_ms: 1 }, tenant(1), &event);
+            assert_eq!(Vec::from_iter(state.erasures), [expected, other]);
         }
     }
 

@@ -26,7 +26,7 @@ use crate::state::ledger::EntryKind;
 use crate::state::pending_change::check_not_provisional;
 use crate::state::provider::Identity;
 use crate::state::saved_row::{Rows, corrupt, id, raw, raw_tenant, tenant_id};
-use crate::state::{Role, State};
+use crate::state::{Role, State, erasure};
 use cvlan_proto::v1::{self, saved_row::Row, user_event::Kind};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -126,6 +126,8 @@ pub enum UserCommand {
     RefuseLogin { id: UserId, tokens: Vec<(TenantId, TokenId)> },
     /// Records logins that have happened, each with its time. Requires feature level 9.
     ReportLogins { logins: Vec<(UserId, u64)> },
+    /// Erases the flows and logins of a deleted user. Requires feature level 11.
+    Erase { tenant: TenantId, id: UserId },
 }
 
 impl User {
@@ -261,6 +263,32 @@ fn record_logins(
         Some(fact(user.tenant, Kind::LoggedIn(login)))
     };
     Ok(logins.iter().filter_map(record).collect())
+}
+
+/// The refusal to erase a user who exists.
+pub fn user_not_deleted(user: &User) -> Rejection {
+    let name = &user.name;
+    let detail = format!(
+        "user {name} exists, and only a deleted user can be erased; run `cvlanctl user delete {name}` first"
+    );
+    Rejection::conflict("user_not_deleted", detail)
+}
+
+/// The state has no deleted users, so the listener checks that the tenant had this one.
+fn erase(state: &State, meta: &Meta, tenant: TenantId, id: UserId) -> Result<Vec<Fact>, Rejection> {
+    permit(state, &meta.actor, Permission::UsersWrite, tenant)?;
+    permit(state, &meta.actor, Permission::FlowsRead, tenant)?;
+    if !tenant.is_nil() && !state.tenants.contains_key(&tenant) {
+        return Err(tenant_unknown());
+    }
+    match state.users.get(&id) {
+        Some(user) if user.tenant == tenant => Err(user_not_deleted(user)),
+        Some(_) => Err(user_unknown()),
+        // The nil id would erase the whole tenant.
+        None if id.is_nil() => Err(user_unknown()),
+        None if state.is_erased(tenant, id) => Ok(Vec::new()),
+        None => Ok(vec![fact(tenant, Kind::Erased(v1::UserErased { user_id: id.text() }))]),
+    }
 }
 
 impl Noun for UserCommand {
@@ -412,6 +440,7 @@ impl Noun for UserCommand {
                 Ok(enable_unrevoked(state, provision.decide(state, context, meta)?))
             }
             Self::ReportLogins { logins } => record_logins(state, context, logins),
+            Self::Erase { tenant, id } => erase(state, meta, *tenant, *id),
         }
     }
 
@@ -430,6 +459,7 @@ impl Noun for UserCommand {
             Self::Password { .. } => (TrustedSender::UserOrLocalAdmin, "user.password"),
             Self::Role { .. } => (TrustedSender::User, "user.role"),
             Self::Delete { .. } => (TrustedSender::User, "user.delete"),
+            Self::Erase { .. } => (TrustedSender::User, "user.erase"),
             Self::EndSession { .. } => (TrustedSender::User, "user.end_session"),
             Self::Login { .. } => (TrustedSender::Voter, "user.login"),
             Self::RefuseLogin { .. } => (TrustedSender::Voter, "user.refuse_login"),
@@ -500,6 +530,9 @@ impl Noun for UserCommand {
                 }
             }
             Some(Kind::Deleted(e)) => drop(remove(state, UserId::of(&e.user_id))),
+            Some(Kind::Erased(e)) => {
+                state.erasures.insert((tenant, UserId::of(&e.user_id)));
+            }
             Some(Kind::Linked(e)) => {
                 let Some(mut user) = remove(state, UserId::of(&e.user_id)) else { return };
                 let former_key = identity_key(&user);
@@ -536,6 +569,7 @@ impl Noun for UserCommand {
             Some(Kind::Created(e)) => &e.user_id,
             Some(Kind::PasswordChanged(e)) => &e.user_id,
             Some(Kind::Deleted(e)) => &e.user_id,
+            Some(Kind::Erased(e)) => &e.user_id,
             Some(Kind::SessionEnded(e)) => &e.user_id,
             Some(Kind::RoleChanged(e)) => &e.user_id,
             Some(Kind::Linked(e)) => &e.user_id,
@@ -553,6 +587,9 @@ impl Noun for UserCommand {
         let account = "a rollback never links, enables or disables a user";
         match &event.kind {
             Some(Kind::Deleted(_)) => Effects::FINAL,
+            Some(Kind::Erased(_)) => {
+                Effects::FINAL.without_rollback("a rollback cannot restore erased flows and logins")
+            }
             Some(Kind::PasswordChanged(_)) => {
                 Effects::FINAL.without_rollback("a rollback cannot restore a password")
             }
@@ -578,6 +615,7 @@ impl Noun for UserCommand {
             Self::Create { .. }
             | Self::Password { .. }
             | Self::Delete { .. }
+            | Self::Erase { .. }
             | Self::EndSession { .. }
             | Self::Role { .. }
             | Self::Login { .. }
@@ -601,6 +639,7 @@ impl Noun for UserCommand {
             Some(Kind::PasswordChanged(c)) => &mut c.password_hash,
             Some(
                 Kind::Deleted(_)
+                | Kind::Erased(_)
                 | Kind::SessionEnded(_)
                 | Kind::RoleChanged(_)
                 | Kind::Linked(_)
@@ -620,6 +659,7 @@ impl Noun for UserCommand {
 
     fn save_cluster(state: &State, rows: &mut Rows<'_>) {
         state.users.values().for_each(|user| rows.put(Row::User(user_row(user))));
+        erasure::save(state, rows);
     }
 
     fn load(state: &mut State, _: TenantId, row: v1::SavedUser) -> Result<(), Unreadable> {
@@ -877,6 +917,21 @@ mod tests {
             ann.logged_out.is_empty() && ann.revision > before.revision,
             "all earlier sessions are revoked"
         );
+    }
+
+    #[test]
+    fn only_a_deleted_user_is_erased_and_only_once() {
+        let mut w = given();
+        w.ok(user_create(Some(1), 1, "ann", "member"));
+        let command = |n, id| Command::User(UserCommand::Erase { tenant: tenant(n), id });
+        assert_eq!(w.code(command(1, user(1))), "user_not_deleted");
+        assert_eq!(w.code(command(2, user(1))), "user_not_found");
+        assert_eq!(w.code(command(1, UserId::default())), "user_not_found");
+
+        w.ok(Command::User(UserCommand::Delete { tenant: tenant(1), id: user(1) }));
+        for events in [1, 0] {
+            assert_eq!(w.when(Actor::System, command(1, user(1))).unwrap().len(), events);
+        }
     }
 
     #[test]

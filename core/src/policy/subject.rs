@@ -8,6 +8,7 @@ use crate::policy::subnet::Routers;
 use crate::policy::topology::Topology;
 use crate::state::{Group, Node, Reached, TenantState};
 use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// An endpoint, as selectors see it: a machine, or an external address.
@@ -88,6 +89,13 @@ impl<'s> Subject<'s> {
     /// A machine.
     pub fn new(tenant: &TenantState, node: &'s Node) -> Self {
         Self { cvlan: node.cvlan, machine: Some(Machine::new(tenant, node)), external: None }
+    }
+
+    /// A machine as it was at an earlier time, with its groups of that time.
+    pub fn former(node: &'s Node, groups: &BTreeSet<GroupId>) -> Self {
+        let groups = Vec::from_iter(groups.iter().copied());
+        let machine = Machine { node, restricting_groups: groups.clone(), groups };
+        Self { cvlan: node.cvlan, machine: Some(machine), external: None }
     }
 
     /// A machine that does not exist yet, and that would join these groups.

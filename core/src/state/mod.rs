@@ -11,7 +11,7 @@
 //!       │                        ├ sites ─► Site
 //!       │                        ├ names ─► NameEntry
 //!       │                        └ policy ─► Policy
-//!       ├ users, providers, webhooks
+//!       ├ users, providers, webhooks, erasures
 //!       ├ members
 //!       ├ vrouters
 //!       ├ api_keys
@@ -25,6 +25,7 @@ pub(crate) mod api_key;
 pub mod app;
 pub(crate) mod authorization;
 pub mod change_index;
+pub(crate) mod erasure;
 pub(crate) mod fault;
 pub(crate) mod group;
 pub mod ledger;
@@ -102,6 +103,9 @@ pub struct State {
     pub webhooks: OrdMap<(TenantId, WebhookId), Arc<Webhook>>,
     /// Tenant or nil → the roles whose local users need TOTP. No set is empty.
     pub totp_roles: OrdMap<TenantId, std::collections::BTreeSet<Role>>,
+    /// The deleted users whose flows and logins no controller may keep. The nil user stands for a whole deleted tenant.
+    /// Entries never expire, because a controller may return with old records at any time. No erased id is used again.
+    pub erasures: OrdSet<(TenantId, UserId)>,
     /// Callers' idempotency keys, each kept for a day.
     pub used_keys: UsedKeys,
     /// slug → tenant.

@@ -4,7 +4,7 @@
 
 use crate::address_classes::AddressClasses;
 use crate::node_classes::{NodeClass, NodeClasses};
-use crate::recording::{Exchange, Host, Recording, Target};
+use crate::recording::{Exchange, Former, Host, Pair, Recording, Target};
 use cvlan_base::policy::bits::Bits;
 use cvlan_core::id::{CvlanId, NodeId, UserId};
 use cvlan_core::policy::Policy;
@@ -12,8 +12,9 @@ use cvlan_core::policy::analysis::check::PolicySnapshot;
 use cvlan_core::policy::interrupt::yield_point;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::{Effect, Rule};
-use cvlan_core::policy::selector::Selector;
+use cvlan_core::policy::selector::{End, Selector};
 use cvlan_core::policy::subject::Subject;
+use cvlan_core::policy::subnet::Routers;
 use cvlan_core::policy::topology::Topology;
 use cvlan_core::state::{Node, Reached, TenantState};
 use ipnet::IpNet;
@@ -62,6 +63,12 @@ impl Endpoint<'_> {
 
     pub(crate) fn exit_node(&self) -> Option<NodeId> {
         self.behind.filter(|behind| behind.route.is_none()).map(|_| self.node.id)
+    }
+
+    pub(crate) fn is_allowed_by(&self, policy: &Policy, end: &End) -> bool {
+        self.subject
+            .matched((policy, Effect::Allow), end, &Subject::unknown(self.node.cvlan))
+            .is_some()
     }
 
     pub(crate) fn has_owner_of(&self, other: &Self) -> bool {
@@ -136,6 +143,7 @@ pub(crate) struct Evaluator<'s> {
     pub(crate) policy: &'s Policy,
     pub(crate) recording: &'s Recording,
     pub(crate) rules: Vec<LiveRule<'s>>,
+    rule_indexes: BTreeMap<&'s str, usize>,
     addresses: Rc<AddressClasses>,
     nodes: NodeClasses,
     by_class: RefCell<BTreeMap<NodeClass, Rc<MatchingRules>>>,
@@ -169,6 +177,7 @@ impl<'s> Evaluator<'s> {
                 policy,
                 recording,
                 rules: rules.collect(),
+                rule_indexes: policy.live(now_ms).map(|rule| &*rule.name).zip(0..).collect(),
                 addresses: addresses.clone(),
                 nodes: NodeClasses::of(policy),
                 by_class: RefCell::default(),
@@ -179,11 +188,11 @@ impl<'s> Evaluator<'s> {
     }
 
     /// Empty if an end is unknown, or if no route connects the two.
-    pub(crate) fn paths(&self, exchange: &Exchange) -> Vec<Path<'_, 's>> {
+    pub(crate) fn paths(&self, [from, to]: Pair) -> Vec<Path<'_, 's>> {
         yield_point();
-        let destinations = self.endpoints(exchange.to);
+        let destinations = self.endpoints(to);
         let mut paths = Vec::new();
-        for from in self.endpoints(exchange.from).iter().filter(|from| from.can_initiate()) {
+        for from in self.endpoints(from).iter().filter(|from| from.can_initiate()) {
             for to in destinations.iter().filter(|to| has_tunnel(from, to)) {
                 let is_same_user = from.has_owner_of(to);
                 let outbound = self.matching(from, Role { is_source: true, is_same_user });
@@ -193,6 +202,27 @@ impl<'s> Evaluator<'s> {
             }
         }
         paths
+    }
+
+    /// The rules that have decided the conversation, whatever they match today. An edit keeps a rule's name, but not its number.
+    pub(crate) fn recorded_rules(&self, exchange: &Exchange) -> Vec<&LiveRule<'s>> {
+        let rules = exchange
+            .rules
+            .iter()
+            .filter_map(|name| self.rules.get(*self.rule_indexes.get(name.as_str())?));
+        rules.filter(|live| (live.rule.effect == Effect::Deny) == exchange.is_denied).collect()
+    }
+
+    /// The routers and exit nodes whose selectors also match the addresses behind them.
+    pub(crate) fn routers(&self, is_source: bool) -> Vec<Rc<Endpoint<'s>>> {
+        let routes =
+            self.tenant.routes.values().filter(|_| self.policy.routers == Routers::IncludeSubnets);
+        let routers = routes.filter_map(|route| {
+            let router = self.endpoints(Host::Node(route.via)).first()?.clone();
+            (!is_source || self.is_inbound(router.node, route.prefix))
+                .then_some((route.via, router))
+        });
+        BTreeMap::from_iter(routers).into_values().collect()
     }
 
     /// The indexes of the rules that match the endpoint.
@@ -228,7 +258,7 @@ impl<'s> Evaluator<'s> {
     pub(crate) fn endpoints(&self, host: Host) -> Rc<[Rc<Endpoint<'s>>]> {
         let host = match host {
             Host::Address(cvlan, it) => Host::Address(cvlan, self.addresses.representative(it)),
-            Host::Node(_) | Host::Internet(_) => host,
+            Host::Node(_) | Host::Former(_) | Host::Internet(_) => host,
         };
         if let Some(known) = self.endpoints.borrow().get(&host) {
             return known.clone();
@@ -237,6 +267,7 @@ impl<'s> Evaluator<'s> {
         yield_point();
         let found: Rc<[_]> = match host {
             Host::Node(id) => self.resolve_node(id).into_iter().collect(),
+            Host::Former(_) => self.resolve_former(host).into_iter().collect(),
             Host::Address(cvlan, address) => self.resolve_address(cvlan, address).into(),
             Host::Internet(cvlan) => {
                 self.externals(cvlan).filter(|it| it.exit_node().is_some()).collect()
@@ -257,6 +288,16 @@ impl<'s> Evaluator<'s> {
         self.tenant.cvlans.contains_key(&node.cvlan).then(|| {
             let subject = Subject::new(self.tenant, node);
             let class = self.nodes.class(self.tenant, node);
+            let matching = self.by_class.borrow_mut().entry(class).or_default().clone();
+            Rc::new(Endpoint { node, behind: None, subject, matching })
+        })
+    }
+
+    fn resolve_former(&self, host: Host) -> Option<Rc<Endpoint<'s>>> {
+        let Former { node, groups, .. } = self.recording.former(host)?;
+        self.tenant.cvlans.contains_key(&node.cvlan).then(|| {
+            let subject = Subject::former(node, groups);
+            let class = self.nodes.former_class(self.tenant, node, groups);
             let matching = self.by_class.borrow_mut().entry(class).or_default().clone();
             Rc::new(Endpoint { node, behind: None, subject, matching })
         })
@@ -291,7 +332,7 @@ impl<'s> Evaluator<'s> {
 }
 
 /// A device with an exit node uses no other.
-fn has_tunnel(from: &Endpoint<'_>, to: &Endpoint<'_>) -> bool {
+pub(crate) fn has_tunnel(from: &Endpoint<'_>, to: &Endpoint<'_>) -> bool {
     from.node.cvlan == to.node.cvlan
         && from.node.id != to.node.id
         && to.exit_node().zip(from.node.details.exit()).is_none_or(|(exit, own)| exit == own)

@@ -5,7 +5,7 @@
 //!                                                                   ├─► usage     each rule's last use
 //!                                                                   └─► suggest   narrower allow rules
 //! ```
-//! The rule that a reporter recorded is ignored, because an edit gives a rule a new number.
+//! A record is evidence only for what it names, as that was when the packet passed: see `identity.rs`. A lost record is no evidence.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -13,9 +13,11 @@
 
 mod address_classes;
 mod evaluator;
+mod identity;
 mod node_classes;
 pub mod recording;
 pub mod replay;
+mod scans;
 pub mod suggest;
 mod unobserved;
 pub mod usage;

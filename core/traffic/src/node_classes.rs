@@ -50,6 +50,16 @@ impl NodeClasses {
         named
     }
 
+    pub(crate) fn former_class(
+        &self,
+        tenant: &TenantState,
+        node: &Node,
+        groups: &BTreeSet<GroupId>,
+    ) -> NodeClass {
+        let groups = self.groups.intersection(groups).map(|id| (*id, true)).collect();
+        NodeClass { groups, ..self.class(tenant, node) }
+    }
+
     pub(crate) fn class(&self, tenant: &TenantState, node: &Node) -> NodeClass {
         let groups = self.groups.iter().filter_map(|id| {
             let group = tenant.groups.get(id)?;

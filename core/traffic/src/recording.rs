@@ -1,13 +1,15 @@
 //! The input of every analysis: a tenant's conversations, and the nodes that could not report theirs.
 
 use cvlan_base::flows::{ICMP, TCP, UDP};
-use cvlan_core::id::{CvlanId, NodeId, Seq, TenantId};
+use cvlan_core::id::{CvlanId, GroupId, NodeId, Seq, TenantId, UserId};
 use cvlan_core::policy::port::Port;
+use cvlan_core::policy::rule::RULES_MAX;
 use cvlan_core::state::{Node, Reached, Status, TenantState};
 use cvlan_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 
 /// Maximum number of items that a sentence names.
 const NAMED_MAX: usize = 3;
@@ -15,15 +17,37 @@ const NAMED_MAX: usize = 3;
 /// The initiator or the responder of a conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
+    /// A node with its identity of today, or a deleted one with its last.
     Node(NodeId),
+    /// A node with another identity: an index of [`Recording::formers`].
+    Former(usize),
     /// An external address, in the routing table of this CVLAN.
     Address(CvlanId, IpAddr),
     /// An unknown address behind an exit node.
     Internet(CvlanId),
 }
 
+/// The initiator and the responder.
+pub type Pair = [Host; 2];
+
+/// A node with its owner, tags and groups.
+pub type Identity = (NodeId, Option<UserId>, Vec<String>, BTreeSet<GroupId>);
+
+/// A node as it was before a change: see `identity.rs`.
+#[derive(Debug)]
+pub struct Former {
+    pub(crate) node: Node,
+    /// Only those that still exist.
+    pub(crate) groups: BTreeSet<GroupId>,
+    pub(crate) is_continued: bool,
+    /// The node lacks the owner or a tag today.
+    pub(crate) has_lost_role: bool,
+    /// It lacks one of those, or a group.
+    pub(crate) has_lost: bool,
+}
+
 /// The protocol and port of a conversation, as rules distinguish them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     Port(Port),
     /// It passes if any port is open.
@@ -41,6 +65,16 @@ impl Target {
             _ => Self::Port(Port::Other),
         }
     }
+
+    /// A TCP port responds to a probe with one packet, a reset or a SYN-ACK. Among many probes, some are sent twice.
+    pub fn is_answered(self, connections: u64, packets_received: u64) -> bool {
+        packets_received
+            > match self {
+                Self::Port(Port::Tcp(_)) => connections,
+                Self::Folded => connections.saturating_mul(2),
+                Self::Port(Port::Udp(_) | Port::Other) | Self::Ping => 0,
+            }
+    }
 }
 
 impl fmt::Display for Target {
@@ -55,16 +89,32 @@ impl fmt::Display for Target {
 }
 
 /// One recorded conversation.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Exchange {
+    /// At its first packet.
     pub from: Host,
     pub to: Host,
+    /// The ends at its last packet. They differ after a change of groups, and in an undivided record of version 0.4.
+    pub last_pair: Pair,
     pub target: Target,
     pub is_denied: bool,
+    /// According to any of its reporters.
+    pub is_answered: bool,
+    /// A bit for each kind of reporter.
+    pub reporters: u8,
+    /// The names of the rules that have decided it.
+    pub rules: Vec<String>,
     pub connections: u64,
     pub packets_sent: u64,
-    pub packets_received: u64,
+    pub first_ms: u64,
     pub last_ms: u64,
+}
+
+impl Exchange {
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = Pair> {
+        let first = [self.from, self.to];
+        [first].into_iter().chain((self.last_pair != first).then_some(self.last_pair))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,12 +122,21 @@ pub struct Recording {
     pub exchanges: Vec<Exchange>,
     /// The ends that no longer exist: see [`departed_node`].
     pub departed: BTreeMap<NodeId, Node>,
-    /// The CVLANs without flow logs.
+    /// [`Self::identify`] fills both.
+    pub formers: Vec<Former>,
+    pub identities: BTreeMap<Identity, Host>,
+    /// The CVLANs without flow logs, and those of `lost`.
     pub unlogged: BTreeSet<CvlanId>,
+    /// The CVLANs that lack all records of a part of the time.
+    pub lost: BTreeSet<CvlanId>,
     /// The nodes that report nothing, including those of `unlogged`.
     pub unobserved: BTreeSet<NodeId>,
-    /// The reporters that have lost records.
+    /// The reporters that have lost records, or have not sent them yet.
     pub incomplete: BTreeSet<NodeId>,
+    /// The times whose records a reporter has lost for good.
+    pub losses: BTreeMap<NodeId, Vec<RangeInclusive<u64>>>,
+    /// The identities whose conversations were erased.
+    pub erased: Vec<Host>,
 }
 
 impl Recording {
@@ -85,10 +144,35 @@ impl Recording {
         tenant.nodes.get(&id).map(|node| &**node).or_else(|| self.departed.get(&id))
     }
 
+    /// The node with the host's identity.
+    pub(crate) fn node_of<'s>(&'s self, tenant: &'s TenantState, host: Host) -> Option<&'s Node> {
+        let Host::Node(id) = host else { return Some(&self.former(host)?.node) };
+        self.node(tenant, id)
+    }
+
+    /// Returns true if no CVLAN has complete records.
+    pub(crate) fn is_lost(&self, tenant: &TenantState) -> bool {
+        !self.lost.is_empty() && tenant.cvlans.keys().all(|id| self.unlogged.contains(id))
+    }
+
+    /// Returns true if there was a time of which neither node has its records.
+    pub(crate) fn share_gap(&self, a: NodeId, b: NodeId) -> bool {
+        let times = |id| match self.unobserved.contains(&id) {
+            true => std::slice::from_ref(&(0..=u64::MAX)),
+            false => self.losses.get(&id).map_or(&[][..], Vec::as_slice),
+        };
+        times(a)
+            .iter()
+            .any(|a| times(b).iter().any(|b| a.start() <= b.end() && b.start() <= a.end()))
+    }
+
     pub(crate) fn host_name(&self, tenant: &TenantState, host: Host) -> String {
         match host {
             Host::Node(id) => {
                 self.node(tenant, id).map_or_else(|| id.text(), |node| node.name.to_string())
+            }
+            Host::Former(_) => {
+                self.former(host).map(|it| it.node.name.to_string()).unwrap_or_default()
             }
             Host::Address(_, address) => address.to_string(),
             Host::Internet(_) => "internet".to_owned(),
@@ -131,7 +215,16 @@ pub fn departed_node(tenant: TenantId, id: NodeId, last: &v1::FlowSubject) -> No
 
 /// `a, b, c and 4 more`.
 pub(crate) fn name_some(items: impl ExactSizeIterator<Item: ToString>) -> String {
-    let more = items.len().saturating_sub(NAMED_MAX);
-    let named = Vec::from_iter(items.take(NAMED_MAX).map(|item| item.to_string())).join(", ");
+    name_first(NAMED_MAX, items)
+}
+
+/// For a list in which the reader has to check each item.
+pub(crate) fn name_all(items: impl ExactSizeIterator<Item: ToString>) -> String {
+    name_first(RULES_MAX, items)
+}
+
+fn name_first(count: usize, items: impl ExactSizeIterator<Item: ToString>) -> String {
+    let more = items.len().saturating_sub(count);
+    let named = Vec::from_iter(items.take(count).map(|item| item.to_string())).join(", ");
     if more == 0 { named } else { format!("{named} and {more} more") }
 }

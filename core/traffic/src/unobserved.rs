@@ -35,8 +35,12 @@ impl<'e, 's> SilentEndpoints<'e, 's> {
         Self { evaluator, sets }
     }
 
-    /// The ends of all unobserved pairs that the rule matches.
-    pub(crate) fn ends(&self, live: &LiveRule<'s>) -> Vec<SilentEnd<'s>> {
+    /// The ends of all pairs that the rule matches, and whose nodes were silent together.
+    pub(crate) fn ends(
+        &self,
+        live: &LiveRule<'s>,
+        are_together: impl Fn(NodeId, NodeId) -> bool,
+    ) -> Vec<SilentEnd<'s>> {
         let mut ends = Vec::new();
         for ((_, owner), set) in self.sets.iter().filter(|(_, set)| set.len() > 1) {
             let is_same_user = owner.is_some();
@@ -48,7 +52,10 @@ impl<'e, 's> SilentEndpoints<'e, 's> {
                 let paired = own.iter().filter(|end| {
                     yield_point();
                     let mut others = others.iter().filter(|other| other.node.id != end.node.id);
-                    others.any(|other| end.has_owner_of(other) == is_same_user)
+                    others.any(|other| {
+                        end.has_owner_of(other) == is_same_user
+                            && are_together(end.node.id, other.node.id)
+                    })
                 });
                 let role = Role { is_source, is_same_user };
                 ends.extend(paired.map(|it| SilentEnd { endpoint: it.clone(), role }));

@@ -1,7 +1,7 @@
-//! Sums the recorded conversations that each rule matches.
+//! Sums the recorded conversations that each rule has decided or matches.
 
-use crate::evaluator::{Evaluator, LiveRule, Path};
-use crate::recording::{Exchange, Recording, Target, name_some};
+use crate::evaluator::{Evaluator, LiveRule, Path, Role};
+use crate::recording::{Exchange, Pair, Recording, Target, name_some};
 use crate::unobserved::{SilentEndpoints, node_names};
 use cvlan_core::name::plural;
 use cvlan_core::policy::analysis::check::PolicySnapshot;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 const USED: &str = "used";
 const UNUSED: &str = "unused";
-const UNKNOWN: &str = "unknown";
+pub(crate) const UNKNOWN: &str = "unknown";
 
 #[derive(Clone, Default)]
 struct Tally<'s> {
@@ -61,26 +61,48 @@ pub fn usage(
 fn tally<'s>(evaluator: &Evaluator<'s>) -> Vec<Tally<'s>> {
     let mut tallies = vec![Tally::default(); evaluator.rules.len()];
     for exchange in &evaluator.recording.exchanges {
-        let paths = evaluator.paths(exchange);
-        let mut certain_paths = BTreeMap::<usize, usize>::new();
-        for path in &paths {
-            for live in deciding(path, exchange) {
-                let has_ports = exchange.target != Target::Folded || live.ports == Ports::all();
-                *certain_paths.entry(live.index).or_default() +=
-                    usize::from(has_ports && path.is_active());
+        let recorded = evaluator.recorded_rules(exchange).into_iter();
+        let mut rules = BTreeMap::from_iter(recorded.map(|live| (live.index, true)));
+        for pair in evaluator.recording.evidenced(exchange) {
+            for (index, is_certain) in matching_rules(evaluator, pair, exchange) {
+                *rules.entry(index).or_default() |= is_certain;
             }
         }
-
-        let active = paths.iter().filter(|path| path.is_active()).count().max(1);
-        for (index, count) in certain_paths {
+        for (index, is_certain) in rules {
             match tallies.get_mut(index) {
-                Some(tally) if count == active => tally.add(exchange),
+                Some(tally) if is_certain => tally.add(exchange),
                 Some(tally) => tally.possible = Some(exchange),
                 None => {}
             }
         }
     }
     tallies
+}
+
+/// The index of each rule, and whether it matches on all paths and ports.
+fn matching_rules(
+    evaluator: &Evaluator<'_>,
+    pair: Pair,
+    exchange: &Exchange,
+) -> impl Iterator<Item = (usize, bool)> {
+    let paths = evaluator.paths(pair);
+    let mut certain_paths = BTreeMap::<usize, usize>::new();
+    for path in &paths {
+        for live in deciding(path, exchange) {
+            let has_ports = exchange.target != Target::Folded || live.ports == Ports::all();
+            *certain_paths.entry(live.index).or_default() +=
+                usize::from(has_ports && path.is_active());
+        }
+    }
+    let active = paths.iter().filter(|path| path.is_active()).count().max(1);
+    certain_paths.into_iter().map(move |(index, count)| (index, count == active))
+}
+
+fn matches_erased(evaluator: &Evaluator<'_>, live: &LiveRule<'_>) -> bool {
+    let mut endpoints =
+        evaluator.recording.erased.iter().flat_map(|host| evaluator.endpoints(*host).to_vec());
+    let roles = [true, false].map(|is_source| Role { is_source, is_same_user: false });
+    endpoints.any(|it| roles.iter().any(|role| evaluator.matching(&it, *role).contains(live.index)))
 }
 
 fn deciding<'e, 's>(path: &Path<'e, 's>, exchange: &Exchange) -> Vec<&'e LiveRule<'s>> {
@@ -116,14 +138,21 @@ fn classify<'s>(
     }
 
     let cvlans = silent.unlogged_cvlans(live);
+    let Evaluator { recording, tenant, .. } = evaluator;
+    if recording.is_lost(tenant) || cvlans.iter().any(|id| recording.lost.contains(id)) {
+        return (UNKNOWN, "the records of a part of this time are missing".to_owned());
+    }
     let cvlans = Vec::from_iter(cvlans.iter().filter_map(|id| evaluator.tenant.cvlans.get(id)));
     if !cvlans.is_empty() {
         let names = name_some(cvlans.iter().map(|cvlan| &cvlan.record.name));
         return (UNKNOWN, format!("flow logs are off in {names}"));
     }
-    let nodes = node_names(&silent.ends(live));
+    let nodes = node_names(&silent.ends(live, |_, _| true));
     if !nodes.is_empty() {
         return (UNKNOWN, format!("records are missing between {}", name_some(nodes.iter())));
+    }
+    if matches_erased(evaluator, live) {
+        return (UNKNOWN, "it may apply to erased records".to_owned());
     }
     match live.rule.effect {
         Effect::Allow => (UNUSED, "no recorded conversation".to_owned()),

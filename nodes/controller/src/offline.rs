@@ -365,6 +365,11 @@ pub async fn restore(
             "            repeat them after the start; `restore --newer FILE` lists them from a newer export or log"
         ),
     }
+    println!("flows       a backup has no flow logs and no login records, so both start empty");
+    println!(
+        "            rules without new traffic are `unknown`, and `policy suggest` keeps them"
+    );
+    println!("            to use only the new records, pass --since with a time after the start");
     println!(
         "now         start cvlan-api --data-dir {} with that member's settings, then run \
          `cvlanctl cluster add`",

@@ -34,7 +34,7 @@ mod tests {
             responder: rng.bytes::<16>()[..[0, 4, 16][rng.below(3) as usize]].to_vec(),
             protocol: TCP.into(),
             port: rng.below(1 << 16) as u32,
-            bytes_sent: rng.next(),
+            bytes_sent: rng.below(1 << 52),
             first_s: rng.below(3_600) as u32,
             last_s: 3_599,
             ..Default::default()

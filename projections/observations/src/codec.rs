@@ -8,6 +8,7 @@
 //! A record omits each field in brackets that equals that of the record before it. The keys stand together, so that a query can
 //! reject a report without reading its totals.
 
+use crate::clock;
 use crate::record::{Counters, Record, RecordKey, Service, StoredEnd, Vantage};
 use crate::report::Report;
 use crate::time::Window;
@@ -96,6 +97,11 @@ pub(crate) fn visit(
         each(&record);
     }
     totals.0.is_empty().then_some(losses)
+}
+
+/// The correction of the row's times: see `clock.rs`.
+pub(crate) fn offset_ms(data: &[u8], period: Window) -> Option<i64> {
+    Some(clock::offset_ms(&Sections::of(data)?.losses, period))
 }
 
 /// Returns true if the key of a record is wanted.

@@ -19,10 +19,25 @@ pub struct Conversation {
     pub(crate) rule: u32,
     /// The sum of each vantage.
     pub(crate) sums: [Counters; 3],
+    /// A bit for each vantage that has reported IPv6, and for each that has reported IPv4 or an unknown family.
+    pub(crate) ipv6_vantages: u8,
+    pub(crate) other_vantages: u8,
 }
 
 impl Conversation {
-    pub(crate) fn add(&mut self, record: &Record) {
+    /// Each reporter's own numbers.
+    pub fn reports(&self) -> impl Iterator<Item = Counters> {
+        self.sums.into_iter().filter(|sum| *sum != Counters::default())
+    }
+
+    /// A bit for each vantage that has reported it.
+    pub fn vantages(&self) -> u8 {
+        self.ipv6_vantages | self.other_vantages
+    }
+
+    pub(crate) fn add(&mut self, record: &Record, is_ipv6: bool) {
+        let vantages = if is_ipv6 { &mut self.ipv6_vantages } else { &mut self.other_vantages };
+        *vantages |= 1 << record.vantage as u8;
         if let Some(sum) = self.sums.get_mut(record.vantage as usize) {
             *sum = sum.sum(record.counters);
             self.counters = self.counters.max(*sum);

@@ -8,13 +8,17 @@
 //! order and the repetitions. All methods block. Start reading at `write.rs`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]
 
+mod clock;
 mod codec;
 mod conversation;
 mod describe;
+mod division;
+mod erasure;
+mod eviction;
 mod feed;
+pub mod increments;
 mod logins;
 mod node_numbers;
-mod overlap;
 mod parties;
 mod record;
 mod report;
@@ -29,10 +33,12 @@ mod timeline;
 mod traffic;
 mod write;
 
+pub use clock::{GAP_CLOCK, mark_clock_offset};
 pub use conversation::Conversation;
-pub use describe::{Described, Gap, Party};
+pub use describe::{Described, Gap, Part, Party};
+pub use eviction::GAP_SIZE_LIMIT;
 pub use feed::{Kinds, is_caught_up};
-pub use record::{Counters, Service, Vantage};
+pub use record::{Counters, Service, Vantage, end_of_second};
 pub use report::hour_of;
 pub use retention::Retention;
 pub use selection::{Everything, Roles, Selection};

@@ -78,7 +78,7 @@ impl<'s> Parties<'s> {
             StoredEnd::Address(address) => End::Address(address),
             StoredEnd::Node(_) | StoredEnd::Internet => End::Internet,
         };
-        Party { end, cvlan, then: None, last: None }
+        Party { end, cvlan, then: None }
     }
 
     pub fn find(&self, party: &Party) -> Option<u32> {

@@ -157,6 +157,15 @@ impl Record {
         }
     }
 
+    /// Adds the totals of another time.
+    pub fn sum(self, other: Self) -> Self {
+        Self {
+            counters: self.counters.sum(other.counters),
+            time: self.time.hull(other.time),
+            ..self
+        }
+    }
+
     /// The time whose names it has.
     pub fn named_at_ms(&self) -> u64 {
         end_of_second(self.time.since_ms)
@@ -164,6 +173,6 @@ impl Record {
 }
 
 /// A change within a packet's second counts as earlier, because it may have let the packet pass.
-pub(crate) fn end_of_second(time_ms: u64) -> u64 {
+pub fn end_of_second(time_ms: u64) -> u64 {
     Window::period(time_ms, 1000).until_ms
 }

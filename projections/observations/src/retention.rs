@@ -1,4 +1,4 @@
-//! Removes old observations. Above the size limit, the tenant with the most flows loses its oldest hour.
+//! Removes old observations. `eviction.rs` chooses the flows that exceed the size limit.
 
 use crate::store::{
     Result, Store, collect_rows, execute, for_each_row, number, number_or_zero, raise_floor,
@@ -20,10 +20,10 @@ pub struct Retention {
 }
 
 /// A tenant's stored flows.
-struct Usage {
-    tenant: TenantId,
-    bytes: u64,
-    oldest_hour: Window,
+pub(crate) struct Usage {
+    pub tenant: TenantId,
+    pub bytes: u64,
+    pub oldest_hour: Window,
 }
 
 impl Store {
@@ -31,18 +31,13 @@ impl Store {
         let since_ms = Window::period(retention.flows_since_ms, HOUR_MS).since_ms;
         loop {
             let mut tenants = self.read(usage)?;
-            let bytes: u64 = tenants.iter().map(|it| it.bytes).sum();
-            let is_expired = |it: &Usage| it.oldest_hour.since_ms < since_ms;
-            if bytes > retention.flow_bytes_max && !tenants.iter().any(is_expired) {
-                tenants = tenants.into_iter().max_by_key(|it| it.bytes).into_iter().collect();
-            } else {
-                tenants.retain(is_expired);
-            }
+            tenants.retain(|it| it.oldest_hour.since_ms < since_ms);
             if tenants.is_empty() {
                 break;
             }
             tenants.iter().try_for_each(|it| self.remove_hour(it.tenant, it.oldest_hour))?;
         }
+        self.evict(retention.flow_bytes_max)?;
         for tenant in self.tenants() {
             self.prune_timeline(tenant, since_ms)?;
         }
@@ -55,22 +50,18 @@ impl Store {
         for_each_row(&db, "PRAGMA incremental_vacuum(16384)", (), |_| Ok(()))
     }
 
-    fn remove_hour(&self, tenant: TenantId, hour: Window) -> Result<()> {
+    pub(crate) fn remove_hour(&self, tenant: TenantId, hour: Window) -> Result<()> {
         let mut db = self.writer.lock();
         let db = db.transaction()?;
         let id = tenant.0.as_bytes();
         let hour_ms = signed(hour.since_ms);
-        let day_ms = signed(Window::period(hour.since_ms, DAY_MS).since_ms);
 
         let rows = "FROM observations WHERE kind = 1 AND tenant = ? AND time_ms = ?";
         let sql = format!("SELECT sum(length(data) + {ROW_BYTES}) {rows}");
         let bytes = number_or_zero(&db, &sql, (id, hour_ms))?;
         execute(&db, &format!("DELETE {rows}"), (id, hour_ms))?;
         execute(&db, "DELETE FROM losses WHERE tenant = ? AND time_ms = ?", (id, hour_ms))?;
-        execute(&db, "DELETE FROM summaries WHERE tenant = ? AND time_ms = ?", (id, day_ms))?;
-        let sql = "UPDATE days SET bytes = bytes - ?, summary_bytes = 0, changed = changed + 1
-                   WHERE tenant = ? AND time_ms = ?";
-        execute(&db, sql, (signed(bytes), id, day_ms))?;
+        shrink_day(&db, tenant, hour, signed(bytes))?;
         raise_floor(&db, tenant, hour.until_ms + 1)?;
         Ok(db.commit()?)
     }
@@ -114,7 +105,28 @@ impl Store {
     }
 }
 
-fn usage(db: &Connection) -> Result<Vec<Usage>> {
+/// Counts bytes that an hour has lost, and drops the summaries of its day.
+pub(crate) fn shrink_day(
+    db: &Connection,
+    tenant: TenantId,
+    hour: Window,
+    bytes: i64,
+) -> Result<()> {
+    let id = tenant.0.as_bytes();
+    let day_ms = signed(Window::period(hour.since_ms, DAY_MS).since_ms);
+    execute(db, "DELETE FROM summaries WHERE tenant = ? AND time_ms = ?", (id, day_ms))?;
+    let sql = "UPDATE days SET bytes = bytes - ?, summary_bytes = 0, changed = changed + 1
+               WHERE tenant = ? AND time_ms = ?";
+    execute(db, sql, (bytes, id, day_ms))
+}
+
+/// The hours in which a tenant has reports, oldest first.
+pub(crate) fn hours(db: &Connection, tenant: TenantId) -> Result<Vec<Window>> {
+    let sql = "SELECT DISTINCT time_ms FROM observations WHERE kind = 1 AND tenant = ? ORDER BY 1";
+    collect_rows(db, sql, [tenant.0.as_bytes()], |row| Ok(Window::period(number(row, 0)?, HOUR_MS)))
+}
+
+pub(crate) fn usage(db: &Connection) -> Result<Vec<Usage>> {
     let sql = "SELECT tenant, sum(bytes + summary_bytes),
                       (SELECT min(time_ms) FROM observations WHERE kind = 1 AND tenant = days.tenant) AS oldest
                FROM days GROUP BY tenant HAVING oldest IS NOT NULL";

@@ -42,6 +42,11 @@ pub trait Selection {
         true
     }
 
+    /// The result also sums each hour or day, if this is its length.
+    fn period_ms(&self) -> Option<u64> {
+        None
+    }
+
     /// Called for each report, so that a long query can be paused.
     fn yield_point(&self) {}
 }

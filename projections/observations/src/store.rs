@@ -1,5 +1,6 @@
-//! The SQLite file, and the two tables that are also kept in memory.
+//! The SQLite file, and the tables that are also kept in memory.
 
+use crate::erasure::Erasures;
 use crate::node_numbers::NodeNumbers;
 use crate::timeline::Timeline;
 use cvlan_base::id::{NodeId, TenantId};
@@ -69,12 +70,14 @@ pub struct Store {
     path: PathBuf,
     /// Declared before the writer, which must close last to remove the write-ahead log.
     readers: Mutex<Vec<Connection>>,
-    /// Its holder alone changes `nodes` and `timelines`, after a commit.
+    /// Its holder alone changes `nodes`, `timelines` and `erasures`, after a commit.
     pub(crate) writer: Mutex<Connection>,
     pub(crate) nodes: RwLock<NodeNumbers>,
     pub(crate) timelines: RwLock<BTreeMap<TenantId, Timeline>>,
+    pub(crate) erasures: RwLock<Erasures>,
     /// New positions are above this time in microseconds, so a replaced file repeats none that a reader has passed.
     pub(crate) opened_us: u64,
+    began_us: u64,
 }
 
 impl Store {
@@ -92,15 +95,22 @@ impl Store {
             other => return Err(Error::Format(other)),
         }
         db.execute_batch("PRAGMA synchronous = FULL; PRAGMA journal_size_limit = 16777216")?;
+        // A row moves whenever it changes, and an erasure could not reach its earlier copies.
+        db.execute_batch("PRAGMA secure_delete = FAST")?;
 
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let opened_us = now.as_millis() as u64 * 1000;
+        let sql = "SELECT coalesce((SELECT min(position) FROM observations), ?)";
+        let began_us = number_or_zero(&db, sql, [signed(opened_us)])?;
         Ok(Self {
             path,
             readers: Mutex::default(),
             nodes: RwLock::new(load_nodes(&db)?),
             timelines: RwLock::new(load_timelines(&db)?),
+            erasures: RwLock::new(Erasures::load(&db)?),
             writer: Mutex::new(db),
-            opened_us: now.as_millis() as u64 * 1000,
+            opened_us,
+            began_us,
         })
     }
 
@@ -112,6 +122,11 @@ impl Store {
     /// The tenants that have a timeline. It does not block.
     pub fn tenants(&self) -> Vec<TenantId> {
         self.timelines.read().keys().copied().collect()
+    }
+
+    /// It has existed since this time at the latest.
+    pub fn began_ms(&self) -> u64 {
+        self.began_us / 1000
     }
 
     /// The position of the last change.

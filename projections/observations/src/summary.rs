@@ -8,11 +8,11 @@ use crate::store::{
     Error, Result, Store, blob, collect_rows, execute, for_each_row, number, signed, uuid,
 };
 use crate::time::{DAY_MS, Window};
-use cvlan_base::flows::HOUR_MS;
+use crate::write::{is_ipv6_key, report_key};
+use cvlan_base::flows::{Family, HOUR_MS};
 use cvlan_base::id::TenantId;
 use foldhash::HashMap;
-use rusqlite::Connection;
-use uuid::Uuid;
+use rusqlite::{Connection, Row};
 
 struct Day {
     tenant: TenantId,
@@ -48,8 +48,13 @@ impl Store {
         let transaction = db.transaction()?;
         let tenant = day.tenant.0.as_bytes();
         let time_ms = signed(day.period.since_ms);
-        for (reporter, data) in &summaries {
-            let params = (tenant, time_ms, reporter.as_bytes(), data);
+        execute(
+            &transaction,
+            "DELETE FROM summaries WHERE tenant = ? AND time_ms = ?",
+            (tenant, time_ms),
+        )?;
+        for (key, data) in &summaries {
+            let params = (tenant, time_ms, key, data);
             execute(&transaction, "REPLACE INTO summaries VALUES (?, ?, ?, ?)", params)?;
         }
         let bytes: i64 = summaries.iter().map(|(_, data)| data.len() as i64).sum();
@@ -60,12 +65,13 @@ impl Store {
         Ok(true)
     }
 
-    /// Returns each reporter with its encoded summary.
-    fn sum_day(&self, db: &Connection, day: &Day) -> Result<Vec<(Uuid, Vec<u8>)>> {
+    /// Returns the key and the data of each summary.
+    fn sum_day(&self, db: &Connection, day: &Day) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let sql = "SELECT key, position FROM observations WHERE kind = 1 AND tenant = ? AND time_ms BETWEEN ? AND ?";
         let Window { since_ms, until_ms } = day.period;
         let params = (day.tenant.0.as_bytes(), signed(since_ms), signed(until_ms));
-        let mut rows = collect_rows(db, sql, params, |row| Ok((uuid(row, 0)?, number(row, 1)?)))?;
+        let mut rows =
+            collect_rows(db, sql, params, |row| Ok((summary_key(row)?, number(row, 1)?)))?;
         rows.sort_unstable();
 
         let mut parties = Parties::new(self, day.tenant);
@@ -73,10 +79,19 @@ impl Store {
         for reports in rows.chunk_by(|(a, _), (b, _)| a == b) {
             let sum = sum_reports(db, &mut parties, reports.iter().map(|(_, position)| *position))?;
             let data = codec::encode(&sum, Frame { period: day.period, position: 0 });
-            summaries.extend(reports.first().map(|(reporter, _)| (*reporter, data)));
+            summaries.extend(reports.first().map(|(key, _)| (key.clone(), data)));
         }
         Ok(summaries)
     }
+}
+
+/// A reporter has a second summary for IPv6.
+fn summary_key(row: &Row) -> Result<Vec<u8>> {
+    let reporter = uuid(row, 0)?;
+    Ok(match is_ipv6_key(blob(row, 0)?) {
+        true => report_key(reporter, Family::Ipv6.mark_run(0)),
+        false => reporter.into(),
+    })
 }
 
 /// Records stay apart if an end has changed its name or its owner between them.
@@ -89,10 +104,7 @@ fn sum_reports(
     let mut add = |record: &Record| {
         let ends =
             [record.key.from, record.key.to].map(|it| parties.node(it, record.named_at_ms()));
-        let add = |sum: &mut Record| {
-            sum.counters = sum.counters.sum(record.counters);
-            sum.time = sum.time.hull(record.time);
-        };
+        let add = |sum: &mut Record| *sum = sum.sum(*record);
         let first = Record { changed: 0, ..*record };
         sums.entry((record.key, record.vantage, ends)).and_modify(add).or_insert(first);
     };
@@ -100,6 +112,10 @@ fn sum_reports(
         let sql = "SELECT time_ms, data FROM observations WHERE position = ?";
         for_each_row(db, sql, [signed(position)], |row| {
             let frame = Frame { period: Window::period(number(row, 0)?, HOUR_MS), position };
+            // A row with a wrong clock may belong to another day.
+            if codec::offset_ms(blob(row, 1)?, frame.period).ok_or(Error::Damaged)? != 0 {
+                return Ok(());
+            }
             codec::visit(blob(row, 1)?, frame, &mut add).map(drop).ok_or(Error::Damaged)
         })?;
     }

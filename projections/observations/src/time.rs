@@ -25,6 +25,13 @@ impl Window {
         (since_ms <= until_ms).then_some(Self { since_ms, until_ms })
     }
 
+    pub fn shifted(self, offset_ms: i64) -> Self {
+        Self {
+            since_ms: self.since_ms.saturating_add_signed(offset_ms),
+            until_ms: self.until_ms.saturating_add_signed(offset_ms),
+        }
+    }
+
     /// The shortest window that contains both.
     pub fn hull(self, other: Self) -> Self {
         Self {

@@ -1,5 +1,6 @@
 //! What a tenant's nodes, rules and CVLANs were at each time. The log has the same facts, but each time costs a replay there.
 
+use crate::record::Service;
 use crate::time::Window;
 use cvlan_base::flows::End;
 use cvlan_base::id::{CvlanId, NodeId};
@@ -44,6 +45,13 @@ pub struct Timeline {
     subjects: OrdMap<SubjectKey, Vec<Arc<FlowSubject>>>,
     /// The nodes that have had each address.
     holders: OrdMap<IpAddr, OrdSet<NodeId>>,
+    /// The nodes that have an erased entry.
+    erased: OrdSet<NodeId>,
+}
+
+/// The fields whose change starts new totals.
+pub(crate) fn identity(node: &FlowSubject) -> impl PartialEq {
+    (&node.name, &node.cvlan, &node.owner, &node.owner_id, &node.tags, &node.ipv4, &node.ipv6)
 }
 
 fn addresses(subject: &FlowSubject) -> impl Iterator<Item = IpAddr> {
@@ -57,6 +65,7 @@ impl Timeline {
             for address in addresses(&subject) {
                 self.holders.entry(address).or_default().insert(id);
             }
+            self.erased.extend(subject.erased.then_some(id));
         }
 
         let entries = self.subjects.entry(key).or_default();
@@ -104,17 +113,78 @@ impl Timeline {
         holder.map_or(end, |id| End::Node(*id))
     }
 
+    /// The node that an end was at that time.
+    fn node_at(&self, end: End, time_ms: u64) -> Option<&FlowSubject> {
+        let End::Node(id) = self.resolve(end, time_ms) else { return None };
+        Some(self.nearest(SubjectKey::Node(id), time_ms)?)
+    }
+
+    /// The times within the window at which an end got another identity.
+    pub(crate) fn changes_ms(&self, end: End, window: Window) -> impl Iterator<Item = u64> {
+        let node = if let End::Node(id) = end { Some(id) } else { None };
+        let holders =
+            if let End::Address(address) = end { self.holders.get(&address) } else { None };
+        let nodes = node.into_iter().chain(holders.into_iter().flatten().copied());
+        let times = nodes.flat_map(|id| self.entries(SubjectKey::Node(id))).map(|it| it.since_ms);
+        let at = move |ms| self.node_at(end, ms).map(|node| (&node.key, identity(node)));
+        times.filter(move |ms| {
+            window.since_ms < *ms && *ms <= window.until_ms && at(ms - 1) != at(*ms)
+        })
+    }
+
+    pub(crate) fn has_erased(&self) -> bool {
+        !self.erased.is_empty()
+    }
+
+    pub(crate) fn is_erased(&self, end: End, time_ms: u64) -> bool {
+        !matches!(end, End::Node(id) if !self.erased.contains(&id))
+            && self.node_at(end, time_ms).is_some_and(|node| node.erased)
+    }
+
+    /// The descriptions whose flows were erased, each with its part of the window.
+    pub fn erased(&self, window: Window) -> impl Iterator<Item = (NodeId, Window, &FlowSubject)> {
+        self.erased.iter().flat_map(move |id| {
+            let spans = self.spans(SubjectKey::Node(*id), window).filter(|(_, node)| node.erased);
+            spans.map(move |(time, node)| (*id, time, &**node))
+        })
+    }
+
+    /// The time up to which a CVLAN's flows were lost with their store. A store that saw the switch refutes a newer one.
+    pub fn lost_until_ms(&self, cvlan: CvlanId) -> Option<u64> {
+        let entries =
+            self.entries(SubjectKey::Cvlan(cvlan)).iter().filter(|it| !it.name.is_empty());
+        let until_ms =
+            entries.clone().map(|entry| entry.lost_until_ms).filter(|ms| *ms > 0).min()?;
+        let mut earlier = entries.filter(|entry| entry.since_ms < until_ms);
+        earlier.all(|entry| entry.lost_until_ms > 0).then_some(until_ms)
+    }
+
     /// Returns true if a node has had the address at any time.
     pub(crate) fn was_assigned(&self, address: IpAddr) -> bool {
         self.holders.contains_key(&address)
     }
 
-    pub(crate) fn rule_name(&self, number: u32, is_denied: bool, time_ms: u64) -> String {
+    pub(crate) fn rule_name(
+        &self,
+        number: u32,
+        is_denied: bool,
+        service: Service,
+        time_ms: u64,
+    ) -> String {
         match self.nearest(SubjectKey::Rule(number), time_ms) {
             _ if number == 0 && is_denied => String::new(),
+            // A folded record has the number 0, whichever rules allowed it.
+            Some(rule) if service.is_folded && !self.had_rule(&rule.name, time_ms) => String::new(),
             Some(rule) => rule.name.clone(),
             None => format!("#{number}"),
         }
+    }
+
+    fn had_rule(&self, name: &str, time_ms: u64) -> bool {
+        let moment = Window { since_ms: time_ms, until_ms: time_ms };
+        let rules = self.subjects.range(SubjectKey::Rule(1)..=SubjectKey::Rule(u32::MAX));
+        let mut named = rules.filter(|(_, entries)| entries.iter().any(|rule| rule.name == name));
+        named.any(|(key, _)| self.spans(*key, moment).any(|(_, rule)| rule.name == name))
     }
 
     /// The number of a subject's first entries that describe no time from `since_ms` on.

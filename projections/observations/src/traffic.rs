@@ -1,22 +1,24 @@
 //! Sums a tenant's reports into conversations.
 
+use crate::clock::GAP_CLOCK;
 use crate::codec::{self, Frame};
 use crate::conversation::Conversation;
 use crate::describe::{Gap, Party, flow};
-use crate::overlap::remove_overlaps;
 use crate::parties::Parties;
 use crate::record::{Counters, Record, Service, StoredEnd, Vantage, end_of_second};
 use crate::selection::{Prefilter, Roles, Selection};
 use crate::store::{
     Error, Result, Store, blob, collect_rows, floor_ms, for_each_row, number, signed, uuid,
 };
-use crate::time::{DAY_MS, Window};
+use crate::time::{DAY_MS, Window, timestamp};
 use crate::timeline::Timeline;
-use cvlan_base::flows::{End, HOUR_MS};
+use crate::write::is_ipv6_key;
+use cvlan_base::flows::{End, Family, HOUR_MS};
 use cvlan_base::id::{CvlanId, NodeId, TenantId};
 use cvlan_proto::v1;
 use foldhash::HashMap;
 use rusqlite::{Connection, Row};
+use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 /// Maximum number of conversations in a result, and of those that one reporter contributes. The rest is a gap.
@@ -33,23 +35,53 @@ pub struct Traffic {
     /// Earlier flows were removed.
     pub floor_ms: u64,
     pub timeline: Timeline,
+    /// Oldest first, if the selection asks for them.
+    pub periods: Vec<v1::FlowPeriod>,
+    /// The conversations that several rules have decided, by index, with the numbers of those rules.
+    rules: HashMap<usize, BTreeSet<u32>>,
 }
 
 impl Traffic {
     pub fn party(&self, index: usize) -> &Party {
         static UNKNOWN: Party =
-            Party { end: End::Internet, cvlan: CvlanId(Uuid::nil()), then: None, last: None };
+            Party { end: End::Internet, cvlan: CvlanId(Uuid::nil()), then: None };
         self.parties.get(index).unwrap_or(&UNKNOWN)
+    }
+
+    /// The names of all rules that have decided the conversation at this index.
+    pub fn deciding_rules(&self, index: usize) -> Vec<String> {
+        let Some(it) = self.conversations.get(index).filter(|it| !it.service.is_folded) else {
+            return Vec::new();
+        };
+        let earlier = self.rules.get(&index).into_iter().flatten().filter(|rule| **rule != it.rule);
+        let name = |rule: &u32| {
+            self.timeline.rule_name(*rule, it.is_denied, it.service, end_of_second(it.last_ms))
+        };
+        earlier.chain([&it.rule]).map(name).collect()
     }
 
     pub fn flow(&self, it: &Conversation) -> v1::Flow {
         let time = Window { since_ms: it.first_ms, until_ms: it.last_ms };
         let sums = Vantage::ALL.into_iter().zip(it.sums);
         let reporters = sums.filter(|(_, sum)| *sum != Counters::default());
+        let has_both = it.ipv6_vantages & it.other_vantages != 0;
+        let family = (it.ipv6_vantages != 0 && !has_both).then_some(Family::Ipv6);
+        let end = |party: &Party| v1::FlowEnd {
+            second_address: party
+                .address(Family::Ipv6)
+                .filter(|_| has_both)
+                .map(|it| it.to_string()),
+            ..party.to_proto_for(family)
+        };
         v1::Flow {
-            from: Some(self.party(it.from).to_proto()),
-            to: Some(self.party(it.to).to_proto()),
-            rule: self.timeline.rule_name(it.rule, it.is_denied, end_of_second(it.last_ms)),
+            from: Some(end(self.party(it.from))),
+            to: Some(end(self.party(it.to))),
+            rule: self.timeline.rule_name(
+                it.rule,
+                it.is_denied,
+                it.service,
+                end_of_second(it.last_ms),
+            ),
             reported_by: reporters.map(|(vantage, _)| vantage.as_str().to_owned()).collect(),
             ..flow(it.service, it.is_denied, it.counters, time)
         }
@@ -73,10 +105,13 @@ impl Store {
             indexes: HashMap::default(),
             conversations: Vec::new(),
             shares: HashMap::default(),
+            rules: HashMap::default(),
+            period_ms: selection.period_ms(),
+            periods: BTreeMap::new(),
         };
         self.read(|db| {
             scan.days(db, tenant)?;
-            remove_overlaps(&mut scan.conversations, &scan.parties.all);
+            scan.corrected_rows(db, tenant)?;
             let mut gaps = losses(db, tenant, window)?;
             gaps.extend(scan.shares.iter().filter_map(|(reporter, share)| {
                 let cause = GAP_QUERY_LIMIT.to_owned();
@@ -88,6 +123,8 @@ impl Store {
                 gaps,
                 floor_ms: floor_ms(db, tenant)?,
                 timeline: scan.parties.timeline,
+                periods: scan.periods.into_values().collect(),
+                rules: scan.rules,
             })
         })
     }
@@ -134,6 +171,9 @@ struct Scan<'s> {
     indexes: HashMap<(u32, u32, Service, bool), u32>,
     conversations: Vec<Conversation>,
     shares: HashMap<NodeId, Share>,
+    rules: HashMap<usize, BTreeSet<u32>>,
+    period_ms: Option<u64>,
+    periods: BTreeMap<u64, v1::FlowPeriod>,
 }
 
 impl Scan<'_> {
@@ -144,7 +184,10 @@ impl Scan<'_> {
         for_each_row(db, sql, [tenant], |row| {
             let day = Window::period(number(row, 0)?, DAY_MS);
             let Some(part) = day.intersection(self.window) else { return Ok(()) };
-            let (length_ms, sql) = match part == day && row.get(1)? {
+            let (length_ms, sql) = match part == day
+                && self.period_ms != Some(HOUR_MS)
+                && row.get(1)?
+            {
                 true => (
                     DAY_MS,
                     "SELECT 0, time_ms, key, data FROM summaries WHERE tenant = ? AND time_ms BETWEEN ? AND ?",
@@ -157,11 +200,20 @@ impl Scan<'_> {
             };
             let first = Window::period(part.since_ms, length_ms);
             let params = (tenant, signed(first.since_ms), signed(part.until_ms));
-            for_each_row(db, sql, params, |row| self.report(row, length_ms))
+            for_each_row(db, sql, params, |row| self.report(row, length_ms, false))
         })
     }
 
-    fn report(&mut self, row: &Row, length_ms: u64) -> Result<()> {
+    /// The rows of reporters with a wrong clock are found by their real time.
+    fn corrected_rows(&mut self, db: &Connection, tenant: TenantId) -> Result<()> {
+        let sql = "SELECT position, time_ms, key, data FROM losses CROSS JOIN observations USING (tenant, time_ms, key)
+                   WHERE kind = 1 AND tenant = ? AND cause = ? AND until_ms >= ? AND since_ms <= ?";
+        let Window { since_ms, until_ms } = self.window;
+        let params = (tenant.0.as_bytes(), GAP_CLOCK, signed(since_ms), signed(until_ms));
+        for_each_row(db, sql, params, |row| self.report(row, HOUR_MS, true))
+    }
+
+    fn report(&mut self, row: &Row, length_ms: u64, is_corrected: bool) -> Result<()> {
         self.selection.yield_point();
         let period = Window::period(number(row, 1)?, length_ms);
         let reporter = NodeId(uuid(row, 2)?);
@@ -175,12 +227,20 @@ impl Scan<'_> {
             return Ok(());
         }
 
-        let frame = Frame { period, position: number(row, 0)? };
+        let offset_ms = codec::offset_ms(data, period).ok_or(Error::Damaged)?;
+        if (offset_ms != 0) != is_corrected {
+            return Ok(());
+        }
+
+        let is_ipv6 = is_ipv6_key(blob(row, 2)?);
+        let frame = Frame { period: period.shifted(offset_ms), position: number(row, 0)? };
         codec::visit(data, frame, |record| {
-            if let Some(ends) = self.select(record, cvlan)
-                && self.add(record, ends, &mut share).is_none()
-            {
-                share.omitted = Some(record.time.hull(share.omitted.unwrap_or(record.time)));
+            let Some(ends) = self.select(record, cvlan) else { return };
+            match self.index_of(record, ends, &mut share) {
+                Some(index) => self.add(index, record, is_ipv6),
+                None => {
+                    share.omitted = Some(record.time.hull(share.omitted.unwrap_or(record.time)))
+                }
             }
         })
         .ok_or(Error::Damaged)?;
@@ -198,7 +258,7 @@ impl Scan<'_> {
             return None;
         }
         let from = self.name(key.from, cvlan, at_ms);
-        let rule = || self.parties.timeline.rule_name(key.rule, key.is_denied, at_ms);
+        let rule = || self.parties.timeline.rule_name(key.rule, key.is_denied, key.service, at_ms);
         let is_selected = Roles::select(from.roles, to.roles)
             && self.selection.accepts(key.service, key.is_denied, &rule);
         is_selected.then_some([from, to])
@@ -211,14 +271,44 @@ impl Scan<'_> {
             return NamedEnd { node: None, roles };
         };
         while let Some(party) = self.parties.all.get(self.roles.len()) {
-            self.roles.push(self.selection.roles(party));
+            self.roles.push(if party.is_erased() {
+                Roles::default()
+            } else {
+                self.selection.roles(party)
+            });
         }
         let roles = self.roles.get(index as usize).copied().unwrap_or_default();
         NamedEnd { node: Some(index), roles }
     }
 
-    /// Returns `None` if the conversation is new, and beyond a limit.
-    fn add(&mut self, record: &Record, [from, to]: [NamedEnd; 2], share: &mut Share) -> Option<()> {
+    fn add(&mut self, index: usize, record: &Record, is_ipv6: bool) {
+        let Some(conversation) = self.conversations.get_mut(index) else { return };
+        if conversation.rule != record.key.rule {
+            self.rules.entry(index).or_default().extend([conversation.rule, record.key.rule]);
+        }
+        let before = conversation.counters;
+        conversation.add(record, is_ipv6);
+
+        // A period gets the conversation's growth, so a second reporter adds nothing.
+        if let Some(length_ms) = self.period_ms {
+            let growth = conversation.counters.without(before);
+            let since_ms = Window::period(record.time.until_ms, length_ms).since_ms;
+            let period = self.periods.entry(since_ms).or_default();
+            let count =
+                if conversation.is_denied { &mut period.denied } else { &mut period.allowed };
+            *count = count.saturating_add(growth.connections);
+            period.bytes = period.bytes.saturating_add(growth.bytes());
+            period.since = Some(timestamp(since_ms));
+        }
+    }
+
+    /// Finds or adds the record's conversation. Returns `None` if it is new, and beyond a limit.
+    fn index_of(
+        &mut self,
+        record: &Record,
+        [from, to]: [NamedEnd; 2],
+        share: &mut Share,
+    ) -> Option<usize> {
         let has_capacity = self.conversations.len() < CONVERSATIONS_MAX
             && share.conversations < REPORTER_CONVERSATIONS_MAX;
         let mut external = |end| {
@@ -242,14 +332,15 @@ impl Scan<'_> {
                     counters: Counters::default(),
                     first_ms: u64::MAX,
                     last_ms: 0,
-                    rule: 0,
+                    rule: record.key.rule,
                     sums: Default::default(),
+                    ipv6_vantages: 0,
+                    other_vantages: 0,
                 });
                 self.conversations.len() - 1
             }
             None => return None,
         };
-        self.conversations.get_mut(index)?.add(record);
-        Some(())
+        Some(index)
     }
 }

@@ -1,18 +1,21 @@
 //! Merges observations into their rows. A row that gains nothing keeps its position, so an echo between controllers ends.
 
 use crate::codec::{self, Frame};
+use crate::erasure::Erasures;
 use crate::node_numbers::NodeNumbers;
-use crate::report::{Report, hour_of};
+use crate::report::{Names, Report, hour_of};
 use crate::store::{
     Error, FLOWS, LOGIN, POSITION_STEP, Result, SUBJECT, Store, collect_rows, execute, floor_ms,
     head, message, number, number_or_zero, raise_floor, signed,
 };
 use crate::time::{DAY_MS, Window, millis};
-use cvlan_base::flows::{End, HOUR_MS, LOSS_LIMIT};
+use crate::timeline::Timeline;
+use cvlan_base::flows::{End, Family, HOUR_MS, LOSS_LIMIT};
 use cvlan_base::id::{NodeId, TenantId};
 use cvlan_proto::v1::observation::Kind;
 use cvlan_proto::{Message, v1};
 use rusqlite::Connection;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use uuid::Uuid;
@@ -24,7 +27,7 @@ const RUN_BYTES: u32 = 2048;
 /// The size of a row's other columns and of its index entry.
 pub(crate) const ROW_BYTES: u32 = 128;
 /// The run of the losses that controllers record.
-const CONTROLLER_RUN: u64 = 0;
+pub(crate) const CONTROLLER_RUN: u64 = 0;
 
 /// How far another controller's store has been fetched.
 #[derive(Clone, Debug)]
@@ -59,23 +62,24 @@ impl Store {
 
         let transaction = db.transaction()?;
         let nodes = self.nodes.read();
+        let erasures = self.erasures.read();
         let head = head(&transaction)?;
         let mut merge = Merge {
             db: &transaction,
             nodes: &nodes,
             head,
             next: head.max(self.opened_us) + POSITION_STEP,
-            subjects: Vec::new(),
+            store: self,
+            erasures: &erasures,
+            timelines: BTreeMap::new(),
         };
         items.iter().try_for_each(|item| merge.observation(item))?;
         sources.iter().try_for_each(|source| merge.source(source))?;
 
-        let Merge { head, subjects, .. } = merge;
+        let Merge { head, timelines, .. } = merge;
         execute(&transaction, "UPDATE head SET position = ?1 WHERE position < ?1", [signed(head)])?;
         transaction.commit()?;
-        for (tenant, subject) in subjects {
-            self.timelines.write().entry(tenant).or_default().insert(subject);
-        }
+        self.timelines.write().extend(timelines);
         Ok(head)
     }
 
@@ -137,13 +141,18 @@ struct Merge<'t> {
     /// The positions of the last change, and of the next.
     head: u64,
     next: u64,
-    subjects: Vec<(TenantId, Arc<v1::FlowSubject>)>,
+    store: &'t Store,
+    erasures: &'t Erasures,
+    /// Those that this transaction has changed.
+    timelines: BTreeMap<TenantId, Timeline>,
 }
 
 impl Merge<'_> {
     fn observation(&mut self, item: &v1::Observation) -> Result<()> {
         let tenant = TenantId(Uuid::from_slice(&item.tenant_id).unwrap_or_default());
         match &item.kind {
+            _ if self.erasures.has_tenant(tenant) => Ok(()),
+            Some(Kind::Login(login)) if self.erasures.has_user(tenant, &login.user_id) => Ok(()),
             Some(Kind::Flows(flows)) => self.flows(tenant, flows),
             Some(Kind::Login(login)) => self.login(tenant, login),
             Some(Kind::Subject(subject)) => self.subject(tenant, subject),
@@ -164,12 +173,16 @@ impl Merge<'_> {
 
     fn subject(&mut self, tenant: TenantId, subject: &v1::FlowSubject) -> Result<()> {
         let row = RowKey { kind: SUBJECT, tenant, time_ms: subject.since_ms, key: &subject.key };
-        let data = subject.encode_to_vec();
-        // Any order would do, as long as all controllers use it.
-        if self.get(row)?.is_none_or(|stored| stored.data < data) {
-            self.put(row, &data)?;
+        let subject = self.erasures.anonymise(tenant, subject).unwrap_or_else(|| subject.clone());
+        // The oldest store knows most. Beyond that, any order would do, as long as all controllers use it.
+        let rank = |it: &v1::FlowSubject| (Reverse(it.lost_until_ms), it.encode_to_vec());
+        let stored = self.get(row)?.map(|it| message::<v1::FlowSubject>(&it.data)).transpose()?;
+        if stored.is_none_or(|stored| rank(&stored) < rank(&subject)) {
+            self.put(row, &subject.encode_to_vec())?;
             self.change_day(row, 0)?;
-            self.subjects.push((tenant, Arc::new(subject.clone())));
+            let timeline =
+                self.timelines.entry(tenant).or_insert_with(|| self.store.timeline(tenant));
+            timeline.insert(Arc::new(subject));
         }
         Ok(())
     }
@@ -186,7 +199,8 @@ impl Merge<'_> {
                    WHERE kind = 1 AND tenant = ? AND time_ms = ? AND key BETWEEN ? AND ?";
         let [first, last] = [0, u64::MAX].map(|run| report_key(reporter, run));
         let params = (RUN_BYTES, tenant.0.as_bytes(), signed(hour.since_ms), first, last);
-        match number_or_zero(self.db, sql, params)? < HOUR_BYTES_MAX {
+        let is_gap = report.run == CONTROLLER_RUN && report.records.is_empty();
+        match is_gap || number_or_zero(self.db, sql, params)? < HOUR_BYTES_MAX {
             true => self.report(tenant, reporter, report),
             false => self.report(tenant, reporter, &loss_report(LOSS_LIMIT, hour, 0)),
         }
@@ -203,7 +217,9 @@ impl Merge<'_> {
             }
             None => Report::default(),
         };
-        if !report.merge(new, self.nodes, self.next) {
+        let timeline =
+            self.timelines.get(&tenant).cloned().unwrap_or_else(|| self.store.timeline(tenant));
+        if !report.merge(new, Names { nodes: self.nodes, timeline: &timeline }, self.next) {
             return Ok(());
         }
 
@@ -269,6 +285,12 @@ impl Merge<'_> {
     }
 }
 
-fn report_key(reporter: Uuid, run: u64) -> Vec<u8> {
+/// Returns true for the key of a report or summary that has only IPv6.
+pub(crate) fn is_ipv6_key(key: &[u8]) -> bool {
+    let run = key.get(size_of::<Uuid>()..).and_then(|run| run.try_into().ok());
+    run.and_then(|run| Family::of_run(u64::from_be_bytes(run))) == Some(Family::Ipv6)
+}
+
+pub(crate) fn report_key(reporter: Uuid, run: u64) -> Vec<u8> {
     [&reporter.as_bytes()[..], &run.to_be_bytes()].concat()
 }

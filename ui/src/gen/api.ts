@@ -34,11 +34,14 @@ import type { FlowEnd } from "./cvlan/v1/flow";
 import type { Flow } from "./cvlan/v1/flow";
 import type { FlowList } from "./cvlan/v1/flow";
 import type { FlowCoverage } from "./cvlan/v1/flow";
+import type { FlowStart } from "./cvlan/v1/flow";
 import type { UnobservedNode } from "./cvlan/v1/flow";
 import type { FlowGap } from "./cvlan/v1/flow";
 import type { FlowGraph } from "./cvlan/v1/flow";
+import type { FlowPeriod } from "./cvlan/v1/flow";
 import type { FlowEdge } from "./cvlan/v1/flow";
 import type { FlowReplay } from "./cvlan/v1/flow";
+import type { FlowScan } from "./cvlan/v1/flow";
 import type { PolicyUsage } from "./cvlan/v1/flow";
 import type { RuleUsage } from "./cvlan/v1/flow";
 import type { Group } from "./cvlan/v1/group";
@@ -288,13 +291,16 @@ export const EXCHANGE_RESPONSE: ExchangeResponse = { accessToken: "", issuedToke
 export const FAULT: Fault = { code: "", detail: "", networks: [] };
 export const FIELD_CHANGE: FieldChange = { field: "", before: [], after: [], isSet: false };
 export const FLOW: Flow = { port: "", verdict: "", rule: "", connections: "0", packetsSent: "0", bytesSent: "0", packetsReceived: "0", bytesReceived: "0", reportedBy: [] };
-export const FLOW_COVERAGE: FlowCoverage = { cvlansOn: [], cvlansOff: [], unobserved: [], unobservedCount: 0, gaps: [], gapCount: 0, warnings: [] };
+export const FLOW_COVERAGE: FlowCoverage = { cvlansOn: [], cvlansOff: [], unobserved: [], unobservedCount: 0, gaps: [], gapCount: 0, warnings: [], starts: [] };
 export const FLOW_EDGE: FlowEdge = { from: "", to: "", verdict: "", ports: [], portCount: 0, conversations: 0, connections: "0", bytes: "0" };
 export const FLOW_END: FlowEnd = { nodeId: "", name: "", cvlan: "", owner: "", ownerId: "", tags: [], address: "", deleted: false };
 export const FLOW_GAP: FlowGap = { nodeId: "", name: "", cause: "", connections: "0" };
-export const FLOW_GRAPH: FlowGraph = { edges: [], edgeCount: 0 };
+export const FLOW_GRAPH: FlowGraph = { edges: [], edgeCount: 0, periods: [], periodSeconds: 0 };
 export const FLOW_LIST: FlowList = { items: [], nextCursor: "" };
-export const FLOW_REPLAY: FlowReplay = { blocked: [], blockedCount: 0, unblocked: [], unblockedCount: 0, conversations: 0 };
+export const FLOW_PERIOD: FlowPeriod = { allowed: "0", denied: "0", bytes: "0" };
+export const FLOW_REPLAY: FlowReplay = { blocked: [], blockedCount: 0, unblocked: [], unblockedCount: 0, conversations: 0, scans: [] };
+export const FLOW_SCAN: FlowScan = { responders: 0, verdict: "", conversations: 0, connections: "0" };
+export const FLOW_START: FlowStart = { cvlan: "" };
 export const GATEWAY: Gateway = { cvlanId: "", cvlan: "", nodeId: "", vrouters: [], active: "", endpoint: "", wgPublicKey: "", routes: [], revision: "0", tenantId: "", tenant: "", deviceCount: 0, devices: [], standbyReady: false, dns: [], oldMachines: [], activeEndpoint: "" };
 export const GATEWAY_LIST: GatewayList = { items: [] };
 export const GROUP: Group = { id: "", tenantId: "", name: "", description: "", nodes: 0, users: 0, revision: "0" };
@@ -898,7 +904,7 @@ export const pendingChangeRollBack: Operation<{ tenant: string; change: string; 
   { method: "POST", path: "/tenants/{tenant}/pending-changes/{change}/rollback", defaults: PENDING_CHANGE };
 
 /** Reports what applying a settings document would change. */
-export const settingsPlan: Operation<{ tenant: string; replay?: string }, ApplyRequest, ChangePlan> =
+export const settingsPlan: Operation<{ tenant: string; replay?: string; replayLimit?: number | string; replayOffset?: number | string }, ApplyRequest, ChangePlan> =
   { method: "POST", path: "/tenants/{tenant}/plan", defaults: CHANGE_PLAN };
 
 /** Returns a tenant's policy. */
@@ -934,7 +940,7 @@ export const policyExplain: Operation<{ tenant: string; from: string; to: string
   { method: "GET", path: "/tenants/{tenant}/policy/explain", defaults: POLICY_EXPLANATION };
 
 /** Reports the access that a draft policy would add and remove. */
-export const policyPreview: Operation<{ tenant: string; replay?: string }, PolicySetRequest, PolicyPreview> =
+export const policyPreview: Operation<{ tenant: string; replay?: string; replayLimit?: number | string; replayOffset?: number | string }, PolicySetRequest, PolicyPreview> =
   { method: "POST", path: "/tenants/{tenant}/policy/preview", defaults: POLICY_PREVIEW };
 
 /** Rewrites the policy so that a router's selector excludes its subnets. */
@@ -1120,6 +1126,10 @@ export const userLink: Operation<{ tenant: string; user: string; confirmWithin?:
 /** Sets a user's password. */
 export const userPasswordReset: Operation<{ tenant: string; user: string; confirmWithin?: number | string }, PasswordResetRequest, unknown> =
   { method: "POST", path: "/tenants/{tenant}/users/{user}/password", hasTwin: true };
+
+/** Erases the flows and logins of a deleted user. */
+export const userErase: Operation<{ tenant: string; user: string }, never, unknown> =
+  { method: "DELETE", path: "/tenants/{tenant}/users/{user}/records", hasTwin: true };
 
 /** Ends all sessions of a user. */
 export const userSessionsEnd: Operation<{ tenant: string; user: string; confirmWithin?: number | string }, never, unknown> =

@@ -64,6 +64,18 @@ const HOUR = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digi
 const DATE = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 const DATE_OF_YEAR = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", year: "numeric" });
 
+export const hourShort = (time: number) => HOUR.format(time);
+export const dateShort = (time: number) => DATE.format(time);
+/** 3 Dec, 14:02 */
+export const timeShort = (time: number) => `${dateShort(time)}, ${hourShort(time)}`;
+
+/** Rewrites the UTC times in a controller's sentence, such as 2027-01-12 16:40:07Z, as local times. */
+export const withLocalTimes = (text: string) =>
+  text.replace(/\d{4}-\d\d-\d\d \d\d:\d\d:\d\dZ/g, (utc) => {
+    const time = Date.parse(utc.replace(" ", "T"));
+    return Number.isNaN(time) ? utc : FULL.format(time);
+  });
+
 /** today, yesterday, or nothing. */
 export function dayWord(time: string, now: number): string {
   const [then, yesterday] = [new Date(time).toDateString(), new Date(now)];

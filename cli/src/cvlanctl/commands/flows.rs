@@ -6,6 +6,7 @@ use crate::api::parsed::Parsed;
 use crate::api::path::Query;
 use crate::clock::time_or_age;
 use crate::failure::Failure;
+use crate::output::cell::Cell;
 use crate::output::noun::{Noun, columns};
 use crate::output::print::{Format, document, print_message};
 use clap::Args;
@@ -13,6 +14,9 @@ use clap::builder::RangedU64ValueParser;
 use cvlan_operations::{FlowGraphGet, FlowList, Operation};
 use cvlan_proto::v1::{self, Flow, FlowCoverage, FlowEdge, FlowEnd};
 use serde_json::Value;
+
+/// Maximum number of CVLANs whose start of recording is named.
+const STARTS_NAMED_MAX: usize = 5;
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -83,8 +87,8 @@ const FLOW: Noun<Flow> = Noun {
         "sent" wide: flow.bytes_sent,
         "received" wide: flow.bytes_received,
         "cvlan" wide: flow.from.iter().chain(&flow.to).map(|end| &end.cvlan).find(|it| !it.is_empty()),
-        "from-address" wide: flow.from.as_ref().map(|end| &end.address),
-        "to-address" wide: flow.to.as_ref().map(|end| &end.address),
+        "from-address" wide: flow.from.as_ref().map(addresses),
+        "to-address" wide: flow.to.as_ref().map(addresses),
         "to-owner" wide: flow.to.as_ref().map(|end| &end.owner),
         "reported-by" wide: flow.reported_by,
     },
@@ -200,8 +204,23 @@ fn print_rows<M, R>(
     }
 }
 
+/// Names the times at which flow logs were turned on, if those are within the queried time.
+pub fn recorded_since(coverage: &FlowCoverage) -> Option<String> {
+    let named = coverage.starts.iter().take(STARTS_NAMED_MAX);
+    let mut parts = Vec::from_iter(
+        named.map(|start| format!("since {} in {}", start.since.cell(), start.cvlan)),
+    );
+    if let more @ 1.. = coverage.starts.len() - parts.len() {
+        parts.push(format!("and {more} more"));
+    }
+    (!parts.is_empty()).then(|| format!("recorded {}", parts.join(", ")))
+}
+
 fn print_coverage(coverage: Option<&FlowCoverage>, shown: usize) {
     let Some(coverage) = coverage else { return };
+    if let Some(start) = recorded_since(coverage) {
+        print_message(&start);
+    }
     for warning in &coverage.warnings {
         print_message(&format!("warning: {warning}"));
     }
@@ -220,6 +239,10 @@ fn print_coverage(coverage: Option<&FlowCoverage>, shown: usize) {
 
 fn name(end: &Option<FlowEnd>) -> &str {
     end.as_ref().map_or("", |end| &end.name)
+}
+
+fn addresses(end: &FlowEnd) -> Vec<String> {
+    std::iter::once(&end.address).chain(&end.second_address).cloned().collect()
 }
 
 fn ports_text(edge: &FlowEdge) -> String {
@@ -246,6 +269,14 @@ fn size_text(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_end_shows_both_address_families() {
+        let end = FlowEnd { address: "10.0.0.1".into(), ..Default::default() };
+        assert_eq!(addresses(&end).cell(), "10.0.0.1");
+        let end = FlowEnd { second_address: Some("fd00::1".into()), ..end };
+        assert_eq!(addresses(&end).cell(), "10.0.0.1,fd00::1");
+    }
 
     #[test]
     fn sizes_have_the_largest_unit_that_fits() {

@@ -8,6 +8,7 @@ use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
 use crate::failure::Failure;
 use crate::output::noun::{Noun, columns};
+use crate::output::print::{is_interactive, print_message};
 use clap::Subcommand;
 use clap::builder::RangedU64ValueParser;
 use cvlan_operations::{
@@ -36,7 +37,7 @@ pub enum Verb {
         /// New display name of the tenant
         display_name: String,
     },
-    /// Delete a tenant that has no CVLANs and no users
+    /// Delete a tenant that has no CVLANs and no users; this erases its flows and logins
     Delete(DeleteArgs),
 }
 
@@ -136,6 +137,9 @@ impl Verb {
             Self::Delete(args) => {
                 let tenant = Tenant::find_for_delete(client, None, &args).await?;
                 Consequences::of(client, TenantConsequenceList { t: &tenant.id }).await?.warn();
+                if !args.yes && is_interactive() {
+                    print_message("warning: the deletion erases the tenant's flows and logins");
+                }
                 let subject = format!("tenant {}", tenant.slug);
                 tenant.delete::<TenantDelete>(client, None, &subject, args.yes).await
             }

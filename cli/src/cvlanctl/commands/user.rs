@@ -10,11 +10,11 @@ use crate::commands::tenant::Filter;
 use crate::commands::user_sync::UserSync;
 use crate::failure::Failure;
 use crate::output::noun::{Noun, columns};
-use crate::output::print::print_message;
+use crate::output::print::{is_interactive, print_message};
 use crate::output::prompt;
 use clap::{Args, Subcommand, ValueEnum};
 use cvlan_operations::{
-    UserCreate, UserLink, UserList, UserPasswordReset, UserSessionsEnd, UserUpdate,
+    UserCreate, UserErase, UserLink, UserList, UserPasswordReset, UserSessionsEnd, UserUpdate,
 };
 use cvlan_proto::v1::{
     PasswordResetRequest, User, UserCreateRequest, UserLinkRequest, UserUpdateRequest,
@@ -130,11 +130,34 @@ The first login whose name claim is ada@example.com becomes the user ada:
         sync: UserSync,
     },
     /// Delete a user; this ends all of the user's sessions
+    #[command(after_help = "\
+The user's flows and logins stay until they expire. `cvlanctl user erase` erases them.")]
     Delete {
         #[command(flatten)]
         delete: DeleteArgs,
         #[command(flatten)]
         revoke: Revoke,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Erase the flows and logins of a deleted user on all controllers; this cannot be undone
+    #[command(after_help = "\
+Delete the user first:
+  cvlanctl -t acme user delete ada
+  cvlanctl -t acme user erase ada
+
+This erases the user's logins, and the flows of untagged nodes while the user owned them. Tagged
+nodes keep their flows, without the user's name. A controller that is down erases on its return.
+
+The event log records the erasure, and keeps its events about the user. Sinks keep what they have
+received. If several users have had the name, the command lists the ids of the deleted users.")]
+    Erase {
+        /// Name or full id of the deleted user
+        #[arg(value_name = "NAME|ID")]
+        user: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         whose: UserScope,
     },
@@ -284,6 +307,7 @@ impl Verb {
             | Self::Disable { whose, .. }
             | Self::Enable { whose, .. }
             | Self::Sync { whose, .. }
+            | Self::Erase { whose, .. }
             | Self::Delete { whose, .. } => whose,
             Self::Logout { .. } => UserScope { global: false },
         };
@@ -351,10 +375,24 @@ impl Verb {
                 let found = User::find_for_delete(client, t, &delete).await;
                 let user = found.map_err(explain(format!("delete {}", delete.target)))?;
                 warn_of_provider(&user, revoke);
+                if !delete.yes && is_interactive() {
+                    print_message(&format!(
+                        "note: the user's flows and logins stay until they expire, or until `cvlanctl user erase {}`",
+                        user.name
+                    ));
+                }
                 let question = format!("delete user {} ({})", user.name, user.role);
                 let done = format!("deleted user {}", user.name);
                 let creator = Creator::user(client, global, t, &user);
                 creator.delete((&question, &done), (revoke, delete.yes)).await
+            }
+            Self::Erase { user, yes, .. } => {
+                let records = format!("the flows and logins of user {user}");
+                prompt::confirm(&format!("permanently erase {records}"), yes)?;
+                let erased = client.fetch(UserErase { t, user: &user }).await;
+                erased.map_err(explain(format!("erase {user}")))?;
+                print_message(&format!("erased {records}"));
+                Ok(())
             }
         }
     }

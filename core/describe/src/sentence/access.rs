@@ -72,6 +72,9 @@ pub(super) fn user(kind: &user_event::Kind) -> Rendered {
         Kind::SessionEnded(e) => sentence!(Quiet, subject(&e.user_id), " logged out"),
         Kind::LoggedIn(e) => sentence!(Quiet, subject(&e.user_id), " logged in"),
         Kind::Deleted(e) => sentence!(Remove, subject(&e.user_id), " deleted"),
+        Kind::Erased(e) => {
+            sentence!(Remove, "flows and logins of ", subject(&e.user_id), " erased")
+        }
     }
 }
 

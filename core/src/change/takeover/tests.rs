@@ -136,6 +136,18 @@ fn repeat_adds_new_nodes_and_restores_nothing() {
     assert_eq!(tenant_state(&w).policy().rules.len(), 3);
 }
 
+#[test]
+fn the_id_of_an_erased_user_is_not_used_again() {
+    let (mut first, mut w) = (given(), given());
+    first.ok(take_over(network(4)));
+    let id = first.state.user_find(tenant(1), "u1").unwrap().id;
+
+    w.ok(Command::User(UserCommand::Erase { tenant: tenant(1), id }));
+    w.ok(take_over(network(4)));
+    assert_ne!(w.state.user_find(tenant(1), "u1").unwrap().id, id);
+    assert!(w.ok(take_over(network(4))).is_empty());
+}
+
 fn change_nodes(w: &mut World, name: &str, request: serde_json::Value) {
     let ids = vec![node_named(tenant_state(w), name).id];
     let request = serde_json::from_value(request).unwrap();

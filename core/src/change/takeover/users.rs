@@ -21,7 +21,7 @@ impl Takeover<'_> {
         let network = self.network;
         let mut seen = BTreeSet::new();
         for user in &network.users {
-            let derived = UserId(derive_id(self.tenant, "user", user.source_id.as_bytes()));
+            let derived = self.derive_user_id(user);
             let state = &self.scratch.state;
             let linked = self
                 .identity(user)
@@ -43,6 +43,15 @@ impl Takeover<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Skips the ids of erased users, because no controller would record their flows and logins.
+    fn derive_user_id(&self, user: &v1::TakeoverUser) -> UserId {
+        let mut id = UserId(derive_id(self.tenant, "user", user.source_id.as_bytes()));
+        while self.scratch.state.erasures.contains(&(self.tenant, id)) {
+            id = UserId(derive_id(self.tenant, "successor", id.0.as_bytes()));
+        }
+        id
     }
 
     /// The tenant's provider with the user's issuer, and the user's subject there.

@@ -1,23 +1,27 @@
 //! Separates the conversations that justify a rule from port scans, and from records that no rule can express.
 
 use crate::evaluator::Evaluator;
-use crate::recording::{Exchange, Host, Target, name_some};
+use crate::recording::{Exchange, Pair, Target, name_all};
+use crate::scans::Scans;
+use crate::suggest::handovers::Handovers;
+use crate::suggest::narrowing::ports_with;
 use crate::suggest::vocabulary::Vocabulary;
 use cvlan_core::name::plural;
-use cvlan_core::policy::port::Port;
-use std::collections::BTreeMap;
+use cvlan_core::policy::port::{Port, Ports};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// An initiator with more unanswered conversations is scanning. Fewer may be clients of a service that is down.
-const PROBES_MAX: usize = 20;
-/// A probe may repeat its packet. A one-way stream, such as syslog, has more.
-const PROBE_PACKETS_MAX: u64 = 4;
+/// A client repeats its first packet before it gives up.
+const ATTEMPT_PACKETS_MAX: u64 = 4;
 /// The first ephemeral port of most systems.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
 /// Conversations that get a rule and a warning.
 type Doubt = (fn(&Exchange) -> bool, &'static str);
 const DOUBTS: [Doubt; 2] = [
-    (is_probe, "some ports never answered; remove them unless their service was down"),
+    (
+        is_unanswered,
+        "some ports never answered; remove them unless they never do, like syslog, or their service was down",
+    ),
     (
         is_negotiated,
         "some high ports were used only once; if they change each time, as in FTP, TFTP or RPC, allow their range",
@@ -28,31 +32,33 @@ const DOUBTS: [Doubt; 2] = [
 pub(super) struct Evidence<'s> {
     pub(super) connections: Vec<&'s Exchange>,
     pub(super) pings: Vec<&'s Exchange>,
+    /// No selector can name one of their ends.
+    pub(super) nameless: Vec<&'s Exchange>,
     /// They name the allowed conversations that get no rule, or one that may not last.
     pub(super) warnings: Vec<String>,
 }
 
 impl<'s> Evidence<'s> {
     pub(super) fn collect(evaluator: &Evaluator<'s>, vocabulary: &Vocabulary<'_>) -> Self {
-        let Evaluator { tenant, recording, .. } = *evaluator;
-        let mut probes = BTreeMap::<Host, usize>::new();
-        for probe in recording.exchanges.iter().filter(|exchange| is_probe(exchange)) {
-            *probes.entry(probe.from).or_default() += 1;
-        }
-        let can_name = |host| match host {
-            Host::Node(id) => recording.node(tenant, id).is_some_and(|it| vocabulary.can_name(it)),
-            Host::Address(..) | Host::Internet(_) => true,
-        };
+        let recording = evaluator.recording;
+        let scans = Scans::of(recording);
+        let handovers = Handovers::of(evaluator);
+        let can_name = |pair: Pair| pair.into_iter().all(|host| vocabulary.can_name(host));
 
         let mut evidence = Self::default();
         let mut omitted = BTreeMap::<&str, Vec<&Exchange>>::new();
         for exchange in recording.exchanges.iter().filter(|exchange| !exchange.is_denied) {
-            let list = if exchange.target == Target::Folded {
+            let list = if exchange.target == Target::Folded && !exchange.is_answered {
                 omitted.entry("with too many ports to record").or_default()
-            } else if is_probe(exchange) && probes.get(&exchange.from) > Some(&PROBES_MAX) {
+            } else if scans.is_probe(exchange) {
                 omitted.entry("of a port scan").or_default()
-            } else if !can_name(exchange.from) || !can_name(exchange.to) {
-                omitted.entry("of deleted nodes without a tag or an owner").or_default()
+            } else if handovers.is_leftover(exchange) {
+                omitted.entry("that a former owner has opened").or_default()
+            } else if !exchange.pairs().any(can_name) {
+                evidence.nameless.push(exchange);
+                omitted
+                    .entry("of deleted users, or of deleted nodes without a tag or an owner")
+                    .or_default()
             } else if exchange.target == Target::Ping {
                 &mut evidence.pings
             } else {
@@ -62,17 +68,53 @@ impl<'s> Evidence<'s> {
         }
         for (cause, list) in omitted {
             let count = plural(list.len(), "conversation");
-            let examples = name_some(list.iter().map(|it| recording.describe(tenant, it)));
-            evidence.warnings.push(format!("no rule was made for {count} {cause}: {examples}"));
+            let pairs = describe_all(evaluator, &list);
+            evidence.warnings.push(format!("no rule was made for {count} {cause}: {pairs}"));
         }
 
         for (is_doubtful, doubt) in DOUBTS {
-            let list = Vec::from_iter(evidence.connections.iter().filter(|it| is_doubtful(it)));
-            let examples = name_some(list.iter().map(|it| recording.describe(tenant, it)));
-            evidence.warnings.extend((!list.is_empty()).then(|| format!("{doubt}: {examples}")));
+            let list =
+                Vec::from_iter(evidence.connections.iter().copied().filter(|it| is_doubtful(it)));
+            let pairs = describe_all(evaluator, &list);
+            evidence.warnings.extend((!list.is_empty()).then(|| format!("{doubt}: {pairs}")));
         }
+        evidence.warnings.extend(evidence.identity_warning(evaluator));
         evidence
     }
+
+    /// The allowed conversations, except for scans.
+    pub(super) fn all(&self) -> impl Iterator<Item = &'s Exchange> {
+        self.connections.iter().chain(&self.pings).chain(&self.nameless).copied()
+    }
+
+    fn identity_warning(&self, evaluator: &Evaluator<'s>) -> Option<String> {
+        let hosts = self.all().flat_map(Exchange::pairs).flatten();
+        let formers =
+            hosts.filter_map(|host| evaluator.recording.former(host)).filter(|it| !it.is_continued);
+        let names = BTreeSet::from_iter(formers.map(|former| &former.node.name));
+        let text = "the earlier traffic of these nodes counts for their former owner or tags";
+        (!names.is_empty()).then(|| format!("{text}: {}", name_all(names.iter())))
+    }
+}
+
+/// Each pair once, with its ports as ranges: `web to db on tcp/1-200 udp/53`.
+fn describe_all(evaluator: &Evaluator<'_>, exchanges: &[&Exchange]) -> String {
+    let Evaluator { tenant, recording, .. } = evaluator;
+    let mut by_pair = BTreeMap::<_, Ports>::new();
+    let mut others = BTreeSet::new();
+    for exchange in exchanges {
+        if let Target::Port(port @ (Port::Tcp(_) | Port::Udp(_))) = exchange.target {
+            let names = [exchange.from, exchange.to].map(|host| recording.host_name(tenant, host));
+            by_pair.entry(names).or_default().add(&ports_with(port));
+        } else {
+            others.insert(recording.describe(tenant, exchange));
+        }
+    }
+    let pairs = by_pair
+        .iter()
+        .map(|([from, to], ports)| format!("{from} to {to} on {ports}").replace(',', ""));
+    others.extend(pairs);
+    name_all(others.iter())
 }
 
 fn is_negotiated(exchange: &Exchange) -> bool {
@@ -80,13 +122,8 @@ fn is_negotiated(exchange: &Exchange) -> bool {
     port >= EPHEMERAL_PORT_MIN && exchange.connections <= 1
 }
 
-/// A TCP port responds to a probe with one packet, a reset or a SYN-ACK.
-fn is_probe(exchange: &Exchange) -> bool {
-    let responses_max = match exchange.target {
-        Target::Port(Port::Tcp(_)) => exchange.connections,
-        Target::Port(Port::Udp(_) | Port::Other) => 0,
-        Target::Ping | Target::Folded => return false,
-    };
-    exchange.packets_received <= responses_max
-        && exchange.packets_sent <= exchange.connections.saturating_mul(PROBE_PACKETS_MAX)
+/// A one-way stream of datagrams, such as syslog, needs no answer.
+fn is_unanswered(exchange: &Exchange) -> bool {
+    !exchange.is_answered
+        && exchange.packets_sent <= exchange.connections.saturating_mul(ATTEMPT_PACKETS_MAX)
 }

@@ -8,8 +8,9 @@
 //! ```
 //! Destinations are generalized last, so that a user of one server does not inherit the reach of a tool that uses all.
 
+use crate::address_classes::FAMILIES;
 use crate::evaluator::{Endpoint, Evaluator, LiveRule, Path, Role};
-use crate::recording::{Exchange, Host, Target};
+use crate::recording::{Exchange, Host, Pair, Target};
 use crate::suggest::narrowing::{
     Derived, Grant, PortNames, Purpose, intersect, ports_with, without_same_cvlan,
 };
@@ -19,7 +20,8 @@ use cvlan_core::policy::interrupt::yield_point;
 use cvlan_core::policy::names::TERMS_MAX;
 use cvlan_core::policy::port::{Port, Ports};
 use cvlan_core::policy::rule::Effect;
-use cvlan_core::policy::selector::{Selector, Term};
+use cvlan_core::policy::selector::{End, Selector, Term};
+use cvlan_core::state::Node;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -28,7 +30,9 @@ const PING_PORT: Port = Port::Tcp(7);
 
 /// One end of a [`Need`].
 struct Party<'s> {
+    /// The recorded identity, which decides its name.
     host: Host,
+    /// That identity, or the node that continues it.
     endpoint: Rc<Endpoint<'s>>,
     /// The parent's selector that matches it.
     within: &'s Selector,
@@ -49,6 +53,13 @@ enum DestinationKind<'s> {
     External(Option<&'s Selector>),
 }
 
+/// A selector, and whether it stands for nodes or for the addresses behind them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Choice {
+    selector: Selector,
+    is_for_nodes: bool,
+}
+
 /// The ports from one selector to another.
 type Edges = BTreeMap<(Selector, Selector), Ports>;
 
@@ -57,6 +68,8 @@ pub(super) struct Generalizer<'e, 's> {
     pub(super) evaluator: &'e Evaluator<'s>,
     pub(super) vocabulary: &'e Vocabulary<'s>,
     pub(super) port_names: &'e PortNames<'s>,
+    /// These ports of these parents stay open anyway.
+    pub(super) passed_on: &'e BTreeMap<usize, Ports>,
     /// False if the policy would have too many rules with `same-user`.
     pub(super) uses_same_user: bool,
 }
@@ -65,65 +78,113 @@ impl<'s> Generalizer<'_, 's> {
     /// Rules for those of the conversations that a permanent rule allows.
     pub(super) fn rules(&self, exchanges: &[&Exchange], purpose: Purpose) -> Vec<Derived<'s>> {
         let mut rules = Vec::new();
+        let [sources, destinations] =
+            [true, false].map(|is_source| self.evaluator.routers(is_source));
         for ((parent, _), by_port) in self.needs(exchanges) {
             let Some(parent) = self.evaluator.rules.get(parent).map(|it| it.rule) else { continue };
-            let mut edges = Edges::new();
+            let mut by_routers = BTreeMap::<_, Edges>::new();
             for (port, needs) in by_port {
                 let ports = ports_with(port);
-                for pair in self.selector_pairs(&needs) {
-                    edges.entry(pair).or_default().add(&ports);
+                for (from, to) in self.selector_pairs(&needs) {
+                    let routers =
+                        [self.has_router(&from, &sources), self.has_router(&to, &destinations)];
+                    let edges = by_routers.entry(routers).or_default();
+                    edges.entry((from.selector, to.selector)).or_default().add(&ports);
                 }
             }
-            for ((to, ports), from) in merge(edges) {
-                yield_point();
-                let ports = self.port_names.list(parent, &ports);
-                rules.extend(Grant { from, to, ports }.into_rules(parent, purpose));
+            for (routers, edges) in by_routers {
+                for ((to, ports), from) in merge(edges) {
+                    yield_point();
+                    let ports = self.port_names.list(parent, &ports);
+                    let granted = Grant { from, to, ports }.into_rules(parent, purpose).into_iter();
+                    rules.extend(granted.map(|derived| without_subnets(derived, routers)));
+                }
             }
         }
         rules
     }
 
-    /// By the parent's index and the CVLAN. Of several parents, the most specific gets the conversation.
+    fn has_router(&self, choice: &Choice, routers: &[Rc<Endpoint<'s>>]) -> bool {
+        let end = End { any_of: vec![choice.selector.clone()], except: Vec::new() };
+        choice.is_for_nodes
+            && routers.iter().any(|it| it.is_allowed_by(self.evaluator.policy, &end))
+    }
+
+    /// By the parent's index and the CVLAN.
     fn needs(
         &self,
         exchanges: &[&Exchange],
     ) -> BTreeMap<(usize, CvlanId), BTreeMap<Port, Vec<Need<'s>>>> {
         let mut needs = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
-        for exchange in exchanges {
-            for path in self.evaluator.paths(exchange) {
-                let parents = path.allowing(exchange.target).into_iter();
-                let parents = parents.filter(|live| live.rule.until_ms.is_none());
-                let choices = parents.map(|live| (live, needed_port(&path, live, exchange.target)));
-                let best = choices.min_by_key(|(live, port)| (*port != PING_PORT, breadth(live)));
-                let Some((parent, port)) = best else { continue };
-                let by_port = needs.entry((parent.index, path.from.node.cvlan)).or_default();
-                by_port.entry(port).or_default().extend(self.need(exchange, &path, parent));
+        for (pair, target) in self.distinct_pairs(exchanges) {
+            let views = self.evaluator.recording.with_continuation(pair);
+            for path in views.flat_map(|view| self.evaluator.paths(view)) {
+                for (parent, port) in self.choose_parents(&path, target) {
+                    let by_port = needs.entry((parent.index, path.from.node.cvlan)).or_default();
+                    by_port.entry(port).or_default().extend(self.need(pair, &path, parent));
+                }
             }
         }
         needs
     }
 
-    fn need(&self, it: &Exchange, path: &Path<'_, 's>, parent: &LiveRule<'s>) -> Option<Need<'s>> {
+    /// A conversation from before a node got its tags needs no rule of its own, if the node has repeated it since.
+    fn distinct_pairs(&self, exchanges: &[&Exchange]) -> Vec<(Pair, Target)> {
+        let all = exchanges.iter().flat_map(|it| it.pairs().map(|pair| (pair, it.target)));
+        let all = BTreeSet::from_iter(
+            all.filter(|(pair, _)| pair.iter().all(|it| self.vocabulary.can_name(*it))),
+        );
+        let distinct = all.iter().copied().filter(|(pair, target)| {
+            let later = self.evaluator.recording.update(*pair, |former| !former.has_lost);
+            later == *pair || !all.contains(&(later, *target))
+        });
+        distinct.collect()
+    }
+
+    /// The most specific parent gets the conversation. All do if its ports are unknown.
+    fn choose_parents<'p>(
+        &self,
+        path: &Path<'p, 's>,
+        target: Target,
+    ) -> Vec<(&'p LiveRule<'s>, Port)> {
+        let parents = path.allowing(target).into_iter().filter(|live| live.rule.until_ms.is_none());
+        if target == Target::Folded {
+            return parents.map(|live| (live, Port::Other)).collect();
+        }
+        let stays = |live: &LiveRule, port| {
+            self.passed_on.get(&live.index).is_some_and(|it| it.contains(port))
+        };
+        let choices = parents.map(|live| (live, needed_port(path, live, target)));
+        let best = choices
+            .min_by_key(|(live, port)| (!stays(live, *port), *port != PING_PORT, breadth(live)));
+        best.filter(|(live, port)| !stays(live, *port)).into_iter().collect()
+    }
+
+    fn need(
+        &self,
+        [from, to]: Pair,
+        path: &Path<'_, 's>,
+        parent: &LiveRule<'s>,
+    ) -> Option<Need<'s>> {
         let is_same_user = path.from.has_owner_of(&path.to);
         let party = |host, endpoint: &Rc<Endpoint<'s>>, is_source| {
             let role = Role { is_source, is_same_user };
             let within = self.evaluator.selector(parent.rule, endpoint, role)?;
             Some(Party { host, endpoint: endpoint.clone(), within })
         };
-        Some(Need { from: party(it.from, &path.from, true)?, to: party(it.to, &path.to, false)? })
+        Some(Need { from: party(from, &path.from, true)?, to: party(to, &path.to, false)? })
     }
 
-    fn selector_pairs(&self, needs: &[Need<'s>]) -> BTreeSet<(Selector, Selector)> {
+    fn selector_pairs(&self, needs: &[Need<'s>]) -> BTreeSet<(Choice, Choice)> {
         let destinations = needs.iter().map(|need| &need.to);
         let externals = self.cover(destinations.filter(|to| to.endpoint.behind.is_some()));
         let mut by_kind = BTreeMap::<_, Vec<_>>::new();
         for need in needs {
-            let node = need.to.endpoint.node;
-            let kind = match need.to.host {
-                Host::Node(_) if self.is_same_user(need) => DestinationKind::SameUser,
-                Host::Node(_) if !node.tags.is_empty() => DestinationKind::Tagged(&node.tags),
-                Host::Node(_) => DestinationKind::Untagged(self.vocabulary.holder(node)),
-                external => DestinationKind::External(externals.get(&external)),
+            let kind = match self.node_of(need.to.host) {
+                Some(_) if self.is_same_user(need) => DestinationKind::SameUser,
+                Some(node) if !node.tags.is_empty() => DestinationKind::Tagged(&node.tags),
+                Some(node) => DestinationKind::Untagged(self.vocabulary.holder(node)),
+                None => DestinationKind::External(externals.get(&need.to.host)),
             };
             by_kind.entry(kind).or_default().push(need);
         }
@@ -152,10 +213,17 @@ impl<'s> Generalizer<'_, 's> {
         pairs
     }
 
+    fn node_of(&self, host: Host) -> Option<&'s Node> {
+        self.evaluator.recording.node_of(self.evaluator.tenant, host)
+    }
+
     fn is_same_user(&self, Need { from, to }: &Need<'s>) -> bool {
         self.uses_same_user
             && from.endpoint.has_owner_of(&to.endpoint)
             && to.endpoint.node.is_personal()
+            && [from, to].iter().all(|end| {
+                self.node_of(end.host).is_some_and(|it| it.owner == end.endpoint.owner())
+            })
     }
 
     fn cover<'p>(&self, parties: impl Iterator<Item = &'p Party<'s>>) -> BTreeMap<Host, Selector>
@@ -167,8 +235,8 @@ impl<'s> Generalizer<'_, 's> {
         let mut by_route = BTreeMap::<_, BTreeSet<_>>::new();
         for Party { host, endpoint, .. } in parties {
             match *host {
-                Host::Node(id) => {
-                    nodes.insert(id, endpoint.node);
+                Host::Node(_) | Host::Former(_) => {
+                    nodes.extend(self.node_of(*host).map(|it| (*host, it)))
                 }
                 Host::Address(cvlan, address) => {
                     let route = endpoint.behind.and_then(|behind| behind.route);
@@ -180,8 +248,7 @@ impl<'s> Generalizer<'_, 's> {
             }
         }
 
-        let nodes = self.vocabulary.cover_nodes(&nodes).into_iter();
-        chosen.extend(nodes.map(|(id, selector)| (Host::Node(id), selector)));
+        chosen.extend(self.vocabulary.cover_nodes(&nodes));
         for ((cvlan, route), addresses) in by_route {
             let addresses = self.vocabulary.cover_addresses(route, addresses);
             chosen.extend(addresses.map(|(it, selector)| (Host::Address(cvlan, it), selector)));
@@ -189,8 +256,9 @@ impl<'s> Generalizer<'_, 's> {
         chosen
     }
 
-    fn select(&self, party: &Party<'s>, wanted: Option<&Selector>) -> Option<Selector> {
-        self.narrow(party.within, wanted?, party.endpoint.node.cvlan)
+    fn select(&self, party: &Party<'s>, wanted: Option<&Selector>) -> Option<Choice> {
+        let selector = self.narrow(party.within, wanted?, party.endpoint.node.cvlan)?;
+        Some(Choice { selector, is_for_nodes: party.endpoint.behind.is_none() })
     }
 
     /// Limits `wanted` to the parent's selector and to one CVLAN: traffic in a lab says nothing about production.
@@ -209,6 +277,17 @@ impl<'s> Generalizer<'_, 's> {
         let found = without_same_cvlan(found);
         Some(if found.0.len() <= TERMS_MAX { found } else { parent.clone() })
     }
+}
+
+/// Limits the sources, the destinations or both to nodes, so that a router does not stand for the addresses behind it.
+fn without_subnets(mut derived: Derived<'_>, has_routers: [bool; 2]) -> Derived<'_> {
+    let ends = [&mut derived.rule.pairs.from, &mut derived.rule.pairs.to];
+    let externals = FAMILIES.map(|family| Selector(vec![Term::Prefix(family)]));
+    for (end, _) in ends.into_iter().zip(has_routers).filter(|(_, has_router)| *has_router) {
+        end.except.retain(|selector| !externals.contains(selector));
+        end.except.extend(externals.clone());
+    }
+    derived
 }
 
 fn needed_port(path: &Path<'_, '_>, parent: &LiveRule<'_>, target: Target) -> Port {

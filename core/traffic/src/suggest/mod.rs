@@ -4,18 +4,20 @@
 //!  conversations ─ evidence ─ generalize ─┬─► derived rules ─ naming ─► validated like `policy apply`
 //!  silent nodes, tests ─ retained ────────┘
 //! ```
-//! `narrowing.rs` has the invariant by which the result allows nothing new.
+//! `narrowing.rs` has the invariant by which the result allows nothing new. `excess.rs` names what it leaves open without a record.
 
 mod evidence;
+mod excess;
 mod generalize;
+mod handovers;
 mod naming;
 mod narrowing;
 mod retained;
 mod vocabulary;
 
 use crate::evaluator::Evaluator;
-use crate::recording::{Exchange, Recording, name_some};
-use crate::usage::usage;
+use crate::recording::{Exchange, Recording, name_all};
+use crate::usage::{UNKNOWN, usage};
 use cvlan_core::Rejection;
 use cvlan_core::policy::Policy;
 use cvlan_core::policy::analysis::budget::check_preview_budget;
@@ -23,37 +25,49 @@ use cvlan_core::policy::analysis::check::{PolicySnapshot, check, check_change};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::port::Port;
-use cvlan_core::policy::rule::{Effect, RULES_MAX, Rule, services_proto};
+use cvlan_core::policy::rule::{DEFAULT_RULE, Effect, RULES_MAX, Rule, services_proto};
 use cvlan_core::policy::same_user::SAME_USER_RULES_MAX;
 use cvlan_core::policy::selector::Term;
 use cvlan_proto::v1;
 use evidence::Evidence;
+use excess::Excess;
 use generalize::Generalizer;
 use naming::name_rules;
 use narrowing::{Derived, PortNames, Purpose};
-use retained::is_parent;
+use retained::{is_parent, passed_on};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use vocabulary::Vocabulary;
 
+const KEPT_PASSED_ON: &str = "kept for the successors of former members";
+const KEPT_UNPROVEN: &str = "kept as possibly in use";
+const KEPT_UNLOGGED: &str = "kept for CVLANs without complete flow logs";
+const KEPT_UNOBSERVED: &str = "kept for nodes that have lost records or do not report";
+
 /// Returns the suggestion without its coverage.
 pub fn suggest(names: &Names<'_>, recording: &Recording, now_ms: u64) -> v1::PolicySuggestion {
     let suggester = Suggester { names, recording, now_ms };
     let evaluator = Evaluator::new(suggester.snapshot(names.policy), recording, now_ms);
-    let vocabulary = Vocabulary::new(names, &recording.departed);
+    let vocabulary = Vocabulary::new(names, recording);
     let evidence = Evidence::collect(&evaluator, &vocabulary);
     let mut warnings = evidence.warnings.clone();
+    if recording.is_lost(names.tenant) {
+        let cause = "the records of a part of this time are missing, so the policy is unchanged";
+        return suggester.unchanged(vec![format!(
+            "{cause}; a period after the gap (--since) ignores the earlier traffic"
+        )]);
+    }
     if evidence.connections.is_empty() && evidence.pings.is_empty() {
         warnings.push("no traffic justifies a rule yet, so the policy is unchanged".to_owned());
-        let rules = suggester.complete(&[], &suggester.parent_names());
-        return suggester.respond(&rules, warnings);
+        return suggester.unchanged(warnings);
     }
 
     let generalizer = Generalizer {
         evaluator: &evaluator,
         vocabulary: &vocabulary,
         port_names: &PortNames::of(names.policy),
+        passed_on: &passed_on(&evaluator, &evidence),
         uses_same_user: true,
     };
     let mut derived = suggester.derive(generalizer, &evidence);
@@ -62,8 +76,10 @@ pub fn suggest(names: &Names<'_>, recording: &Recording, now_ms: u64) -> v1::Pol
     if all.filter(|rule| rule.compares_owners()).count() > SAME_USER_RULES_MAX {
         derived = suggester.derive(Generalizer { uses_same_user: false, ..generalizer }, &evidence);
     }
+    derived.extend(suggester.unproven(&evidence, &derived));
     let rules = suggester.fit(&derived, &mut warnings);
     warnings.extend(suggester.review(&rules));
+    warnings.extend(suggester.excess_warning(&rules, &evidence));
     suggester.respond(&rules, warnings)
 }
 
@@ -102,7 +118,8 @@ impl<'s> Suggester<'s> {
         generalizer: Generalizer<'_, 's>,
         evidence: &Evidence<'s>,
     ) -> Vec<Derived<'s>> {
-        let mut derived = generalizer.rules(&evidence.connections, Purpose::Traffic);
+        let mut derived = generalizer.passed_on_rules();
+        derived.extend(generalizer.rules(&evidence.connections, Purpose::Traffic));
         derived.extend(generalizer.unlogged_rules());
         derived.extend(generalizer.unobserved_rules());
         derived.extend(self.rules_for_tests(generalizer, &derived));
@@ -147,9 +164,40 @@ impl<'s> Suggester<'s> {
     fn blocked_pings(&self, pings: &[&'s Exchange], derived: &[Derived<'s>]) -> Vec<&'s Exchange> {
         let policy = self.lasting_policy(derived);
         let evaluator = Evaluator::new(self.snapshot(&policy), self.recording, self.now_ms);
-        let is_blocked =
-            |ping: &&Exchange| !evaluator.paths(ping).iter().all(|path| path.passes(ping.target));
+        let is_blocked = |ping: &&Exchange| {
+            let mut paths = self.recording.evidenced(ping).flat_map(|pair| evaluator.paths(pair));
+            !paths.all(|path| path.passes(ping.target))
+        };
         pings.iter().copied().filter(is_blocked).collect()
+    }
+
+    /// The parents without a successor whose usage is unknown, or which have decided a conversation that no derived rule allows.
+    fn unproven(&self, evidence: &Evidence<'s>, derived: &[Derived<'s>]) -> Vec<Derived<'s>> {
+        let mut removed =
+            &self.parent_names() - &derived.iter().map(|it| &*it.parent.name).collect();
+        removed.remove(DEFAULT_RULE);
+        if removed.is_empty() {
+            return Vec::new();
+        }
+        let policy = self.lasting_policy(derived);
+        let evaluator = Evaluator::new(self.snapshot(&policy), self.recording, self.now_ms);
+        let decided =
+            evidence.all().filter(|it| it.rules.iter().any(|name| removed.contains(name.as_str())));
+        let blocked = decided.filter(|it| {
+            let mut paths = self.recording.evidenced(it).flat_map(|pair| evaluator.paths(pair));
+            !paths.any(|path| path.passes(it.target))
+        });
+
+        let usage = usage(self.snapshot(self.names.policy), self.recording, self.now_ms);
+        let unknown = usage.iter().filter(|it| it.state == UNKNOWN).map(|it| &it.rule);
+        let kept = BTreeSet::from_iter(
+            blocked.flat_map(|it| &it.rules).chain(unknown).map(String::as_str),
+        );
+        let parents =
+            self.current().filter(|it| removed.contains(&*it.name) && kept.contains(&*it.name));
+        parents
+            .map(|parent| Derived { parent, purpose: Purpose::Unproven, rule: parent.clone() })
+            .collect()
     }
 
     /// All rules of the suggestion, with their names. The parents in `kept` stay in place of their derived rules.
@@ -187,7 +235,7 @@ impl<'s> Suggester<'s> {
         }
         warnings.push(format!(
             "could not narrow {}, because the result would be rejected: {}",
-            name_some(kept.iter()),
+            name_all(kept.iter()),
             rejection.detail
         ));
         rules
@@ -220,12 +268,39 @@ impl<'s> Suggester<'s> {
         let succeeded = BTreeSet::from_iter(rules.iter().map(|it| &*it.parent.name));
         let lists = [
             ("removed as unused or redundant", &self.parent_names() - &succeeded),
-            ("kept for CVLANs without flow logs", named(&|it| it.purpose == Purpose::Unlogged)),
-            ("kept for nodes that do not report", named(&|it| it.purpose == Purpose::Unobserved)),
-            ("with `all`, for protocols other than TCP and UDP", named(&opens_all)),
+            (KEPT_PASSED_ON, named(&|it| it.purpose == Purpose::PassedOn)),
+            (KEPT_UNPROVEN, named(&|it| it.purpose == Purpose::Unproven)),
+            (KEPT_UNLOGGED, named(&|it| it.purpose == Purpose::Unlogged)),
+            (KEPT_UNOBSERVED, named(&|it| it.purpose == Purpose::Unobserved)),
+            (
+                "with `all`, for too many ports or for protocols other than TCP and UDP",
+                named(&opens_all),
+            ),
         ];
         let lists = lists.into_iter().filter(|(_, names)| !names.is_empty());
-        lists.map(|(kind, names)| format!("rules {kind}: {}", name_some(names.iter()))).collect()
+        lists.map(|(kind, names)| format!("rules {kind}: {}", name_all(names.iter()))).collect()
+    }
+
+    /// The other warnings name the rules that are wide on purpose.
+    fn excess_warning(&self, rules: &[Derived<'s>], evidence: &Evidence<'s>) -> Option<String> {
+        let narrowed = rules
+            .iter()
+            .filter(|it| matches!(it.purpose, Purpose::Traffic | Purpose::Ping | Purpose::Test(_)));
+        let policy = self.policy_of(narrowed.map(|it| it.rule.clone()));
+        let evaluator = Evaluator::new(self.snapshot(&policy), self.recording, self.now_ms);
+        let excess = Excess::new(&evaluator, evidence);
+        let wide = evaluator
+            .rules
+            .iter()
+            .filter_map(|it| Some(format!("{} ({})", it.rule.name, excess.example(it)?)));
+        let wide = name_all(Vec::from_iter(wide).iter());
+        (!wide.is_empty()).then(|| {
+            format!("rules that open more than was recorded, each with an example: {wide}")
+        })
+    }
+
+    fn unchanged(&self, warnings: Vec<String>) -> v1::PolicySuggestion {
+        self.respond(&self.complete(&[], &self.parent_names()), warnings)
     }
 
     fn respond(&self, rules: &[Derived<'s>], warnings: Vec<String>) -> v1::PolicySuggestion {
@@ -266,8 +341,10 @@ fn reason(purpose: Purpose) -> String {
     let text = match purpose {
         Purpose::Traffic => return String::new(),
         Purpose::Ping => "a ping needs one open port",
-        Purpose::Unlogged => "kept for CVLANs without flow logs",
-        Purpose::Unobserved => "kept for nodes that do not report",
+        Purpose::PassedOn => KEPT_PASSED_ON,
+        Purpose::Unproven => KEPT_UNPROVEN,
+        Purpose::Unlogged => KEPT_UNLOGGED,
+        Purpose::Unobserved => KEPT_UNOBSERVED,
         Purpose::Test(index) => &format!("kept for test {}", index + 1),
         Purpose::Unchanged => "kept until it expires",
         Purpose::Fallback => "not narrowed",

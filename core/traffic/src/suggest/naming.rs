@@ -25,7 +25,9 @@ pub(super) fn name_rules(names: &Names<'_>, rules: &mut [Derived<'_>]) {
         let is_heir = derived.purpose == Purpose::Traffic
             && successors.get(&parent.name) == Some(&1)
             && *parent.name != *DEFAULT_RULE;
-        if (is_heir || derived.rule == *parent) && inherited.insert(&parent.name) {
+        if (is_heir || derived.purpose == Purpose::PassedOn || derived.rule == *parent)
+            && inherited.insert(&parent.name)
+        {
             continue;
         }
 

@@ -15,9 +15,13 @@ use std::collections::BTreeSet;
 pub(super) enum Purpose {
     Traffic,
     Ping,
-    /// It covers CVLANs without flow logs.
+    /// It has allowed nodes that it does not match today.
+    PassedOn,
+    /// Nothing replaces it, but the records do not show that it is unused.
+    Unproven,
+    /// It covers CVLANs without complete flow logs.
     Unlogged,
-    /// It covers pairs of which neither end reports.
+    /// It covers pairs of which neither end has its records.
     Unobserved,
     /// The test at this index needs it.
     Test(usize),

@@ -1,13 +1,18 @@
-//! Keeps the access that recorded traffic cannot justify: where nothing reports, and where a test requires it.
+//! Keeps the access that recorded traffic cannot justify: where records are missing, where a role has passed on, and where a test requires it.
 
 use crate::address_classes::FAMILIES;
-use crate::evaluator::LiveRule;
+use crate::evaluator::{Evaluator, LiveRule};
+use crate::recording::{Host, Target};
+use crate::suggest::evidence::Evidence;
 use crate::suggest::generalize::Generalizer;
-use crate::suggest::narrowing::{Derived, Grant, Purpose, intersect, without_same_cvlan};
+use crate::suggest::narrowing::{
+    Derived, Grant, Purpose, intersect, ports_with, without_same_cvlan,
+};
 use crate::suggest::vocabulary::whole_route;
 use crate::unobserved::{SilentEnd, SilentEndpoints};
 use cvlan_core::id::CvlanId;
 use cvlan_core::policy::interrupt::yield_point;
+use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::{Effect, LIST_MAX, Rule, Test};
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subnet::Routers;
@@ -18,7 +23,51 @@ pub(super) fn is_parent(rule: &Rule) -> bool {
     rule.effect == Effect::Allow && rule.until_ms.is_none()
 }
 
+/// By index, the ports on which a parent has allowed nodes that it does not match today.
+///
+/// Such a rule names a role, such as a group on call. Its next holder needs the access before any record shows that.
+pub(super) fn passed_on(
+    evaluator: &Evaluator<'_>,
+    evidence: &Evidence<'_>,
+) -> BTreeMap<usize, Ports> {
+    let mut found = BTreeMap::<_, Ports>::new();
+    for exchange in evidence.all() {
+        let pair_today = evaluator.recording.update(exchange.last_pair, |_| true);
+        let today = evaluator.paths(pair_today);
+        let former = exchange.pairs().filter(|pair| *pair != pair_today);
+        let allowing = former
+            .flat_map(|pair| evaluator.paths(pair))
+            .flat_map(|path| path.allowing(exchange.target));
+        for live in
+            allowing.chain(evaluator.recorded_rules(exchange)).filter(|it| is_parent(it.rule))
+        {
+            if today.is_empty()
+                || today.iter().flat_map(|path| &path.rules).any(|it| it.index == live.index)
+            {
+                continue;
+            }
+            let ports = match exchange.target {
+                Target::Port(port) if live.ports.contains(port) => ports_with(port),
+                Target::Port(_) => continue,
+                Target::Ping | Target::Folded => live.ports.clone(),
+            };
+            found.entry(live.index).or_default().add(&ports);
+        }
+    }
+    found
+}
+
 impl<'s> Generalizer<'_, 's> {
+    pub(super) fn passed_on_rules(&self) -> Vec<Derived<'s>> {
+        let rules = self.parents().filter_map(|&LiveRule { index, rule, .. }| {
+            let ports = self.port_names.list(rule, self.passed_on.get(&index)?);
+            let [from, to] =
+                [&rule.pairs.from, &rule.pairs.to].map(|end| end.any_of.iter().cloned().collect());
+            Some(Grant { from, to, ports }.into_rules(rule, Purpose::PassedOn))
+        });
+        rules.flatten().collect()
+    }
+
     fn parents(&self) -> impl Iterator<Item = &LiveRule<'s>> {
         self.evaluator.rules.iter().filter(|live| is_parent(live.rule))
     }
@@ -65,11 +114,15 @@ impl<'s> Generalizer<'_, 's> {
         limited.collect()
     }
 
-    /// Each parent, between the nodes of the other CVLANs that do not report.
+    /// Each parent, between the nodes of the other CVLANs that do not report, or have lost the records of the same time.
     pub(super) fn unobserved_rules(&self) -> Vec<Derived<'s>> {
         let recording = self.evaluator.recording;
         let tenant = self.evaluator.tenant;
-        let nodes = recording.unobserved.iter().filter_map(|id| recording.node(tenant, *id));
+        let nodes = recording
+            .unobserved
+            .iter()
+            .chain(recording.losses.keys())
+            .filter_map(|id| recording.node(tenant, *id));
         let nodes = nodes.filter(|node| self.vocabulary.exists(node) || !node.tags.is_empty());
         let nodes = nodes.filter(|node| !recording.unlogged.contains(&node.cvlan));
         let silent = SilentEndpoints::of(self.evaluator, &nodes.map(|node| node.id).collect());
@@ -77,7 +130,7 @@ impl<'s> Generalizer<'_, 's> {
         let mut rules = Vec::new();
         for live in self.parents() {
             let mut by_cvlan = BTreeMap::<_, Vec<_>>::new();
-            for end in silent.ends(live) {
+            for end in silent.ends(live, |a, b| recording.share_gap(a, b)) {
                 by_cvlan.entry(end.endpoint.node.cvlan).or_default().push(end);
             }
             for ends in by_cvlan.into_values() {
@@ -95,15 +148,17 @@ impl<'s> Generalizer<'_, 's> {
     /// Names single nodes while they fit into one list, because a tag or an owner would include nodes that do report.
     fn select_silent(&self, parent: &'s Rule, ends: &[&SilentEnd<'s>]) -> BTreeSet<Selector> {
         let machines = ends.iter().map(|end| &end.endpoint).filter(|it| it.behind.is_none());
-        let nodes = BTreeMap::from_iter(machines.map(|it| (it.node.id, it.node)));
+        let nodes = BTreeMap::from_iter(machines.map(|it| (Host::Node(it.node.id), it.node)));
         let chosen = match nodes.len() {
-            ..=LIST_MAX => nodes.values().map(|it| (it.id, self.vocabulary.node(it))).collect(),
+            ..=LIST_MAX => {
+                nodes.iter().map(|(host, it)| (*host, self.vocabulary.node(*host, it))).collect()
+            }
             _ => self.vocabulary.cover_nodes(&nodes),
         };
         let selectors = ends.iter().filter_map(|SilentEnd { endpoint, role }| {
             let wanted = match endpoint.behind {
                 Some(behind) => whole_route(behind.route),
-                None => chosen.get(&endpoint.node.id)?.clone(),
+                None => chosen.get(&Host::Node(endpoint.node.id))?.clone(),
             };
             let within = self.evaluator.selector(parent, endpoint, *role)?;
             self.narrow(within, &wanted, endpoint.node.cvlan)

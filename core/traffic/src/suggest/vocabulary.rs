@@ -1,5 +1,7 @@
 //! Chooses the selectors that describe a set of nodes or addresses.
 
+use crate::identity::groups_of;
+use crate::recording::{Former, Host, Recording};
 use cvlan_core::id::{CvlanId, NodeId, UserId};
 use cvlan_core::policy::interrupt::yield_point;
 use cvlan_core::policy::names::Names;
@@ -22,8 +24,9 @@ pub(super) enum Holder {
 
 pub(super) struct Vocabulary<'s> {
     names: &'s Names<'s>,
-    /// The tags and groups of each node, also of deleted ones.
-    terms: BTreeMap<NodeId, Vec<Term>>,
+    recording: &'s Recording,
+    /// The tags and groups that can name each node, also a deleted one, and each former identity.
+    terms: BTreeMap<Host, Vec<Term>>,
     /// The current members of each tag and group.
     members: BTreeMap<(CvlanId, Term), BTreeSet<Holder>>,
     owners_of_tagged: BTreeSet<UserId>,
@@ -32,11 +35,12 @@ pub(super) struct Vocabulary<'s> {
 }
 
 impl<'s> Vocabulary<'s> {
-    pub(super) fn new(names: &'s Names<'s>, departed: &BTreeMap<NodeId, Node>) -> Self {
+    pub(super) fn new(names: &'s Names<'s>, recording: &'s Recording) -> Self {
         let mut subnets = Vec::from_iter(names.policy.subnets.iter());
         subnets.sort_by_key(|(_, prefixes)| Reverse(prefixes.len()));
         let mut vocabulary = Self {
             names,
+            recording,
             terms: BTreeMap::new(),
             members: BTreeMap::new(),
             owners_of_tagged: BTreeSet::new(),
@@ -45,17 +49,36 @@ impl<'s> Vocabulary<'s> {
         for (name, prefixes) in subnets {
             vocabulary.subnets.extend(prefixes.iter().map(|prefix| (*prefix, name.as_str())));
         }
-        for node in names.tenant.nodes.values().map(|node| &**node).chain(departed.values()) {
+        for node in
+            names.tenant.nodes.values().map(|node| &**node).chain(recording.departed.values())
+        {
             yield_point();
             vocabulary.add(node);
+        }
+        for (index, former) in recording.formers.iter().enumerate() {
+            yield_point();
+            vocabulary.terms.insert(Host::Former(index), vocabulary.former_terms(former));
         }
         vocabulary
     }
 
-    fn add(&mut self, node: &Node) {
+    fn terms_today(&self, node: &Node) -> Vec<Term> {
         let tags = node.tags.iter().map(|tag| Term::Tag(tag.as_str().into()));
-        let groups = self.names.tenant.groups.values().filter(|group| group.contains(node));
-        let terms = Vec::from_iter(tags.chain(groups.map(|group| Term::Group(group.id))));
+        tags.chain(groups_of(self.names.tenant, node).into_iter().map(Term::Group)).collect()
+    }
+
+    /// The tags of its time, and the groups that it has not left.
+    fn former_terms(&self, former: &Former) -> Vec<Term> {
+        let mut terms = self.terms_today(&former.node);
+        terms.retain(|term| !matches!(term, Term::Group(id) if !former.groups.contains(id)));
+        let today = self.terms.get(&Host::Node(former.node.id)).map_or(&[][..], Vec::as_slice);
+        // A term has to match a node that continues the identity, and no node that would only inherit its traffic.
+        terms.retain(|term| today.contains(term) == former.is_continued);
+        terms
+    }
+
+    fn add(&mut self, node: &Node) {
+        let terms = self.terms_today(node);
         if self.exists(node) {
             let holder = self.holder(node);
             for term in &terms {
@@ -63,7 +86,7 @@ impl<'s> Vocabulary<'s> {
             }
             self.owners_of_tagged.extend(node.owner.filter(|_| !node.tags.is_empty()));
         }
-        self.terms.insert(node.id, terms);
+        self.terms.insert(Host::Node(node.id), terms);
     }
 
     pub(super) fn exists(&self, node: &Node) -> bool {
@@ -75,9 +98,19 @@ impl<'s> Vocabulary<'s> {
         owner.filter(|_| node.is_personal()).map_or(Holder::Node(node.id), Holder::User)
     }
 
-    /// Returns false for a deleted node without a tag or an owner.
-    pub(super) fn can_name(&self, node: &Node) -> bool {
-        self.exists(node) || !node.tags.is_empty() || self.holder(node) != Holder::Node(node.id)
+    pub(super) fn can_name(&self, host: Host) -> bool {
+        let Some(node) = self.recording.node_of(self.names.tenant, host) else {
+            return !matches!(host, Host::Node(_));
+        };
+        self.present(host, node).is_some()
+            || !node.tags.is_empty()
+            || self.holder(node) != Holder::Node(node.id)
+    }
+
+    /// The existing node that has or continues this identity.
+    fn present(&self, host: Host, node: &Node) -> Option<&'s Node> {
+        let is_continued = self.recording.former(host).is_none_or(|former| former.is_continued);
+        self.names.tenant.nodes.get(&node.id).filter(|_| is_continued).map(|node| &**node)
     }
 
     /// The other personal nodes of the same user.
@@ -86,15 +119,12 @@ impl<'s> Vocabulary<'s> {
     }
 
     /// A selector for each of these nodes of one CVLAN. A tag or group qualifies if it covers more of them than it has other members.
-    pub(super) fn cover_nodes(
-        &self,
-        nodes: &BTreeMap<NodeId, &Node>,
-    ) -> BTreeMap<NodeId, Selector> {
+    pub(super) fn cover_nodes(&self, nodes: &BTreeMap<Host, &Node>) -> BTreeMap<Host, Selector> {
         yield_point();
-        let mut by_term = BTreeMap::<&Term, Vec<&Node>>::new();
-        for node in nodes.values() {
-            for term in self.terms.get(&node.id).into_iter().flatten() {
-                by_term.entry(term).or_default().push(node);
+        let mut by_term = BTreeMap::<&Term, Vec<(Host, &Node)>>::new();
+        for (host, node) in nodes {
+            for term in self.terms.get(host).into_iter().flatten() {
+                by_term.entry(term).or_default().push((*host, node));
             }
         }
         let mut candidates = Vec::from_iter(by_term);
@@ -107,41 +137,44 @@ impl<'s> Vocabulary<'s> {
         let mut chosen = BTreeMap::new();
         for (term, mut nodes) in candidates {
             let others = self.count_others(term, &nodes);
-            nodes.retain(|node| !chosen.contains_key(&node.id));
+            nodes.retain(|(host, _)| !chosen.contains_key(host));
             if self.holders(&nodes).len() > others {
-                chosen.extend(nodes.iter().map(|node| (node.id, Selector(vec![term.clone()]))));
+                chosen.extend(nodes.iter().map(|(host, _)| (*host, Selector(vec![term.clone()]))));
             }
         }
-        for node in nodes.values() {
-            chosen.entry(node.id).or_insert_with(|| self.owner_or_node(node));
+        for (host, node) in nodes {
+            chosen.entry(*host).or_insert_with(|| self.owner_or_node(*host, node));
         }
         chosen
     }
 
-    fn holders(&self, nodes: &[&Node]) -> BTreeSet<Holder> {
-        nodes.iter().map(|node| self.holder(node)).collect()
+    fn holders(&self, nodes: &[(Host, &Node)]) -> BTreeSet<Holder> {
+        nodes.iter().map(|(_, node)| self.holder(node)).collect()
     }
 
     /// The number of members besides these nodes.
-    fn count_others(&self, term: &Term, nodes: &[&Node]) -> usize {
-        let members = nodes.first().and_then(|node| self.members.get(&(node.cvlan, term.clone())));
+    fn count_others(&self, term: &Term, nodes: &[(Host, &Node)]) -> usize {
+        let members =
+            nodes.first().and_then(|(_, node)| self.members.get(&(node.cvlan, term.clone())));
         members.map_or(0, |all| all.len() - self.holders(nodes).intersection(all).count())
     }
 
-    fn owner_or_node(&self, node: &Node) -> Selector {
+    fn owner_or_node(&self, host: Host, node: &Node) -> Selector {
         match self.holder(node) {
-            Holder::User(id) => personal(Term::User(id), self.owners_of_tagged.contains(&id)),
-            Holder::Node(_) => self.node(node),
+            Holder::User(id) if self.present(host, node).is_none_or(Node::is_personal) => {
+                personal(Term::User(id), self.owners_of_tagged.contains(&id))
+            }
+            Holder::User(_) | Holder::Node(_) => self.node(host, node),
         }
     }
 
-    /// The successor of a deleted or ephemeral node has its tags, but not its id.
-    pub(super) fn node(&self, node: &Node) -> Selector {
-        let is_transient = node.is_ephemeral() || !self.exists(node);
-        let tags =
-            node.tags.iter().filter(|_| is_transient).map(|it| Term::Tag(it.as_str().into()));
-        let narrowest = tags.min_by_key(|tag| self.count_others(tag, &[node]));
-        Selector(vec![narrowest.unwrap_or(Term::Node(node.id))])
+    /// The successor of a deleted, retagged or ephemeral node has its tags, but not its id.
+    pub(super) fn node(&self, host: Host, node: &Node) -> Selector {
+        let is_transient = self.present(host, node).is_none_or(Node::is_ephemeral);
+        let terms = self.terms.get(&host).filter(|_| is_transient).into_iter().flatten();
+        let tags = terms.filter(|term| matches!(term, Term::Tag(_)));
+        let narrowest = tags.min_by_key(|tag| self.count_others(tag, &[(host, node)]));
+        Selector(vec![narrowest.cloned().unwrap_or(Term::Node(node.id))])
     }
 
     /// A selector for each of these addresses of one route, or of the internet.

@@ -1,5 +1,6 @@
 //! A small company, and a compact syntax for its traffic.
 
+mod history;
 mod properties;
 mod replay;
 mod suggest;
@@ -155,19 +156,50 @@ impl Company {
                 ("gre", _) => Target::of(47, 0),
                 _ => Target::Folded,
             };
-            let packets = if words.contains(&"unanswered") { 1 } else { 10 };
+            let is_answered = !words.contains(&"unanswered");
+            let [from, to] = [words[0], words[1]].map(|name| self.host(name));
+            let time_ms = self.recording.exchanges.len() as u64 * 1000;
             let exchange = Exchange {
-                from: self.host(words[0]),
-                to: self.host(words[1]),
+                from,
+                to,
+                last_pair: [from, to],
                 target,
                 is_denied: words.contains(&"denied"),
+                is_answered,
+                reporters: 1,
+                rules: Vec::new(),
                 connections: 1,
-                packets_sent: packets,
-                packets_received: packets,
-                last_ms: self.recording.exchanges.len() as u64 * 1000,
+                packets_sent: if is_answered { 10 } else { 1 },
+                first_ms: time_ms,
+                last_ms: time_ms,
             };
             self.recording.exchanges.push(exchange);
         }
+    }
+
+    /// Gives a conversation the identities that its nodes have in `then`.
+    fn date(&mut self, index: usize, then: &TenantState) {
+        let today = &self.world.state.tenants[&tenant(1)];
+        let pair = self.recording.exchanges[index].last_pair.map(|host| {
+            let Host::Node(id) = host else { return host };
+            let node = &then.nodes[&id];
+            let groups = then.groups.values().filter(|group| group.contains(node));
+            let subject = v1::FlowSubject {
+                owner_id: node.owner.map(|id| id.text()).unwrap_or_default(),
+                tags: node.tags.to_vec(),
+                groups: Some(v1::FlowGroups { ids: groups.map(|group| group.id.text()).collect() }),
+                ..Default::default()
+            };
+            self.recording.identify(today, id, &subject)
+        });
+        let exchange = &mut self.recording.exchanges[index];
+        [exchange.from, exchange.to] = pair;
+        exchange.last_pair = pair;
+    }
+
+    fn set_dba(&mut self, member: u128) {
+        Arc::make_mut(self.tenant_mut().groups.get_mut(&DBA).unwrap()).users =
+            [user(member)].into_iter().collect();
     }
 
     /// The suggestion, and the policy after the checks of `policy apply`.

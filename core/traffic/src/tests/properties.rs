@@ -21,18 +21,18 @@ use std::sync::Arc;
 
 const SEEDS: u64 = 100;
 const EXPIRY_MS: u64 = 5000;
-const NODES: &str = "web web-2 web-3 db-1 ci-1 ann-1 ann-2 bob-1 eve-1 nas";
+pub(super) const NODES: &str = "web web-2 web-3 db-1 ci-1 ann-1 ann-2 bob-1 eve-1 nas";
 /// Only the first has an inbound route.
 const ADDRESSES: &str = "172.16.0.1 192.168.1.7 192.168.1.200 9.9.9.9";
 const SOURCES: &str = "any any any same-cvlan cvlan:net tag:web tag:db tag:web+tag:db group:dba user:ann \
                        same-user is:personal node:nas 10.0.0.0/29 subnet:lan subnet:172.16.0.0/12";
 
-fn pick<'t>(rng: &mut Rng, words: &'t str) -> &'t str {
+pub(super) fn pick<'t>(rng: &mut Rng, words: &'t str) -> &'t str {
     let words = Vec::from_iter(words.split_whitespace());
     words[rng.below(words.len() as u64) as usize]
 }
 
-fn relabel(company: &mut Company, rng: &mut Rng) {
+pub(super) fn relabel(company: &mut Company, rng: &mut Rng) {
     for _ in 0..4 {
         company.edit(pick(rng, NODES), |node| {
             node.tags =
@@ -95,14 +95,14 @@ fn random_company(base: &Company, rng: &mut Rng) -> Company {
     company
 }
 
-fn subject(tenant: &TenantState, host: Host) -> Subject<'_> {
+pub(super) fn subject(tenant: &TenantState, host: Host) -> Subject<'_> {
     match host {
         Host::Node(id) => Subject::new(tenant, &tenant.nodes[&id]),
         Host::Address(cvlan, address) => {
             let topology = Topology::of(tenant, cvlan);
             Subject::external(tenant, &topology, address, Some(topology.carriers(address)[0]))
         }
-        Host::Internet(_) => unreachable!("explain needs an address"),
+        Host::Internet(_) | Host::Former(_) => unreachable!("explain needs a node or an address"),
     }
 }
 
@@ -111,7 +111,7 @@ fn has_tunnel(from: &Subject<'_>, to: &Subject<'_>) -> bool {
     from.id != to.id && from.cvlan == to.cvlan
 }
 
-fn passes(tenant: &TenantState, policy: &Policy, exchange: &Exchange) -> bool {
+pub(super) fn passes(tenant: &TenantState, policy: &Policy, exchange: &Exchange) -> bool {
     let [from, to] = [exchange.from, exchange.to].map(|host| subject(tenant, host));
     let open = explain(policy, &from, &to, 0).open;
     has_tunnel(&from, &to)

@@ -78,3 +78,15 @@ fn a_deleted_or_expired_node_still_counts() {
         assert_eq!(verdict(&before, &after), expected);
     }
 }
+
+#[test]
+fn answered_conversations_come_first_and_probes_last() {
+    let mut before = Company::new();
+    before.record("web db-1 tcp/5432, web nas udp/514 unanswered");
+    (1..=30).for_each(|port| before.record(&format!("eve-1 db-1 tcp/{port} unanswered")));
+    let mut after = before.copy();
+    after.set_rules(&[]);
+    let found = replay(before.snapshot(), after.snapshot(), &before.recording, 0);
+    assert_eq!(found.blocked[..2], [0, 1]);
+    assert_eq!(found.probes, (2..32).collect());
+}

@@ -5,6 +5,7 @@ use cvlan_core::policy::rule::{LIST_MAX, RULES_MAX};
 use cvlan_core::policy::same_user::SAME_USER_RULES_MAX;
 use cvlan_core::rules::timestamp;
 use cvlan_core::testing::policy::{request, rule};
+use cvlan_core::testing::{cvlan, user};
 use cvlan_proto::v1;
 
 /// Returns the warnings.
@@ -30,7 +31,9 @@ fn allow_all_becomes_the_narrowest_selectors_that_cover_the_traffic() {
         ),
         (
             "ann-1 nas tcp/80, ann-2 nas tcp/81",
-            &["ann-to-nas allow tcp/80-81 from user:ann to node:nas"],
+            &[
+                "ann-to-nas allow tcp/80-81 from user:ann to node:nas except subnet:0.0.0.0/0,subnet:::/0",
+            ],
         ),
         (
             "ann-1 db-1 tcp/5432, bob-1 db-1 tcp/5432, ci-1 db-1 tcp/5432",
@@ -98,10 +101,10 @@ fn an_expiring_allow_stays_as_it_is() {
 fn a_scan_gets_no_rule_but_the_scanners_real_traffic_does() {
     let mut company = Company::new();
     (1..=30).for_each(|port| company.record(&format!("eve-1 db-1 tcp/{port} unanswered")));
-    company.record("eve-1 db-1 many, eve-1 db-1 tcp/443, ci-1 nas tcp/80 unanswered");
+    company.record("eve-1 db-1 many unanswered, eve-1 db-1 tcp/443, ci-1 nas tcp/80 unanswered");
     let expected = [
         "eve-to-db allow tcp/443 from user:eve to tag:db",
-        "ci-to-nas allow tcp/80 from tag:ci to node:nas",
+        "ci-to-nas allow tcp/80 from tag:ci to node:nas except subnet:0.0.0.0/0,subnet:::/0",
     ];
     let warnings = check(&company, &expected);
     assert!(warnings.contains("30 conversations of a port scan: eve-1 to db-1"), "{warnings}");
@@ -171,4 +174,78 @@ fn a_rule_stays_if_its_replacements_exceed_a_limit() {
     let (suggestion, policy) = company.suggest();
     assert!(policy == company.policy);
     assert!(suggestion.warnings[0].starts_with("could not narrow within-cvlan"));
+}
+
+#[test]
+fn a_change_after_the_traffic_neither_inherits_nor_loses_it() {
+    type Change = fn(&mut Company);
+    let oncall = "oncall allow postgres from group:dba to tag:db";
+    let table: [(&str, &str, Change, &str); 4] = [
+        (oncall, "ann-1", |it| it.set_dba(3), oncall),
+        (
+            ALLOW_ALL,
+            "eve-1",
+            |it| it.set_dba(3),
+            "eve-to-db allow postgres from user:eve to tag:db",
+        ),
+        (
+            ALLOW_ALL,
+            "eve-1",
+            |it| it.edit("eve-1", |node| node.owner = Some(user(1))),
+            "eve-to-db allow postgres from user:eve to tag:db",
+        ),
+        (
+            ALLOW_ALL,
+            "nas",
+            |it| it.edit("nas", |node| node.tags = ["files".into()].into()),
+            "nas-to-db allow postgres from node:nas to tag:db",
+        ),
+    ];
+    for (rule, from, change, expected) in table {
+        let mut company = Company::new();
+        company.set_rules(&[rule]);
+        company.record(&format!("{from} db-1 tcp/5432"));
+        let then = company.tenant().clone();
+        change(&mut company);
+        company.date(0, &then);
+        check(&company, &[expected]);
+    }
+}
+
+#[test]
+fn a_rule_stays_if_it_has_decided_a_connection_or_its_records_are_lost() {
+    let rules = [
+        "oncall allow tcp/22 from group:dba to tag:db",
+        "nightly allow tcp/873 from tag:ci to tag:db",
+    ];
+    let mut company = Company::new();
+    company.set_rules(&rules);
+    // A store of version 0.4 does not know that Eve was in the group.
+    company.record("eve-1 db-1 tcp/22");
+    company.recording.exchanges[0].rules = vec!["oncall".to_owned()];
+    check(&company, &rules[..1]);
+
+    company.recording.erased = vec![company.host("ci-1")];
+    assert!(check(&company, &rules).contains("possibly in use: nightly"));
+
+    company.recording.erased.clear();
+    company.recording.lost.insert(cvlan(1));
+    company.recording.unlogged.insert(cvlan(1));
+    assert!(check(&company, &rules).contains("--since"));
+}
+
+#[test]
+fn a_new_owner_needs_a_connection_of_their_own() {
+    for (connections, reporters, from) in
+        [(0, 1, "user:eve"), (1, 2, "user:eve"), (1, 1, "user:ann,user:eve")]
+    {
+        let mut company = Company::new();
+        company.record("eve-1 db-1 tcp/22, eve-1 db-1 tcp/22");
+        let then = company.tenant().clone();
+        company.edit("eve-1", |node| node.owner = Some(user(1)));
+        company.date(0, &then);
+        company.recording.exchanges[1].connections = connections;
+        company.recording.exchanges[1].reporters = reporters;
+        assert_eq!(company.suggest().0.policy.unwrap().rules[0].from.join(","), from);
+    }
 }

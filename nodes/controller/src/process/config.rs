@@ -159,7 +159,8 @@ settings! {
     /// Stream the audit log to a sink: file:/PATH[?rotate=BYTES&keep=N], https://URL, http://URL,
     /// syslog+tls://HOST:PORT, syslog+tcp://HOST:PORT, or webhook+https://URL[#OPTIONS] for single
     /// messages (docs/webhooks.md); may be repeated. With the prefix logins+, flows+ or both, a file,
-    /// HTTP or syslog sink receives those records instead of events
+    /// HTTP or syslog sink receives those records instead of events. With ecs+flows+, it receives
+    /// flows that a SIEM can sum (docs/siem.md)
     sink: Vec<String>, "CVLAN_SINK", "SINK" [value_delimiter = ' ', hide_env_values = true] yaml "one_or_many";
     /// CA certificates for verifying TLS sinks other than webhooks, in PEM
     sink_ca: PathBuf, "CVLAN_SINK_CA", "FILE";

@@ -176,6 +176,7 @@ fn is_for_users_only(route: &Route) -> bool {
         "" if route.path == "/me/totp/secret" => true,
         // Scripts provision users. The deletion of the key lists those that it created or changed.
         "user.created" | "user.role_changed" | "user.deleted" | "api_key.deleted" => false,
+        "user.erased" => false,
         event => {
             assert!(!is_about_accounts, "{}: may an API key cause {event:?}?", route.path);
             false
@@ -350,6 +351,8 @@ async fn every_write_emits_its_declared_event() {
     let here =
         here.filter(|route| !matches!(route.access, Access::Requires(Permission::OwnNodes, _)));
     let here = here.filter(|route| route.event != "node.approved");
+    // An erasure needs a deleted user with records: `erasure.rs` checks its event.
+    let here = here.filter(|route| route.event != "user.erased");
     // A takeover needs a tenant without nodes: the tests of `cvlanctl` run it.
     let here = here.filter(|route| !route.path.ends_with("/takeover"));
     // Rollouts need packages and connected agents: `rollout.rs` checks their events.

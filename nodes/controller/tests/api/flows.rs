@@ -142,7 +142,7 @@ async fn a_node_reports_only_what_it_sends_receives_or_forwards() {
     ];
     nas.report(&controller, records).await;
     assert_eq!(conversations(&admin, "").await, ["web 192.168.1.7 tcp/80"]);
-    assert_eq!(gaps(&admin).await, ["nas refused 5", "prod off 0"]);
+    assert_eq!(gaps(&admin).await, ["nas refused 5"]);
     let other = admin.get("/tenants/other/flows").await.expect(200);
     assert!(other.json()["items"] == json!([]) && !other.text.contains("nas"), "{}", other.text);
 
@@ -177,7 +177,7 @@ async fn nothing_is_stored_without_the_switch_and_a_bad_batch_leaves_a_gap() {
     db.send(&controller, &future).await;
 
     assert_eq!(conversations(&admin, "").await, [""; 0]);
-    assert_eq!(gaps(&admin).await, ["db clock 0", "db refused 0", "prod off 0", "web refused 0"]);
+    assert_eq!(gaps(&admin).await, ["db clock 0", "db refused 0", "web refused 0"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,12 +192,52 @@ async fn an_offline_reporter_keeps_its_gap_when_it_is_deleted_or_flow_logs_end()
         drop(stream);
         until_true("it is offline", || !controller.online(&machine.id.text())).await;
     }
-    assert_eq!(gaps(&admin).await, ["db offline 0", "prod off 0", "web offline 0"]);
+    assert_eq!(gaps(&admin).await, ["db offline 0", "web offline 0"]);
 
     admin.delete("/tenants/acme/nodes/web").await.expect(204);
-    assert_eq!(gaps(&admin).await, ["db offline 0", "prod off 0", "web unsent 0"]);
+    assert_eq!(gaps(&admin).await, ["db offline 0", "web unsent 0"]);
     switch(&admin, "off").await;
     assert!(gaps(&admin).await.contains(&"db unsent 0".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_switch_is_no_gap_but_a_lost_store_is() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    machines(&admin).await;
+    switch(&admin, "on").await;
+    let controller = controller.restart().await;
+    let admin = controller.admin().await;
+    let usage = admin.get("/tenants/acme/policy/usage").await.expect(200).json();
+    assert_eq!(rows(&usage["rules"], "/state"), ["unused"]);
+    assert_eq!(rows(&usage["coverage"]["starts"], "/cvlan"), ["prod"]);
+    assert_eq!(usage["coverage"]["warnings"], json!([]));
+
+    let data = controller.running.app().site.data.clone();
+    std::fs::rename(data.join("observations"), data.join("lost")).unwrap();
+    let controller = controller.restart().await;
+    let admin = controller.admin().await;
+    let usage = admin.get("/tenants/acme/policy/usage").await.expect(200).json();
+    assert_eq!(rows(&usage["rules"], "/state"), ["unknown"]);
+    assert_eq!(gaps(&admin).await, ["prod store_lost 0"]);
+    let logins = admin.get("/log/logins").await.expect(200);
+    assert!(logins.text.contains("may have been lost"), "{}", logins.text);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_clock_is_corrected() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    let [web, db, _] = machines(&admin).await;
+    switch(&admin, "on").await;
+    for (port, hours) in [(1, -5), (2, 5)] {
+        let mut batch = flow_batch(vec![flow_record(web.end(), db.end(), port)]);
+        batch.reports[0].hour = batch.reports[0].hour.saturating_add_signed(hours);
+        batch.sent_ms = batch.sent_ms.saturating_add_signed(i64::from(hours) * 3_600_000);
+        web.send(&controller, &batch).await;
+    }
+    assert_eq!(conversations(&admin, "since=1h").await, ["web db tcp/1", "web db tcp/2"]);
+    assert_eq!(conversations(&admin, "until=1h").await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,7 +285,7 @@ async fn flows_leave_the_last_free_space_to_the_log() {
     let (_, problem) = web.post(&controller, batch.encode_to_vec()).await;
     assert_eq!(problem["code"], "observations_unavailable");
     admin.patch("/tenants/acme/nodes/nas", json!({"tags": ["files"]})).await.expect(200);
-    assert_eq!(gaps(&admin).await, [" catching_up 0", "prod off 0"]);
+    assert_eq!(gaps(&admin).await, [" catching_up 0"]);
     assert!(controller.metrics().contains("cvlan_observations_failing 1"));
 
     assert!(disk.mount("remount,size=1g"));

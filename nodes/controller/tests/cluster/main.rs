@@ -9,6 +9,8 @@ mod cluster_key;
 mod common;
 mod deposed;
 mod duplicate_identity;
+mod ecs_sink;
+mod erasure;
 mod flows;
 mod keys;
 mod life;

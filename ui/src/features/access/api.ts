@@ -1,8 +1,9 @@
-import { keepPreviousData, useQuery } from "@tanstack/react-query";
+import { keepPreviousData, skipToken, useQuery } from "@tanstack/react-query";
 import { call } from "../../api/call";
 import { filled } from "../../api/types";
 import * as api from "../../gen/api";
-import type { Policy } from "../../gen/cvlan/v1/policy";
+import type { FlowReplay } from "../../gen/cvlan/v1/flow";
+import type { Policy, PolicyPreview, PolicySetRequest } from "../../gen/cvlan/v1/policy";
 import { useCall, useItem, useRefresh } from "../../live/queries";
 import { type Edit, editApply } from "./edit";
 
@@ -52,12 +53,27 @@ export function useExplanation(tenant: string, from: string, to: string, port = 
   return useItem(key, api.policyExplain, { tenant, from, to, port }, { enabled });
 }
 
+/** Reads the page of a replay that begins at `offset`. */
+export type ReplayReader = (offset: number) => Promise<FlowReplay | undefined>;
+export type PagedPreview = PolicyPreview & { readReplay?: ReplayReader };
+
+/** The first request has no `replayOffset`, which an earlier controller may refuse. */
+async function readPreview(
+  tenant: string,
+  body: Partial<PolicySetRequest>,
+  signal: AbortSignal,
+  replay = "",
+): Promise<PagedPreview> {
+  const readReplay = async (replayOffset: number) =>
+    (await call(api.policyPreview, { tenant, replay, replayOffset }, { body })).replay;
+  return { ...(await call(api.policyPreview, { tenant, replay }, { body, signal })), readReplay };
+}
+
 /** A dry run of an edit, which is passed as JSON. */
 export const usePreview = (tenant: string, policy: Policy, edit: string, enabled: boolean) =>
   useQuery({
     queryKey: ["policy-preview", tenant, policy.revision, edit],
-    queryFn: ({ signal }) =>
-      call(api.policyPreview, { tenant }, { body: editApply(policy, JSON.parse(edit) as Edit), signal }),
+    queryFn: ({ signal }) => readPreview(tenant, editApply(policy, JSON.parse(edit) as Edit), signal),
     enabled,
     gcTime: 0,
   });
@@ -86,18 +102,28 @@ export const useUsage = (tenant: string, revision: string | undefined, enabled: 
 
 const SUGGESTION_PERIOD = "30d";
 
-/** The suggested policy as a request, and its preview against the same traffic. */
+/** The suggested policy as a request. */
 export const useSuggestion = (tenant: string, revision: string) =>
   useQuery({
     queryKey: ["policy-preview", tenant, revision, "suggestion"],
     queryFn: async ({ signal }) => {
       const suggestion = await call(api.policySuggest, { tenant, since: SUGGESTION_PERIOD }, { signal });
       const { rules, services, tests, routers } = filled(api.POLICY, suggestion.policy ?? {});
-      const request = { rules, services, tests, routers };
-      const preview = await call(api.policyPreview, { tenant, replay: SUGGESTION_PERIOD }, { body: request, signal });
-      return { ...suggestion, request, preview };
+      return { ...suggestion, request: { rules, services, tests, routers } };
     },
     enabled: revision !== "",
+    gcTime: 0,
+  });
+
+/** The preview of the selected rules, against the traffic that they were suggested for. */
+export const useSuggestionPreview = (
+  tenant: string,
+  revision: string,
+  request: Partial<PolicySetRequest> | undefined,
+) =>
+  useQuery({
+    queryKey: ["policy-preview", tenant, revision, "selection", request],
+    queryFn: request ? ({ signal }) => readPreview(tenant, request, signal, SUGGESTION_PERIOD) : skipToken,
     gcTime: 0,
   });
 

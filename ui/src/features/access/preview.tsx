@@ -2,20 +2,14 @@ import { type FormEvent, type KeyboardEvent, type ReactNode, useEffect, useRef, 
 import { call } from "../../api/call";
 import { Problem, problemOf } from "../../api/problem";
 import * as api from "../../gen/api";
-import type {
-  Policy,
-  PolicyDifference,
-  PolicyPreview,
-  PolicySshDifference,
-  PolicyTestResult,
-} from "../../gen/cvlan/v1/policy";
+import type { Policy, PolicyDifference, PolicySshDifference, PolicyTestResult } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
 import { Icon, type IconName } from "../../kit/icon";
 import { ProblemBox } from "../../kit/problem";
 import { useFocusBack } from "../../lib/focus";
 import { count, plural } from "../../lib/format";
 import { useDebounced, useShortcut } from "../../lib/hooks";
-import { usePolicyRefresh, usePreview } from "./api";
+import { type PagedPreview, usePolicyRefresh, usePreview } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
 import { Replay } from "./replay";
@@ -182,7 +176,7 @@ export function RollbackChoice(props: CheckboxProps) {
   return <Checkbox {...props}>Roll back after {CONFIRM_TIMEOUT_S / 60} minutes unless I confirm</Checkbox>;
 }
 
-export function Preview({ found, verb }: { found: PolicyPreview | undefined; verb: string }) {
+export function Preview({ found, verb }: { found: PagedPreview | undefined; verb: string }) {
   if (!found) {
     return (
       <p role="status" className="bg-ground px-4 py-2.5 text-muted">
@@ -203,7 +197,7 @@ export function Preview({ found, verb }: { found: PolicyPreview | undefined; ver
       </p>
       <Changes title="Access" {...{ losses, gains }} />
       {ssh && <Changes title="SSH access" losses={ssh.losses} gains={ssh.gains} />}
-      {found.replay && <Replay replay={found.replay} />}
+      {found.replay && <Replay replay={found.replay} read={found.readReplay} />}
       <Warnings all={warnings} className="border-t" />
       {tests.length > 0 && <Tests {...{ failing }} total={tests.length} />}
     </section>

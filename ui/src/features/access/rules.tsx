@@ -93,7 +93,8 @@ export function RuleList(props: ListProps) {
       {found.length > shown.length && (
         <p className="text-muted">{count(found.length - shown.length)} more. Search to find them.</p>
       )}
-      {props.usage && (
+      {/* An open form shows the coverage with its replay. */}
+      {props.usage && !open && (
         <Section title="Flow logs" more="The source of each rule's last use." flush>
           <Coverage of={props.usage.coverage} open />
         </Section>

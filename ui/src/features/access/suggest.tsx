@@ -11,10 +11,10 @@ import { dialogOpen } from "../../kit/open";
 import { Skeleton } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { useNodes } from "../node/api";
-import { usePolicy, usePolicyRefresh, useSuggestion } from "./api";
+import { usePolicy, usePolicyRefresh, useSuggestion, useSuggestionPreview } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { rulesMissing } from "./edit";
-import { changedOr, Preview, RollbackChoice } from "./preview";
+import { Checkbox, changedOr, Preview, RollbackChoice } from "./preview";
 import { Warnings } from "./warnings";
 import { itemText } from "./words";
 
@@ -36,10 +36,16 @@ function SuggestDialog({ tenantId, onClose }: { tenantId: string; onClose: () =>
   const suggested = data?.request.rules ?? rules;
   const added = rulesMissing(suggested, rules);
   const removed = rulesMissing(rules, suggested);
-  const differs = added.length + removed.length > 0;
+  const [omitted, setOmitted] = useState<readonly string[]>([]);
+  const toggle = (name: string) =>
+    setOmitted(omitted.includes(name) ? omitted.filter((each) => each !== name) : [...omitted, name]);
+  const unwanted = added.filter(({ name }) => omitted.includes(name));
+  const request = data && { ...data.request, rules: rulesMissing(suggested, unwanted) };
+  const preview = useSuggestionPreview(tenantId, revision, request);
+  const differs = added.length > unwanted.length || removed.length > 0;
 
   const apply = async (reason: string) => {
-    const body = { ...data?.request, confirmWithinSeconds: String(rollsBack ? CONFIRM_TIMEOUT_S : 0) };
+    const body = { ...request, confirmWithinSeconds: String(rollsBack ? CONFIRM_TIMEOUT_S : 0) };
     await call(api.policySet, { tenant: tenantId }, { body, reason, ifMatch: revision })
       .finally(refresh)
       .catch((failed) => Promise.reject(changedOr(failed)));
@@ -51,19 +57,28 @@ function SuggestDialog({ tenantId, onClose }: { tenantId: string; onClose: () =>
       askReason
       title="Suggested rules"
       action="Apply"
-      ready={differs}
+      ready={differs && preview.isSuccess}
       onClose={onClose}
       onSubmit={apply}
     >
-      <p>This draft narrows the allow rules to the traffic of the last 30 days. Nothing changes until you apply it.</p>
+      <p>
+        This draft narrows the allow rules to the traffic of the last 30 days. Clear a rule's checkbox to leave it out.
+        Nothing changes until you apply it.
+      </p>
       {!data && (error ? <ProblemBox error={error} onRetry={() => void refetch()} /> : <Skeleton rows={3} />)}
-      <Warnings all={data && [...data.warnings, ...(data.coverage?.warnings ?? [])]} className="rounded-lg" />
+      <Warnings all={data?.warnings} className="rounded-lg" />
       {data && !differs && <p role="status">The draft equals the current rules.</p>}
-      <Rules title="Added rules" rules={rulesNamed(added, nodes)} evidence={data?.evidence} />
+      <Rules
+        title="Added rules"
+        rules={rulesNamed(added, nodes)}
+        evidence={data?.evidence}
+        selection={{ omitted, toggle }}
+      />
       <Rules title="Removed rules" rules={removed} />
-      {data && (
+      {preview.error && <ProblemBox error={preview.error} onRetry={() => void preview.refetch()} />}
+      {data && !preview.error && (
         <div className="overflow-hidden rounded-lg border">
-          <Preview found={data.preview} verb="apply" />
+          <Preview found={preview.data} verb="apply" />
         </div>
       )}
       <RollbackChoice value={rollsBack} onChange={setRollsBack} />
@@ -82,22 +97,35 @@ function Rules({
   title,
   rules,
   evidence,
+  selection,
 }: {
   title: string;
   rules: readonly PolicyRule[];
   evidence?: readonly RuleUsage[];
+  selection?: { omitted: readonly string[]; toggle: (name: string) => void };
 }) {
   if (rules.length === 0) return null;
 
   const details = new Map(evidence?.map(({ rule, detail }) => [rule, detail]));
+  const describe = (rule: PolicyRule) => (
+    <span className="min-w-0">
+      <strong className="font-semibold">{rule.name}</strong>: {itemText(rule)}
+      <span className="block text-xs text-muted">{details.get(rule.name)}</span>
+    </span>
+  );
   return (
     <section aria-label={title}>
       <h3 className="label border-b pb-1.5">{title}</h3>
       <ul className="divide-y divide-line/60">
         {rules.map((rule) => (
           <li key={rule.name} className="py-1.5 wrap-anywhere">
-            <strong className="font-semibold">{rule.name}</strong>: {itemText(rule)}
-            <span className="block text-xs text-muted">{details.get(rule.name)}</span>
+            {selection ? (
+              <Checkbox value={!selection.omitted.includes(rule.name)} onChange={() => selection.toggle(rule.name)}>
+                {describe(rule)}
+              </Checkbox>
+            ) : (
+              describe(rule)
+            )}
           </li>
         ))}
       </ul>

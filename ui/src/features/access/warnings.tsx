@@ -2,6 +2,7 @@ import { detailShown } from "../../api/problem";
 import type { Tenant } from "../../api/types";
 import type { PolicyWarning } from "../../gen/cvlan/v1/policy";
 import { RowWarning, StateMark } from "../../kit/state";
+import { withLocalTimes } from "../../lib/format";
 import { ROUTE_ACCESS, routeHref } from "../../lib/route";
 import { usePolicy } from "./api";
 import { warningText } from "./warning-text";
@@ -15,7 +16,7 @@ export function Warnings({ all = [], className = "" }: { all: readonly string[] 
       {[...new Set(all)].map((warning) => (
         <li key={warning} className="flex items-start gap-2 py-0.5">
           <StateMark tone="warn" className="mt-0.75" />
-          <span className="min-w-0 wrap-anywhere first-letter:uppercase">{detailShown(warning)}</span>
+          <span className="min-w-0 wrap-anywhere first-letter:uppercase">{withLocalTimes(detailShown(warning))}</span>
         </li>
       ))}
     </ul>

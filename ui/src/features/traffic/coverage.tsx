@@ -1,6 +1,7 @@
 import type { FlowCoverage } from "../../gen/cvlan/v1/flow";
 import { Icon } from "../../kit/icon";
-import { timeFull } from "../../lib/format";
+import { timeFull, withLocalTimes } from "../../lib/format";
+import { startsText } from "./model";
 
 interface CoverageProps {
   of: FlowCoverage | undefined;
@@ -13,7 +14,9 @@ interface CoverageProps {
 export function Coverage({ of, open = false, className = "" }: CoverageProps) {
   if (!of) return null;
 
-  const [first, ...others] = new Set(of.warnings);
+  const [first, ...others] = new Set(of.warnings.map(withLocalTimes));
+  const starts = startsText(of.starts);
+  const isFull = !first && !starts;
   const period = `${timeFull(of.since)} to ${timeFull(of.until)}`;
   return (
     <details
@@ -21,10 +24,15 @@ export function Coverage({ of, open = false, className = "" }: CoverageProps) {
       className={`group bg-ground px-4 text-sm text-muted wrap-anywhere ${className}`}
     >
       <summary className="flex list-none items-start gap-2 py-2 focus-visible:-outline-offset-2 touch:py-2.5">
-        <Icon name={first ? "info" : "check"} className={`mt-0.5 ${first ? "text-warn" : "text-ok"}`} />
+        <Icon name={isFull ? "check" : "info"} className={`mt-0.5 ${first ? "text-warn" : isFull ? "text-ok" : ""}`} />
         <span className="min-w-0 flex-1">
-          <span className="font-medium text-text">{first ? "Partial coverage: " : "Full coverage: "}</span>
-          {first ?? "no records are known to be missing"}
+          {(first || isFull) && (
+            <span className="block">
+              <span className="font-medium text-text">{first ? "Partial coverage: " : "Full coverage: "}</span>
+              {first ?? "no records are known to be missing"}
+            </span>
+          )}
+          {starts}
         </span>
         {others.length > 0 && <span className="shrink-0 group-open:invisible">{others.length} more</span>}
         <Icon name="chevron" className="mt-0.5 group-open:rotate-90" />

@@ -79,8 +79,8 @@ const columnsOf = (tenant: string, now: number): Column<Flow>[] => [
 
 /** The link has the id, because the name is that of the conversation's time. */
 function End({ tenant, end }: { tenant: string; end: FlowEnd }) {
-  const { nodeId, name, owner, address, deleted } = end;
-  const details = [personName(owner), address !== name && address, deleted && "deleted"];
+  const { nodeId, name, owner, address, secondAddress, deleted } = end;
+  const details = [personName(owner), address !== name && address, secondAddress, deleted && "deleted"];
   return (
     <>
       {nodeId && !deleted ? (

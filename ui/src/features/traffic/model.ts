@@ -1,7 +1,7 @@
 /** The filters of the Traffic page, and what the page makes of the graph's edges. */
-import type { FlowEdge } from "../../gen/cvlan/v1/flow";
+import type { FlowEdge, FlowStart } from "../../gen/cvlan/v1/flow";
 import { filterQuery } from "../../lib/filter";
-import { bytes, count, plural } from "../../lib/format";
+import { bytes, count, plural, timeFull } from "../../lib/format";
 import { ROUTE_TRAFFIC, routeHref } from "../../lib/route";
 import type { RuleDraft } from "../access/draft";
 import { wordsOf } from "../access/words";
@@ -76,3 +76,12 @@ export const draftOf = ({ from, to, ports }: FlowEdge): RuleDraft => ({
   to: [to],
   ports: ports.filter((port) => /^(tcp|udp)\//.test(port)),
 });
+
+const STARTS_NAMED_MAX = 5;
+
+/** Empty unless flow logs were turned on within the period. An earlier controller omits `starts`. */
+export function startsText(starts: readonly FlowStart[] = []): string {
+  const parts = starts.slice(0, STARTS_NAMED_MAX).map(({ cvlan, since }) => `since ${timeFull(since)} in ${cvlan}`);
+  if (starts.length > parts.length) parts.push(`and ${count(starts.length - parts.length)} more`);
+  return parts.length > 0 ? `Recorded ${parts.join("; ")}` : "";
+}

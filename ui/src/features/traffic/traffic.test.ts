@@ -1,14 +1,15 @@
 import { expect, it } from "vitest";
-import { CVLAN, FLOW_EDGE, FLOW_REPLAY } from "../../gen/api";
+import { CVLAN, FLOW_COVERAGE, FLOW_EDGE, FLOW_GAP, FLOW_GRAPH, FLOW_REPLAY } from "../../gen/api";
 import type { FlowEdge } from "../../gen/cvlan/v1/flow";
 import { filterParse } from "../../lib/filter";
-import { bytes } from "../../lib/format";
+import { bytes, timeFull, withLocalTimes } from "../../lib/format";
 import { routeParse } from "../../lib/route";
 import { draftHref, draftParse } from "../access/draft";
 import { replayText } from "../access/words";
 import { cvlanFold } from "../cvlan/model";
 import { layoutOf } from "./layout";
-import { draftOf, edgesShown, FLOW_FILTER, isDenied, portsText, trafficHref } from "./model";
+import { draftOf, edgesShown, FLOW_FILTER, isDenied, portsText, startsText, trafficHref } from "./model";
+import { axisOf, periodOf, ticksOf } from "./periods";
 
 const edge = (from: string, to: string, more: Partial<FlowEdge> = {}) => ({
   ...FLOW_EDGE,
@@ -96,4 +97,44 @@ it.each([
 
 it("volumes have three digits", () => {
   expect([0, 999, 1_254, 999_999, 2 ** 64].map(bytes)).toEqual(["0 B", "999 B", "1.25 kB", "1 MB", "18.4 EB"]);
+});
+
+const utc = (clock: string) => `2027-01-12T${clock}:00.000Z`;
+
+it("the time axis clips its bars, and shades losses and the time before recording", () => {
+  const gap = (cause: string, since: string) => ({ ...FLOW_GAP, cause, since: utc(since), until: utc("13:00") });
+  const coverage = {
+    ...FLOW_COVERAGE,
+    since: utc("08:30"),
+    until: utc("12:30"),
+    cvlansOn: ["office"],
+    starts: [{ cvlan: "office", since: utc("10:10") }],
+    gaps: [gap("crash", "12:10"), gap("offline", "10:20")],
+  };
+  const periods = ["10:00", "12:00"].map((since) => ({ since: utc(since), allowed: "5", denied: "0", bytes: "9" }));
+  const graph = { ...FLOW_GRAPH, coverage, periods, periodSeconds: 3600 };
+  const axis = axisOf(graph);
+  expect(axis?.bars.map((bar) => [periodOf(bar).until, bar.hasGap])).toEqual([
+    ["2027-01-12T10:59:59.999Z", false],
+    ["2027-01-12T12:29:59.999Z", true],
+  ]);
+  expect(axis?.unrecorded).toEqual([{ start: Date.parse(utc("08:30")), end: Date.parse(utc("10:10")) }]);
+  expect(axisOf({ ...graph, coverage: { ...coverage, cvlansOn: ["office", "lab"] } })?.unrecorded).toEqual([]);
+  expect(axisOf({ ...FLOW_GRAPH, coverage })).toBeUndefined();
+});
+
+it.each([
+  [1, ["15:15", "15:30", "15:45", "16:00"]],
+  [24, ["18:00", "28 Mar", "06:00", "12:00"]],
+  [168, ["29 Mar", "31 Mar", "2 Apr"]],
+])("%i hours have ticks at round local times", (hours, expected) => {
+  const start = new Date(2027, 2, 27, 15, 7).getTime();
+  expect(ticksOf({ start, end: start + hours * 3_600_000 }, 4).map(({ text }) => text)).toEqual(expected);
+});
+
+it("coverage has local times", () => {
+  const local = timeFull(utc("16:40"));
+  expect(withLocalTimes("2027-01-12 16:40:00Z to 2027-13-12 16:40:00Z")).toBe(`${local} to 2027-13-12 16:40:00Z`);
+  expect(startsText([{ cvlan: "office", since: utc("16:40") }])).toBe(`Recorded since ${local} in office`);
+  expect(startsText(undefined)).toBe("");
 });

@@ -1,4 +1,4 @@
-/** The Traffic page. One filter, which is stored in the URL, selects both the diagram and the table below it. */
+/** The Traffic page. One filter, which is stored in the URL, selects the time axis, the diagram and the table. */
 import { useMemo } from "react";
 import type { Tenant, User } from "../../api/types";
 import type { FlowEdge, FlowGraph } from "../../gen/cvlan/v1/flow";
@@ -34,6 +34,8 @@ import {
   UNFILTERED,
   VERDICTS,
 } from "./model";
+import { axisOf } from "./periods";
+import { TimeAxis } from "./time-axis";
 
 /** More lines at once would cross too often to follow. */
 const DIAGRAM_LINES = 20;
@@ -79,15 +81,25 @@ interface RecordsProps {
 function Records(props: RecordsProps) {
   const { tenant, filter, href } = props;
   const graph = useFlowGraph(tenant.id, filter);
+  const axis = graph.data && axisOf(graph.data);
+  const coverage = <Coverage of={graph.data?.coverage} />;
   const groupings = <Segments label="Show by" value={filter.by} options={GROUPINGS} href={(by) => href({ by })} />;
   const sorts = <Segments label="Sort by" value={filter.sort} options={SORTS} href={(sort) => href({ sort })} />;
   return (
     <>
       <FlowFilters {...props} />
+      {axis && (
+        <Section title="Over time" more="Connections, in local time." flush>
+          <div aria-busy={graph.isPlaceholderData} className="border-b">
+            <TimeAxis {...{ axis, href }} />
+          </div>
+          {coverage}
+        </Section>
+      )}
       <Section title="Who talks to whom" actions={groupings} flush>
         <QueryState query={graph} />
         <div aria-busy={graph.isPlaceholderData}>{graph.data && <Graph {...props} graph={graph.data} />}</div>
-        <Coverage of={graph.data?.coverage} />
+        {!axis && coverage}
       </Section>
       {Boolean(graph.data?.edges.length) && (
         <Section title="Flows" actions={sorts} flush>

@@ -37,7 +37,7 @@ const PART_AGE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Args)]
 #[command(after_help = "\
 The file holds every event, or a snapshot and all retained events after it. It contains no keys: \
-also keep a copy of a voter's keys/ in a safe place.
+also keep a copy of a voter's keys/ in a safe place. It contains no flow logs and no login records either.
   cvlanctl cluster backup --to cvlan.cvbackup
   cvlan-api restore --from cvlan.cvbackup --keys safe/keys --data-dir DIR
 The backup is written to FILE.part first. If that file exists and belongs to this log, the same \
@@ -345,6 +345,7 @@ fn print(global: &Global, report: &BackupReport) -> Result<(), Failure> {
         ("root", hex::encode(report.root)),
         ("signed by", report.signers.as_ref().map_or_else(unknown_keys, |names| names.join(", "))),
         ("keys", "not included: keep a copy of a voter's keys/ in a safe place".to_owned()),
+        ("flows", "not included: a restore loses flow logs and login records".to_owned()),
     ])
 }
 

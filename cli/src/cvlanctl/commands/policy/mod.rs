@@ -97,9 +97,13 @@ Examples:
   cvlanctl policy deny tag:server internet tcp/25")]
     Deny(NewRule),
     /// Delete a rule
+    #[command(after_help = "\
+With flow logs, the command first lists the recorded conversations that the deletion would block or allow.")]
     Delete {
         /// Name of the rule
         rule: String,
+        #[command(flatten)]
+        replay: ReplayOption,
         #[command(flatten)]
         confirmation: ChangeOptions,
     },
@@ -111,7 +115,7 @@ Examples:
   cvlanctl policy show -o yaml > policy.yaml
   cvlanctl policy show --usage --since 7d
 
-The usage of a rule is `unknown` if it covers traffic that no node reports.")]
+The usage of a rule is `unknown` if it covers traffic that no node reports, or whose records were lost.")]
     Show {
         /// Show each rule's last use instead, from the flow logs
         #[arg(long)]
@@ -345,7 +349,9 @@ impl Verb {
         let result = match self {
             Self::Allow(rule) => api.add("allow", rule).await,
             Self::Deny(rule) => api.add("deny", rule).await,
-            Self::Delete { rule, confirmation } => api.delete(&rule, &confirmation).await,
+            Self::Delete { rule, replay, confirmation } => {
+                api.delete(&rule, &replay, &confirmation).await
+            }
             Self::Show { usage: false, .. } => api.show().await,
             Self::Show { usage: true, period } => api.show_usage(&period).await,
             Self::Apply { from, force, confirmation } => {
@@ -412,8 +418,10 @@ impl PolicyClient<'_> {
     async fn delete(
         &mut self,
         rule: &str,
+        replay: &ReplayOption,
         confirmation: &ChangeOptions,
     ) -> Result<Vec<String>, Failure> {
+        replay.print_deletion(self.preview_deletion(rule, replay)).await?;
         confirm(&format!("delete rule {rule}"), confirmation.yes)?;
         let request = PolicyUpdateRequest {
             remove_rules: vec![rule.to_owned()],

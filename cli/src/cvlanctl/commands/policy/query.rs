@@ -33,7 +33,9 @@ impl PolicyClient<'_> {
         replay: &ReplayOption,
     ) -> Result<Vec<String>, Failure> {
         DIFFERENCE.selected_columns(self.global)?;
-        print_preview_response(self.global, &self.preview_file(file, replay.parameter()).await?)?;
+        let mut found = self.preview_file(file, Some(replay)).await?;
+        replay.expand_scans(&mut found.message);
+        print_preview_response(self.global, &found)?;
         Ok(Vec::new())
     }
 

@@ -1,12 +1,12 @@
 //! Requests that the `policy` commands share, and their fallbacks for controllers of earlier versions.
 
 use crate::Global;
-use crate::api::client::Client;
+use crate::api::client::{Client, request_body};
 use crate::api::older_controller::is_unknown_request;
 use crate::api::parsed::Parsed;
-use crate::api::path::Query;
 use crate::clock::parse_seconds;
 use crate::commands::policy::file::PolicyFile;
+use crate::commands::policy::replay::ReplayOption;
 use crate::failure::Failure;
 use crate::output::print::print_message;
 use clap::Args;
@@ -130,16 +130,35 @@ impl PolicyClient<'_> {
     pub async fn preview_file(
         &mut self,
         file: &PolicyFile,
-        replay: Option<&str>,
+        replay: Option<&ReplayOption>,
     ) -> Result<Parsed<v1::PolicyPreview>, Failure> {
         let t = self.t;
         let file = &*self.with_ssh_section(file).await;
-        let preview = || PolicyPreview { t }.query("replay", replay);
-        let mut result = self.client.call_json(preview(), file.body.clone()).await;
+        let default = ReplayOption::default();
+        let replay = replay.unwrap_or(&default);
+        let preview = || PolicyPreview { t };
+        let mut result = replay.call(self.client, preview, &file.body, "/replay").await;
         if result.as_ref().is_err_and(rejects_base) {
-            result = self.client.call_json(preview(), file.body_without_base()).await;
+            result = replay.call(self.client, preview, &file.body_without_base(), "/replay").await;
         }
         self.annotate_failure(file, result).await
+    }
+
+    /// The preview is empty if the rule does not exist. The deletion reports that.
+    pub async fn preview_deletion(
+        &mut self,
+        rule: &str,
+        option: &ReplayOption,
+    ) -> Result<v1::PolicyPreview, Failure> {
+        let v1::Policy { mut rules, services, routers, .. } = self.fetch().await?.message;
+        let Some(index) = rules.iter().position(|it| it.name == rule) else {
+            return Ok(v1::PolicyPreview::default());
+        };
+        rules.remove(index);
+        let body =
+            request_body(&v1::PolicySetRequest { rules, services, routers, ..Default::default() });
+        let t = self.t;
+        Ok(option.call(self.client, || PolicyPreview { t }, &body, "/replay").await?.message)
     }
 
     /// Adds the line number, or another cause, to a failure.

@@ -1,6 +1,7 @@
 //! `cvlanctl policy suggest`: prints the controller's suggestion as a policy file, with its evidence as comments.
 
 use crate::api::parsed::Parsed;
+use crate::commands::flows::recorded_since;
 use crate::commands::policy::request::PolicyClient;
 use crate::commands::policy::usage::Period;
 use crate::commands::policy::yaml;
@@ -37,6 +38,7 @@ fn file_lines(suggestion: &Parsed<PolicySuggestion>) -> Vec<String> {
     let coverage = suggestion.coverage.clone().unwrap_or_default();
     let [since, until] = [coverage.since, coverage.until].map(|time| time.cell());
     let mut lines = vec![comment(&format!("Suggested from the flow logs of {since} to {until}."))];
+    lines.extend(recorded_since(&coverage).map(|start| comment(&format!("Traffic was {start}."))));
     lines.extend(warnings(suggestion).map(|warning| comment(&format!("Warning: {warning}"))));
 
     let mut policy = suggestion.json.get("policy").cloned().unwrap_or_default();

@@ -2,10 +2,11 @@
 
 use crate::api::path::Query;
 use crate::clock::time_or_age;
+use crate::commands::flows::recorded_since;
 use crate::commands::policy::request::PolicyClient;
 use crate::failure::Failure;
 use crate::output::noun::{Noun, columns};
-use crate::output::print::{Format, document};
+use crate::output::print::{Format, document, print_message};
 use clap::Args;
 use cvlan_operations::{Operation, PolicyUsageGet};
 use cvlan_proto::v1::RuleUsage;
@@ -50,6 +51,9 @@ impl PolicyClient<'_> {
         match self.global.output {
             Format::Json | Format::Yaml => document(self.global.output, &usage.json)?,
             _ => USAGE.list(self.global, usage.each(&usage.rules, "rules"))?,
+        }
+        if let Some(start) = usage.coverage.as_ref().and_then(recorded_since) {
+            print_message(&start);
         }
         Ok(usage.message.coverage.unwrap_or_default().warnings)
     }

@@ -1,8 +1,7 @@
 //! `cvlanctl plan` and `cvlanctl apply`.
 
 use crate::Global;
-use crate::api::client::Client;
-use crate::api::path::Query;
+use crate::api::client::{Client, request_body};
 use crate::api::resource::operation;
 use crate::commands::change_plan::{
     Safeguards, ask_to_keep_restrictions, keeps_anything, print_plan,
@@ -159,13 +158,22 @@ impl Submission {
                 "list only the nodes that you manage, or send them in parts without --prune",
             ));
         }
-        let replay =
-            self.replay.parameter().filter(|_| O::ROUTE.path == <SettingsPlan>::ROUTE.path);
-        let operation = operation::<O>(Some(&self.tenant.id), "").query("replay", replay);
-        let response = self.client.call(operation, &self.request).await;
+        let route = || operation::<O>(Some(&self.tenant.id), "");
+        let body = request_body(&self.request);
+        let response = if O::ROUTE.path == <SettingsPlan>::ROUTE.path {
+            self.replay.call(&mut self.client, route, &body, "/access/replay").await
+        } else {
+            self.client.call_json(route(), body).await
+        };
         let plan = response.map_err(|failure| self.sources.locate(failure))?.message;
         self.request.planned_at.clone_from(&plan.planned_at);
         Ok(plan)
+    }
+
+    fn expand_scans(&self, plan: &mut v1::ChangePlan) {
+        if let Some(access) = &mut plan.access {
+            self.replay.expand_scans(access);
+        }
     }
 }
 
@@ -173,7 +181,10 @@ impl Plan {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         self.out.as_deref().map(check_target).transpose()?;
         let mut submission = self.input.open(global).await?;
-        let plan = submission.send::<SettingsPlan>().await?;
+        let mut plan = submission.send::<SettingsPlan>().await?;
+        if matches!(global.output, Format::Table | Format::Wide) {
+            submission.expand_scans(&mut plan);
+        }
         let Submission { client, tenant, request, .. } = submission;
         let detail = format!("tenant {} differs from the files", tenant.slug);
         if let Some(path) = &self.out {
@@ -209,6 +220,7 @@ impl Apply {
         }
         let is_table = matches!(global.output, Format::Table | Format::Wide);
         if is_table || !self.yes {
+            submission.expand_scans(&mut plan);
             // A closed pipe must not look like a successful apply.
             print_plan(&Global { output: Format::Table, ..global.clone() }, &plan).map_err(
                 |e| {

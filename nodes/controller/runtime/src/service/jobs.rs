@@ -8,7 +8,7 @@ use crate::service::agents::presence;
 use crate::service::maintenance::certificates::{ca, step_ca};
 use crate::service::maintenance::disk;
 use crate::service::observations::logins;
-use crate::service::observations::{maintenance, replication, subjects};
+use crate::service::observations::{erasure, maintenance, replication, subjects};
 use crate::service::sinks;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
@@ -24,8 +24,10 @@ pub fn start(app: &Arc<App>) -> Vec<JoinHandle<()>> {
         spawn(failover::run_failover(app.clone())),
         spawn(disk::watch(app.clone())),
         spawn(subjects::run(app.clone())),
+        spawn(erasure::run(app.clone())),
         spawn(replication::run(app.clone())),
         spawn(maintenance::run(app.clone())),
+        spawn(sinks::run_ledger_cleanup(app.clone())),
         spawn(sinks::webhook::tenants::run(app.clone())),
         spawn(sinks::webhook::url_key::run_recording(app.clone())),
     ]

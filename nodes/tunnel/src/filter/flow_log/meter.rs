@@ -7,6 +7,7 @@ use crate::filter::FastMap;
 use crate::filter::flow::{Key, Kind, PeerTag};
 use crate::filter::verdict_cache::{CacheKey, SlotReading, VerdictCache};
 use crate::packet::{Segment, Volume, later_fragments};
+use cvlan_base::flows::Family;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -52,6 +53,7 @@ impl Meter {
         let mut state = self.recorder.state.lock();
         let Evaluated { packet, key, sender, now_ms, .. } = sighting.of;
         let unix_ms = (self.recorder.unix_ms)(now_ms);
+        state.ledger.follow_clock(unix_ms.wrapping_sub(now_ms));
         let Some((account, is_new)) = state.account_of(sighting, unix_ms) else {
             if let Some((_, first)) = accounts.datagrams.iter().find(|(known, _)| *known == key) {
                 state.add(&Account { unix_ms, ..*first }, volume, false);
@@ -107,6 +109,7 @@ impl State {
             is_denied: !packet.decision.passes(),
             rule: packet.rule(side),
             is_folded: false,
+            family: Some(Family::of(initiator.ip)),
         };
         let is_reply = side != packet.sender;
         let account = Account {

@@ -12,6 +12,7 @@ mod meter;
 mod recent;
 mod row;
 mod sighting;
+mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -104,7 +105,7 @@ impl FlowRecorder {
     /// `records` records, and then also returns true if there are more. Call `Filter::flush_flows` first.
     pub fn unsent(&self, records: usize) -> (Vec<v1::FlowReport>, bool) {
         let (unsent, has_more) = self.state.lock().ledger.unsent(records);
-        (unsent.into_iter().map(Unsent::into_report).collect(), has_more)
+        (unsent.into_iter().flat_map(Unsent::into_reports).collect(), has_more)
     }
 
     /// Marks these totals as delivered. A conversation that has grown since then stays unsent.

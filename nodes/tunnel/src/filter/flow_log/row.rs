@@ -1,8 +1,9 @@
 //! A conversation and its totals, and their form in a report.
 
+use super::steps::Steps;
 use crate::filter::flow::PeerTag;
 use crate::packet::Volume;
-use cvlan_base::flows::{End, HOUR_MS};
+use cvlan_base::flows::{End, Family, HOUR_MS};
 use cvlan_proto::v1;
 
 /// The fields that identify a [`v1::FlowRecord`].
@@ -15,6 +16,8 @@ pub(super) struct Conversation {
     pub is_denied: bool,
     pub rule: u32,
     pub is_folded: bool,
+    /// `None` in the spool of version 0.4.
+    pub family: Option<Family>,
 }
 
 /// Where the packets of one direction of a flow count, during one second.
@@ -64,7 +67,9 @@ impl Totals {
     }
 }
 
-pub(super) fn to_record((conversation, totals): (Conversation, Totals)) -> v1::FlowRecord {
+pub(super) fn to_record(
+    (conversation, totals, steps): (Conversation, Totals, Steps),
+) -> v1::FlowRecord {
     v1::FlowRecord {
         initiator: conversation.initiator.to_bytes(),
         responder: conversation.responder.to_bytes(),
@@ -80,11 +85,12 @@ pub(super) fn to_record((conversation, totals): (Conversation, Totals)) -> v1::F
         bytes_received: totals.received.bytes,
         first_s: totals.first_s,
         last_s: totals.last_s,
+        steps: steps.encode(),
         ..v1::FlowRecord::default()
     }
 }
 
-pub(super) fn from_record(record: &v1::FlowRecord) -> Option<(Conversation, Totals)> {
+pub(super) fn from_record(record: &v1::FlowRecord, run: u64) -> Option<(Conversation, Totals)> {
     let conversation = Conversation {
         initiator: End::parse(&record.initiator)?,
         responder: End::parse(&record.responder)?,
@@ -93,6 +99,7 @@ pub(super) fn from_record(record: &v1::FlowRecord) -> Option<(Conversation, Tota
         is_denied: record.denied,
         rule: record.rule,
         is_folded: record.folded,
+        family: Family::of_run(run),
     };
     let totals = Totals {
         connections: record.connections,

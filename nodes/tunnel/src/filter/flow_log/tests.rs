@@ -6,7 +6,8 @@ use crate::PrefixAction;
 use crate::filter::tests::{ACK, CI, DB, ME, SYN, filter, icmp, ipv4, passes, rule, tcp, udp};
 use crate::filter::{Filter, FilterMemory};
 use crate::packet::Volume;
-use cvlan_base::flows::{End, HOUR_MS};
+use cvlan_base::flows::{End, Family, HOUR_MS};
+use cvlan_proto::Message;
 use std::sync::Arc;
 
 const RESET: u8 = 0x04;
@@ -282,4 +283,43 @@ fn internet_addresses_are_withheld_once_the_switch_forbids_them() {
     machine.see(3, &packets);
     assert_eq!(machine.lines(), ["2>internet 17/443 allow r0: 0 1+0"]);
     assert_eq!(machine.reports()[0].losses[0].cause, "spool_full");
+}
+
+#[test]
+fn steps_date_the_unacknowledged_packets_also_after_a_restart() {
+    let machine = Machine::new();
+    let send = |now_ms: u16| machine.see(now_ms.into(), &[udp((CI, now_ms), SSH)]);
+    [1_000, 2_000].into_iter().for_each(send);
+    machine.recorder.acknowledge(&machine.reports(), 3_000);
+    [4_000, 4_010, 4_200].into_iter().for_each(send);
+
+    let restarted = Machine::new();
+    restarted.recorder.restore(&machine.reports());
+    let steps = v1::FlowSteps::decode(&*restarted.records()[0].steps).unwrap().items;
+    let steps = Vec::from_iter(steps.iter().map(|it| (it.first_ms, it.last_ms, it.connections)));
+    assert_eq!(steps, [(1_000, 2_000, 2), (4_000, 4_010, 2), (4_200, 4_200, 1)]);
+}
+
+#[test]
+fn a_spool_keeps_the_runs_of_both_families_and_of_version_0_4() {
+    let machine = Machine::new();
+    machine.see(1, &[udp(CLIENT, SSH)]);
+    let runs = [9, Family::Ipv4.mark_run(5), Family::Ipv6.mark_run(5)];
+    let reports = runs.map(|run| v1::FlowReport { run, ..machine.reports().remove(0) });
+
+    let restarted = Machine::new();
+    restarted.recorder.restore(&reports);
+    for (index, report) in reports.chunks(1).enumerate() {
+        assert_eq!(restarted.reports(), reports[index..]);
+        restarted.recorder.acknowledge(report, 2);
+    }
+    assert_eq!(restarted.reports(), []);
+}
+
+#[test]
+fn a_one_way_stream_after_a_scan_gets_its_own_row() {
+    let machine = Machine::new();
+    (1_000..1_300).for_each(|port| machine.see(1, &[udp(CLIENT, (ME, port))]));
+    (1..=10).for_each(|port| machine.see(2, &[udp((CI, port), (ME, 514))]));
+    assert!(machine.lines().contains(&"2>1 17/514 allow r0: 8 8+0".to_owned()));
 }

@@ -21,10 +21,12 @@ export interface FlowEnd {
   owner: string;
   ownerId: string;
   tags: string[];
-  /** The node's IPv4 address, or the external address. */
+  /** The external address, or the node's. That is its IPv4 address, unless the conversation used only IPv6. */
   address: string;
   /** The node does not exist any more. */
   deleted: boolean;
+  /** The node's IPv6 address, if the conversation used both families. */
+  secondAddress?: string | undefined;
 }
 
 /** Flow is a conversation: all connections from one initiator to one port of one responder, with one verdict. */
@@ -51,6 +53,8 @@ export interface Flow {
     | undefined;
   /** initiator, responder, gateway. A router reports for the addresses behind it. */
   reportedBy: string[];
+  /** Only in a replay: it is a probe of one of the `scans`. Absent if false. */
+  probe?: boolean | undefined;
 }
 
 /** FlowList is the response to GET tenants/{t}/flows. */
@@ -78,6 +82,13 @@ export interface FlowCoverage {
   gapCount: number;
   /** All of this for display, a sentence each. Empty if nothing is missing. */
   warnings: string[];
+  /** The CVLANs whose flow logs were turned on within the queried time. The time before that is no gap. */
+  starts: FlowStart[];
+}
+
+export interface FlowStart {
+  cvlan: string;
+  since?: string | undefined;
 }
 
 export interface UnobservedNode {
@@ -93,7 +104,10 @@ export interface FlowGap {
   nodeId: string;
   /** The reporter or the CVLAN. Empty if it concerns the whole tenant. */
   name: string;
-  /** From agents: crash, spool_full, limit. From controllers: refused, clock, offline, off, retention, size_limit, catching_up. */
+  /**
+   * From agents: crash, spool_full, limit. From controllers: refused, clock, offline, off, retention, size_limit, catching_up,
+   * unsent, query_limit, store_lost, erased.
+   */
   cause: string;
   since?: string | undefined;
   until?:
@@ -108,7 +122,25 @@ export interface FlowGraph {
   /** The 500 with the most connections. */
   edges: FlowEdge[];
   edgeCount: number;
-  coverage?: FlowCoverage | undefined;
+  coverage?:
+    | FlowCoverage
+    | undefined;
+  /** The periods with traffic, oldest first. */
+  periods: FlowPeriod[];
+  /** Their length: an hour if the queried time is at most three days, and else a day in UTC. */
+  periodSeconds: number;
+}
+
+/** FlowPeriod sums the selected conversations of an hour or a day. */
+export interface FlowPeriod {
+  since?:
+    | string
+    | undefined;
+  /** Connections. */
+  allowed: string;
+  denied: string;
+  /** Both directions. */
+  bytes: string;
 }
 
 /** FlowEdge sums the conversations between two selectors. A node with several tags or groups counts for each. */
@@ -130,15 +162,37 @@ export interface FlowEdge {
 
 /** FlowReplay is the effect of a change on the recorded conversations. */
 export interface FlowReplay {
-  /** They were allowed, and the change would block them; the newest 100. */
+  /**
+   * They were allowed, and the change would block them. Answered ones are first, and probes last. `replayOffset` and
+   * `replayLimit` select the page.
+   */
   blocked: Flow[];
   blockedCount: number;
-  /** They were denied, and the change would allow them; the newest 100. */
+  /** They were denied, and the change would allow them. It has the same order and page. */
   unblocked: Flow[];
   unblockedCount: number;
   /** The number of conversations that were evaluated. */
   conversations: number;
-  coverage?: FlowCoverage | undefined;
+  coverage?:
+    | FlowCoverage
+    | undefined;
+  /** The sums of the probes in both lists, on all pages; the 100 largest. */
+  scans: FlowScan[];
+}
+
+/** FlowScan sums one initiator's short, unanswered conversations. */
+export interface FlowScan {
+  from?:
+    | FlowEnd
+    | undefined;
+  /** Absent if there are several responders. */
+  to?: FlowEnd | undefined;
+  responders: number;
+  /** The recorded one: allow for a part of `blocked`, deny for a part of `unblocked`. */
+  verdict: string;
+  conversations: number;
+  connections: string;
+  lastAt?: string | undefined;
 }
 
 /** PolicyUsage is the response to GET tenants/{t}/policy/usage. */

@@ -24,7 +24,10 @@ export interface FlowBatch {
 
 /** FlowReport has totals of one process for one hour. It may omit those that were acknowledged and have not changed. */
 export interface FlowReport {
-  /** Random. It changes whenever the totals start from zero. */
+  /**
+   * It changes whenever the totals start from zero. If its upper three bytes are "IP4" or "IP6", all its packets have that
+   * address family. The other bytes are random, and before version 0.5 all are.
+   */
   run: string;
   /** Hours since 1970. */
   hour: number;
@@ -59,6 +62,25 @@ export interface FlowRecord {
   vantage: number;
   /** It sums the pair's conversations beyond a limit, as in a port scan. Protocol, port and rule are 0. */
   folded: boolean;
+  /** An encoded FlowSteps, which is read only if an end has changed its identity. Empty: the totals are one step. */
+  steps: Uint8Array;
+}
+
+/** FlowSteps divides the totals of a record by time, oldest first. */
+export interface FlowSteps {
+  items: FlowStep[];
+}
+
+/** FlowStep is an increment of a record's counters. */
+export interface FlowStep {
+  /** Milliseconds since the start of the hour. */
+  firstMs: number;
+  lastMs: number;
+  connections: string;
+  packetsSent: string;
+  bytesSent: string;
+  packetsReceived: string;
+  bytesReceived: string;
 }
 
 /** FlowLoss is a time whose records are incomplete. */
@@ -108,6 +130,19 @@ export interface FlowSubject {
   unobserved: string;
   /** The prefixes of its routes. */
   routes: string[];
+  /** Absent before version 0.5. */
+  groups?:
+    | FlowGroups
+    | undefined;
+  /** The node's flows of this time were erased with its owner. */
+  erased: boolean;
+  /** Only for a CVLAN: it had flow logs before the writer's store began, at this time. */
+  lostUntilMs: string;
+}
+
+/** FlowGroups lists the groups of a node and of its owner. */
+export interface FlowGroups {
+  ids: string[];
 }
 
 /** ObservationPage responds to VoterQuestion.observations_after. */

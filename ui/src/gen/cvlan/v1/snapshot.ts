@@ -36,8 +36,8 @@ export const protobufFileName = "cvlan/v1/snapshot.proto";
 
 /**
  * SavedRow is one row. Order: system, then for each tenant by id: tenant, its CVLANs, nodes, tokens, nonces, presence,
- * groups, gateways, routes, sites, policy, rollouts, pending changes, DNS names and ledger; then users; then members;
- * then vrouters; then API keys; then providers; then second factors; then webhooks; then used keys by seq.
+ * groups, gateways, routes, sites, policy, rollouts, pending changes, DNS names and ledger; then users; then erasures;
+ * then members; then vrouters; then API keys; then providers; then second factors; then webhooks; then used keys by seq.
  */
 export interface SavedRow {
   system?: SavedSystem | undefined;
@@ -64,6 +64,7 @@ export interface SavedRow {
   name?: SavedName | undefined;
   ledger?: SavedLedger | undefined;
   ledgerEntry?: SavedLedgerEntry | undefined;
+  erasure?: SavedErasure | undefined;
   totp?: SavedTotp | undefined;
   webhook?: SavedWebhook | undefined;
 }
@@ -276,6 +277,14 @@ export interface SavedUser {
   disabled: boolean;
   /** 0 if no login is on record. */
   lastLoginMs: string;
+}
+
+/** SavedErasure is a deleted user or tenant whose flows and logins no controller may keep. Added in feature level 11. */
+export interface SavedErasure {
+  /** Empty for a global user. */
+  tenantId: Uint8Array;
+  /** All zero for the whole tenant. */
+  userId: Uint8Array;
 }
 
 /** SavedProvider is an identity provider. */

@@ -156,6 +156,7 @@ export interface UserEvent {
   enabled?: UserEnabled | undefined;
   loggedIn?: UserLoggedIn | undefined;
   revocationLifted?: UserRevocationLifted | undefined;
+  erased?: UserErased | undefined;
   provisioned?: UserProvisioned | undefined;
 }
 
@@ -221,6 +222,11 @@ export interface UserPasswordChanged {
 }
 
 export interface UserDeleted {
+  userId: string;
+}
+
+/** UserErased makes every controller erase the flows and logins of a deleted user. Added in feature level 11. */
+export interface UserErased {
   userId: string;
 }
 

@@ -8,7 +8,7 @@ use crate::service::call::Call;
 use crate::service::collection::{delete, get};
 use crate::service::history::change::{pending, takeover};
 use crate::service::maintenance::*;
-use crate::service::observations::{flows, graph};
+use crate::service::observations::{erasure, flows, graph};
 use crate::service::policy::{query, query_off_thread};
 use crate::service::resources::*;
 use crate::service::{history, policy};
@@ -29,7 +29,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     node::own::cvlans, node::own::join, node::own::app_login, node::own::confirm_app_login, node::own::list, node::own::get,
     node::own::add_device, node::own::update, node::own::renew, node::own::verify, node::own::replace_config, node::own::delete,
 
-    tenant::list, tenant::create, tenant::update, get::<op::TenantGet>, delete::<v1::Tenant>,
+    tenant::list, tenant::create, tenant::update, get::<op::TenantGet>, erasure::delete_tenant,
     cvlan::list, cvlan::create, cvlan::update, history::change::cvlan::plan, cvlan::get, delete::<v1::Cvlan>,
     gateway::list, gateway::of_vrouter, gateway::get, gateway::set, delete::<v1::Gateway>,
     route::list, route::create, route::update, get::<op::RouteGet>, delete::<v1::Route>,
@@ -55,7 +55,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     pending::list, pending::confirm, pending::roll_back,
 
     user::list, user::create, user::update, user::reset, user::link, user::end_sessions, get::<op::UserGet>, delete::<v1::User>,
-    totp::reset, totp::requirement, totp::require, access_warning::list,
+    totp::reset, totp::requirement, totp::require, access_warning::list, erasure::erase_user,
     provider::list, provider::create, provider::update, provisioning::sync, get::<op::ProviderGet>, delete::<v1::Provider>,
     api_key::list, api_key::create, get::<op::ApiKeyGet>, delete::<v1::ApiKey>,
     trust::list, trust::create, get::<op::TrustGet>, delete::<v1::Trust>,

@@ -1,17 +1,18 @@
 //! What a query of flows could not observe: CVLANs without flow logs, nodes that do not report, and gaps.
 
 use cvlan_core::flows::{HOUR_MS, LOSS_CRASH, LOSS_LIMIT, LOSS_SPOOL_FULL};
-use cvlan_core::id::{CvlanId, NodeId};
-use cvlan_core::state::TenantState;
-use cvlan_observations::{Gap, SubjectKey, Traffic, Window, timestamp};
+use cvlan_core::id::NodeId;
+use cvlan_core::state::{Cvlan, TenantState};
+use cvlan_observations::{GAP_CLOCK, GAP_SIZE_LIMIT, Gap, SubjectKey, Traffic, Window, timestamp};
 use cvlan_proto::v1;
-use cvlan_runtime::service::observations::ingest::{GAP_CLOCK, GAP_REFUSED};
+use cvlan_runtime::service::observations::ingest::GAP_REFUSED;
 use cvlan_runtime::service::observations::subjects::{
     UNOBSERVED_APP, UNOBSERVED_NO_GATEWAY, UNOBSERVED_VPP,
 };
 use cvlan_runtime::service::observations::unsent::{
     GAP_UNSENT, REPORT_INTERVAL_MS, offline_since_ms,
 };
+use cvlan_traffic::recording::Recording;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ const NAMED_MAX: usize = 5;
 const GAP_OFF: &str = "off";
 const GAP_OFFLINE: &str = "offline";
 const GAP_RETENTION: &str = "retention";
-const GAP_SIZE_LIMIT: &str = "size_limit";
+const GAP_STORE_LOST: &str = "store_lost";
+const GAP_ERASED: &str = "erased";
 const GAP_CATCHING_UP: &str = "catching_up";
 
 /// The circumstances of a query.
@@ -33,28 +35,42 @@ pub(super) struct Queried {
     pub retained_since_ms: u64,
     /// This controller has what the other voters have acknowledged.
     pub is_current: bool,
+    /// Its store takes no flows, or has just recovered.
+    pub has_refused: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Coverage {
     pub message: v1::FlowCoverage,
-    pub unobserved: BTreeSet<NodeId>,
-    pub incomplete: BTreeSet<NodeId>,
-    pub unlogged: BTreeSet<CvlanId>,
+    /// The same for analyses, still without conversations.
+    pub recording: Recording,
 }
 
 impl Coverage {
     pub fn of(tenant: &TenantState, traffic: &Traffic, queried: Queried) -> Self {
         let mut coverage = Self::default();
-        coverage.unlogged = coverage.add_cvlans(tenant, traffic, queried.window);
-        let unlogged = tenant.nodes.values().filter(|node| coverage.unlogged.contains(&node.cvlan));
-        coverage.unobserved.extend(unlogged.map(|node| node.id));
+        let lost_until_ms = coverage.add_store(traffic, queried);
+        for cvlan in tenant.cvlan_names.values().filter_map(|id| tenant.cvlans.get(id)) {
+            coverage.add_cvlan(&cvlan.record, traffic, queried.window, lost_until_ms);
+        }
         coverage.add_nodes(tenant, traffic, queried.window);
-        coverage.add_store(traffic, queried);
 
-        let message = &mut coverage.message;
-        let lasting = message.gaps.iter().filter(|gap| gap.cause != GAP_UNSENT);
-        coverage.incomplete = lasting.filter_map(|gap| gap.node_id.parse().ok()).collect();
+        let Self { message, recording } = &mut coverage;
+        recording.unlogged.extend(&recording.lost);
+        let unlogged =
+            tenant.nodes.values().filter(|node| recording.unlogged.contains(&node.cvlan));
+        recording.unobserved.extend(unlogged.map(|node| node.id));
+        let lacks_records = |cause: &str| ![GAP_UNSENT, GAP_CLOCK].contains(&cause);
+        let lasting = message.gaps.iter().filter(|gap| lacks_records(&gap.cause));
+        recording.incomplete = lasting.filter_map(|gap| gap.node_id.parse().ok()).collect();
+        for gap in traffic.gaps.iter().filter(|gap| lacks_records(&gap.cause)) {
+            recording
+                .losses
+                .entry(gap.reporter)
+                .or_default()
+                .push(gap.time.since_ms..=gap.time.until_ms);
+        }
+
         message.since = Some(timestamp(queried.window.since_ms));
         message.until = Some(timestamp(queried.window.until_ms));
         message.unobserved.sort_by(|a, b| a.name.cmp(&b.name));
@@ -63,7 +79,7 @@ impl Coverage {
             let until = gap.until.unwrap_or_default().seconds;
             (!gap.node_id.is_empty(), gap.cause == GAP_OFFLINE, Reverse(until))
         });
-        message.warnings = warnings(message);
+        message.warnings = warnings(message, queried);
         message.unobserved_count = message.unobserved.len() as u32;
         message.gap_count = message.gaps.len() as u32;
         message.unobserved.truncate(LISTED_MAX);
@@ -71,42 +87,52 @@ impl Coverage {
         coverage
     }
 
-    /// Returns those that were off at the window's end.
-    fn add_cvlans(
-        &mut self,
-        tenant: &TenantState,
-        traffic: &Traffic,
-        window: Window,
-    ) -> BTreeSet<CvlanId> {
-        let mut off = BTreeSet::new();
-        for (name, id) in &tenant.cvlan_names {
-            let spans = traffic.timeline.spans(SubjectKey::Cvlan(*id), window);
-            let on: Vec<_> = spans.map(|(time, _)| time).collect();
-            if on.last().is_none_or(|last| last.until_ms < window.until_ms) {
-                off.insert(*id);
-            }
-            if on.is_empty() {
-                self.message.cvlans_off.push(name.to_string());
-                continue;
-            }
-            self.message.cvlans_on.push(name.to_string());
-            let starts = [window.since_ms].into_iter().chain(on.iter().map(|it| it.until_ms + 1));
-            let ends = on.iter().map(|it| it.since_ms).chain([window.until_ms]);
-            for (since_ms, until_ms) in starts.zip(ends) {
-                self.add_gap(GAP_OFF, name, Window { since_ms, until_ms });
-            }
+    /// The store lacks flows of the whole tenant before `lost_until_ms`.
+    fn add_cvlan(&mut self, cvlan: &Cvlan, traffic: &Traffic, window: Window, lost_until_ms: u64) {
+        let key = SubjectKey::Cvlan(cvlan.id);
+        let on = Vec::from_iter(traffic.timeline.spans(key, window).map(|(time, _)| time));
+        if on.last().is_none_or(|last| last.until_ms < window.until_ms) {
+            self.recording.unlogged.insert(cvlan.id);
         }
-        off
+        // A query may start at the second that the warning names.
+        let lost = traffic
+            .timeline
+            .lost_until_ms(cvlan.id)
+            .filter(|ms| window.since_ms / 1000 < ms / 1000);
+        let lost = lost.and_then(|until_ms| {
+            window.intersection(Window { since_ms: cvlan.created_ms, until_ms })
+        });
+        lost.into_iter().for_each(|time| self.add_gap(GAP_STORE_LOST, &cvlan.name, time));
+        let Some(first) = on.first().or(lost.as_ref()) else {
+            return self.message.cvlans_off.push(cvlan.name.to_string());
+        };
+
+        self.message.cvlans_on.push(cvlan.name.to_string());
+        if lost.is_none() && first.since_ms > window.since_ms {
+            let since = Some(timestamp(first.since_ms));
+            self.message.starts.push(v1::FlowStart { cvlan: cvlan.name.to_string(), since });
+        }
+        let ends = on.iter().skip(1).map(|it| it.since_ms).chain([window.until_ms]);
+        for (before, until_ms) in on.iter().zip(ends) {
+            self.add_gap(GAP_OFF, &cvlan.name, Window { since_ms: before.until_ms + 1, until_ms });
+        }
+        let is_interrupted =
+            on.iter().zip(on.iter().skip(1)).any(|(a, b)| a.until_ms + 1 < b.since_ms);
+        if lost.is_some() || is_interrupted || first.since_ms < lost_until_ms {
+            self.recording.lost.insert(cvlan.id);
+        }
     }
 
     fn add_nodes(&mut self, tenant: &TenantState, traffic: &Traffic, window: Window) {
         let timeline = &traffic.timeline;
         self.message.gaps.extend(traffic.gaps.iter().map(|gap| gap.to_proto(timeline)));
+        let erased = timeline.erased(window).map(|(_, time, _)| time).reduce(Window::hull);
+        erased.into_iter().for_each(|time| self.add_gap(GAP_ERASED, "", time));
         for key in timeline.keys() {
             let SubjectKey::Node(id) = key else { continue };
             let spans = || timeline.spans(key, window);
             if let Some((_, node)) = spans().find(|(_, node)| !node.unobserved.is_empty()) {
-                self.unobserved.insert(id);
+                self.recording.unobserved.insert(id);
                 self.message.unobserved.push(v1::UnobservedNode {
                     node_id: id.text(),
                     name: node.name.clone(),
@@ -120,8 +146,9 @@ impl Coverage {
         }
     }
 
-    fn add_store(&mut self, traffic: &Traffic, queried: Queried) {
-        let Queried { window, retained_since_ms, is_current } = queried;
+    /// Returns the time before which flows are missing that have not expired.
+    fn add_store(&mut self, traffic: &Traffic, queried: Queried) -> u64 {
+        let Queried { window, retained_since_ms, is_current, has_refused } = queried;
         let is_evicted = traffic.floor_ms > retained_since_ms + HOUR_MS;
         let cause = if is_evicted { GAP_SIZE_LIMIT } else { GAP_RETENTION };
         self.add_gap(
@@ -129,9 +156,11 @@ impl Coverage {
             "",
             Window { until_ms: window.until_ms.min(traffic.floor_ms), ..window },
         );
-        if !is_current {
+        if !is_current || has_refused {
             self.add_gap(GAP_CATCHING_UP, "", window);
+            return u64::MAX;
         }
+        if is_evicted { traffic.floor_ms } else { 0 }
     }
 
     /// Ignores an empty time.
@@ -153,7 +182,7 @@ fn offline_gap(tenant: &TenantState, reporter: NodeId, within: Window) -> Option
 }
 
 /// One sentence for each cause.
-fn warnings(coverage: &v1::FlowCoverage) -> Vec<String> {
+fn warnings(coverage: &v1::FlowCoverage, queried: Queried) -> Vec<String> {
     let mut warnings = Vec::new();
     if !coverage.cvlans_off.is_empty() {
         let names = list(coverage.cvlans_off.iter());
@@ -161,7 +190,7 @@ fn warnings(coverage: &v1::FlowCoverage) -> Vec<String> {
     }
 
     let gaps = by_cause(&coverage.gaps, |gap| &gap.cause);
-    warnings.extend(gaps.into_iter().map(|(cause, gaps)| gap_warning(cause, &gaps)));
+    warnings.extend(gaps.into_iter().map(|(cause, gaps)| gap_warning(cause, &gaps, queried)));
 
     let unobserved = by_cause(&coverage.unobserved, |node| &node.cause);
     warnings.extend(unobserved.into_iter().map(|(cause, nodes)| {
@@ -177,7 +206,7 @@ fn warnings(coverage: &v1::FlowCoverage) -> Vec<String> {
     warnings
 }
 
-fn gap_warning(cause: &str, gaps: &[&v1::FlowGap]) -> String {
+fn gap_warning(cause: &str, gaps: &[&v1::FlowGap], queried: Queried) -> String {
     let names = list(gaps.iter().map(|gap| &gap.name));
     let since = gaps.iter().filter_map(|gap| gap.since).min_by_key(|time| time.seconds);
     let until = gaps.iter().filter_map(|gap| gap.until).max_by_key(|time| time.seconds);
@@ -189,11 +218,23 @@ fn gap_warning(cause: &str, gaps: &[&v1::FlowGap]) -> String {
         GAP_OFF => incomplete("flow logs were off"),
         GAP_OFFLINE => format!("offline nodes may have flows that they have not sent: {names}"),
         GAP_RETENTION => format!("flows before {until} have expired"),
+        GAP_STORE_LOST => format!(
+            "the flows of {names} before {until} were lost with their store, as in a restore"
+        ),
+        GAP_ERASED => format!("the flows of deleted users before {until} were erased"),
+        GAP_SIZE_LIMIT if gaps.iter().all(|gap| !gap.name.is_empty()) => {
+            incomplete("they were removed to limit the store's size")
+        }
         GAP_SIZE_LIMIT => format!("flows before {until} were removed to limit the store's size"),
+        GAP_CATCHING_UP if queried.has_refused => {
+            "agents may hold flows that this controller could not store; check its disk".to_owned()
+        }
         GAP_CATCHING_UP => "this controller has not fetched all flows of the others".to_owned(),
         GAP_REFUSED => incomplete("the controller refused some records"),
         GAP_UNSENT => incomplete("reporting ended, possibly before the last records were sent"),
-        GAP_CLOCK => incomplete("the reporter's clock is wrong"),
+        GAP_CLOCK => format!(
+            "the clock of {names} was wrong between {since} and {until}, so its times may be inexact"
+        ),
         LOSS_CRASH => incomplete("the reporter stopped without saving its counters"),
         LOSS_SPOOL_FULL => incomplete("the reporter could not keep its unsent records"),
         LOSS_LIMIT => incomplete("there were too many conversations to record"),

@@ -25,6 +25,7 @@ pub(super) struct Filter {
     services: Option<Services>,
     is_denied: Option<bool>,
     rule: Option<String>,
+    period_ms: Option<u64>,
 }
 
 enum Selector {
@@ -52,7 +53,7 @@ pub(super) struct Names<'s> {
 }
 
 impl Filter {
-    pub fn parse(query: &Params, names: &Names) -> Result<Self, Problem> {
+    pub fn parse(query: &Params, names: &Names, period_ms: Option<u64>) -> Result<Self, Problem> {
         let text = |name| query.get(name).map(str::trim).filter(|text| !text.is_empty());
         let selector = |name| {
             let parsed = text(name).filter(|text| *text != "any").map(|it| names.selector(it));
@@ -69,6 +70,7 @@ impl Filter {
             services: text("port").map(|text| names.services(text)).transpose()?,
             is_denied: is_denied.transpose()?,
             rule: text("rule").map(|text| names.rule(text)).transpose()?,
+            period_ms,
         })
     }
 }
@@ -220,6 +222,10 @@ impl Selection for Filter {
         (has_service || service.is_folded)
             && self.is_denied.is_none_or(|wanted| wanted == is_denied)
             && self.rule.as_ref().is_none_or(|wanted| *wanted == rule())
+    }
+
+    fn period_ms(&self) -> Option<u64> {
+        self.period_ms
     }
 
     fn yield_point(&self) {

@@ -5,7 +5,7 @@ use crate::service::observations::coverage::{Coverage, Queried};
 use crate::service::observations::filter::{Filter, Names, invalid};
 use cvlan_core::auth::access::tenant_unknown;
 use cvlan_core::flows::End;
-use cvlan_core::id::{CvlanId, NodeId};
+use cvlan_core::id::NodeId;
 use cvlan_core::state::TenantState;
 use cvlan_observations::{Conversation, DAY_MS, Timeline, Traffic, Window};
 use cvlan_operations as op;
@@ -16,21 +16,18 @@ use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::service::app::list::Params;
 use cvlan_runtime::service::observations::{replication, subjects, window};
 use cvlan_runtime::service::{App, Output};
+use cvlan_traffic::recording::Recording;
 use sha2::{Digest, Sha256};
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A tenant's conversations in a window, and what they lack.
 pub struct Recorded {
     pub traffic: Traffic,
     pub coverage: v1::FlowCoverage,
-    /// The nodes that did not report for a part of the time, and those of CVLANs without flow logs.
-    pub unobserved: BTreeSet<NodeId>,
-    /// The reporters with a loss, and those that are offline.
-    pub incomplete: BTreeSet<NodeId>,
-    /// The CVLANs without flow logs at the window's end.
-    pub unlogged: BTreeSet<CvlanId>,
+    /// What analyses need of the coverage. It has no conversations.
+    pub missing: Recording,
+    pub window: Window,
     pub tenant: Arc<TenantState>,
 }
 
@@ -59,13 +56,14 @@ pub async fn analyze_all<T: Send + 'static>(
 /// Applies a request's filters, and renders the result off the threads that serve requests.
 pub(super) async fn query<T: Send + 'static>(
     cx: &CallContext,
+    period_ms: fn(Window) -> Option<u64>,
     render: impl FnOnce(Recorded) -> T + Send + 'static,
 ) -> Result<T, Problem> {
     let window = window::parse(cx.query.get("since"), cx.query.get("until"), DAY_MS)?;
     let head = cx.head.clone();
     let params = cx.query.clone();
     let filter = move |tenant: &TenantState, timeline: &Timeline| {
-        Filter::parse(&params, &Names { state: &head.state, tenant, timeline })
+        Filter::parse(&params, &Names { state: &head.state, tenant, timeline }, period_ms(window))
     };
     scan(&cx.app, cx.tenant.clone().ok_or_else(tenant_unknown)?, window, filter, render).await
 }
@@ -84,25 +82,16 @@ async fn scan<T: Send + 'static>(
     let queried = Queried {
         window: Window { until_ms: now_ms.clamp(window.since_ms, window.until_ms), ..window },
         retained_since_ms: now_ms.saturating_sub(app.observations.limits.flows_ms),
-        is_current: has_names
-            && app.observations.failure().is_none()
-            && replication::is_current(app),
+        is_current: replication::is_current(app),
+        has_refused: !has_names || app.observations.has_refused(),
     };
 
     let id = tenant.record.id;
     let job = move || {
         let filter = filter(&tenant, &store.timeline(id))?;
         Ok::<_, Problem>(store.traffic(id, window, &filter).map(|traffic| {
-            let Coverage { message, unobserved, incomplete, unlogged } =
-                Coverage::of(&tenant, &traffic, queried);
-            render(Recorded {
-                traffic,
-                coverage: message,
-                unobserved,
-                incomplete,
-                unlogged,
-                tenant,
-            })
+            let Coverage { message, recording } = Coverage::of(&tenant, &traffic, queried);
+            render(Recorded { traffic, coverage: message, missing: recording, window, tenant })
         }))
     };
     app.analyses.run(id, Lane::Flows, job).await??.map_err(|error| app.observations.fail(error))
@@ -111,7 +100,7 @@ async fn scan<T: Send + 'static>(
 pub async fn list(Call { cx, .. }: Call<op::FlowList>) -> Reply<v1::FlowList> {
     let page = Page::parse(&cx.query)?;
     let render = move |all: Recorded| (all.traffic.conversations.len(), page.render(all));
-    let (total, list) = query(&cx, render).await?;
+    let (total, list) = query(&cx, |_| None, render).await?;
     Ok(Output { total: Some(total as u64), ..cx.read(list) })
 }
 

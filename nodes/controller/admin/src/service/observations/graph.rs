@@ -3,12 +3,12 @@
 use crate::service::call::{Call, Reply};
 use crate::service::observations::filter::{invalid, is_member};
 use crate::service::observations::flows::{Recorded, query};
-use cvlan_core::flows::End;
+use cvlan_core::flows::{End, HOUR_MS};
 use cvlan_core::id::{CvlanId, NodeId};
 use cvlan_core::policy::interrupt::yield_point;
 use cvlan_core::policy::topology::Topology;
 use cvlan_core::state::TenantState;
-use cvlan_observations::{Conversation, Counters, Party, Service, timestamp};
+use cvlan_observations::{Conversation, Counters, DAY_MS, Party, Service, Window, timestamp};
 use cvlan_operations as op;
 use cvlan_proto::v1::{self, FlowSubject};
 use ipnet::IpNet;
@@ -41,7 +41,15 @@ pub async fn get(Call { cx, .. }: Call<op::FlowGraphGet>) -> Reply<v1::FlowGraph
         "node" => &[],
         other => return Err(invalid(format!("by: {other:?} is not tag, group, user or node"))),
     };
-    Ok(cx.read(query(&cx, move |recorded| render(recorded, order)).await?))
+    Ok(cx.read(
+        query(&cx, |window| Some(period_ms(window)), move |recorded| render(recorded, order))
+            .await?,
+    ))
+}
+
+/// The store has its past days summed, but not their hours.
+fn period_ms(window: Window) -> u64 {
+    if window.until_ms - window.since_ms < 3 * DAY_MS + HOUR_MS { HOUR_MS } else { DAY_MS }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -51,7 +59,10 @@ struct EdgeKey<'s> {
     is_denied: bool,
 }
 
-fn render(Recorded { traffic, tenant, coverage, .. }: Recorded, order: &[By]) -> v1::FlowGraph {
+fn render(
+    Recorded { traffic, tenant, coverage, window, .. }: Recorded,
+    order: &[By],
+) -> v1::FlowGraph {
     let mut namer = Namer { tenant: &tenant, order, topologies: BTreeMap::new() };
     let selectors: Vec<_> = traffic.parties.iter().map(|party| namer.selectors(party)).collect();
     let of = |party: usize| selectors.get(party).map_or(&[][..], Vec::as_slice);
@@ -79,6 +90,8 @@ fn render(Recorded { traffic, tenant, coverage, .. }: Recorded, order: &[By]) ->
         edge_count,
         edges: edges.iter().take(EDGES_MAX).map(|(key, all)| edge(*key, all)).collect(),
         coverage: Some(coverage),
+        periods: traffic.periods.clone(),
+        period_seconds: (period_ms(window) / 1000) as u32,
     }
 }
 

@@ -8,7 +8,7 @@ use cvlan_observations::{Store, Window};
 use cvlan_operations as op;
 use cvlan_proto::Timestamp;
 use cvlan_proto::v1::{LoginRecord, LoginRecordList};
-use cvlan_runtime::base::clock::now_ms;
+use cvlan_runtime::base::clock::{now_ms, rfc3339};
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::service::app::list::Params;
 use cvlan_runtime::service::observations::logins::{LoginMethod, LoginResult};
@@ -30,10 +30,23 @@ pub async fn list(Call { cx, .. }: Call<op::LoginList>) -> Reply<LoginRecordList
     let turn = cx.app.quotas.audits.acquire(reader).await;
 
     // A record moves from the backlog to the store, so they are read in that order.
-    let unstored = cx.app.logins.lock().unstored(tenant);
+    let mut unstored = cx.app.logins.lock().unstored(tenant);
+    unstored.retain(|it| {
+        !cx.head.state.is_erased(TenantId::of(&it.tenant_id), UserId::of(&it.user_id))
+    });
     let mut warnings = cx.app.logins.lock().warnings(tenant);
     if !replication::is_current(&cx.app) {
         warnings.push("This controller has not caught up with the other voters, so their logins may be missing.".to_owned());
+    }
+
+    if let Ok(store) = cx.app.observations.store()
+        && let Some(until_ms) = lost_until_ms(&cx.head.state, &store, tenant)
+        && until_ms > query.window.since_ms
+    {
+        warnings.push(format!(
+            "Logins before {} may have been lost with their store, as in a restore.",
+            rfc3339(until_ms)
+        ));
     }
 
     let scanned_query = query.clone();
@@ -51,6 +64,16 @@ pub async fn list(Call { cx, .. }: Call<op::LoginList>) -> Reply<LoginRecordList
         warnings.push(format!("No user is named {name:?} today."));
     }
     Ok(cx.read(LoginRecordList { warnings, ..page }))
+}
+
+/// Logins share their store with the flows.
+fn lost_until_ms(state: &State, store: &Store, tenant: Option<TenantId>) -> Option<u64> {
+    let tenants = state.tenants.iter().filter(|(id, _)| tenant.is_none_or(|it| it == **id));
+    let losses = tenants.flat_map(|(id, tenant)| {
+        let timeline = store.timeline(*id);
+        tenant.cvlans.keys().filter_map(move |cvlan| timeline.lost_until_ms(*cvlan))
+    });
+    losses.max()
 }
 
 fn has_user(state: &State, tenant: Option<TenantId>, text: &str) -> bool {

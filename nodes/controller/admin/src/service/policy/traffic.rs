@@ -2,33 +2,39 @@
 
 use crate::service::call::{Call, CallContext, Reply};
 use crate::service::observations::flows::{Recorded, analyze_all};
+use crate::service::observations::recording::take_recording;
 use crate::service::policy::View;
 use cvlan_core::Rejection;
 use cvlan_core::auth::access::Permission;
-use cvlan_core::flows::End;
 use cvlan_core::policy::analysis::check::PolicySnapshot;
 use cvlan_core::state::TenantState;
-use cvlan_observations::{Conversation, DAY_MS, Party, Traffic, Window};
+use cvlan_observations::{Conversation, DAY_MS, Window, timestamp};
 use cvlan_operations as op;
+use cvlan_operations::query::REPLAY_LIMIT_MAX;
 use cvlan_proto::v1;
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::service::App;
 use cvlan_runtime::service::observations::window;
-use cvlan_traffic::recording::{Exchange, Host, Recording, Target, departed_node};
+use cvlan_traffic::recording::Recording;
 use http::HeaderMap;
 use http::header::USER_AGENT;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const REPLAY_DEFAULT_MS: u64 = 7 * DAY_MS;
 const USAGE_DEFAULT_MS: u64 = 30 * DAY_MS;
-/// Maximum number of conversations in each list of a replay.
-const LISTED_MAX: usize = 100;
+const REPLAY_LIMIT_DEFAULT: u64 = 100;
+/// Maximum number of summed scans in a replay.
+const SCANS_MAX: usize = 100;
 
 /// The parameter `replay` of a preview or a plan.
 #[derive(Clone, Copy)]
 pub struct ReplayRequest {
     window: Window,
     is_explicit: bool,
+    offset: usize,
+    limit: usize,
 }
 
 /// A tenant before and after a change.
@@ -58,7 +64,13 @@ impl ReplayRequest {
             let detail = format!("replay is {since:?}; use an age such as 7d, a past time, or off");
             Problem::invalid("moment_invalid", detail)
         })?;
-        Ok(Some(Self { window, is_explicit: since.is_some() }))
+        let offset = cx.query.number("replayOffset", 0)? as usize;
+        let limit = cx.query.number("replayLimit", REPLAY_LIMIT_DEFAULT)?;
+        if !(1..=REPLAY_LIMIT_MAX).contains(&limit) {
+            let detail = format!("replayLimit is {limit}; use 1 to {REPLAY_LIMIT_MAX}");
+            return Err(Problem::invalid("query_invalid", detail));
+        }
+        Ok(Some(Self { window, is_explicit: since.is_some(), offset, limit: limit as usize }))
     }
 
     /// Adds the replay to a preview. The failure of a default replay becomes a warning.
@@ -69,7 +81,7 @@ impl ReplayRequest {
         change: ReplayedChange,
     ) -> Result<(), Problem> {
         let mut warnings = Vec::from(preview.warnings.take().unwrap_or_default());
-        match change.replay(app, self.window).await {
+        match change.replay(app, self).await {
             Ok((replay, more)) => {
                 preview.replay = Some(replay);
                 warnings.extend(more);
@@ -86,29 +98,34 @@ impl ReplayRequest {
 
 /// Before 0.4, cvlanctl refuses a plan with a field that it does not know.
 fn is_strict_client(headers: &HeaderMap) -> bool {
-    let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    ["cvlanctl/0.1.", "cvlanctl/0.2.", "cvlanctl/0.3."].iter().any(|old| agent.starts_with(old))
+    ["cvlanctl/0.1.", "cvlanctl/0.2.", "cvlanctl/0.3."].iter().any(|old| is_client(headers, old))
+}
+
+fn is_client(headers: &HeaderMap, prefix: &str) -> bool {
+    headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(prefix.as_bytes()))
 }
 
 impl ReplayedChange {
     async fn replay(
         self,
         app: &App,
-        window: Window,
+        ReplayRequest { window, offset, limit, .. }: ReplayRequest,
     ) -> Result<(v1::FlowReplay, Vec<String>), Problem> {
         let Self { before, after, now_ms } = self;
-        let replayed = analyze_all(app, before.clone(), window, move |recorded| {
+        let replayed = analyze_all(app, before.clone(), window, move |mut recorded| {
             let found = cvlan_traffic::replay::replay(
                 PolicySnapshot { tenant: &before, policy: &before.policy() },
                 PolicySnapshot { tenant: &after, policy: &after.policy() },
-                &recording(&before, &recorded),
+                &take_recording(&mut recorded),
                 now_ms,
             );
             let conversations = &recorded.traffic.conversations;
+            let flow = |index: &usize| {
+                let probe = found.probes.contains(index).then_some(true);
+                Some(v1::Flow { probe, ..recorded.flow(conversations.get(*index)?) })
+            };
             let flows = |indexes: &[usize]| {
-                let listed =
-                    indexes.iter().take(LISTED_MAX).filter_map(|at| conversations.get(*at));
-                listed.map(|conversation| recorded.flow(conversation)).collect()
+                indexes.iter().skip(offset).take(limit).filter_map(flow).collect()
             };
             let replay = v1::FlowReplay {
                 blocked: flows(&found.blocked),
@@ -116,12 +133,36 @@ impl ReplayedChange {
                 unblocked: flows(&found.unblocked),
                 unblocked_count: found.unblocked.len() as u32,
                 conversations: conversations.len() as u32,
+                scans: sum_scans(&recorded, &found.probes),
                 coverage: Some(recorded.coverage),
             };
             (replay, found.warnings)
         });
         replayed.await
     }
+}
+
+fn sum_scans(recorded: &Recorded, probes: &BTreeSet<usize>) -> Vec<v1::FlowScan> {
+    let mut scans = BTreeMap::<_, Vec<&Conversation>>::new();
+    for probe in probes.iter().filter_map(|index| recorded.traffic.conversations.get(*index)) {
+        scans.entry((probe.from, probe.is_denied)).or_default().push(probe);
+    }
+    let mut scans = Vec::from_iter(scans.into_values());
+    scans.sort_by_key(|probes| Reverse(probes.len()));
+    let sums = scans.iter().take(SCANS_MAX).filter_map(|probes| {
+        let v1::Flow { from, to, verdict, .. } = recorded.flow(probes.first()?);
+        let responders = BTreeSet::from_iter(probes.iter().map(|probe| probe.to)).len() as u32;
+        Some(v1::FlowScan {
+            from,
+            to: to.filter(|_| responders == 1),
+            responders,
+            verdict,
+            conversations: probes.len() as u32,
+            connections: probes.iter().map(|probe| probe.counters.connections).sum(),
+            last_at: probes.iter().map(|probe| probe.last_ms).max().map(timestamp),
+        })
+    });
+    sums.collect()
 }
 
 pub async fn usage(Call { cx, .. }: Call<op::PolicyUsageGet>) -> Reply<v1::PolicyUsage> {
@@ -147,51 +188,17 @@ async fn analyze<T: Send + 'static>(
 ) -> Reply<T> {
     let view = View::of(cx)?;
     let window = window::parse(cx.query.get("since"), cx.query.get("until"), USAGE_DEFAULT_MS)?;
-    let found = analyze_all(&cx.app, view.tenant.clone(), window, move |recorded| {
-        analysis(&view, &recording(&view.tenant, &recorded), recorded.coverage)
+    let ignores_starts = is_client(&cx.headers, "cvlanctl/0.4.");
+    let found = analyze_all(&cx.app, view.tenant.clone(), window, move |mut recorded| {
+        let v1::FlowCoverage { starts, warnings, .. } = &mut recorded.coverage;
+        warnings.extend(starts.iter().filter(|_| ignores_starts).map(|start| {
+            format!(
+                "recorded since {} in {}",
+                start.since.unwrap_or_default().to_utc_text(),
+                start.cvlan
+            )
+        }));
+        analysis(&view, &take_recording(&mut recorded), recorded.coverage)
     });
     Ok(cx.read(found.await?))
-}
-
-/// Its exchanges have the order of the conversations.
-fn recording(tenant: &TenantState, recorded: &Recorded) -> Recording {
-    let traffic = &recorded.traffic;
-    let departed = traffic.parties.iter().filter_map(|party| match party.end {
-        End::Node(id) if !tenant.nodes.contains_key(&id) => {
-            Some((id, departed_node(tenant.record.id, id, party.last.as_ref()?)))
-        }
-        End::Node(_) | End::Address(_) | End::Internet => None,
-    });
-    Recording {
-        exchanges: traffic.conversations.iter().map(|it| exchange(traffic, it)).collect(),
-        departed: departed.collect(),
-        unlogged: recorded.unlogged.clone(),
-        unobserved: recorded.unobserved.clone(),
-        incomplete: recorded.incomplete.clone(),
-    }
-}
-
-fn exchange(traffic: &Traffic, conversation: &Conversation) -> Exchange {
-    let Conversation { from, to, service, is_denied, counters, last_ms, .. } = *conversation;
-    Exchange {
-        from: host(traffic.party(from)),
-        to: host(traffic.party(to)),
-        target: match service.is_folded {
-            true => Target::Folded,
-            false => Target::of(service.protocol, service.port),
-        },
-        is_denied,
-        connections: counters.connections,
-        packets_sent: counters.packets_sent,
-        packets_received: counters.packets_received,
-        last_ms,
-    }
-}
-
-fn host(party: &Party) -> Host {
-    match party.end {
-        End::Node(id) => Host::Node(id),
-        End::Address(address) => Host::Address(party.cvlan, address),
-        End::Internet => Host::Internet(party.cvlan),
-    }
 }

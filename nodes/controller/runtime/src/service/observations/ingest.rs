@@ -6,19 +6,22 @@ use crate::base::problem::Problem;
 use crate::service::App;
 use crate::service::observations::subjects;
 use crate::service::observations::window::CLOCK_TOLERANCE_MS;
-use cvlan_core::flows::{End, FlowLogs};
+use cvlan_core::flows::{CLOCK_CORRECTION_MIN_S, End, FlowLogs};
 use cvlan_core::net::internet::is_on_internet;
 use cvlan_core::policy::topology::Topology;
 use cvlan_core::state::Reached;
 use cvlan_core::sync::network_map::{NodeView, node_view};
-use cvlan_observations::{SubjectKey, Timeline, Vantage, Window, hour_of, loss_report};
+use cvlan_observations::{
+    GAP_CLOCK, SubjectKey, Timeline, Vantage, Window, hour_of, loss_report, mark_clock_offset,
+};
 use cvlan_proto::v1::{self, observation::Kind};
 use http::StatusCode;
 use ipnet::IpNet;
 use std::sync::OnceLock;
 
 pub const GAP_REFUSED: &str = "refused";
-pub const GAP_CLOCK: &str = "clock";
+/// A row expires by its reporter's clock, so a clock that is further ahead is not corrected.
+const AHEAD_MAX_S: i64 = 7 * 86_400;
 
 /// Returns the reporter's view if its CVLAN has flow logs. An agent drops a refused batch, so a lagging controller must not refuse.
 pub async fn require_flow_logs(app: &App, mut view: NodeView) -> Result<NodeView, Problem> {
@@ -38,31 +41,50 @@ async fn newest_view(app: &App, view: &NodeView) -> Result<NodeView, Problem> {
 
 /// Returns the local store's position after the batch.
 pub async fn store(app: &App, view: NodeView, mut batch: v1::FlowBatch) -> Result<u64, Problem> {
-    let now_ms = now_ms();
-    let latest_ms = now_ms + CLOCK_TOLERANCE_MS;
-    let oldest_ms = now_ms.saturating_sub(app.observations.limits.flows_ms);
+    let now_ms = now_ms().saturating_add_signed(app.log.status().clock_offset_ms);
+    let offset_s = clock_offset_s(batch.sent_ms, now_ms);
     let is_clock_wrong = batch.sent_ms.abs_diff(now_ms) > CLOCK_TOLERANCE_MS;
+    // On the reporter's clock.
+    let latest_ms = (now_ms + CLOCK_TOLERANCE_MS).saturating_add_signed(-offset_s * 1000);
+    let oldest_ms = now_ms.saturating_sub(app.observations.limits.flows_ms);
     let retained = Window { since_ms: oldest_ms, until_ms: latest_ms };
-    let untimely = batch.reports.extract_if(.., |it| hour_of(it).intersection(retained).is_none());
-    if untimely.count() > 0 {
-        batch.reports.push(present_gap(GAP_REFUSED));
+    let untimely =
+        batch.reports.extract_if(.., |it| hour_of(it).intersection(retained).is_none()).count();
+    for report in &mut batch.reports {
+        for loss in &mut report.losses {
+            loss.until_ms = loss.until_ms.min(latest_ms);
+            loss.since_ms = loss.since_ms.min(latest_ms);
+        }
+        if offset_s != 0 {
+            mark_clock_offset(report, offset_s);
+        }
     }
-    for loss in batch.reports.iter_mut().flat_map(|report| &mut report.losses) {
-        loss.until_ms = loss.until_ms.min(latest_ms);
-        loss.since_ms = loss.since_ms.min(latest_ms);
-    }
+    batch.reports.extend((untimely > 0).then(|| present_gap(GAP_REFUSED)));
 
-    let mut reporter = Reporter::new(app, view)?;
+    // The store divides the records at the changes that it knows.
+    subjects::await_current(app).await?;
+    let mut reporter = Reporter::new(app, view, offset_s)?;
     if !batch.reports.iter_mut().all(|report| reporter.stamp_all(report)) {
         // The agent may know a node or a route before this controller does.
         let view = newest_view(app, &reporter.view).await?;
         subjects::await_current(app).await?;
-        reporter = Reporter::new(app, view)?;
+        reporter = Reporter::new(app, view, offset_s)?;
         let gaps = Vec::from_iter(batch.reports.iter_mut().filter_map(|it| reporter.sift(it)));
         batch.reports.extend(gaps);
     }
     batch.reports.extend(is_clock_wrong.then(|| present_gap(GAP_CLOCK)));
     write(app, &reporter.view, batch.reports).await
+}
+
+/// The seconds to add to a reporter's times.
+fn clock_offset_s(sent_ms: u64, now_ms: u64) -> i64 {
+    let offset_s = now_ms
+        .checked_signed_diff(sent_ms)
+        .filter(|_| sent_ms > 0)
+        .map(|ms| (ms + 500).div_euclid(1000));
+    offset_s
+        .filter(|s| s.unsigned_abs() >= CLOCK_CORRECTION_MIN_S && *s >= -AHEAD_MAX_S)
+        .unwrap_or(0)
 }
 
 /// Records the gap of a batch that could not be read.
@@ -86,6 +108,7 @@ async fn write(app: &App, view: &NodeView, reports: Vec<v1::FlowReport>) -> Resu
 struct Reporter {
     view: NodeView,
     cvlan_id: String,
+    clock_offset_s: i64,
     timeline: Timeline,
     topology: OnceLock<Topology>,
 }
@@ -97,9 +120,15 @@ struct ReportedHour {
 }
 
 impl Reporter {
-    fn new(app: &App, view: NodeView) -> Result<Self, Problem> {
+    fn new(app: &App, view: NodeView, clock_offset_s: i64) -> Result<Self, Problem> {
         let timeline = app.observations.store()?.timeline(view.node.tenant);
-        Ok(Self { cvlan_id: view.node.cvlan.text(), view, timeline, topology: OnceLock::new() })
+        Ok(Self {
+            cvlan_id: view.node.cvlan.text(),
+            clock_offset_s,
+            view,
+            timeline,
+            topology: OnceLock::new(),
+        })
     }
 
     /// Returns false at the first record that it may not report.
@@ -117,7 +146,7 @@ impl Reporter {
     }
 
     fn hour(&self, report: &v1::FlowReport) -> ReportedHour {
-        let time = hour_of(report);
+        let time = hour_of(report).shifted(self.clock_offset_s * 1000);
         let around = Window {
             since_ms: time.since_ms.saturating_sub(CLOCK_TOLERANCE_MS),
             until_ms: time.until_ms + CLOCK_TOLERANCE_MS,

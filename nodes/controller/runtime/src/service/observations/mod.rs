@@ -7,6 +7,7 @@
 //!  state ─► subjects ┘                  └─► sinks
 //! ```
 
+pub mod erasure;
 pub mod ingest;
 pub mod logins;
 pub mod maintenance;

@@ -23,6 +23,8 @@ pub const DIR: &str = "observations";
 const GROUP_MAX: usize = 1024;
 /// The pause after a commit of flows. Each sync competes with those of the log.
 const COMMIT_PAUSE: Duration = Duration::from_millis(200);
+/// Agents send a refused batch again within this time.
+const REDELIVERY_TIME: Duration = Duration::from_secs(60);
 /// Flows leave a tenth of the disk to the log, within these bounds.
 const FLOWS_RESERVE_BYTES: [u64; 2] = [128 << 20, 2 << 30];
 /// Logins and names are small, so they are stored for longer.
@@ -63,6 +65,7 @@ struct StoreFile {
     position: watch::Sender<u64>,
     /// Why the last access failed.
     failure: Mutex<Option<String>>,
+    failed_at: Mutex<Option<Instant>>,
 }
 
 struct Write {
@@ -79,6 +82,7 @@ impl SharedStore {
             store: Mutex::default(),
             position: position.clone(),
             failure: Mutex::default(),
+            failed_at: Mutex::default(),
         });
         // A failure is reported, and each later access tries again.
         drop(file.store());
@@ -136,6 +140,13 @@ impl SharedStore {
         self.file.fail(error)
     }
 
+    /// Returns true if agents may hold flows that this store has refused.
+    pub fn has_refused(&self) -> bool {
+        self.failure().is_some()
+            || self.file.failed_at.lock().is_some_and(|at| at.elapsed() < REDELIVERY_TIME)
+            || !has_space(DiskSpace::of(&self.file.data), true)
+    }
+
     /// What the operator has to fix.
     pub fn failure(&self) -> Option<String> {
         self.file.failure.lock().clone()
@@ -154,6 +165,7 @@ impl StoreFile {
     }
 
     fn fail(&self, error: impl Display) -> Problem {
+        *self.failed_at.lock() = Some(Instant::now());
         let failure = format!(
             "the store of flows and logins in {} fails: {error}; see docs/reference/flows.md",
             self.data.join(DIR).display()
@@ -211,7 +223,7 @@ fn has_flows(items: &[v1::Observation]) -> bool {
     })
 }
 
-pub(super) fn has_space(space: Option<DiskSpace>, for_flows: bool) -> bool {
+pub(crate) fn has_space(space: Option<DiskSpace>, for_flows: bool) -> bool {
     let [least, most] = if for_flows { FLOWS_RESERVE_BYTES } else { [RESERVE_BYTES; 2] };
     space.is_none_or(|space| space.free >= (space.size / 10).clamp(least, most))
 }

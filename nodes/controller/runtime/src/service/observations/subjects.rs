@@ -70,7 +70,7 @@ async fn record(
         let mut tenants = BTreeSet::from_iter(store.tenants());
         tenants.extend(head.state.tenants.keys());
         let previous = previous.as_ref().map(|previous| &previous.state);
-        let changes = |id| differences(id, &store.timeline(id), previous, &head);
+        let changes = |id| differences(id, store, previous, &head);
         Ok(Vec::from_iter(tenants.into_iter().flat_map(changes)))
     };
     let items = app.observations.with_store(compare).await?;
@@ -83,15 +83,19 @@ async fn record(
 /// The entries that a tenant's timeline lacks, and the gaps of reporters that have ended. It was current for the `previous` state.
 fn differences(
     id: TenantId,
-    timeline: &Timeline,
+    store: &Store,
     previous: Option<&State>,
     head: &Head<State>,
 ) -> Vec<v1::Observation> {
+    let timeline = store.timeline(id);
     let view = Logged::of(&head.state, id);
     let previous = previous.map(|state| Logged::of(state, id));
     let keys = match (&view, &previous) {
         (None, Some(None)) => return Vec::new(),
-        (Some(view), Some(Some(previous))) if view.cvlans == previous.cvlans => {
+        (Some(view), Some(Some(previous)))
+            if view.cvlans == previous.cvlans
+                && view.state.erasures.ptr_eq(&previous.state.erasures) =>
+        {
             view.changed_keys(previous).chain(previous.changed_keys(view)).collect()
         }
         _ => BTreeSet::from_iter(timeline.keys().chain(view.iter().flat_map(Logged::keys))),
@@ -103,9 +107,13 @@ fn differences(
         let mut subject = described.or_else(|| last.map(|_| FlowSubject::default()))?;
         subject.key = key.to_bytes();
         subject.since_ms = last.map_or(0, |last| last.since_ms);
+        subject.lost_until_ms = last.map_or(0, |last| last.lost_until_ms);
         if last.is_some_and(|last| **last == subject) {
             return None;
         }
+        let is_missed =
+            view.as_ref().is_some_and(|it| it.has_missed(key, &timeline, store.began_ms()));
+        subject.lost_until_ms = if is_missed { store.began_ms() } else { 0 };
         subject.since_ms = head.time_ms.max(subject.since_ms + 1);
         Some(v1::Observation { tenant_id: id.0.into(), kind: Some(Kind::Subject(subject)) })
     };
@@ -168,6 +176,14 @@ impl<'s> Logged<'s> {
         cvlans.chain(nodes).chain(self.rule_keys())
     }
 
+    /// Returns true for a CVLAN that had flow logs before the store began, if no store has seen them start.
+    fn has_missed(&self, key: SubjectKey, timeline: &Timeline, began_ms: u64) -> bool {
+        let SubjectKey::Cvlan(id) = key else { return false };
+        let mut entries = timeline.entries(key).iter().filter(|entry| !entry.name.is_empty());
+        self.tenant.cvlans.get(&id).is_some_and(|cvlan| cvlan.record.updated_ms < began_ms)
+            && entries.all(|entry| entry.lost_until_ms > 0)
+    }
+
     fn reporter(&self, id: NodeId) -> Option<Reporter> {
         let node = self.tenant.nodes.get(&id)?;
         let cvlan = self.cvlans.get(&node.cvlan)?;
@@ -197,6 +213,17 @@ impl<'s> Logged<'s> {
         if !own.routes.ptr_eq(&other.routes) {
             nodes.extend(own.routes.values().map(|route| route.via));
         }
+        for (id, group) in &own.groups {
+            let twin = other.groups.get(id);
+            if twin.is_none_or(|twin| !Arc::ptr_eq(group, twin)) {
+                nodes.extend(
+                    group.nodes.iter().filter(|id| twin.is_none_or(|it| !it.nodes.contains(*id))),
+                );
+                let users =
+                    group.users.iter().filter(|id| twin.is_none_or(|it| !it.users.contains(*id)));
+                nodes.extend(users.flat_map(|user| own.nodes_owned_by(*user)).map(|node| node.id));
+            }
+        }
         let rules = (own.policy().revision != other.policy().revision).then(|| self.rule_keys());
         nodes.into_iter().map(SubjectKey::Node).chain(rules.into_iter().flatten())
     }
@@ -221,17 +248,19 @@ impl<'s> Logged<'s> {
             None if node.is_app() => UNOBSERVED_APP,
             None => UNOBSERVED_NO_GATEWAY,
         };
-        let owner = node.owner.and_then(|id| self.state.users.get(&id));
+        let owner_id = node.owner.filter(|id| !self.state.is_erased(node.tenant, *id));
+        let owner = owner_id.and_then(|id| self.state.users.get(&id));
         let routes = self.tenant.route_machines.range((node.id, RouteId::default())..);
         let routes = routes.take_while(|((via, _), _)| *via == node.id);
         let routes = routes.filter_map(|((_, id), _)| self.tenant.routes.get(id));
         let approved = routes.filter(|route| !route.awaits_approval);
+        let groups = self.tenant.groups.values().filter(|group| group.contains(node));
 
         Some(FlowSubject {
             name: node.name.to_string(),
             cvlan_id: node.cvlan.text(),
             cvlan: cvlan.name.to_owned(),
-            owner_id: node.owner.map(|id| id.text()).unwrap_or_default(),
+            owner_id: owner_id.map(|id| id.text()).unwrap_or_default(),
             owner: owner.map(|user| user.name.to_string()).unwrap_or_default(),
             tags: node.tags.to_vec(),
             ipv4: node.ipv4.to_string(),
@@ -239,6 +268,7 @@ impl<'s> Logged<'s> {
             behind_gateway: node.reached == Reached::ThroughGateway,
             unobserved: unobserved.to_owned(),
             routes: approved.map(|route| route.prefix.to_string()).collect(),
+            groups: Some(v1::FlowGroups { ids: groups.map(|group| group.id.text()).collect() }),
             ..Default::default()
         })
     }

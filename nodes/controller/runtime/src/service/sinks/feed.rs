@@ -13,6 +13,7 @@
 use super::event_source::EventSource;
 use super::file::LineFile;
 use super::http_client::{Http, TlsFiles};
+use super::increment_source::IncrementSource;
 use super::observation_source::ObservationSource;
 use super::source::{Next, SinkBatch, SinkSource};
 use super::syslog::Syslog;
@@ -46,7 +47,11 @@ pub async fn feed(app: Arc<App>, sink: Arc<Sink>, data: PathBuf, tls: TlsFiles) 
         feed_from(EventSource { app, sink: sink.clone() }, sink, data, tls).await;
     } else {
         let source = ObservationSource { app, content, is_syslog: sink.target.is_syslog() };
-        feed_from(source, sink, data, tls).await;
+        if content.ecs {
+            feed_from(IncrementSource::new(source, &sink.target), sink, data, tls).await;
+        } else {
+            feed_from(source, sink, data, tls).await;
+        }
     }
 }
 
@@ -128,6 +133,12 @@ impl<S: SinkSource> Feed<S> {
     async fn send(&mut self) -> Result<(), String> {
         let (batches, next) = match self.source.read(self.sent, self.sent == self.acked).await? {
             Next::Batches(batches, next) => (batches, next),
+            Next::Settle => {
+                if let Some(SinkOutput::Syslog(syslog)) = &mut self.out {
+                    syslog.wait_idle().await?;
+                }
+                return self.close().await;
+            }
             Next::Trimmed(next) => {
                 self.store_position(next).await;
                 return Ok(());
@@ -171,7 +182,8 @@ impl<S: SinkSource> Feed<S> {
     async fn store_position(&mut self, at: Checkpoint) {
         (self.acked, self.sent) = (at, at);
         let writer = self.cursor.clone();
-        let error = blocking(move || writer.write(at)).await.err();
+        let released = self.source.acknowledge(at).await;
+        let error = blocking(move || writer.write(at)).await.and(released).err();
         if error.is_some() && error != self.store_error {
             // Events that the sink already has will be resent after a restart.
             let (sink, number) = (self.sink.name(), self.sink.number());

@@ -8,16 +8,19 @@
 //! | `syslog+tls://HOST:PORT`, `syslog+tcp://HOST:PORT` | the collector has read the whole connection |
 //! | `webhook+https://…`, `webhook+http://…` | see `webhook/`, to which the next paragraph does not apply |
 //!
-//! With the prefix `logins+` or `flows+`, a sink streams those observations instead.
+//! With the prefix `logins+` or `flows+`, a sink streams those observations instead. With `ecs+flows+`, it streams
+//! increments of flows.
 //!
 //! A sink belongs to one controller: with a sink on several cluster members, each of them delivers
 //! every event. Sequence numbers identify duplicates. A new epoch starts from the beginning. Start
 //! reading at `feed.rs`.
 
+mod ecs_line;
 mod event_source;
 mod feed;
 mod file;
 mod http_client;
+mod increment_source;
 mod observation_line;
 mod observation_source;
 mod source;
@@ -28,6 +31,7 @@ pub mod webhook;
 
 pub use feed::feed;
 pub use http_client::TlsFiles;
+pub use increment_source::run_ledger_cleanup;
 pub use target::{SinkContent, SinkError, Target};
 
 use crate::security::key_files::file_write;
@@ -244,13 +248,17 @@ impl SinkCursor {
     }
 
     fn write_json(&self, stored: &impl Serialize) -> io::Result<()> {
+        file_write(&self.create_dir()?, &self.name, &serde_json::to_vec(stored)?, 0o600)
+    }
+
+    fn create_dir(&self) -> io::Result<PathBuf> {
         let dir = self.data.join(self.dir);
         if !dir.is_dir() {
             // Another sink may be doing the same concurrently.
             std::fs::create_dir_all(&dir)?;
             File::open(&self.data)?.sync_all()?;
         }
-        file_write(&dir, &self.name, &serde_json::to_vec(stored)?, 0o600)
+        Ok(dir)
     }
 }
 

@@ -73,16 +73,24 @@ impl ObservationLine {
         };
 
         let reporter = || described.reporter.clone();
-        let flows = report.records.iter().zip(described.flows).map(|(record, flow)| {
-            line(
-                conversation_key(record),
-                LineBody::Flow { reporter: reporter(), flow: Box::new(flow) },
-            )
-        });
+        let mut lines = Vec::new();
+        for (record, parts) in report.records.iter().zip(described.flows) {
+            for (index, flow) in (0_u32..).zip(parts) {
+                let Some(flow) = flow else { continue };
+                // The first part has the id of the undivided record, whose line it replaces.
+                let mut key = conversation_key(record);
+                if index > 0 {
+                    key.extend(index.to_be_bytes());
+                }
+                lines
+                    .push(line(key, LineBody::Flow { reporter: reporter(), flow: Box::new(flow) }));
+            }
+        }
         let gaps = described.gaps.into_iter().map(|gap| {
             line(gap.cause.clone().into_bytes(), LineBody::Gap { reporter: reporter(), gap })
         });
-        flows.chain(gaps).collect()
+        lines.extend(gaps);
+        lines
     }
 
     /// Encodes it as NDJSON, or as syslog messages from `syslog_host`.

@@ -50,31 +50,36 @@ impl ObservationSource {
     fn read_page(&self, sent: Checkpoint) -> io::Result<Next> {
         let store =
             self.app.observations.store().map_err(|problem| io::Error::other(problem.detail))?;
-        let SinkContent { logins, flows } = self.content;
+        let SinkContent { logins, flows, .. } = self.content;
         let page = store
             .changes(sent.seq.0, Kinds { flows, logins, subjects: false })
             .map_err(io::Error::other)?;
 
         let head = self.app.log.head();
         let host = self.is_syslog.then(syslog_message::host);
-        let mut bodies: Vec<String> = Vec::new();
-        for line in page
+        let lines = page
             .items
             .into_iter()
             .flat_map(|item| ObservationLine::all_of(&store, &head.state, item))
-        {
-            let encoded = line.encode(host.as_deref())?;
-            match bodies.last_mut() {
-                Some(body) if body.len() + encoded.len() <= BATCH_MAX => body.push_str(&encoded),
-                Some(_) | None => bodies.push(encoded),
-            }
-        }
-
-        // The records between two positions change, so only its content identifies a request.
-        let batches = bodies.into_iter().map(|body| SinkBatch {
-            idempotency_key: hex::encode(Sha256::digest(&body)),
-            bytes: body.into_bytes(),
-        });
-        Ok(Next::Batches(batches.collect(), Checkpoint { seq: Seq(page.position), ..sent }))
+            .map(|line| line.encode(host.as_deref()))
+            .collect::<Result<Vec<_>, _>>()?;
+        Ok(Next::Batches(into_batches(lines), Checkpoint { seq: Seq(page.position), ..sent }))
     }
+}
+
+pub(super) fn into_batches(lines: Vec<String>) -> Vec<SinkBatch> {
+    let mut bodies: Vec<String> = Vec::new();
+    for line in lines {
+        match bodies.last_mut() {
+            Some(body) if body.len() + line.len() <= BATCH_MAX => body.push_str(&line),
+            Some(_) | None => bodies.push(line),
+        }
+    }
+
+    // The records between two positions change, so only its content identifies a request.
+    let batches = bodies.into_iter().map(|body| SinkBatch {
+        idempotency_key: hex::encode(Sha256::digest(&body)),
+        bytes: body.into_bytes(),
+    });
+    batches.collect()
 }

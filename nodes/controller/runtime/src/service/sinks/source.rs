@@ -20,6 +20,11 @@ pub(super) trait SinkSource {
 
     /// Encodes the records after `sent`, which precedes the head. `is_settled`: the sink has acknowledged all up to there.
     async fn read(&self, sent: Checkpoint, is_settled: bool) -> Result<Next, String>;
+
+    /// The sink has all records up to this position. It is called before the position is stored.
+    async fn acknowledge(&self, _at: Checkpoint) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// What follows the records already sent.
@@ -28,6 +33,8 @@ pub(super) enum Next {
     Batches(Vec<SinkBatch>, Checkpoint),
     /// The records up to this position were trimmed.
     Trimmed(Checkpoint),
+    /// The sink must first acknowledge the records already sent.
+    Settle,
 }
 
 /// One request or one write.

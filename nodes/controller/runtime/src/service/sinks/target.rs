@@ -49,14 +49,17 @@ pub enum Target {
 pub struct SinkContent {
     pub logins: bool,
     pub flows: bool,
+    /// The flows come as increments, in the Elastic Common Schema.
+    pub ecs: bool,
 }
 
 impl SinkContent {
-    /// Splits the prefixes `logins+` and `flows+` off a sink.
+    /// Splits the prefixes `ecs+`, `logins+` and `flows+` off a sink.
     pub fn split(mut text: &str) -> (Self, &str) {
         let mut content = Self::default();
         while let Some((prefix, rest)) = text.split_once('+') {
             match prefix.to_ascii_lowercase().as_str() {
+                "ecs" => content.ecs = true,
                 "logins" => content.logins = true,
                 "flows" => content.flows = true,
                 _ => break,
@@ -71,10 +74,14 @@ impl SinkContent {
     }
 
     fn prefix(self) -> String {
-        [self.logins.then_some("logins+"), self.flows.then_some("flows+")]
-            .into_iter()
-            .flatten()
-            .collect()
+        [
+            self.ecs.then_some("ecs+"),
+            self.logins.then_some("logins+"),
+            self.flows.then_some("flows+"),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 
     fn overlaps(self, other: Self) -> bool {
@@ -94,6 +101,12 @@ impl Target {
     pub fn parse(text: &str) -> Result<Self, SinkError> {
         let (content, rest) = SinkContent::split(text);
         match Self::parse_output(rest)? {
+            _ if content.ecs && (content.logins || !content.flows) => Err(SinkError {
+                redacted: redact_invalid(text),
+                what: "the format ecs+ has only flows; write ecs+flows+, and use another sink for \
+                       logins or events"
+                    .into(),
+            }),
             output if content.is_events() => Ok(output),
             Self::Webhook(_) => Err(SinkError {
                 redacted: redact_invalid(text),
@@ -130,7 +143,7 @@ impl Target {
                 "a sink must be file:/PATH, https://URL, http://URL, syslog+tls://HOST:PORT, \
                  syslog+tcp://HOST:PORT, webhook+https://URL or webhook+http://URL; spaces \
                  separate sinks, so write %20 in a URL; the prefixes logins+ and flows+ select \
-                 those records instead of events",
+                 those records instead of events, and ecs+flows+ selects flows for a SIEM",
             )),
         }
     }
@@ -361,6 +374,9 @@ mod tests {
             "",
             "logins+",
             "login+file:/a",
+            "ecs+file:/a",
+            "ecs+logins+flows+file:/a",
+            "ecs+flows+webhook+https://x.example",
             "flows+webhook+https://x.example",
             "file:a",
             "file:/",
@@ -410,6 +426,7 @@ mod tests {
             ("https://x.example", "https://x.example/"),
             ("syslog+tls://[::1]:6514", "syslog+tls://[::1]:6514"),
             ("flows+logins+https://u:pass@x.example/a+b", "logins+flows+https://x.example/…"),
+            ("flows+ECS+file:/a", "ecs+flows+file:/a"),
             ("file:/a?keep=0", "file:/a?keep=0"),
             ("file:/a?keep=8&rotate=5", "file:/a?rotate=5"),
         ] {

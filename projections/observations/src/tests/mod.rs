@@ -1,7 +1,9 @@
 //! Real stores in temporary directories.
 
+mod identity;
+
 use crate::*;
-use cvlan_base::flows::{End, HOUR_MS};
+use cvlan_base::flows::{End, Family, HOUR_MS};
 use cvlan_base::id::{NodeId, TenantId};
 use cvlan_base::rng::Rng;
 use cvlan_proto::v1::{self, observation::Kind};
@@ -207,6 +209,14 @@ fn names_and_addresses_are_those_of_their_time() {
     store.prune(Retention { flows_since_ms: 3 * HOUR_MS, ..KEEP_ALL }).unwrap();
     assert_eq!(lines(&store), expected[2..]);
     assert!(store.timeline(ACME).entries(SubjectKey::Node(id(2))).is_empty());
+
+    let (joiner, _dir) = open();
+    store.write(&items).unwrap();
+    fetch(&joiner, 1, &store);
+    for store in [&store, &joiner] {
+        assert_eq!(lines(store), expected[2..]);
+        assert_eq!(store.traffic(ACME, ALWAYS, &Everything).unwrap().floor_ms, 3 * HOUR_MS);
+    }
 }
 
 /// Selects the conversations between two names.
@@ -256,30 +266,78 @@ fn a_selection_finds_its_part_of_everything_while_names_and_addresses_move() {
 }
 
 #[test]
-fn nothing_counts_twice_if_the_ends_divide_it_differently() {
+fn a_reporter_lowers_no_number_of_another() {
     let (store, _dir) = open();
-    let mut renamed = named(1, 0, "renamed", "");
-    if let Some(Kind::Subject(subject)) = &mut renamed.kind {
-        subject.since_ms = HOUR_MS / 2;
-    }
-    let received =
-        |from, port, count| v1::FlowRecord { vantage: 1, ..record(from, 2, port, count) };
-    let folded = v1::FlowRecord { folded: true, protocol: 0, ..received(3, 0, 5) };
-    let after_restart = v1::FlowRecord { first_s: 3000, last_s: 3000, ..received(1, 22, 40) };
-    let reports = [
-        report(1, 1, 0, vec![record(1, 2, 22, 60)]),
-        report(3, 1, 0, vec![record(3, 2, 80, 4)]),
-        report(2, 1, 0, vec![received(1, 22, 20), folded]),
-        report(2, 2, 0, vec![after_restart]),
-    ];
-    store
-        .write(&[named(1, 0, "a", ""), named(2, 0, "db", ""), named(3, 0, "c", ""), renamed])
-        .unwrap();
+    let folded = v1::FlowRecord { folded: true, protocol: 0, vantage: 1, ..record(1, 2, 0, 600) };
+    let reports = [report(2, 1, 0, vec![folded]), report(1, 1, 0, vec![record(1, 2, 80, 100_000)])];
+    store.write(&[named(1, 0, "a", ""), named(2, 0, "db", "")]).unwrap();
     store.write(&reports.map(|kind| of(ACME, kind))).unwrap();
+    assert_eq!(lines(&store), ["a db many 600", "a db tcp/80 100000"]);
+}
+
+#[test]
+fn the_size_limit_takes_only_from_the_largest_reporter() {
+    let (store, _dir) = open();
+    let scan: Vec<_> = (0..1000).map(|port| record(3, 4, port, 1)).collect();
+    store.write(&[of(ACME, report(1, 1, 0, vec![record(1, 2, 22, 1)]))]).unwrap();
+    for hour in 0..6 {
+        store.write(&[of(ACME, report(3, 1, hour, scan.clone()))]).unwrap();
+        store.prune(Retention { flow_bytes_max: 30_000, ..KEEP_ALL }).unwrap();
+    }
+
     assert_eq!(
-        lines(&store),
-        ["a db tcp/22 20", "c db many 1", "c db tcp/80 4", "renamed db tcp/22 40"]
+        Vec::from_iter(flows(&store, ACME, ALWAYS)[..2].iter().map(|it| it.connections)),
+        [1, 2]
     );
+    let time = Window { since_ms: 0, until_ms: 4 * HOUR_MS - 1 };
+    let gap = Gap { reporter: id(3), cause: GAP_SIZE_LIMIT.to_owned(), time, connections: 0 };
+    assert_eq!(store.traffic(ACME, ALWAYS, &Everything).unwrap().gaps, [gap]);
+}
+
+#[test]
+fn a_wrong_clock_is_corrected_by_the_first_offset() {
+    let [(store, _a), (other, _b)] = [open(), open()];
+    for (connections, offset_s) in [(1, 7200), (2, 7201), (3, -9000)] {
+        let records = vec![record(1, 2, 22, connections)];
+        let mut report = v1::FlowReport { run: 1, hour: 23, records, losses: Vec::new() };
+        mark_clock_offset(&mut report, offset_s);
+        store.write(&[of(ACME, reported(1, report))]).unwrap();
+        fetch(&other, 1, &store);
+    }
+    other.summarise(ALWAYS.until_ms).unwrap();
+    for store in [&store, &other] {
+        let [claimed, real] = [0, DAY_MS].map(|ms| flows(store, ACME, Window::period(ms, DAY_MS)));
+        assert_eq!(claimed, []);
+        assert_eq!(
+            (real[0].connections, real[0].first_at),
+            (3, Some(timestamp(25 * HOUR_MS + 10_000)))
+        );
+        assert_eq!(flows(store, ACME, ALWAYS), real);
+    }
+}
+
+#[test]
+fn a_flow_has_the_addresses_of_its_families_and_counts_once_beside_an_older_reporter() {
+    let (store, _dir) = open();
+    let mut node = named(1, 0, "a", "10.0.0.1");
+    if let Some(Kind::Subject(subject)) = &mut node.kind {
+        subject.ipv6 = "fd00::1".to_owned();
+    }
+    let reports = [
+        report(1, Family::Ipv4.mark_run(1), 0, vec![record(1, 2, 1, 1), record(1, 2, 3, 1)]),
+        report(1, Family::Ipv6.mark_run(1), 0, vec![record(1, 2, 2, 1), record(1, 2, 3, 1)]),
+        report(2, 1, 0, vec![v1::FlowRecord { vantage: 1, ..record(1, 2, 2, 1) }]),
+    ];
+    store.write(&[node]).unwrap();
+    store.write(&reports.map(|kind| of(ACME, kind))).unwrap();
+    for now_ms in [0, DAY_MS] {
+        store.summarise(now_ms).unwrap();
+        let found = flows(&store, ACME, ALWAYS).into_iter().map(|flow| {
+            let from = flow.from.unwrap();
+            format!("{} {} {}", flow.connections, from.address, from.second_address())
+        });
+        assert_eq!(Vec::from_iter(found), ["1 10.0.0.1 ", "1 fd00::1 ", "2 10.0.0.1 fd00::1"]);
+    }
 }
 
 #[test]
@@ -290,12 +348,12 @@ fn the_size_limit_takes_only_from_the_largest_tenant_and_leaves_a_gap() {
     items.extend((1..=4).map(|hour| of(OTHER, report(3, 1, hour, scan.clone()))));
     store.write(&items).unwrap();
     store.prune(Retention { flow_bytes_max: 30_000, ..KEEP_ALL }).unwrap();
-    store.write(&items).unwrap();
     fetch(&joiner, 1, &store);
 
     for store in [&store, &joiner] {
-        let floor = |tenant| store.traffic(tenant, ALWAYS, &Everything).unwrap().floor_ms;
-        assert_eq!([ACME, OTHER].map(floor), [0, 3 * HOUR_MS]);
+        let gap = |tenant| store.traffic(tenant, ALWAYS, &Everything).unwrap().gaps.pop();
+        let lost = Window { since_ms: HOUR_MS, until_ms: 3 * HOUR_MS - 1 };
+        assert_eq!([ACME, OTHER].map(|tenant| gap(tenant).map(|it| it.time)), [None, Some(lost)]);
         assert_eq!([ACME, OTHER].map(|it| flows(store, it, ALWAYS)[0].connections), [1, 2]);
     }
 }
