@@ -143,6 +143,7 @@ step("the suggested rules replace one that allows everything", async () => {
 });
 
 step("a replay sums a scan, and pages through its probes", async () => {
+  await api("POST", "/tenants/main/policy/confirm", {});
   await flowsReport(Array.from({ length: 95 }, (_, at) => ["carlas-pixel", "nas", 8100 + at, 1]));
   await api("PUT", "/tenants/main/policy", {
     rules: [

@@ -220,7 +220,7 @@ async fn a_cvlan_without_flow_logs_keeps_its_access() {
     let office = Office::with_traffic().await;
     office.admin.run("cvlan create lab").ok();
     let suggested = office.admin.run("policy suggest").ok();
-    let warning = "rules kept for CVLANs without flow logs: within-cvlan-unlogged";
+    let warning = "rules kept for CVLANs without complete flow logs: within-cvlan-unlogged";
     assert!(suggested.err.contains(warning), "{suggested:?}");
     assert!(suggested.out.contains(&format!("# Warning: {warning}\n")), "{suggested:?}");
 

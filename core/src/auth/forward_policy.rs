@@ -516,6 +516,7 @@ mod tests {
         "4.1 token.delete",
         "5.0 user.create",
         "5.1 user.password",
+        "5.13 user.erase",
         "5.2 user.delete",
         "5.3 user.end_session",
         "5.4 user.role",
