@@ -32,9 +32,10 @@ step("the list of machines is saved", async () => {
 step("the Traffic page is saved", async () => {
   await api("PATCH", "/tenants/main/cvlans/office", { flowLogs: "on" });
   await flowsReport(WORKDAY);
-  await page.setViewportSize({ width: 1300, height: 690 });
+  await page.setViewportSize({ width: 1300, height: 760 });
   await page.goto(`${controller.url}#/main/~traffic?by=node`);
   await page.getByRole("table", { name: "Flows" }).waitFor();
+  await page.getByRole("heading", { name: "Over time" }).evaluate((heading) => heading.scrollIntoView());
   await pictureSave("web-ui-traffic");
 });
 

@@ -48,16 +48,16 @@ impl Traffic {
         self.parties.get(index).unwrap_or(&UNKNOWN)
     }
 
-    /// The names of all rules that have decided the conversation at this index.
+    /// The names of all rules that have decided the conversation at this index. The number 0 is no rule, although it has a name.
     pub fn deciding_rules(&self, index: usize) -> Vec<String> {
-        let Some(it) = self.conversations.get(index).filter(|it| !it.service.is_folded) else {
+        let Some(it) = self.conversations.get(index) else {
             return Vec::new();
         };
         let earlier = self.rules.get(&index).into_iter().flatten().filter(|rule| **rule != it.rule);
         let name = |rule: &u32| {
             self.timeline.rule_name(*rule, it.is_denied, it.service, end_of_second(it.last_ms))
         };
-        earlier.chain([&it.rule]).map(name).collect()
+        earlier.chain([&it.rule]).filter(|rule| **rule != 0).map(name).collect()
     }
 
     pub fn flow(&self, it: &Conversation) -> v1::Flow {

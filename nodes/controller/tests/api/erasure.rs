@@ -4,7 +4,7 @@ use crate::common::{Controller, PASSWORD, Session};
 use crate::logins::totals;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::service::observations::subjects;
-use cvlan_testkit::{FlowReporter, flow_record, until_true};
+use cvlan_testkit::{FlowReporter, flow_record, until, until_true};
 use serde_json::json;
 
 const USERS: &str = "/tenants/acme/users";
@@ -29,6 +29,15 @@ async fn ports(admin: &Session<'_>) -> Vec<String> {
     let mut ports = Vec::from_iter(items.map(|it| it["port"].as_str().unwrap().to_owned()));
     ports.sort();
     ports
+}
+
+/// A response does not wait for a slow erasure.
+async fn until_listed(list: impl AsyncFn() -> Vec<String>, expected: &[&str]) {
+    until("the records are erased", async || {
+        let found = list().await;
+        if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
 }
 
 /// The times of a flow are whole seconds.
@@ -71,7 +80,7 @@ async fn an_erasure_spares_the_next_owner_of_the_laptop_and_of_the_name() {
 
     for _ in 0..2 {
         admin.delete(&records(&ann)).await.expect(204);
-        assert_eq!(ports(&admin).await, ["tcp/443"]);
+        until_listed(async || ports(&admin).await, &["tcp/443"]).await;
     }
     for (id, logins) in [(&ann, 0), (&bob, 1), (&namesake, 1)] {
         assert_eq!(totals(&admin, &format!("user={id}")).await.len(), logins);
@@ -94,7 +103,7 @@ async fn the_logins_of_a_tenant_go_with_it_and_its_successor_has_its_own() {
         assert_eq!(login_users(&admin).await, [name, name]);
 
         admin.delete("/tenants/acme").await.expect(204);
-        assert!(login_users(&admin).await.is_empty());
+        until_listed(async || login_users(&admin).await, &[]).await;
     }
 
     let controller = controller.restart().await;

@@ -1,7 +1,8 @@
 //! Tests that an erasure reaches every controller.
 
 use crate::common::Cluster;
-use cvlan_testkit::{FlowReporter, flow_batch, flow_record, until};
+use cvlan_runtime::base::clock::now_ms;
+use cvlan_testkit::{FlowReporter, flow_batch, flow_record, until, until_true};
 use reqwest::Method;
 use serde_json::json;
 
@@ -47,6 +48,7 @@ async fn a_voter_that_was_down_erases_on_its_return_and_nothing_comes_back() {
     let mut batch = flow_batch(vec![flow_record(laptop.end(), db.end(), 22)]);
     db.send(&cluster.members[0], &batch).await;
     until_listed(&cluster, 1, 1).await;
+    until_true("the flow's second is over", || now_ms() / 1000 > batch.sent_ms / 1000).await;
 
     cluster.members[2].kill();
     cluster.delete(0, "/tenants/acme/users/ann").await.expect(204);
@@ -56,6 +58,7 @@ async fn a_voter_that_was_down_erases_on_its_return_and_nothing_comes_back() {
 
     // The two later flows show that each voter has fetched everything before them.
     batch.reports[0].records[0].connections = 2;
+    batch.sent_ms = now_ms();
     db.send(&cluster.members[2], &batch).await;
     let later = [80, 443].map(|port| flow_record(web.end(), db.end(), port));
     db.report(&cluster.members[2], later.into()).await;
