@@ -100,6 +100,8 @@ must ctl 'useradd -m ann && SUDO_USER=ann cvlan-api setup 10.99.0.1'
 install_command=$(grep curl "$work/ctl.out") || failed ctl "setup printed no install command"
 must ctl 'cvlanctl cvlan get office && runuser -l ann -c "cvlanctl cvlan get office &&
   curl -fsS --cacert /run/cvlan-api/ca.pem https://10.99.0.1:8443/install/version"'
+until_on ctl 'ls /var/lib/cvlan-backups/*.cvbackup && cvlanctl status >status && ! grep "recent backup" status'
+must ctl '! runuser -u ann ls /var/lib/cvlan-backups'
 at=1
 join() { container_add "$1" "10.99.0.$((++at))/24"; must "$1" "$install_command"; }
 join anchor

@@ -96,7 +96,8 @@ Examples:
 An additional controller, as root:
   CVLAN_JOIN_TOKEN=cvm_… cvlan-api setup m2.example.net
 
-Setup writes the settings to /etc/cvlan/api.env, starts the service, and logs cvlanctl in. Machines \
+Setup writes the settings to /etc/cvlan/api.env, starts the service, and logs cvlanctl in. New settings \
+turn on a daily backup to /var/lib/cvlan-backups. Machines \
 need to reach port 8444 (TCP and UDP), users port 8443. You can run it again: it keeps existing \
 settings, and adds only what is missing. After a restore it starts the controller, and prints the login command.")]
     Setup(setup::Setup),

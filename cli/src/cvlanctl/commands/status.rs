@@ -53,7 +53,8 @@ fn cluster_fields(cluster: &ClusterStatus) -> Vec<(&'static str, String)> {
         ("machines", cluster.node_urls.join(", ")),
         ("ca", cluster.ca_fingerprint.clone()),
     ];
-    fields.extend(cluster.warnings.iter().map(|warning| ("WARNING", warning.clone())));
+    let warnings = cluster.warnings.iter().chain(&cluster.backup_warning);
+    fields.extend(warnings.map(|warning| ("WARNING", warning.clone())));
     fields.extend(cluster.postgres.as_ref().map(|view| ("postgres", postgres(view, head))));
     fields
 }

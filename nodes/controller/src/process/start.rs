@@ -410,6 +410,7 @@ async fn application(
             backups: Default::default(),
             backup_interval_s: options.backup.as_ref().map(|backup| backup.interval.as_secs()),
             backup_current_ms: now_ms().into(),
+            backup_deadline_ms: 0.into(),
             backup_fails: false.into(),
             history_export_fails: false.into(),
         },

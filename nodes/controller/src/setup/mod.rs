@@ -30,6 +30,7 @@ use rustls::pki_types::pem::PemObject;
 use settings::ServiceSettings;
 use std::fs;
 use std::net::{IpAddr, ToSocketAddrs};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -71,12 +72,18 @@ impl Setup {
             }
             Err(error)
         };
-        if let Err(error) = start_service(settings.is_new, was_running) {
+        if let Err(error) = start_service(&settings, was_running) {
             return undo(error);
         }
         let urls = settings.api_urls(&self.host);
         let url = urls.first().context("the controller has no URL")?;
         report!("the controller is running at {url}");
+        if let Some(dir) = settings.backup_dir() {
+            report!(
+                "it writes backups to {dir}; to survive the loss of this host, copy them and {} elsewhere",
+                keys_dir.display()
+            );
+        }
         if settings.joins() {
             let _ = fs::remove_file(UNFINISHED);
             report!(
@@ -165,14 +172,19 @@ impl Setup {
 }
 
 /// Starts the controller, and waits until it is ready.
-fn start_service(has_new_settings: bool, is_running: bool) -> anyhow::Result<()> {
+fn start_service(settings: &ServiceSettings, is_running: bool) -> anyhow::Result<()> {
     // Settings that were copied from a lost host may name directories that are missing here.
-    if has_new_settings || !is_running {
+    if settings.is_new || !is_running {
         service_user::choose()?;
+    }
+    // A service that runs as root would create the directory readable by every user.
+    if let Some(dir) = settings.backup_dir().filter(|_| settings.is_new) {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.with_context(|| format!("cannot create the backup directory {dir}"))?;
     }
     systemctl(&["daemon-reload"])?;
     // A running controller must restart to read new settings.
-    let start = if has_new_settings { "restart" } else { "start" };
+    let start = if settings.is_new { "restart" } else { "start" };
     systemctl(&["enable", "--quiet", UNIT])
         .and_then(|()| systemctl(&[start, UNIT]))
         .with_context(|| format!("the controller did not start (hint: journalctl -u {UNIT})"))

@@ -13,6 +13,9 @@ use std::path::Path;
 const API_LISTEN: &str = "CVLAN_LISTEN";
 const API_PORT: &str = "8443";
 const API_URL: &str = "CVLAN_ADVERTISE_API";
+const BACKUP_DIR: &str = "CVLAN_BACKUP_DIR";
+/// It is outside the data directory, which a restore needs empty.
+const BACKUP_DIR_DEFAULT: &str = "/var/lib/cvlan-backups";
 /// For each listener: its listen variable, default port, advertise variable and URL scheme.
 const PORTS: [(&str, &str, &str, &str); 3] = [
     (API_LISTEN, API_PORT, API_URL, "https://"),
@@ -98,6 +101,10 @@ impl ServiceSettings {
         Path::new(self.variables.get("CVLAN_DATA_DIR").unwrap_or(DATA))
     }
 
+    pub fn backup_dir(&self) -> Option<&str> {
+        self.variables.get(BACKUP_DIR)
+    }
+
     /// Returns true if the controller joins an existing cluster.
     pub fn joins(&self) -> bool {
         let tokens = ["CVLAN_JOIN_TOKEN", "CVLAN_JOIN_TOKEN_FILE"];
@@ -126,7 +133,7 @@ impl ServiceSettings {
     }
 }
 
-/// Unless `given` overrides it, the controller advertises `host` with the ports that it listens on.
+/// Unless `given` overrides it, the controller advertises `host` with the ports that it listens on, and makes backups.
 fn with_defaults(host: &str, EnvFile(mut given): EnvFile) -> EnvFile {
     let mut all = Vec::new();
     let mut add = |name: &str, default_value: String| {
@@ -140,6 +147,7 @@ fn with_defaults(host: &str, EnvFile(mut given): EnvFile) -> EnvFile {
         let port = port_of(&address);
         add(advertise, format!("{scheme}{host}:{port}"));
     }
+    add(BACKUP_DIR, BACKUP_DIR_DEFAULT.to_owned());
     all.append(&mut given);
     EnvFile(all)
 }
@@ -222,6 +230,13 @@ mod tests {
                 (other, _) => unreachable!("{flags:?}: {other:?}"),
             }
         }
+    }
+
+    #[test]
+    fn only_new_settings_turn_on_backups() {
+        assert_eq!(settings(&[]).unwrap().backup_dir(), Some(BACKUP_DIR_DEFAULT));
+        assert_eq!(settings(&["--backup-dir", "/b"]).unwrap().backup_dir(), Some("/b"));
+        assert_eq!(settings_with(&[], Some("")).unwrap().backup_dir(), None);
     }
 
     #[test]

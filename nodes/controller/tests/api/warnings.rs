@@ -146,3 +146,41 @@ async fn the_age_of_a_backup_survives_a_restart() {
     let controller = controller.restart_with(with).await;
     until_true("the age is that of the file", || age_h(&controller) == Some(12)).await;
 }
+
+/// Waits until the warning about backups contains `wanted`; `None` stands for no warning.
+async fn until_backup_warning(controller: &Controller, wanted: Option<&str>) {
+    let admin = controller.admin().await;
+    until("the warning is as expected", async || {
+        let status = admin.get("/cluster").await.expect(200).json();
+        match (status["backupWarning"].as_str(), wanted) {
+            (None, None) => Ok(()),
+            (Some(text), Some(part)) if text.contains(part) => Ok(()),
+            (other, _) => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_completed_backup_ends_the_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().join("backups");
+    std::fs::write(&target, "not a directory").unwrap();
+    let interval = std::time::Duration::from_secs(3600);
+    let schedule = Schedule { dir: target.clone(), interval, retain: 2 };
+    let with = |dir: &std::path::Path| Options { backup: Some(schedule.clone()), ..options(dir) };
+    let controller = Controller::with(with).await;
+    until_backup_warning(&controller, Some("backups fail")).await;
+
+    std::fs::remove_file(&target).unwrap();
+    let controller = controller.restart_with(with).await;
+    until_backup_warning(&controller, None).await;
+
+    let controller = controller.restart_with(options).await;
+    until_backup_warning(&controller, Some("--backup-dir")).await;
+    assert_eq!(warnings(&controller.admin().await).await, Vec::<String>::new());
+
+    controller.admin().await.get("/cluster/backup").await.expect(200);
+    let controller = controller.restart_with(options).await;
+    until_backup_warning(&controller, None).await;
+}

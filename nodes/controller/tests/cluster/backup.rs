@@ -112,3 +112,19 @@ async fn lost_cluster_is_restored_and_machines_reconnect() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_members_backup_ends_the_warning_of_all() {
+    let cluster = Cluster::three().await;
+    let warning = async |at: usize| {
+        let status = cluster.get(at, "/cluster").await.expect(200).body;
+        status["backupWarning"].as_str().map(str::to_owned)
+    };
+    assert!(warning(0).await.unwrap().contains("--backup-dir"));
+
+    backup(&cluster, 1, &cluster.dir("cvlan.cvbackup")).await;
+    assert_eq!(warning(1).await, None);
+    for at in [0, 2] {
+        until("it learns of the backup", async || warning(at).await.map_or(Ok(()), Err)).await;
+    }
+}

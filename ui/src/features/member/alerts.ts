@@ -28,7 +28,7 @@ export interface Alert {
 }
 
 type Status = Pick<ClusterStatus, "members" | "memberId" | "role" | "divergedSeq"> &
-  Partial<Pick<ClusterStatus, "warnings">>;
+  Partial<Pick<ClusterStatus, "warnings" | "backupWarning">>;
 
 const TONES: readonly AlertTone[] = ["bad", "warn", "note"];
 
@@ -39,6 +39,10 @@ export function alertsOf(status: Status, now: number): Alert[] {
   };
   const alerts = [...servingMemberAlerts(status), ...votes(status, now), ...clocks(members, own, about)];
   for (const member of members) alerts.push(...presence(member, own, now, about));
+  if (status.backupWarning) {
+    const text = `At present ${status.backupWarning}.`;
+    alerts.push({ key: "backup", tone: "note", title: "Back up this cluster", text });
+  }
   return alerts.sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
 }
 

@@ -1,5 +1,6 @@
 //! The background jobs of the administrators' resources that need no settings.
 
+use crate::service::delivery::backup_deadline;
 use crate::service::history::change::ledger;
 use crate::service::history::change::pending;
 use crate::service::maintenance::warnings;
@@ -25,6 +26,7 @@ pub fn start(app: &Arc<App>) -> Vec<JoinHandle<()>> {
         spawn(route_approval::run_approvals(app.clone())),
         spawn(pending::run_timers(app.clone())),
         spawn(rollout::run_rollouts(app.clone())),
+        spawn(backup_deadline::watch(app.clone())),
         spawn(warnings::watch(app.clone())),
     ]
 }

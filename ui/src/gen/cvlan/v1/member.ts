@@ -240,7 +240,14 @@ export interface VoterQuestion {
    * From a voter, from feature level 10: it has stored this member's observations up to the position, and waits for more. The
    * response body is an ObservationPage.
    */
-  observationsAfter?: string | undefined;
+  observationsAfter?:
+    | string
+    | undefined;
+  /**
+   * Between members: until when do the backups that this member knows count as recent? The response body has the
+   * milliseconds since 1970, in 8 bytes, big-endian.
+   */
+  backupDeadline?: boolean | undefined;
 }
 
 /**

@@ -243,6 +243,11 @@ export interface ClusterStatus {
   warnings: string[];
   /** How far the log's time is ahead of the clock; 0 if by less than 5 minutes. */
   logAheadSeconds: string;
+  /**
+   * Present unless a controller has confirmed a recent backup. It is not among `warnings`, because a cluster may be backed
+   * up by other means.
+   */
+  backupWarning?: string | undefined;
 }
 
 /** PostgresView is the view in PostgreSQL, as seen by one member. */

@@ -12,6 +12,7 @@ use crate::http::admin::reply;
 use crate::http::negotiation::event_level_max;
 use crate::service::call::{Call, CallContext};
 use crate::service::delivery::backup::Backup;
+use crate::service::delivery::backup_deadline;
 use crate::service::history::event::{has_permission, is_visible};
 use crate::service::history::proof::seq_out_of_range;
 use axum::response::Response;
@@ -175,6 +176,7 @@ pub async fn backup(Call { cx, .. }: Call<op::BackupGet>) -> Result<Response, Pr
                     // Record it before the reader sees the end, so that a subsequent query reports
                     // this backup.
                     app.copies.backups.record_sent(to);
+                    backup_deadline::record_download(&app).await;
                     let _ = sender.end().await;
                     break;
                 }

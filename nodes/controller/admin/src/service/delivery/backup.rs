@@ -5,6 +5,7 @@
 //!  --backup-dir: periodically ─► .NAME.part ─► read back and checked ─► NAME ─► those beyond --backup-keep are removed
 //! ```
 
+use crate::service::delivery::backup_deadline::record_scheduled;
 use crate::service::history::proof::seq_out_of_range;
 use bytes::Bytes;
 use cvlan_core::id::{Checkpoint, Seq};
@@ -211,7 +212,7 @@ pub async fn run_schedule(app: Arc<App>, schedule: Schedule) {
         wait = schedule.interval;
         let (began_ms, head) = (now_ms(), app.log.head().checkpoint());
         if last == Some(head) {
-            app.copies.backup_current_ms.store(began_ms, Relaxed);
+            record_scheduled(&app, began_ms);
             continue;
         }
         let result = backup_once(&app, &schedule).await;
@@ -225,7 +226,7 @@ pub async fn run_schedule(app: Arc<App>, schedule: Schedule) {
                     file: file_name(&path),
                 });
                 tracing::info!(path = %path.display(), "backup written and verified");
-                app.copies.backup_current_ms.store(began_ms, Relaxed);
+                record_scheduled(&app, began_ms);
                 last = Some(head);
             }
             Err(why) => {
@@ -256,7 +257,7 @@ async fn initial_delay(app: &App, schedule: &Schedule) -> Duration {
     let seq = last_event(&file);
     let time_ms = at.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as u64);
     app.copies.backups.set(LogBackup { seq, time: Some(timestamp(time_ms)), file });
-    app.copies.backup_current_ms.store(time_ms, Relaxed);
+    record_scheduled(app, time_ms);
     at.elapsed().map_or(Duration::ZERO, |age| schedule.interval.saturating_sub(age))
 }
 

@@ -2,3 +2,4 @@
 
 pub mod archive;
 pub mod backup;
+pub mod backup_deadline;

@@ -12,6 +12,7 @@
 //!  AppStatuses            from any member ─► waits for a change of the soft state of apps
 //!  AppProbe               from any member ─► has this member a change, or a client that waits for a login?
 //!  ObservationsAfter      from a voter? ─► waits for a change of the flows and logins
+//!  BackupDeadline         from any member ─► until when the known backups count as recent
 //!  WebhookPosition        read by any member; written by a voter of the current term
 //!  WebCertificateRequest  from a voter? ─► the same ACME settings? ─► the certificate with its key
 //! ```
@@ -57,6 +58,7 @@ use hyper_util::service::TowerToHyperService;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
@@ -170,6 +172,12 @@ impl RequestHandler<'_> {
             Some(Kind::AppStatuses(cursor)) => Ok(self.app_statuses(&cursor).await?),
             Some(Kind::AppProbe(probe)) => Ok(self.app_probe(&probe).await?),
             Some(Kind::ObservationsAfter(after)) => Ok(self.observations(peer, after).await?),
+            Some(Kind::BackupDeadline(_)) => {
+                let app = self.routers.borrow().as_ref().map(|routers| routers.app.clone());
+                let deadline_ms = app.map_or(0, |app| app.copies.backup_deadline_ms.load(Relaxed));
+                let body = deadline_ms.to_be_bytes().to_vec();
+                Ok(VoterAnswer { body, ..VoterAnswer::default() })
+            }
             None => Err(Problem::invalid(
                 "question_unknown",
                 "this cluster member does not support the request",

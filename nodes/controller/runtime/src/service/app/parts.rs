@@ -116,6 +116,8 @@ pub struct Copies {
     /// When the newest backup in `--backup-dir` last contained the whole log; the start time,
     /// before the first backup.
     pub backup_current_ms: AtomicU64,
+    /// Until when the known backups of all members count as recent; 0 if none is known.
+    pub backup_deadline_ms: AtomicU64,
     /// The last attempt to make a backup for `--backup-dir` failed.
     pub backup_fails: AtomicBool,
     /// The last attempt to write history into `--history-export` failed.
