@@ -109,6 +109,7 @@ def change_policy(api: Client) -> None:
     policy = {"rules": [RULE]}
     api.call("policyConvert", {"text": '{"acls": [{"src": ["group:it"], "dst": ["*:22"]}]}', "users": True})
     api.call("policyPreview", policy)
+    api.call("policyGraphPreview", policy)
     api.call("cvlanUpdate", {"flowLogs": "on"})
     assert "replay" in api.call("policyPreview", policy, replay="7d")
     api.call("policySet", policy)

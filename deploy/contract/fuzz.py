@@ -21,7 +21,7 @@ DESTRUCTIVE = {"changeRevert", "settingsApply", "pendingChangeRollBack"}
 # and would hide an operation's own checks, so only these operations get them.
 WITH_SHARED_PARAMETERS = {"groupList", "groupGet", "groupCreate", "groupUpdate", "groupDelete", "eventList"}
 # Another operation has the same body and handler, so these skip the systematic phase, which is the slow one.
-RANDOM_ONLY = {"settingsApply", "policyPreview", "globalProviderCreate", "globalProviderUpdate", "globalProviderSync"}
+RANDOM_ONLY = {"settingsApply", "policyPreview", "policyGraphPreview", "globalProviderCreate", "globalProviderUpdate", "globalProviderSync"}
 # These statuses do not show that a request has reached its resource.
 UNREACHED = {401, 404, 429}
 

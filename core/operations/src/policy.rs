@@ -28,6 +28,11 @@ operations! {
     ChainGet { t }: GET(Past) "/tenants/{t}/chain" Requires(NetworkRead, Tenant), () => OK Chain [query: query::CONNECTION];
     /// Lists the destinations of a source, or the sources of a destination.
     PolicyWho { t }: GET(Past) "/tenants/{t}/policy/who" Requires(NetworkRead, Tenant), () => OK PolicyReachList [query: query::REACH];
+    /// Sums the access that the policy gives by tag, group, user or node.
+    PolicyGraphGet { t }: GET(Past) "/tenants/{t}/policy/graph" Requires(NetworkRead, Tenant), () => OK PolicyGraph [query: query::POLICY_GRAPH];
+    /// Sums the access that a draft policy would add and remove.
+    PolicyGraphPreview { t }: POST "/tenants/{t}/policy/graph/preview" Requires(NetworkRead, Tenant), PolicySetRequest => OK PolicyGraph
+        [query: query::POLICY_GRAPH, body_limit: BodyLimit::Large];
     /// Reports failing tests and other problems of the policy.
     PolicyCheck { t }: GET(Past) "/tenants/{t}/policy/check" Requires(NetworkRead, Tenant), () => OK PolicyCheck;
     /// Reports the recorded traffic that each rule matches.

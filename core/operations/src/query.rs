@@ -217,16 +217,16 @@ pub(crate) const FLOWS: &[Parameter] = &[
     LIMIT,
     CURSOR,
 ];
-pub(crate) const FLOW_GRAPH: &[Parameter] = &[
-    FLOWS_SINCE,
-    WINDOW_UNTIL,
-    INITIATOR,
-    RESPONDER,
-    INVOLVING,
+pub(crate) const FLOW_GRAPH: &[Parameter] =
+    &[FLOWS_SINCE, WINDOW_UNTIL, INITIATOR, RESPONDER, INVOLVING, PORT, VERDICT, RULE, GROUP_BY];
+const GROUP_BY: Parameter =
+    Parameter::new("by", Kind::OneOf(&["tag", "group", "user", "node"]), "How nodes are grouped.");
+pub(crate) const POLICY_GRAPH: &[Parameter] = &[
+    text("from", "The only source: a selector without `+`, such as `group:dba`."),
+    text("to", "The only destination, in the same form as `from`."),
     PORT,
-    VERDICT,
-    RULE,
-    Parameter::new("by", Kind::OneOf(&["tag", "group", "user", "node"]), "How nodes are grouped."),
+    text("rule", "Only the edges that the rule of this name causes."),
+    GROUP_BY,
 ];
 pub(crate) const USAGE: &[Parameter] =
     &[text("since", "The start: an RFC 3339 time, or an age; `30d` by default."), WINDOW_UNTIL];

@@ -5,7 +5,7 @@
 //! a rule.
 
 use crate::policy::names::Names;
-use crate::policy::selector::Term;
+use crate::policy::selector::{Selector, Term};
 use crate::policy::subnet::Subnets;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -68,6 +68,13 @@ impl<'s> Shorthand<'s> {
             });
             on_nodes.map(String::as_str).chain(in_rules).collect()
         })
+    }
+}
+
+impl Names<'_> {
+    /// Parses a selector that may have bare names.
+    pub fn bare_selector(&self, text: &str) -> Result<Selector, String> {
+        self.selector(&Shorthand::new(self, &self.policy.subnets).qualify(text)?)
     }
 }
 

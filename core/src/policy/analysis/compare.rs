@@ -11,7 +11,7 @@ use crate::policy::analysis::budget::check_comparison_budget;
 use crate::policy::analysis::class_set::ClassSet;
 use crate::policy::analysis::differences::{Compared, Difference, Summary, open_in};
 use crate::policy::analysis::matrix::Matrix;
-use crate::policy::analysis::preview::Preview;
+use crate::policy::analysis::preview::{Preview, compared_entries};
 use crate::policy::analysis::surplus::Surplus;
 use crate::policy::classes::{Class, Classes, Failover, Member, Scope};
 use crate::policy::conditions::{Entry, named_prefixes};
@@ -46,11 +46,7 @@ pub(super) fn compare_with(
 ) -> Result<Preview, Rejection> {
     let policies = (before.policy(), after.policy());
     let rules = merge_rules((&*policies.0, before_ms), (&*policies.1, after_ms));
-    let entries = rules.iter().map(|compared| match compared.before {
-        true => Entry::rule(&policies.0, compared.rule),
-        false => Entry { is_draft: true, ..Entry::rule(&policies.1, compared.rule) },
-    });
-    let entries: Vec<_> = entries.collect();
+    let entries = compared_entries(&rules, &policies.0, &policies.1);
     check_comparison_budget(before, &entries)?;
     check_comparison_budget(after, &entries)?;
 
@@ -177,7 +173,7 @@ pub(super) struct Comparison<'c> {
     pub(super) counts_external: bool,
 }
 
-fn is_translated(tenant: &TenantState, space: &Space, member: &Member) -> bool {
+pub(super) fn is_translated(tenant: &TenantState, space: &Space, member: &Member) -> bool {
     member.block.and_then(|block| space.address(block)).is_some_and(|address| {
         tenant
             .routes_via(member.node)

@@ -209,7 +209,8 @@ impl Matrix {
         }
     }
 
-    fn entries_at(&self, class: usize, case: Case, is_source: bool) -> Option<&Bits> {
+    /// The entries that match a class as a source, or as a destination.
+    pub(super) fn entries_at(&self, class: usize, case: Case, is_source: bool) -> Option<&Bits> {
         let [from, to] = self.matching.get(class)?.get_or_init(Box::default).get(case)?;
         let cached = if is_source { from } else { to };
         Some(cached.get_or_init(|| {

@@ -13,6 +13,7 @@ mod differences;
 pub mod dns_server;
 pub mod enforcement;
 pub mod explain;
+pub mod graph;
 mod matrix;
 mod memo;
 pub mod merge;

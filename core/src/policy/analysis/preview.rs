@@ -77,6 +77,19 @@ pub(super) fn compared<'p>(
     all.into_values().collect()
 }
 
+/// Each rule with the policy that defines its subnets.
+pub(super) fn compared_entries<'p>(
+    rules: &[Compared<'p>],
+    before: &'p Policy,
+    after: &'p Policy,
+) -> Vec<Entry<'p>> {
+    let entries = rules.iter().map(|compared| match compared.before {
+        true => Entry::rule(before, compared.rule),
+        false => Entry { is_draft: true, ..Entry::rule(after, compared.rule) },
+    });
+    entries.collect()
+}
+
 /// What differs between two policies at `now_ms`, with the active routers. `after` comes from `before` by
 /// [`Policy::with`].
 pub fn preview(tenant: &TenantState, before: &Policy, after: &Policy, now_ms: u64) -> Preview {
@@ -92,11 +105,8 @@ pub fn preview_with(
 ) -> Preview {
     let rules = compared(before, after, now_ms);
 
-    let entries = rules.iter().map(|compared| match compared.before {
-        true => Entry::rule(before, compared.rule),
-        false => Entry { is_draft: true, ..Entry::rule(after, compared.rule) },
-    });
-    let (entries, topologies) = (entries.collect::<Vec<_>>(), topologies(tenant));
+    let entries = compared_entries(&rules, before, after);
+    let topologies = topologies(tenant);
     let space = Space::cut(routed(&topologies).chain(named_prefixes(&entries)));
     let segments = space.segments(tenant, &topologies);
     let scope = Scope { machines: None, space: &space, segments: &segments, failover };

@@ -71,7 +71,7 @@ impl Names<'_> {
     }
 
     /// `None` unless the term is a network that overlaps no CVLAN.
-    pub(crate) fn explain_unknown_network(&self, term: &Term) -> Option<String> {
+    pub fn explain_unknown_network(&self, term: &Term) -> Option<String> {
         let Term::Network(network) = term else { return None };
         let mut ranges = self.tenant.cvlans.values().flat_map(|cvlan| {
             let ipv6 = cvlan.record.ipv6.map(IpNet::V6);

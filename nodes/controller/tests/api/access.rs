@@ -450,6 +450,7 @@ fn every_route_entry_is_complete() {
         let asks = ["/log/verify", "/tenants/{t}/policy/preview"].contains(&route.path)
             || route.path.ends_with("/plan")
             || route.path == "/tenants/{t}/policy/convert"
+            || route.path == "/tenants/{t}/policy/graph/preview"
             || route.path.ends_with("{webhook}/test")
             || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;

@@ -149,6 +149,43 @@ async fn the_chain_between_two_machines_breaks_where_packets_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_graph_shows_the_present_the_past_and_a_draft() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    devices(&admin, &["ci", "db", "web"]).await;
+    let group = json!({"name": "dba", "nodes": ["web"]});
+    let group = admin.post("/tenants/acme/groups", group).await.expect(201).json();
+    let edges = |graph: &Value| {
+        let text = |edge: &Value| {
+            ["verdict", "from", "to", "ports"].map(|field| edge[field].as_str().unwrap()).join(" ")
+        };
+        Vec::from_iter(graph["edges"].as_array().unwrap().iter().map(text))
+    };
+
+    let draft = admin.post(&format!("{POLICY}/graph/preview"), closed()).await.expect(200).json();
+    assert_eq!(edges(&draft), ["loss any tag:db tcp/5432", "allow any any all"]);
+    let cause = &draft["rules"][draft["edges"][0]["rules"][0].as_u64().unwrap() as usize];
+    assert_eq!((&cause["rule"]["name"], &cause["change"]), (&json!("db"), &json!("added")));
+
+    admin.put(POLICY, closed()).await.expect(200);
+    let past = format!("at={}", group["revision"].as_str().unwrap());
+    for (query, expected) in [
+        ("by=tag", &["deny any tag:db tcp/5432", "allow any any all"][..]),
+        ("from=tag:ci&to=tag:db&rule=within-cvlan", &["allow tag:ci tag:db all but tcp/5432"]),
+        ("from=dba&port=postgres", &["allow group:dba any tcp/5432"]),
+        (past.as_str(), &["allow any any all"]),
+    ] {
+        let graph = admin.get(&format!("{POLICY}/graph?{query}")).await.expect(200).json();
+        assert_eq!(edges(&graph), expected, "{query}");
+    }
+    for query in
+        ["by=colour", "from=group:none", "to=subnet:none", "to=tag:a%2Btag:b", "to=203.0.113.1"]
+    {
+        admin.get(&format!("{POLICY}/graph?{query}")).await.problem(400, "query_invalid");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn queries_are_evaluated_against_the_rules() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

@@ -5,6 +5,7 @@ use crate::service::observations::filter::{invalid, is_member};
 use crate::service::observations::flows::{Recorded, query};
 use cvlan_core::flows::{End, HOUR_MS};
 use cvlan_core::id::{CvlanId, NodeId};
+use cvlan_core::policy::analysis::graph::GroupBy;
 use cvlan_core::policy::interrupt::yield_point;
 use cvlan_core::policy::topology::Topology;
 use cvlan_core::state::TenantState;
@@ -25,22 +26,8 @@ const SELECTORS_MAX: usize = 8;
 /// Maximum number of pairs of an edge and a conversation. Above it, nodes count only for their first selector.
 const SUMS_MAX: usize = 1_000_000;
 
-#[derive(Clone, Copy)]
-enum By {
-    Tag,
-    Group,
-    User,
-}
-
 pub async fn get(Call { cx, .. }: Call<op::FlowGraphGet>) -> Reply<v1::FlowGraph> {
-    // A node that lacks the first falls back to the next, and finally to its name.
-    let order: &[By] = match cx.query.get("by").unwrap_or_default() {
-        "" | "tag" => &[By::Tag, By::Group, By::User],
-        "group" => &[By::Group, By::Tag, By::User],
-        "user" => &[By::User, By::Tag],
-        "node" => &[],
-        other => return Err(invalid(format!("by: {other:?} is not tag, group, user or node"))),
-    };
+    let order = GroupBy::parse_order(cx.query.get("by").unwrap_or_default()).map_err(invalid)?;
     Ok(cx.read(
         query(&cx, |window| Some(period_ms(window)), move |recorded| render(recorded, order))
             .await?,
@@ -61,7 +48,7 @@ struct EdgeKey<'s> {
 
 fn render(
     Recorded { traffic, tenant, coverage, window, .. }: Recorded,
-    order: &[By],
+    order: &[GroupBy],
 ) -> v1::FlowGraph {
     let mut namer = Namer { tenant: &tenant, order, topologies: BTreeMap::new() };
     let selectors: Vec<_> = traffic.parties.iter().map(|party| namer.selectors(party)).collect();
@@ -124,7 +111,7 @@ fn edge(key: EdgeKey, conversations: &[&Conversation]) -> v1::FlowEdge {
 
 struct Namer<'t> {
     tenant: &'t TenantState,
-    order: &'t [By],
+    order: &'t [GroupBy],
     topologies: BTreeMap<CvlanId, Topology>,
 }
 
@@ -147,13 +134,13 @@ impl Namer<'_> {
     }
 
     fn of_node(&self, id: NodeId, node: &FlowSubject) -> Vec<String> {
-        let selectors = |by: &By| -> Vec<String> {
+        let selectors = |by: &GroupBy| -> Vec<String> {
             let groups = self.tenant.groups.values().filter(|group| is_member(group, id, node));
             match by {
-                By::Tag => node.tags.iter().map(|tag| format!("tag:{tag}")).collect(),
-                By::Group => groups.map(|group| format!("group:{}", group.name)).collect(),
-                By::User if node.owner.is_empty() => Vec::new(),
-                By::User => vec![format!("user:{}", node.owner)],
+                GroupBy::Tag => node.tags.iter().map(|tag| format!("tag:{tag}")).collect(),
+                GroupBy::Group => groups.map(|group| format!("group:{}", group.name)).collect(),
+                GroupBy::User if node.owner.is_empty() => Vec::new(),
+                GroupBy::User => vec![format!("user:{}", node.owner)],
             }
         };
         let found = self.order.iter().map(selectors).find(|selectors| !selectors.is_empty());

@@ -3,6 +3,7 @@
 pub mod chain;
 pub mod convert;
 pub mod deleted_names;
+pub mod graph;
 mod named_endpoint;
 pub(crate) mod query;
 pub mod separate;

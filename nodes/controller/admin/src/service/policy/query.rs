@@ -31,7 +31,7 @@ use cvlan_core::policy::rule::{needs_level_8, needs_level_10};
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subject::Subject;
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
-use cvlan_core::rejection::level_needed;
+use cvlan_core::rejection::{Rejection, level_needed};
 use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::rules::{LEVEL_8, LEVEL_10, LEVEL_11};
 use cvlan_core::state::{Reached, Status, TenantState};
@@ -647,6 +647,30 @@ pub async fn report(Call { cx, .. }: Call<op::PolicyCheck>) -> Reply<v1::PolicyC
     checked.await
 }
 
+/// The policy that a request would lead to. It is refused if its preview exceeds the analysis budget.
+pub(super) fn drafted_policy(
+    view: &View,
+    request: &v1::PolicySetRequest,
+) -> Result<Policy, Rejection> {
+    let level = view.head.feature_level;
+    let draft = Draft::of(&view.names(), request, view.now_ms)?;
+    view.names().check_owned_names(&request.rules)?;
+    request.ssh.iter().try_for_each(|section| view.names().check_owned_ssh_names(section))?;
+    let change = draft.change(&view.policy).unwrap_or_default();
+    if needs_level_8(&change) {
+        level_needed(level, LEVEL_8)?;
+    }
+    if needs_level_10(&change) {
+        level_needed(level, LEVEL_10)?;
+    }
+    if needs_level_11(&change) {
+        level_needed(level, LEVEL_11)?;
+    }
+    let after = view.policy.with(&change);
+    check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;
+    Ok(after)
+}
+
 /// Previews which connections another policy would open and close. Changes nothing.
 pub async fn preview(
     Call { cx, body: mut request, .. }: Call<op::PolicyPreview>,
@@ -654,23 +678,8 @@ pub async fn preview(
     unpack_approvers(&mut request)?;
     let view = View::of(&cx)?;
     let replay = ReplayRequest::of(&cx)?;
-    let level = cx.head.feature_level;
     let found = view.compute(&cx.app, Lane::Preview, move |view| {
-        let draft = Draft::of(&view.names(), &request, view.now_ms)?;
-        view.names().check_owned_names(&request.rules)?;
-        request.ssh.iter().try_for_each(|section| view.names().check_owned_ssh_names(section))?;
-        let change = draft.change(&view.policy).unwrap_or_default();
-        if needs_level_8(&change) {
-            level_needed(level, LEVEL_8)?;
-        }
-        if needs_level_10(&change) {
-            level_needed(level, LEVEL_10)?;
-        }
-        if needs_level_11(&change) {
-            level_needed(level, LEVEL_11)?;
-        }
-        let after = view.policy.with(&change);
-        check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;
+        let after = drafted_policy(view, &request)?;
         let found = compare(&view.tenant, &view.policy, &after, view.now_ms);
         let warnings = view.replacement(&request, &after).preview_warnings();
         let mut preview = preview_proto(view, &after, &found, warnings);
