@@ -147,7 +147,11 @@ fn later_level(body: &Body) -> u32 {
             }
             Some(user_event::Kind::RoleChanged(e)) if is_basic(&e.role) => LEVEL_8,
             Some(user_event::Kind::SessionEnded(_)) => SESSIONS_LEVEL,
-            Some(user_event::Kind::RevocationLifted(_) | user_event::Kind::Erased(_)) => LEVEL_11,
+            Some(
+                user_event::Kind::RevocationLifted(_)
+                | user_event::Kind::Erased(_)
+                | user_event::Kind::ProfileChanged(_),
+            ) => LEVEL_11,
             Some(user_event::Kind::LoggedIn(_)) => LEVEL_9,
             Some(user_event::Kind::RoleChanged(_)) => EDITS_LEVEL,
             _ => FIRST_LEVEL,

@@ -154,3 +154,23 @@ fn a_users_node_is_granted_nothing_by_name() {
     shell.run("node tag web db-").ok();
     shell.run("group remove servers --node web").ok();
 }
+
+#[test]
+fn a_user_is_created_with_groups_and_a_display_name() {
+    let controller = Controller::start();
+    let (shell, _) = office_with_bob(&controller);
+    shell.run("group create sales").ok();
+    shell.run("user create --external-name ann@x.org").fails(1, "provider not found");
+    let create = |groups: &str| {
+        let line = format!(
+            "user create ann --role basic --password-stdin --display-name Anna --group {groups}"
+        );
+        shell.with_stdin(&line.split(' ').collect::<Vec<_>>(), PASSWORD)
+    };
+    create("sales,typo").fails(1, "\"typo\" not found");
+    create("sales").ok();
+    let list = shell.run("user list --details --columns groups,display-name --no-headers").ok().out;
+    assert!(list.contains("sales") && list.contains("Anna"), "{list}");
+    let updated = shell.run("user update ann --display-name Annie -o json").json();
+    assert_eq!(updated["displayName"], "Annie");
+}

@@ -6,11 +6,13 @@ use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::id::{ApiKeyId, TenantId, UserId};
 use cvlan_core::name::plural;
 use cvlan_core::policy::selector::Term;
+use cvlan_core::provider::Provider;
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::state::{Group, Role, State, TenantState, Token, User};
 use cvlan_core::trust::check_customer_claim;
 use cvlan_core::webhook::Webhook;
 use cvlan_proto::v1;
+use std::collections::BTreeMap;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// How long before its expiry a provisioning key gets a warning.
@@ -25,14 +27,17 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
     let expiring = expiring_provisioning_keys(state, tenant.record.id, now_ms);
     warnings.extend(expiring.map(|key| of_expiring_key(key, now_ms)));
 
-    let is_known = |user: &User| {
-        user.identity.as_ref().is_some_and(|it| it.is_provisioned() || !it.external_id.is_empty())
-    };
+    let is_known = |user: &User| user.identity.as_ref().is_some_and(|it| it.is_in_directory());
+    let has_logged_in =
+        |user: &User| user.identity.as_ref().is_some_and(|it| !it.subject.is_empty());
     for provider in state
         .providers_of(tenant.record.id)
         .filter(|it| state.provider_users(it).any(|user| is_known(user)))
     {
-        for user in state.provider_users(provider).filter(|it| !it.disabled && !is_known(it)) {
+        for user in state
+            .provider_users(provider)
+            .filter(|it| !it.disabled && has_logged_in(it) && !is_known(it))
+        {
             let detail = format!(
                 "the directory of {} does not know user {}, and cannot offboard that user; provision, link or disable the user",
                 provider.name, user.name
@@ -40,7 +45,27 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
             warnings.push(warning("not_in_directory", "user", user.id.text(), &user.name, detail));
         }
     }
+    warnings.extend(state.providers_of(tenant.record.id).flat_map(|it| of_unused_links(state, it)));
     warnings
+}
+
+/// Warns of users who await their first login, although their account logs in as another user.
+fn of_unused_links(state: &State, provider: &Provider) -> Vec<v1::AccessWarning> {
+    let mut by_claim = BTreeMap::new();
+    for user in state.provider_users(provider).filter(|it| !it.disabled) {
+        by_claim.extend(user.claim_hashes().map(|hash| (hash, &user.name)));
+    }
+    let warn = |user: &User| {
+        let identity =
+            user.identity.as_ref().filter(|it| it.subject.is_empty() && it.matches_email)?;
+        let other = by_claim.get(provider.name_hash(&identity.external_name).as_str())?;
+        let detail = format!(
+            "user {} awaits a first login, but {} logs in as user {other}; delete one of the two users",
+            user.name, identity.external_name
+        );
+        Some(warning("link_unused", "user", user.id.text(), &user.name, detail))
+    };
+    state.provider_users(provider).filter(|it| !it.disabled).filter_map(|it| warn(it)).collect()
 }
 
 fn warning(code: &str, kind: &str, id: String, name: &str, detail: String) -> v1::AccessWarning {

@@ -7,11 +7,11 @@ operations! {
 
     /// Lists a tenant's users.
     UserList { t: Option }: GET(Past) "/tenants/{t}/users" Requires(UsersRead, Tenant), () => OK UserList [query: query::LIST_USERS];
-    /// Creates a user with a password.
+    /// Creates a user with a password, or for the first login at an identity provider.
     UserCreate { t: Option }: POST "/tenants/{t}/users" Requires(UsersWrite, Tenant), UserCreateRequest => CREATED User [event: "user.created"];
     /// Returns a user.
     UserGet { t: Option, user }: GET(Past) "/tenants/{t}/users/{user}" Requires(UsersRead, Tenant), () => OK User;
-    /// Changes a user's role, or disables or enables the user.
+    /// Changes a user's role or display name, or disables or enables the user.
     UserUpdate { t: Option, user }: PATCH "/tenants/{t}/users/{user}" Requires(UsersWrite, Tenant), UserUpdateRequest => OK User
         [event: "user.role_changed", replay: Replay::UserUpdate];
     /// Sets a user's password.

@@ -109,13 +109,14 @@ impl Authorizer<'_> {
             | Kind::RevocationLifted(_)
             | Kind::Erased(_)
             | Kind::Provisioned(_) => self.require_active_creator(),
-            Kind::LoggedIn(_) => Ok(()),
+            Kind::LoggedIn(_) | Kind::ProfileChanged(_) => Ok(()),
         }
     }
 
     /// Returns true if the user has no credential, and has the role with which the provider admits any of its accounts.
     fn equals_first_login(&self, created: &UserCreated) -> bool {
-        let identity = created.identity.as_ref().filter(|it| it.subject.is_empty());
+        let identity =
+            created.identity.as_ref().filter(|it| it.subject.is_empty() && !it.awaits_directory());
         let role = identity
             .and_then(|it| self.admitting_provider(ProviderId::of(&it.provider_id))?.default_role);
         created.password_hash.is_empty() && role.is_some_and(|it| it.as_str() == created.role)

@@ -176,13 +176,20 @@ impl AffectsAccess for UserCommand {
             // The user's nodes kept their tags and groups, and the tests covered them meanwhile.
             Self::Enable { .. } => Exempt,
             // The identity provider decides about its users and their groups.
-            Self::Login { .. } | Self::Link { .. } | Self::Provision(_) => Exempt,
+            Self::Login { .. }
+            | Self::LoginWithEmail { .. }
+            | Self::Link { .. }
+            | Self::Provision(_) => Exempt,
+            // A new user has no nodes, so the groups gain none.
+            Self::Add { .. } => Unchanged,
             Self::Create { .. }
             | Self::Password { .. }
             | Self::EndSession { .. }
             | Self::EndSessions { .. }
             | Self::ReportLogins { .. }
             | Self::Erase { .. }
+            | Self::SetDisplayName { .. }
+            | Self::ReportProfile { .. }
             | Self::Role { .. } => Unchanged,
         }
     }

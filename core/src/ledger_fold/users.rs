@@ -72,6 +72,7 @@ impl Observer<'_> {
             | Kind::SessionEnded(_)
             | Kind::LoggedIn(_)
             | Kind::Erased(_)
+            | Kind::ProfileChanged(_)
             | Kind::Provisioned(_) => {}
         }
     }

@@ -5,7 +5,7 @@ use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{
-    EDITS_LEVEL, Fact, SESSIONS_LEVEL, Stamp, check_revision, timestamp, timestamp_ms,
+    EDITS_LEVEL, Fact, LEVEL_11, SESSIONS_LEVEL, Stamp, check_revision, timestamp, timestamp_ms,
 };
 use crate::id::{Key, ProviderId, Seq, SessionId, TenantId, TokenId, UserId};
 use crate::machine::{Context, Unreadable};
@@ -18,7 +18,9 @@ use crate::nouns::provider::account::{
 use crate::nouns::provider::disabling::{
     enable_unrevoked, keeps_deletion, strongest_cause, suspend,
 };
-use crate::nouns::provider::login::{self, VerifiedLogin};
+use crate::nouns::provider::login::{self, EmailClaim, VerifiedLogin};
+use crate::nouns::provider::new_user::NewUser;
+use crate::nouns::provider::profile;
 use crate::nouns::provider::provisioning::{self, Provision};
 use crate::nouns::provider::standing;
 use crate::rejection::{Rejection, check_limit, level_needed};
@@ -128,6 +130,23 @@ pub enum UserCommand {
     ReportLogins { logins: Vec<(UserId, u64)> },
     /// Erases the flows and logins of a deleted user. Requires feature level 11.
     Erase { tenant: TenantId, id: UserId },
+    /// Creates a user with an identity, groups or a display name. This variant and the following require feature level 11.
+    Add {
+        /// Nil = global.
+        tenant: TenantId,
+        id: UserId,
+        /// Without its password.
+        #[serde(with = "crate::proto_serde")]
+        request: v1::UserCreateRequest,
+        /// PHC string; empty for a user of a provider.
+        password_hash: String,
+    },
+    /// An empty name removes the display name.
+    SetDisplayName { tenant: TenantId, id: UserId, name: String },
+    /// A [`Self::Login`] that has an `email` claim.
+    LoginWithEmail { new_id: UserId, login: VerifiedLogin, email: EmailClaim },
+    /// Records the claims of a login that has succeeded.
+    ReportProfile { id: UserId, display_name: String, email_hash: String },
 }
 
 impl User {
@@ -172,6 +191,7 @@ impl User {
             disabled: self.disabled.then_some(true),
             groups: None,
             last_login_at: None,
+            display_name: Some(self.profile.display_name.clone()).filter(|it| !it.is_empty()),
         }
     }
 }
@@ -248,6 +268,45 @@ pub fn check_local(user: &User) -> Result<(), Rejection> {
     Err(Rejection::conflict("user_not_local", detail))
 }
 
+fn create(new: &NewUser<'_>, meta: &Meta, password_hash: &str) -> Result<Vec<Fact>, Rejection> {
+    let NewUser { state, tenant, id, request } = *new;
+    permit(state, &meta.actor, Permission::UsersWrite, tenant)?;
+    if !tenant.is_nil() && !state.tenants.contains_key(&tenant) {
+        return Err(tenant_unknown());
+    }
+    let name = match &request.external_name {
+        Some(external) if request.name.is_empty() => account::new_user_name(external, |_| false),
+        Some(_) | None => request.name.clone(),
+    };
+    login_check(&name)?;
+    role_check(&request.role, tenant)?;
+    let identity = new.identity()?;
+    if identity.is_some() && !password_hash.is_empty() {
+        let detail = "a user of an identity provider has no password; omit it";
+        return Err(Rejection::invalid("link_invalid", detail));
+    }
+    if state.user_find(tenant, &name).is_some() || state.users.contains_key(&id) {
+        let remedy =
+            if identity.is_some() { "; link that user, or choose another name" } else { "" };
+        return Err(Rejection::conflict(
+            "user_exists",
+            format!("user {name:?} already exists{remedy}"),
+        ));
+    }
+    check_user_limit(state, tenant, 1)?;
+
+    let created = v1::UserCreated {
+        user_id: id.text(),
+        name,
+        role: request.role.clone(),
+        password_hash: password_hash.to_owned(),
+        identity: identity.as_ref().map(Identity::to_proto),
+    };
+    let mut facts = vec![fact(tenant, Kind::Created(created.into()))];
+    facts.extend(new.further_facts(&meta.actor, identity.as_ref())?);
+    Ok(facts)
+}
+
 fn record_logins(
     state: &State,
     context: &Context,
@@ -303,27 +362,22 @@ impl Noun for UserCommand {
     ) -> Result<Vec<Fact>, Rejection> {
         match self {
             Self::Create { tenant, id, name, role, password_hash } => {
-                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
-                if !tenant.is_nil() && !state.tenants.contains_key(tenant) {
-                    return Err(tenant_unknown());
-                }
-                login_check(name)?;
-                role_check(role, *tenant)?;
-                if state.user_find(*tenant, name).is_some() || state.users.contains_key(id) {
-                    return Err(Rejection::conflict(
-                        "user_exists",
-                        format!("user {name:?} already exists"),
-                    ));
-                }
-                check_user_limit(state, *tenant, 1)?;
-                let created = v1::UserCreated {
-                    user_id: id.to_string(),
+                let request = &v1::UserCreateRequest {
                     name: name.clone(),
                     role: role.clone(),
-                    password_hash: password_hash.clone(),
-                    identity: None,
+                    ..Default::default()
                 };
-                Ok(vec![fact(*tenant, Kind::Created(created.into()))])
+                create(&NewUser { state, tenant: *tenant, id: *id, request }, meta, password_hash)
+            }
+            Self::Add { tenant, id, request, password_hash } => {
+                level_needed(context.level, LEVEL_11)?;
+                create(&NewUser { state, tenant: *tenant, id: *id, request }, meta, password_hash)
+            }
+            Self::SetDisplayName { tenant, id, name } => {
+                permit(state, &meta.actor, Permission::UsersWrite, *tenant)?;
+                managed_user(state, meta, *tenant, *id)?;
+                let name = profile::check_display_name(name)?;
+                Ok(Vec::from_iter(profile::assign_name(state, *tenant, *id, name)))
             }
             Self::Password { id, password_hash } => {
                 let user = self_or_managed_user(state, meta, *id)?;
@@ -400,13 +454,26 @@ impl Noun for UserCommand {
                 };
                 Ok(vec![fact(user.tenant, Kind::SessionEnded(ended))])
             }
-            Self::Login { .. } | Self::RefuseLogin { .. } | Self::ReportLogins { .. }
+            Self::Login { .. }
+            | Self::RefuseLogin { .. }
+            | Self::LoginWithEmail { .. }
+            | Self::ReportProfile { .. }
+            | Self::ReportLogins { .. }
                 if meta.actor != Actor::System =>
             {
                 Err(Rejection::forbidden("forbidden", "only a controller may report a login"))
             }
-            Self::Login { new_id, login } => {
-                Ok(enable_unrevoked(state, login::decide(state, context.level, *new_id, login)?))
+            Self::Login { new_id, login } => Ok(enable_unrevoked(
+                state,
+                login::decide(state, context.level, *new_id, login, None)?,
+            )),
+            Self::LoginWithEmail { new_id, login, email } => {
+                let facts = login::decide(state, context.level, *new_id, login, Some(email))?;
+                Ok(enable_unrevoked(state, facts))
+            }
+            Self::ReportProfile { id, display_name, email_hash } => {
+                let user = state.users.get(id).ok_or_else(user_unknown)?;
+                Ok(Vec::from_iter(profile::follow_login(user, display_name, email_hash)))
             }
             Self::RefuseLogin { id, tokens } => {
                 let user = state
@@ -455,6 +522,8 @@ impl Noun for UserCommand {
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
         match self {
             Self::Create { .. } => (TrustedSender::User, "user.create"),
+            Self::Add { .. } => (TrustedSender::User, "user.add"),
+            Self::SetDisplayName { .. } => (TrustedSender::User, "user.set_display_name"),
             // `cvlan-api admin reset-password` runs without a user as its actor.
             Self::Password { .. } => (TrustedSender::UserOrLocalAdmin, "user.password"),
             Self::Role { .. } => (TrustedSender::User, "user.role"),
@@ -462,6 +531,8 @@ impl Noun for UserCommand {
             Self::Erase { .. } => (TrustedSender::User, "user.erase"),
             Self::EndSession { .. } => (TrustedSender::User, "user.end_session"),
             Self::Login { .. } => (TrustedSender::Voter, "user.login"),
+            Self::LoginWithEmail { .. } => (TrustedSender::Voter, "user.login_with_email"),
+            Self::ReportProfile { .. } => (TrustedSender::Voter, "user.report_profile"),
             Self::RefuseLogin { .. } => (TrustedSender::Voter, "user.refuse_login"),
             Self::ReportLogins { .. } => (TrustedSender::Voter, "user.report_logins"),
             Self::EndSessions { .. } => (TrustedSender::User, "user.end_sessions"),
@@ -485,6 +556,7 @@ impl Noun for UserCommand {
                         role,
                         password_hash: e.password_hash.as_str().into(),
                         identity: e.identity.as_ref().map(Identity::from_proto),
+                        profile: v1::UserProfile::default(),
                         disabled: false,
                         sessions_valid_from_ms: stamp.time_ms,
                         logged_out: Arc::default(),
@@ -539,6 +611,7 @@ impl Noun for UserCommand {
                 user.identity = e.identity.as_ref().map(Identity::from_proto);
                 if former_key != identity_key(&user) || !user.password_hash.is_empty() {
                     revoke_all_sessions(&mut user, stamp);
+                    user.profile.email_hash.clear();
                 }
                 user.password_hash = "".into();
                 insert(state, user);
@@ -553,6 +626,7 @@ impl Noun for UserCommand {
                 }
             }
             Some(Kind::Enabled(e)) => set_disabled(state, stamp, &e.user_id, None),
+            Some(Kind::ProfileChanged(e)) => profile::apply(state, stamp, e),
             Some(Kind::Provisioned(e)) => provisioning::apply(state, stamp, e),
             Some(Kind::LoggedIn(e)) => {
                 // The revision stays, because sessions are bound to it.
@@ -578,6 +652,7 @@ impl Noun for UserCommand {
             Some(Kind::RevocationLifted(e)) => &e.user_id,
             Some(Kind::Provisioned(e)) => &e.user_id,
             Some(Kind::LoggedIn(e)) => &e.user_id,
+            Some(Kind::ProfileChanged(e)) => &e.user_id,
             None => return Vec::new(),
         };
         vec![Key::User(tenant, UserId::of(id))]
@@ -606,6 +681,11 @@ impl Noun for UserCommand {
             Some(Kind::RevocationLifted(_)) => Effects::NONE
                 .without_rollback("a rollback cannot restore one of a user's revocations"),
             Some(Kind::Enabled(_)) => Effects::NONE.without_rollback(account),
+            Some(Kind::ProfileChanged(_)) => {
+                Effects::NONE.without_rollback("a rollback does not restore a display name")
+            }
+            Some(Kind::Created(e)) if e.identity.is_some() => Effects::NONE
+                .without_rollback("a rollback never deletes a user of an identity provider"),
             Some(Kind::Created(_) | Kind::LoggedIn(_)) | None => Effects::NONE,
         }
     }
@@ -616,6 +696,10 @@ impl Noun for UserCommand {
             | Self::Password { .. }
             | Self::Delete { .. }
             | Self::Erase { .. }
+            | Self::Add { .. }
+            | Self::SetDisplayName { .. }
+            | Self::LoginWithEmail { .. }
+            | Self::ReportProfile { .. }
             | Self::EndSession { .. }
             | Self::Role { .. }
             | Self::Login { .. }
@@ -640,6 +724,7 @@ impl Noun for UserCommand {
             Some(
                 Kind::Deleted(_)
                 | Kind::Erased(_)
+                | Kind::ProfileChanged(_)
                 | Kind::SessionEnded(_)
                 | Kind::RoleChanged(_)
                 | Kind::Linked(_)
@@ -680,6 +765,7 @@ fn user_row(u: &User) -> v1::SavedUser {
         role: u.role.as_str().to_owned(),
         password_hash: u.password_hash.to_string(),
         identity: u.identity.as_ref().map(Identity::to_proto),
+        profile: Some(u.profile.clone()).filter(|it| *it != v1::UserProfile::default()),
         disabled: u.disabled,
         last_login_ms: u.last_login_ms,
         sessions_valid_from_ms: u.sessions_valid_from_ms,
@@ -707,6 +793,7 @@ fn user_of(r: v1::SavedUser) -> Result<User, Unreadable> {
         role: Role::of(&r.role).ok_or_else(|| corrupt(format!("role {}", r.role)))?,
         password_hash: r.password_hash.into(),
         identity: r.identity.as_ref().map(Identity::from_proto),
+        profile: r.profile.unwrap_or_default(),
         disabled: r.disabled,
         sessions_valid_from_ms: r.sessions_valid_from_ms,
         logged_out: ended,

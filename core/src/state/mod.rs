@@ -558,6 +558,7 @@ pub struct User {
     pub password_hash: Arc<str>,
     /// `None` = a local user.
     pub identity: Option<Identity>,
+    pub profile: cvlan_proto::v1::UserProfile,
     /// Only a local user has a second factor.
     pub totp: Option<Arc<totp::Totp>>,
     /// The user has no sessions and cannot log in.

@@ -164,6 +164,12 @@ pub struct Identity {
     pub role_groups: Vec<String>,
     /// An administrator has linked the user by the subject.
     pub is_subject_confirmed: bool,
+    /// An administrator has set the external name, so a verified `email` claim may match it too.
+    pub matches_email: bool,
+    /// The first login is refused if its `email` claim casts doubt on the name claim.
+    pub needs_verified_email: bool,
+    /// An administrator created the user, and provisioning has not written the user yet.
+    pub awaits_directory: bool,
 }
 
 impl Identity {
@@ -175,6 +181,11 @@ impl Identity {
     /// Returns true if provisioning or an administrator admitted the user, and not a login.
     pub fn is_provisioned(&self) -> bool {
         !self.external_name.is_empty()
+    }
+
+    /// Returns true if the directory is expected to set the user's groups, and to offboard the user.
+    pub fn is_in_directory(&self) -> bool {
+        !self.awaits_directory && (self.is_provisioned() || !self.external_id.is_empty())
     }
 
     pub fn from_proto(identity: &v1::UserIdentity) -> Self {
@@ -190,6 +201,9 @@ impl Identity {
             is_active_removed: identity.active_removed(),
             is_unlisted: identity.unlisted(),
             is_subject_confirmed: identity.subject_confirmed(),
+            matches_email: identity.matches_email(),
+            needs_verified_email: identity.needs_verified_email(),
+            awaits_directory: identity.awaits_directory(),
             role_groups: identity.role_groups.clone().map(Vec::from).unwrap_or_default(),
         }
     }
@@ -207,6 +221,9 @@ impl Identity {
             active_removed: self.is_active_removed.then_some(true),
             unlisted: self.is_unlisted.then_some(true),
             subject_confirmed: self.is_subject_confirmed.then_some(true),
+            matches_email: self.matches_email.then_some(true),
+            needs_verified_email: self.needs_verified_email.then_some(true),
+            awaits_directory: self.awaits_directory.then_some(true),
             role_groups: (!self.role_groups.is_empty()).then(|| self.role_groups.clone().into()),
         }
     }

@@ -44,7 +44,10 @@ pub(crate) fn rows(state: &State) -> impl Iterator<Item = &Arc<User>> {
 }
 
 pub(crate) fn cells(u: &User) -> [Cell<'_>; 8] {
-    let search = search([&u.name, u.role.as_str()]);
+    let search = match u.profile.display_name.as_str() {
+        "" => search([&u.name, u.role.as_str()]),
+        display_name => search([&*u.name, u.role.as_str(), display_name]),
+    };
     [
         u.id.0.into(),
         u.tenant.0.into(),

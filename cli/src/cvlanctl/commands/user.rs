@@ -23,15 +23,14 @@ use cvlan_proto::v1::{
 #[derive(Subcommand)]
 pub enum Verb {
     /// Create a user: cvlanctl -t acme user create ada --role tenantadmin
+    #[command(after_help = "\
+Prepare an employee who logs in by single sign-on. The first login with this address becomes the user ada:
+  cvlanctl user create --external-name ada@example.com --group sales,berlin
+
+Without --external-name, the user logs in with a password.")]
     Create {
-        /// Login name of the user: a-z, 0-9 and . _ @ -
-        name: String,
-        /// Role of the user
-        #[arg(long, value_enum)]
-        role: Role,
-        /// Read the password from stdin, one line
-        #[arg(long)]
-        password_stdin: bool,
+        #[command(flatten)]
+        user: NewUser,
         #[command(flatten)]
         whose: UserScope,
     },
@@ -49,6 +48,16 @@ pub enum Verb {
     Get {
         #[command(flatten)]
         target: Target,
+        #[command(flatten)]
+        whose: UserScope,
+    },
+    /// Change a user's display name
+    Update {
+        #[command(flatten)]
+        target: Target,
+        /// Full name of at most 256 bytes; '' removes it, so that the next login at a provider sets it
+        #[arg(long, value_name = "TEXT")]
+        display_name: String,
         #[command(flatten)]
         whose: UserScope,
     },
@@ -80,7 +89,7 @@ pub enum Verb {
     },
     /// Make a user log in at an identity provider; this removes the password and ends all sessions
     #[command(after_help = "\
-The first login whose name claim is ada@example.com becomes the user ada:
+The first login whose name claim or verified address is ada@example.com becomes the user ada:
   cvlanctl user link ada --provider corp --external-name ada@example.com")]
     #[command(group = clap::ArgGroup::new("identity").required(true).multiple(true))]
     Link {
@@ -92,7 +101,7 @@ The first login whose name claim is ada@example.com becomes the user ada:
         /// Value of the user's subject claim
         #[arg(long, value_name = "SUBJECT", group = "identity")]
         subject: Option<String>,
-        /// Value of the user's name claim; without --subject, the first login with it sets the subject
+        /// Name claim or e-mail address of the user; without --subject, the first login with it sets the subject
         #[arg(long, value_name = "NAME", group = "identity")]
         external_name: Option<String>,
         #[command(flatten)]
@@ -203,6 +212,50 @@ impl Role {
     }
 }
 
+#[derive(Args)]
+pub struct NewUser {
+    /// Login name of the user: a-z, 0-9 and . _ @ - [default: the external name without its domain]
+    #[arg(required_unless_present = "external_name")]
+    name: Option<String>,
+    /// Role of the user [default with --external-name: basic]
+    #[arg(long, value_enum, required_unless_present = "external_name")]
+    role: Option<Role>,
+    /// E-mail address or name of the user at the identity provider
+    #[arg(long, value_name = "NAME")]
+    external_name: Option<String>,
+    /// Identity provider of the user [default: the only one]
+    #[arg(long, value_name = "PROVIDER", requires = "external_name")]
+    provider: Option<String>,
+    /// Add the user to these groups
+    #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]
+    groups: Vec<String>,
+    /// Full name of at most 256 bytes [default: from the identity provider]
+    #[arg(long, value_name = "TEXT")]
+    display_name: Option<String>,
+    /// Read the password from stdin, one line
+    #[arg(long, conflicts_with = "external_name")]
+    password_stdin: bool,
+}
+
+impl NewUser {
+    async fn into_request(self) -> Result<UserCreateRequest, Failure> {
+        let name = self.name.unwrap_or_default();
+        let password = match self.external_name {
+            Some(_) => String::new(),
+            None => read_password(&name, self.password_stdin).await?,
+        };
+        Ok(UserCreateRequest {
+            name,
+            role: self.role.unwrap_or(Role::Basic).name().into(),
+            password,
+            external_name: self.external_name,
+            provider: self.provider,
+            groups: Some(self.groups).filter(|it| !it.is_empty()).map(Into::into),
+            display_name: self.display_name,
+        })
+    }
+}
+
 /// Selects tenant users or global users.
 #[derive(Args, Clone, Copy)]
 pub struct UserScope {
@@ -253,6 +306,7 @@ pub const NOUN: Noun<User> = Noun {
         "totp" wide: user.totp,
         "external-name" wide: user.identity.as_ref().map(|it| &it.external_name),
         "subject" wide: user.identity.as_ref().map(|it| &it.subject),
+        "display-name" wide: user.display_name,
     },
 };
 
@@ -268,6 +322,7 @@ const DETAILS: Noun<User> = Noun {
         "groups": user.groups,
         "last-login": user.last_login_at,
         "id" wide: user.id,
+        "display-name" wide: user.display_name,
     },
     ..NOUN
 };
@@ -301,6 +356,7 @@ impl Verb {
             Self::Create { whose, .. }
             | Self::List { whose, .. }
             | Self::Get { whose, .. }
+            | Self::Update { whose, .. }
             | Self::Role { whose, .. }
             | Self::Passwd { whose, .. }
             | Self::Link { whose, .. }
@@ -319,10 +375,22 @@ impl Verb {
         };
 
         match self {
-            Self::Create { name, role, password_stdin, .. } => {
-                let password = read_password(&name, password_stdin).await?;
-                let request = UserCreateRequest { name, role: role.name().into(), password };
-                NOUN.row(global, &client.call(UserCreate { t }, &request).await?)
+            Self::Create { user, .. } => {
+                let request = user.into_request().await?;
+                let created = client.call(UserCreate { t }, &request).await?;
+                if created.disabled() {
+                    print_message(&format!(
+                        "warning: this address belonged to a deleted user who was disabled or denied, so {0} is disabled; `cvlanctl user enable {0}` admits the user",
+                        created.name
+                    ));
+                }
+                NOUN.row(global, &created)
+            }
+            Self::Update { target, display_name, .. } => {
+                let user = &find(client, "update", target).await?.id;
+                let request =
+                    UserUpdateRequest { display_name: Some(display_name), ..Default::default() };
+                NOUN.print_details(global, &client.call(UserUpdate { t, user }, &request).await?)
             }
             Self::List { filter, details, .. } => {
                 let list = filter.apply(UserList { t }).query("details", details.then_some("true"));
@@ -367,7 +435,7 @@ impl Verb {
             }
             Self::Enable { target, .. } => {
                 let user = &find(client, "enable", target).await?.id;
-                let request = UserUpdateRequest { role: None, disabled: Some(false) };
+                let request = UserUpdateRequest { disabled: Some(false), ..Default::default() };
                 NOUN.row(global, &client.call(UserUpdate { t, user }, &request).await?)
             }
             Self::Sync { sync, .. } => sync.run(client, global, t).await,

@@ -2,6 +2,7 @@
 
 use crate::Global;
 use crate::api::client::Client;
+use crate::api::older_controller::is_unknown_request;
 use crate::commands::access_warning;
 use crate::failure::Failure;
 use crate::file::read_input;
@@ -26,7 +27,7 @@ The file is CSV: an export of Google's or Entra's console, or your own:
   bob@example.com,true,
 
 The provider's users that the file lacks are disabled. Local users never change.
-In the plan, `update` stores a user's name or ID from the file.
+In the plan, `update` stores a user's name, display name or ID from the file.
 
 Examples:
   cvlanctl -t acme user sync users.csv --provider corp --dry-run
@@ -75,7 +76,13 @@ impl UserSync {
             dry_run: true,
             max_disabled: self.max_disabled,
         };
-        let mut plan = client.call(sync(), &request).await?.message;
+        let mut preview = client.call(sync(), &request).await;
+        // A controller of version 0.4 refuses display names.
+        if preview.as_ref().is_err_and(is_unknown_request) {
+            request.users.iter_mut().for_each(|user| user.display_name = None);
+            preview = client.call(sync(), &request).await;
+        }
+        let mut plan = preview?.message;
         if !file.has_state {
             let kept = keep_suspended(&mut request, &plan);
             let names =

@@ -5,6 +5,7 @@
 use crate::import::csv_rows::{DELIMITERS, HEADER_ROWS_MAX, Row, read_rows, truncate_value};
 use cvlan_core::id::UserId;
 use cvlan_core::name::text_check;
+use cvlan_core::provider::profile::clean_display_name;
 use cvlan_proto::v1::DirectoryUser;
 use std::collections::BTreeMap;
 
@@ -22,6 +23,15 @@ const NAME: [&str; 9] = [
 ];
 const ID: [&str; 3] = ["externalid", "objectid", "id"];
 const GROUPS: [&str; 3] = ["groups", "group", "memberof"];
+/// The cells of each set of headers form a display name.
+const DISPLAY_NAME: [&[&str]; 6] = [
+    &["displayname"],
+    &["fullname"],
+    &["firstname", "lastname"],
+    &["givenname", "surname"],
+    &["givenname", "familyname"],
+    &["name"],
+];
 /// Each with true if "yes" means that the user is active.
 const STATES: [(&str, bool); 12] = [
     ("accountenabled", true),
@@ -98,12 +108,22 @@ fn first_column(header: &Row, keys: &[&str]) -> Result<Option<usize>, String> {
     keys.iter().find_map(|key| column_of(header, key).transpose()).transpose()
 }
 
+/// A display name never fails a sync, so a header that appears twice is skipped.
+fn display_name_columns(header: &Row, name: usize) -> Vec<usize> {
+    let find = |key: &&str| column_of(header, key).ok().flatten().filter(|at| *at != name);
+    DISPLAY_NAME
+        .iter()
+        .find_map(|keys| keys.iter().map(find).collect::<Option<Vec<_>>>())
+        .unwrap_or_default()
+}
+
 /// The positions of the columns that are read.
 struct Columns<'h> {
     header: &'h Row,
     name: usize,
     id: Option<usize>,
     groups: Option<usize>,
+    display_name: Vec<usize>,
     states: Vec<(usize, bool)>,
     /// If so, a name with a space is a footer or a mistake.
     has_addresses: bool,
@@ -154,7 +174,8 @@ pub fn read(text: &str, name_column: Option<&str>) -> Result<Users, String> {
     if users.is_empty() {
         return Err(NO_USERS.to_owned());
     }
-    let headers = columns.used().map(|at| cell(&header, at).to_owned()).collect();
+    let positions = columns.used().chain(columns.display_name.iter().copied());
+    let headers = positions.map(|at| cell(&header, at).to_owned()).collect();
     Ok(Users {
         users,
         has_groups: columns.groups.is_some(),
@@ -203,7 +224,8 @@ impl<'h> Columns<'h> {
         }
         let name = first_column(header, names)?.unwrap_or_default();
         let (id, groups) = (first_column(header, &ID)?, first_column(header, &GROUPS)?);
-        let columns = Self { header, name, id, groups, states, has_addresses: false };
+        let display_name = display_name_columns(header, name);
+        let columns = Self { header, name, id, groups, display_name, states, has_addresses: false };
         // A typo in a header must not enable the suspended users.
         let known = ["suspended", "accountenabled", "enabled", "active", "status", "groups"];
         for (at, text) in header.cells.iter().enumerate() {
@@ -280,7 +302,15 @@ impl<'h> Columns<'h> {
             external_id: id.to_owned(),
             suspended,
             groups: groups.into_iter().map(str::to_owned).collect(),
+            display_name: self.display_name(row),
         })
+    }
+
+    /// A name in another encoding than UTF-8 has lost letters, and must not replace the stored name.
+    fn display_name(&self, row: &Row) -> Option<String> {
+        let parts: Vec<_> = self.display_name.iter().map(|at| cell(row, *at)).collect();
+        Some(clean_display_name(&parts.join(" ")))
+            .filter(|it| !it.is_empty() && !it.contains('\u{fffd}'))
     }
 
     fn is_active(&self, row: &Row, at: usize, yes_is_active: bool) -> Result<bool, String> {
@@ -336,6 +366,21 @@ mod tests {
         );
         assert_eq!(summary(&entra), format!("ada@x.org {id} suspended"));
         assert_eq!(read(&entra, Some("Mail")).unwrap().users[0].external_name, "a@y.org");
+    }
+
+    #[test]
+    fn a_display_name_is_read_and_never_fails_the_file() {
+        for (headers, cells, expected) in [
+            ("name,Display name", "x,\"Byron, Ada\"", Some("Byron, Ada")),
+            ("Last Name [Required],First Name [Required]", "Byron,Ada", Some("Ada Byron")),
+            ("name", "\"Ada\n\u{202e}Byron\"", Some("Ada Byron")),
+            ("name", "Ren\u{fffd}e", None),
+            ("name,name", "Ada,Byron", None),
+            ("name", "", None),
+        ] {
+            let file = read(&format!("email,{headers}\nada@x.org,{cells}\n"), None).unwrap();
+            assert_eq!(file.users[0].display_name.as_deref(), expected, "{cells}");
+        }
     }
 
     #[test]

@@ -150,6 +150,7 @@ impl Model {
             external_id: format!("id{n}"),
             suspended: expected.is_suspended,
             groups: Vec::new(),
+            display_name: Some(format!("p{}", n + 1)),
         };
         let request = v1::UserSyncRequest {
             users: self.0.iter().enumerate().map(entry).collect(),

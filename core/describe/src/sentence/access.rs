@@ -72,6 +72,21 @@ pub(super) fn user(kind: &user_event::Kind) -> Rendered {
         Kind::SessionEnded(e) => sentence!(Quiet, subject(&e.user_id), " logged out"),
         Kind::LoggedIn(e) => sentence!(Quiet, subject(&e.user_id), " logged in"),
         Kind::Deleted(e) => sentence!(Remove, subject(&e.user_id), " deleted"),
+        Kind::ProfileChanged(e) => {
+            match e.profile.as_ref().filter(|it| !it.display_name.is_empty()) {
+                Some(it) => sentence!(
+                    Quiet,
+                    subject(&e.user_id),
+                    " has the display name ",
+                    quote(&it.display_name)
+                ),
+                None => sentence!(
+                    Quiet,
+                    subject(&e.user_id),
+                    " has a new profile without a display name"
+                ),
+            }
+        }
         Kind::Erased(e) => {
             sentence!(Remove, "flows and logins of ", subject(&e.user_id), " erased")
         }

@@ -106,6 +106,12 @@ impl User {
         self.identity.as_ref().map(|identity| identity.provider)
     }
 
+    /// The [`Provider::name_hash`] of the name claim and of the verified address of the user's last login.
+    pub fn claim_hashes(&self) -> impl Iterator<Item = &str> {
+        let identity = self.identity.iter().filter(|it| !it.subject.is_empty());
+        identity.flat_map(move |it| [&*it.name_hash, self.profile.email_hash.as_str()])
+    }
+
     /// Returns true if an administrator or the directory disabled the user. No login or group lifts that.
     pub fn is_deactivated(&self) -> bool {
         self.disabled && !self.identity.as_ref().is_some_and(|it| it.is_not_admitted)
@@ -249,6 +255,57 @@ pub(crate) fn role_provider<'s>(state: &'s State, user: &User) -> Option<&'s Arc
     (!provider.roles.is_empty() && !provider.tenant.is_nil()).then_some(provider)
 }
 
+/// Refuses text that no login would match, such as an address that was pasted from a mail program.
+pub(super) fn check_external_name(name: &str) -> Result<(), Rejection> {
+    text_check("the external name", name)?;
+    let is_separator = |c: char| c.is_whitespace() || "<>,;\"".contains(c);
+    let is_malformed_address = name.contains('@')
+        && (name.contains(is_separator)
+            || name.starts_with("mailto:")
+            || name.ends_with(['@', '.']));
+    if !name.is_empty() && name.trim() == name && !is_malformed_address {
+        return Ok(());
+    }
+    let detail = format!(
+        "{name:?} is not a single address or name; write it as the provider sends it, such as ada@example.com"
+    );
+    Err(Rejection::invalid("link_invalid", detail))
+}
+
+/// Refuses an identity whose logins would reach another user than `id`.
+pub(super) fn check_identity_unused(
+    state: &State,
+    provider: &Provider,
+    id: UserId,
+    identity: &Identity,
+) -> Result<(), Rejection> {
+    let name = &identity.external_name;
+    let holders = [
+        state.user_by_identity(provider.id, &identity.subject),
+        state.user_by_external_name(provider, name),
+    ];
+    if let Some(other) = holders.into_iter().flatten().find(|other| other.id != id) {
+        let detail = format!(
+            "user {} already has this subject or name at provider {}; delete or link that user first",
+            other.name, provider.name
+        );
+        return Err(Rejection::conflict("identity_exists", detail));
+    }
+
+    // A login is matched by its subject first, so an account that has logged in never claims another user by name.
+    let hash = provider.name_hash(name);
+    let mut others =
+        state.provider_users(provider).filter(|it| it.id != id && identity.subject.is_empty());
+    let Some(other) = others.find(|other| other.claim_hashes().any(|it| it == hash)) else {
+        return Ok(());
+    };
+    let detail = format!(
+        "{name:?} already logs in as user {0}; keep using {0}, or give its machines another owner, delete {0} and try again",
+        other.name
+    );
+    Err(Rejection::conflict("identity_exists", detail))
+}
+
 /// Gives a user an identity. A user of another provider leaves that provider's groups.
 pub(crate) fn link(
     state: &State,
@@ -263,28 +320,17 @@ pub(crate) fn link(
         return Err(Rejection::invalid("link_invalid", detail));
     }
     text_check("the subject", subject)?;
-    text_check("the external name", external_name)?;
+    let sets_name = !external_name.is_empty();
+    if sets_name {
+        check_external_name(external_name)?;
+    }
     let current = user.identity.as_ref().filter(|identity| identity.provider == provider.id);
     // The external name marks the user as provisioned, so a link always has one.
     let external_name = match current.filter(|identity| identity.is_provisioned()) {
-        _ if !external_name.is_empty() => external_name.as_str().into(),
+        _ if sets_name => external_name.as_str().into(),
         Some(identity) => identity.external_name.clone(),
         None => user.name.clone(),
     };
-    let holders = [
-        state.user_by_identity(provider.id, subject),
-        state.user_by_external_name(provider, &external_name),
-    ];
-    if let Some(other) = holders.into_iter().flatten().find(|other| other.id != user.id) {
-        let detail = format!(
-            "user {} already has this subject or name at provider {}; delete or link that user first",
-            other.name, provider.name
-        );
-        return Err(Rejection::conflict("identity_exists", detail));
-    }
-    if current.is_some_and(|it| it.is_matched_by_name() && *it.subject != **subject) {
-        check_no_node_gains_account(state, user)?;
-    }
     // A first login matches the external id, so it would return the account to the dropped subject.
     let with_id = current.filter(|it| !subject.is_empty() || it.external_id != it.subject);
     let identity = Identity {
@@ -292,9 +338,15 @@ pub(crate) fn link(
         subject: subject.as_str().into(),
         external_name,
         is_subject_confirmed: !subject.is_empty() && level >= LEVEL_11,
+        matches_email: sets_name && subject.is_empty() && level >= LEVEL_11,
+        awaits_directory: subject.is_empty() && current.is_some_and(|it| it.awaits_directory),
         external_id: with_id.map(|identity| identity.external_id.clone()).unwrap_or_default(),
         ..current.cloned().unwrap_or_default()
     };
+    check_identity_unused(state, provider, user.id, &identity)?;
+    if current.is_some_and(|it| it.is_matched_by_name() && *it.subject != **subject) {
+        check_no_node_gains_account(state, user)?;
+    }
     if current == Some(&identity) {
         return Ok(Vec::new());
     }

@@ -38,6 +38,16 @@ pub struct VerifiedLogin {
     pub is_email_unverified: bool,
 }
 
+/// The `email` claim of a login. It is read only if the provider has the default name claim.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EmailClaim {
+    pub address: String,
+    /// The provider sent `email_verified: true`.
+    pub is_verified: bool,
+    /// The login has no `preferred_username`, so the address is its name.
+    pub is_name_claim: bool,
+}
+
 impl Provider {
     /// The values of a groups claim that affect a login.
     pub fn relevant_groups<'s>(&'s self, state: &'s State) -> BTreeSet<&'s str> {
@@ -82,7 +92,7 @@ impl Provider {
 
 pub fn email_unverified() -> Rejection {
     let detail = "the identity provider has not verified your e-mail address; verify it there, and \
-                  log in again";
+                  log in again, or ask your administrator to link your user by its subject";
     Rejection::forbidden("email_unverified", detail)
 }
 
@@ -99,10 +109,32 @@ fn find_by_id<'s>(state: &'s State, provider: &Provider, subject: &str) -> Optio
     state.user_by_identity(provider.id, subject).or_else(provisioned).map(|user| &**user)
 }
 
-/// The provisioned user with this name who has never logged in.
-fn find_by_name<'s>(state: &'s State, provider: &Provider, name: &str) -> Option<&'s User> {
-    let user = state.user_by_external_name(provider, name)?;
-    user.identity.as_ref()?.subject.is_empty().then_some(&**user)
+/// The provisioned user with this name or address who has never logged in. The caller checks [`proves_name`].
+fn find_by_name<'s>(
+    state: &'s State,
+    provider: &Provider,
+    name: &str,
+    email: Option<&EmailClaim>,
+) -> Option<&'s User> {
+    let find = |name: &str, is_email: bool| {
+        let user = state.user_by_external_name(provider, name)?;
+        let identity = user.identity.as_ref()?;
+        (identity.subject.is_empty() && (identity.matches_email || !is_email)).then_some(&**user)
+    };
+    find(name, false).or_else(|| find(&email?.address, true))
+}
+
+/// Returns true if the provider vouches that the account has this identity's external name.
+fn proves_name(identity: &Identity, login: &VerifiedLogin, email: Option<&EmailClaim>) -> bool {
+    let is_named = |name: &str| identity.external_name.eq_ignore_ascii_case(name);
+    if identity.matches_email && email.is_some_and(|it| it.is_verified && is_named(&it.address)) {
+        return true;
+    }
+    // Either the account has another verified address, or the name claim is an address without verification.
+    let is_doubtful = identity.needs_verified_email
+        && identity.external_name.contains('@')
+        && email.is_some_and(|it| it.is_verified || it.is_name_claim);
+    is_named(&login.name) && !login.is_email_unverified && !is_doubtful
 }
 
 /// The holder of a provisioning key can set any id. So an account also needs its name if an administrator prepared it,
@@ -112,12 +144,12 @@ fn check_claimable(
     provider: &Provider,
     user: &User,
     login: &VerifiedLogin,
+    email: Option<&EmailClaim>,
 ) -> Result<(), Rejection> {
     let Some(identity) = user.identity.as_ref().filter(|it| it.subject.is_empty()) else {
         return Ok(());
     };
-    let has_name =
-        !login.is_email_unverified && identity.external_name.eq_ignore_ascii_case(&login.name);
+    let has_name = proves_name(identity, login, email);
     let needs_name = is_prepared(state, provider, user)
         || *identity.name_hash == provider.name_hash(&identity.external_name);
     if has_name || !needs_name {
@@ -132,6 +164,7 @@ pub(crate) fn decide(
     level: u32,
     new_id: UserId,
     login: &VerifiedLogin,
+    email: Option<&EmailClaim>,
 ) -> Result<Vec<Fact>, Rejection> {
     let provider = state.providers.get(&login.provider).ok_or_else(provider_unknown)?;
     if login.subject.is_empty() || text_check("the subject", &login.subject).is_err() {
@@ -144,7 +177,7 @@ pub(crate) fn decide(
     }
     let groups = login.groups.as_deref().filter(|_| !provider.groups_claim.is_empty());
     let by_id = find_by_id(state, provider, &login.subject);
-    let by_name = || find_by_name(state, provider, &login.name);
+    let by_name = || find_by_name(state, provider, &login.name, email);
     // A record that the directory deleted before its first login yields to its successor.
     let is_discarded = |user: &User| {
         user.identity.as_ref().is_some_and(|it| it.is_deleted && it.subject.is_empty())
@@ -154,11 +187,11 @@ pub(crate) fn decide(
     if user.is_some_and(User::is_deactivated) {
         return Err(user_disabled());
     }
-    let is_matched_by_name = user.is_some() && by_id.is_none();
-    if is_matched_by_name && login.is_email_unverified {
+    let matched_by_name = user.filter(|_| by_id.is_none()).and_then(|it| it.identity.as_ref());
+    if matched_by_name.is_some_and(|it| !proves_name(it, login, email)) {
         return Err(email_unverified());
     }
-    by_id.map(|user| check_claimable(state, provider, user, login)).transpose()?;
+    by_id.map(|user| check_claimable(state, provider, user, login, email)).transpose()?;
 
     // The directory decides the groups that it writes. A claim that is missing proves no membership.
     let id = user.map_or(new_id, |user| user.id);
@@ -195,9 +228,8 @@ pub(crate) fn decide(
     facts.extend(inherited.iter().map(|it| membership_fact(it, id, Membership::Unconfirmed)));
 
     let Some(groups) = groups else { return Ok(facts) };
-    let is_in_directory = user
-        .and_then(|it| it.identity.as_ref())
-        .is_some_and(|it| it.is_provisioned() || !it.external_id.is_empty());
+    let is_in_directory =
+        user.and_then(|it| it.identity.as_ref()).is_some_and(Identity::is_in_directory);
     for (group, value) in state.provider_groups(provider) {
         let is_claimed = groups.iter().any(|claimed| claimed == value);
         let is_provisioned = group.source.as_ref().is_some_and(|it| it.is_provisioned);

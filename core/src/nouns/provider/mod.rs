@@ -6,6 +6,8 @@
 pub mod account;
 pub mod disabling;
 pub mod login;
+pub(crate) mod new_user;
+pub mod profile;
 pub mod provisioning;
 pub mod request;
 pub(crate) mod revocation;

@@ -35,6 +35,7 @@ mod pending_change;
 mod policy;
 mod policy_file;
 mod policy_subnets;
+mod prepared_users;
 mod process;
 mod provisioning;
 mod proxy;

@@ -25,7 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of list-and-revoke rounds. One list has at most 1,000 items of a kind.
 const ROUNDS_MAX: usize = 300;
 
-const DISABLE: UserUpdateRequest = UserUpdateRequest { role: None, disabled: Some(true) };
+const DISABLE: UserUpdateRequest =
+    UserUpdateRequest { role: None, disabled: Some(true), display_name: None };
 
 /// Flags that revoke access without a separate prompt.
 #[derive(Args, Clone, Copy)]
@@ -242,7 +243,7 @@ impl<'a> Creator<'a> {
             revoke = self.confirm_demotion((&question, scope), (revoke, yes)).await?;
         }
 
-        let request = UserUpdateRequest { role: Some(role.into()), disabled: None };
+        let request = UserUpdateRequest { role: Some(role.into()), ..Default::default() };
         User::NOUN.row(self.global, &self.update_user(request).await?)?;
         let Some(scope) = revoked else { return Ok(()) };
         self.review_and_revoke(scope, (revoke, !yes)).await

@@ -5,6 +5,8 @@
 
 mod groups;
 #[cfg(test)]
+mod prepared_tests;
+#[cfg(test)]
 mod return_tests;
 mod roles;
 #[cfg(test)]
@@ -24,6 +26,7 @@ use crate::meta::Meta;
 use crate::name::text_check;
 use crate::noun::not_nestable;
 use crate::nouns::provider::account::{provider_unknown, user_fact};
+use crate::nouns::provider::profile::{assign_name, clean_display_name};
 use crate::rejection::Rejection;
 use crate::state::State;
 use crate::state::provider::Provider;
@@ -71,6 +74,8 @@ pub enum Action {
     RevocationsOf(Box<Action>),
     /// An update that removes the attribute `active`. Requires feature level 9.
     RemoveActive(UserId, UserEdit),
+    /// An empty name removes the display name. Requires feature level 11.
+    SetDisplayName(UserId, String),
 }
 
 impl Provision {
@@ -154,6 +159,11 @@ impl Provision {
             Action::RemoveActive(id, edit) => {
                 return users::remove_active(state, provider, *id, edit);
             }
+            Action::SetDisplayName(id, text) => {
+                find_user(state, provider, *id)?;
+                let name = clean_display_name(text);
+                return Ok(Vec::from_iter(assign_name(state, self.tenant, *id, &name)));
+            }
             Action::DeleteUser(id) => users::delete(state, ctx.level, provider, *id),
             Action::CreateGroup(id, edit) => groups::create(state, provider, *id, edit, mark),
             Action::UpdateGroup(id, edit) => groups::update(state, provider, *id, edit, mark),
@@ -189,6 +199,7 @@ impl Provision {
             external_id: if rng.one_in(2) { format!("id{n}") } else { String::new() },
             suspended: rng.one_in(4),
             groups: vec![format!("g{}", rng.below(2))],
+            display_name: (n == first).then(|| format!("User {n}")),
         });
         let (users, max_disabled) = (users.collect(), Some(16));
         let request =

@@ -3,7 +3,7 @@
 use super::groups::{self, Mark};
 use crate::auth::role::Role;
 use crate::event::Fact;
-use crate::event::{LEVEL_9, LEVEL_10};
+use crate::event::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::id::{GroupId, TenantId, UserId};
 use crate::name::plural;
 use crate::nouns::provider::account::{USERS_MAX, user_fact};
@@ -16,6 +16,9 @@ use crate::state::provider::Provider;
 use crate::state::{Group, State, User};
 use cvlan_proto::v1::{self, Event, event::Body, group_event, user_event::Kind};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of existing users whose display name one sync changes. Its revocations must fit into the same log entry.
+const RENAMED_MAX: usize = 1_000;
 
 /// A truncated export must not lock out the company, so the default is a fifth of the enabled users.
 pub fn max_disabled(state: &State, provider: &Provider, request: &v1::UserSyncRequest) -> u32 {
@@ -105,6 +108,7 @@ pub(super) fn decide(
     let mut admissions = Vec::new();
     let (mut active, mut suspended) = (BTreeSet::new(), BTreeSet::new());
     let mut members = Members::new();
+    let mut renamed = 0;
     for ((entry, found), new_id) in request.users.iter().zip(matches).zip(new_ids) {
         let is_allowed = provider.allowed_groups.iter().any(|it| lists_group(entry, it));
         let is_excluded =
@@ -131,6 +135,10 @@ pub(super) fn decide(
         }
 
         let id = found.map_or(*new_id, |(user, _)| user.id);
+        if mark.level >= LEVEL_11 && (found.is_none() || renamed < RENAMED_MAX) {
+            let has_changed = directory.set_display_name(id, entry.display_name());
+            renamed += usize::from(has_changed && found.is_some());
+        }
         suspended.extend(entry.suspended.then_some(id));
         active.extend(is_active.then_some(id));
         for group in &entry.groups {
@@ -351,6 +359,12 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                         &e.user_id,
                         "",
                     ));
+                }
+                Kind::ProfileChanged(e) => {
+                    let update = change("update", &e.user_id, "");
+                    if plan.changes.last().is_none_or(|it| it.user != update.user) {
+                        plan.changes.push(update);
+                    }
                 }
                 Kind::Enabled(e) => plan.changes.push(change("enable", &e.user_id, "")),
                 // cvlanctl finds the suspensions that a file would lift by this action.

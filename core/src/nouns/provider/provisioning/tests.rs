@@ -54,6 +54,7 @@ fn sync_of(w: &World, entries: &str, max_disabled: Option<u32>) -> Command {
             external_id: id.to_owned(),
             suspended: first.ends_with('!'),
             groups: parts.map(str::to_owned).collect(),
+            display_name: None,
         }
     });
     let (users, sets_groups): (Vec<_>, _) = (users.collect(), entries.contains('+'));

@@ -8,6 +8,7 @@ use crate::nouns::provider::account::{
     user_fact,
 };
 use crate::nouns::provider::disabling::{lift, may_disable, not_admitted, suspend};
+use crate::nouns::provider::profile::{assign_name, clean_display_name};
 use crate::nouns::provider::revocation::revocation_of_identity;
 use crate::nouns::provider::standing::{Memberships, has_logged_in};
 use crate::policy::selector::Term;
@@ -196,6 +197,16 @@ impl<'s> Directory<'s> {
         Ok(())
     }
 
+    /// Returns true if the name changes. An empty name keeps the stored one.
+    pub fn set_display_name(&mut self, id: UserId, text: &str) -> bool {
+        let name = clean_display_name(text);
+        let fact =
+            assign_name(self.state, self.provider.tenant, id, &name).filter(|_| !name.is_empty());
+        let changes = fact.is_some();
+        self.facts.extend(fact);
+        changes
+    }
+
     /// `unlisted` is as in [`v1::UserDisabled`].
     pub fn disable(&mut self, id: UserId, unlisted: Option<bool>) {
         let by_sync = self.is_sync
@@ -219,7 +230,10 @@ impl<'s> Directory<'s> {
         if identity.subject.is_empty() && !name.eq_ignore_ascii_case(&identity.external_name) {
             self.check_nothing_to_inherit(user)?;
         }
-        if (name, id) != (&*identity.external_name, &*identity.external_id) || identity.is_deleted {
+        if (name, id) != (&*identity.external_name, &*identity.external_id)
+            || identity.is_deleted
+            || identity.awaits_directory
+        {
             self.push(provisioned(user, (name, id), false));
         }
         let own = own_disabling(self.state, user);
@@ -349,7 +363,7 @@ pub(super) fn create(
     let found = directory.by_subject(external_id).or_else(|| directory.by_name(name, external_id));
     let found_id = found.map(|(user, _)| user.id);
     if let Some((holder, identity)) = directory.holder_of(name)
-        && !(identity.is_deleted && Some(holder.id) == found_id)
+        && !((identity.is_deleted || identity.awaits_directory) && Some(holder.id) == found_id)
     {
         return Err(name_taken(name, holder));
     }
@@ -457,5 +471,6 @@ pub(crate) fn apply(state: &mut State, stamp: Stamp, event: &v1::UserProvisioned
     identity.external_name = event.external_name.as_str().into();
     identity.external_id = event.external_id.as_str().into();
     identity.is_deleted = event.deleted;
+    identity.awaits_directory = false;
     *updated_ms = stamp.time_ms;
 }

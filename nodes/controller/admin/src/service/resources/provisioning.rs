@@ -43,7 +43,8 @@ pub async fn write(
         | Action::Sync { .. }
         | Action::RemoveActive(..)
         | Action::RevocationsOf(_) => true,
-        Action::CreateGroup(..)
+        Action::SetDisplayName(..)
+        | Action::CreateGroup(..)
         | Action::UpdateGroup(..)
         | Action::DeleteGroup(_)
         | Action::IdentifiedGroup { .. } => false,

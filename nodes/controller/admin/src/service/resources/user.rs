@@ -2,10 +2,11 @@
 
 use crate::service::call::{Call, CallContext, Reply};
 use crate::service::collection::{Collection, Rendered, Source};
+use crate::service::history::change::ledger;
 use crate::service::resources::user_details;
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
-use cvlan_core::rules::LEVEL_9;
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, SESSIONS_LEVEL};
+use cvlan_core::rules::{LEVEL_9, LEVEL_11};
 use cvlan_core::user::{
     PASSWORD_MAX, REVOCATION_RETENTION_MS, User, UserCommand, check_local, password_check,
 };
@@ -35,7 +36,9 @@ pub async fn list(Call { cx, .. }: Call<op::UserList>) -> Reply<v1::UserList> {
     for item in &mut page.body.items {
         if let Some(user) = head.state.users.get(&UserId::of(&item.id)) {
             item.totp = user.totp.is_some().then_some(true);
-            let v1::User { identity, provider, disabled, .. } = user.to_proto_in(&head.state);
+            let v1::User { identity, provider, disabled, display_name, .. } =
+                user.to_proto_in(&head.state);
+            item.display_name = display_name;
             (item.identity, item.provider, item.disabled) = (identity, provider, disabled);
         }
     }
@@ -83,30 +86,44 @@ impl Collection for v1::User {
     }
 }
 
-pub async fn create(Call { cx, body, .. }: Call<op::UserCreate>) -> Reply<v1::User> {
+pub async fn create(Call { cx, body: mut request, .. }: Call<op::UserCreate>) -> Reply<v1::User> {
     let tenant = cx.tenant_id();
-    password_check(&body.password)?;
-    let password_hash = cx.app.security.auth.passwords.hash(body.password).await?;
+    let is_local = request.external_name.is_none() && request.provider.is_none();
+    let password = std::mem::take(&mut request.password);
+    let mut password_hash = String::new();
+    if is_local || !password.is_empty() {
+        password_check(&password)?;
+        password_hash = cx.app.security.auth.passwords.hash(password).await?;
+    }
     let id = UserId(uuid_sorted(now_ms()));
-    let command =
-        UserCommand::Create { tenant, id, name: body.name, role: body.role, password_hash };
-    cx.write_resource(id, Command::User(command)).await
+    // A leader of an earlier version knows only this command.
+    if is_local && request.groups.is_none() && request.display_name.is_none() {
+        let v1::UserCreateRequest { name, role, .. } = request;
+        let command = UserCommand::Create { tenant, id, name, role, password_hash };
+        return cx.write_resource(id, Command::User(command)).await;
+    }
+
+    cx.app.require_level(LEVEL_11)?;
+    let command = Command::User(UserCommand::Add { tenant, id, request, password_hash });
+    Box::pin(ledger::await_if_needed(&cx.app, cx.caller()?, tenant, &command)).await?;
+    cx.write_resource(id, command).await
 }
 
-/// Changes a user's role, or disables or enables the user. Each revokes all their sessions.
+/// Changes a user's role or display name, or disables or enables the user.
 pub async fn update(Call { cx, path, body }: Call<op::UserUpdate>) -> Reply<v1::User> {
     let tenant = cx.tenant_id();
     let user = find(&cx.head.state, tenant, &path.user)?;
     let id = user.id;
-    let (level, command) = match (body.role, body.disabled) {
-        (None, None) => {
+    let (level, command) = match (body.role, body.disabled, body.display_name) {
+        (None, None, None) => {
             return Ok(cx.read(user.to_proto_in(&cx.head.state)).revision(user.revision.0));
         }
-        (Some(role), None) => (EDITS_LEVEL, UserCommand::Role { tenant, id, role }),
-        (None, Some(true)) => return disable(cx, id).await,
-        (None, Some(false)) => (LEVEL_8, UserCommand::Enable { tenant, id }),
-        (Some(_), Some(_)) => {
-            let detail = "a request changes either `role` or `disabled`; send two requests";
+        (Some(role), None, None) => (EDITS_LEVEL, UserCommand::Role { tenant, id, role }),
+        (None, Some(true), None) => return disable(cx, id).await,
+        (None, Some(false), None) => (LEVEL_8, UserCommand::Enable { tenant, id }),
+        (None, None, Some(name)) => (LEVEL_11, UserCommand::SetDisplayName { tenant, id, name }),
+        _ => {
+            let detail = "a request changes one of `role`, `disabled` and `displayName`; send a request for each";
             return Err(Problem::invalid("body_invalid", detail));
         }
     };

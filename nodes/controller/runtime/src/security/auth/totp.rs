@@ -194,6 +194,7 @@ mod tests {
             role: Role::Superadmin,
             password_hash: "".into(),
             identity: None,
+            profile: Default::default(),
             totp: None,
             disabled: false,
             last_login_ms: 0,

@@ -74,7 +74,11 @@ pub fn schemas(base: &str) -> Vec<Value> {
         "name": "active", "type": "boolean", "multiValued": false, "required": false,
         "mutability": "readWrite", "returned": "default",
     });
-    let user = [required("userName", "string", "server"), active];
+    let display_name = json!({
+        "name": "displayName", "type": "string", "multiValued": false, "required": false,
+        "caseExact": false, "mutability": "readWrite", "returned": "default", "uniqueness": "none",
+    });
+    let user = [required("userName", "string", "server"), active, display_name];
     vec![
         schema("User", json!(user)),
         schema("Group", json!([required("displayName", "string", "server"), members])),

@@ -223,3 +223,20 @@ pub fn external_id(operations: &[Operation<'_>]) -> Result<Option<String>, Probl
 pub fn removes_active(operations: &[Operation<'_>]) -> bool {
     operations.iter().rfind(|it| it.path == "active").is_some_and(|it| it.op == Op::Remove)
 }
+
+/// A user's `displayName`, or else the full `name`; empty if the operations remove it. A malformed value is ignored.
+pub fn display_name(operations: &[Operation<'_>]) -> Option<String> {
+    let last = |path: &str| operations.iter().rfind(|it| it.path == path);
+    let full_name = || {
+        let name = last("name")?.value;
+        let part = |key: &str| field(name, key)?.as_str().filter(|it| !it.is_empty());
+        let joined = || Some(format!("{} {}", part("givenName")?, part("familyName")?));
+        part("formatted").map(str::to_owned).or_else(joined)
+    };
+    match last("displayname") {
+        Some(operation) if operation.op == Op::Remove => Some(String::new()),
+        operation => {
+            operation.and_then(|it| it.text().ok()).filter(|it| !it.is_empty()).or_else(full_name)
+        }
+    }
+}

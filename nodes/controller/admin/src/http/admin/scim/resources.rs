@@ -14,14 +14,14 @@ use cvlan_core::provider::provisioning::{
     Action, GroupEdit, UserEdit, find_group, find_group_by_name, find_user, find_user_by_name,
 };
 use cvlan_core::provider::{Identity, Provider, provider_unknown};
-use cvlan_core::rules::LEVEL_9;
+use cvlan_core::rules::{LEVEL_9, LEVEL_11};
 use cvlan_core::user::User;
 use cvlan_runtime::base::clock::{now_ms, rfc3339};
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::base::random::uuid_sorted;
 use cvlan_runtime::http::body::parse_json;
 use cvlan_runtime::security::auth::Principal;
-use cvlan_runtime::service::Output;
+use cvlan_runtime::service::{Caller, Output};
 use http::{HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -85,6 +85,7 @@ impl<'c> View<'c> {
         let name = searched.filter(|name| !name.eq_ignore_ascii_case(stored)).unwrap_or(stored);
         let own = json!({
             "userName": name,
+            "displayName": user.profile.is_name_assigned.then_some(&user.profile.display_name),
             "externalId": Some(&*identity.external_id).filter(|id| !id.is_empty()),
             "active": (!identity.is_active_removed).then_some(!user.is_deactivated()),
         });
@@ -295,12 +296,48 @@ fn action_of(call: &RawCall, method: &Method) -> Result<Action, Problem> {
     )
 }
 
+/// Stores the display name of a request whose action has succeeded.
+async fn write_display_name(
+    call: &RawCall,
+    provider: &Provider,
+    action: &Action,
+) -> Result<(), Problem> {
+    let head = call.cx.app.log.head();
+    let user = match action {
+        Action::CreateUser(_, edit) => find_user_by_name(
+            &head.state,
+            provider,
+            edit.external_name.as_deref().unwrap_or_default(),
+        ),
+        Action::UpdateUser(id, _) | Action::RemoveActive(id, _) => {
+            head.state.users.get(id).map(|it| &**it)
+        }
+        _ => None,
+    };
+    let Some(user) = user.filter(|_| head.feature_level >= LEVEL_11) else { return Ok(()) };
+    let body: Value = parse_json(&call.body)?;
+    let is_patch = call.route.method == Method::PATCH;
+    let operations = if is_patch { parse::patch(&body)? } else { parse::resource(&body)? };
+    let is_new =
+        |name: &String| !user.profile.is_name_assigned || *name != user.profile.display_name;
+    let Some(name) = parse::display_name(&operations).filter(is_new) else { return Ok(()) };
+
+    let caller = Caller { idempotency: None, ..call.cx.caller()?.clone() };
+    provisioning::write(&call.cx.app, &caller, provider, Action::SetDisplayName(user.id, name))
+        .await
+        .map(drop)
+}
+
 pub async fn write(call: RawCall) -> Result<Response, Problem> {
     let method = call.route.method;
     let provider = View::new(&call, &call.cx.head.state)?.provider;
     let (action, (kind, id)) = (action_of(&call, method)?, target(&call));
     let output =
         provisioning::write(&call.cx.app, call.cx.caller()?, provider, action.clone()).await?;
+    // An error would tell the directory that a creation or a deactivation has failed.
+    if let Err(problem) = Box::pin(write_display_name(&call, provider, &action)).await {
+        tracing::warn!(code = problem.code, "cannot store a display name from SCIM");
+    }
     let head = call.cx.app.log.head();
     let view = View::new(&call, &head.state)?;
     let action = match action {
@@ -329,6 +366,7 @@ pub async fn write(call: RawCall) -> Result<Response, Problem> {
         Action::DeleteUser(_)
         | Action::DeleteGroup(_)
         | Action::Sync { .. }
+        | Action::SetDisplayName(..)
         | Action::IdentifiedGroup { .. }
         | Action::RevocationsOf(_) => {
             return reply::no_content(output.map(drop));

@@ -1,13 +1,14 @@
 //! The second step of a login: exchanges the provider's code for an ID token, and that for a grant.
 
+use super::profile::ProfileClaims;
 use super::refusal;
 use crate::service::resources::oidc::claims::{self, id_token_invalid};
 use crate::service::resources::oidc::client::{self, CodeExchange, issuer_of, provider_refused};
-use crate::service::resources::oidc::grant::issue_grant;
+use crate::service::resources::oidc::grant::{Authentication, issue_grant};
 use crate::service::resources::oidc::sealed::open;
 use crate::service::resources::oidc::start::{PendingLogin, ReturnTo};
 use cvlan_core::State;
-use cvlan_core::provider::{Provider, VerifiedLogin};
+use cvlan_core::provider::Provider;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::security::auth::external_jwt::time_claim;
@@ -58,11 +59,10 @@ impl Callback {
         attempt: &mut LoginAttempt,
     ) -> Result<String, Problem> {
         attempt.set_identity(state, &self.provider, None);
-        let (login, auth_time) = self.verify(app, state, path, query, attempt).await?;
-        issue_grant(app, state, &self.provider, login, auth_time, &self.login.request)
+        let authentication = self.verify(app, state, path, query, attempt).await?;
+        issue_grant(app, state, &self.provider, authentication, &self.login.request)
     }
 
-    /// Also returns when the provider authenticated the user.
     async fn verify(
         &self,
         app: &App,
@@ -70,7 +70,7 @@ impl Callback {
         path: &str,
         query: &Params,
         attempt: &mut LoginAttempt,
-    ) -> Result<(VerifiedLogin, Option<u64>), Problem> {
+    ) -> Result<Authentication, Problem> {
         let (provider, issuer) = (&*self.provider, issuer_of(app, &self.provider));
         let discovery = issuer.discover(DOCUMENT_MAX_AGE).await?;
         // The mix-up attack (RFC 9700, section 4.4): one provider passes the browser on to another, and would
@@ -128,6 +128,7 @@ impl Callback {
             Some(_) | None => Default::default(),
         };
         let auth_time = time_claim(&id_token, "auth_time");
+        let profile = ProfileClaims::read(provider, [&id_token, &userinfo]);
         let login = claims::read_login(provider, id_token, userinfo, uses_groups)?;
         // An administrator needs the provider's spelling of the groups to map them.
         if let Some(groups) = login.groups.as_ref().filter(|_| !provider.groups_claim.is_empty()) {
@@ -141,6 +142,6 @@ impl Callback {
                 "the identity provider sent a user's groups"
             );
         }
-        Ok((login, auth_time))
+        Ok(Authentication { login, profile, auth_time })
     }
 }

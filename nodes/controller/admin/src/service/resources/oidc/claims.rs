@@ -16,7 +16,7 @@ pub(super) fn id_token_invalid(error: TokenError) -> Problem {
     Problem::new(StatusCode::BAD_GATEWAY, "id_token_invalid", detail)
 }
 
-fn text_claim<'c>(claims: &'c ExternalClaims, name: &str) -> Option<&'c str> {
+pub(super) fn text_claim<'c>(claims: &'c ExternalClaims, name: &str) -> Option<&'c str> {
     claims.get(name).and_then(Value::as_str).filter(|text| !text.is_empty())
 }
 

@@ -1,5 +1,6 @@
 //! The last step of a login: the client exchanges the grant and its verifier for a session.
 
+use super::profile::ProfileClaims;
 use super::refusal;
 use crate::service::resources::oidc::sealed::{Validity, challenge_of, open, seal};
 use crate::service::resources::oidc::start::{ReturnTo, StartRequest};
@@ -7,6 +8,7 @@ use cvlan_core::auth::login_expiry::login_expiry_ms;
 use cvlan_core::id::UserId;
 use cvlan_core::provider::login::CLAIM_ABSENT;
 use cvlan_core::provider::{Provider, VerifiedLogin};
+use cvlan_core::rules::LEVEL_11;
 use cvlan_core::user::UserCommand;
 use cvlan_core::{Command, CommandEnvelope, Meta, State};
 use cvlan_proto::v1;
@@ -27,6 +29,14 @@ const PASTED_GRANT_LIFETIME_S: u64 = 5 * 60;
 /// Minimum length of a verifier (RFC 7636, section 4.1).
 const VERIFIER_MIN: usize = 43;
 
+/// The verified claims of a login.
+pub(super) struct Authentication {
+    pub login: VerifiedLogin,
+    pub profile: ProfileClaims,
+    /// When the provider authenticated the user.
+    pub auth_time: Option<u64>,
+}
+
 #[derive(Serialize, Deserialize)]
 struct Grant {
     validity: Validity,
@@ -34,6 +44,8 @@ struct Grant {
     /// Without its groups.
     login: VerifiedLogin,
     groups: Option<PackedGroups>,
+    #[serde(default)]
+    profile: ProfileClaims,
     /// A grant that is redeemed twice yields the same session, so one logout ends both.
     sid: String,
     session_expires_s: u64,
@@ -82,8 +94,7 @@ pub(super) fn issue_grant(
     app: &App,
     state: &State,
     provider: &Provider,
-    mut login: VerifiedLogin,
-    auth_time: Option<u64>,
+    Authentication { mut login, profile, auth_time }: Authentication,
     request: &StartRequest,
 ) -> Result<String, Problem> {
     let is_pasted = request.return_to == ReturnTo::Paste;
@@ -95,6 +106,7 @@ pub(super) fn issue_grant(
         challenge: request.challenge.clone(),
         groups: login.groups.take().map(|claimed| PackedGroups::new(&relevant, &claimed)),
         login,
+        profile,
         sid: hex::encode(bytes::<16>()),
         session_expires_s: expires_ms / 1000,
         auth_time,
@@ -132,8 +144,13 @@ pub async fn redeem(
         Problem { detail: detail.into(), ..problem }
     };
     let new_id = UserId(uuid_sorted(now_ms()));
-    let command = Command::User(UserCommand::Login { new_id, login: grant.login });
-    let command = CommandEnvelope { meta, command };
+    let command = Command::User(
+        match grant.profile.email.clone().filter(|_| head.feature_level >= LEVEL_11) {
+            Some(email) => UserCommand::LoginWithEmail { new_id, login: grant.login, email },
+            None => UserCommand::Login { new_id, login: grant.login },
+        },
+    );
+    let command = CommandEnvelope { meta: meta.clone(), command };
     let after = match App::dry_run_envelope(&head, &command) {
         Ok(after) => after,
         Err(problem) => {
@@ -146,6 +163,9 @@ pub async fn redeem(
         head = app.log.head();
         attempt.set_identity(&head.state, &provider, Some(&subject));
     }
+    let user_id = head.state.user_by_identity(provider.id, &subject).ok_or_else(invalid)?.id;
+    Box::pin(grant.profile.record(app, meta, &provider, user_id)).await;
+    head = app.log.head();
     let user = head.state.user_by_identity(provider.id, &subject);
     let user = user.filter(|user| !user.disabled).ok_or_else(invalid)?;
     let auth = &app.security.auth;

@@ -10,6 +10,7 @@ pub mod callback;
 mod claims;
 mod client;
 pub mod grant;
+mod profile;
 mod refusal;
 mod sealed;
 pub mod start;
