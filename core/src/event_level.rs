@@ -34,6 +34,9 @@ pub fn event_level_min(body: &Body) -> u32 {
         }
         _ => {}
     }
+    if names_helpdesk(body) {
+        return LEVEL_11;
+    }
     if needs_level_10(body) {
         return LEVEL_10;
     }
@@ -41,6 +44,29 @@ pub fn event_level_min(body: &Body) -> u32 {
         return LEVEL_9;
     }
     noun_level(body).max(later_level(body))
+}
+
+/// An older cluster member would skip a user, key or mapping with this role.
+fn names_helpdesk(body: &Body) -> bool {
+    // A provider's mapping is ROLE=GROUP.
+    let is_named =
+        |text: &String| text.split('=').next().map(str::trim) == Some(Role::Helpdesk.as_str());
+    match body {
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::Created(e)) }) => is_named(&e.role),
+        Body::User(v1::UserEvent { kind: Some(user_event::Kind::RoleChanged(e)) }) => {
+            is_named(&e.role)
+        }
+        Body::ApiKey(v1::ApiKeyEvent { kind: Some(v1::api_key_event::Kind::Created(e)) }) => {
+            is_named(&e.role)
+        }
+        Body::Provider(v1::ProviderEvent {
+            kind: Some(v1::provider_event::Kind::Created(e) | v1::provider_event::Kind::Updated(e)),
+        }) => is_named(&e.default_role) || e.roles.iter().any(is_named),
+        Body::Totp(v1::TotpEvent { kind: Some(v1::totp_event::Kind::RequirementChanged(e)) }) => {
+            e.roles.iter().any(is_named)
+        }
+        _ => false,
+    }
 }
 
 fn needs_level_10(body: &Body) -> bool {

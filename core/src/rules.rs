@@ -59,6 +59,7 @@ impl StateMachine for Rules {
         }
         let events = fold::envelopes(state, ctx, meta, facts);
         authorize_events(state, &meta.actor, ctx.present_ms(), &events)?;
+        change::helpdesk::check_helpdesk(state, ctx, &command.command, &events)?;
         change::check_revocations(state, &command.command, &events)?;
         change::check_ssh_access(state, ctx, command, &events)?;
         Ok(events)

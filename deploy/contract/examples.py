@@ -87,6 +87,7 @@ def change_nodes(resources: Resources) -> None:
     camera = {"cvlan": "office", "name": "camera", "wgPublicKey": wg_key("camera")}
     for dry_run in (True, False):
         api.call("nodeBulkCreate", {"items": [camera], "dryRun": dry_run})
+    api.call("helpdeskActionList", {"ids": [api.call("nodeGet")["id"]]})
     api.call("nodeConsequenceList", {"nodes": [resources.machine]})
     api.call("nodeBulkUpdate", {"nodes": ["camera"], "delete": True})
     api.call("groupUpdate", {"description": "all printers"})

@@ -13,6 +13,7 @@ pub mod document;
 pub mod new_file;
 pub mod notice;
 pub mod range_notes;
+mod role_warning;
 pub mod sentence;
 
 #[cfg(test)]

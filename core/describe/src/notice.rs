@@ -1,5 +1,6 @@
-//! What the author of a command without a plan has to know: the revocations that it removed, and the rules that now allow more.
+//! What the author of a command without a plan has to know: the revocations that it removed, and the rules and roles that now allow more.
 
+use crate::role_warning::role_warnings;
 use cvlan_core::Rules;
 use cvlan_core::id::{CommandId, Key};
 use cvlan_core::machine::StateMachine as _;
@@ -18,7 +19,10 @@ const REASON_MAX: usize = 80;
 /// Returns false if [`notices`] would find none. A change set has the notes of its plan instead.
 pub fn may_have_notices(events: &[Event]) -> bool {
     let is_change_set = events.first().is_some_and(|it| kind_of(it).0 == "change");
-    !is_change_set && events.iter().any(|it| may_undo_revocation(it) || changes_address(it))
+    !is_change_set
+        && events
+            .iter()
+            .any(|it| may_undo_revocation(it) || changes_address(it) || may_add_role_warning(it))
 }
 
 fn may_undo_revocation(event: &Event) -> bool {
@@ -27,6 +31,20 @@ fn may_undo_revocation(event: &Event) -> bool {
             e.status() == Status::Active.as_str()
         }
         _ => matches!(kind_of(event), ("user", "enabled" | "role_changed")),
+    }
+}
+
+fn may_add_role_warning(event: &Event) -> bool {
+    match &event.body {
+        Some(Body::Policy(v1::PolicyEvent { kind: Some(v1::policy_event::Kind::Changed(e)) })) => {
+            e.ssh.is_some() || e.ssh_edits.is_some()
+        }
+        Some(Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) })) => {
+            !e.added_user_ids.is_empty()
+        }
+        _ => {
+            matches!(kind_of(event), ("provider", "created" | "updated") | ("user", "role_changed"))
+        }
     }
 }
 
@@ -48,6 +66,13 @@ pub fn notices(before: &State, events: &[Event], shows_authors: bool) -> Vec<Str
     {
         let notes = address_notes(old, new, Rules::time_ms(event)).into_iter();
         notices.extend(notes.map(|it| format!("warning: {} {}: {}", it.kind, it.name, it.detail)));
+    }
+    if shows_authors && let Some(event) = events.iter().find(|it| may_add_role_warning(it)) {
+        let [old, new] = [before, &after].map(|state| {
+            let warnings = role_warnings(state, tenant_of(event), Rules::time_ms(event));
+            BTreeSet::from_iter(warnings.into_iter().map(|it| it.detail))
+        });
+        notices.extend(new.difference(&old).map(|it| format!("warning: {it}")));
     }
     notices.extend(removed_revocations(before, &after, events, shows_authors));
     notices

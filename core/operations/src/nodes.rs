@@ -10,7 +10,7 @@ operations! {
     /// Adds a plain WireGuard device.
     NodeCreate { t }: POST "/tenants/{t}/nodes" Requires(NetworkWrite, Tenant), NodeCreateRequest => CREATED Node [event: "node.created"];
     /// Changes, approves or deletes several nodes atomically.
-    NodeBulkUpdate { t }: PATCH "/tenants/{t}/nodes" Requires(NetworkWrite, Tenant), NodeBulkChangeRequest => NO_CONTENT () [event: "node.updated"];
+    NodeBulkUpdate { t }: PATCH "/tenants/{t}/nodes" Requires(NodesSupport, Tenant), NodeBulkChangeRequest => NO_CONTENT () [event: "node.updated"];
     /// Adds several plain WireGuard devices atomically.
     NodeBulkCreate { t }: POST "/tenants/{t}/nodes:bulk" Requires(NetworkWrite, Tenant), NodeBulkRequest => CREATED_OR_OK NodeBulkResponse
         [event: "node.created", body_limit: BodyLimit::Large, replay: Replay::CreatedNodes];
@@ -21,9 +21,9 @@ operations! {
     /// Returns a node.
     NodeGet { t, node }: GET(Past) "/tenants/{t}/nodes/{node}" Requires(NetworkRead, Tenant), () => OK Node;
     /// Changes a node.
-    NodeUpdate { t, node }: PATCH "/tenants/{t}/nodes/{node}" Requires(NetworkWrite, Tenant), NodeUpdateRequest => OK Node [event: "node.updated"];
+    NodeUpdate { t, node }: PATCH "/tenants/{t}/nodes/{node}" Requires(NodesSupport, Tenant), NodeUpdateRequest => OK Node [event: "node.updated"];
     /// Approves a node that awaits approval.
-    NodeApprove { t, node }: POST "/tenants/{t}/nodes/{node}/approve" Requires(NetworkWrite, Tenant), () => OK Node [event: "node.approved"];
+    NodeApprove { t, node }: POST "/tenants/{t}/nodes/{node}/approve" Requires(NodesSupport, Tenant), () => OK Node [event: "node.approved"];
     /// Replaces a node's tags.
     NodeTagsSet { t, node }: PUT "/tenants/{t}/nodes/{node}/tags" Requires(NetworkWrite, Tenant), NodeTagsRequest => OK Node
         [event: "node.tags_changed"];

@@ -12,22 +12,24 @@ operations! {
     /// Returns a user.
     UserGet { t: Option, user }: GET(Past) "/tenants/{t}/users/{user}" Requires(UsersRead, Tenant), () => OK User;
     /// Changes a user's role or display name, or disables or enables the user.
-    UserUpdate { t: Option, user }: PATCH "/tenants/{t}/users/{user}" Requires(UsersWrite, Tenant), UserUpdateRequest => OK User
+    UserUpdate { t: Option, user }: PATCH "/tenants/{t}/users/{user}" Requires(UsersSupport, Tenant), UserUpdateRequest => OK User
         [event: "user.role_changed", replay: Replay::UserUpdate];
     /// Sets a user's password.
     UserPasswordReset { t: Option, user }: POST "/tenants/{t}/users/{user}/password"
-        Requires(UsersWrite, Tenant), PasswordResetRequest => NO_CONTENT () [event: "user.password_changed"];
+        Requires(UsersSupport, Tenant), PasswordResetRequest => NO_CONTENT () [event: "user.password_changed"];
     /// Links a user to an account at an identity provider.
     UserLink { t: Option, user }: POST "/tenants/{t}/users/{user}/link" Requires(UsersWrite, Tenant), UserLinkRequest => OK User
         [event: "user.linked"];
     /// Removes a user's second factor.
-    UserTotpReset { t: Option, user }: DELETE "/tenants/{t}/users/{user}/totp" Requires(UsersWrite, Tenant), () => NO_CONTENT ()
+    UserTotpReset { t: Option, user }: DELETE "/tenants/{t}/users/{user}/totp" Requires(UsersSupport, Tenant), () => NO_CONTENT ()
         [event: "totp.disabled"];
     /// Ends all sessions of a user.
-    UserSessionsEnd { t, user }: DELETE "/tenants/{t}/users/{user}/sessions" Requires(UsersWrite, Tenant), () => NO_CONTENT ()
+    UserSessionsEnd { t, user }: DELETE "/tenants/{t}/users/{user}/sessions" Requires(UsersSupport, Tenant), () => NO_CONTENT ()
         [event: "user.session_ended"];
     /// Lists the access that offboarding missed or would miss.
     AccessWarningList { t }: GET(Live) "/tenants/{t}/access-warnings" Requires(UsersRead, Tenant), () => OK AccessWarningList;
+    /// Lists what the role helpdesk may do with these users and nodes.
+    HelpdeskActionList { t }: POST "/tenants/{t}/helpdesk-actions" Requires(UsersSupport, Tenant), HelpdeskActionsRequest => OK HelpdeskActionsList;
     /// Deletes a user.
     UserDelete { t: Option, user }: DELETE "/tenants/{t}/users/{user}" Requires(UsersWrite, Tenant), () => NO_CONTENT () [event: "user.deleted"];
     /// Erases the flows and logins of a deleted user.

@@ -15,23 +15,17 @@ pub use crate::auth::role::Role;
 /// Returns true if a user or API key with this role and own tenant (nil = global) has the
 /// permission in the target tenant (nil = the cluster).
 pub fn allowed(role: Role, own_tenant: TenantId, permission: Permission, tenant: TenantId) -> bool {
-    use Permission as P;
-    let is_in_scope = own_tenant.is_nil() || own_tenant == tenant;
-    let role_allows = match permission {
-        _ if role == Role::Superadmin => own_tenant.is_nil(),
-        P::ClusterWrite => false,
-        P::ClusterRead => role == Role::Auditor && own_tenant.is_nil(),
-        P::UsersWrite | P::DnsRedirect | P::Provision => role == Role::Tenantadmin,
-        P::UsersRead | P::AuditRead | P::FlowsRead => {
-            matches!(role, Role::Tenantadmin | Role::Auditor)
-        }
-        P::NetworkWrite | P::PolicyWrite => matches!(role, Role::Tenantadmin | Role::Member),
-        P::NetworkRead => role != Role::Basic,
-        P::OwnNodes => !own_tenant.is_nil(),
-    };
-    // Only a superadmin and a global auditor have access to more than one tenant.
-    let global = matches!(role, Role::Superadmin | Role::Auditor);
-    role_allows && is_in_scope && (global || !own_tenant.is_nil())
+    role.grants(permission, own_tenant.is_nil()) && (own_tenant.is_nil() || own_tenant == tenant)
+}
+
+/// The role of the user or API key that caused an event.
+pub(crate) fn role_of_author(state: &State, event: &cvlan_proto::v1::Event) -> Option<Role> {
+    let author = event.actor.as_ref()?;
+    match author.kind.as_str() {
+        "user" => Some(state.users.get(&UserId::of(&author.id))?.role),
+        "api_key" => Some(state.api_keys.get(ApiKeyId::of(&author.id))?.role),
+        _ => None,
+    }
 }
 
 /// Checks that the actor has the permission in the target tenant (nil = the cluster). Machines and
@@ -59,7 +53,8 @@ pub fn permit(
             (key.role, key.tenant)
         }
         Actor::Node(..) | Actor::Token(_) | Actor::VRouter(..) => {
-            return Err(forbidden(permission));
+            let detail = format!("only a user or an API key can {}", permission.ability());
+            return Err(Rejection::forbidden("forbidden", detail));
         }
     };
     if allowed(role, own_tenant, permission, tenant) {
@@ -68,7 +63,7 @@ pub fn permit(
     if !tenant.is_nil() && !own_tenant.is_nil() && own_tenant != tenant {
         return Err(tenant_unknown());
     }
-    Err(forbidden(permission))
+    Err(forbidden(role, own_tenant, permission, tenant))
 }
 
 /// Returns true if the actor manages both the tenant's users and its rules. The fold of tokens depends on this, so a change
@@ -177,21 +172,24 @@ pub fn tenant_unknown() -> Rejection {
     )
 }
 
-fn forbidden(permission: Permission) -> Rejection {
-    let who = match permission {
-        Permission::ClusterWrite => "a superadmin",
-        Permission::ClusterRead => "a superadmin or a global auditor",
-        Permission::UsersWrite | Permission::DnsRedirect | Permission::Provision => {
-            "a superadmin or tenantadmin"
-        }
-        Permission::UsersRead | Permission::AuditRead | Permission::FlowsRead => {
-            "a superadmin, tenantadmin or auditor"
-        }
-        Permission::NetworkWrite | Permission::PolicyWrite => "a superadmin, tenantadmin or member",
-        Permission::NetworkRead => "the role readonly or a higher one in this tenant",
-        Permission::OwnNodes => "a user of this tenant",
+/// Names the missing permission and the administrator, and no other role that has this permission. Such a role could fail at
+/// the next check: `user disable` begins with a lookup that an auditor may do, and a `member` may not write every rule.
+fn forbidden(
+    role: Role,
+    own_tenant: TenantId,
+    permission: Permission,
+    tenant: TenantId,
+) -> Rejection {
+    let remedy = match permission {
+        Permission::OwnNodes => "log in as a user of a tenant",
+        _ if allowed(Role::Tenantadmin, tenant, permission, tenant) => "ask a tenantadmin",
+        _ => "ask a superadmin",
     };
-    Rejection::forbidden("forbidden", format!("your role does not allow this; it requires {who}"))
+    let place =
+        if role.grants(permission, own_tenant.is_nil()) { " outside its tenant" } else { "" };
+    let detail =
+        format!("the role {} cannot {}{place}; {remedy}", role.as_str(), permission.ability());
+    Rejection::forbidden("forbidden", detail)
 }
 
 #[cfg(test)]
@@ -200,13 +198,40 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
+    fn a_refusal_names_an_administrator_who_would_succeed() {
+        let own = TenantId(Uuid::from_u128(1));
+        let cluster = TenantId::default();
+        for (role, permission, tenant, end) in [
+            (Role::Member, Permission::UsersRead, own, "API keys; ask a tenantadmin"),
+            (Role::Readonly, Permission::PolicyWrite, own, "access rules; ask a tenantadmin"),
+            (
+                Role::Tenantadmin,
+                Permission::UsersWrite,
+                cluster,
+                "outside its tenant; ask a superadmin",
+            ),
+            (Role::Tenantadmin, Permission::ClusterWrite, own, "the cluster; ask a superadmin"),
+        ] {
+            let detail = forbidden(role, own, permission, tenant).detail;
+            assert!(detail.ends_with(end), "{detail}");
+        }
+    }
+
+    #[test]
     fn role_permission_matrix() {
         use Permission as P;
         let (own, other, nil) =
             (TenantId(Uuid::from_u128(1)), TenantId(Uuid::from_u128(2)), TenantId::default());
         // role, own tenant, permissions in: its own tenant, another tenant, the cluster
         type Row<'a> = (Role, TenantId, &'a [P], &'a [P], &'a [P]);
-        let table: [Row<'_>; 7] = [
+        let table: [Row<'_>; 8] = [
+            (
+                Role::Helpdesk,
+                own,
+                &[P::NodesSupport, P::UsersSupport, P::UsersRead, P::NetworkRead, P::OwnNodes],
+                &[],
+                &[],
+            ),
             (Role::Basic, own, &[P::OwnNodes], &[], &[]),
             (Role::Superadmin, nil, &P::ALL, &P::ALL, &P::ALL),
             (
@@ -214,6 +239,8 @@ mod tests {
                 own,
                 &[
                     P::UsersWrite,
+                    P::UsersSupport,
+                    P::NodesSupport,
                     P::DnsRedirect,
                     P::Provision,
                     P::UsersRead,
@@ -230,7 +257,7 @@ mod tests {
             (
                 Role::Member,
                 own,
-                &[P::NetworkWrite, P::NetworkRead, P::PolicyWrite, P::OwnNodes],
+                &[P::NetworkWrite, P::NodesSupport, P::NetworkRead, P::PolicyWrite, P::OwnNodes],
                 &[],
                 &[],
             ),

@@ -216,6 +216,7 @@ impl Authorizer<'_> {
                     self.require_users_write(tenant)?;
                 }
             }
+            Kind::KeyRenewed(_) => self.require_active_creator()?,
             Kind::Deleted(_)
             | Kind::ConfigIssued(_)
             | Kind::Replaced(_)
@@ -223,7 +224,6 @@ impl Authorizer<'_> {
             | Kind::EndpointsChanged(_)
             | Kind::TagsChanged(_)
             | Kind::Approved(_)
-            | Kind::KeyRenewed(_)
             | Kind::KeyExpiring(_)
             | Kind::Verified(_)
             | Kind::KeyExpired(_)

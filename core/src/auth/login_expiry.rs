@@ -1,5 +1,8 @@
 //! The end of a session or a node key. It falls at night, so that it interrupts no work.
 
+/// Lifetime of the keys of local users, whose sessions do not come from a provider.
+pub const LOCAL_KEY_LIFETIME_DAYS: u32 = 30;
+
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 /// 4 a.m., as the time since midnight.

@@ -6,4 +6,5 @@ pub(crate) mod forward_policy;
 pub mod login_expiry;
 mod permission;
 pub(crate) mod role;
+pub mod role_description;
 pub mod scope;

@@ -27,10 +27,14 @@ pub enum Permission {
     Provision,
     /// Read the recorded traffic. Turning flow logs on or off needs it too.
     FlowsRead,
+    /// Approve and update nodes. Without [`Self::NetworkWrite`], `change/helpdesk/` limits the result.
+    NodesSupport,
+    /// Disable users, reset their credentials and renew their keys. Without [`Self::UsersWrite`], the same limits apply.
+    UsersSupport,
 }
 
 impl Permission {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::ClusterWrite,
         Self::ClusterRead,
         Self::UsersWrite,
@@ -43,5 +47,27 @@ impl Permission {
         Self::DnsRedirect,
         Self::Provision,
         Self::FlowsRead,
+        Self::NodesSupport,
+        Self::UsersSupport,
     ];
+
+    /// Completes "the role can …".
+    pub fn ability(self) -> &'static str {
+        match self {
+            Self::ClusterWrite => "manage tenants and the cluster",
+            Self::ClusterRead => "view all tenants and the cluster",
+            Self::UsersWrite => "manage users, providers, API keys and webhooks",
+            Self::UsersRead => "view users, providers and API keys",
+            Self::AuditRead => "view events, logins and webhooks",
+            Self::NetworkWrite => "manage networks, machines, groups and tokens",
+            Self::NetworkRead => "view networks, machines and access rules",
+            Self::PolicyWrite => "change access rules",
+            Self::OwnNodes => "add machines of its own",
+            Self::DnsRedirect => "change DNS names outside a CVLAN's zone",
+            Self::Provision => "provision users",
+            Self::FlowsRead => "view recorded traffic",
+            Self::NodesSupport => "approve or update machines",
+            Self::UsersSupport => "update users or renew their machines",
+        }
+    }
 }

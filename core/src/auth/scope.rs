@@ -59,7 +59,8 @@ impl Scopes {
             P::FlowsRead => scope == FLOWS,
             // Rules and groups name users.
             P::UsersRead => scope == NETWORK || scope == USERS || scope.starts_with(PROVISION),
-            P::UsersWrite => scope == USERS,
+            P::NodesSupport => scope == NETWORK,
+            P::UsersWrite | P::UsersSupport => scope == USERS,
             P::Provision => scope == USERS || scope.starts_with(PROVISION),
             P::ClusterWrite | P::ClusterRead | P::OwnNodes => false,
         };

@@ -8,6 +8,7 @@
 pub mod access_effect;
 mod decide;
 mod dependency;
+pub mod helpdesk;
 mod ledger_replay;
 mod pending;
 pub(crate) mod provisional;

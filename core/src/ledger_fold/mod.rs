@@ -10,6 +10,7 @@ mod replay;
 mod routes;
 mod users;
 
+use crate::auth::access::role_of_author;
 use crate::event::{LEVEL_10, LEVEL_11, tenant_of, timestamp_ms};
 use crate::id::{CommandId, GroupId, Seq};
 use crate::state::ledger::{Entry, EntryKey, EntryKind, Ledger, Source};
@@ -159,7 +160,7 @@ impl Observer<'_> {
         {
             self.lift(&earlier.key);
         }
-        self.insert(entry.beside(&in_force));
+        self.insert(entry.with_role(role_of_author(self.state, self.event)).beside(&in_force));
     }
 
     fn lift_revocation(&mut self, subject: &str, event: u64) {

@@ -234,7 +234,7 @@ pub(crate) fn self_or_managed_user<'s>(
 ) -> Result<&'s User, Rejection> {
     let user = state.users.get(&id).ok_or_else(user_unknown)?;
     if !matches!(&meta.actor, Actor::User(own, _) if *own == id) {
-        permit(state, &meta.actor, Permission::UsersWrite, user.tenant).map_err(|r| {
+        permit(state, &meta.actor, Permission::UsersSupport, user.tenant).map_err(|r| {
             match r.kind {
                 crate::rejection::Kind::NotFound => user_unknown(),
                 _ => r,
@@ -254,6 +254,17 @@ fn managed_user<'s>(
     id: UserId,
 ) -> Result<&'s User, Rejection> {
     permit(state, &meta.actor, Permission::UsersWrite, tenant)?;
+    supported_user(state, meta, tenant, id)
+}
+
+/// Like [`managed_user`], for the commands that a help desk may send too.
+fn supported_user<'s>(
+    state: &'s State,
+    meta: &Meta,
+    tenant: TenantId,
+    id: UserId,
+) -> Result<&'s User, Rejection> {
+    permit(state, &meta.actor, Permission::UsersSupport, tenant)?;
     let user = state.users.get(&id).filter(|u| u.tenant == tenant).ok_or_else(user_unknown)?;
     check_revision(meta, user.revision)?;
     Ok(user)
@@ -487,7 +498,7 @@ impl Noun for UserCommand {
                     .collect())
             }
             Self::EndSessions { tenant, id } => {
-                Ok(vec![standing::end_sessions(managed_user(state, meta, *tenant, *id)?)])
+                Ok(vec![standing::end_sessions(supported_user(state, meta, *tenant, *id)?)])
             }
             Self::Link { tenant, id, request } => account::link(
                 state,
@@ -496,10 +507,10 @@ impl Noun for UserCommand {
                 context.level,
             ),
             Self::Disable { tenant, id, tokens } => {
-                account::disable(state, managed_user(state, meta, *tenant, *id)?, tokens)
+                account::disable(state, supported_user(state, meta, *tenant, *id)?, tokens)
             }
             Self::Enable { tenant, id } => {
-                let user = managed_user(state, meta, *tenant, *id)?;
+                let user = supported_user(state, meta, *tenant, *id)?;
                 let enabled = Kind::Enabled(v1::UserEnabled { user_id: id.text() });
                 Ok(Vec::from_iter(user.disabled.then(|| fact(*tenant, enabled))))
             }
@@ -814,12 +825,7 @@ pub fn role_check(role: &str, tenant: TenantId) -> Result<(), Rejection> {
             format!("unknown role {role:?}; use one of {}", role_names()),
         )
     })?;
-    let is_valid_scope = match role {
-        Role::Superadmin => tenant.is_nil(),
-        Role::Tenantadmin | Role::Member | Role::Readonly | Role::Basic => !tenant.is_nil(),
-        Role::Auditor => true,
-    };
-    if is_valid_scope {
+    if role.exists(tenant.is_nil()) {
         return Ok(());
     }
     let scope_hint =

@@ -76,6 +76,8 @@ named_enum! {
         FormerUser = "former_user",
         /// A node or its owner, and the subnet of a route that an administrator took from that node.
         RouteRefused = "route_refused",
+        /// The role `helpdesk`, and a user whose password it has set.
+        PasswordKnown = "password_known",
     }
 }
 
@@ -124,6 +126,10 @@ pub struct EntryKey {
 }
 
 impl EntryKey {
+    pub(crate) fn known_password(user: impl ToString) -> Self {
+        EntryKind::PasswordKnown.key(Role::Helpdesk.as_str(), user)
+    }
+
     pub fn to_reference(&self, seq: Seq) -> v1::LedgerReference {
         let Self { subject, kind, detail } = self.clone();
         v1::LedgerReference { subject, kind: kind.as_str().to_owned(), detail, seq: seq.0 }
@@ -202,7 +208,10 @@ impl Entry {
     pub fn new(key: EntryKey, seq: Seq) -> Self {
         Self {
             is_pinned: key.kind.is_revocation()
-                || matches!(key.kind, EntryKind::NameUnaccepted | EntryKind::RouteRefused),
+                || matches!(
+                    key.kind,
+                    EntryKind::NameUnaccepted | EntryKind::RouteRefused | EntryKind::PasswordKnown
+                ),
             key,
             seq,
             time_ms: 0,

@@ -46,6 +46,20 @@ impl Entry {
         matches!(self.source, Source::Directory | Source::Login)
     }
 
+    /// Records the author's role in a disabling, if that role may undo only some revocations.
+    pub(crate) fn with_role(mut self, role: Option<Role>) -> Self {
+        let role = role.filter(|it| {
+            matches!(it, Role::Helpdesk | Role::Member) && self.source == Source::Command
+        });
+        self.values.extend(role.map(|it| it.as_str().to_owned()));
+        self
+    }
+
+    /// The inverse of [`Self::with_role`]. A merged entry may include an administrator's command, so it has no role.
+    pub(crate) fn author_role(&self) -> Option<Role> {
+        Role::of(self.values.first()?).filter(|_| !self.is_merged())
+    }
+
     /// The role before a demotion.
     pub(crate) fn former_role(&self) -> Option<Role> {
         Role::of(self.key.detail.split('/').next()?)

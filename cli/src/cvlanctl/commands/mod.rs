@@ -24,6 +24,7 @@ pub mod policy;
 pub mod provider;
 pub mod revert;
 pub mod revocation;
+pub mod role;
 pub mod rollout;
 pub mod route;
 pub mod settings;

@@ -5,14 +5,15 @@ use crate::api::client::Client;
 use crate::api::path::Query;
 use crate::api::resource::{Resource, resource};
 use crate::api::target::{DeleteArgs, Target};
-use crate::commands::revocation::{Creator, Revoke, Scope};
+use crate::commands::revocation::{Creator, Revoke};
+use crate::commands::role::Role;
 use crate::commands::tenant::Filter;
 use crate::commands::user_sync::UserSync;
 use crate::failure::Failure;
 use crate::output::noun::{Noun, columns};
 use crate::output::print::{is_interactive, print_message};
 use crate::output::prompt;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use cvlan_operations::{
     UserCreate, UserErase, UserLink, UserList, UserPasswordReset, UserSessionsEnd, UserUpdate,
 };
@@ -172,46 +173,6 @@ received. If several users have had the name, the command lists the ids of the d
     },
 }
 
-/// The role of a user or an API key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Role {
-    /// Full access to all tenants and the cluster; always global
-    Superadmin,
-    /// Full access to one tenant
-    Tenantadmin,
-    /// May change the tenant's networks and machines
-    Member,
-    /// May view the tenant's networks and machines
-    Readonly,
-    /// May view everything, including the event log, in one tenant or, if global, in all
-    Auditor,
-    /// May add, view and remove only the user's own machines; not for API keys
-    Basic,
-}
-
-impl Role {
-    /// Returns the credentials that a user with this role may not create.
-    fn revoked_scope(self) -> Option<Scope> {
-        match self {
-            Self::Superadmin | Self::Tenantadmin => None,
-            Self::Member => Some(Scope::Accounts),
-            Self::Readonly | Self::Auditor | Self::Basic => Some(Scope::All),
-        }
-    }
-
-    /// The role's name in the API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Superadmin => "superadmin",
-            Self::Tenantadmin => "tenantadmin",
-            Self::Member => "member",
-            Self::Readonly => "readonly",
-            Self::Auditor => "auditor",
-            Self::Basic => "basic",
-        }
-    }
-}
-
 #[derive(Args)]
 pub struct NewUser {
     /// Login name of the user: a-z, 0-9 and . _ @ - [default: the external name without its domain]
@@ -246,7 +207,7 @@ impl NewUser {
         };
         Ok(UserCreateRequest {
             name,
-            role: self.role.unwrap_or(Role::Basic).name().into(),
+            role: self.role.map_or("basic", Role::name).into(),
             password,
             external_name: self.external_name,
             provider: self.provider,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The same rejection for every name, so that it does not reveal which users exist.
 fn users_hidden() -> Rejection {
-    let detail = "your role cannot view users; use the role tenantadmin or auditor, or remove the \
+    let detail = "your role cannot view users; use the role tenantadmin, or remove the \
                   users from the document";
     Rejection::forbidden("forbidden", detail)
 }

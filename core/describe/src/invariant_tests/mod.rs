@@ -9,10 +9,12 @@
 //! 6. A route that an administrator deleted never approves itself again (`routes.rs`).
 //! 7. Only an administrator gives a key an SSH login (`ssh.rs`).
 //! 8. A node or user is cut off exactly while one of its revocations is in force (`repeats.rs`).
+//! 9. A help desk changes only the standing of basic users and their personal machines, and undoes only its own revocations (`helpdesk.rs`).
 
 mod apps;
 mod claims;
 mod files;
+mod helpdesk;
 mod history;
 mod names;
 mod nodes;
@@ -257,4 +259,25 @@ fn only_administrators_widen_ssh_access_at_scale() {
         narrowed.min(refused) > 2 * seeds() as usize,
         "only {narrowed} narrowings and {refused} refusals"
     );
+}
+
+#[test]
+fn a_help_desk_stays_within_its_role_at_scale() {
+    let mut outcomes = std::collections::BTreeSet::new();
+    check_seeds(seeds() / 2, |seed| {
+        let mut run = Run::new(seed, |_| apps::Model::default());
+        let mut desk = helpdesk::Model::new(&mut run.history);
+        for _ in 0..STEPS / 3 {
+            run.step();
+            ssh::step(&mut run.history);
+            for _ in 0..8 {
+                desk.step(&mut run.history).map_err(|text| run.history.violation(text))?;
+            }
+        }
+        outcomes.append(&mut desk.outcomes);
+        Ok(())
+    });
+    for outcome in helpdesk::OUTCOMES {
+        assert!(outcomes.contains(outcome), "no history has {outcome}: {outcomes:?}");
+    }
 }

@@ -89,7 +89,7 @@ fn edit_policy(history: &mut History, choice: u64) -> Option<Command> {
     set_policy(history, &request)
 }
 
-fn edit(history: &mut History) -> Option<Command> {
+pub fn edit(history: &mut History) -> Option<Command> {
     let current = history.world.first_tenant();
     let rng = &mut history.rng;
     let target = rng.pick(current.nodes.values())?;
@@ -259,6 +259,20 @@ impl Model {
         history.writes.drain(..).try_for_each(|write| self.check_write(&write))
     }
 
+    /// Returns true if both nodes have the same owner, and only the member had disabled one of them.
+    fn is_undo_within_one_user(&self, write: &AcceptedWrite, login: &Login) -> bool {
+        let before = &write.before.tenants[&tenant(1)];
+        let find = |id| {
+            before.nodes.values().map(|it| &**it).chain(&self.prospects).find(|it| it.id == id)
+        };
+        let [Some(source), Some(server)] = login.nodes.map(find) else { return false };
+        let revocations = [source, server].map(|it| before.disablings_of(it)).concat();
+        source.owner.is_some()
+            && source.owner == server.owner
+            && !revocations.is_empty()
+            && revocations.iter().all(|it| it.author == format!("u{MEMBER}"))
+    }
+
     fn check_write(&mut self, write: &AcceptedWrite) -> Result<(), String> {
         let [before, after] = [&write.before, &write.after].map(|it| &it.tenants[&tenant(1)]);
         let ended = before.pending_changes.iter().find(|it| after.pending_change(it.id).is_none());
@@ -282,7 +296,8 @@ impl Model {
             allowed.extend(self.logins(&write.before, confirmed, write.now_ms));
         }
 
-        let mut gained = actual.difference(&allowed);
+        let mut gained =
+            actual.difference(&allowed).filter(|it| !self.is_undo_within_one_user(write, it));
         match gained.find(|it| !it.nodes.iter().any(|id| is_self_service(write, *id))) {
             Some(Login { nodes, account, .. }) => Err(format!(
                 "{:?} gave {nodes:?} the account {account} by {:?}",

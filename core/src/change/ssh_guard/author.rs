@@ -8,7 +8,7 @@ use crate::nouns::node::NodeCommand;
 use crate::nouns::policy::PolicyCommand;
 use crate::nouns::user::UserCommand;
 use crate::nouns::{Command, CommandEnvelope};
-use crate::state::State;
+use crate::state::{Role, State};
 
 /// An author who may not widen SSH access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +27,9 @@ impl Author {
         match (actor, innermost(&envelope.command)) {
             _ if is_administrator(state, actor, tenant) => None,
             (_, Command::User(UserCommand::Provision(_))) => None,
-            (Actor::User(id, _), Command::Node(NodeCommand::Own(_) | NodeCommand::AppLogin(_))) => {
-                Some(Self::Owner(*id))
-            }
+            (Actor::User(id, _), command) if is_self_service(command) => Some(Self::Owner(*id)),
+            // `change/helpdesk/` lets it admit only the keys that their owners have added.
+            _ if is_active_helpdesk(state, actor) => None,
             (Actor::Token(id), _) => {
                 let token = state.tenants.get(&tenant).and_then(|it| it.tokens.get(id));
                 let administers =
@@ -54,6 +54,22 @@ impl Author {
                 "ask one to make this change (an API key with scopes needs both network and users)"
             }
         }
+    }
+}
+
+/// Returns true for a command about the caller's own nodes, which every role may send.
+pub(in crate::change) fn is_self_service(command: &Command) -> bool {
+    matches!(innermost(command), Command::Node(NodeCommand::Own(_) | NodeCommand::AppLogin(_)))
+}
+
+fn is_active_helpdesk(state: &State, actor: &Actor) -> bool {
+    match actor {
+        Actor::User(id, _) => state.users.get(id).is_some_and(|it| it.role == Role::Helpdesk),
+        Actor::ApiKey(id, _) => {
+            let key = state.api_keys.get(*id);
+            key.is_some_and(|it| it.role == Role::Helpdesk && !it.is_creator_offboarded(state))
+        }
+        _ => false,
     }
 }
 

@@ -92,6 +92,11 @@ impl<'a> Clause<'a> {
             && self.ends().iter().all(|end| end.except.is_empty() && includes(&end.any_of, &any))
     }
 
+    /// Returns true if both nodes of every pair have the same owner.
+    pub fn is_within_one_user(self) -> bool {
+        self.ends().iter().any(|end| end.any_of.iter().all(|it| it.0.contains(&Term::SameUser)))
+    }
+
     /// Returns false if its `cvlan:` terms confine it to other CVLANs.
     pub fn may_apply_in(self, cvlan: CvlanId) -> bool {
         let is_foreign = |term: &Term| matches!(term, Term::Cvlan(id) if *id != cvlan);
@@ -147,12 +152,11 @@ impl<'a> Clause<'a> {
         };
 
         let compares = |selector: &Selector| selector.0.contains(&Term::SameUser);
-        let is_only_own = self.ends().iter().any(|end| end.any_of.iter().all(compares));
         let excepts_own = self.ends().iter().any(|end| end.except.iter().any(compares));
         let owner = node.owner.filter(|_| self.pairs.terms().any(|it| *it == Term::SameUser));
         [
             owner.filter(|_| matches(true)).map(Place::WithNodesOf),
-            (!is_only_own && matches(false))
+            (!self.is_within_one_user() && matches(false))
                 .then_some(Place::WithOthers(owner.filter(|_| excepts_own))),
         ]
     }

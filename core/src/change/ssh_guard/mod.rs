@@ -12,6 +12,7 @@ mod names;
 mod nodes;
 mod owner_tags;
 mod port;
+pub(super) mod source_user;
 #[cfg(test)]
 mod tests;
 mod transition;

@@ -1,7 +1,7 @@
 //! Finds a node, or a new token, that has gained SSH access.
 
 use super::author::Author;
-use super::clause::{NodeInTenant, Side};
+use super::clause::{Clause, NodeInTenant, Side};
 use super::port::PortRules;
 use super::transition::{TenantTransition, changed};
 use crate::event::Stamp;
@@ -83,13 +83,30 @@ impl NodeGains<'_> {
     /// The node whose access `new` may have; `None` if it may have none.
     fn baseline(&self, old: Option<&Node>, new: &Node) -> Option<Node> {
         let Some(user) = new.owner.filter(|id| self.author == Author::Owner(*id)) else {
-            return old.filter(|old| has_same_holder(old, new)).cloned();
+            return old
+                .map(|old| self.before_undoable_disabling(old))
+                .filter(|old| has_same_holder(old, new));
         };
         let before = &self.transition.before;
         let is_granted = |tag: &&String| before.policy.may_use_tag(before.tenant, user, tag);
         let kept = old.iter().flat_map(|it| it.tags.iter()).filter(|tag| !is_granted(tag));
         let tags = kept.chain(new.tags.iter().filter(is_granted)).cloned().collect();
         Some(Node { tags, ..old.unwrap_or(new).clone() })
+    }
+
+    /// A node may be enabled again if no administrator has disabled it, and SSH rules connect it only with its owner's nodes.
+    fn before_undoable_disabling(&self, node: &Node) -> Node {
+        let tenant = self.transition.before.tenant;
+        let connects_others = |clause: Clause<'_>| {
+            let matches = |side| clause.matches(side, NodeInTenant { tenant, node });
+            !clause.is_within_one_user() && (matches(Side::Source) || matches(Side::Server))
+        };
+        let is_undoable = node.status == Status::Disabled
+            && tenant.disablings_of(node).iter().all(|it| it.author_role().is_some())
+            && !self.transition.ssh_clauses().any(connects_others);
+        let status =
+            if is_undoable { node.details.authorization().status(false) } else { node.status };
+        Node { status, ..node.clone() }
     }
 
     /// The node that the token would create or replace. It has no address unless the token does.

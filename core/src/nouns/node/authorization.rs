@@ -1,5 +1,6 @@
 //! Owners, approval and key expiry. A node that one of them cuts off keeps its key, name, addresses and sync stream.
 
+use crate::auth::login_expiry::LOCAL_KEY_LIFETIME_DAYS;
 use crate::event::{Stamp, timestamp, timestamp_ms};
 use crate::id::{CvlanId, NodeId, ProviderId, Seq, TenantId, UserId};
 use crate::machine::Context;
@@ -118,6 +119,33 @@ pub(super) fn renew(node: &Node, expires_ms: u64) -> Option<Kind> {
     Some(Kind::KeyRenewed(v1::NodeKeyRenewed { node_id, key_expires_at }))
 }
 
+/// Renews a key without a login of its owner, for the period that a login would give.
+pub(super) fn renew_for_owner(
+    state: &State,
+    node: &Node,
+    now_ms: u64,
+) -> Result<Option<Kind>, Rejection> {
+    const DAY_MS: u64 = 24 * 3_600_000;
+    let name = &node.name;
+    if node.details.authorization().is_logged_out {
+        let detail =
+            format!("{name} has logged out and discarded its key; log in again in the app");
+        return Err(Rejection::conflict("app_logged_out", detail));
+    }
+    let Some(current_ms) = node.details.authorization().key_expires_ms else {
+        let detail = format!("the key of {name} has no expiry date, so it cannot be renewed");
+        return Err(Rejection::conflict("key_expiry_invalid", detail));
+    };
+
+    let provider = owner_provider(state, node).and_then(|id| state.providers.get(&id));
+    let period_ms =
+        u64::from(provider.map_or(LOCAL_KEY_LIFETIME_DAYS, |it| it.lifetime_days)) * DAY_MS;
+    let latest_ms = now_ms + period_ms;
+    // The key keeps its time of day, which is night for its owner, unless that would halve the period.
+    let excess_ms = latest_ms.saturating_sub(current_ms) % DAY_MS;
+    Ok(renew(node, if excess_ms > period_ms / 2 { latest_ms } else { latest_ms - excess_ms }))
+}
+
 /// `expiry` is `now` or `off`.
 pub(super) fn change_expiry(node: &Node, expiry: &str) -> Result<Option<Kind>, Rejection> {
     let (node_id, current) = (node.id.text(), node.details.authorization());
@@ -138,7 +166,7 @@ pub(super) fn change_expiry(node: &Node, expiry: &str) -> Result<Option<Kind>, R
             Ok((current.is_expired || current.key_expires_ms.is_some()).then_some(renewed))
         }
         _ => {
-            let detail = format!("unknown key expiry {expiry:?}; use now or off");
+            let detail = format!("unknown key expiry {expiry:?}; use now, off or renew");
             Err(Rejection::invalid("key_expiry_invalid", detail))
         }
     }

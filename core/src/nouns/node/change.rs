@@ -1,5 +1,6 @@
 //! Validates the deletion of a node, and each field of an update request. A request is applied atomically.
 
+use crate::auth::access::{Permission, permit};
 use crate::event::{EDITS_LEVEL, GATEWAYS_LEVEL, LEVEL_7, LEVEL_9, check_revision};
 use crate::machine::Context;
 use crate::meta::{Actor, Meta};
@@ -8,7 +9,7 @@ use crate::nouns::device::exit;
 use crate::nouns::device::normalize_tags;
 use crate::nouns::gateway::lookup::no_gateway;
 use crate::nouns::node::address::change_address;
-use crate::nouns::node::authorization::{change_expiry, change_owner};
+use crate::nouns::node::authorization::{change_expiry, change_owner, renew_for_owner};
 use crate::rejection::{Rejection, level_needed};
 use crate::state::pending_change::check_not_provisional;
 use crate::state::{Node, Reached, State, Status, TenantState};
@@ -76,7 +77,14 @@ pub(crate) fn decide_update(
     if let Some(owner) = owner {
         kinds.extend(change_owner(state, tenant, node, owner)?);
     }
-    if let Some(expiry) = key_expiry {
+    if request.key_expiry() == "renew" {
+        permit(state, &meta.actor, Permission::UsersSupport, node.tenant)?;
+        if owner.is_some() {
+            let detail = "the period of a renewal depends on the owner; change the owner first, then renew the key";
+            return Err(Rejection::invalid("key_expiry_invalid", detail));
+        }
+        kinds.extend(renew_for_owner(state, node, ctx.present_ms())?);
+    } else if let Some(expiry) = key_expiry {
         kinds.extend(change_expiry(node, expiry)?);
     }
     if let Some(address) = address {

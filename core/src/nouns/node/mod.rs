@@ -744,6 +744,12 @@ fn authorize(state: &State, meta: &Meta, command: &NodeCommand) -> Result<(), Re
         ) if node == id => Ok(()),
         (actor, NodeCommand::AppLogin(login)) => login.authorize(actor),
         (actor, NodeCommand::Own(own)) => own.authorize(state, actor),
+        (
+            actor,
+            NodeCommand::Change { .. }
+            | NodeCommand::BulkChange { .. }
+            | NodeCommand::Approve { .. },
+        ) => permit(state, actor, Permission::NodesSupport, command.tenant()),
         _ => permit(state, &meta.actor, Permission::NetworkWrite, command.tenant()),
     }
 }

@@ -56,6 +56,7 @@ async fn check_every_route(with_api_keys: bool) {
     for (role, tenant, slug) in [
         (Role::Tenantadmin, acme, "acme"),
         (Role::Member, acme, "acme"),
+        (Role::Helpdesk, acme, "acme"),
         (Role::Readonly, acme, "acme"),
         (Role::Basic, acme, "acme"),
         (Role::Auditor, acme, "acme"),

@@ -21,6 +21,7 @@ mod dns_sync;
 mod erasure;
 mod flows;
 mod gateway;
+mod helpdesk;
 mod history;
 mod http;
 mod idempotency;

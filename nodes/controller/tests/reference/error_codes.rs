@@ -125,7 +125,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("join_token_expired", &[401], "The controller's join token has expired."),
     ("join_token_invalid", &[401], "The controller's join token was altered, or its cluster member was removed."),
     ("join_token_malformed", &[400], "The value is not a controller's join token."),
-    ("key_expiry_invalid", &[400, 409], "`keyExpiry` is neither `now` nor `off`, or the machine has no owner who could renew its key."),
+    ("key_expiry_invalid", &[400, 409], "`keyExpiry` is not `now`, `off` or `renew`, or the machine lacks the owner or the expiry date that the value needs."),
     ("keys_elsewhere", &[503], "This controller has no cluster keys. Use a voter."),
     ("keys_invalid", &[400], "The cluster keys are malformed."),
     ("keys_not_handed_over", &[503], "The cluster member did not accept the keys or the vote in time."),

@@ -6,6 +6,7 @@ mod errors;
 mod faults;
 mod metrics;
 mod openapi;
+mod roles;
 mod routes;
 mod settings;
 

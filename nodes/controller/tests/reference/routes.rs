@@ -47,7 +47,7 @@ pub fn allowed_roles(route: &Route) -> String {
         }
     };
     let roles: Vec<_> = Role::ALL.into_iter().filter_map(describe).collect();
-    if roles == ["superadmin", "tenantadmin", "member", "readonly", "auditor"] {
+    if roles == ["superadmin", "tenantadmin", "member", "helpdesk", "readonly", "auditor"] {
         return "all but basic".to_owned();
     }
     roles.join(", ")

@@ -33,6 +33,7 @@ use crate::commands::tenant::{Filter, limit_range};
 use crate::commands::token::{self, refusal};
 use crate::complete::{cvlans, nodes};
 use crate::failure::Failure;
+use crate::output::cell::Cell;
 use crate::output::print::{Format, print_message};
 use crate::output::prompt::confirm;
 use clap::{Subcommand, ValueEnum};
@@ -209,8 +210,9 @@ confirmation.")]
         /// restart, but loses its open connections. A device needs a new WireGuard file
         #[arg(long, value_name = "IP", group = "change")]
         address: Option<IpAddr>,
-        /// now: expire the key, until its owner renews it or its app logs in again. off: the key never expires
-        #[arg(long, value_name = "WHEN", group = "change", value_parser = ["now", "off"])]
+        /// now: expire the key, until its owner renews it or its app logs in again. off: the key never expires.
+        /// renew: as `node renew`
+        #[arg(long, value_name = "WHEN", group = "change", value_parser = ["now", "off", "renew"])]
         key_expiry: Option<String>,
     },
     /// Admit nodes that await approval, so that they get their peers
@@ -223,6 +225,10 @@ Examples:
 
 `cvlanctl cvlan update --approval` selects the nodes that need approval.")]
     Approve(approve::Approve),
+    /// Renew the key of a user's node, without a login of that user
+    #[command(after_help = "\
+The key lasts as long as after a login: 30 days, or the lifetime that the user's provider has.")]
+    Renew(Target),
     /// Rename a node
     Rename {
         #[command(flatten)]
@@ -456,6 +462,17 @@ impl Verb {
                 Some(node) => node,
                 None => return Ok(()),
             },
+            Self::Renew(Target { target }) => {
+                let request =
+                    NodeUpdateRequest { key_expiry: Some("renew".into()), ..Default::default() };
+                let node = change(client, t, &target, &request).await?;
+                print_message(&format!(
+                    "the key of {} is valid until {}",
+                    node.name,
+                    node.key_expires_at.cell()
+                ));
+                node
+            }
             Self::Rename { target, name } => {
                 let request = NodeUpdateRequest { name: Some(name), ..Default::default() };
                 change(client, t, &target.target, &request).await?

@@ -52,7 +52,7 @@ pub(super) fn permit_past(session: &Session) -> Result<(), Problem> {
         return Ok(());
     }
     let detail = format!(
-        "the role {} may not read the past; that needs the role auditor, tenantadmin or superadmin",
+        "the role {} may not read the past; that needs the role auditor, tenantadmin or superadmin, and a key with scopes needs network",
         role.as_str()
     );
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))

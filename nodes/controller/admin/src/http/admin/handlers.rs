@@ -55,7 +55,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     pending::list, pending::confirm, pending::roll_back,
 
     user::list, user::create, user::update, user::reset, user::link, user::end_sessions, get::<op::UserGet>, delete::<v1::User>,
-    totp::reset, totp::requirement, totp::require, access_warning::list, erasure::erase_user,
+    totp::reset, totp::requirement, totp::require, access_warning::list, erasure::erase_user, helpdesk::actions,
     provider::list, provider::create, provider::update, provisioning::sync, get::<op::ProviderGet>, delete::<v1::Provider>,
     api_key::list, api_key::create, get::<op::ApiKeyGet>, delete::<v1::ApiKey>,
     trust::list, trust::create, get::<op::TrustGet>, delete::<v1::Trust>,

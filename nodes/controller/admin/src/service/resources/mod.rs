@@ -9,6 +9,7 @@ pub mod dns;
 pub mod dns_access;
 pub mod gateway;
 pub mod group;
+pub mod helpdesk;
 pub mod lineage;
 pub mod member;
 pub mod node;

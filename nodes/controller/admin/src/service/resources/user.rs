@@ -4,6 +4,7 @@ use crate::service::call::{Call, CallContext, Reply};
 use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::history::change::ledger;
 use crate::service::resources::user_details;
+use cvlan_core::auth::access::Permission;
 use cvlan_core::id::{SessionId, TenantId, TokenId, UserId};
 use cvlan_core::rules::{EDITS_LEVEL, LEVEL_8, SESSIONS_LEVEL};
 use cvlan_core::rules::{LEVEL_9, LEVEL_11};
@@ -260,8 +261,14 @@ pub(super) fn confirmation_attempt(cx: &CallContext, user: &User) -> LoginAttemp
 /// Resets a user's password, revokes all their sessions, and clears any login lockout.
 pub async fn reset(Call { cx, path, body }: Call<op::UserPasswordReset>) -> Reply {
     let tenant = cx.tenant_id();
-    set_password(&cx.app, cx.caller()?, find(&cx.head.state, tenant, &path.user)?.id, body.password)
-        .await
+    let caller = cx.caller()?;
+    let id = find(&cx.head.state, tenant, &path.user)?.id;
+    // The log cannot tell this command from a change that has proved the current password.
+    if caller.actor().uuid() == id.0 && !caller.has_permission(Permission::UsersWrite, tenant) {
+        let detail = "changing your own password needs the current one; use `cvlanctl passwd`";
+        return Err(Rejection::forbidden("forbidden", detail).into());
+    }
+    set_password(&cx.app, caller, id, body.password).await
 }
 
 async fn set_password(

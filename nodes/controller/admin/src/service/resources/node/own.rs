@@ -4,7 +4,7 @@ use crate::service::call::{Call, CallContext, Reply};
 use crate::service::resources::node;
 use crate::service::resources::token::TokenSigner;
 use cvlan_core::auth::access::Permission;
-use cvlan_core::auth::login_expiry::login_expiry_ms;
+use cvlan_core::auth::login_expiry::{LOCAL_KEY_LIFETIME_DAYS, login_expiry_ms};
 use cvlan_core::device::config::{ConfigState, Configs};
 use cvlan_core::device::file::{FileOptions, FileSource};
 use cvlan_core::id::{NodeId, TokenId, UserId};
@@ -29,9 +29,6 @@ use cvlan_runtime::service::app::read_time::ReadTime;
 use cvlan_runtime::service::observations::logins::{self, Account, LoginAttempt, LoginMethod};
 use cvlan_runtime::service::{App, Caller, Output};
 use http::StatusCode;
-
-/// Lifetime of the keys of local users, whose sessions do not come from a provider.
-const LOCAL_KEY_LIFETIME_DAYS: u32 = 30;
 
 /// A user of a tenant, in one state.
 pub struct SelfService<'s> {

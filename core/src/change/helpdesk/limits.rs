@@ -1,0 +1,134 @@
+//! The users and nodes on which the role `helpdesk` may act. The web UI asks the same checks before it shows a button.
+
+use crate::change::ssh_guard::source_user::ssh_rule_of_user;
+use crate::rejection::Rejection;
+use crate::state::ledger::{Entry, EntryKey};
+use crate::state::{Node, Role, State, TenantState, User};
+use std::sync::Arc;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeAction {
+    Approve,
+    Disable,
+    Enable,
+    Renew,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserAction {
+    Disable,
+    Enable,
+    Logout,
+    ResetPassword,
+    ResetTotp,
+}
+
+#[derive(Clone, Copy)]
+pub struct Limits<'a> {
+    pub state: &'a State,
+    pub tenant: &'a TenantState,
+    pub now_ms: u64,
+}
+
+impl Limits<'_> {
+    pub fn check_node(self, action: NodeAction, node: &Node) -> Result<(), Rejection> {
+        let name = &node.name;
+        if let Some(cause) = self.server_trait(node) {
+            return refuse(format!("change {name}, which counts as a server because it {cause}"));
+        }
+        let owner = node.owner.and_then(|id| self.state.users.get(&id));
+        let Some(owner) = owner.filter(|it| it.role == Role::Basic) else {
+            return refuse(format!("change {name}, whose owner does not have the role basic"));
+        };
+
+        let key = node.details.authorization();
+        match action {
+            NodeAction::Disable => Ok(()),
+            NodeAction::Enable => check_own_revocations(name, &self.tenant.disablings_of(node)),
+            // Only a scheduled expiry is announced. With `--key-expiry now`, an administrator demands a new login.
+            NodeAction::Renew if key.is_expired && !key.is_expiry_announced => {
+                let detail = format!(
+                    "the key of {name} was expired by a command, or while the machine was cut off; its owner can log in and renew it"
+                );
+                Err(Rejection::forbidden("forbidden", detail))
+            }
+            NodeAction::Approve | NodeAction::Renew => self.check_no_known_ssh_password(owner),
+        }
+    }
+
+    pub fn check_user(self, action: UserAction, user: &User) -> Result<(), Rejection> {
+        let name = &user.name;
+        if user.role != Role::Basic {
+            return refuse(format!("change user {name}, who does not have the role basic"));
+        }
+        // A server is cut off with its owner, who can also delete it.
+        let server = self.tenant.nodes_owned_by(user.id).find(|it| self.server_trait(it).is_some());
+        match (action, server) {
+            (UserAction::Logout, _) => Ok(()),
+            (_, Some(server)) => {
+                refuse(format!("change user {name}, who owns the server {}", server.name))
+            }
+            (UserAction::Disable, None) => Ok(()),
+            (UserAction::Enable, None) => {
+                check_own_revocations(name, &self.state.disablings_of(user))
+            }
+            (UserAction::ResetTotp, None) => self.check_no_known_ssh_password(user),
+            (UserAction::ResetPassword, None) => self.ssh_rule_of(user).map_or(Ok(()), |rule| {
+                refuse_for_ssh(format!(
+                    "reset the password of {name}, whom SSH rule {rule} matches"
+                ))
+            }),
+        }
+    }
+
+    /// The name of an SSH rule whose logins a holder of the user's password could get.
+    pub fn ssh_rule_of(self, user: &User) -> Option<String> {
+        ssh_rule_of_user(self.tenant, user.id, self.now_ms)
+    }
+
+    /// Completes "it …"; `None` for a personal machine.
+    fn server_trait(self, node: &Node) -> Option<&'static str> {
+        if node.owner.is_none() {
+            return Some("has no owner");
+        }
+        if !node.tags.is_empty() {
+            return Some("has tags");
+        }
+        self.tenant
+            .routes_via(node.id)
+            .any(|(route, _)| !route.awaits_approval)
+            .then_some("has routes")
+    }
+
+    /// A reset may precede the SSH rule. The help desk could then add a machine as that user, and approve it.
+    fn check_no_known_ssh_password(self, user: &User) -> Result<(), Rejection> {
+        let reset = self.tenant.ledger.get(&EntryKey::known_password(user.id));
+        let Some(rule) = reset.and_then(|_| self.ssh_rule_of(user)) else { return Ok(()) };
+        refuse_for_ssh(format!(
+            "give access to {}, because it has set that user's password and SSH rule {rule} matches the user",
+            user.name
+        ))
+    }
+}
+
+/// A help desk works in shifts, so the revocations of all its users and keys count as its own.
+fn check_own_revocations(name: &str, in_force: &[Arc<Entry>]) -> Result<(), Rejection> {
+    match in_force.iter().find(|it| it.author_role() != Some(Role::Helpdesk)) {
+        Some(other) => refuse(format!(
+            "enable {name}, because it undoes only its own revocations, and not {}",
+            other.origin(true)
+        )),
+        None => Ok(()),
+    }
+}
+
+fn refuse(action: String) -> Result<(), Rejection> {
+    Err(Rejection::forbidden(
+        "forbidden",
+        format!("the role helpdesk cannot {action}; ask a tenantadmin"),
+    ))
+}
+
+fn refuse_for_ssh(action: String) -> Result<(), Rejection> {
+    refuse(action).map_err(|it| Rejection::forbidden("ssh_admin_required", it.detail))
+}

@@ -1,0 +1,227 @@
+//! Tests the help desk's work, and each of its limits.
+
+use crate::change::ChangeCommand;
+use crate::event::LEVEL_10;
+use crate::group::GroupCommand;
+use crate::node::NodeCommand;
+use crate::state::Status;
+use crate::state::revocations::REVOCATIONS_MAX;
+use crate::testing::fleet::{GROUP, delete, group_of, route_via, token_with, update};
+use crate::testing::own::{ANN, BOB, DAY_MS, LAPTOP, join, office, set_user};
+use crate::testing::policy::set_ssh_rules;
+use crate::testing::provider::create_in;
+use crate::testing::{World, given_at, node, tenant, user, user_create};
+use crate::totp::TotpCommand;
+use crate::user::UserCommand;
+use crate::{Actor, Command};
+use serde_json::{Value, from_value, json};
+
+const DESK: u128 = 7;
+const COLLEAGUE: u128 = 8;
+const MEMBER: u128 = 9;
+const SERVER: u128 = 1;
+
+type Outcome = Result<(), &'static str>;
+const FORBIDDEN: Outcome = Err("forbidden");
+const SSH_REFUSED: Outcome = Err("ssh_admin_required");
+
+/// Ann's laptop awaits approval.
+fn given() -> World {
+    let mut w = office("users");
+    join(&mut w, ANN, LAPTOP);
+    for (n, role) in [(DESK, "helpdesk"), (COLLEAGUE, "helpdesk"), (MEMBER, "member")] {
+        w.ok(user_create(Some(1), n, &format!("u{n}"), role));
+    }
+    w
+}
+
+#[track_caller]
+fn check(w: &mut World, caller: u128, command: Command, expected: Outcome) {
+    let result = w.when(Actor::User(user(caller), format!("u{caller}")), command.clone());
+    let is_idle = result.as_ref().map(Vec::is_empty).map_err(|it| it.code);
+    assert_eq!(is_idle, expected.map(|()| false), "{command:?}: {result:?}");
+}
+
+fn approve(n: u128) -> Command {
+    Command::Node(NodeCommand::Approve { tenant: tenant(1), id: node(n) })
+}
+
+fn set_laptop(is_enabled: bool) -> Command {
+    update(LAPTOP, json!({"status": if is_enabled { "active" } else { "disabled" }}))
+}
+
+fn expiry(value: &str) -> Command {
+    update(LAPTOP, json!({"keyExpiry": value}))
+}
+
+fn password(n: u128) -> Command {
+    Command::User(UserCommand::Password { id: user(n), password_hash: "new".into() })
+}
+
+fn set_role(n: u128, role: &str) -> Command {
+    Command::User(UserCommand::Role { tenant: tenant(1), id: user(n), role: role.into() })
+}
+
+fn bulk(nodes: &[u128], request: Value) -> Command {
+    let ids = nodes.iter().copied().map(node).collect();
+    Command::Node(NodeCommand::BulkChange {
+        tenant: tenant(1),
+        ids,
+        request: from_value(request).unwrap(),
+    })
+}
+
+#[test]
+fn it_serves_only_basic_users_and_their_personal_machines() {
+    for (preparation, expected) in [
+        (set_user(BOB, false), Ok(())),
+        (set_role(ANN, "readonly"), FORBIDDEN),
+        (set_role(ANN, "helpdesk"), FORBIDDEN),
+        (update(LAPTOP, json!({"tags": ["db"]})), FORBIDDEN),
+        (route_via(LAPTOP, "192.168.1.0/24"), FORBIDDEN),
+    ] {
+        let mut w = given();
+        check(&mut w, DESK, approve(LAPTOP), Ok(()));
+        w.ok(preparation);
+        for command in [expiry("renew"), set_laptop(false), password(ANN), set_user(ANN, false)] {
+            check(&mut w, DESK, command, expected);
+        }
+    }
+}
+
+#[test]
+fn it_changes_nothing_else() {
+    let mut w = given();
+    join(&mut w, DESK, 11);
+    check(&mut w, DESK, password(DESK), Ok(()));
+    for command in [
+        approve(11),
+        update(LAPTOP, json!({"status": "disabled", "name": "db"})),
+        update(LAPTOP, json!({"status": "disabled", "tags": ["db"]})),
+        update(LAPTOP, json!({"owner": "bob"})),
+        update(LAPTOP, json!({"address": "10.0.0.99"})),
+        expiry("off"),
+        expiry("now"),
+        delete(LAPTOP),
+        bulk(&[LAPTOP], json!({"delete": true})),
+        bulk(&[LAPTOP, SERVER], json!({"status": "disabled"})),
+        Command::Change(ChangeCommand::Pending { within_s: 10, command: set_laptop(false).into() }),
+        set_role(ANN, "helpdesk"),
+        set_role(DESK, "tenantadmin"),
+        set_user(DESK, false),
+        user_create(Some(1), 20, "new", "basic"),
+        group_of(&[LAPTOP]),
+        token_with(5, json!({})),
+    ] {
+        check(&mut w, DESK, command, FORBIDDEN);
+    }
+}
+
+#[test]
+fn it_undoes_only_the_revocations_of_its_role() {
+    let switches: [fn(bool) -> Command; 2] = [set_laptop, |it| set_user(ANN, it)];
+    for switch in switches {
+        for earlier in [0, 1, REVOCATIONS_MAX] {
+            let mut w = given();
+            set_ssh_rules(&mut w, &["shell as root from user:ann to tag:a"]);
+            check(&mut w, DESK, switch(false), Ok(()));
+            w.ok(set_role(DESK, "basic"));
+            w.restart();
+            check(&mut w, COLLEAGUE, switch(true), Ok(()));
+
+            (0..earlier).for_each(|_| check(&mut w, COLLEAGUE, switch(false), Ok(())));
+            w.ok(switch(false));
+            check(&mut w, COLLEAGUE, switch(false), Ok(()));
+            check(&mut w, COLLEAGUE, switch(true), FORBIDDEN);
+        }
+    }
+}
+
+#[test]
+fn a_member_undoes_a_disabling_under_a_rule_within_one_user() {
+    for (target, expected) in [("same-user", Ok(())), ("same-user,tag:a", SSH_REFUSED)] {
+        let mut w = given();
+        set_ssh_rules(&mut w, &[&format!("shell as root from is:personal to {target}")]);
+        check(&mut w, MEMBER, set_laptop(false), Ok(()));
+        check(&mut w, DESK, set_laptop(true), FORBIDDEN);
+        check(&mut w, MEMBER, set_laptop(true), expected);
+        w.ok(set_laptop(false));
+        check(&mut w, MEMBER, set_laptop(true), SSH_REFUSED);
+    }
+}
+
+#[test]
+fn it_renews_a_scheduled_expiry_but_not_a_forced_one() {
+    let mut w = given();
+    w.ok(approve(LAPTOP));
+    let announce = Command::Node(NodeCommand::AnnounceExpiries { tenant: tenant(1) });
+    w.ok(announce.clone());
+    let expired_ms = w.now_ms + DAY_MS;
+    w.now_ms = expired_ms + DAY_MS / 4;
+    w.ok(Command::Node(NodeCommand::Expire { tenant: tenant(1), ids: vec![node(LAPTOP)] }));
+    w.restart();
+    assert_eq!(w.stored_node(LAPTOP).status, Status::Expired);
+
+    check(&mut w, MEMBER, expiry("renew"), FORBIDDEN);
+    check(&mut w, DESK, expiry("renew"), Ok(()));
+    let laptop = w.stored_node(LAPTOP);
+    assert_eq!(laptop.status, Status::Active);
+    assert_eq!(laptop.details.authorization().key_expires_ms, Some(expired_ms + 30 * DAY_MS));
+
+    w.now_ms += 29 * DAY_MS;
+    for command in [announce.clone(), expiry("now"), announce] {
+        w.ok(command);
+    }
+    check(&mut w, DESK, expiry("renew"), FORBIDDEN);
+}
+
+#[test]
+fn a_password_reset_gives_no_ssh_login() {
+    // Bob has no machine yet.
+    for (sources, target, expected) in [
+        ("is:personal", BOB, SSH_REFUSED),
+        ("user:bob", BOB, SSH_REFUSED),
+        ("group:jobs", BOB, SSH_REFUSED),
+        ("group:jobs", ANN, SSH_REFUSED),
+        ("10.0.0.128/25", BOB, SSH_REFUSED),
+        ("any except tag:held", BOB, SSH_REFUSED),
+        ("any except group:jobs", BOB, Ok(())),
+        ("user:ann,tag:ops", BOB, Ok(())),
+    ] {
+        let mut w = given();
+        w.ok(group_of(&[LAPTOP]));
+        let request = from_value(json!({"addUsers": [user(BOB).text()]})).unwrap();
+        w.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request }));
+        set_ssh_rules(&mut w, &[&format!("shell as root from {sources} to any")]);
+        check(&mut w, DESK, password(target), expected);
+    }
+}
+
+#[test]
+fn a_reset_before_the_ssh_rule_blocks_approvals_until_an_administrator_resets() {
+    let mut w = given();
+    check(&mut w, DESK, password(ANN), Ok(()));
+    check(&mut w, ANN, password(ANN), Ok(()));
+    set_ssh_rules(&mut w, &["shell as root from user:ann to tag:a"]);
+    w.restart();
+    check(&mut w, COLLEAGUE, approve(LAPTOP), SSH_REFUSED);
+    w.ok(password(ANN));
+    check(&mut w, COLLEAGUE, approve(LAPTOP), Ok(()));
+}
+
+#[test]
+fn the_role_needs_feature_level_11() {
+    for command in [
+        user_create(Some(1), DESK, "desk", "helpdesk"),
+        set_role(ANN, "helpdesk"),
+        create_in(tenant(1), 1, json!({"roles": ["helpdesk=it"]})),
+        create_in(tenant(1), 1, json!({"defaultRole": "helpdesk"})),
+        Command::Totp(TotpCommand::Require { tenant: tenant(1), roles: vec!["helpdesk".into()] }),
+    ] {
+        let mut w = given_at(LEVEL_10);
+        w.ok(user_create(Some(1), ANN, "ann", "basic"));
+        assert!(w.when(Actor::System, command.clone()).is_err(), "{command:?}");
+        w.raise_level();
+        w.ok(command);
+    }
+}

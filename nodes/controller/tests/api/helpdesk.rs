@@ -1,0 +1,61 @@
+//! Tests the role helpdesk through the API: the actions that it is offered, and the warnings about roles.
+
+use crate::account::provider;
+use crate::common::{Controller, PASSWORD};
+use serde_json::json;
+
+const USERS: &str = "/tenants/acme/users";
+const WARNINGS: &str = "/tenants/acme/access-warnings";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_is_reported_once_the_user_gains_rights() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let mut ids = vec![admin.get("/me").await.json()["id"].clone(), json!("no id")];
+    for (name, role) in [("desk", "helpdesk"), ("ann", "basic")] {
+        let user = json!({"name": name, "role": role, "password": PASSWORD});
+        let created = admin.post(USERS, user).await.expect(201).json();
+        ids.extend((name == "ann").then(|| created["id"].clone()));
+    }
+    let desk = controller.session("acme", "desk", PASSWORD).await;
+    let key = admin.api_key("acme", "tickets", "helpdesk").await;
+    let reset = &format!("{USERS}/ann/password");
+    let password = json!({"password": PASSWORD});
+
+    desk.post(&format!("{USERS}/desk/password"), password.clone()).await.problem(403, "forbidden");
+    key.post(reset, password.clone()).await.problem(403, "forbidden");
+    desk.post(reset, password.clone()).await.expect(204);
+    assert_eq!(admin.get(WARNINGS).await.json()["items"], json!([]));
+
+    let rule = json!({"name": "shell", "as": ["root"], "from": ["user:ann"], "to": ["tag:db"]});
+    let written =
+        admin.patch("/tenants/acme/policy", json!({"setSsh": {"items": [rule]}})).await.expect(200);
+    assert!(written.header("cvlan-notice").contains("has set the password of user ann"));
+    assert_eq!(admin.get(WARNINGS).await.json()["items"][0]["code"], "password_known");
+    desk.post(reset, password.clone()).await.problem(403, "ssh_admin_required");
+
+    let offered =
+        desk.post("/tenants/acme/helpdesk-actions", json!({"ids": ids})).await.expect(200).json();
+    assert_eq!(offered["items"].as_array().unwrap().len(), 1, "only ann is in the tenant");
+    assert_eq!(offered["items"][0]["actions"], json!(["disable", "enable", "logout"]));
+
+    admin.post(reset, password).await.expect(204);
+    assert_eq!(admin.get(WARNINGS).await.json()["items"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_role_above_basic_gets_a_warning() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    admin.post("/tenants/acme/providers", provider("corp")).await.expect(201);
+    assert_eq!(admin.get(WARNINGS).await.json()["items"], json!([]));
+
+    let raised = admin
+        .patch("/tenants/acme/providers/corp", json!({"defaultRole": "member"}))
+        .await
+        .expect(200);
+    assert!(raised.header("cvlan-notice").contains("access rules"));
+    assert_eq!(admin.get(WARNINGS).await.json()["items"][0]["code"], "default_role");
+}

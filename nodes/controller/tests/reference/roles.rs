@@ -1,0 +1,44 @@
+//! The page of roles. `ui/scripts/roles.mjs` reads its tables for the web UI.
+
+use crate::{check_page, code, table};
+use cvlan_core::auth::access::{Permission, Role};
+use cvlan_core::auth::role_description::describe_role;
+
+const INTRODUCTION: &str = "\
+# Roles
+
+Each user and API key has one role. A global role applies to all tenants. Every user of a tenant can add machines of their own.
+
+The roles of a tenant are listed from lowest to highest. That order decides between a provider's role mappings, and defines a demotion.
+A higher role can lack a permission of a lower one.
+";
+
+const PERMISSIONS: &str = "\
+## Permissions
+
+The role `helpdesk` acts only on [basic users and their personal machines](../helpdesk.md#limits). The role `member` cannot
+[widen SSH access](ssh.md#who-may-widen-ssh-access).
+";
+
+#[test]
+fn the_page_matches_the_permissions() {
+    let mut roles = Vec::from_iter(Role::ALL.into_iter().flat_map(|it| [(it, false), (it, true)]));
+    roles.retain(|(role, is_global)| role.exists(*is_global));
+    roles.sort_by_key(|(role, is_global)| (*is_global, role.rank()));
+    let title = |&(role, is_global): &(Role, bool)| {
+        code(role.as_str()) + if is_global { " (global)" } else { "" }
+    };
+
+    let descriptions = roles.iter().map(|it| [title(it), describe_role(it.0, it.1)]);
+    let permissions = Permission::ALL.into_iter().map(|permission| {
+        let holders = roles.iter().filter(|(role, is_global)| role.grants(permission, *is_global));
+        let holders = Vec::from_iter(holders.map(title)).join(", ");
+        [format!("{permission:?}"), permission.ability().to_owned(), holders]
+    });
+    let page = format!(
+        "{INTRODUCTION}\n{}\n{PERMISSIONS}\n{}",
+        table(["role", "description"], descriptions),
+        table(["permission", "the role can", "roles"], permissions)
+    );
+    check_page("roles.md", "core/src/auth", &page);
+}
