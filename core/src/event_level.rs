@@ -20,7 +20,7 @@ use cvlan_proto::v1::{node_event, presence_event, route_event, system_event, use
 pub fn event_level_min(body: &Body) -> u32 {
     match body {
         Body::Policy(v1::PolicyEvent { kind: Some(policy_event::Kind::Changed(e)) })
-            if crate::policy::own_name::needs_level_11(e) =>
+            if crate::policy::rule::needs_level_11(e) =>
         {
             return LEVEL_11;
         }

@@ -166,11 +166,11 @@ impl RangeChange<'_> {
                 _ => None,
             }))
         };
-        let rules = policy.rules.values().filter_map(|rule| {
+        let rules = policy.all_rules().filter_map(|rule| {
             let detail = staleness(&rule.pairs)?;
             Some(note(ResourceKind::Rule, rule.name.to_string(), &rule.name, OLD_ADDRESS, detail))
         });
-        let ssh = policy.ssh.iter().filter_map(|rule| {
+        let ssh = policy.all_ssh().filter_map(|rule| {
             let detail = staleness(&rule.pairs)?;
             Some(note(
                 ResourceKind::SshRule,

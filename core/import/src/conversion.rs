@@ -22,7 +22,7 @@ pub fn convert_for_tenant(
         .map_err(|detail| Rejection::invalid("policy_file_invalid", detail))?;
     converted.note_exit_nodes();
     // Without the section, the tenant would keep logins that the file does not allow.
-    if !tenant.policy().ssh.is_empty() {
+    if tenant.policy().all_ssh().next().is_some() {
         converted.ssh.get_or_insert_default();
     }
     if converted.rules.iter().any(Rule::may_match_subnets) {
@@ -45,7 +45,7 @@ pub fn convert_for_tenant(
                 format!("the new group {name} is empty; add the members for {description}"),
             ));
         }
-        let description = Some(description.clone());
+        let description = Some(converted.group_description(name));
         groups.insert(name.clone(), v1::GroupSettings { description, users, ..Default::default() });
     }
 
@@ -95,7 +95,8 @@ fn check_existing_group(
 /// Leaves out the disabled rules.
 fn policy_of(converted: Converted) -> v1::PolicySetRequest {
     let enabled = converted.rules.into_iter().filter(|it| it.limited_by.is_none());
-    let rules = enabled.map(|Rule { name, allow, from, to, .. }| v1::PolicyRule {
+    let rules = enabled.map(|Rule { name, allow, from, to, description, .. }| v1::PolicyRule {
+        description,
         name,
         allow,
         from,
@@ -118,6 +119,8 @@ fn policy_of(converted: Converted) -> v1::PolicySetRequest {
         until: None,
         r#as: it.accounts,
         check: it.check,
+        description: it.description,
+        disabled: None,
     };
     let subnets = converted
         .subnets

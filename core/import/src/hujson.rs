@@ -1,6 +1,7 @@
 //! Parses HuJSON (JSON with comments and trailing commas), the policy format of Tailscale and
 //! Headscale. Each value records its position, for errors and reports.
 
+use crate::comment::{prose, split_gap, to_description};
 use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,6 +29,8 @@ impl fmt::Display for Position {
 pub struct SpannedValue {
     pub position: Position,
     value: Value,
+    /// The comments above a list item, at its start, and after it on the same line.
+    comments: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -83,6 +86,14 @@ impl SpannedValue {
             true => Ok(part),
             false => Err(reader.expected_error("the end of the file")),
         }
+    }
+
+    /// The text of this entry's comments, and of its fields that begin with `#`. Editors for Headscale write those.
+    pub fn description(&self) -> Option<String> {
+        let fields = self.fields().unwrap_or_default().iter();
+        let fields = fields.filter(|(name, _)| name.starts_with('#'));
+        let fields = fields.filter_map(|(_, it)| it.field("name").unwrap_or(it).text().ok());
+        to_description(self.comments.iter().map(String::as_str).chain(fields))
     }
 
     /// Formats an error at this value's position.
@@ -201,10 +212,12 @@ impl<'t> Reader<'t> {
                 "{position}: lists and objects are nested more than {DEPTH_MAX} levels deep"
             ));
         }
+        let mut comments = Vec::new();
         let value = if self.skip_if('[') {
-            Value::List(self.items(']', |reader| reader.value(depth + 1))?)
+            Value::List(self.list(depth + 1)?)
         } else if self.skip_if('{') {
-            let fields = self.items('}', |reader| reader.field(depth + 1))?;
+            comments.push(prose(self.gap()?));
+            let fields = self.fields(depth + 1)?;
             let mut names = BTreeSet::new();
             let duplicate = fields.iter().find(|(name, _)| !names.insert(name.to_lowercase()));
             if let Some((name, part)) = duplicate {
@@ -217,27 +230,51 @@ impl<'t> Reader<'t> {
         } else {
             Value::Literal(self.word()?)
         };
-        Ok(SpannedValue { position, value })
+        Ok(SpannedValue { position, value, comments })
+    }
+
+    /// Skips white space and comments, and returns them.
+    fn gap(&mut self) -> Result<&'t str, String> {
+        let start = self.rest;
+        self.skip_whitespace()?;
+        Ok(start.get(..start.len() - self.rest.len()).unwrap_or_default())
+    }
+
+    /// Skips the comma after an item, which the last item may lack. Returns the gaps before and after it.
+    fn separator(&mut self, close: char) -> Result<[&'t str; 2], String> {
+        let before = self.gap()?;
+        if !self.skip_if(',') && !self.rest.starts_with(close) {
+            return Err(self.expected_error(&format!("a comma or {close}")));
+        }
+        Ok([before, self.gap()?])
     }
 
     /// Reads up to the closing bracket.
-    fn items<T>(
-        &mut self,
-        close: char,
-        read: impl Fn(&mut Self) -> Result<T, String>,
-    ) -> Result<Vec<T>, String> {
+    fn list(&mut self, depth: usize) -> Result<Vec<SpannedValue>, String> {
         let mut items = Vec::new();
-        loop {
-            self.skip_whitespace()?;
-            if self.skip_if(close) {
-                return Ok(items);
+        let mut above = split_gap(self.gap()?).1;
+        while !self.skip_if(']') {
+            let mut item = self.value(depth)?;
+            let [before_comma, after_comma] = self.separator(']')?;
+            let (beside, below) = split_gap(after_comma);
+            if matches!(item.value, Value::Object(_)) {
+                item.comments.insert(0, prose(above));
+                item.comments.extend(before_comma.lines().take(1).chain([beside]).map(prose));
             }
-            items.push(read(self)?);
-            self.skip_whitespace()?;
-            if !self.skip_if(',') && !self.rest.starts_with(close) {
-                return Err(self.expected_error(&format!("a comma or {close}")));
-            }
+            items.push(item);
+            above = below;
         }
+        Ok(items)
+    }
+
+    /// Reads from the first field up to the closing brace.
+    fn fields(&mut self, depth: usize) -> Result<Vec<(String, SpannedValue)>, String> {
+        let mut fields = Vec::new();
+        while !self.skip_if('}') {
+            fields.push(self.field(depth)?);
+            self.separator('}')?;
+        }
+        Ok(fields)
     }
 
     fn field(&mut self, depth: usize) -> Result<(String, SpannedValue), String> {

@@ -5,6 +5,7 @@
 )]
 
 mod address_set;
+mod comment;
 pub mod conversion;
 pub mod hujson;
 pub mod tailscale;

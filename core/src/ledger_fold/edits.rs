@@ -249,8 +249,8 @@ impl Observer<'_> {
         self.edit_members(&group.name, members_of(group));
         self.edit_members(name, members_of(group));
         let policy = self.tenant.policy();
-        let rules = policy.rules.values().map(|it| ("rule", &it.name, &it.pairs));
-        let ssh = policy.ssh.iter().map(|it| ("ssh_rule", &it.name, &it.pairs));
+        let rules = policy.all_rules().map(|it| ("rule", &it.name, &it.pairs));
+        let ssh = policy.all_ssh().map(|it| ("ssh_rule", &it.name, &it.pairs));
         for (kind, name, pairs) in rules.chain(ssh) {
             if pairs.terms().any(|it| *it == Term::Group(group.id)) {
                 self.replace(Setting::new(kind, name).whole());
@@ -340,17 +340,15 @@ impl Observer<'_> {
         let after = before.with(change);
         // The first change has all rules, and does not end the default one.
         let ended: Vec<&Rule> = match before.revision {
-            Seq(0) => before.rules.values().map(|it| &**it).collect(),
-            _ => change
-                .ended
-                .iter()
-                .filter_map(|it| Some(&**before.rules.get(&it.number)?))
-                .collect(),
+            Seq(0) => before.all_rules().map(|it| &**it).collect(),
+            _ => {
+                change.ended.iter().filter_map(|it| Some(&**before.find_rule(it.number)?)).collect()
+            }
         };
         let added: Vec<&Rule> = match before.revision {
-            Seq(0) => after.rules.values().map(|it| &**it).collect(),
+            Seq(0) => after.all_rules().map(|it| &**it).collect(),
             _ => {
-                change.added.iter().filter_map(|it| Some(&**after.rules.get(&it.number)?)).collect()
+                change.added.iter().filter_map(|it| Some(&**after.find_rule(it.number)?)).collect()
             }
         };
         // An expiry is no edit.
@@ -363,8 +361,12 @@ impl Observer<'_> {
         );
 
         if change.ssh.is_some() {
-            let old = before.live_ssh(now_ms).map(ssh_rule_lists).collect();
-            self.edit_parts("ssh_rule", old, after.live_ssh(now_ms).map(ssh_rule_lists).collect());
+            let old = before.unexpired_ssh(now_ms).map(ssh_rule_lists).collect();
+            self.edit_parts(
+                "ssh_rule",
+                old,
+                after.unexpired_ssh(now_ms).map(ssh_rule_lists).collect(),
+            );
         }
         if change.services.is_some() {
             self.edit_parts(
@@ -433,8 +435,19 @@ fn lists<T: ToString>(
 }
 
 fn rule_lists(rule: &Rule) -> (String, Lists) {
-    let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until: _ } =
-        rule.to_proto(Term::to_string);
+    // A description gives no access, so a file may overwrite it.
+    let v1::PolicyRule {
+        name,
+        allow,
+        deny,
+        from,
+        except,
+        to,
+        to_except,
+        until: _,
+        description: _,
+        disabled: _,
+    } = rule.to_proto(Term::to_string);
     let until = Vec::from_iter(rule.until_ms.map(|ms| ms.to_string()));
     let lists = [
         ("allow", allow),
@@ -444,6 +457,7 @@ fn rule_lists(rule: &Rule) -> (String, Lists) {
         ("to", to),
         ("toExcept", to_except),
         ("until", until),
+        ("disabled", vec![rule.is_disabled.to_string()]),
     ];
     (name, lists.into())
 }

@@ -83,6 +83,7 @@ impl Group {
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
             source: self.source_text(state),
+            member_names: None,
         }
     }
 

@@ -17,7 +17,7 @@ use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
 #[cfg(feature = "test-support")]
 use crate::event::timestamp;
-use crate::event::{Fact, Stamp, check_revision};
+use crate::event::{Fact, LEVEL_11, Stamp, check_revision};
 use crate::id::{Key, NodeId, Seq, TenantId};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
@@ -29,11 +29,13 @@ use crate::policy::draft::Draft;
 use crate::policy::names::Names;
 use crate::policy::own_name;
 use crate::policy::rollback::{policy_fact, roll_back_rules, rules_are_pending};
-use crate::policy::rule::{PendingRules, Policy, RULES_MAX, SERVICES_MAX, TESTS_MAX};
+use crate::policy::rule::{
+    PendingRules, Policy, RULES_MAX, SERVICES_MAX, TESTS_MAX, needs_level_11,
+};
 use crate::policy::selector::Term;
 use crate::policy::ssh_rule::{SSH_RULES_MAX, ssh_change};
 use crate::policy::tenant::relabel;
-use crate::rejection::Rejection;
+use crate::rejection::{Rejection, level_needed};
 #[cfg(feature = "test-support")]
 use crate::rng::Rng;
 use crate::state::saved_row::{self, Rows};
@@ -89,18 +91,18 @@ pub(crate) fn check_tested(policy: &Policy, tested: Seq) -> Result<(), Rejection
 
 /// Checks a policy's invariants. The error describes the first violation.
 fn check_invariants(tenant: &TenantState, policy: &Policy) -> Result<(), String> {
-    let names: BTreeSet<_> = policy.rules.values().map(|rule| &rule.name).collect();
-    if names.len() != policy.rules.len() || names.len() > RULES_MAX {
-        return Err(format!("names of {} rules", policy.rules.len()));
+    let names: BTreeSet<_> = policy.all_rules().map(|rule| &rule.name).collect();
+    if names.len() != policy.all_rules().count() || names.len() > RULES_MAX {
+        return Err(format!("names of {} rules", policy.all_rules().count()));
     }
-    let ssh_names = BTreeSet::from_iter(policy.ssh.iter().map(|rule| &rule.name));
-    if ssh_names.len() != policy.ssh.len() || ssh_names.len() > SSH_RULES_MAX {
-        return Err(format!("names of {} SSH rules", policy.ssh.len()));
+    let ssh_names = BTreeSet::from_iter(policy.all_ssh().map(|rule| &rule.name));
+    if ssh_names.len() != policy.all_ssh().count() || ssh_names.len() > SSH_RULES_MAX {
+        return Err(format!("names of {} SSH rules", policy.all_ssh().count()));
     }
     if policy.tests.len() > TESTS_MAX || policy.services.len() > SERVICES_MAX {
         return Err(format!("{} tests, {} services", policy.tests.len(), policy.services.len()));
     }
-    if policy.rules.keys().any(|number| *number > policy.last_number) {
+    if policy.numbered_rules().any(|(number, _)| *number > policy.last_number) {
         return Err(format!("numbers of rules beyond {}", policy.last_number));
     }
     let is_missing = |term: &&Term| match term {
@@ -177,12 +179,13 @@ fn expiry_change(tenant: &TenantState, now_ms: u64) -> Option<v1::PolicyChanged>
     if is_due && tenant.pending_rules_change().is_none() {
         return roll_back_rules(&policy, now_ms);
     }
-    let expired_rules = policy.rules.iter().filter(|(_, rule)| !rule.is_live(now_ms));
+    let expired_rules = policy.numbered_rules().filter(|(_, rule)| !rule.is_live(now_ms));
     let ended = expired_rules
         .map(|(number, rule)| v1::PolicyRuleEnded { number: *number, name: rule.name.to_string() });
     let ended: Vec<_> = ended.collect();
-    let live_ssh = Vec::from_iter(policy.live_ssh(now_ms).cloned());
-    let changed = v1::PolicyChanged { ended, ..ssh_change(&policy.ssh, &live_ssh) };
+    let ssh = Vec::from_iter(policy.all_ssh().cloned());
+    let remaining = Vec::from_iter(policy.unexpired_ssh(now_ms).cloned());
+    let changed = v1::PolicyChanged { ended, ..ssh_change(&ssh, &remaining) };
     (changed != v1::PolicyChanged::default()).then_some(changed)
 }
 
@@ -203,6 +206,7 @@ fn random_ssh_request(
         until: rule.until,
         r#as: Vec::from_iter(rng.pick(accounts.iter()).cloned()),
         check: rng.one_in(3).then(|| format!("{}h", 1 + rng.below(2))),
+        ..Default::default()
     };
     let removed = rng.pick(policy.ssh.iter()).filter(|_| rng.one_in(2));
     v1::PolicyUpdateRequest {
@@ -243,6 +247,10 @@ impl Noun for PolicyCommand {
             Self::Change { tested, change, .. } => {
                 check_revision(meta, policy.revision)?;
                 check_tested(&policy, *tested)?;
+                // A plan runs this too. An older leader would ignore `disabled` in the planned change set.
+                if needs_level_11(change) {
+                    level_needed(ctx.level, LEVEL_11)?;
+                }
                 // A group may have been deleted before there was a policy that could refer to it.
                 check_invariants(tenant_state, &policy.with(change))
                     .map_err(|fault| Rejection::conflict(EDITED, format!("{fault}; try again")))?;

@@ -5,15 +5,16 @@
 //!                               └─► PolicyChanged: added and removed rules
 //! ```
 
+mod inheritance;
 mod ssh;
 
 use crate::id::Seq;
-use crate::name::name_check;
+use crate::name::{description_check, name_check};
 use crate::policy::auto_approver_map::{AutoApprovers, auto_approvers_proto};
 use crate::policy::auto_approvers::parse_auto_approvers;
 use crate::policy::invalid::{FieldError, invalid};
 use crate::policy::names::Names;
-use crate::policy::replace::is_expired;
+use crate::policy::replace::{is_expired, list_names};
 use crate::policy::rule::{
     Effect, LIST_MAX, Policy, RULES_MAX, Rule, SERVICES_MAX, Services, TESTS_MAX, Test, ports_of,
     services_proto,
@@ -29,6 +30,7 @@ use crate::policy::tag_owners::parse_tag_owners;
 use crate::rejection::Rejection;
 use cvlan_base::policy::port::Ports;
 use cvlan_proto::v1;
+use inheritance::Inheritance;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -46,6 +48,8 @@ pub struct Draft {
     auto_approvers: Arc<AutoApprovers>,
     ssh: Arc<[SshRule]>,
     tests: Arc<[Test]>,
+    /// About the rules that stay disabled, although the request does not say so.
+    pub warnings: Vec<String>,
 }
 
 fn check_count(noun: &str, count: usize, max: usize) -> Result<(), Rejection> {
@@ -74,11 +78,13 @@ impl Draft {
         };
         let routers = request.routers.as_deref().map_or(Ok(names.policy.routers), Routers::parse);
         let routers = routers.map_err(invalid)?;
-        let parser = RuleParser::new(names, &services, &subnets, now_ms);
+        let mut parser = RuleParser::new(names, &services, &subnets, now_ms);
+        parser.current.note_descriptions(rules.iter().filter_map(|it| it.description.clone()));
         let (mut read, mut existing) = (Vec::with_capacity(rules.len()), BTreeSet::new());
-        for (at, rule) in rules.iter().enumerate().filter(|(_, rule)| !is_expired(rule, now_ms)) {
-            let locate = |error: FieldError| error.at("rule", (at, rules.len()), Some(&rule.name));
-            let rule = parser.rule(rule).map_err(locate)?;
+        for (at, item) in rules.iter().enumerate().filter(|(_, rule)| !is_expired(rule, now_ms)) {
+            let locate = |error: FieldError| error.at("rule", (at, rules.len()), Some(&item.name));
+            let mut rule = parser.rule(item).map_err(locate)?;
+            parser.current.complete(&mut rule, item);
             if !existing.insert(rule.name.clone()) {
                 return Err(locate(FieldError::new(
                     "name",
@@ -89,7 +95,7 @@ impl Draft {
         }
         let ssh = match &request.ssh {
             Some(section) => parser.ssh_rules(&section.items)?,
-            None => names.policy.ssh.clone(),
+            None => names.policy.all_ssh().cloned().collect(),
         };
         let tests = parser.tests(request)?;
         let tag_owners = match &request.tag_owners {
@@ -100,6 +106,7 @@ impl Draft {
             Some(section) => Arc::new(parse_auto_approvers(section, |text| names.selector(text))?),
             None => names.policy.auto_approvers.clone(),
         };
+        let warnings = parser.into_warnings();
         let services = Arc::new(services);
         let draft = Self {
             rules: read,
@@ -110,6 +117,7 @@ impl Draft {
             auto_approvers,
             ssh,
             tests,
+            warnings,
         };
         draft.check_size(names.policy)?;
         if request.routers.is_none() {
@@ -128,7 +136,7 @@ impl Draft {
             return Ok(());
         }
         let existing: BTreeMap<&str, &Arc<Rule>> =
-            current.live(now_ms).map(|rule| (&*rule.name, rule)).collect();
+            current.unexpired(now_ms).map(|rule| (&*rule.name, rule)).collect();
         let is_existing = |rule: &Arc<Rule>| existing.get(&*rule.name) == Some(&rule);
         if existing.len() == self.rules.len() && self.rules.iter().all(is_existing) {
             return Ok(());
@@ -147,15 +155,12 @@ impl Draft {
     ) -> Result<Self, Rejection> {
         let v1::PolicyUpdateRequest { set_rules, remove_rules, expires_in_seconds, .. } = request;
         let policy = names.policy;
-        let mut rules: Vec<Arc<Rule>> = policy.rules.values().cloned().collect();
+        let mut rules: Vec<Arc<Rule>> = policy.all_rules().cloned().collect();
         for name in remove_rules {
-            let at = rules.iter().position(|rule| *rule.name == **name).ok_or_else(|| {
-                let detail = format!(
-                    "rule {name:?} not found in this tenant; `cvlanctl policy show` lists the \
-                     rules"
-                );
-                Rejection::not_found("rule_not_found", detail)
-            })?;
+            let at = rules
+                .iter()
+                .position(|rule| *rule.name == **name)
+                .ok_or_else(|| rule_not_found(name))?;
             rules.remove(at);
         }
         let removed = request.remove_subnets.clone().map(Vec::<String>::from).unwrap_or_default();
@@ -171,7 +176,8 @@ impl Draft {
         }
         let set = request.set_subnets.as_ref().map_or(&[][..], |subnets| &subnets.items);
         let subnets = with_subnets(subnets, set)?;
-        let parser = RuleParser::new(names, &policy.services, &subnets, now_ms);
+        let mut parser = RuleParser::new(names, &policy.services, &subnets, now_ms);
+        remove_rules.iter().for_each(|name| parser.current.note_removal(name));
         let expires_in_ms = expires_in_seconds.saturating_mul(1000);
         let expires_ms = (expires_in_ms > 0).then(|| now_ms.saturating_add(expires_in_ms));
         for request in set_rules {
@@ -185,9 +191,12 @@ impl Draft {
                 false => error.named("rule", &request.name),
             })?;
             rule.until_ms = rule.until_ms.or(expires_ms);
+            parser.complete_single_rule(&mut rule, &request)?;
             // Repeating the command adds no duplicate.
             let is_existing = |existing: &Arc<Rule>| {
-                Rule { name: rule.name.clone(), ..(**existing).clone() } == rule
+                let described = if request.description.is_some() { &**existing } else { &rule };
+                let description = described.description.clone();
+                Rule { name: rule.name.clone(), description, ..(**existing).clone() } == rule
             };
             if is_new && rules.iter().any(is_existing) {
                 continue;
@@ -202,15 +211,27 @@ impl Draft {
             let mut rule =
                 parser.rule(request).map_err(|error| error.named("rule", &request.name))?;
             rule.until_ms = rule.until_ms.or(expires_ms);
+            parser.complete_single_rule(&mut rule, request)?;
             add_rule(&mut rules, rule, now_ms)?;
         }
+        edit_rules(&mut rules, &request.edit_rules)?;
         check_count("rules", rules.len(), RULES_MAX)?;
         let (services, tests) = (policy.services.clone(), policy.tests.clone());
         let (routers, tag_owners) = (policy.routers, policy.tag_owners.clone());
         let auto_approvers = policy.auto_approvers.clone();
         let ssh = parser.updated_ssh_rules(request, expires_ms)?;
-        let draft =
-            Self { rules, services, subnets, routers, tag_owners, auto_approvers, ssh, tests };
+        let warnings = parser.into_warnings();
+        let draft = Self {
+            rules,
+            services,
+            subnets,
+            routers,
+            tag_owners,
+            auto_approvers,
+            ssh,
+            tests,
+            warnings,
+        };
         removed.iter().try_for_each(|name| draft.check_subnet_unused(name))?;
         draft.check_size(policy)?;
         Ok(draft)
@@ -219,7 +240,7 @@ impl Draft {
     pub(crate) fn check_size(&self, current: &Policy) -> Result<(), Rejection> {
         let size = Size::measure(self.rules.iter(), &self.services, &self.subnets, &self.tests);
         let comparing = self.rules.iter().filter(|rule| rule.compares_owners()).count();
-        if comparing > current.rules.values().filter(|rule| rule.compares_owners()).count() {
+        if comparing > current.all_rules().filter(|rule| rule.compares_owners()).count() {
             check_count("rules with same-user", comparing, SAME_USER_RULES_MAX)?;
         }
         check_count("SSH rules", self.ssh.len(), SSH_RULES_MAX)?;
@@ -249,18 +270,28 @@ impl Draft {
     /// Builds a draft that restores an earlier policy, without its expired rules.
     pub(crate) fn restore(policy: &Policy, now_ms: u64) -> Self {
         let Policy { services, subnets, routers, tests, .. } = policy;
-        let rules = policy.live(now_ms).cloned().collect();
+        let rules = policy.unexpired(now_ms).cloned().collect();
         let (services, subnets, tests) = (services.clone(), subnets.clone(), tests.clone());
         let tag_owners = policy.tag_owners.clone();
         let auto_approvers = policy.auto_approvers.clone();
-        let ssh = policy.live_ssh(now_ms).cloned().collect();
-        Self { rules, services, subnets, routers: *routers, tag_owners, auto_approvers, ssh, tests }
+        let ssh = policy.unexpired_ssh(now_ms).cloned().collect();
+        Self {
+            rules,
+            services,
+            subnets,
+            routers: *routers,
+            tag_owners,
+            auto_approvers,
+            ssh,
+            tests,
+            warnings: Vec::new(),
+        }
     }
 
     /// The change that turns `policy` into this draft; `None` if they are equal. A rule also counts
     /// as changed if its service's ports changed.
     pub fn change(&self, policy: &Policy) -> Option<v1::PolicyChanged> {
-        let existing = policy.rules.iter().map(|(number, rule)| (&*rule.name, (*number, rule)));
+        let existing = policy.numbered_rules().map(|(number, rule)| (&*rule.name, (*number, rule)));
         let existing: BTreeMap<&str, (u32, &Arc<Rule>)> = existing.collect();
         let is_same = |rule: &Arc<Rule>, before: &Arc<Rule>| {
             rule == before && ports_of(&self.services, &rule.ports) == policy.ports(&before.ports)
@@ -283,7 +314,7 @@ impl Draft {
                 added.push(v1::PolicyRuleAdded { number, rule });
             }
         }
-        let ended = policy.rules.iter().filter(|(number, _)| !kept.contains(*number));
+        let ended = policy.numbered_rules().filter(|(number, _)| !kept.contains(*number));
         let ended: Vec<_> = ended
             .map(|(number, rule)| v1::PolicyRuleEnded {
                 number: *number,
@@ -301,7 +332,7 @@ impl Draft {
             .then(|| Box::new(tag_owners_proto(&self.tag_owners, Term::to_string)));
         let auto_approvers = (self.auto_approvers != policy.auto_approvers)
             .then(|| Box::new(auto_approvers_proto(&self.auto_approvers, Term::to_string)));
-        let ssh_change = ssh_change(&policy.ssh, &self.ssh);
+        let ssh_change = ssh_change(&Vec::from_iter(policy.all_ssh().cloned()), &self.ssh);
         let changes = !has_all
             || ssh_change.ssh.is_some()
             || auto_approvers.is_some()
@@ -322,6 +353,32 @@ impl Draft {
             ..ssh_change
         })
     }
+}
+
+fn rule_not_found(name: &str) -> Rejection {
+    let detail =
+        format!("rule {name:?} not found in this tenant; `cvlanctl policy show` lists the rules");
+    Rejection::not_found("rule_not_found", detail)
+}
+
+fn parse_description(text: &str) -> Result<Arc<str>, FieldError> {
+    // A block scalar of YAML ends with a line break.
+    let text = text.trim();
+    description_check(text).map_err(|it| FieldError::new("description", it.detail))?;
+    Ok(text.into())
+}
+
+fn edit_rules(rules: &mut [Arc<Rule>], edits: &[v1::PolicyRuleEdit]) -> Result<(), Rejection> {
+    check_count("rules", edits.len(), RULES_MAX)?;
+    for v1::PolicyRuleEdit { name, description, disabled } in edits {
+        let rule = rules.iter_mut().find(|rule| *rule.name == **name);
+        let rule = Arc::make_mut(rule.ok_or_else(|| rule_not_found(name))?);
+        rule.is_disabled = disabled.unwrap_or(rule.is_disabled);
+        if let Some(text) = description {
+            rule.description = parse_description(text).map_err(|it| it.named("rule", name))?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds a rule unless its name is in use. An expired rule that awaits removal frees its name.
@@ -407,6 +464,8 @@ struct RuleParser<'r> {
     services: &'r Services,
     subnets: &'r Subnets,
     shorthand: Shorthand<'r>,
+    current: Inheritance,
+    current_ssh: Inheritance,
     now_ms: u64,
 }
 
@@ -417,11 +476,47 @@ impl<'r> RuleParser<'r> {
         subnets: &'r Subnets,
         now_ms: u64,
     ) -> Self {
-        Self { names, services, subnets, shorthand: Shorthand::new(names, subnets), now_ms }
+        Self {
+            names,
+            services,
+            subnets,
+            shorthand: Shorthand::new(names, subnets),
+            current: Inheritance::new(names.policy.unexpired(now_ms).cloned()),
+            current_ssh: Inheritance::new(
+                names.policy.unexpired_ssh(now_ms).map(ssh::comparable).map(Arc::new),
+            ),
+            now_ms,
+        }
+    }
+
+    /// Refuses a deny that would stay disabled, because its author relies on it from now on.
+    fn complete_single_rule(
+        &mut self,
+        rule: &mut Rule,
+        request: &v1::PolicyRule,
+    ) -> Result<(), Rejection> {
+        match self.current.complete(rule, request) {
+            Some(name) if rule.effect == Effect::Deny => Err(invalid(format!(
+                "rule {name} is disabled, so this deny would block nothing; enable or delete that rule first, or specify `disabled`"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn into_warnings(self) -> Vec<String> {
+        let kinds =
+            [("rule", "policy", self.current), ("SSH rule", "policy ssh", self.current_ssh)];
+        let warnings = kinds.iter().filter_map(|(noun, command, current)| {
+            let names = Vec::from_iter(current.kept_disabled.iter().map(|name| &**name));
+            let rules = list_names(noun, &names)?;
+            let remedy = format!("write `disabled: false` or run `cvlanctl {command} enable`");
+            Some(format!("{rules} will stay disabled; to enable a rule, {remedy}"))
+        });
+        warnings.collect()
     }
 
     fn rule(&self, rule: &v1::PolicyRule) -> Result<Rule, FieldError> {
-        let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until } = rule;
+        let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until, .. } = rule;
         name_check("rule", name).map_err(|rejection| FieldError::new("name", rejection.detail))?;
         let (effect, ports) = match (allow.is_empty(), deny.is_empty()) {
             (false, true) => (Effect::Allow, allow),
@@ -451,7 +546,15 @@ impl<'r> RuleParser<'r> {
             ));
         }
         let ports = self.ports(effect.as_str(), ports)?;
-        Ok(Rule { name: name.as_str().into(), effect, ports, pairs, until_ms })
+        Ok(Rule {
+            name: name.as_str().into(),
+            effect,
+            ports,
+            pairs,
+            until_ms,
+            description: parse_description(rule.description())?,
+            is_disabled: rule.disabled(),
+        })
     }
 
     /// A request without any word about SSH keeps the SSH tests, because an older client never receives them.

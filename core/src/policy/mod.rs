@@ -58,6 +58,8 @@ pub(crate) mod visibility;
 #[cfg(test)]
 mod allow_list_tests;
 #[cfg(test)]
+mod disabled_tests;
+#[cfg(test)]
 mod external_tests;
 #[cfg(test)]
 mod guard_tests;

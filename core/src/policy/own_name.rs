@@ -9,9 +9,7 @@ use crate::nouns::route::choice::record_peer_change;
 use crate::policy::ssh_rule::SshRule;
 use crate::ssh_state::SshSource;
 use crate::state::{Node, State, TenantState, User};
-use cvlan_base::policy::ssh_account::{
-    Account, NON_ROOT, OWN_NAME, STORED_OWN_NAME, is_account_name,
-};
+use cvlan_base::policy::ssh_account::{Account, NON_ROOT, OWN_NAME, is_account_name};
 use cvlan_proto::v1::{self, event::Body, user_event::Kind};
 use std::sync::Arc;
 
@@ -59,12 +57,6 @@ impl TenantState {
     pub(crate) fn publishes_own_names(&self) -> bool {
         self.policy.as_ref().is_some_and(|policy| policy.ssh.iter().any(SshRule::has_own_name))
     }
-}
-
-/// Returns true if the change stores a rule with `own-name`.
-pub fn needs_level_11(change: &v1::PolicyChanged) -> bool {
-    let rules = change.ssh.iter().flat_map(|section| &section.items);
-    rules.flat_map(|rule| &rule.r#as).any(|account| account == STORED_OWN_NAME)
 }
 
 /// The user whose name this event may make usable or unusable.

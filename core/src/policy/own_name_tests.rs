@@ -6,7 +6,6 @@ use crate::policy::PolicyCommand;
 use crate::policy::draft::Draft;
 use crate::policy::own_name::UnusableName::{Invalid, Mismatched, Unconfirmed};
 use crate::policy::selector::Term;
-use crate::policy::ssh_rule::ssh_rules_response;
 use crate::sync::network_map::scopes;
 use crate::testing::fleet::update;
 use crate::testing::policy::{names, request, set_ssh_rules, ssh_section, world};
@@ -130,7 +129,7 @@ fn own_name_needs_level_11_and_a_stored_rule_keeps_its_meaning() {
         let policy = w.first_tenant().policy();
         assert_eq!(policy.ssh[0].has_own_name(), has_own_name);
 
-        let shown = ssh_rules_response(&policy.ssh, Term::to_string);
+        let shown = policy.ssh_response(Term::to_string).unwrap();
         assert_eq!(shown.items[0].r#as, ["own-name"]);
         assert_eq!(change_to(&w, Some(shown)), None);
     }

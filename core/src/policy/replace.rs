@@ -51,11 +51,13 @@ pub struct Replacement<'r> {
     pub now_ms: u64,
 }
 
-/// The live rules of one policy that another policy lacks, or defines differently.
+/// The unexpired rules of one policy that another policy lacks, or defines differently.
 #[derive(Default)]
 struct Unmatched<'p> {
     missing: Vec<&'p Rule>,
     different: Vec<&'p Rule>,
+    /// The other policy has disabled these.
+    disabled: Vec<&'p Rule>,
 }
 
 impl<'r> Replacement<'r> {
@@ -70,15 +72,18 @@ impl<'r> Replacement<'r> {
         }
         let (lost, new) = (self.unmatched(before, after), self.unmatched(after, before));
         let mut effects = Vec::new();
-        for (verb, rules) in
-            [("delete", lost.missing), ("overwrite", lost.different), ("add", new.missing)]
-        {
+        for (verb, rules) in [
+            ("delete", lost.missing),
+            ("disable", lost.disabled),
+            ("overwrite", lost.different),
+            ("add", new.missing),
+        ] {
             for effect in [Effect::Deny, Effect::Allow] {
                 effects.extend(list_rules(effect, &rules).map(|rules| format!("{verb} {rules}")));
             }
         }
         effects.extend(self.deleted_ssh_rules().map(|rules| format!("delete {rules}")));
-        let written = unmatched_rules(&after.ssh, &before.ssh);
+        let written = unmatched_rules(after.all_ssh(), before.all_ssh());
         let written = Vec::from_iter(written.iter().map(|rule| &*rule.name));
         effects.extend(
             list_names("SSH rule", &written).map(|rules| format!("add or overwrite {rules}")),
@@ -110,17 +115,19 @@ impl<'r> Replacement<'r> {
     pub fn warnings(&self) -> Vec<String> {
         let lost = self.unmatched(self.before, self.after);
         let denies =
-            [("deleted", lost.missing), ("edited", lost.different)].map(|(verb, rules)| {
-                list_rules(Effect::Deny, &rules).map(|rules| format!("this change {verb} {rules}"))
-            });
+            [("deleted", lost.missing), ("disabled", lost.disabled), ("edited", lost.different)]
+                .map(|(verb, rules)| {
+                    list_rules(Effect::Deny, &rules)
+                        .map(|rules| format!("this change {verb} {rules}"))
+                });
         let deleted = self.deleted_subnets().into_iter().chain(self.deleted_ssh_rules());
         let deleted = deleted.map(|items| format!("this change deleted {items}"));
         self.skipped().into_iter().chain(denies.into_iter().flatten()).chain(deleted).collect()
     }
 
     fn deleted_ssh_rules(&self) -> Option<String> {
-        let names = self.before.live_ssh(self.now_ms).map(|rule| &*rule.name);
-        let deleted = names.filter(|name| self.after.ssh.iter().all(|rule| *rule.name != **name));
+        let names = self.before.unexpired_ssh(self.now_ms).map(|rule| &*rule.name);
+        let deleted = names.filter(|name| self.after.all_ssh().all(|rule| *rule.name != **name));
         list_names("SSH rule", &Vec::from_iter(deleted))
     }
 
@@ -156,15 +163,18 @@ impl<'r> Replacement<'r> {
 
     fn unmatched(&self, policy: &'r Policy, other: &Policy) -> Unmatched<'r> {
         let others: BTreeMap<&str, &Rule> =
-            other.live(self.now_ms).map(|rule| (&*rule.name, &**rule)).collect();
+            other.unexpired(self.now_ms).map(|rule| (&*rule.name, &**rule)).collect();
         let mut found = Unmatched::default();
-        for rule in policy.live(self.now_ms).map(|rule| &**rule) {
+        for rule in policy.unexpired(self.now_ms).map(|rule| &**rule) {
             let has_same_services =
                 rule.ports.iter().all(|name| policy.services.get(name) == other.services.get(name));
             let has_same_subnets =
                 rule.pairs.terms().all(|term| policy.prefixes(term) == other.prefixes(term));
             match others.get(&*rule.name) {
                 Some(same) if *same == rule && has_same_services && has_same_subnets => {}
+                Some(edited) if edited.is_disabled && !rule.is_disabled => {
+                    found.disabled.push(rule)
+                }
                 Some(edited) if edited.effect == rule.effect => found.different.push(rule),
                 _ => found.missing.push(rule),
             }
@@ -180,7 +190,7 @@ fn list_rules(effect: Effect, rules: &[&Rule]) -> Option<String> {
     list_names("rule", &names).map(|rules| format!("{} {rules}", effect.as_str()))
 }
 
-fn list_names(noun: &str, names: &[&str]) -> Option<String> {
+pub(super) fn list_names(noun: &str, names: &[&str]) -> Option<String> {
     let listed = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len() {
         0 => None,

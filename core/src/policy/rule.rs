@@ -13,6 +13,7 @@ use crate::policy::ssh_rule::{EXPECT_CHECK, SSH_PORT, SshRule, ssh_rules_proto};
 use crate::policy::subnet::{Routers, Subnets, subnets_from_proto, subnets_proto};
 use crate::policy::tag_owner_map::{TagOwners, tag_owners_from_proto, tag_owners_proto};
 use cvlan_base::policy::port::Ports;
+use cvlan_base::policy::ssh_account::STORED_OWN_NAME;
 use cvlan_proto::v1;
 use imbl::OrdMap;
 use ipnet::IpNet;
@@ -46,6 +47,9 @@ pub struct Rule {
     pub pairs: Pairs,
     /// Expiry time, milliseconds since 1970.
     pub until_ms: Option<u64>,
+    /// Empty if the rule has none.
+    pub description: Arc<str>,
+    pub is_disabled: bool,
 }
 
 /// Returns true if a selector in this position of a rule takes access away from the endpoints that it matches.
@@ -87,12 +91,25 @@ impl Rule {
             to: texts(&to.any_of),
             to_except: texts(&to.except),
             until: self.until_ms.map(timestamp),
+            description: (!self.description.is_empty()).then(|| self.description.to_string()),
+            disabled: self.is_disabled.then_some(true),
         }
     }
 
     /// Parses the log's form.
     pub(crate) fn of(rule: &v1::PolicyRule) -> Self {
-        let v1::PolicyRule { name, allow, deny, from, except, to, to_except, until } = rule;
+        let v1::PolicyRule {
+            name,
+            allow,
+            deny,
+            from,
+            except,
+            to,
+            to_except,
+            until,
+            description,
+            disabled,
+        } = rule;
         let (effect, ports) =
             if deny.is_empty() { (Effect::Allow, allow) } else { (Effect::Deny, deny) };
         let pairs = Pairs { from: End::of(from, except), to: End::of(to, to_except) };
@@ -102,6 +119,8 @@ impl Rule {
             ports: ports.clone(),
             pairs,
             until_ms: until.as_ref().map(timestamp_ms),
+            description: description.as_deref().unwrap_or_default().into(),
+            is_disabled: disabled.unwrap_or_default(),
         }
     }
 
@@ -120,6 +139,8 @@ impl From<&SshRule> for Rule {
             ports: vec![SSH_PORT.to_owned()],
             pairs: rule.pairs.clone(),
             until_ms: rule.until_ms,
+            description: rule.description.clone(),
+            is_disabled: rule.is_disabled,
         }
     }
 }
@@ -188,10 +209,13 @@ pub fn ports_of(services: &Services, names: &[String]) -> Ports {
     all
 }
 
+/// Disabled rules are kept apart from `rules` and `ssh`, so that no evaluator can apply them. Code that stores, shows or
+/// edits the policy reads [`Self::all_rules`] and [`Self::all_ssh`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    /// By number.
+    /// The enabled rules, by number.
     pub rules: OrdMap<u32, Arc<Rule>>,
+    pub disabled_rules: OrdMap<u32, Arc<Rule>>,
     /// By name.
     pub services: Arc<Services>,
     /// By name.
@@ -201,8 +225,9 @@ pub struct Policy {
     /// By tag.
     pub tag_owners: Arc<TagOwners>,
     pub auto_approvers: Arc<AutoApprovers>,
-    /// Sorted by name.
+    /// The enabled SSH rules, sorted by name.
     pub ssh: Arc<[SshRule]>,
+    pub disabled_ssh: Arc<[SshRule]>,
     /// In the order given.
     pub tests: Arc<[Test]>,
     /// The highest number that a rule ever had. The first SSH rule raises it to at least 2, for [`Self::is_default`].
@@ -238,7 +263,7 @@ impl Default for Policy {
             effect: Effect::Allow,
             ports: vec!["all".to_owned()],
             pairs: Pairs { from: end(Term::Any), to: end(Term::SameCvlan) },
-            until_ms: None,
+            ..Rule::default()
         };
         Self { rules: OrdMap::unit(1, Arc::new(rule)), last_number: 1, ..Self::empty() }
     }
@@ -249,12 +274,14 @@ impl Policy {
     pub(crate) fn empty() -> Self {
         Self {
             rules: OrdMap::new(),
+            disabled_rules: OrdMap::new(),
             services: Arc::default(),
             subnets: Arc::default(),
             routers: Routers::default(),
             tag_owners: Arc::default(),
             auto_approvers: Arc::default(),
             ssh: Arc::default(),
+            disabled_ssh: Arc::default(),
             tests: Arc::default(),
             last_number: 0,
             next_expiry_ms: None,
@@ -279,12 +306,65 @@ impl Policy {
         self.last_number <= 1 && self.rules.len() == 1
     }
 
-    /// The rules that have not expired.
+    /// The enabled and the disabled rules, in the order of their numbers.
+    pub fn numbered_rules(&self) -> impl Iterator<Item = (&u32, &Arc<Rule>)> {
+        merge_sorted(self.rules.iter(), self.disabled_rules.iter(), |a, b| a.0 < b.0)
+    }
+
+    /// [`Self::numbered_rules`] without the numbers.
+    pub fn all_rules(&self) -> impl Iterator<Item = &Arc<Rule>> {
+        self.numbered_rules().map(|(_, rule)| rule)
+    }
+
+    /// The enabled and the disabled SSH rules, sorted by name.
+    pub fn all_ssh(&self) -> impl Iterator<Item = &SshRule> {
+        merge_sorted(self.ssh.iter(), self.disabled_ssh.iter(), |a, b| a.name < b.name)
+    }
+
+    /// Finds an enabled or a disabled rule.
+    pub fn find_rule(&self, number: u32) -> Option<&Arc<Rule>> {
+        self.rules.get(&number).or_else(|| self.disabled_rules.get(&number))
+    }
+
+    pub(crate) fn insert_rule(&mut self, number: u32, rule: Rule) {
+        self.remove_rule(number);
+        let rules = if rule.is_disabled { &mut self.disabled_rules } else { &mut self.rules };
+        rules.insert(number, Arc::new(rule));
+    }
+
+    pub(crate) fn remove_rule(&mut self, number: u32) {
+        self.rules.remove(&number);
+        self.disabled_rules.remove(&number);
+    }
+
+    pub(crate) fn set_ssh(&mut self, rules: impl Iterator<Item = SshRule>) {
+        let (disabled, enabled): (Vec<_>, Vec<_>) = rules.partition(|rule| rule.is_disabled);
+        self.ssh = enabled.into();
+        self.disabled_ssh = disabled.into();
+    }
+
+    /// The section `ssh` in the API's form; `None` if it is empty.
+    pub fn ssh_response(&self, term: impl Fn(&Term) -> String) -> Option<v1::PolicySshRules> {
+        let items = Vec::from_iter(self.all_ssh().map(|rule| rule.to_response(&term)));
+        (!items.is_empty()).then_some(v1::PolicySshRules { items })
+    }
+
+    /// The enabled and the disabled rules that have not expired.
+    pub fn unexpired(&self, now_ms: u64) -> impl Iterator<Item = &Arc<Rule>> {
+        self.all_rules().filter(move |rule| rule.is_live(now_ms))
+    }
+
+    /// The enabled and the disabled SSH rules that have not expired.
+    pub fn unexpired_ssh(&self, now_ms: u64) -> impl Iterator<Item = &SshRule> {
+        self.all_ssh().filter(move |rule| rule.is_live(now_ms))
+    }
+
+    /// The enabled rules that have not expired.
     pub fn live(&self, now_ms: u64) -> impl Iterator<Item = &Arc<Rule>> {
         self.rules.values().filter(move |rule| rule.is_live(now_ms))
     }
 
-    /// The SSH rules that have not expired.
+    /// The enabled SSH rules that have not expired.
     pub fn live_ssh(&self, now_ms: u64) -> impl Iterator<Item = &SshRule> {
         self.ssh.iter().filter(move |rule| rule.is_live(now_ms))
     }
@@ -317,10 +397,10 @@ impl Policy {
                 && self.uses_addresses()
     }
 
-    /// The terms of the access rules and the SSH rules.
+    /// The terms of the access rules and the SSH rules, including the disabled ones.
     pub(crate) fn rule_terms(&self) -> impl Iterator<Item = &Term> {
-        let rules = self.rules.values().map(|rule| &rule.pairs);
-        rules.chain(self.ssh.iter().map(|rule| &rule.pairs)).flat_map(Pairs::terms)
+        let rules = self.all_rules().map(|rule| &rule.pairs);
+        rules.chain(self.all_ssh().map(|rule| &rule.pairs)).flat_map(Pairs::terms)
     }
 
     /// All terms of the rules, SSH rules, tests, tag owners and approvers.
@@ -329,16 +409,16 @@ impl Policy {
         self.rule_terms().chain(tests).chain(self.delegates())
     }
 
-    /// Returns true if a deny or an exception names the term.
+    /// Returns true if a deny or an exception names the term. A disabled rule counts, because it may be enabled.
     pub(crate) fn restricts(&self, term: &Term) -> bool {
-        self.rules.values().any(|rule| rule.restricts(term))
-            || self.ssh.iter().any(|rule| rule.restricts(term))
+        self.all_rules().any(|rule| rule.restricts(term))
+            || self.all_ssh().any(|rule| rule.restricts(term))
     }
 
-    /// Returns true if a rule gives access by the term.
+    /// Returns true if a rule gives access by the term, or would if it were enabled.
     pub(crate) fn grants(&self, term: &Term) -> bool {
-        self.rules.values().any(|rule| rule.grants(term))
-            || self.ssh.iter().any(|rule| rule.grants(term))
+        self.all_rules().any(|rule| rule.grants(term))
+            || self.all_ssh().any(|rule| rule.grants(term))
     }
 
     /// The terms that give their users or nodes a right: those of tag owners and approvers.
@@ -370,13 +450,13 @@ impl Policy {
     pub(crate) fn change(&mut self, change: &v1::PolicyChanged) {
         let v1::PolicyChanged { added, ended, services, tests, subnets, routers, .. } = change;
         for rule in ended {
-            self.rules.remove(&rule.number);
+            self.remove_rule(rule.number);
             // The default rule also has a number, although no event added it.
             self.last_number = self.last_number.max(rule.number);
         }
         for v1::PolicyRuleAdded { number, rule } in added {
             let rule = rule.as_ref().map(Rule::of).unwrap_or_default();
-            self.rules.insert(*number, Arc::new(rule));
+            self.insert_rule(*number, rule);
             self.last_number = self.last_number.max(*number);
         }
         if let Some(v1::PolicyServices { items }) = services {
@@ -399,12 +479,11 @@ impl Policy {
             self.auto_approvers = Arc::new(auto_approvers_from_proto(section));
         }
         if let Some(section) = &change.ssh {
-            self.ssh = section.items.iter().map(SshRule::of).collect();
+            self.set_ssh(section.items.iter().map(SshRule::of));
             self.last_number = self.last_number.max(2);
         }
-        let expiries = self.rules.values().filter_map(|rule| rule.until_ms);
-        self.next_expiry_ms =
-            expiries.chain(self.ssh.iter().filter_map(|rule| rule.until_ms)).min();
+        let expiries = self.all_rules().filter_map(|rule| rule.until_ms);
+        self.next_expiry_ms = expiries.chain(self.all_ssh().filter_map(|rule| rule.until_ms)).min();
     }
 
     /// The whole policy as a single change, in the form of the log and snapshots.
@@ -413,8 +492,9 @@ impl Policy {
             number: *number,
             rule: Some(rule.to_proto(Term::to_string)),
         };
+        let ssh = Vec::from_iter(self.all_ssh().cloned());
         v1::PolicyChanged {
-            added: self.rules.iter().map(rule).collect(),
+            added: self.numbered_rules().map(rule).collect(),
             ended: Vec::new(),
             services: Some(v1::PolicyServices { items: services_proto(&self.services) }),
             tests: Some(v1::PolicyTests {
@@ -426,11 +506,23 @@ impl Policy {
                 .then(|| Box::new(tag_owners_proto(&self.tag_owners, Term::to_string))),
             auto_approvers: (!self.auto_approvers.is_empty())
                 .then(|| Box::new(auto_approvers_proto(&self.auto_approvers, Term::to_string))),
-            ssh: (!self.ssh.is_empty())
-                .then(|| Box::new(ssh_rules_proto(&self.ssh, Term::to_string))),
+            ssh: (!ssh.is_empty()).then(|| Box::new(ssh_rules_proto(&ssh, Term::to_string))),
             ..v1::PolicyChanged::default()
         }
     }
+}
+
+fn merge_sorted<I: Iterator>(
+    left: I,
+    right: I,
+    precedes: impl Fn(&I::Item, &I::Item) -> bool,
+) -> impl Iterator<Item = I::Item> {
+    let mut left = left.peekable();
+    let mut right = right.peekable();
+    std::iter::from_fn(move || {
+        let next = right.next_if(|it| left.peek().is_none_or(|other| precedes(it, other)));
+        next.or_else(|| left.next())
+    })
 }
 
 /// Whether a change has subnets, the internet, `is:personal`, the `routers` setting or tag owners.
@@ -448,6 +540,24 @@ pub fn needs_level_8(change: &v1::PolicyChanged) -> bool {
 pub fn needs_level_10(change: &v1::PolicyChanged) -> bool {
     let mut tests = change.tests.iter().flat_map(|tests| &tests.items);
     change.auto_approvers.is_some() || change.ssh.is_some() || tests.any(|test| test.ssh.is_some())
+}
+
+/// Whether a change has a description, a disabled rule or `own-name`.
+pub fn needs_level_11(change: &v1::PolicyChanged) -> bool {
+    let mut rules = change.added.iter().filter_map(|added| added.rule.as_ref());
+    let mut ssh = change.ssh.iter().flat_map(|section| &section.items);
+    rules.any(|rule| rule.disabled() || rule.description.is_some())
+        || ssh.any(|rule| {
+            rule.disabled()
+                || rule.description.is_some()
+                || rule.r#as.iter().any(|it| it == STORED_OWN_NAME)
+        })
+}
+
+/// Removes the descriptions from a request, for a reader that has no such field.
+pub fn omit_descriptions(request: &mut v1::PolicySetRequest) {
+    request.rules.iter_mut().for_each(|rule| rule.description = None);
+    request.ssh.iter_mut().flat_map(|it| &mut it.items).for_each(|rule| rule.description = None);
 }
 
 /// Converts services to the form used by the API and the log, sorted by name.

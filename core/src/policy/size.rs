@@ -94,11 +94,11 @@ impl Size {
     /// Rejects a policy above a limit. An earlier version may have stored a larger one, which may
     /// still shrink.
     pub(crate) fn check(&self, current: &Policy) -> Result<(), String> {
-        let Policy { rules, services, subnets, tag_owners, tests, .. } = current;
+        let Policy { services, subnets, tag_owners, tests, .. } = current;
         let before = || {
-            Size::measure(rules.values(), services, subnets, tests)
+            Size::measure(current.all_rules(), services, subnets, tests)
                 .with_delegations(tag_owners, &current.auto_approvers)
-                .with_ssh(&current.ssh)
+                .with_ssh(&Vec::from_iter(current.all_ssh().cloned()))
         };
         let Self { bytes, ports } = *self;
         if bytes > POLICY_BYTES_MAX && bytes > before().bytes {

@@ -32,18 +32,34 @@ pub struct SshRule {
     pub check_ms: Option<u64>,
     /// Expiry time, milliseconds since 1970.
     pub until_ms: Option<u64>,
+    /// Empty if the rule has none.
+    pub description: Arc<str>,
+    pub is_disabled: bool,
 }
 
 impl SshRule {
     /// Parses the log's form. No login is recent enough for an invalid `check`.
     pub fn of(rule: &v1::PolicySshRule) -> Self {
-        let v1::PolicySshRule { name, from, except, to, to_except, until, r#as, check } = rule;
+        let v1::PolicySshRule {
+            name,
+            from,
+            except,
+            to,
+            to_except,
+            until,
+            r#as,
+            check,
+            description,
+            disabled,
+        } = rule;
         Self {
             name: name.as_str().into(),
             pairs: Pairs { from: End::of(from, except), to: End::of(to, to_except) },
             accounts: r#as.clone(),
             check_ms: check.as_deref().map(|text| parse_check(text).unwrap_or_default()),
             until_ms: until.as_ref().map(timestamp_ms),
+            description: description.as_deref().unwrap_or_default().into(),
+            is_disabled: disabled.unwrap_or_default(),
         }
     }
 
@@ -60,6 +76,8 @@ impl SshRule {
             until: self.until_ms.map(timestamp),
             r#as: self.accounts.clone(),
             check: self.check_ms.map(check_text),
+            description: (!self.description.is_empty()).then(|| self.description.to_string()),
+            disabled: self.is_disabled.then_some(true),
         }
     }
 
@@ -122,27 +140,39 @@ pub fn ssh_rules_proto(rules: &[SshRule], term: impl Fn(&Term) -> String) -> v1:
     v1::PolicySshRules { items: rules.iter().map(|rule| rule.to_proto(&term)).collect() }
 }
 
-pub fn ssh_rules_response(rules: &[SshRule], term: impl Fn(&Term) -> String) -> v1::PolicySshRules {
-    v1::PolicySshRules { items: rules.iter().map(|rule| rule.to_response(&term)).collect() }
-}
-
 /// The allow rule with the same name, selectors and expiry, for the checks that both kinds share.
 pub fn access_rule_proto(rule: &v1::PolicySshRule) -> v1::PolicyRule {
-    let v1::PolicySshRule { name, from, except, to, to_except, until, .. } = rule.clone();
+    let v1::PolicySshRule {
+        name, from, except, to, to_except, until, description, disabled, ..
+    } = rule.clone();
     let allow = vec![SSH_PORT.to_owned()];
-    v1::PolicyRule { name, allow, deny: Vec::new(), from, except, to, to_except, until }
+    v1::PolicyRule {
+        name,
+        allow,
+        deny: Vec::new(),
+        from,
+        except,
+        to,
+        to_except,
+        until,
+        description,
+        disabled,
+    }
 }
 
 /// The rules that `others` lacks, or defines differently.
-pub(super) fn unmatched_rules<'r>(rules: &'r [SshRule], others: &[SshRule]) -> Vec<&'r SshRule> {
-    let others = BTreeMap::from_iter(others.iter().map(|rule| (&rule.name, rule)));
-    rules.iter().filter(|rule| others.get(&rule.name) != Some(rule)).collect()
+pub(super) fn unmatched_rules<'r>(
+    rules: impl Iterator<Item = &'r SshRule>,
+    others: impl Iterator<Item = &'r SshRule>,
+) -> Vec<&'r SshRule> {
+    let others = BTreeMap::from_iter(others.map(|rule| (&rule.name, rule)));
+    rules.filter(|rule| others.get(&rule.name) != Some(rule)).collect()
 }
 
 /// The change that turns `before` into `after`. It is empty if they differ only in their order.
 pub(crate) fn ssh_change(before: &[SshRule], after: &[SshRule]) -> v1::PolicyChanged {
-    let added = unmatched_rules(after, before);
-    let ended = unmatched_rules(before, after);
+    let added = unmatched_rules(after.iter(), before.iter());
+    let ended = unmatched_rules(before.iter(), after.iter());
     if added.is_empty() && ended.is_empty() {
         return v1::PolicyChanged::default();
     }

@@ -96,9 +96,9 @@ pub(crate) fn check_group_unused(tenant: &TenantState, group: &Group) -> Result<
     let policies =
         [&**policy].into_iter().chain(policy.pending.as_ref().map(|pending| &pending.before));
     let mut references = policies.flat_map(|policy| {
-        let rules = policy.rules.values().filter(|rule| refers_to_group(&rule.pairs));
+        let rules = policy.all_rules().filter(|rule| refers_to_group(&rule.pairs));
         let rules = rules.map(|rule| format!("rule {}", rule.name));
-        let ssh = policy.ssh.iter().filter(|rule| refers_to_group(&rule.pairs));
+        let ssh = policy.all_ssh().filter(|rule| refers_to_group(&rule.pairs));
         let rules = rules.chain(ssh.map(|rule| format!("SSH rule {}", rule.name)));
         let tests =
             policy.tests.iter().enumerate().filter(|(_, test)| refers_to_group(&test.pairs));

@@ -123,6 +123,7 @@ fn request(rng: &mut Rng) -> v1::PolicySetRequest {
             to: selectors(rng),
             to_except: if rng.one_in(4) { selectors(rng) } else { Vec::new() },
             until: rng.one_in(6).then(|| crate::event::timestamp(1000)),
+            ..Default::default()
         }
     };
     let test = |rng: &mut Rng| v1::PolicyTest {

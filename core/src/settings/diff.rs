@@ -207,7 +207,7 @@ impl<'a> Sides<'a> {
         let parts = |policy: &Option<Arc<Policy>>, other: &Option<Arc<Policy>>| {
             let Some(policy) = policy else { return PolicyParts::new() };
             policy_parts(policy, |number, rule| {
-                let other = other.as_ref().and_then(|other| other.rules.get(&number));
+                let other = other.as_ref().and_then(|other| other.find_rule(number));
                 other.is_none_or(|other| **other != *rule)
             })
         };

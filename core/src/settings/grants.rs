@@ -90,7 +90,7 @@ impl Usage {
 pub(super) struct Outlook<'s> {
     pub lookup: Lookup<'s>,
     pub policy: Arc<Policy>,
-    /// The rules that the set changes, before and after, by name.
+    /// The rules that the set changes, before and after, by name. A disabled rule counts as absent.
     rules: BTreeMap<String, [Option<Rule>; 2]>,
     ssh_rules: BTreeMap<String, [Option<SshRule>; 2]>,
     terms: BTreeMap<Term, Usage>,
@@ -122,7 +122,7 @@ impl<'s> Outlook<'s> {
         };
 
         let current: BTreeMap<&str, &Rule> =
-            policy.rules.values().map(|rule| (&*rule.name, &**rule)).collect();
+            policy.all_rules().map(|rule| (&*rule.name, &**rule)).collect();
         current.values().for_each(|rule| outlook.add_usage(rule));
         for item in items.iter().filter(|it| it.kind == ResourceKind::Rule.as_str()) {
             let old = current.get(item.id.as_str()).copied();
@@ -130,29 +130,38 @@ impl<'s> Outlook<'s> {
             item.fields.iter().for_each(|field| fields.apply(field));
             let new = (item.action != Action::Delete.as_str()).then(|| rule_of(&item.id, &fields));
             new.iter().for_each(|rule| outlook.add_usage(rule));
-            outlook.rules.insert(item.id.clone(), [old.cloned(), new]);
+            outlook.rules.insert(
+                item.id.clone(),
+                [old.cloned(), new].map(|rule| rule.filter(|it| !it.is_disabled)),
+            );
         }
-        outlook.add_ssh_rules(&policy.ssh, items);
+        outlook.add_ssh_rules(&policy, items);
         for term in policy.delegates() {
             outlook.terms.entry(term.clone()).or_default().add(true);
         }
         outlook
     }
 
-    fn add_ssh_rules(&mut self, current: &[SshRule], items: &[ResourceChange]) {
-        current.iter().for_each(|rule| self.add_usage(&rule.into()));
+    fn add_ssh_rules(&mut self, policy: &Policy, items: &[ResourceChange]) {
+        policy.all_ssh().for_each(|rule| self.add_usage(&rule.into()));
         for item in items.iter().filter(|it| it.kind == ResourceKind::SshRule.as_str()) {
-            let old = current.iter().find(|rule| *rule.name == *item.id);
+            let old = policy.all_ssh().find(|rule| *rule.name == *item.id);
             let mut fields = old.map(ssh_rule_fields).unwrap_or_default();
             item.fields.iter().for_each(|field| fields.apply(field));
             let new =
                 (item.action != Action::Delete.as_str()).then(|| ssh_rule_of(&item.id, &fields));
             new.iter().for_each(|rule| self.add_usage(&rule.into()));
-            self.ssh_rules.insert(item.id.clone(), [old.cloned(), new]);
+            self.ssh_rules.insert(
+                item.id.clone(),
+                [old.cloned(), new].map(|rule| rule.filter(|it| !it.is_disabled)),
+            );
         }
     }
 
     fn add_usage(&mut self, rule: &Rule) {
+        if rule.is_disabled {
+            return;
+        }
         let is_allow = rule.effect == Effect::Allow;
         for End { any_of, except } in [&rule.pairs.from, &rule.pairs.to] {
             for (selectors, grants) in [(any_of, is_allow), (except, !is_allow)] {

@@ -62,18 +62,18 @@ fn of_kind<'s>(steps: &'s [Step<'s>], kind: ResourceKind) -> impl Iterator<Item 
 /// New rules get provisional numbers. [`Draft::change`] assigns the real ones.
 fn edit_rules(policy: &mut Policy, steps: &[Step<'_>], now_ms: u64, notes: &mut Vec<ChangeNote>) {
     let numbers: BTreeMap<Arc<str>, u32> =
-        policy.rules.iter().map(|(number, rule)| (rule.name.clone(), *number)).collect();
+        policy.numbered_rules().map(|(number, rule)| (rule.name.clone(), *number)).collect();
     for (step, unused) in of_kind(steps, ResourceKind::Rule).zip(policy.last_number + 1..) {
         let number = numbers.get(step.item.id.as_str()).copied().unwrap_or(unused);
         if step.action == Action::Delete {
-            policy.rules.remove(&number);
+            policy.remove_rule(number);
             continue;
         }
         let rule = rule_of(&step.item.id, &step.target());
         if !rule.is_live(now_ms) {
             notes.push(expiry_note(step));
         }
-        policy.rules.insert(number, Arc::new(rule));
+        policy.insert_rule(number, rule);
     }
 }
 
@@ -92,6 +92,8 @@ pub(super) fn rule_of(name: &str, fields: &Fields) -> Rule {
         to: list("to"),
         to_except: list("toExcept"),
         until: fields.list("until").first().map(time),
+        description: fields.list("description").first().cloned(),
+        disabled: Some(fields.flag("disabled")),
     })
 }
 
@@ -105,7 +107,7 @@ fn edit_ssh_rules(
     now_ms: u64,
     notes: &mut Vec<ChangeNote>,
 ) {
-    let mut rules = BTreeMap::from_iter(policy.ssh.iter().map(|it| (it.name.clone(), it.clone())));
+    let mut rules = BTreeMap::from_iter(policy.all_ssh().map(|it| (it.name.clone(), it.clone())));
     for step in of_kind(steps, ResourceKind::SshRule) {
         if step.action == Action::Delete {
             rules.remove(step.item.id.as_str());
@@ -117,13 +119,21 @@ fn edit_ssh_rules(
         }
         rules.insert(rule.name.clone(), rule);
     }
-    policy.ssh = rules.into_values().collect();
+    policy.set_ssh(rules.into_values());
 }
 
 pub(super) fn ssh_rule_of(name: &str, fields: &Fields) -> SshRule {
-    let Rule { name, pairs, until_ms, .. } = rule_of(name, fields);
+    let Rule { name, pairs, until_ms, description, is_disabled, .. } = rule_of(name, fields);
     let check_ms = fields.list("check").first().map(|text| parse_check(text).unwrap_or_default());
-    SshRule { name, pairs, accounts: fields.list("as").to_vec(), check_ms, until_ms }
+    SshRule {
+        name,
+        pairs,
+        accounts: fields.list("as").to_vec(),
+        check_ms,
+        until_ms,
+        description,
+        is_disabled,
+    }
 }
 
 fn edit_tests(policy: &mut Policy, steps: &[Step<'_>]) {
@@ -143,7 +153,7 @@ fn edit_tests(policy: &mut Policy, steps: &[Step<'_>]) {
 
 /// The ports and the selectors of each rule and test.
 fn references(policy: &Policy) -> impl Iterator<Item = (&[String], &Pairs)> {
-    let rules = policy.rules.values().map(|rule| (&*rule.ports, &rule.pairs));
+    let rules = policy.all_rules().map(|rule| (&*rule.ports, &rule.pairs));
     rules.chain(policy.tests.iter().map(|test| (&*test.ports, &test.pairs)))
 }
 
@@ -205,7 +215,7 @@ fn edit_definitions(
 
 /// A rule whose service is missing would match no port, and a deny would silently stop blocking.
 fn check_services(policy: &Policy, now_ms: u64) -> Result<(), Rejection> {
-    let rules = policy.live(now_ms).flat_map(|rule| &rule.ports);
+    let rules = policy.unexpired(now_ms).flat_map(|rule| &rule.ports);
     let mut ports = rules.chain(policy.tests.iter().flat_map(|test| &test.ports));
     match ports.find(|name| !policy.services.contains_key(*name) && Ports::parse(name).is_err()) {
         Some(name) => Err(conflict(format!("service {name} does not exist"))),

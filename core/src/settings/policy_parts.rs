@@ -32,10 +32,10 @@ pub(super) fn policy_parts(policy: &Policy, is_wanted: impl Fn(u32, &Rule) -> bo
     for (name, approvers) in &*policy.auto_approvers {
         put(ResourceKind::AutoApprovers, name, none().with_list("approvers", approvers));
     }
-    for (_, rule) in policy.rules.iter().filter(|(number, rule)| is_wanted(**number, rule)) {
+    for (_, rule) in policy.numbered_rules().filter(|(number, rule)| is_wanted(**number, rule)) {
         put(ResourceKind::Rule, &rule.name, rule_fields(rule));
     }
-    for rule in &*policy.ssh {
+    for rule in policy.all_ssh() {
         put(ResourceKind::SshRule, &rule.name, ssh_rule_fields(rule));
     }
     for fields in policy.tests.iter().map(test_fields) {
@@ -45,8 +45,18 @@ pub(super) fn policy_parts(policy: &Policy, is_wanted: impl Fn(u32, &Rule) -> bo
 }
 
 pub(super) fn rule_fields(rule: &Rule) -> Fields {
-    let v1::PolicyRule { name: _, allow, deny, from, except, to, to_except, until: _ } =
-        rule.to_proto(Term::to_string);
+    let v1::PolicyRule {
+        name: _,
+        allow,
+        deny,
+        from,
+        except,
+        to,
+        to_except,
+        until: _,
+        description,
+        disabled,
+    } = rule.to_proto(Term::to_string);
     Fields::default()
         .with_list("allow", allow)
         .with_list("deny", deny)
@@ -55,11 +65,23 @@ pub(super) fn rule_fields(rule: &Rule) -> Fields {
         .with_list("to", to)
         .with_list("toExcept", to_except)
         .with_list("until", rule.until_ms.map(time_text))
+        .with_list("disabled", disabled)
+        .with_list("description", description)
 }
 
 pub(super) fn ssh_rule_fields(rule: &SshRule) -> Fields {
-    let v1::PolicySshRule { name: _, from, except, to, to_except, r#as, check, until: _ } =
-        rule.to_proto(Term::to_string);
+    let v1::PolicySshRule {
+        name: _,
+        from,
+        except,
+        to,
+        to_except,
+        r#as,
+        check,
+        until: _,
+        description,
+        disabled,
+    } = rule.to_proto(Term::to_string);
     Fields::default()
         .with_list("from", from)
         .with_list("except", except)
@@ -68,6 +90,8 @@ pub(super) fn ssh_rule_fields(rule: &SshRule) -> Fields {
         .with_list("as", r#as)
         .with_list("check", check)
         .with_list("until", rule.until_ms.map(time_text))
+        .with_list("disabled", disabled)
+        .with_list("description", description)
 }
 
 pub(super) fn test_fields(test: &Test) -> Fields {

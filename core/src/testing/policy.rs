@@ -86,7 +86,17 @@ pub fn ssh_rule(text: &str) -> v1::PolicySshRule {
     let v1::PolicyRule { name, allow, from, except, to, to_except, until, .. } =
         rule(&parts.next().unwrap().replace(" as ", " allow "));
     let check = parts.next().map(str::to_owned);
-    v1::PolicySshRule { name, from, except, to, to_except, until, r#as: allow, check }
+    v1::PolicySshRule {
+        name,
+        from,
+        except,
+        to,
+        to_except,
+        until,
+        r#as: allow,
+        check,
+        ..Default::default()
+    }
 }
 
 /// The value of a request's `ssh` or `set_ssh`.
@@ -102,10 +112,28 @@ pub fn set_ssh_rules(w: &mut World, rules: &[&str]) -> u64 {
         set_ssh: ssh_section(rules),
         ..Default::default()
     };
-    let draft = Draft::updated(&names(w, &policy), &request, w.now_ms);
-    let change = draft.unwrap().change(&policy).unwrap();
-    let tested = policy.edited;
-    w.ok(Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested, change }))[0].seq
+    w.ok(update_command(w, &request).unwrap())[0].seq
+}
+
+/// The command for a request that updates the policy of tenant 1.
+pub fn update_command(w: &World, request: &v1::PolicyUpdateRequest) -> Result<Command, Rejection> {
+    let policy = w.first_tenant().policy();
+    let draft = Draft::updated(&names(w, &policy), request, w.now_ms)?;
+    let change = draft.change(&policy).unwrap_or_default();
+    Ok(Command::Policy(PolicyCommand::Change { tenant: tenant(1), tested: policy.edited, change }))
+}
+
+/// Disables or enables the SSH rule of this name, or else the access rule.
+pub fn set_disabled(w: &World, name: &str, is_disabled: bool) -> Command {
+    let mut request = v1::PolicyUpdateRequest::default();
+    let is_ssh = w.first_tenant().policy().all_ssh().any(|rule| *rule.name == *name);
+    let edits = if is_ssh { &mut request.edit_ssh } else { &mut request.edit_rules };
+    edits.push(v1::PolicyRuleEdit {
+        name: name.to_owned(),
+        description: None,
+        disabled: Some(is_disabled),
+    });
+    update_command(w, &request).unwrap()
 }
 
 /// Rules, and the service postgres.

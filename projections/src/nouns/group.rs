@@ -64,5 +64,6 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Group, Error>
         updated_at: r.time()?,
         revision: r.number()?,
         source: None,
+        member_names: None,
     })
 }

@@ -31,7 +31,7 @@ pub enum Verb {
         #[command(flatten)]
         members: Members,
     },
-    /// List the groups of a tenant
+    /// List the groups of a tenant, with their first members
     List(Filter),
     /// Show a group with its members
     Get(Target),
@@ -103,8 +103,18 @@ pub const NOUN: Noun<Group> = Noun {
         "revision" wide: group.revision,
         "id" wide: group.id,
         "from" wide: group.source,
+        "members": member_summary(group),
     },
 };
+
+/// Empty if the response has no names: only the lists of a current controller have them.
+fn member_summary(group: &Group) -> String {
+    let names = Vec::<String>::from(group.member_names.clone().unwrap_or_default());
+    match ((group.nodes + group.users) as usize).saturating_sub(names.len()) {
+        more if more > 0 && !names.is_empty() => format!("{} and {more} more", names.join(",")),
+        _ => names.join(","),
+    }
+}
 
 resource!(Group, "group", GroupList, GroupGet);
 
@@ -149,7 +159,9 @@ impl Verb {
             Self::Create { name, description, members: Members { nodes, users } } => {
                 let description = description.unwrap_or_default();
                 let request = GroupCreateRequest { name, description, nodes, users };
-                return NOUN.row(global, &client.call(GroupCreate { t }, &request).await?);
+                return NOUN
+                    .without_last(global, 1)
+                    .row(global, &client.call(GroupCreate { t }, &request).await?);
             }
             Self::List(filter) => {
                 let groups = client.list(filter.apply(GroupList { t }), filter.limit).await?;
@@ -173,7 +185,8 @@ impl Verb {
             }
         };
         let group = &Group::find_exact(client, t, &target.target).await?.id;
-        NOUN.row(global, &client.call(GroupUpdate { t, group }, &change).await?)?;
+        NOUN.without_last(global, 1)
+            .row(global, &client.call(GroupUpdate { t, group }, &change).await?)?;
         if has_new_source {
             print_message("users join the group at their next login, or when they are provisioned");
         }

@@ -4,6 +4,7 @@ use crate::Global;
 use crate::api::client::Client;
 use crate::commands::policy::file::read_text;
 use crate::commands::policy::import::policy_file;
+use crate::commands::policy::request::warn_of_omitted_descriptions;
 use crate::failure::Failure;
 use crate::import::headscale::config::{Config, PolicySource};
 use crate::import::headscale::database::Database;
@@ -15,6 +16,8 @@ use clap::Args;
 use cvlan_core::change::takeover::{ADDED, DELETED_HERE, SKIPPED, report_item};
 use cvlan_core::name::plural;
 use cvlan_core::node::app_range::{IPV4_RANGE, IPV6_RANGE};
+use cvlan_core::policy::rule::omit_descriptions;
+use cvlan_core::released_text::refuses_field;
 use cvlan_operations::NetworkTakeOver;
 use cvlan_proto::v1;
 use ipnet::IpNet;
@@ -84,8 +87,14 @@ impl Prepared {
         t: &str,
         dry_run: bool,
     ) -> Result<v1::TakeoverReport, Failure> {
-        let request = v1::TakeoverRequest { dry_run, ..self.request.clone() };
-        let mut report = client.call(NetworkTakeOver { t }, &request).await?.message;
+        let mut request = v1::TakeoverRequest { dry_run, ..self.request.clone() };
+        let mut result = client.call(NetworkTakeOver { t }, &request).await;
+        if result.as_ref().is_err_and(|it| refuses_field(&it.detail, "description")) {
+            warn_of_omitted_descriptions();
+            request.network.iter_mut().flat_map(|it| &mut it.policy).for_each(omit_descriptions);
+            result = client.call(NetworkTakeOver { t }, &request).await;
+        }
+        let mut report = result?.message;
         report.items.extend(self.report.iter().cloned());
         report.items.sort_by_key(|item| item.action == SKIPPED);
         Ok(report)

@@ -94,6 +94,13 @@ impl<M> Noun<M> {
         (self.key)(item)
     }
 
+    /// The layout without its last columns, unless the command asks for them with `-o wide` or `--columns`.
+    pub fn without_last(&self, global: &Global, count: usize) -> Self {
+        let is_default = global.output == Format::Table && global.columns.is_empty();
+        let kept = self.columns.len().saturating_sub(if is_default { count } else { 0 });
+        Self { plural: self.plural, key: self.key, columns: self.columns.split_at(kept).0 }
+    }
+
     /// Returns the columns that the command selects.
     pub fn selected_columns(&self, global: &Global) -> Result<Vec<&'static Column<M>>, Failure> {
         if global.columns.is_empty() {

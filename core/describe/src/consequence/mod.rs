@@ -325,10 +325,10 @@ impl<'s> Consequences<'s> {
         for group in tenant_state.groups.values() {
             self.add("deleted", item(Some(tenant_state), "group", group.id.text(), &group.name));
         }
-        for rule in tenant_state.policy.iter().flat_map(|policy| policy.rules.values()) {
+        for rule in tenant_state.policy.iter().flat_map(|policy| policy.all_rules()) {
             self.add("deleted", item(Some(tenant_state), "rule", String::new(), &rule.name));
         }
-        for rule in tenant_state.policy.iter().flat_map(|policy| &*policy.ssh) {
+        for rule in tenant_state.policy.iter().flat_map(|policy| policy.all_ssh()) {
             self.add("deleted", item(Some(tenant_state), "ssh_rule", String::new(), &rule.name));
         }
     }
@@ -467,10 +467,10 @@ impl<'s> Consequences<'s> {
             .into_iter()
             .chain(policy.pending.as_ref().map(|unconfirmed| &unconfirmed.before))
         {
-            for rule in policy.rules.values() {
+            for rule in policy.all_rules() {
                 check("rule", rule.name.to_string(), rule.effect.as_str(), &rule.pairs);
             }
-            for rule in &*policy.ssh {
+            for rule in policy.all_ssh() {
                 check("ssh_rule", rule.name.to_string(), "allow", &rule.pairs);
             }
             for (index, test) in policy.tests.iter().enumerate() {

@@ -15,6 +15,35 @@ const OTHERS: &str = "others";
 /// Part of an entry of `cvlans` for cvlanctl 0.2: `office needs approval of all`.
 const NEEDS_APPROVAL: &str = " needs approval of ";
 
+/// Begins the name of a disabled rule for cvlanctl 0.4 and older. Their files then keep it disabled in any tenant.
+const DISABLED_PREFIX: &str = "disabled/";
+
+/// Also omits the descriptions, which a request without them leaves unchanged.
+pub fn pack_rules(rules: &mut [v1::PolicyRule], ssh: &mut Option<v1::PolicySshRules>) {
+    let rules = rules.iter_mut().map(|it| (&mut it.name, &mut it.disabled, &mut it.description));
+    let ssh = ssh.iter_mut().flat_map(|section| &mut section.items);
+    let ssh = ssh.map(|it| (&mut it.name, &mut it.disabled, &mut it.description));
+    for (name, disabled, description) in rules.chain(ssh) {
+        *description = None;
+        if disabled.take() == Some(true) {
+            name.insert_str(0, DISABLED_PREFIX);
+        }
+    }
+}
+
+/// Replaces the carriers of a policy with their settings.
+pub fn unpack_policy(policy: &mut v1::PolicySetRequest) -> Result<(), Rejection> {
+    let rules = policy.rules.iter_mut().map(|it| (&mut it.name, &mut it.disabled));
+    let ssh = policy.ssh.iter_mut().flat_map(|section| &mut section.items);
+    for (name, disabled) in rules.chain(ssh.map(|it| (&mut it.name, &mut it.disabled))) {
+        if name.starts_with(DISABLED_PREFIX) {
+            name.replace_range(..DISABLED_PREFIX.len(), "");
+            *disabled = disabled.or(Some(true));
+        }
+    }
+    unpack_approvers(policy)
+}
+
 pub fn pack_approvers(policy: &mut v1::PolicySetRequest) {
     let Some(section) = policy.auto_approvers.take() else { return };
     let others = v1::PolicyAutoApprover { name: OTHERS.to_owned(), approvers: Vec::new() };
@@ -70,7 +99,7 @@ pub fn unpack(settings: &mut v1::Settings, tenant: &TenantState) -> Result<(), R
         let approval = existing.map(|it| it.approval).fold(minimum, Approval::max);
         cvlan.approval.get_or_insert_with(|| approval.as_str().to_owned());
     }
-    settings.policy.as_mut().map_or(Ok(()), unpack_approvers)
+    settings.policy.as_mut().map_or(Ok(()), unpack_policy)
 }
 
 #[cfg(test)]

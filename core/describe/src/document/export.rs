@@ -12,7 +12,6 @@ use cvlan_core::policy::auto_approver_map::auto_approvers_proto;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::rule::services_proto;
 use cvlan_core::policy::selector::Term;
-use cvlan_core::policy::ssh_rule::ssh_rules_response;
 use cvlan_core::policy::subnet::subnets_proto;
 use cvlan_core::policy::tag_owner_map::tag_owners_proto;
 use cvlan_core::rules::LEVEL_11;
@@ -256,7 +255,7 @@ pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {
         _ => names.text(term),
     };
     v1::PolicySetRequest {
-        rules: policy.rules.values().map(|rule| rule.to_proto(term)).collect(),
+        rules: policy.all_rules().map(|rule| rule.to_proto(term)).collect(),
         services: services_proto(&policy.services),
         tests: policy.tests.iter().map(|test| test.to_proto(term)).collect(),
         subnets: Some(subnets_proto(&policy.subnets)),
@@ -265,7 +264,7 @@ pub(super) fn policy_settings(names: &Names<'_>) -> v1::PolicySetRequest {
         // An older cvlanctl refuses these sections.
         auto_approvers: (!policy.auto_approvers.is_empty())
             .then(|| auto_approvers_proto(&policy.auto_approvers, term)),
-        ssh: (!policy.ssh.is_empty()).then(|| ssh_rules_response(&policy.ssh, term)),
+        ssh: policy.ssh_response(term),
         ..Default::default()
     }
 }

@@ -28,6 +28,8 @@ mod revocations;
 #[cfg(test)]
 mod ssh_tests;
 #[cfg(test)]
+mod switch_tests;
+#[cfg(test)]
 pub(crate) mod tests;
 
 pub use export::export;

@@ -31,7 +31,7 @@ pub(super) fn plan_policy(
 fn note_kept_sections(planner: &mut Planner, request: &v1::PolicySetRequest) {
     let tenant = planner.original.clone();
     let policy = tenant.policy();
-    let keeps_ssh = request.ssh.is_none() && !policy.ssh.is_empty();
+    let keeps_ssh = request.ssh.is_none() && policy.all_ssh().next().is_some();
     let keeps_approvers = request.auto_approvers.is_none() && !policy.auto_approvers.is_empty();
     for (section, is_kept) in [("ssh", keeps_ssh), ("autoApprovers", keeps_approvers)] {
         if is_kept {
@@ -62,7 +62,11 @@ fn replace_policy(planner: &mut Planner, request: &v1::PolicySetRequest) -> Resu
     check_node_names(planner, &names, request)?;
     let reduced = Reduced::new(planner, &names, request)?;
     let draft = Draft::of(&names, &reduced.request, now_ms);
-    let change = draft.map_err(|rejection| reduced.restore_position(rejection))?.change(&policy);
+    let draft = draft.map_err(|rejection| reduced.restore_position(rejection))?;
+    let change = draft.change(&policy);
+    for detail in draft.warnings {
+        planner.note_about(ResourceKind::Tenant, &tenant.record.slug, "policy", "kept", detail);
+    }
     let Some(change) = change.filter(|change| !is_only_expiry(&policy, change, now_ms)) else {
         return Ok(());
     };
@@ -114,10 +118,10 @@ fn check_node_names(
 /// Returns true if the change only removes expired rules, as the leader is about to.
 fn is_only_expiry(policy: &Policy, change: &v1::PolicyChanged, now_ms: u64) -> bool {
     let has_expired = |ended: &v1::PolicyRuleEnded| {
-        policy.rules.get(&ended.number).is_some_and(|rule| !rule.is_live(now_ms))
+        policy.find_rule(ended.number).is_some_and(|rule| !rule.is_live(now_ms))
     };
     let keeps_live_ssh = change.ssh.as_ref().is_none_or(|section| {
-        section.items.iter().map(SshRule::of).eq(policy.live_ssh(now_ms).cloned())
+        section.items.iter().map(SshRule::of).eq(policy.unexpired_ssh(now_ms).cloned())
     });
     let rest =
         v1::PolicyChanged { ended: Vec::new(), ssh: None, ssh_edits: None, ..change.clone() };

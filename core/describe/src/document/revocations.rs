@@ -137,8 +137,8 @@ fn check_moves(
             tags.map(|it| setting.member(it)).chain(memberships).chain([setting.whole()]);
 
         let policy = original.policy();
-        let rules = policy.rules.values().map(|it| (ResourceKind::Rule, &it.name, &it.pairs));
-        let ssh = policy.ssh.iter().map(|it| (ResourceKind::SshRule, &it.name, &it.pairs));
+        let rules = policy.all_rules().map(|it| (ResourceKind::Rule, &it.name, &it.pairs));
+        let ssh = policy.all_ssh().map(|it| (ResourceKind::SshRule, &it.name, &it.pairs));
         let mut rule_edits = rules
             .chain(ssh)
             .filter(|(_, _, pairs)| pairs.terms().any(|it| *it == Term::Node(old.id)))

@@ -82,6 +82,10 @@ fn edit_policy(history: &mut History) -> Option<Command> {
             request.subnets.as_mut()?.items[0].prefixes = some_of(&mut history.rng, &PREFIXES)
         }
         (Some(position), 2) => drop(request.rules.remove(position)),
+        (Some(position), 3) if history.world.level == Rules::LEVEL => {
+            let rule = &mut request.rules[position];
+            rule.disabled = Some(!rule.disabled());
+        }
         (Some(position), _) => edit_rule(history, &mut request.rules[position]),
         (None, choice) => {
             let effect = if choice < 4 { "deny" } else { "allow" };

@@ -72,12 +72,20 @@ fn edit_policy(history: &mut History, choice: u64) -> Option<Command> {
             let accounts = some_of(rng, &["root", "deploy"]).join(",");
             ssh.push(ssh_rule(&format!("{name} as {accounts} {}", random_pairs(rng))));
         }
+        2 if name == "r0" => {
+            let rule = ssh.first_mut()?;
+            rule.disabled = Some(!rule.disabled());
+        }
         2 => ssh.first_mut()?.check = rng.one_in(2).then(|| "1h".to_owned()),
         3 => ssh.last_mut()?.except = some_of(rng, &SELECTORS[2..]),
         4 => {
             let owners = some_of(rng, &["user:u1", "user:u3", "group:jobs"]);
             let items = json!([{"name": pick(rng, &TAGS), "owners": owners}]);
             request.tag_owners = from_value(json!({"items": items})).unwrap();
+        }
+        5 if name == "r0" => {
+            let rule = request.rules.last_mut()?;
+            rule.disabled = Some(!rule.disabled());
         }
         5 => request.rules.retain(|it| it.name != name || it.deny.is_empty()),
         _ => {

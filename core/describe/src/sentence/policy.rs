@@ -13,6 +13,8 @@ const RULES_NAMED_MAX: usize = 5;
 const RULES_SHOWN_MAX: usize = 3;
 /// Maximum number of ports or selectors shown from one list.
 const VALUES_SHOWN_MAX: usize = 4;
+/// Maximum number of characters shown from a description.
+const DESCRIPTION_SHOWN_MAX: usize = 40;
 
 /// The rules of one tenant that earlier events added, by number.
 pub(super) type EarlierRules = BTreeMap<u32, PolicyRule>;
@@ -111,7 +113,10 @@ fn rule_values(rule: &PolicyRule) -> Parts {
         ("to ", &rule.to),
         ("except ", &rule.to_except),
     ];
-    labelled_values(lists, rule.until)
+    parts![
+        labelled_values(lists, rule.until),
+        state_and_purpose(rule.disabled(), rule.description())
+    ]
 }
 
 /// `from group:ops to tag:db as root check 12h`.
@@ -126,7 +131,17 @@ fn ssh_rule_values(rule: &PolicySshRule) -> Parts {
         ("as ", &accounts),
         ("check ", &check),
     ];
-    labelled_values(lists, rule.until)
+    parts![
+        labelled_values(lists, rule.until),
+        state_and_purpose(rule.disabled(), rule.description())
+    ]
+}
+
+fn state_and_purpose(is_disabled: bool, description: &str) -> String {
+    let state = if is_disabled { ", disabled" } else { "" };
+    let shown: String = description.chars().take(DESCRIPTION_SHOWN_MAX).collect();
+    let ellipsis = if shown.len() < description.len() { "…" } else { "" };
+    if shown.is_empty() { state.to_owned() } else { format!("{state}, \"{shown}{ellipsis}\"") }
 }
 
 fn labelled_values(lists: [(&str, &Vec<String>); 6], until: Option<Timestamp>) -> Parts {

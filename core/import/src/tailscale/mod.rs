@@ -22,6 +22,7 @@ use crate::hujson::SpannedValue;
 use crate::tailscale::sections::{DEFAULT_POSTURE, entries, reason};
 use crate::tailscale::selectors::{KnownNetwork, NAMED_SECTIONS, SELF, Selectors, Side, Subnet};
 use crate::tailscale::users::{PERSONAL, TenantUser};
+use cvlan_core::name::DESCRIPTION_MAX;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::LIST_MAX;
 use serde::Serialize;
@@ -47,6 +48,8 @@ pub struct Rule {
     pub allow: Vec<String>,
     pub from: Vec<String>,
     pub to: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
     /// Line in the imported file.
     #[serde(skip)]
     pub line: u64,
@@ -78,6 +81,8 @@ pub struct SshRule {
     pub accounts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
     /// Line in the imported file.
     #[serde(skip)]
     pub line: u64,
@@ -126,6 +131,20 @@ pub struct Converted {
 impl Converted {
     pub fn has_ssh(&self) -> bool {
         self.ssh.is_some() || self.tests.iter().any(|test| test.ssh.is_some())
+    }
+
+    /// The description of a new group. It must stay true after the members change.
+    ///
+    /// A group that the import leaves empty keeps the file's users on record, so that an administrator can add their nodes.
+    pub fn group_description(&self, name: &str) -> String {
+        let listed = self.groups.get(name).cloned().unwrap_or_default();
+        let mut text = match self.members.contains_key(name) {
+            true => "Imported from a policy file".to_owned(),
+            false if listed.contains('@') => format!("The imported file listed {listed}"),
+            false => listed,
+        };
+        text.truncate(text.floor_char_boundary(DESCRIPTION_MAX));
+        text
     }
 
     /// Removes the SSH rules and tests.
@@ -302,6 +321,7 @@ impl<'p> Converter<'p> {
             allow: convert_ports("", "*")?.unwrap_or_default(),
             from: any(),
             to: any(),
+            description: None,
             line: self.root.position.line,
             limited_by,
         });
@@ -477,11 +497,13 @@ impl<'p> Converter<'p> {
         let all = port_lists.flat_map(|(from, ports, to)| {
             list_pairs(from, to).map(move |(from, to)| (ports.to_vec(), from, to))
         });
+        let description = item.description();
         let rules = all.zip(1..).map(|((allow, from, to), number)| Rule {
             name: if number == 1 { name.to_owned() } else { format!("{name}-{number}") },
             allow,
             from,
             to,
+            description: description.clone(),
             line: item.position.line,
             limited_by: limited_by.clone(),
         });

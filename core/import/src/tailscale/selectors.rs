@@ -91,7 +91,7 @@ pub struct Selectors<'p> {
     pub(super) resolver: Resolver<'p>,
     group_names: Names,
     subnet_names: Names,
-    /// The description of each group: the users or addresses that it represents.
+    /// The users or addresses that each group represents.
     pub groups: BTreeMap<String, String>,
     /// The users of each group that the file defines.
     pub members: BTreeMap<String, BTreeSet<String>>,

@@ -11,9 +11,10 @@ use crate::policy::ssh_rule::SshRule;
 use crate::policy::subject::{Relation, node_meets};
 use crate::state::{Node, TenantState};
 
-/// The SSH rules, and those that a rollback would restore.
+/// The SSH rules, and those that a rollback would restore. Disabled rules count, because the administrator who enables
+/// one expects it to match the same nodes as before.
 pub(super) fn guarded_rules(policy: &Policy) -> impl Iterator<Item = &SshRule> {
-    policy.ssh.iter().chain(policy.pending.iter().flat_map(|it| it.before.ssh.iter()))
+    policy.all_ssh().chain(policy.pending.iter().flat_map(|it| it.before.all_ssh()))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -121,7 +121,7 @@ impl Write<'_> {
         let author = self.pending(state, id).filter(|it| it.has_rules())?.actor.as_ref()?;
         let policy = state.tenants.get(&self.tenant)?.policy();
         let confirmed = &policy.pending.as_ref()?.before;
-        if author.id != self.actor.to_proto().id || confirmed.ssh != policy.ssh {
+        if author.id != self.actor.to_proto().id || confirmed.all_ssh().ne(policy.all_ssh()) {
             return None;
         }
         let mut restored = state.clone();

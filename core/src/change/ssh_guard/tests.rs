@@ -17,7 +17,7 @@ use crate::testing::own::{
     ANN, BOB, DAY_MS, LAPTOP, add_gateway, add_phone, join, laptop, office, request_token,
     set_cvlan, set_user,
 };
-use crate::testing::policy::{names, rule, set_rules, set_ssh_rules, ssh_rule};
+use crate::testing::policy::{names, rule, set_disabled, set_rules, set_ssh_rules, ssh_rule};
 use crate::testing::provider::{create_in, login, provider};
 use crate::testing::{
     World, cvlan_create, device, given_at, machine, node, node_create, tenant, user, user_create,
@@ -538,4 +538,20 @@ fn each_change_is_found_among_ten_thousand_nodes() {
     for n in numbers {
         check_as(&w, session(MEMBER), &tags(n, &["ops"]), true);
     }
+}
+
+#[test]
+fn a_member_may_disable_an_ssh_rule_but_neither_enable_nor_widen_it() {
+    let mut w = with_rule(OPS);
+    set_rules(&mut w, &["open allow all from any to any", "shut deny tcp/22 from tag:ops to any"]);
+    let lift_deny = set_disabled(&w, "shut", true);
+    assert_eq!(w.when(session(MEMBER), lift_deny).unwrap_err().code, REFUSED);
+
+    set_rules(&mut w, &["within-cvlan allow all from any to same-cvlan"]);
+    w.when(session(MEMBER), set_disabled(&w, "shell", true)).unwrap();
+    let wider = policy(&w, json!({"ssh": {"items": [ssh_rule("shell as root from any to any")]}}));
+    for command in [set_disabled(&w, "shell", false), wider, tags(SPARE, &["ops"])] {
+        assert_eq!(w.when(session(MEMBER), command).unwrap_err().code, REFUSED);
+    }
+    w.when(session(ADMIN), set_disabled(&w, "shell", false)).unwrap();
 }

@@ -42,19 +42,21 @@ fn indirect_gain(transition: &TenantTransition<'_>, author: Author) -> Option<St
 }
 
 fn wider_rule(transition: &TenantTransition<'_>) -> Option<String> {
-    let old = &transition.before.policy.ssh;
-    let new = &transition.after.policy.ssh;
-    if Arc::ptr_eq(old, new) {
+    let old = &transition.before.policy;
+    let new = &transition.after.policy;
+    if Arc::ptr_eq(&old.ssh, &new.ssh) && Arc::ptr_eq(&old.disabled_ssh, &new.disabled_ssh) {
         return None;
     }
-    let mut live = new.iter().filter(|it| it.is_live(transition.now_ms));
-    let rule = live.find(|new| !old.iter().any(|old| old.name == new.name && covers(old, new)))?;
+    let mut live = new.unexpired_ssh(transition.now_ms);
+    let rule =
+        live.find(|new| !old.all_ssh().any(|old| old.name == new.name && covers(old, new)))?;
     Some(format!("SSH rule {} is new, or would allow more", rule.name))
 }
 
 /// `non-root` covers no name, because any name may have uid 0.
 fn covers(old: &SshRule, new: &SshRule) -> bool {
-    new.accounts.iter().all(|it| old.accounts.contains(it))
+    (new.is_disabled || !old.is_disabled)
+        && new.accounts.iter().all(|it| old.accounts.contains(it))
         && new.check_ms.unwrap_or(u64::MAX) <= old.check_ms.unwrap_or(u64::MAX)
         && Clause::of_ssh(old).covers(Clause::of_ssh(new))
 }

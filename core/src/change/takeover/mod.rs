@@ -177,6 +177,10 @@ impl Takeover<'_> {
         &self,
         mut request: v1::PolicySetRequest,
     ) -> Result<Option<v1::PolicyChanged>, Rejection> {
+        // A comment must neither stop a takeover, nor make a repeated one report a difference.
+        if self.is_repeat || self.scratch.context.level < crate::event::LEVEL_11 {
+            crate::policy::rule::omit_descriptions(&mut request);
+        }
         let rules = request.rules.iter_mut();
         let rules =
             rules.flat_map(|it| [&mut it.from, &mut it.except, &mut it.to, &mut it.to_except]);

@@ -45,13 +45,13 @@ impl Names<'_> {
         &self,
         rules: impl IntoIterator<Item = &'r v1::PolicyRule>,
     ) -> Result<(), Rejection> {
-        let current = self.policy.rules.values().map(|rule| (&*rule.name, &rule.pairs));
+        let current = self.policy.all_rules().map(|rule| (&*rule.name, &rule.pairs));
         self.check_owned_names_of("rule", &current.collect(), rules)
     }
 
     /// [`Self::check_owned_names`] for SSH rules.
     pub fn check_owned_ssh_names(&self, section: &v1::PolicySshRules) -> Result<(), Rejection> {
-        let current = self.policy.ssh.iter().map(|rule| (&*rule.name, &rule.pairs));
+        let current = self.policy.all_ssh().map(|rule| (&*rule.name, &rule.pairs));
         let rules = Vec::from_iter(section.items.iter().map(access_rule_proto));
         self.check_owned_names_of(SSH_RULE, &current.collect(), &rules)
     }

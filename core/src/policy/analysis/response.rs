@@ -8,7 +8,6 @@ use crate::policy::auto_approver_map::auto_approvers_proto;
 use crate::policy::names::Names;
 use crate::policy::rule::services_proto;
 use crate::policy::selector::Term;
-use crate::policy::ssh_rule::ssh_rules_response;
 use crate::policy::subnet::subnets_proto;
 use crate::policy::tag_owner_map::tag_owners_proto;
 use cvlan_proto::v1;
@@ -41,7 +40,7 @@ impl Names<'_> {
         let term = |term: &Term| self.text(term);
         v1::Policy {
             tenant_id: self.tenant.record.id.text(),
-            rules: policy.rules.values().map(|rule| rule.to_proto(term)).collect(),
+            rules: policy.all_rules().map(|rule| rule.to_proto(term)).collect(),
             services: services_proto(&policy.services),
             tests: policy.tests.iter().map(|test| test.to_proto(term)).collect(),
             updated_at: (policy.revision > Seq(0)).then(|| timestamp(policy.updated_ms)),
@@ -55,7 +54,7 @@ impl Names<'_> {
                 .then(|| tag_owners_proto(&policy.tag_owners, term)),
             auto_approvers: (!policy.auto_approvers.is_empty())
                 .then(|| auto_approvers_proto(&policy.auto_approvers, term)),
-            ssh: (!policy.ssh.is_empty()).then(|| ssh_rules_response(&policy.ssh, term)),
+            ssh: policy.ssh_response(term),
             ..v1::Policy::default()
         }
     }

@@ -317,10 +317,12 @@ fn longest_list(Pairs { from, to }: &Pairs) -> usize {
 /// The fields shared by allow rules that differ only in their destinations.
 type Grant<'p> = (&'p [Selector], &'p [Selector], Ports, Option<u64>);
 
-/// `None` for a deny, and for a rule that excludes addresses, which another rule must not open again.
+/// `None` for a deny, for a disabled rule, and for a rule that excludes addresses, which another rule must not open again.
 fn grant<'p>(policy: &Policy, rule: &'p Rule) -> Option<Grant<'p>> {
     let Pairs { from, to } = &rule.pairs;
-    let is_plain = rule.effect == Effect::Allow && !to.except.iter().any(Selector::is_external);
+    let is_plain = rule.effect == Effect::Allow
+        && !rule.is_disabled
+        && !to.except.iter().any(Selector::is_external);
     is_plain.then(|| (&from.any_of[..], &from.except[..], policy.ports(&rule.ports), rule.until_ms))
 }
 
@@ -362,7 +364,7 @@ pub fn separate_routers(
         }
     }
     let mut after = Policy { routers: Routers::Separate, ..policy.clone() };
-    for (number, rule) in policy.rules.iter().filter(|(_, rule)| rule.is_live(now_ms)) {
+    for (number, rule) in policy.numbered_rules().filter(|(_, rule)| rule.is_live(now_ms)) {
         let source = Role { effect: rule.effect, is_source: true, also_allowed: None };
         let also_allowed = grant(policy, rule).and_then(|grant| grants.get(&grant));
         let (from, inexact_from) = translator.end(&rule.pairs.from, source);
@@ -378,7 +380,7 @@ pub fn separate_routers(
         }
         if pairs != rule.pairs {
             separation.changed_rules.push(rule.name.clone());
-            after.rules.insert(*number, Arc::new(Rule { pairs, ..(**rule).clone() }));
+            after.insert_rule(*number, Rule { pairs, ..(**rule).clone() });
         }
     }
     if !routes.targets.is_empty() {
@@ -397,8 +399,8 @@ pub fn separate_routers(
         let tests = tests.map(|(at, (old, new))| if failing.contains_key(&at) { old } else { new });
         after.tests = tests.cloned().collect();
     }
-    let size = Size::measure(after.rules.values(), &after.services, &after.subnets, &after.tests);
-    size.with_ssh(&after.ssh).check(policy).map_err(too_large)?;
+    let size = Size::measure(after.all_rules(), &after.services, &after.subnets, &after.tests);
+    size.with_ssh(&Vec::from_iter(after.all_ssh().cloned())).check(policy).map_err(too_large)?;
     separation.change = Draft::restore(&after, now_ms).change(policy);
     Ok(separation)
 }

@@ -1,12 +1,13 @@
 //! Validates the SSH rules and the SSH tests of a request.
 
-use super::{RuleParser, check_count, check_list};
+use super::{RuleParser, check_count, check_list, parse_description};
 use crate::policy::invalid::{FieldError, SSH_RULE};
 use crate::policy::replace::is_expired;
 use crate::policy::rule::{Effect, Rule, Test};
 use crate::policy::selector::Pairs;
 use crate::policy::ssh_rule::{
-    EXPECT_CHECK, SSH_RULES_MAX, SshExpectation, SshRule, access_rule_proto, parse_check,
+    EXPECT_CHECK, SSH_RULES_MAX, SshExpectation, SshRule, access_rule_proto, check_text,
+    parse_check,
 };
 use crate::rejection::Rejection;
 use cvlan_base::policy::ssh_account::{
@@ -19,10 +20,11 @@ use std::sync::Arc;
 impl RuleParser<'_> {
     /// Parses a whole section. Expired rules are skipped.
     pub(super) fn ssh_rules(
-        &self,
+        &mut self,
         items: &[v1::PolicySshRule],
     ) -> Result<Arc<[SshRule]>, Rejection> {
         check_count("SSH rules", items.len(), SSH_RULES_MAX)?;
+        self.current_ssh.note_descriptions(items.iter().filter_map(|it| it.description.clone()));
         let mut rules = BTreeMap::new();
         for (at, item) in items.iter().enumerate() {
             if is_expired(&access_rule_proto(item), self.now_ms) {
@@ -30,7 +32,8 @@ impl RuleParser<'_> {
             }
             let locate =
                 |error: FieldError| error.at(SSH_RULE, (at, items.len()), Some(&item.name));
-            if rules.insert(&item.name, self.ssh_rule(item).map_err(locate)?).is_some() {
+            let rule = self.ssh_rule(item).map_err(locate)?;
+            if rules.insert(&item.name, self.complete_ssh_rule(rule, item)).is_some() {
                 let message = "another SSH rule has the same name; choose a different one";
                 return Err(locate(FieldError::new("name", message)));
             }
@@ -38,20 +41,18 @@ impl RuleParser<'_> {
         Ok(rules.into_values().collect())
     }
 
-    /// Applies `remove_ssh`, and then `set_ssh`, to the current rules.
+    /// Applies `remove_ssh`, `set_ssh` and then `edit_ssh` to the current rules.
     pub(super) fn updated_ssh_rules(
-        &self,
+        &mut self,
         request: &v1::PolicyUpdateRequest,
         expires_ms: Option<u64>,
     ) -> Result<Arc<[SshRule]>, Rejection> {
-        let current = self.names.policy.ssh.iter();
+        let current = self.names.policy.all_ssh();
         let mut rules =
             BTreeMap::from_iter(current.map(|rule| (rule.name.to_string(), rule.clone())));
         for name in request.remove_ssh.clone().map(Vec::<String>::from).unwrap_or_default() {
-            rules.remove(&name).ok_or_else(|| {
-                let detail = format!("SSH rule {name:?} not found in this tenant; `cvlanctl policy ssh list` shows the rules");
-                Rejection::not_found("rule_not_found", detail)
-            })?;
+            rules.remove(&name).ok_or_else(|| ssh_rule_not_found(&name))?;
+            self.current_ssh.note_removal(&name);
         }
 
         let items = request.set_ssh.clone().unwrap_or_default().items;
@@ -67,20 +68,39 @@ impl RuleParser<'_> {
                 false => error.named(SSH_RULE, &item.name),
             })?;
             rule.until_ms = rule.until_ms.or(expires_ms);
+            let rule = self.complete_ssh_rule(rule, &item);
             // Repeating the command adds no duplicate.
             let is_same = |other: &SshRule| {
+                let described = if item.description.is_some() { other } else { &rule };
+                let description = described.description.clone();
                 other.pairs == rule.pairs
-                    && SshRule { name: rule.name.clone(), ..other.clone() } == rule
+                    && SshRule { name: rule.name.clone(), description, ..other.clone() } == rule
             };
             if !is_unnamed || !rules.values().any(is_same) {
                 rules.insert(item.name, rule);
             }
         }
+
+        for v1::PolicyRuleEdit { name, description, disabled } in &request.edit_ssh {
+            let rule = rules.get_mut(name).ok_or_else(|| ssh_rule_not_found(name))?;
+            rule.is_disabled = disabled.unwrap_or(rule.is_disabled);
+            if let Some(text) = description {
+                rule.description =
+                    parse_description(text).map_err(|it| it.named(SSH_RULE, name))?;
+            }
+        }
         Ok(rules.into_values().collect())
     }
 
+    fn complete_ssh_rule(&mut self, rule: SshRule, item: &v1::PolicySshRule) -> SshRule {
+        let mut completed = comparable(&rule);
+        self.current_ssh.complete(&mut completed, &access_rule_proto(item));
+        SshRule { description: completed.description, is_disabled: completed.is_disabled, ..rule }
+    }
+
     fn ssh_rule(&self, item: &v1::PolicySshRule) -> Result<SshRule, FieldError> {
-        let Rule { name, pairs, until_ms, .. } = self.rule(&access_rule_proto(item))?;
+        let Rule { name, pairs, until_ms, description, is_disabled, .. } =
+            self.rule(&access_rule_proto(item))?;
         self.check_only_nodes(&pairs)?;
         check_list(
             "as",
@@ -90,13 +110,21 @@ impl RuleParser<'_> {
         item.r#as.iter().try_for_each(|account| check_account("as", account_text(account)))?;
         let check_ms = item.check.as_deref().map(parse_check).transpose();
         let check_ms = check_ms.map_err(|message| FieldError::new("check", message))?;
-        Ok(SshRule { name, pairs, accounts: self.stored_accounts(item), check_ms, until_ms })
+        Ok(SshRule {
+            name,
+            pairs,
+            accounts: self.stored_accounts(item),
+            check_ms,
+            until_ms,
+            description,
+            is_disabled,
+        })
     }
 
     /// A rule keeps a literal account `own-name`, or applying an unchanged file would widen it.
     fn stored_accounts(&self, item: &v1::PolicySshRule) -> Vec<String> {
         let is_literal = || {
-            let mut current = self.names.policy.ssh.iter();
+            let mut current = self.names.policy.all_ssh();
             current.any(|rule| *rule.name == *item.name && rule.has_literal_own_name())
         };
         let store = |account: &String| match account == OWN_NAME && !is_literal() {
@@ -161,6 +189,19 @@ impl RuleParser<'_> {
         }
         Ok(())
     }
+}
+
+/// The rule with its accounts and its check in place of ports, so that it compares like an access rule.
+pub(super) fn comparable(rule: &SshRule) -> Rule {
+    let ports = rule.accounts.iter().cloned().chain(rule.check_ms.map(check_text)).collect();
+    Rule { ports, ..Rule::from(rule) }
+}
+
+fn ssh_rule_not_found(name: &str) -> Rejection {
+    let detail = format!(
+        "SSH rule {name:?} not found in this tenant; `cvlanctl policy ssh list` shows the rules"
+    );
+    Rejection::not_found("rule_not_found", detail)
 }
 
 fn check_account(field: &'static str, name: &str) -> Result<(), FieldError> {

@@ -81,15 +81,11 @@ pub(super) const RULE: Resource = Resource {
         Field::value("to").referring_to(Reference::Selector),
         Field::value("toExcept").referring_to(Reference::Selector),
         Field::value("until"),
+        Field::value("disabled"),
+        Field::value("description"),
     ],
     find: Some(|lookup, name| {
-        Ok(lookup
-            .tenant
-            .policy()
-            .rules
-            .values()
-            .any(|it| *it.name == *name)
-            .then(|| name.to_owned()))
+        Ok(lookup.tenant.policy().all_rules().any(|it| *it.name == *name).then(|| name.to_owned()))
     }),
     grants: |outlook, change| Grants::whole_if(change, outlook.rule_gives_access(&change.id)),
     ..POLICY
@@ -105,9 +101,11 @@ pub(super) const SSH_RULE: Resource = Resource {
         Field::value("as"),
         Field::value("check"),
         Field::value("until"),
+        Field::value("disabled"),
+        Field::value("description"),
     ],
     find: Some(|lookup, name| {
-        Ok(lookup.tenant.policy().ssh.iter().any(|it| *it.name == *name).then(|| name.to_owned()))
+        Ok(lookup.tenant.policy().all_ssh().any(|it| *it.name == *name).then(|| name.to_owned()))
     }),
     grants: |outlook, change| Grants::whole_if(change, outlook.ssh_rule_gives_access(&change.id)),
     ..POLICY

@@ -244,7 +244,7 @@ impl<'s> Suggester<'s> {
     fn validate(&self, rules: &[Derived<'s>]) -> Result<(), Rejection> {
         let Names { tenant, policy, .. } = *self.names;
         let request = v1::PolicySetRequest {
-            rules: rules.iter().map(|it| it.rule.to_proto(Term::to_string)).collect(),
+            rules: self.with_disabled(rules.iter().map(|it| it.rule.to_proto(Term::to_string))),
             services: services_proto(&policy.services),
             tests: policy.tests.iter().map(|test| test.to_proto(Term::to_string)).collect(),
             routers: Some(policy.routers.as_str().to_owned()),
@@ -312,7 +312,7 @@ impl<'s> Suggester<'s> {
             v1::RuleUsage { detail, ..usage }
         });
         let policy = v1::Policy {
-            rules: rules.iter().map(|derived| self.rule_proto(derived)).collect(),
+            rules: self.with_disabled(rules.iter().map(|derived| self.rule_proto(derived))),
             ..self.names.policy_proto_without_rule_warnings()
         };
         v1::PolicySuggestion {
@@ -321,6 +321,15 @@ impl<'s> Suggester<'s> {
             coverage: None,
             warnings,
         }
+    }
+
+    /// Appends the disabled rules, which stay. The others then need `disabled: false`, because a copy of a disabled rule
+    /// would be disabled too.
+    fn with_disabled(&self, rules: impl Iterator<Item = v1::PolicyRule>) -> Vec<v1::PolicyRule> {
+        let kept = &self.names.policy.disabled_rules;
+        let disabled = (!kept.is_empty()).then_some(false);
+        let kept = kept.values().map(|rule| rule.to_proto(|term| self.names.text(term)));
+        rules.map(|rule| v1::PolicyRule { disabled, ..rule }).chain(kept).collect()
     }
 
     /// A new rule has to name a user's node by its id, because the user chooses its name.

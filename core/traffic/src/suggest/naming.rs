@@ -17,7 +17,7 @@ pub(super) fn name_rules(names: &Names<'_>, rules: &mut [Derived<'_>]) {
         *successors.entry(derived.parent.name.clone()).or_default() += 1;
     }
 
-    let mut taken = BTreeSet::from_iter(names.policy.rules.values().map(|it| it.name.to_string()));
+    let mut taken = BTreeSet::from_iter(names.policy.all_rules().map(|it| it.name.to_string()));
     let mut inherited = BTreeSet::new();
     let mut numbers = BTreeMap::<String, usize>::new();
     for derived in rules {

@@ -194,7 +194,7 @@ impl Client {
             .header(header::ACCEPT, "application/json")
             // Without it the controller omits the fields of a policy that an earlier cvlanctl
             // rejects in a file.
-            .header(cvlan_core::sync::FEATURES, "subnets,approvers,ssh,carriers");
+            .header(cvlan_core::sync::FEATURES, "subnets,approvers,ssh,carriers,disabled-rules");
         if !self.credential().is_empty() {
             request = request.bearer_auth(self.credential());
         }

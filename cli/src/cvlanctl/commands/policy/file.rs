@@ -2,7 +2,7 @@
 
 use crate::api::parsed::parse;
 use crate::commands::policy::file_values::{
-    BLANK_ITEM, SparseList, StringList, check_until, key_present,
+    BLANK_ITEM, SparseList, StringList, check_disabled, check_until, key_present,
 };
 use crate::commands::policy::ssh_section::{SshRule, ssh_present};
 use crate::failure::Failure;
@@ -42,6 +42,10 @@ struct Rule {
     /// `Some(None)` if the key has no value.
     #[serde(default, deserialize_with = "key_present", skip_serializing_if = "is_unlimited")]
     until: Option<Option<String>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    description: Option<String>,
+    #[serde(default, deserialize_with = "key_present", skip_serializing_if = "Option::is_none")]
+    disabled: Option<Option<bool>>,
 }
 
 fn is_unlimited(until: &Option<Option<String>>) -> bool {
@@ -51,6 +55,7 @@ fn is_unlimited(until: &Option<Option<String>>) -> bool {
 impl Rule {
     /// Rejects a blank value whose omission would give access: a template must not widen an allow, or narrow a deny.
     fn check(&self) -> Result<(), String> {
+        check_disabled(self.disabled)?;
         let is_allow = !self.allow.is_empty();
         let restrictions: &[(&str, &SparseList)] = if is_allow {
             &[("except", &self.except), ("toExcept", &self.to_except)]
@@ -456,6 +461,18 @@ impl PolicyFile {
             fields.remove("base");
         }
         body
+    }
+
+    /// `None` if the file has no descriptions.
+    pub fn without_descriptions(&self) -> Option<Self> {
+        let mut file = self.clone();
+        for path in ["/rules", "/ssh/items"] {
+            let rules = file.body.pointer_mut(path).and_then(Value::as_array_mut);
+            for rule in rules.into_iter().flatten().filter_map(Value::as_object_mut) {
+                rule.remove("description");
+            }
+        }
+        (file.body != self.body).then_some(file)
     }
 
     /// Returns true if the file lacks the section `ssh`, and thereby deletes the SSH rules.

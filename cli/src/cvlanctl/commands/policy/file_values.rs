@@ -76,7 +76,9 @@ impl<'de> Deserialize<'de> for SparseList {
 }
 
 /// Returns `Some(None)` for a key without a value.
-pub fn key_present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
+pub fn key_present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Option<Option<T>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
 
@@ -84,4 +86,12 @@ pub fn check_until(until: &str) -> Result<(), String> {
     serde_json::from_value::<Timestamp>(until.into()).map(drop).map_err(|_| {
         format!("until {until:?} is not a valid time; use the form 2027-01-31T18:00:00Z")
     })
+}
+
+/// A template that leaves `disabled` blank must not enable a new rule.
+pub fn check_disabled(disabled: Option<Option<bool>>) -> Result<(), String> {
+    match disabled {
+        Some(None) => Err("`disabled` needs a value; write true or false".to_owned()),
+        _ => Ok(()),
+    }
 }

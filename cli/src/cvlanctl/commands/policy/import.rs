@@ -4,7 +4,7 @@ use crate::Global;
 use crate::api::client::Client;
 use crate::api::parsed::{Parsed, parse};
 use crate::commands::policy::file::{PolicyFile, read_text};
-use crate::commands::policy::request::{ChangeOptions, PolicyClient};
+use crate::commands::policy::request::{ChangeOptions, PolicyClient, is_too_old};
 use crate::commands::policy::ssh_query::NON_ROOT_HINT;
 use crate::failure::Failure;
 use crate::output::print::{Format, document, lines, print_message, sanitize};
@@ -32,7 +32,7 @@ match, or create tokens for them; those commands fail with ssh_admin_required";
 Reads HuJSON and prints a file for `policy apply`. The import never widens access: rules that \
 would are disabled, and the report on stderr gives the reason. Node addresses become groups, to \
 which you add the nodes. Other addresses become subnets. The sections ssh and sshTests \
-become SSH rules and tests.
+become SSH rules and tests. An entry's comment becomes the description of its rules.
 
 With --users, ann@example.com becomes the user with that external name, or else the user ann, \
 which --yes refuses. \
@@ -140,9 +140,9 @@ impl Import {
         if !converted.groups.is_empty() {
             print_message("the rules need these groups; create them, and add nodes with --node:");
         }
-        for (name, description) in &converted.groups {
+        for name in converted.groups.keys() {
             // A shell treats everything in single quotes literally.
-            let description = description.replace('\'', r"'\''");
+            let description = converted.group_description(name).replace('\'', r"'\''");
             print_message(&format!("  cvlanctl group create {name} --description '{description}'"));
             if let Some(users) = converted.members.get(name).filter(|users| !users.is_empty()) {
                 print_message(&format!("  {}", members_command("add", name, users)));
@@ -230,7 +230,10 @@ fn added_access(before: &v1::Policy, after: &v1::Policy) -> Vec<String> {
     };
     let mut warnings = Vec::new();
     for rule in after.ssh.iter().flat_map(|it| &it.items) {
-        if before.ssh.as_ref().is_none_or(|it| !it.items.contains(rule)) {
+        let is_same = |old: &v1::PolicySshRule| {
+            v1::PolicySshRule { description: rule.description.clone(), ..old.clone() } == *rule
+        };
+        if !rule.disabled() && !before.ssh.iter().flat_map(|it| &it.items).any(is_same) {
             warnings.push(format!(
                 "the import added SSH rule {}: {} may log in to {} as {}",
                 rule.name,
@@ -275,10 +278,6 @@ fn inline_groups(mut converted: Converted, groups: &[&str]) -> Converted {
         *list = BTreeSet::from_iter(selectors).into_iter().collect();
     }
     converted
-}
-
-fn is_too_old(failure: &Failure) -> bool {
-    failure.code == "feature_level" || failure.code == "body_invalid"
 }
 
 /// Builds the policy for the controller. `new` lists the groups that do not exist yet and so have no nodes.

@@ -9,6 +9,7 @@ pub mod output;
 pub mod query;
 pub mod replay;
 pub mod request;
+mod rule_edit;
 pub mod ssh;
 mod ssh_query;
 mod ssh_section;
@@ -29,12 +30,13 @@ use crate::commands::policy::import::{
     Import, NO_MACHINE, list_users, rejects_only_mode, without_mode,
 };
 use crate::commands::policy::output::{
-    AUTO_APPROVERS, RULE, SSH_RULE, SUBNET, TAG_OWNERS, advise_on_routers, print_policy, subnets,
-    table_rows, warn, warnings,
+    AUTO_APPROVERS, RULE, SUBNET, TAG_OWNERS, advise_on_routers, print_policy, rule_table,
+    ssh_rule_table, subnets, table_rows, warn, warnings,
 };
 use crate::commands::policy::query::print_preview_response;
 use crate::commands::policy::replay::ReplayOption;
-use crate::commands::policy::request::{ChangeOptions, PolicyClient};
+use crate::commands::policy::request::{ChangeOptions, PolicyClient, explain_rule_fields};
+use crate::commands::policy::rule_edit::{EditVerb, RuleDetails, RuleKind};
 use crate::commands::policy::ssh::SshVerb;
 use crate::commands::policy::ssh_query::QueriedAccess;
 use crate::commands::policy::subnet::{SeparateRouters, SubnetVerb};
@@ -73,6 +75,7 @@ of a service. A bare port means TCP.
 
 Examples:
   cvlanctl policy allow group:dba tag:db tcp/5432 --for 8h
+  cvlanctl policy disable contractors --reason 'audit until Friday'
   cvlanctl policy subnet set printer 192.168.1.77
   cvlanctl policy allow group:dev subnet:printer tcp/631
   cvlanctl policy ssh allow group:ops tag:server deploy
@@ -87,7 +90,7 @@ pub enum Verb {
 Examples:
   cvlanctl policy allow group:dba tag:db tcp/5432 --for 8h
   cvlanctl policy allow group:dev subnet:192.168.1.77 tcp/631
-  cvlanctl policy allow group:staff internet all")]
+  cvlanctl policy allow group:staff internet all --description 'Browsing on public Wi-Fi'")]
     Allow(NewRule),
     /// Add a rule that denies connections; it overrides every allow
     #[command(after_help = "\
@@ -96,6 +99,8 @@ Examples:
   cvlanctl policy deny tag:guest subnet:office-lan all
   cvlanctl policy deny tag:server internet tcp/25")]
     Deny(NewRule),
+    #[command(flatten)]
+    Edit(EditVerb),
     /// Delete a rule
     #[command(after_help = "\
 With flow logs, the command first lists the recorded conversations that the deletion would block or allow.")]
@@ -127,7 +132,7 @@ The usage of a rule is `unknown` if it covers traffic that no node reports, or w
     #[command(after_help = "\
 A file with `revision`, as `policy show -o yaml` prints it, is rejected if the policy has changed \
 since. A file without `subnets`, `routers`, `tagOwners` or `autoApprovers` leaves them unchanged. A file without `ssh` \
-deletes the SSH rules. Expired rules are skipped.
+deletes the SSH rules. Expired rules are skipped. A rule without `disabled` or `description` keeps its current value.
 
 Example file:
   routers: separate
@@ -135,8 +140,8 @@ Example file:
   tagOwners: {db: [group:dba, user:ann]}
   autoApprovers: {192.168.0.0/16: [tag:router], exit-node: [tag:exit]}
   rules:
-  - {name: print, allow: tcp/631, from: group:dev, to: subnet:printer}
-  - {name: browse, allow: all, from: group:staff, to: internet}
+  - {name: print, allow: tcp/631, from: group:dev, to: subnet:printer, description: Second floor}
+  - {name: browse, allow: all, from: group:staff, to: internet, disabled: true}
   - {name: ssh, allow: tcp/22, from: group:ops, to: tag:server}
   ssh:
   - {name: ops, from: group:ops, to: tag:server, as: [root, deploy], check: 12h}
@@ -263,6 +268,8 @@ pub struct NewRule {
     #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
     lasts: Option<u64>,
     #[command(flatten)]
+    details: RuleDetails,
+    #[command(flatten)]
     confirmation: ChangeOptions,
 }
 
@@ -286,6 +293,8 @@ impl NewRule {
             to: split_list(&self.to),
             to_except: split_list(self.to_except.as_deref().unwrap_or_default()),
             until: None,
+            description: self.details.description.clone(),
+            disabled: self.details.disabled.then_some(true),
         }
     }
 
@@ -327,6 +336,7 @@ impl Verb {
             self,
             Self::Allow(_)
                 | Self::Deny(_)
+                | Self::Edit(_)
                 | Self::Delete { .. }
                 | Self::Apply { .. }
                 | Self::Subnet(_)
@@ -349,6 +359,7 @@ impl Verb {
         let result = match self {
             Self::Allow(rule) => api.add("allow", rule).await,
             Self::Deny(rule) => api.add("deny", rule).await,
+            Self::Edit(verb) => verb.run(api, RuleKind::Access).await,
             Self::Delete { rule, replay, confirmation } => {
                 api.delete(&rule, &replay, &confirmation).await
             }
@@ -403,12 +414,13 @@ impl PolicyClient<'_> {
             [Some(&rule.from), rule.except.as_ref(), Some(&rule.to), rule.to_except.as_ref()];
         let needs_subnets = selectors.into_iter().flatten().any(|list| names_external(list));
         let request = rule.request(effect);
-        let policy = match self.client.call_json(PolicyUpdate { t: self.t }, request).await {
+        let result = self.client.call_json(PolicyUpdate { t: self.t }, request).await;
+        let policy = match result.map_err(explain_rule_fields) {
             Err(failure) if needs_subnets => return Err(self.explain_unsupported(failure).await),
             result => result?,
         };
         let created = rule.find_created(effect, &policy);
-        RULE.row(self.global, &created)?;
+        rule_table(self.global, &policy).row(self.global, &created)?;
         if effect == "allow" {
             advise_on_routers(&policy);
         }
@@ -442,8 +454,12 @@ impl PolicyClient<'_> {
         print_policy(self.global, &policy)?;
         if matches!(self.global.output, Format::Table | Format::Wide) {
             let shown = self.annotate(&policy).await?;
-            RULE.list(self.global, table_rows(shown.rules))?;
-            print_section(self.global, &SSH_RULE, shown.ssh.unwrap_or_default().items)?;
+            rule_table(self.global, &policy).list(self.global, table_rows(shown.rules))?;
+            print_section(
+                self.global,
+                &ssh_rule_table(self.global, &policy),
+                shown.ssh.unwrap_or_default().items,
+            )?;
             print_section(self.global, &SUBNET, policy.subnets.clone().unwrap_or_default().items)?;
             print_section(self.global, &TAG_OWNERS, shown.tag_owners.unwrap_or_default().items)?;
             let approvers = policy.auto_approvers.clone().unwrap_or_default();
@@ -512,13 +528,20 @@ impl PolicyClient<'_> {
         }
         self.omit_unsupported_ssh(import, &mut converted).await;
         let listed = Group::all(self.client, self.t).await?;
-        let listed = listed.iter().map(|group| (group.name.clone(), group.description.clone()));
-        let listed: BTreeMap<String, String> = listed.collect();
+        let listed = BTreeMap::from_iter(listed.iter().map(|group| (group.name.clone(), group)));
         let (existing, new): (Vec<_>, Vec<_>) =
             converted.groups.iter().partition(|(name, _)| listed.contains_key(*name));
         for (name, description) in existing {
-            // The existing group may contain more nodes than the file intends.
-            if import.yes && listed.get(name) != Some(description) {
+            // The existing group may contain more nodes than the file intends. `check_members` compares the users.
+            let is_intended = listed.get(name).is_some_and(|group| {
+                group.description == *description
+                    || group.description == converted.group_description(name)
+                    || group.nodes == 0
+                        && group.source.is_none()
+                        && converted.members.contains_key(name)
+            });
+            if import.yes && !is_intended {
+                let description = converted.group_description(name);
                 let fault = format!(
                     "group {name} already exists, and its description is not {description}"
                 );
@@ -576,7 +599,7 @@ impl PolicyClient<'_> {
         for (name, description) in new {
             let request = GroupCreateRequest {
                 name: name.clone(),
-                description: description.clone(),
+                description: converted.group_description(name),
                 ..Default::default()
             };
             self.client.call(GroupCreate { t: self.t }, &request).await?;
@@ -631,6 +654,7 @@ mod tests {
             to_except: None,
             name: None,
             lasts: Some(60),
+            details: RuleDetails::default(),
             confirmation: ChangeOptions::default(),
         };
         let request = rule.request("deny");

@@ -31,6 +31,8 @@ pub const RULE: Noun<PolicyRule> = Noun {
         "from": describe_selectors(&rule.from, &rule.except),
         "to": describe_selectors(&rule.to, &rule.to_except),
         "until": rule.until,
+        "state": if rule.disabled() { "disabled" } else { "enabled" },
+        "description": rule.description,
     },
 };
 
@@ -45,8 +47,23 @@ pub const SSH_RULE: Noun<PolicySshRule> = Noun {
         "as": rule.r#as,
         "check": rule.check,
         "until": rule.until,
+        "state": if rule.disabled() { "disabled" } else { "enabled" },
+        "description": rule.description,
     },
 };
+
+/// [`RULE`], with the state and the description only if a rule is disabled or described.
+pub fn rule_table(global: &Global, policy: &Policy) -> Noun<PolicyRule> {
+    let is_plain = policy.rules.iter().all(|it| !it.disabled() && it.description.is_none());
+    RULE.without_last(global, if is_plain { 2 } else { 0 })
+}
+
+/// [`rule_table`] for SSH rules.
+pub fn ssh_rule_table(global: &Global, policy: &Policy) -> Noun<PolicySshRule> {
+    let mut rules = policy.ssh.iter().flat_map(|section| &section.items);
+    let is_plain = rules.all(|it| !it.disabled() && it.description.is_none());
+    SSH_RULE.without_last(global, if is_plain { 2 } else { 0 })
+}
 
 /// Table layout of named subnets.
 pub const SUBNET: Noun<PolicySubnet> = Noun {

@@ -6,6 +6,7 @@ use crate::api::older_controller::is_unknown_request;
 use crate::api::parsed::Parsed;
 use crate::clock::parse_seconds;
 use crate::commands::policy::file::PolicyFile;
+use crate::commands::policy::output::warn;
 use crate::commands::policy::replay::ReplayOption;
 use crate::failure::Failure;
 use crate::output::print::print_message;
@@ -110,6 +111,16 @@ impl PolicyClient<'_> {
         file: &PolicyFile,
         options: &ChangeOptions,
     ) -> Result<Parsed<Policy>, Failure> {
+        let result = self.put_exact_file(file, options).await;
+        let Some(plain) = fallback_file(file, &result) else { return result };
+        self.put_exact_file(&plain, options).await.inspect(|_| warn_of_omitted_descriptions())
+    }
+
+    async fn put_exact_file(
+        &mut self,
+        file: &PolicyFile,
+        options: &ChangeOptions,
+    ) -> Result<Parsed<Policy>, Failure> {
         let t = self.t;
         let file = &*self.with_ssh_section(file).await;
         let body = options.with_rollback_timer(file.body.clone());
@@ -128,6 +139,16 @@ impl PolicyClient<'_> {
 
     /// Returns the effect that a file would have.
     pub async fn preview_file(
+        &mut self,
+        file: &PolicyFile,
+        replay: Option<&ReplayOption>,
+    ) -> Result<Parsed<v1::PolicyPreview>, Failure> {
+        let result = self.preview_exact_file(file, replay).await;
+        let Some(plain) = fallback_file(file, &result) else { return result };
+        self.preview_exact_file(&plain, replay).await.inspect(|_| warn_of_omitted_descriptions())
+    }
+
+    async fn preview_exact_file(
         &mut self,
         file: &PolicyFile,
         replay: Option<&ReplayOption>,
@@ -170,8 +191,10 @@ impl PolicyClient<'_> {
         match result.map_err(|failure| file.with_line_number(failure)) {
             Err(failure) if failure.code == "policy_stale" => Err(failure.hint(STALE_HINT)),
             Err(failure) if rejects_ssh(&failure) => Err(too_old_for_ssh(failure)),
-            Err(failure) if file.needs_subnets() => Err(self.explain_unsupported(failure).await),
-            result => result,
+            Err(failure) if file.needs_subnets() => {
+                Err(explain_rule_fields(self.explain_unsupported(failure).await))
+            }
+            result => result.map_err(explain_rule_fields),
         }
     }
 }
@@ -192,5 +215,32 @@ pub fn rejects_ssh(failure: &Failure) -> bool {
 
 pub fn too_old_for_ssh(failure: Failure) -> Failure {
     let detail = "the controller is too old for SSH rules and SSH tests".to_owned();
+    Failure { detail, ..failure }.hint("upgrade all controllers of the cluster")
+}
+
+pub fn is_too_old(failure: &Failure) -> bool {
+    failure.code == "feature_level" || failure.code == "body_invalid"
+}
+
+/// The file to try next on an older cluster. It keeps `disabled`, so that such a cluster refuses a disabled rule.
+fn fallback_file<M>(file: &PolicyFile, result: &Result<M, Failure>) -> Option<PolicyFile> {
+    result.as_ref().err().filter(|it| is_too_old(it))?;
+    file.without_descriptions()
+}
+
+pub fn warn_of_omitted_descriptions() {
+    warn(vec![
+        "this cluster is too old for the descriptions of rules, so they are omitted".to_owned(),
+    ]);
+}
+
+/// Replaces an older controller's error about an unknown field of a rule.
+pub fn explain_rule_fields(failure: Failure) -> Failure {
+    let fields = ["description", "disabled", "editRules", "editSsh"];
+    if !is_unknown_request(&failure) || !fields.iter().any(|it| refuses_field(&failure.detail, it))
+    {
+        return failure;
+    }
+    let detail = "the controller is too old to disable or describe rules".to_owned();
     Failure { detail, ..failure }.hint("upgrade all controllers of the cluster")
 }

@@ -2,8 +2,13 @@
 
 use crate::api::parsed::Parsed;
 use crate::clock::parse_seconds;
-use crate::commands::policy::output::{SSH_RULE, print_policy, table_rows, warnings};
-use crate::commands::policy::request::{ChangeOptions, PolicyClient, rejects_ssh, too_old_for_ssh};
+use crate::commands::policy::output::{
+    SSH_RULE, print_policy, ssh_rule_table, table_rows, warnings,
+};
+use crate::commands::policy::request::{
+    ChangeOptions, PolicyClient, explain_rule_fields, rejects_ssh, too_old_for_ssh,
+};
+use crate::commands::policy::rule_edit::{EditVerb, RuleDetails, RuleKind};
 use crate::commands::policy::typed_list::{is_shown_as, split_list};
 use crate::failure::Failure;
 use crate::output::print::{Format, print_message};
@@ -22,6 +27,7 @@ An SSH rule opens no port, so an access rule must allow tcp/22 too. It applies o
 Examples:
   cvlanctl policy ssh allow group:ops tag:server root,deploy --name ops
   cvlanctl policy ssh list
+  cvlanctl policy ssh disable ops
   cvlanctl policy ssh delete ops")]
 pub enum SshVerb {
     /// Add a rule that allows SSH logins
@@ -33,6 +39,8 @@ Examples:
   cvlanctl policy ssh allow group:dba tag:db postgres --check 12h
   cvlanctl policy ssh allow user:ann node:web-1 root --for 2h")]
     Allow(NewSshRule),
+    #[command(flatten)]
+    Edit(EditVerb),
     /// Delete an SSH rule, which ends the sessions that no other rule allows
     Delete {
         /// Name of the rule
@@ -70,6 +78,8 @@ pub struct NewSshRule {
     #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
     lasts: Option<u64>,
     #[command(flatten)]
+    details: RuleDetails,
+    #[command(flatten)]
     confirmation: ChangeOptions,
 }
 
@@ -90,6 +100,8 @@ impl NewSshRule {
             to: split_list(&self.to),
             to_except: exceptions("--to-except", &self.to_except)?,
             until: None,
+            description: self.details.description.clone(),
+            disabled: self.details.disabled.then_some(true),
             r#as: split_list(&self.accounts),
             check: self.check.map(check_text),
         })
@@ -126,7 +138,7 @@ impl NewSshRule {
                 lists.iter().filter(|(typed, shown)| is_shown_as(typed, shown)).count(),
             )
         });
-        SSH_RULE.row(api.global, &created.unwrap_or_default())?;
+        ssh_rule_table(api.global, &policy).row(api.global, &created.unwrap_or_default())?;
         for account in typed.r#as.iter().filter(|it| is_likely_mistake(it)) {
             print_message(&format!(
                 "hint: the rule names an account called {account:?}; ACCOUNTS takes account names, own-name or non-root, and no ports"
@@ -142,6 +154,7 @@ impl SshVerb {
         SSH_RULE.selected_columns(global)?;
         match self {
             Self::Allow(rule) => rule.add(api).await,
+            Self::Edit(verb) => verb.run(api, RuleKind::Ssh).await,
             Self::Delete { rule, confirmation } => {
                 confirm(&format!("delete SSH rule {rule}"), confirmation.yes)?;
                 let remove_ssh = Some(vec![rule.clone()].into());
@@ -161,7 +174,7 @@ impl SshVerb {
                     }
                     Format::Json | Format::Yaml | Format::Name => ssh_rules(&policy),
                 };
-                SSH_RULE.list(global, rows)?;
+                ssh_rule_table(global, &policy).list(global, rows)?;
                 Ok(Vec::new())
             }
         }
@@ -180,7 +193,7 @@ async fn update(
 ) -> Result<Parsed<Policy>, Failure> {
     match api.client.call(PolicyUpdate { t: api.t }, request).await {
         Err(failure) if rejects_ssh(&failure) => Err(too_old_for_ssh(failure)),
-        result => result,
+        result => result.map_err(explain_rule_fields),
     }
 }
 

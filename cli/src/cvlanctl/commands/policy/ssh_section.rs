@@ -1,6 +1,8 @@
 //! Parses the section `ssh` of a policy file.
 
-use crate::commands::policy::file_values::{BLANK_ITEM, SparseList, check_until, key_present};
+use crate::commands::policy::file_values::{
+    BLANK_ITEM, SparseList, check_disabled, check_until, key_present,
+};
 use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_saphyr::Spanned;
@@ -24,11 +26,16 @@ pub struct SshRule {
     check: Option<Option<String>>,
     #[serde(default, deserialize_with = "key_present", skip_serializing_if = "Option::is_none")]
     until: Option<Option<String>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    description: Option<String>,
+    #[serde(default, deserialize_with = "key_present", skip_serializing_if = "Option::is_none")]
+    disabled: Option<Option<bool>>,
 }
 
 impl SshRule {
     /// Rejects a blank value whose omission would give access.
     pub fn validate(&self) -> Result<(), String> {
+        check_disabled(self.disabled)?;
         let blank = |key: &str| {
             format!("`{key}` of an SSH rule needs a value; fill it in, or delete the key")
         };

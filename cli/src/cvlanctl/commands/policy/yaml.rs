@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 
 /// The order of keys, in the policy and in its items. Other keys follow.
-const KEY_ORDER: [&str; 21] = [
+const KEY_ORDER: [&str; 23] = [
     "revision",
     "routers",
     "services",
@@ -15,6 +15,7 @@ const KEY_ORDER: [&str; 21] = [
     "autoApprovers",
     "rules",
     "name",
+    "disabled",
     "allow",
     "deny",
     "from",
@@ -28,6 +29,7 @@ const KEY_ORDER: [&str; 21] = [
     "ports",
     "expect",
     "until",
+    "description",
 ];
 /// Findings in a response. They are not part of the policy, and an older cvlanctl rejects a file
 /// that has them.

@@ -132,6 +132,7 @@ impl<'p> Converter<'p> {
                     to_except: limits.to_except.into_iter().collect(),
                     accounts: vec![account.to_owned()],
                     check: limits.check_minutes.map(|minutes| check_text(minutes * 60_000)),
+                    description: None,
                     line: entry.part.position.line,
                 });
             }
@@ -151,11 +152,16 @@ impl<'p> Converter<'p> {
                 format!("SSH rule {name} is skipped: no login remains after conversion"),
             );
         }
+        let description = entry.part.description();
         let rules = merge(rules, |rule| &mut rule.accounts);
         let rules = merge(rules, |rule| &mut rule.to);
         for (number, rule) in (1..).zip(merge(rules, |rule| &mut rule.from)) {
             let name = if number == 1 { name.clone() } else { format!("{name}-{number}") };
-            self.output.ssh.get_or_insert_default().push(SshRule { name, ..rule });
+            self.output.ssh.get_or_insert_default().push(SshRule {
+                name,
+                description: description.clone(),
+                ..rule
+            });
         }
     }
 

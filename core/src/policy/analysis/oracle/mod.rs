@@ -75,6 +75,7 @@ impl Generator {
             ports: self.ports(),
             pairs: self.pairs(true),
             until_ms: self.rng.one_in(3).then(|| self.rng.below(4)),
+            ..Default::default()
         };
         policy.rules.insert(policy.last_number, Arc::new(rule));
     }
@@ -259,6 +260,7 @@ fn a_broad_rule_is_one_difference_and_a_truncated_list_has_a_warning() {
             ports: vec![format!("tcp/{port}")],
             pairs: Pairs { from, to },
             until_ms: None,
+            ..Default::default()
         };
         policy.rules.insert(port as u32, Arc::new(rule));
     };

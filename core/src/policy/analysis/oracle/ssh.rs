@@ -35,6 +35,7 @@ fn add_rule_and_test(generator: &mut Generator, policy: &mut Policy) {
             .into(),
         check_ms: rng.one_in(2).then(|| (1 + rng.below(2)) * HOUR_MS),
         until_ms: rng.one_in(6).then_some(0),
+        ..Default::default()
     };
     let expect = pick(rng, "allow check deny deny");
     let test = Test {

@@ -92,7 +92,7 @@ pub(in crate::policy::analysis) fn as_access_rules(
             effect: Effect::Allow,
             ports,
             pairs,
-            until_ms: None,
+            ..Default::default()
         })
     });
     Policy { rules: (1_u32..).zip(rules).collect(), ..Policy::empty() }

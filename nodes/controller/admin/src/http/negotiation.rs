@@ -4,6 +4,7 @@ use cvlan_core::id::CvlanId;
 use cvlan_core::released_text::SSH_NOT_SHOWN;
 use cvlan_core::rules::EDITS_LEVEL;
 use cvlan_core::sync::FEATURES;
+use cvlan_describe::document::carrier::pack_rules;
 use cvlan_proto::v1::{NodeCreateRequest, Policy, PolicyPreview, PolicyTestResult};
 use cvlan_runtime::base::problem::Problem;
 use http::{HeaderMap, HeaderName, StatusCode, header};
@@ -72,6 +73,9 @@ pub fn apply_legacy_device_defaults<'d>(
     }
 }
 
+/// The feature of a cvlanctl that reads `disabled` and `description` in rules.
+pub const DISABLED_RULES: &str = "disabled-rules";
+
 /// Returns false only for a cvlanctl that does not announce the feature.
 pub fn knows_feature(headers: &HeaderMap, wanted: &str) -> bool {
     headers.get(header::USER_AGENT).is_none_or(|agent| !agent.as_bytes().starts_with(b"cvlanctl/"))
@@ -112,6 +116,9 @@ pub fn policy_for_client(headers: &HeaderMap, mut policy: Policy) -> Policy {
         policy.ssh = None;
         policy.tests.retain(|test| test.ssh.is_none());
         policy.warnings.push(format!("the policy has {SSH_NOT_SHOWN}; upgrade it"));
+    }
+    if !knows(DISABLED_RULES) {
+        pack_rules(&mut policy.rules, &mut policy.ssh);
     }
     if knows("subnets") {
         return policy;

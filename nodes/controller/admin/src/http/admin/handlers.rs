@@ -47,7 +47,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
 
     older_clients::get_policy, older_clients::set_policy, policy::update, policy::confirm, policy::separate::separate,
     policy::convert::convert, query::preview, query::who, query::report, policy::deleted_names::list,
-    policy::traffic::usage, policy::traffic::suggest, policy::graph::get, policy::graph::preview,
+    policy::traffic::usage, older_clients::suggest_policy, policy::graph::get, policy::graph::preview,
     |call: Call<op::PolicyExplain>| query_off_thread(call, query::explain),
     |call: Call<op::ChainGet>| query_off_thread(call, policy::chain::get),
     older_clients::export_settings, older_clients::plan_settings, older_clients::apply_settings,

@@ -2,8 +2,8 @@
 
 use crate::http::admin::reply;
 use crate::http::negotiation::{
-    announces_feature, apply_legacy_device_defaults, knows_feature, omit_ssh_fields,
-    policy_for_client,
+    DISABLED_RULES, announces_feature, apply_legacy_device_defaults, knows_feature,
+    omit_ssh_fields, policy_for_client,
 };
 use crate::service::call::{Call, Reply};
 use crate::service::history::change::{document, revert};
@@ -11,7 +11,7 @@ use crate::service::history::diff;
 use crate::service::policy;
 use crate::service::resources::node;
 use axum::response::Response;
-use cvlan_describe::document::carrier::unpack_approvers;
+use cvlan_describe::document::carrier::unpack_policy;
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_runtime::base::problem::Problem;
@@ -34,14 +34,23 @@ pub async fn get_policy(call: Call<op::PolicyGet>) -> Reply<v1::Policy> {
 }
 
 pub async fn set_policy(mut call: Call<op::PolicySet>) -> Reply<v1::Policy> {
-    unpack_approvers(&mut call.body)?;
+    unpack_policy(&mut call.body)?;
     let headers = call.cx.headers.clone();
     Ok(policy::set(call).await?.map(|policy| policy_for_client(&headers, policy)))
 }
 
+pub async fn suggest_policy(call: Call<op::PolicySuggest>) -> Reply<v1::PolicySuggestion> {
+    let headers = call.cx.headers.clone();
+    let adapt = |policy| policy_for_client(&headers, policy);
+    Ok(policy::traffic::suggest(call)
+        .await?
+        .map(|it| v1::PolicySuggestion { policy: it.policy.map(adapt), ..it }))
+}
+
 pub async fn export_settings(call: Call<op::SettingsGet>) -> Result<Response, Problem> {
     let wants_carriers = announces_feature(&call.cx.headers, "carriers");
-    reply::bytes(op::success::JSON, document::export(&call.cx, wants_carriers).await?)
+    let packs_rules = !knows_feature(&call.cx.headers, DISABLED_RULES);
+    reply::bytes(op::success::JSON, document::export(&call.cx, wants_carriers, packs_rules).await?)
 }
 
 pub async fn plan_settings(call: Call<op::SettingsPlan>) -> Reply<v1::ChangePlan> {

@@ -152,7 +152,7 @@ impl Names<'_> {
 
     fn rule(&self, name: &str) -> Result<String, Problem> {
         let rules = self.timeline.keys().filter(|key| matches!(key, SubjectKey::Rule(_)));
-        let is_known = self.tenant.policy().rules.values().any(|rule| *rule.name == *name)
+        let is_known = self.tenant.policy().all_rules().any(|rule| *rule.name == *name)
             || rules.flat_map(|key| self.timeline.entries(key)).any(|rule| rule.name == name);
         is_known
             .then(|| name.to_owned())

@@ -4,6 +4,8 @@ use crate::service::call::{Call, Reply};
 use crate::service::policy::View;
 use cvlan_core::Rejection;
 use cvlan_core::auth::access::Permission;
+use cvlan_core::policy::rule::omit_descriptions;
+use cvlan_core::rules::LEVEL_11;
 use cvlan_import::conversion::convert_for_tenant;
 use cvlan_operations as op;
 use cvlan_proto::v1;
@@ -20,7 +22,15 @@ pub async fn convert(
 
     let view = View::of(&cx)?;
     view.compute(&cx.app, Lane::Query, move |view| {
-        convert_for_tenant(&view.head.state, &view.tenant, &request)
+        let mut conversion = convert_for_tenant(&view.head.state, &view.tenant, &request)?;
+        if view.head.feature_level < LEVEL_11 {
+            conversion
+                .settings
+                .iter_mut()
+                .flat_map(|it| &mut it.policy)
+                .for_each(omit_descriptions);
+        }
+        Ok(conversion)
     })
     .await
 }

@@ -7,7 +7,7 @@ use cvlan_core::policy::Policy;
 use cvlan_core::policy::analysis::graph::{GraphQuery, GraphRule, GroupBy, graph};
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::selector::Term;
-use cvlan_describe::document::carrier::unpack_approvers;
+use cvlan_describe::document::carrier::unpack_policy;
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_runtime::base::analysis_pool::Lane;
@@ -27,11 +27,12 @@ pub async fn get(Call { cx, .. }: Call<op::PolicyGraphGet>) -> Reply<v1::PolicyG
 pub async fn preview(
     Call { cx, body: mut request, .. }: Call<op::PolicyGraphPreview>,
 ) -> Reply<v1::PolicyGraph> {
-    unpack_approvers(&mut request)?;
+    unpack_policy(&mut request)?;
     let view = View::of(&cx)?;
     let query = parse_query(&view.names(), &cx.query)?;
     let found = view.compute(&cx.app, Lane::Preview, move |view| {
-        Ok(render(view, Some(&drafted_policy(view, &request)?), &query))
+        let (after, _) = drafted_policy(view, &request)?;
+        Ok(render(view, Some(&after), &query))
     });
     found.await
 }

@@ -3,6 +3,7 @@
 pub mod chain;
 pub mod convert;
 pub mod deleted_names;
+mod disabled_rules;
 pub mod graph;
 mod named_endpoint;
 pub(crate) mod query;
@@ -23,8 +24,9 @@ use cvlan_core::policy::analysis::check::{PolicySnapshot, check_change};
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
 use cvlan_core::policy::replace::{Replacement, check_later_denies};
+use cvlan_core::policy::rule::needs_level_11;
 use cvlan_core::policy::{EDITED, Policy, PolicyCommand};
-use cvlan_core::rules::{LEVEL_7, timestamp};
+use cvlan_core::rules::{LEVEL_7, LEVEL_11, timestamp};
 use cvlan_core::state::TenantState;
 use cvlan_core::{Actor, Command, Meta, Rejection, State};
 use cvlan_operations as op;
@@ -174,8 +176,12 @@ impl PolicyRequest {
     fn edit(&self) -> Edit {
         let Self::Part(request) = self else { return Edit::Rules };
         let mut rules = request.set_rules.iter().chain(&request.add_rules).peekable();
-        let sets_denies = rules.peek().is_some() && rules.all(|rule| !rule.deny.is_empty());
-        let does_more = !request.remove_rules.is_empty() || request.set_ssh.is_some();
+        let sets_denies =
+            rules.peek().is_some() && rules.all(|rule| !rule.deny.is_empty() && !rule.disabled());
+        let does_more = !request.remove_rules.is_empty()
+            || request.set_ssh.is_some()
+            || !request.edit_rules.is_empty()
+            || !request.edit_ssh.is_empty();
         if sets_denies && !does_more { Edit::Deny } else { Edit::Rules }
     }
 
@@ -254,13 +260,14 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
     let head = view.head.clone();
     let lane = request.edit().lane();
     let drafted = view.compute(app, lane, move |view| {
-        let mut change = request.draft(view)?.change(&view.policy);
-        let mut warnings = Vec::new();
+        let draft = request.draft(view)?;
+        let mut change = draft.change(&view.policy);
+        let mut warnings = draft.warnings;
         if let PolicyRequest::Whole(request) = &*request {
             let after = change.as_ref().map(|change| view.policy.with(change));
             let replacement = view.replacement(request, after.as_ref().unwrap_or(&view.policy));
             replacement.check_base()?;
-            warnings = replacement.warnings();
+            warnings.extend(replacement.warnings());
         }
         if let Some(change) = &mut change {
             change.confirm_by = request.confirm_by_ms(view.now_ms)?.map(timestamp);
@@ -276,6 +283,10 @@ async fn try_change(cx: &CallContext, request: Arc<PolicyRequest>) -> Reply<v1::
     });
     // A no-op gets the same response as any other change, but writes no event.
     let (change, warnings) = drafted.await?.body;
+    // An older leader would drop `disabled` from the forwarded command, and store an enabled rule.
+    if needs_level_11(&change) {
+        app.require_level(LEVEL_11)?;
+    }
     let command = PolicyCommand::Change { tenant, tested: head.seq, change };
     check_against_rollbacks(app, head, caller, (tenant, lane), &command).await?;
     let mut output = write_command(app, caller, (tenant, lane), command).await?;

@@ -2,6 +2,7 @@
 
 use crate::service::call::{Call, CallContext, Reply};
 use crate::service::policy::View;
+use crate::service::policy::disabled_rules;
 use crate::service::policy::named_endpoint;
 use crate::service::policy::ssh_query::Requested;
 use crate::service::policy::traffic::{ReplayRequest, ReplayedChange};
@@ -25,9 +26,8 @@ use cvlan_core::policy::analysis::warnings::{
 };
 use cvlan_core::policy::draft::Draft;
 use cvlan_core::policy::names::Names;
-use cvlan_core::policy::own_name::needs_level_11;
 use cvlan_core::policy::port::Ports;
-use cvlan_core::policy::rule::{needs_level_8, needs_level_10};
+use cvlan_core::policy::rule::{needs_level_8, needs_level_10, needs_level_11};
 use cvlan_core::policy::selector::{End, Selector, Term};
 use cvlan_core::policy::subject::Subject;
 use cvlan_core::policy::subnet::{Routers, parse_prefix};
@@ -35,7 +35,7 @@ use cvlan_core::rejection::{Rejection, level_needed};
 use cvlan_core::route::auto_approval::approvals_warning;
 use cvlan_core::rules::{LEVEL_8, LEVEL_10, LEVEL_11};
 use cvlan_core::state::{Reached, Status, TenantState};
-use cvlan_describe::document::carrier::unpack_approvers;
+use cvlan_describe::document::carrier::unpack_policy;
 use cvlan_operations as op;
 use cvlan_proto::{StringList, v1};
 use cvlan_runtime::base::analysis_pool::Lane;
@@ -340,6 +340,7 @@ fn explain_machines(
     let mut found = explain_pair(&view.policy, &one, &other, view.now_ms);
     let mut warnings = unenforced(view, &[from, to], &[]);
     warnings.extend(open_connections(tenant, &view.policy, [from, to], view.now_ms));
+    warnings.extend(disabled_rules::between_nodes(view, [from, to], &requested));
     if from.cvlan != to.cvlan {
         (found.rules, found.open) = Default::default();
         warnings.push(format!(
@@ -414,6 +415,7 @@ fn explain_addresses(
     if machines.is_empty() && !(is_translated(from) && is_translated(to)) {
         warnings.push(NO_TRANSIT.to_owned());
     }
+    warnings.extend(disabled_rules::between_endpoints(view, ends, &requested));
     let mut open = open.unwrap_or_default();
     if let Some(node) = machines.iter().find(|node| node.status != Status::Active) {
         (rules, open) = Default::default();
@@ -647,11 +649,11 @@ pub async fn report(Call { cx, .. }: Call<op::PolicyCheck>) -> Reply<v1::PolicyC
     checked.await
 }
 
-/// The policy that a request would lead to. It is refused if its preview exceeds the analysis budget.
+/// The policy that a request would lead to, and its warnings. It is refused if its preview exceeds the analysis budget.
 pub(super) fn drafted_policy(
     view: &View,
     request: &v1::PolicySetRequest,
-) -> Result<Policy, Rejection> {
+) -> Result<(Policy, Vec<String>), Rejection> {
     let level = view.head.feature_level;
     let draft = Draft::of(&view.names(), request, view.now_ms)?;
     view.names().check_owned_names(&request.rules)?;
@@ -668,20 +670,20 @@ pub(super) fn drafted_policy(
     }
     let after = view.policy.with(&change);
     check_preview_budget(&view.tenant, (&*view.policy, &after), view.now_ms)?;
-    Ok(after)
+    Ok((after, draft.warnings))
 }
 
 /// Previews which connections another policy would open and close. Changes nothing.
 pub async fn preview(
     Call { cx, body: mut request, .. }: Call<op::PolicyPreview>,
 ) -> Reply<v1::PolicyPreview> {
-    unpack_approvers(&mut request)?;
+    unpack_policy(&mut request)?;
     let view = View::of(&cx)?;
     let replay = ReplayRequest::of(&cx)?;
     let found = view.compute(&cx.app, Lane::Preview, move |view| {
-        let after = drafted_policy(view, &request)?;
+        let (after, mut warnings) = drafted_policy(view, &request)?;
         let found = compare(&view.tenant, &view.policy, &after, view.now_ms);
-        let warnings = view.replacement(&request, &after).preview_warnings();
+        warnings.extend(view.replacement(&request, &after).preview_warnings());
         let mut preview = preview_proto(view, &after, &found, warnings);
 
         let before = view.tenant.clone();

@@ -51,7 +51,7 @@ impl Requested {
         rules.filter(|rule| self.is_covered(view, rule, nodes)).collect()
     }
 
-    fn is_covered(&self, view: &View, rule: &SshRule, [from, to]: [&Node; 2]) -> bool {
+    pub(super) fn is_covered(&self, view: &View, rule: &SshRule, [from, to]: [&Node; 2]) -> bool {
         let own_name = view.tenant.own_name(from);
         let account = match self.account.as_deref() {
             None => return true,

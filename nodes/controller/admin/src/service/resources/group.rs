@@ -3,17 +3,20 @@
 use crate::service::call::{Call, CallContext, Reply};
 use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::resources::{node, user};
-use cvlan_core::Command;
 use cvlan_core::auth::access::{Permission, permit};
 use cvlan_core::group::{Group, GroupCommand, group_unknown, resolve};
 use cvlan_core::id::{GroupId, TenantId};
 use cvlan_core::rules::{DETAILS_LEVEL, LEVEL_8};
 use cvlan_core::state::TenantState;
+use cvlan_core::{Command, State};
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::base::problem::Problem;
 use cvlan_runtime::base::random::uuid_sorted;
+
+/// Maximum number of members that a list names for each group.
+const MEMBER_NAMES_MAX: usize = 10;
 
 /// Lists one page of the tenant's groups. The view has no group sizes, because group members can
 /// leave without an event.
@@ -24,13 +27,34 @@ pub async fn list(Call { cx, .. }: Call<op::GroupList>) -> Reply<v1::GroupList> 
     let mut page = cx.app.page(request, move |views| views.groups(tenant, &query)).await?;
     let head = request.head(&cx.app);
     let groups = head.state.tenants.get(&tenant).map(|tenant| &tenant.groups);
+    let shows_users = cx.caller()?.has_permission(Permission::UsersRead, tenant);
     for item in &mut page.body.items {
         if let Some(group) = groups.and_then(|groups| groups.get(&GroupId::of(&item.id))) {
             (item.nodes, item.users) = (group.nodes.len() as u32, group.users.len() as u32);
             item.source = group.source_text(&head.state);
+            item.member_names = Some(member_names(&head.state, group, shows_users).into());
         }
     }
     Ok(page.map(|p| v1::GroupList { items: p.items, next_cursor: p.next_cursor }))
+}
+
+fn member_names(state: &State, group: &Group, shows_users: bool) -> Vec<String> {
+    let tenant = state.tenants.get(&group.tenant);
+    let users = group.users.iter().filter(|_| shows_users);
+    let users = first_names(users.filter_map(|id| Some(&*state.users.get(id)?.name)).collect());
+    let nodes = first_names(
+        group.nodes.iter().filter_map(|id| Some(&*tenant?.nodes.get(id)?.name)).collect(),
+    );
+    users.into_iter().chain(nodes).take(MEMBER_NAMES_MAX).map(str::to_owned).collect()
+}
+
+fn first_names(mut names: Vec<&str>) -> Vec<&str> {
+    if names.len() > MEMBER_NAMES_MAX {
+        names.select_nth_unstable(MEMBER_NAMES_MAX);
+        names.truncate(MEMBER_NAMES_MAX);
+    }
+    names.sort_unstable();
+    names
 }
 
 pub(in crate::service) fn find<'a>(

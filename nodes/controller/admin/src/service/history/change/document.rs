@@ -31,7 +31,7 @@ pub(super) fn shows_users(app: &App, caller: &Caller, tenant: TenantId) -> bool 
 }
 
 /// Returns the settings as JSON. A blocking thread encodes them, because they list every node.
-pub async fn export(cx: &CallContext, wants_carriers: bool) -> Reply<Vec<u8>> {
+pub async fn export(cx: &CallContext, wants_carriers: bool, packs_rules: bool) -> Reply<Vec<u8>> {
     // cvlanctl 0.3 refuses the plain section, and scripts for 0.4 edit it. Each cluster keeps the form that its jobs read.
     let packs_approvers = wants_carriers && cx.app.log.head().state.system.skipped_level_10;
     let state = cx.head.state.clone();
@@ -42,6 +42,9 @@ pub async fn export(cx: &CallContext, wants_carriers: bool) -> Reply<Vec<u8>> {
         let mut settings = document::export(&state, &tenant, shows_users);
         if let Some(user_agent) = user_agent {
             omit_later_fields(&mut settings, user_agent.as_bytes());
+        }
+        if packs_rules && let Some(policy) = &mut settings.policy {
+            carrier::pack_rules(&mut policy.rules, &mut policy.ssh);
         }
         if packs_approvers && let Some(policy) = &mut settings.policy {
             carrier::pack_approvers(policy);

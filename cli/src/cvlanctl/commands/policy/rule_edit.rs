@@ -1,0 +1,82 @@
+//! The commands and options that disable, enable and describe a rule. Access rules and SSH rules share them.
+
+use crate::commands::policy::output::{print_policy, warnings};
+use crate::commands::policy::request::{ChangeOptions, PolicyClient, explain_rule_fields};
+use crate::failure::Failure;
+use crate::output::print::{Format, lines, print_message};
+use clap::{Args, Subcommand};
+use cvlan_operations::PolicyUpdate;
+use cvlan_proto::v1::PolicyRuleEdit;
+
+#[derive(Args, Default)]
+pub struct RuleDetails {
+    /// Purpose of the rule: one line of at most 1024 bytes
+    #[arg(long, value_name = "TEXT")]
+    pub description: Option<String>,
+    /// Store the rule without effect, until it is enabled
+    #[arg(long)]
+    pub disabled: bool,
+}
+
+#[derive(Args)]
+#[command(mut_arg("yes", |arg| arg.help("Accepted for scripts; this command has no prompt")))]
+pub struct EditedRule {
+    /// Name of the rule
+    rule: String,
+    #[command(flatten)]
+    confirmation: ChangeOptions,
+}
+
+#[derive(Subcommand)]
+pub enum EditVerb {
+    /// Turn a rule off without deleting it
+    #[command(after_help = "\
+The effect on traffic is that of a deletion, and the policy's tests must still pass. The rule stays disabled until you \
+run `enable`, or apply a file in which it has `disabled: false`.")]
+    Disable(EditedRule),
+    /// Turn a disabled rule on again
+    Enable(EditedRule),
+    /// Change the description of a rule
+    Update {
+        #[command(flatten)]
+        target: EditedRule,
+        /// Purpose of the rule: one line of at most 1024 bytes; "" removes it
+        #[arg(long, value_name = "TEXT")]
+        description: String,
+    },
+}
+
+#[derive(Clone, Copy)]
+pub enum RuleKind {
+    Access,
+    Ssh,
+}
+
+impl EditVerb {
+    pub async fn run(
+        self,
+        api: &mut PolicyClient<'_>,
+        kind: RuleKind,
+    ) -> Result<Vec<String>, Failure> {
+        let (target, verb, disabled, description) = match self {
+            Self::Disable(target) => (target, "disabled", Some(true), None),
+            Self::Enable(target) => (target, "enabled", Some(false), None),
+            Self::Update { target, description } => (target, "updated", None, Some(description)),
+        };
+        let mut request = target.confirmation.update_request();
+        let (noun, edits) = match kind {
+            RuleKind::Access => ("rule", &mut request.edit_rules),
+            RuleKind::Ssh => ("SSH rule", &mut request.edit_ssh),
+        };
+        edits.push(PolicyRuleEdit { name: target.rule.clone(), description, disabled });
+
+        let result = api.client.call(PolicyUpdate { t: api.t }, &request).await;
+        let policy = result.map_err(explain_rule_fields)?;
+        match api.global.output {
+            Format::Name => lines([target.rule.clone()])?,
+            _ => print_policy(api.global, &policy)?,
+        }
+        print_message(&format!("{verb} {noun} {}", target.rule));
+        Ok(warnings(&policy))
+    }
+}

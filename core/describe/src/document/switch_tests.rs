@@ -1,0 +1,54 @@
+//! Disabled rules in settings documents.
+
+use super::carrier::{pack_rules, unpack_policy};
+use super::tests::{Documents as _, office, request};
+use cvlan_core::testing::World;
+use cvlan_core::testing::policy::{rule, set_disabled, ssh_rule};
+use cvlan_proto::v1;
+use serde_json::json;
+
+fn file(disabled: Option<bool>) -> v1::ApplyRequest {
+    let rules = ["open allow all from any to any", "shut deny tcp/25 from any to any"];
+    let rules = rules.map(|text| v1::PolicyRule { disabled, ..rule(text) });
+    let ssh = v1::PolicySshRule { disabled, ..ssh_rule("shell as x from any to any") };
+    let file = request(json!({"policy": {"rules": rules, "ssh": {"items": [ssh]}}}), &[]);
+    v1::ApplyRequest { keep_restrictions: Some(true), ..file }
+}
+
+fn applied(is_disabled: bool) -> World {
+    let mut w = office();
+    w.apply_document(&file(Some(is_disabled)));
+    w
+}
+
+#[test]
+fn a_stale_file_keeps_each_switch_that_took_access_away() {
+    for (name, in_file, expected) in [
+        ("open", Some(false), "restriction_kept rule open"),
+        ("shell", Some(false), "restriction_kept ssh_rule shell"),
+        ("shut", Some(true), "restriction_kept rule shut"),
+        ("open", Some(true), "update rule open"),
+        ("shell", Some(true), "update ssh_rule shell"),
+        ("shut", Some(false), "update rule shut"),
+        ("open", None, "kept tenant tenant1"),
+    ] {
+        let was_disabled = in_file.unwrap_or_default();
+        let mut w = applied(was_disabled);
+        w.ok(set_disabled(&w, name, !was_disabled));
+        w.restart();
+        assert_eq!(w.apply_document(&file(in_file)), [expected]);
+    }
+}
+
+#[test]
+fn the_export_of_an_older_cvlanctl_keeps_rules_disabled_in_another_cluster() {
+    let policy = applied(true).exported().policy.unwrap();
+    let mut carried = policy.clone();
+    pack_rules(&mut carried.rules, &mut carried.ssh);
+    assert_eq!(carried.rules[0], rule("disabled/open allow all from any to any"));
+
+    unpack_policy(&mut carried).unwrap();
+    let mut other = office();
+    other.apply_document(&request(json!({"policy": carried}), &[]));
+    assert_eq!(other.exported().policy, Some(policy));
+}

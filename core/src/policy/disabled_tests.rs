@@ -1,0 +1,164 @@
+//! Disabled rules and descriptions: their effect, their storage, and requests that omit them.
+
+use crate::Command;
+use crate::change::ChangeCommand;
+use crate::event::{LEVEL_10, timestamp};
+use crate::group::GroupCommand;
+use crate::policy::{Policy, PolicyCommand};
+use crate::testing::policy::{
+    DBA, changed, request, rule, set_disabled, set_rules, set_ssh_rules, ssh_section,
+    update_command, world,
+};
+use crate::testing::{World, tenant};
+use serde_json::{Value, from_value, json};
+
+const DB: &str = "db allow tcp/5432 from group:dba to tag:db";
+const CI: &str = "ci deny all from tag:ci to any";
+const SHELL: &str = "shell as root from tag:ci to tag:db";
+
+fn update(w: &World, request: Value) -> Command {
+    update_command(w, &from_value(request).unwrap()).unwrap()
+}
+
+fn all_disabled() -> World {
+    let mut w = world();
+    set_rules(&mut w, &[DB, CI]);
+    set_ssh_rules(&mut w, &[SHELL]);
+    for name in ["db", "ci", "shell"] {
+        w.ok(set_disabled(&w, name, true));
+    }
+    w
+}
+
+fn enabled(policy: &Policy) -> String {
+    let rules = policy.rules.values().map(|it| &*it.name);
+    Vec::from_iter(rules.chain(policy.ssh.iter().map(|it| &*it.name))).join(" ")
+}
+
+#[test]
+fn disabling_the_only_rule_closes_the_network() {
+    let mut w = world();
+    w.ok(set_disabled(&w, "within-cvlan", true));
+    w.restart();
+    assert_eq!(enabled(w.first_tenant().rules().unwrap()), "");
+    assert!(w.ok(set_disabled(&w, "within-cvlan", true)).is_empty());
+    w.ok(set_disabled(&w, "within-cvlan", false));
+    assert_eq!(enabled(w.first_tenant().rules().unwrap()), "within-cvlan");
+}
+
+#[test]
+fn a_whole_policy_without_the_field_enables_nothing() {
+    let w = all_disabled();
+    let before = w.first_tenant().policy();
+    let renamed = DB.replacen("db", "new", 1);
+    for (rules, expected) in [
+        ([DB, CI], ""),
+        (["db allow all from any to any", CI], ""),
+        ([renamed.as_str(), CI], ""),
+        ([DB, "new allow tcp/1 from any to any"], "new"),
+    ] {
+        for ssh in [None, ssh_section(&[SHELL]), ssh_section(&[&SHELL.replace("shell", "new")])] {
+            let mut request = request(&rules);
+            request.ssh = ssh;
+            let after = changed(&w, &before, &request).unwrap();
+            assert_eq!((&*enabled(&after), after.disabled_ssh.len()), (expected, 1), "{request:?}");
+        }
+    }
+}
+
+#[test]
+fn an_update_without_the_field_enables_nothing() {
+    let wide = |name: &str| rule(&format!("{name} allow all from any to any"));
+    let mut stated = rule(DB);
+    stated.disabled = Some(false);
+    for (request, expected) in [
+        (json!({"setRules": [wide("db")]}), ""),
+        (json!({"setRules": [rule(&DB.replacen("db", "", 1))]}), ""),
+        (json!({"removeRules": ["db"], "addRules": [wide("db")]}), ""),
+        (json!({"removeRules": ["db"], "addRules": [wide("new")]}), ""),
+        (json!({"setSsh": ssh_section(&["shell as x from any to any"])}), ""),
+        (json!({"editRules": [{"name": "db", "description": "x"}]}), ""),
+        (json!({"addRules": [wide("new")]}), "new"),
+        (json!({"setRules": [stated]}), "db"),
+    ] {
+        let mut w = all_disabled();
+        w.ok(update(&w, request.clone()));
+        assert_eq!(enabled(&w.first_tenant().policy()), expected, "{request}");
+    }
+}
+
+#[test]
+fn a_rejection_names_its_cause() {
+    let w = all_disabled();
+    for (request, cause) in [
+        (json!({"setRules": [rule(CI)]}), "this deny would block nothing"),
+        (json!({"addRules": [rule(DB)]}), "exists"),
+        (json!({"editSsh": [{"name": "db"}]}), "not found"),
+        (json!({"editRules": [{"name": "db", "description": "a\nb"}]}), "line break"),
+        (json!({"editRules": [{"name": "db", "description": "a\u{202e}b"}]}), "U+202E"),
+        (json!({"editSsh": [{"name": "shell", "description": "a".repeat(1025)}]}), "1024"),
+    ] {
+        let detail = update_command(&w, &from_value(request).unwrap()).unwrap_err().detail;
+        assert!(detail.contains(cause), "{detail}");
+    }
+}
+
+#[test]
+fn a_description_stays_until_it_is_replaced_or_moves() {
+    let mut w = world();
+    set_rules(&mut w, &[DB]);
+    w.ok(update(&w, json!({"editRules": [{"name": "db", "description": "why"}]})));
+    for (stated, expected) in
+        [([None, None], "why|"), ([Some(""), None], "|"), ([None, Some("why")], "|why")]
+    {
+        let mut request = request(&["db allow all from any to any", CI]);
+        for (rule, text) in request.rules.iter_mut().zip(stated) {
+            rule.description = text.map(str::to_owned);
+        }
+        let after = changed(&w, &w.first_tenant().policy(), &request).unwrap();
+        assert_eq!(
+            Vec::from_iter(after.all_rules().map(|it| &*it.description)).join("|"),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_rollback_disables_a_rule_again() {
+    for name in ["db", "shell"] {
+        let mut w = all_disabled();
+        let command = set_disabled(&w, name, false).into();
+        w.ok(Command::Change(ChangeCommand::Pending { within_s: 10, command }));
+        w.restart();
+        assert_eq!(enabled(&w.first_tenant().policy()), name);
+        w.ok(Command::Policy(PolicyCommand::Confirm { tenant: tenant(1), take_back: true }));
+        let policy = w.first_tenant().policy();
+        assert_eq!((policy.disabled_rules.len(), policy.disabled_ssh.len()), (2, 1));
+    }
+}
+
+#[test]
+fn a_disabled_rule_holds_its_group_until_it_expires() {
+    let mut w = all_disabled();
+    let mut brief = rule(DB);
+    brief.until = Some(timestamp(w.now_ms + 1000));
+    w.ok(update(&w, json!({"setRules": [brief]})));
+    let delete = || Command::Group(GroupCommand::Delete { tenant: tenant(1), id: DBA });
+    assert_eq!(w.code(delete()), "group_in_use");
+
+    w.now_ms = w.first_tenant().policy().next_due_ms().unwrap();
+    w.ok(Command::Policy(PolicyCommand::Expire { tenant: tenant(1) }));
+    w.ok(delete());
+    assert_eq!(w.first_tenant().policy().disabled_ssh.len(), 1);
+}
+
+#[test]
+fn both_fields_need_level_11() {
+    let mut w = World { level: LEVEL_10, ..world() };
+    set_ssh_rules(&mut w, &[SHELL]);
+    for (list, name) in [("editRules", "within-cvlan"), ("editSsh", "shell")] {
+        assert_eq!(w.code(set_disabled(&w, name, true)), "feature_level");
+        let describe = update(&w, json!({list: [{"name": name, "description": "x"}]}));
+        assert_eq!(w.code(describe), "feature_level");
+    }
+}
