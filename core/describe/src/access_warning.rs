@@ -41,7 +41,7 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
             .filter(|it| !it.disabled && has_logged_in(it) && !is_known(it))
         {
             let detail = format!(
-                "the directory of {} does not know user {}, and cannot offboard that user; provision, link or disable the user",
+                "the directory of {} does not know user {}, and cannot offboard that user; add the user there, or link or disable the user",
                 provider.name, user.name
             );
             warnings.push(warning("not_in_directory", "user", user.id.text(), &user.name, detail));

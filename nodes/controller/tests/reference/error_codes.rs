@@ -133,7 +133,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("last_superadmin", &[409], "The cluster needs at least one enabled superadmin with a password."),
     ("leads_not", &[503], "This controller is not the leader. Retry."),
     ("limit_reached", &[409], "The tenant or the CVLAN is full, or a user has too many nodes or tokens ([limits](../reference.md#limits))."),
-    ("link_invalid", &[400], "A link has neither a subject nor an external name, or would give the nodes of another subject an SSH account."),
+    ("link_invalid", &[400], "A user's provider, subject or external name is missing or malformed, or a link would give the nodes of another subject an SSH account."),
     ("log_time_right", &[409], "The log's time is not ahead of the clock, so it needs no repair."),
     ("login_expired", &[400], "The login took over 10 minutes or began in another browser, or its provider was changed."),
     ("login_failed", &[401], "The name, the password or the tenant is wrong."),
