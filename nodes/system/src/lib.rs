@@ -8,6 +8,7 @@
 //!  network_watch  when they change
 //!  packet_filter  packets that this machine forwards for others
 //!  tcp_sockets    connections that programs of this machine have open
+//!  tailscale      addresses and rules of a Tailscale client
 //!  name_table     names that all programs of this machine know
 //!                     │ each: a trait or functions, and types that are the same everywhere
 //!                     ▼
@@ -34,6 +35,7 @@ pub mod name_table;
 pub mod network_watch;
 pub mod packet_filter;
 pub mod routing;
+pub mod tailscale;
 pub mod tcp_sockets;
 pub mod tun_device;
 

@@ -10,6 +10,8 @@
 //! ```
 //! - Every peer is reachable, unless its address is that of a router, name server or controller
 //!   that the machine needs. Packets for a peer enter the tunnel or are dropped.
+//! - The addresses of a tailnet stay outside the tunnel. If a peer has one too, it is rejected: either node could
+//!   otherwise get the packets for the other.
 //! - Routing to all other addresses of the machine's local networks is unchanged, unless a subnet overrides them.
 //! - An exit node gets internet traffic, but none for ranges that are local to every machine.
 //!
@@ -17,7 +19,7 @@
 //! the network. Such a network is assumed to cover the whole range.
 
 use crate::{HostNetwork, PrefixAction, PrefixTable};
-use cvlan_base::fault::ROUTE_SHADOWED;
+use cvlan_base::fault::{ROUTE_SHADOWED, TAILSCALE_CONFLICT};
 use cvlan_base::net::internet::{host_local_ranges, is_on_internet};
 use cvlan_system::routing::{RouteTarget, RoutingPlan, ShadowedRoute};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -64,6 +66,8 @@ pub enum Conflict {
     },
     /// Another program routes a prefix of the CVLAN.
     Shadowed(ShadowedRoute),
+    /// A peer has the address of a node in the machine's tailnet.
+    Tailnet(IpAddr),
 }
 
 impl Conflict {
@@ -76,6 +80,7 @@ impl Conflict {
             Conflict::Network { .. } => "network_is_own",
             Conflict::Needed { .. } => "network_address_needed",
             Conflict::Shadowed(_) => ROUTE_SHADOWED,
+            Conflict::Tailnet(_) => TAILSCALE_CONFLICT,
         }
     }
 }
@@ -98,6 +103,11 @@ impl fmt::Display for Conflict {
                 f,
                 "routing rule {priority} of another program diverts the packets for {prefix} from \
                  the tunnel; find it with `ip rule` or `ip -6 rule`, and give it a priority above 5183"
+            ),
+            Conflict::Tailnet(address) => write!(
+                f,
+                "a CVLAN node and a Tailscale node both have the address {address}, so this machine \
+                 blocks it; change it with `cvlanctl node update NODE --address ADDRESS`, or in Tailscale"
             ),
             Conflict::Peer(address) => write!(
                 f,
@@ -155,7 +165,9 @@ impl AddressPlan {
 
     /// Returns true if some peers have host routes, so that a new peer requires a new plan.
     pub fn has_per_peer_routes(&self) -> bool {
-        self.conflicts.iter().any(|conflict| matches!(conflict, Conflict::Range { .. }))
+        self.conflicts
+            .iter()
+            .any(|conflict| matches!(conflict, Conflict::Range { .. } | Conflict::Tailnet(_)))
             || self.routing.routes.values().any(|target| *target == RouteTarget::Outside)
     }
 
@@ -171,10 +183,14 @@ impl AddressPlan {
 
     fn add_range(&mut self, own: &IpNet, peers: &BTreeSet<IpAddr>, host: &HostNetwork) {
         let range = own.trunc();
-        let networks = overlapping(&range, host);
+        // Tailscale has a route for each IPv4 peer, so its own address stands for no larger network.
+        let tailnet = host.tailnet.addresses().filter(|it| it.is_ipv4() && range.contains(it));
+        let tailnet = BTreeSet::from_iter(tailnet);
+        let mut networks = overlapping(&range, host);
+        networks.retain(|network| !(is_host(network) && tailnet.contains(&network.addr())));
         let covered = is_covered(&range, &networks);
         let needed = needed(&range, &networks, covered, peers, host);
-        if networks.is_empty() && needed.is_empty() {
+        if networks.is_empty() && needed.is_empty() && tailnet.is_empty() {
             self.routing.addresses.push(*own);
             self.routing.ranges.push(range);
             self.routing.routes.insert(range, RouteTarget::Tunnel);
@@ -197,6 +213,13 @@ impl AddressPlan {
             } else if covered || networks.iter().any(|network| network.contains(peer)) {
                 self.routing.routes.insert(IpNet::from(*peer), RouteTarget::Tunnel);
             }
+        }
+        for address in tailnet {
+            let is_shared = peers.contains(&address);
+            self.conflicts.extend(is_shared.then_some(Conflict::Tailnet(address)));
+            let is_blocked = is_shared && !needed.contains(&address);
+            let target = if is_blocked { RouteTarget::Unreachable } else { RouteTarget::Outside };
+            self.routing.routes.insert(IpNet::from(address), target);
         }
         if needed.contains(&own.addr()) {
             self.routing.yielded.insert(own.addr());
@@ -350,8 +373,16 @@ impl AddressPlan {
         // exit node cannot reach a name server at this machine's site.
         let site_servers = host.name_servers.iter().filter(|server| !is_on_internet(**server));
         let needed = host.required.iter().chain(site_servers).map(|address| IpNet::from(*address));
-        let outside = needed.chain(host_local_ranges()).map(|range| (range, RouteTarget::Outside));
-        self.routing.internet.extend(outside);
+        let outside = needed.chain(host_local_ranges()).chain(host.tailnet.prefixes());
+        self.routing.internet.extend(outside.map(|range| (range, RouteTarget::Outside)));
+        // The CVLAN's prefixes inside the tailnet's must stay blocked while the device is gone.
+        for (prefix, target) in &self.routing.routes {
+            if *target != RouteTarget::Outside
+                && host.tailnet.prefixes().any(|it| it.contains(prefix))
+            {
+                self.routing.internet.insert(*prefix, RouteTarget::Unreachable);
+            }
+        }
     }
 }
 
@@ -784,6 +815,35 @@ mod tests {
     fn plan_for(subnets: &str, host: &HostNetwork) -> RoutingPlan {
         let subnets = list(subnets).into_iter().collect();
         AddressPlan::new(&[], &BTreeSet::new(), &subnets, &PrefixTable::default(), host).routing
+    }
+
+    #[test]
+    fn tailnet_keeps_its_addresses_unless_a_peer_shares_one() {
+        use RouteTarget::{Outside, Tunnel, Unreachable};
+        let routes = list::<IpNet>("100.64.0.4/32 100.64.0.5/32 100.64.0.6/32 100.99.0.1/32");
+        let tailnet = crate::Tailnet::new(BTreeSet::from_iter(list("100.64.0.8")), routes);
+        let host = HostNetwork {
+            tunnels: list("100.64.0.8/32"),
+            required: list("100.64.0.6"),
+            tailnet: tailnet.into(),
+            exit: true,
+            ..HostNetwork::default()
+        };
+        let own: Vec<IpNet> = list("100.64.0.2/24");
+        let peers = BTreeSet::from_iter(list("100.64.0.3 100.64.0.4 100.64.0.6"));
+        let plan = AddressPlan::new(&own, &peers, &BTreeSet::new(), &PrefixTable::default(), &host);
+        for (address, expected) in [
+            ("100.64.0.3", Tunnel),
+            ("100.64.0.4", Unreachable),
+            ("100.64.0.5", Outside),
+            ("100.64.0.6", Outside),
+            ("100.64.0.99", Tunnel),
+            ("100.99.0.1", Outside),
+        ] {
+            assert_eq!(plan.routing.target(address.parse().unwrap(), &[]), expected, "{address}");
+        }
+        let codes = Vec::from_iter(plan.conflicts.iter().map(Conflict::code));
+        assert_eq!(codes, ["peer_address_needed", TAILSCALE_CONFLICT, TAILSCALE_CONFLICT]);
     }
 
     #[test]

@@ -77,6 +77,7 @@ mod source_address;
 mod wireguard;
 
 use cvlan_system::routing::{AddressRefused, RouteTarget};
+use cvlan_system::tailscale::Tailnet;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -228,6 +229,8 @@ pub struct HostNetwork {
     pub former_peers: Vec<IpAddr>,
     /// The local networks whose gateway this machine is.
     pub downstream: Vec<IpNet>,
+    /// The addresses of a Tailscale client. They stay outside the tunnel, even inside the CVLAN's range.
+    pub tailnet: Arc<Tailnet>,
 }
 
 /// A WireGuard peer.

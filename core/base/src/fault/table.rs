@@ -20,6 +20,7 @@ pub const SSH_INTERCEPTED: &str = "ssh_intercepted";
 pub const SSH_IDENTITY_SHARED: &str = "ssh_identity_shared";
 pub const SSH_UNVOUCHED: &str = "ssh_unvouched";
 pub const SUBNETS_UNSUPPORTED: &str = "subnets_unsupported";
+pub const TAILSCALE_CONFLICT: &str = "tailscale_conflict";
 pub const TRANSLATION_UNSUPPORTED: &str = "translation_unsupported";
 pub const TUNNEL_DOWN: &str = "tunnel_down";
 pub const UPGRADE_FAILED: &str = "upgrade_failed";
@@ -272,6 +273,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Route shadowed",
         meaning: "A local network or another VPN takes the machine's packets for a prefix of the CVLAN.",
         remedy: "Run `cvlancli status` on the machine, which names the prefix and the remedy.",
+    },
+    FaultKind {
+        code: TAILSCALE_CONFLICT,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Conflict with Tailscale",
+        meaning: "The machine also runs Tailscale, whose addresses, routes or firewall block traffic of the CVLAN.",
+        remedy: "Run `cvlancli status` on the machine, which names the cause and the remedy.",
     },
     FaultKind {
         code: BACKUP_DNS_DOWN,

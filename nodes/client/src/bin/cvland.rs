@@ -246,6 +246,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
         daemon::ready();
     });
     if !args.userspace {
+        tasks.spawn(cvland.tailscale_coexistence().run());
         cvland.start_resolved(args.search);
         watchdog::start().context("cannot start the watchdog")?;
         if !cvland.answers_dns() {

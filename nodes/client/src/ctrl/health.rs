@@ -5,8 +5,8 @@ use super::gateway_reachability::GatewayReach;
 use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, NETWORK_DOWN,
-    ROUTE_SHADOWED, SSH_IDENTITY_SHARED, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, USER_DOWN,
-    new_fault, rules_unenforced,
+    ROUTE_SHADOWED, SSH_IDENTITY_SHARED, TAILSCALE_CONFLICT, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN,
+    USER_DOWN, new_fault, rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
@@ -169,7 +169,7 @@ pub(super) fn ssh_report(status: &local::Status) -> Option<v1::SshReport> {
 fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     let code = match warning.code.as_str() {
         CONNECTIONS_EXHAUSTED => CONNECTIONS_EXHAUSTED,
-        HOST_UNPROTECTED | ROUTE_SHADOWED => {
+        HOST_UNPROTECTED | ROUTE_SHADOWED | TAILSCALE_CONFLICT => {
             let shadowed_prefix = warning.shadowed_prefix.clone();
             return Some(v1::Fault {
                 shadowed_prefix,
@@ -337,7 +337,7 @@ mod tests {
             ..Warning::default()
         };
         assert_eq!(fault_of(&warning("network_is_own", "")), None);
-        for code in [HOST_UNPROTECTED, ROUTE_SHADOWED] {
+        for code in [HOST_UNPROTECTED, ROUTE_SHADOWED, TAILSCALE_CONFLICT] {
             let networks = fault_of(&warning(code, "")).unwrap().networks;
             assert_eq!(cvlan_base::fault::severity_of(&networks).as_str(), "warning");
         }

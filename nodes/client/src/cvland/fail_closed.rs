@@ -101,6 +101,7 @@ pub async fn clean_up(ifname: &str, port: u16) -> Result<()> {
     remove_name_guard(port).await;
     remove_dns_guard(port).await;
     remove_host_guard(port).await;
+    super::tailscale::remove_tailscale_exemption(port).await;
     super::ssh::remove_ssh_redirect(port).await;
     purge_rules(ifname, port).context("cannot remove the routing rules")
 }

@@ -30,6 +30,7 @@ mod saved_names;
 pub mod serve;
 mod ssh;
 mod status;
+mod tailscale;
 mod translation;
 mod user_control;
 pub mod watchdog;
@@ -61,6 +62,7 @@ pub use name_guard::remove_name_guard;
 pub use preference_file::Variables;
 pub use relay::Connector;
 pub use run_mark::RunMark;
+pub use tailscale::Coexistence;
 pub use user_control::DOWN_DURATION_MAX;
 
 use config::{Config, Patch, Peer, Routes};
@@ -131,6 +133,7 @@ pub struct Daemon<T> {
     control_names: Vec<String>,
     exit_dns: Option<ExitDnsState>,
     host_guard: HostGuardHandle,
+    coexistence: tailscale::CoexistenceHandle,
     ssh: ssh::SshHandle,
     firewall_warnings: watch::Sender<Vec<Warning>>,
     /// Replaces the TUN device in userspace mode.
@@ -231,6 +234,7 @@ impl<T: Tunnel> Daemon<T> {
             control_names,
             exit_dns: None,
             host_guard: HostGuardHandle::default(),
+            coexistence: tailscale::CoexistenceHandle::default(),
             ssh: ssh::SshHandle::default(),
             firewall_warnings: watch::Sender::default(),
             proxy: None,
@@ -305,6 +309,7 @@ impl<T: Tunnel> Daemon<T> {
         };
         self.update_relays();
         self.update_host_guard();
+        self.update_coexistence();
         self.save_host_state();
         reply
     }
@@ -510,6 +515,7 @@ impl<T: Tunnel> Daemon<T> {
         let until_rule_expiry = self.update_filter();
         let until_tick = self.tunnel.tick(now).await;
         self.update_host_guard();
+        self.update_coexistence();
         self.save_host_state();
         until_tick.min(until_rule_expiry).min(until_up).min(until_location)
     }

@@ -6,6 +6,7 @@ use super::host_guard::DropReader;
 use cvlan_link::local::{self, Reply, Request};
 use cvlan_system::interfaces::{Interfaces, name_servers};
 use cvlan_system::network_watch::{NetworkWatch, Watch};
+use cvlan_system::tailscale::read_tailnet;
 use cvlan_tunnel::{HostNetwork, Tunnel};
 use nix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
@@ -146,7 +147,11 @@ fn refresh_host_network<T: Tunnel>(daemon: &mut Daemon<T>, ifname: &str) {
         .inspect_err(|error| tracing::warn!("cannot read the interfaces: {error}"));
     let interfaces = read.unwrap_or_default();
     daemon.set_local_networks(interfaces.local_networks(ifname), std::time::Instant::now());
+    // Userspace mode shares no routes with Tailscale. After an error, the known addresses stay protected.
+    let tailnet = daemon.stack.is_none().then(|| read_tailnet(&interfaces).ok()).flatten();
+    let tailnet = tailnet.map_or_else(|| daemon.host_network.tailnet.clone(), Arc::new);
     daemon.set_host_network(HostNetwork {
+        tailnet,
         networks: interfaces.networks(ifname),
         tunnels: interfaces.tunnels(ifname),
         pinned: interfaces.container_networks().into_iter().map(|(_, network)| network).collect(),

@@ -37,8 +37,10 @@ impl<T: Tunnel> Daemon<T> {
             peers,
             warnings: conflicts
                 .iter()
+                .filter(|conflict| !matches!(conflict, Conflict::Tailnet(_)))
                 .map(warning)
                 .chain(faults)
+                .chain(self.coexistence.warnings.borrow().clone())
                 .chain(self.isolation_warning())
                 .chain(self.save_warning())
                 .chain(self.short_names_warning())
@@ -131,7 +133,7 @@ fn peer_state(peer: &Peer, stats: &tunnel::PeerStats) -> PeerState {
 
 fn warning(conflict: &Conflict) -> Warning {
     let unreached = match conflict {
-        Conflict::Peer(address) => Some(address.to_string()),
+        Conflict::Peer(address) | Conflict::Tailnet(address) => Some(address.to_string()),
         Conflict::Range { .. }
         | Conflict::Own(_)
         | Conflict::Shadowed(_)

@@ -1,5 +1,6 @@
 //! Stock Tailscale clients in a CVLAN, with a real controller and real agents.
 
+mod beside_tailnet;
 mod headscale;
 mod login;
 mod paths;

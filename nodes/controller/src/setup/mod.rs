@@ -11,6 +11,7 @@ mod prompt;
 mod range;
 mod saved_gateway;
 pub mod settings;
+mod tailnet;
 mod vrouter;
 
 use crate::env_file::EnvFile;

@@ -4,6 +4,7 @@ use crate::setup::cvlanctl::{cvlanctl, fetch, list};
 use crate::setup::program::{output, run};
 use crate::setup::prompt::{ask, is_interactive, report};
 use crate::setup::range;
+use crate::setup::tailnet::Tailnet;
 use anyhow::{bail, ensure};
 use clap::Args;
 use cvlan_core::net::address::ipv4_parse;
@@ -33,6 +34,9 @@ pub struct NetworkOptions {
     /// Do not ask about Tailscale apps
     #[arg(long)]
     no_apps: bool,
+    /// Choose a range that your Tailscale network does not use, so that servers can be in both. FILE is the output of `tailscale status --json`
+    #[arg(long, value_name = "FILE", value_parser = Tailnet::read)]
+    tailnet: Option<Tailnet>,
 }
 
 /// A CVLAN that exists.
@@ -87,12 +91,17 @@ impl Network {
 impl NetworkOptions {
     /// A flag that asks for something which only a login can set up.
     pub fn request(&self) -> Option<&'static str> {
-        self.apps.then_some("--apps").or(self.ipv4.map(|_| "--ipv4"))
+        let tailnet = self.tailnet.as_ref().map(|_| "--tailnet");
+        self.apps.then_some("--apps").or(self.ipv4.map(|_| "--ipv4")).or(tailnet)
     }
 
     /// Rejects an impossible request before `setup` changes anything. `joins`: the controller joins
     /// an existing cluster.
     pub fn check(&self, joins: bool) -> anyhow::Result<()> {
+        ensure!(
+            !joins || self.tailnet.is_none(),
+            "--tailnet applies only to a controller without a join token"
+        );
         if let Some(flag) = self.request().filter(|_| joins) {
             bail!(
                 "{flag} applies only to a controller without a join token (hint: use it with `cvlanctl cvlan create`)"
@@ -145,6 +154,7 @@ impl NetworkOptions {
         if let Ok(existing) = fetch::<ListedCvlan>(&["-t", tenant, "cvlan", "get", name]) {
             network.cvlan.clone_from(&existing.name);
             report!("using CVLAN {} of tenant {tenant}, {}", existing.name, existing.ipv4_cidr);
+            self.print_tailnet_advice(&network, &existing, &cvlans);
             self.check_agreement(&network, &existing)?;
             if self.apps && !existing.accepts_apps() {
                 output(cvlanctl().args(["-t", tenant, "cvlan", "update", name, "--apps", "on"]))?;
@@ -156,6 +166,14 @@ impl NetworkOptions {
             return report_unselected("--cvlan", Some(name), &names, may_ask);
         }
         Ok(Some(network))
+    }
+
+    fn print_tailnet_advice(&self, network: &Network, cvlan: &ListedCvlan, all: &[ListedCvlan]) {
+        if let Some((tailnet, ipv4)) = self.tailnet.as_ref().zip(cvlan.ipv4()) {
+            let mut taken = range::host_networks();
+            taken.extend(all.iter().filter_map(ListedCvlan::ipv4));
+            report!("{}", tailnet.advice(ipv4, &taken, &network.update_command()));
+        }
     }
 
     /// Rejects options that contradict the CVLAN. `setup` never renumbers nodes or cuts off apps.
@@ -201,10 +219,11 @@ impl NetworkOptions {
 
         let host_networks = range::host_networks();
         // Scripts rely on the controller's default range.
-        let ipv4 = if self.ipv4.is_none() && is_interactive() {
+        let ipv4 = if self.ipv4.is_none() && (is_interactive() || self.tailnet.is_some()) {
             let ranges = others.iter().filter_map(ListedCvlan::ipv4);
-            let taken: Vec<Ipv4Net> =
+            let mut taken: Vec<Ipv4Net> =
                 ranges.chain(addresses).chain(host_networks.iter().copied()).collect();
+            taken.extend(self.tailnet.iter().flat_map(|tailnet| &tailnet.0));
             // Without a free range the default applies, with the warning below.
             range::choose(accepts_apps, &taken)
         } else {
@@ -218,6 +237,12 @@ impl NetworkOptions {
         create.extend(accepts_apps.then_some("--apps"));
         let created: ListedCvlan = fetch(&create)?;
         print_choices(network, host, &created);
+        self.print_tailnet_advice(network, &created, others);
+        if accepts_apps && self.tailnet.is_none() {
+            report!(
+                "If servers also run Tailscale, check the range: repeat this command with --tailnet FILE"
+            );
+        }
         if let Some(other) = created.ipv4().and_then(|it| range::find_overlap(it, &host_networks)) {
             report!(
                 "warning: {} overlaps {other}, a network of this host; change the range before machines join",

@@ -20,10 +20,13 @@ const PRIVATE_POOLS: [Ipv4Net; 3] = [
 /// The lower half of the apps' range. The upper half has the addresses that apps reserve.
 const APP_POOLS: [Ipv4Net; 1] = [Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 11)];
 
-/// Returns `None` if every block overlaps a network in `taken`.
+/// Returns `None` if every range overlaps a network in `taken`. The scattered addresses of a tailnet may leave only
+/// smaller blocks free.
 pub fn choose(accepts_apps: bool, taken: &[Ipv4Net]) -> Option<Ipv4Net> {
     let pools: &[Ipv4Net] = if accepts_apps { &APP_POOLS } else { &PRIVATE_POOLS };
-    let mut blocks = pools.iter().filter_map(|pool| pool.subnets(BLOCK_PREFIX_LEN).ok()).flatten();
+    let mut blocks = (BLOCK_PREFIX_LEN..=RANGE_PREFIX_LEN).flat_map(|length| {
+        pools.iter().filter_map(move |pool| pool.subnets(length).ok()).flatten()
+    });
     let block = blocks.find(|block| find_overlap(*block, taken).is_none())?;
     Ipv4Net::new(block.network(), RANGE_PREFIX_LEN).ok()
 }

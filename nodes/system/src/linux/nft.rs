@@ -242,7 +242,7 @@ fn listed(json: &str) -> Result<Vec<Item>, FilterError> {
     listed.map(|listed| listed.nftables).map_err(|error| FilterError::Failed(error.to_string()))
 }
 
-async fn run(args: &[&str], input: &str) -> Result<String, FilterError> {
+pub(super) async fn run(args: &[&str], input: &str) -> Result<String, FilterError> {
     let path = std::env::var("PATH").unwrap_or_default();
     // Clear the rest of the environment, which may contain a proxy password.
     let mut child = Command::new("nft")

@@ -1,5 +1,6 @@
-//! Detects that another program has removed nftables rules, as a firewall does when it reloads.
+//! Detects that another program has changed nftables rules, as a firewall does when it reloads.
 
+use super::raw_netlink::field;
 use super::readable;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, netlink};
@@ -11,6 +12,8 @@ use tokio::io::unix::AsyncFd;
 const GROUP: u32 = 1 << 6;
 /// `NFT_MSG_DELTABLE`, `NFT_MSG_DELCHAIN` and `NFT_MSG_DELRULE` of `NFNL_SUBSYS_NFTABLES`.
 const DELETIONS: [u16; 3] = [0xa02, 0xa05, 0xa08];
+/// The offset of `nlmsg_type`.
+const TYPE_OFFSET: usize = 4;
 /// The table's name is the first attribute. It follows `nlmsghdr`, `nfgenmsg` and `nlattr`.
 const NAME_OFFSET: usize = 16 + 4 + 4;
 const DATAGRAM_BYTES_MAX: usize = 8 << 10;
@@ -39,25 +42,46 @@ impl TableWatch {
 
     /// Waits until the table's latest change is a deletion, so a replacement does not count. Cancel-safe.
     pub async fn rules_lost(&self) -> RuleLoss {
+        let is_deletion = |_, message: &[u8]| {
+            field(message, TYPE_OFFSET)
+                .is_some_and(|it| DELETIONS.contains(&u16::from_ne_bytes(it)))
+        };
+        self.wait(is_deletion).await
+    }
+
+    /// Waits until a chain of the table, or one of its rules, may have changed. Cancel-safe.
+    pub async fn chain_changed(&self, chain: &str) {
+        let names_chain = |is_found: bool, message: &[u8]| {
+            is_found || message.windows(chain.len()).any(|name| name == chain.as_bytes())
+        };
+        self.wait(names_chain).await;
+    }
+
+    /// Folds each burst of the table's notifications, until the result is true.
+    async fn wait(&self, fold: impl Fn(bool, &[u8]) -> bool) -> RuleLoss {
         if let Some(socket) = &self.socket
-            && let Ok(loss) = self.read_until_loss(socket).await
+            && let Ok(loss) = self.read_until(socket, fold).await
         {
             return loss;
         }
         std::future::pending().await
     }
 
-    async fn read_until_loss(&self, socket: &AsyncFd<OwnedFd>) -> io::Result<RuleLoss> {
+    async fn read_until(
+        &self,
+        socket: &AsyncFd<OwnedFd>,
+        fold: impl Fn(bool, &[u8]) -> bool,
+    ) -> io::Result<RuleLoss> {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let mut ready = socket.readable().await?;
-            let mut is_deleted = false;
+            let mut is_found = false;
             let mut has_overflowed = false;
             loop {
                 match rustix::net::recv(socket.get_ref(), &mut buffer[..], RecvFlags::DONTWAIT) {
                     Ok((length, _)) => {
-                        let kind = self.last_message_type(buffer.get(..length).unwrap_or_default());
-                        is_deleted = kind.map_or(is_deleted, |kind| DELETIONS.contains(&kind));
+                        let messages = self.messages(buffer.get(..length).unwrap_or_default());
+                        is_found = messages.into_iter().fold(is_found, &fold);
                     }
                     Err(Errno::NOBUFS) => has_overflowed = true,
                     Err(Errno::AGAIN) => break,
@@ -69,22 +93,24 @@ impl TableWatch {
             if has_overflowed {
                 return Ok(RuleLoss::Possible);
             }
-            if is_deleted {
+            if is_found {
                 return Ok(RuleLoss::Certain);
             }
         }
     }
 
-    fn last_message_type(&self, mut messages: &[u8]) -> Option<u16> {
-        let mut last = None;
-        while let Some((length, rest)) = messages.split_first_chunk() {
-            if messages.get(NAME_OFFSET..).is_some_and(|name| name.starts_with(&self.name)) {
-                last = rest.first_chunk().copied().map(u16::from_ne_bytes);
+    /// The messages of a datagram that concern the table.
+    fn messages<'a>(&self, mut datagram: &'a [u8]) -> Vec<&'a [u8]> {
+        let mut messages = Vec::new();
+        while let Some(length) = field(datagram, 0).map(u32::from_ne_bytes) {
+            let length = (length as usize).next_multiple_of(4).max(16);
+            let (message, rest) = datagram.split_at(length.min(datagram.len()));
+            if message.get(NAME_OFFSET..).is_some_and(|name| name.starts_with(&self.name)) {
+                messages.push(message);
             }
-            let length = (u32::from_ne_bytes(*length) as usize).next_multiple_of(4);
-            messages = messages.get(length.max(16)..).unwrap_or_default();
+            datagram = rest;
         }
-        last
+        messages
     }
 }
 

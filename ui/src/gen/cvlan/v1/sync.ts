@@ -529,7 +529,7 @@ export interface Fault {
   title?:
     | string
     | undefined;
-  /** With the code route_shadowed: the prefix whose packets bypass the tunnel. In events since feature level 9. */
+  /** With route_shadowed or tailscale_conflict: the prefix that is cut off. In events since feature level 9. */
   shadowedPrefix?: string | undefined;
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod end;
 pub(crate) mod link;
 pub(crate) mod rules;
 mod shadowed;
+mod tailscale;
 
 use crate::service::call::{CallContext, Reply};
 use crate::service::policy;
@@ -83,10 +84,13 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
             check_path(cx.read_time().is_present().then_some(&cx.app), state, tenant, one, other)
         }
     };
-    let sender = source.node.map(|node| {
-        shadowed::check(tenant, node, &destination)
-            .unwrap_or_else(|| check_node(state, tenant, node))
-    });
+    let check_end = |node: &Node| {
+        tailscale::amend(check_node(state, tenant, node), tenant, node, [&source, &destination])
+    };
+    let receiver = destination.node.map(check_end);
+    let sender = source
+        .node
+        .map(|node| shadowed::check(tenant, node, &destination).unwrap_or_else(|| check_end(node)));
     let settings = app_settings(&source, &destination);
     let ssh = to.endpoint().node().and_then(|node| check_ssh(tenant, node, &explained.asked));
     let links = [
@@ -95,7 +99,7 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
         ("config", nodes.and_then(|(one, other)| file(one, other, destination.address))),
         ("rules", rules),
         ("way", nodes.map(path)),
-        ("receiver", destination.node.map(|node| check_node(state, tenant, node))),
+        ("receiver", receiver),
         ("receiver_config", nodes.and_then(|(one, other)| file(other, one, source.address))),
         ("network", destination.network),
         ("program", Some(ssh.unwrap_or_else(|| program(display_name(&to)).with_remedy(settings)))),

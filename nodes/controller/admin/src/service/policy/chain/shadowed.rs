@@ -2,6 +2,7 @@
 
 use crate::service::policy::chain::end::End;
 use crate::service::policy::chain::link::{LinkStatus, broken};
+use cvlan_core::fault::ROUTE_SHADOWED;
 use cvlan_core::node::Node;
 use cvlan_core::state::TenantState;
 use ipnet::IpNet;
@@ -30,7 +31,7 @@ pub(super) fn check(tenant: &TenantState, sender: &Node, destination: &End) -> O
         (None, None) => prefix.prefix_len() > 0 && prefix.contains(&IpAddr::from(receiver.ipv4)),
     };
 
-    let fault =
-        tenant.faults(sender.id).iter().find(|it| it.shadowed_prefix.is_some_and(is_used))?;
+    let mut faults = tenant.faults(sender.id).iter().filter(|it| *it.code == *ROUTE_SHADOWED);
+    let fault = faults.find(|it| it.shadowed_prefix.is_some_and(is_used))?;
     Some(broken(format!("{} routes these packets outside the tunnel", sender.name), &*fault.detail))
 }
