@@ -5,6 +5,7 @@ const SOURCES = {
   DISRUPTIVE: "core/describe/src/range_notes.rs",
   LAG_MAX: "raft/src/membership.rs",
   LOST_MS: "raft/src/peer/limits.rs",
+  NODES_CHANGED_MAX: "core/src/nouns/node/bulk_change.rs",
   PASSWORD_MIN: "core/src/nouns/user.rs",
   SKEW_ALARM_MS: "raft/src/ping.rs",
   USERS_MAX: "core/src/nouns/provider/account.rs",

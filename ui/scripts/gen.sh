@@ -1,5 +1,5 @@
 #!/bin/sh
-# Generates src/gen from proto/, the table of kinds, Rust constants and docs/openapi.json. With --check it uses a temporary directory,
+# Generates src/gen from proto/, the tables of kinds and roles, Rust constants and docs/openapi.json. With --check it uses a temporary directory,
 # and fails if the committed files differ.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -19,6 +19,7 @@ generate() {
   "$buf" generate --output "$1"
   kinds >"$1/ui/src/gen/kinds.ts"
   node ui/scripts/constants.mjs >"$1/ui/src/gen/constants.ts"
+  node ui/scripts/roles.mjs >"$1/ui/src/gen/roles.ts"
   node ui/scripts/api.mjs "$1/ui/src/gen" >"$1/ui/src/gen/api.ts"
 }
 

@@ -50,6 +50,9 @@ import type { GroupUpdateRequest } from "./cvlan/v1/group";
 import type { GroupList } from "./cvlan/v1/group";
 import type { GroupMember } from "./cvlan/v1/group";
 import type { GroupMemberList } from "./cvlan/v1/group";
+import type { HelpdeskActionsRequest } from "./cvlan/v1/helpdesk";
+import type { HelpdeskActionsList } from "./cvlan/v1/helpdesk";
+import type { HelpdeskActions } from "./cvlan/v1/helpdesk";
 import type { Moment } from "./cvlan/v1/history";
 import type { Change } from "./cvlan/v1/history";
 import type { ChangeList } from "./cvlan/v1/history";
@@ -308,6 +311,8 @@ export const GROUP_LIST: GroupList = { items: [], nextCursor: "" };
 export const GROUP_MEMBER: GroupMember = { kind: "", id: "", name: "" };
 export const GROUP_MEMBER_LIST: GroupMemberList = { items: [] };
 export const HEALTH: Health = { direct: 0, relayed: 0, unreached: [], warnings: [], rxBytes: "0", txBytes: "0", faults: [] };
+export const HELPDESK_ACTIONS: HelpdeskActions = { id: "", actions: [], refusals: [] };
+export const HELPDESK_ACTIONS_LIST: HelpdeskActionsList = { items: [] };
 export const LOG_BACKUP: LogBackup = { seq: "0", file: "" };
 export const LOG_KEY: LogKey = { memberId: "0", memberName: "", voter: false, verifier: "" };
 export const LOG_KEY_LIST: LogKeyList = { origin: "", items: [] };
@@ -890,6 +895,10 @@ export const nodeColumnsGet: Operation<{ tenant: string }, never, NodeColumns> =
 /** Lists what deleting or disabling nodes would affect. */
 export const nodeConsequenceList: Operation<{ tenant: string }, NodeConsequencesRequest, ConsequenceList> =
   { method: "POST", path: "/tenants/{tenant}/nodes:consequences", defaults: CONSEQUENCE_LIST, itemDefaults: CONSEQUENCE };
+
+/** Lists what deleting or disabling nodes would affect. */
+export const helpdeskActionList: Operation<{ tenant: string }, HelpdeskActionsRequest, HelpdeskActionsList> =
+  { method: "POST", path: "/tenants/{tenant}/helpdesk-actions", defaults: HELPDESK_ACTIONS_LIST, itemDefaults: HELPDESK_ACTIONS };
 
 /** Lists the changes that await confirmation. */
 export const pendingChangeList: Operation<{ tenant: string }, never, PendingChangeList> =

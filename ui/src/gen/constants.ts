@@ -9,6 +9,9 @@ export const LAG_MAX = 1_000;
 /** From raft/src/peer/limits.rs. */
 export const LOST_MS = 2_500;
 
+/** From core/src/nouns/node/bulk_change.rs. */
+export const NODES_CHANGED_MAX = 10_000;
+
 /** From core/src/nouns/user.rs. */
 export const PASSWORD_MIN = 12;
 

@@ -4,7 +4,7 @@ import { useProviders } from "../provider/model";
 
 export const DEFAULT_SCOPE = "network";
 
-/** Only a tenantadmin can write beyond the scope `network`. */
+/** Only a tenantadmin can create administrators. */
 const needsScope = (role: string) => role === "tenantadmin";
 
 /** Spaces separate the scopes of one choice. */

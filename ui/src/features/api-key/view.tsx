@@ -30,7 +30,7 @@ export function ApiKeysView({ user, tenant }: ViewProps) {
       <PageHead title="API keys" more="Credentials for scripts, each with a role and an expiry date." />
       {!mayRead && (
         <Empty title="Your role cannot view API keys">
-          <p className="text-muted">Only administrators and auditors can view them.</p>
+          <p className="text-muted">Only administrators, auditors and the help desk can view them.</p>
         </Empty>
       )}
       <PageBody>

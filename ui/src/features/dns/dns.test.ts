@@ -27,5 +27,5 @@ it.each([
   ["tenantadmin", "wiki.corp.example", true],
   ["auditor", "wiki.office.internal", false],
 ])("offers the role %s to change %s: %s", (role, name, expected) => {
-  expect(mayChangeRecord({ ...USER, role }, { ...DNS_NAME, cvlan: "office", name })).toBe(expected);
+  expect(mayChangeRecord({ ...USER, tenantId: "t1", role }, { ...DNS_NAME, cvlan: "office", name })).toBe(expected);
 });

@@ -1,16 +1,17 @@
 import { useMemo, useState } from "react";
-import type { Node, Tenant } from "../../api/types";
+import type { Node, Tenant, User } from "../../api/types";
 import { Button, IconButton } from "../../kit/button";
 import { FormDialog } from "../../kit/dialog";
 import { Field, Select } from "../../kit/field";
-import type { IconName } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
 import { count, plural, words } from "../../lib/format";
 import { useShortcut } from "../../lib/hooks";
 import { Consequences } from "../consequences/list";
 import { useGroups } from "../group";
 import { useNodesRefresh } from "../node/api";
+import { useAllowedNodeActions } from "../role/api";
 import { RolloutCreateDialog } from "../rollout/dialogs";
+import { mayManageNetworks } from "../user/model";
 import { ApproveDialog, awaitsApproval } from "./approvals";
 import { CHANGED_MAX, type Change, GROUPED_MAX, nodesChange } from "./change";
 import type { Machine } from "./model";
@@ -19,6 +20,7 @@ import type { Machine } from "./model";
 const NAMED_MAX = 8;
 
 interface BarProps {
+  user: User;
   tenant: Tenant;
   machines: readonly Machine[];
   selected: ReadonlySet<string>;
@@ -26,13 +28,6 @@ interface BarProps {
 }
 
 type What = "tags" | "group" | "disable" | "enable" | "delete";
-
-const ACTIONS: readonly (readonly [What, string, IconName])[] = [
-  ["tags", "Tags", "tag"],
-  ["group", "Group", "users"],
-  ["disable", "Disable", "power"],
-  ["delete", "Delete", "trash"],
-];
 
 export function BulkBar({ machines, selected, ...props }: BarProps) {
   const nodes = useMemo(
@@ -43,18 +38,23 @@ export function BulkBar({ machines, selected, ...props }: BarProps) {
 }
 
 /** Escape clears the selection, and Delete opens the bulk deletion. */
-function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> & { nodes: readonly Node[] }) {
-  const isOff = nodes.every(({ status }) => status === "disabled");
-  const open = (what: What) =>
+function Bar({ user, tenant, nodes, onSelect }: Omit<BarProps, "machines" | "selected"> & { nodes: readonly Node[] }) {
+  const mayWrite = mayManageNetworks(user);
+  const allowed = useAllowedNodeActions(user, tenant.id, nodes);
+  const toggle = nodes.every(({ status }) => status === "disabled") ? "enable" : "disable";
+  const toggled = nodes.filter(({ id }) => allowed.has(id, toggle));
+  const open = (what: What, changed = nodes) =>
     dialogOpen((close) => (
-      <BulkDialog {...{ tenant, nodes }} what={what} onClose={close} onDone={() => onSelect(new Set())} />
+      <BulkDialog {...{ tenant, what }} nodes={changed} onClose={close} onDone={() => onSelect(new Set())} />
     ));
-  const waiting = nodes.filter(awaitsApproval);
+  const waiting = nodes.filter((node) => awaitsApproval(node) && allowed.has(node.id, "approve"));
+  const refused = nodes.find(({ id }) => !allowed.has(id, toggle));
+  const refusal = refused && allowed.refusals(refused.id)[0];
   const approve = () =>
     dialogOpen((close) => (
       <ApproveDialog tenant={tenant} nodes={waiting} onClose={close} onDone={() => onSelect(new Set())} />
     ));
-  useShortcut("Delete", () => open("delete"));
+  useShortcut("Delete", () => mayWrite && open("delete"));
   useShortcut("Escape", () => onSelect(new Set()));
   return (
     <section
@@ -69,24 +69,34 @@ function Bar({ tenant, nodes, onSelect }: Pick<BarProps, "tenant" | "onSelect"> 
           Approve {count(waiting.length)}
         </Button>
       )}
-      <Button
-        icon="up"
-        onClick={() => dialogOpen((close) => <RolloutCreateDialog {...{ tenant, nodes }} onClose={close} />)}
-      >
-        Upgrade…
-      </Button>
-      {ACTIONS.map(([what, text, icon]) =>
-        what === "disable" && isOff ? (
-          <Button key={what} icon={icon} onClick={() => open("enable")}>
-            Enable
+      {mayWrite && (
+        <>
+          <Button
+            icon="up"
+            onClick={() => dialogOpen((close) => <RolloutCreateDialog {...{ tenant, nodes }} onClose={close} />)}
+          >
+            Upgrade…
           </Button>
-        ) : (
-          <Button key={what} icon={icon} className={what === "delete" ? "text-bad" : ""} onClick={() => open(what)}>
-            {text}
+          <Button icon="tag" onClick={() => open("tags")}>
+            Tags
           </Button>
-        ),
+          <Button icon="users" onClick={() => open("group")}>
+            Group
+          </Button>
+        </>
+      )}
+      {toggled.length > 0 && (
+        <Button icon="power" onClick={() => open(toggle, toggled)}>
+          {refused ? `${VERBS[toggle]} ${count(toggled.length)}` : VERBS[toggle]}
+        </Button>
+      )}
+      {mayWrite && (
+        <Button icon="trash" className="text-bad" onClick={() => open("delete")}>
+          Delete
+        </Button>
       )}
       <IconButton icon="close" label="Clear selection" onClick={() => onSelect(new Set())} />
+      {refusal && <p className="w-0 min-w-full px-1.5 text-xs wrap-anywhere text-muted">{refusal}</p>}
     </section>
   );
 }

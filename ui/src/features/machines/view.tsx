@@ -16,7 +16,7 @@ import { NetworkNone } from "../cvlan/section";
 import { NODES_MAX } from "../node/api";
 import { DeviceAddDialog } from "../node/device";
 import { TokenCreateDialog } from "../token/dialogs";
-import { mayManageNetworks } from "../user/model";
+import { mayManageNetworks, maySupportNodes } from "../user/model";
 import { type ServerFilter, useMachines, useVersionNewest } from "./api";
 import { ApprovalBanner } from "./approvals";
 import { BulkBar } from "./bulk";
@@ -114,7 +114,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
               <RangeBanner user={user} cvlan={filling} />
             </div>
           )}
-          {mayWrite && <ApprovalBanner tenant={tenant} machines={all.machines} />}
+          {maySupportNodes(user) && <ApprovalBanner tenant={tenant} machines={all.machines} />}
           <ViewTabs {...{ tenant, nowMs }} shown={address} machines={all.machines} />
           <FilterField
             {...{ shown, filter, total }}
@@ -132,13 +132,13 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
             tenant={tenant.slug}
             sort={sort}
             onSort={onSort}
-            selected={mayWrite ? selected : undefined}
+            selected={maySupportNodes(user) ? selected : undefined}
             onSelect={setSelected}
             newest={newest}
             empty={empty}
             appliedFilter={found.query.isPlaceholderData ? "" : text}
           />
-          <BulkBar {...{ tenant, selected }} machines={sorted} onSelect={setSelected} />
+          <BulkBar {...{ user, tenant, selected }} machines={sorted} onSelect={setSelected} />
         </>
       )}
     </div>

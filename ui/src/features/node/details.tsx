@@ -136,26 +136,32 @@ function Paths({ node }: { node: Node }) {
   );
 }
 
-export function NodeActions({ node }: { node: Node }) {
+export function NodeActions({ node, mayWrite, mayEnable }: { node: Node; mayWrite: boolean; mayEnable: boolean }) {
   const isOff = node.status === "disabled";
   const setStatus = (enable: boolean) =>
     dialogOpen((close) => <NodeStatusDialog {...{ node, enable }} onClose={close} />);
   return (
     <>
-      <IconButton
-        icon="edit"
-        label="Edit"
-        onClick={() => dialogOpen((close) => <NodeEditDialog node={node} onClose={close} />)}
-      />
+      {mayWrite && (
+        <IconButton
+          icon="edit"
+          label="Edit"
+          onClick={() => dialogOpen((close) => <NodeEditDialog node={node} onClose={close} />)}
+        />
+      )}
       {isOff && <IconButton icon="alert" label="Disable for another reason" onClick={() => setStatus(false)} />}
-      <Button icon="power" onClick={() => setStatus(isOff)}>
-        {isOff ? "Enable" : "Disable"}
-      </Button>
-      <IconButton
-        icon="trash"
-        label="Delete"
-        onClick={() => dialogOpen((close) => <NodeDeleteDialog node={node} onClose={close} />)}
-      />
+      {(!isOff || mayEnable) && (
+        <Button icon="power" onClick={() => setStatus(isOff)}>
+          {isOff ? "Enable" : "Disable"}
+        </Button>
+      )}
+      {mayWrite && (
+        <IconButton
+          icon="trash"
+          label="Delete"
+          onClick={() => dialogOpen((close) => <NodeDeleteDialog node={node} onClose={close} />)}
+        />
+      )}
     </>
   );
 }

@@ -5,14 +5,14 @@ import { useSession } from "../../api/session";
 import type { Node } from "../../api/types";
 import * as api from "../../gen/api";
 import { Checkbox } from "../../kit/field";
-import { mayManageUsers } from "../user/model";
+import { maySupportUsers } from "../user/model";
 
 const RISK = "A browser on a lost or stolen machine can otherwise add another device.";
 
 export function useOwnerSessions({ tenantId, ownerId, owner }: Node) {
   const [isChosen, setChosen] = useState(false);
   const session = useSession();
-  const mayEnd = "user" in session && mayManageUsers(session.user, tenantId);
+  const mayEnd = "user" in session && maySupportUsers(session.user);
   const choice = mayEnd ? (
     <Checkbox
       label={`Also log its owner ${owner} out everywhere`}

@@ -1,4 +1,5 @@
 /** A machine's owner and key expiry. */
+
 import { useId, useState } from "react";
 import { call } from "../../api/call";
 import type { Node, Tenant, User } from "../../api/types";
@@ -10,6 +11,7 @@ import { Pill } from "../../kit/panel";
 import { expiryOf, personName, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { shownHref } from "../machines/views";
+import { useAllowedNodeActions } from "../role/api";
 import { useUsers } from "../user/api";
 import { mayManageNetworks, mayReadUsers } from "../user/model";
 import { nodeParams, useNodesRefresh } from "./api";
@@ -39,20 +41,26 @@ interface OwnerProps {
 }
 
 const EXPIRY_CHANGES = {
+  renew: {
+    action: "Renew key",
+    effect: "Its key lasts as long as after a login of its owner. Check first that the owner still has this machine.",
+  },
   now: { action: "Expire now", effect: "It loses its peers until its owner renews the key, or its app logs in again." },
   off: { action: "Turn expiry off", effect: "Its key stays valid without another login." },
 } as const;
 
 export function KeyExpiryActions({ user, node }: Omit<OwnerProps, "tenant">) {
   const isExpired = node.state === "expired";
+  const mayWrite = mayManageNetworks(user);
+  const mayRenew = useAllowedNodeActions(user, node.tenantId, [node]).has(node.id, "renew");
   const offered = [
-    !isExpired && (node.ownerId !== "" || node.app) && ("now" as const),
-    (node.keyExpiresAt !== undefined || isExpired) && !node.loggedOut && ("off" as const),
+    mayRenew && node.keyExpiresAt !== undefined && !node.loggedOut && ("renew" as const),
+    mayWrite && !isExpired && (node.ownerId !== "" || node.app) && ("now" as const),
+    mayWrite && (node.keyExpiresAt !== undefined || isExpired) && !node.loggedOut && ("off" as const),
   ];
   return offered.map(
     (keyExpiry) =>
-      keyExpiry &&
-      mayManageNetworks(user) && (
+      keyExpiry && (
         <button
           key={keyExpiry}
           type="button"

@@ -10,6 +10,7 @@ import { NodeChain } from "../chain/view";
 import { hasFlowLogs, useCvlans } from "../cvlan/model";
 import { useMachines } from "../machines/api";
 import { listHref } from "../machines/views";
+import { useAllowedNodeActions } from "../role/api";
 import { useShowsFlows } from "../traffic/api";
 import { Connections } from "../traffic/flows";
 import { mayManageNetworks, mayReadLog } from "../user/model";
@@ -34,6 +35,7 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
   const node = machine?.node ? { ...machine.node, wgPublicKey: lone.data?.wgPublicKey ?? "" } : lone.data;
   const parent = { name: "Machines", href: listHref(tenant.slug) };
   const mayWrite = mayManageNetworks(user);
+  const allowed = useAllowedNodeActions(user, tenant.id, node ? [node] : []);
   const showsFlows = useShowsFlows(user, tenant.id) && hasFlowLogs(cvlan);
   useShortcut("Escape", () => routeGo(parent.href));
   if (!node) {
@@ -48,10 +50,19 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
         {...{ parent }}
         title={node.name}
         icon={<SystemTile {...systemOf(node)} />}
-        actions={mayWrite && <NodeActions node={node} />}
+        actions={
+          (mayWrite || allowed.has(node.id, "disable")) && (
+            <NodeActions {...{ node, mayWrite }} mayEnable={allowed.has(node.id, "enable")} />
+          )
+        }
       />
       <PageBody>
         <NodeState node={node} condition={machine?.condition} />
+        {allowed.refusals(node.id).map((text) => (
+          <p key={text} className="wrap-anywhere text-muted">
+            <bdi>{text}</bdi>
+          </p>
+        ))}
         {!isPending && <NodeChain {...{ tenant, cvlan, node }} />}
         <NodeFacts {...{ user, tenant, cvlan, node, mayWrite }} />
         {isPending && access}
@@ -60,7 +71,7 @@ export function NodeView({ user, tenant, cvlan, name }: ViewProps) {
         {showsFlows && <Connections key={`flows ${node.id}`} tenant={tenant} involving={node.id} />}
         {mayReadLog(user) && <NodeHistory {...{ user, node }} />}
       </PageBody>
-      {isPending && mayWrite && <ApprovalBar node={node} />}
+      {isPending && allowed.has(node.id, "approve") && <ApprovalBar node={node} mayDelete={mayWrite} />}
     </section>
   );
 }

@@ -9,6 +9,7 @@ import { FormDialog } from "../../kit/dialog";
 import { useDraft } from "../../kit/draft";
 import { Checkbox, Choice, Field, MoreFields, Select, TextArea } from "../../kit/field";
 import { plural } from "../../lib/format";
+import { DefaultRoleWarning } from "../role/default-role";
 import { mayManageCluster, rolesOf } from "../user/model";
 import {
   PRESETS,
@@ -84,7 +85,7 @@ function ProviderFields({ me, tenantId, draft, set, preset }: FieldsProps) {
         <TextArea {...field("allowedGroups")} hint="One per line. If any are listed, a user needs one of them." />
         <TextArea
           {...field("roles")}
-          hint={`One ROLE=GROUP per line, such as ${roles[0]}=/it. If any are listed, every login sets the role.`}
+          hint={`One ROLE=GROUP per line, such as ${roles.at(-1)}=/it. If any are listed, every login sets the role.`}
         />
         <div>
           <Select
@@ -93,6 +94,7 @@ function ProviderFields({ me, tenantId, draft, set, preset }: FieldsProps) {
           />
         </div>
       </div>
+      <DefaultRoleWarning tenantId={tenantId} role={draft.defaultRole} />
       <MoreFields title="Claims, lifetime and TLS">
         <div className={PAIR}>
           <Field {...field("subjectClaim")} hint="Identifies a user permanently." />

@@ -2,6 +2,7 @@
 import { isPast } from "../../api/past";
 import type { User } from "../../api/types";
 import { USER } from "../../gen/api";
+import { type Permission, ROLES } from "../../gen/roles";
 import { words } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 
@@ -52,44 +53,36 @@ export function userMatches(
   return words(text.toLowerCase()).every((word) => all.includes(word));
 }
 
-const TENANT_ROLES = [
-  ["tenantadmin", "Full access to this tenant, including its users."],
-  ["member", "Manages networks, machines and tokens."],
-  ["readonly", "Read-only access to networks, machines and tokens."],
-  ["auditor", "Read-only access to this tenant, including users and events."],
-  ["basic", "Adds and manages only their own machines."],
-] as const;
-const GLOBAL_ROLES = [
-  ["superadmin", "Full access to all tenants and the cluster."],
-  ["auditor", "Read-only access to all tenants and the cluster, including events."],
-] as const;
+const rolesIn = (tenantId: string) => ROLES.filter(({ isGlobal }) => isGlobal === (tenantId === ""));
 
-/** An empty tenant id selects the cluster-wide roles. */
+/** Names and descriptions, lowest role first. An empty tenant id selects the cluster-wide roles. */
 export const rolesOf = (tenantId: string): readonly (readonly [string, string])[] =>
-  tenantId ? TENANT_ROLES : GLOBAL_ROLES;
+  rolesIn(tenantId).map(({ name, description }) => [name, description]);
 
-const WRITERS = ["superadmin", "tenantadmin", "member"];
-const USER_WRITERS = ["superadmin", "tenantadmin"];
-const USER_READERS = [...USER_WRITERS, "auditor"];
+/** The controller enforces permissions. These checks only hide actions that it would reject. */
+const has = ({ role, tenantId }: User, permission: Permission) =>
+  rolesIn(tenantId).some(({ name, permissions }) => name === role && permissions.includes(permission));
+/** The past is read-only. */
+const mayChange = (user: User, permission: Permission) => !isPast() && has(user, permission);
 
-/** The controller enforces permissions. These checks only hide actions that it would reject. The past is read-only. */
-export const mayManageTenants = (user: User) => !isPast() && user.role === "superadmin";
-export const mayManageCluster = (user: User) => user.tenantId === "" && mayManageTenants(user);
-export const mayReadCluster = (user: User) => user.tenantId === "" && ["superadmin", "auditor"].includes(user.role);
-export const mayManageNetworks = (user: User) => !isPast() && WRITERS.includes(user.role);
+export const mayManageTenants = (user: User) => mayChange(user, "ClusterWrite");
+export const mayManageCluster = mayManageTenants;
+export const mayReadCluster = (user: User) => has(user, "ClusterRead");
+export const mayManageNetworks = (user: User) => mayChange(user, "NetworkWrite");
+/** A help desk may act only on some machines and users: see role/api.ts. */
+export const maySupportNodes = (user: User) => mayChange(user, "NodesSupport");
+export const maySupportUsers = (user: User) => mayChange(user, "UsersSupport");
 /** Split DNS, and records outside a network's zone, affect names on the internet. */
-export const mayRedirectDns = (user: User) => !isPast() && USER_WRITERS.includes(user.role);
-export const mayGrantSsh = (user: User) => !isPast() && USER_WRITERS.includes(user.role);
+export const mayRedirectDns = (user: User) => mayChange(user, "DnsRedirect");
+export const mayGrantSsh = (user: User) => mayChange(user, "UsersWrite");
 /** Reverts and confirmations change the present, also from a page of the past. */
-export const mayRevert = (user: User) => WRITERS.includes(user.role);
+export const mayRevert = (user: User) => has(user, "NetworkWrite");
 
 /** A cluster-wide user has access to every tenant. An empty `tenantId` means the cluster. */
 const reaches = (user: User, tenantId: string) => user.tenantId === "" || user.tenantId === tenantId;
-export const mayReadUsers = (user: User, tenantId: string) =>
-  reaches(user, tenantId) && USER_READERS.includes(user.role);
-/** Requires the same roles as viewing users. */
-export const mayReadLog = (user: User) => USER_READERS.includes(user.role);
-export const mayReadFlows = mayReadLog;
+export const mayReadUsers = (user: User, tenantId: string) => reaches(user, tenantId) && has(user, "UsersRead");
+export const mayReadLog = (user: User) => has(user, "AuditRead");
+export const mayReadFlows = (user: User) => has(user, "FlowsRead");
 export const maySwitchFlowLogs = (user: User) => mayManageNetworks(user) && mayReadFlows(user);
 export const mayManageUsers = (user: User, tenantId: string) =>
-  !isPast() && reaches(user, tenantId) && USER_WRITERS.includes(user.role);
+  reaches(user, tenantId) && mayChange(user, "UsersWrite");

@@ -59,8 +59,8 @@ describe("users", () => {
 
   it("have the roles of their scope", () => {
     const names = (tenantId: string) => rolesOf(tenantId).map(([role]) => role);
-    expect(names("")).toEqual(["superadmin", "auditor"]);
-    expect(names("t1")).toEqual(["tenantadmin", "member", "readonly", "auditor", "basic"]);
+    expect(names("")).toEqual(["auditor", "superadmin"]);
+    expect(names("t1")).toEqual(["basic", "readonly", "auditor", "helpdesk", "member", "tenantadmin"]);
   });
 });
 

@@ -20,7 +20,7 @@ export function UsersView({ user, tenant }: { user: User; tenant?: Tenant }) {
       <>
         <PageHead title="Users" />
         <Empty title="Your role cannot view users">
-          <p className="text-muted">Only administrators and auditors can view them.</p>
+          <p className="text-muted">Only administrators, auditors and the help desk can view them.</p>
         </Empty>
       </>
     );

@@ -115,9 +115,12 @@ export interface DeletedName {
 
 /** AccessWarning is access that offboarding missed or would miss. */
 export interface AccessWarning {
-  /** creator_offboarded, key_expiring, webhook_failing, scopes_missing, trust_too_wide, not_in_directory, membership_unconfirmed or source_lost. */
+  /**
+   * creator_offboarded, key_expiring, webhook_failing, scopes_missing, trust_too_wide, not_in_directory, membership_unconfirmed, source_lost,
+   * link_unused, default_role or password_known.
+   */
   code: string;
-  /** api_key, token, user, group or webhook. */
+  /** api_key, token, user, group, provider or webhook. */
   kind: string;
   id: string;
   name: string;

@@ -24,7 +24,14 @@ export interface Group {
   updatedAt?: string | undefined;
   revision: string;
   /** PROVIDER:GROUP, if an identity provider decides which users are in the group. */
-  source?: string | undefined;
+  source?:
+    | string
+    | undefined;
+  /**
+   * Strings: the names of the first 10 members, users before nodes. Only GET tenants/{t}/groups has them. Users are
+   * omitted if the caller may not list them.
+   */
+  memberNames?: Array<any> | undefined;
 }
 
 /** GroupCreateRequest is the body of POST tenants/{t}/groups. */

@@ -293,7 +293,10 @@ export interface NodeUpdateRequest {
   address?:
     | string
     | undefined;
-  /** now: the key expires at once, until its owner renews it or its app logs in again. off: the key never expires. */
+  /**
+   * now: the key expires at once, until its owner renews it or its app logs in again. off: the key never expires.
+   * renew: the key lasts as long as after a login of its owner.
+   */
   keyExpiry?: string | undefined;
 }
 

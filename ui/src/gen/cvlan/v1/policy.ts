@@ -94,7 +94,18 @@ export interface PolicyRule {
   to: string[];
   toExcept: string[];
   /** When the rule expires. Absent if it is permanent. */
-  until?: string | undefined;
+  until?:
+    | string
+    | undefined;
+  /** The rule's purpose: one line of at most 1024 bytes. In a request, absent keeps the current text, and empty removes it. */
+  description?:
+    | string
+    | undefined;
+  /**
+   * A disabled rule has no effect. In a request, absent keeps a disabled rule disabled, and false enables it.
+   * This field and `description` were added in feature level 11.
+   */
+  disabled?: boolean | undefined;
 }
 
 /**
@@ -118,7 +129,20 @@ export interface PolicySshRule {
    */
   as: string[];
   /** Check mode: the source's owner must have confirmed it with a login within this time, such as 12h. From 1m to 7d. */
-  check?: string | undefined;
+  check?:
+    | string
+    | undefined;
+  /** These two are as in PolicyRule. */
+  description?: string | undefined;
+  disabled?: boolean | undefined;
+}
+
+/** PolicyRuleEdit describes, disables or enables an existing rule. Absent fields are unchanged. */
+export interface PolicyRuleEdit {
+  name: string;
+  /** Empty removes the description. */
+  description?: string | undefined;
+  disabled?: boolean | undefined;
 }
 
 /** PolicyService is a named set of ports. */
@@ -251,7 +275,12 @@ export interface PolicyUpdateRequest {
     | PolicySshRules
     | undefined;
   /** Strings: the names of SSH rules to remove. */
-  removeSsh?: Array<any> | undefined;
+  removeSsh?:
+    | Array<any>
+    | undefined;
+  /** Edits of access rules and of SSH rules. They are applied last. */
+  editRules: PolicyRuleEdit[];
+  editSsh: PolicyRuleEdit[];
 }
 
 /** PolicySeparateRoutersRequest is the body of POST tenants/{t}/policy/separate-routers. */

@@ -30,6 +30,8 @@ export interface DirectoryUser {
   suspended: boolean;
   /** The groups' names at the provider. */
   groups: string[];
+  /** Absent or empty: the stored name stays. Ignored below feature level 11. */
+  displayName?: string | undefined;
 }
 
 /** UserSyncPlan lists what a sync changed, or would change. */

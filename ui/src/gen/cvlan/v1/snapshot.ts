@@ -22,7 +22,7 @@ import type { CheckpointRecord, JwtKey, NoiseKeyImported, Sealed } from "./syste
 import type { TokenLifecycle, TokenOwner } from "./token";
 import type { SavedTotp } from "./totp";
 import type { TrustTerms } from "./trust";
-import type { Maker, UserIdentity } from "./user";
+import type { Maker, UserIdentity, UserProfile } from "./user";
 import type { SavedWebhook } from "./webhook";
 
 export const protobufPackage = "cvlan.v1";
@@ -277,6 +277,8 @@ export interface SavedUser {
   disabled: boolean;
   /** 0 if no login is on record. */
   lastLoginMs: string;
+  /** Absent if it is empty. */
+  profile?: UserProfile | undefined;
 }
 
 /** SavedErasure is a deleted user or tenant whose flows and logins no controller may keep. Added in feature level 11. */

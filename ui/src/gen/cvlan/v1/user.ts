@@ -17,7 +17,7 @@ export interface User {
   tenantId: string;
   /** Unique in its tenant. */
   name: string;
-  /** superadmin, tenantadmin, member, readonly, auditor, basic. */
+  /** superadmin, tenantadmin, member, helpdesk, readonly, auditor, basic. */
   role: string;
   createdAt?: string | undefined;
   updatedAt?: string | undefined;
@@ -47,7 +47,11 @@ export interface User {
     | Array<any>
     | undefined;
   /** Absent if no login is on record. The log records one login per user and day (UTC), so a later one of that day may be missing. */
-  lastLoginAt?: string | undefined;
+  lastLoginAt?:
+    | string
+    | undefined;
+  /** Absent if it is unknown. It is not unique, and identifies no user in a request or a rule. */
+  displayName?: string | undefined;
 }
 
 /** UserIdentity is a user's account at an identity provider. Since feature level 8. */
@@ -91,7 +95,28 @@ export interface UserIdentity {
     | Array<any>
     | undefined;
   /** True if an administrator has named the subject. Since feature level 11. */
-  subjectConfirmed?: boolean | undefined;
+  subjectConfirmed?:
+    | boolean
+    | undefined;
+  /** True if a verified `email` claim may match external_name too. This field and the next two need feature level 11. */
+  matchesEmail?:
+    | boolean
+    | undefined;
+  /** True if the first login is refused when its `email` claim casts doubt on the name claim. */
+  needsVerifiedEmail?:
+    | boolean
+    | undefined;
+  /** True if an administrator created the user, and provisioning has not written the user yet. */
+  awaitsDirectory?: boolean | undefined;
+}
+
+/** UserProfile describes a user, and grants nothing. Added in feature level 11. */
+export interface UserProfile {
+  displayName: string;
+  /** True if an administrator or the directory set the display name. Logins then leave it unchanged. */
+  isNameAssigned: boolean;
+  /** A salted SHA-256 of the last verified `email` claim, unless that was the name claim. */
+  emailHash: string;
 }
 
 /**
@@ -120,10 +145,25 @@ export interface Maker {
 
 /** UserCreateRequest is the body of POST tenants/{t}/users and POST users. */
 export interface UserCreateRequest {
+  /** With an external name, the default is that name without its domain. */
   name: string;
   role: string;
-  /** 12 characters or more. */
+  /** 12 characters or more. Empty for a user with an external name. */
   password: string;
+  /** The user's e-mail address or name at an identity provider. This field and the following need feature level 11. */
+  externalName?:
+    | string
+    | undefined;
+  /** By id or name. The default is the only provider. */
+  provider?:
+    | string
+    | undefined;
+  /** Strings: the ids or names of the groups that the user joins. */
+  groups?:
+    | Array<any>
+    | undefined;
+  /** One line of at most 256 bytes. */
+  displayName?: string | undefined;
 }
 
 /**
@@ -135,7 +175,11 @@ export interface UserUpdateRequest {
     | string
     | undefined;
   /** Disabling also deletes the registration tokens that the user created. Not together with a role. */
-  disabled?: boolean | undefined;
+  disabled?:
+    | boolean
+    | undefined;
+  /** One line of at most 256 bytes; empty removes it. Not together with another field. */
+  displayName?: string | undefined;
 }
 
 /** UserList is the response to GET tenants/{t}/users and GET users. */
@@ -157,6 +201,7 @@ export interface UserEvent {
   loggedIn?: UserLoggedIn | undefined;
   revocationLifted?: UserRevocationLifted | undefined;
   erased?: UserErased | undefined;
+  profileChanged?: UserProfileChanged | undefined;
   provisioned?: UserProvisioned | undefined;
 }
 
@@ -228,6 +273,12 @@ export interface UserDeleted {
 /** UserErased makes every controller erase the flows and logins of a deleted user. Added in feature level 11. */
 export interface UserErased {
   userId: string;
+}
+
+/** UserProfileChanged replaces a user's profile. The user's sessions continue. Added in feature level 11. */
+export interface UserProfileChanged {
+  userId: string;
+  profile?: UserProfile | undefined;
 }
 
 /** UserLoggedIn records a login after it happened, at most once per user and day (UTC). Since feature level 9. */
