@@ -356,6 +356,28 @@ cd "$work/main" || exit
 cp "$here/testdata/create-server" .
 echo "provider \"cvlan\" { timeout = \"${WAIT_TIMEOUT}s\" }" >timeout.tf
 export TF_VAR_image=debian-13
+only_the_attribute_enables_a_rule() {
+  new_directory switch
+  configure() { printf '%s\n' 'resource "cvlan_rule" "db" {' 'from = ["any"]' 'to = ["any"]' "$@" '}' >main.tf; } # attributes…
+  rule_is() { expect "the rule" "$(get /policy '.rules[-1] | [.name, .disabled, .description]')" "$1"; }
+  configure 'name = "db"' 'allow = ["5432"]'
+  apply "1 added, 0 changed, 0 destroyed"
+  api PATCH /policy '{"editRules": [{"name": "db", "disabled": true, "description": "audit"}]}'
+  plan_is_empty
+  printed "Rule db is disabled"
+
+  configure 'name = "sql"' 'allow = ["3306"]'
+  apply "0 added, 1 changed, 0 destroyed"
+  rule_is '["sql",true,"audit"]'
+
+  configure 'name = "sql"' 'allow = ["3306"]' 'disabled = false' 'description = "reports\n"'
+  apply "0 added, 1 changed, 0 destroyed"
+  api PATCH /policy '{"editRules": [{"name": "sql", "disabled": true}]}'
+  apply "0 added, 1 changed, 0 destroyed"
+  rule_is '["sql",null,"reports"]'
+  tofu_ok destroy -auto-approve
+}
+
 scenarios=(
   the_example_runs_as_printed
   a_machine_follows_its_node_and_not_its_name
@@ -373,6 +395,7 @@ scenarios=(
   an_apply_survives_the_loss_of_the_leader
   mistakes_are_refused
   destroy_leaves_nothing
+  only_the_attribute_enables_a_rule
   a_list_has_all_pages
   a_widening_by_command_replaces_nothing
   a_webhook_gets_its_url_back_and_stays_paused

@@ -70,6 +70,18 @@ step("members are edited while another session adds one", async () => {
   browserErrors.length = 0;
 });
 
+step("the list and a reopened form show the present members", async () => {
+  await api("PATCH", `/tenants/${slug}/groups/eu`, { addUsers: ["bob"] });
+  await live(group("eu").getByText("bob, db, printer, web"));
+  await group("eu").getByRole("button", { name: "Edit group eu" }).click();
+  const edit = dialog("Edit group eu");
+  for (const name of ["bob", "db", "printer"]) await edit.getByRole("checkbox", { name, checked: true }).waitFor();
+  await edit.getByRole("checkbox", { name: "bob" }).uncheck();
+  await edit.getByRole("button", { name: "Save" }).click();
+  await edit.waitFor({ state: "detached" });
+  await live(group("eu").getByText("db, printer, web", { exact: true }));
+});
+
 step("a member of a group is a link to its machine", async () => {
   await group("eu").getByRole("button", { expanded: false }).click();
   await shot("group-members");

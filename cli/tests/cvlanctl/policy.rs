@@ -191,3 +191,33 @@ fn tailscale_policy_is_converted_to_rules() {
     let wrong = shell.args(&["policy", "import", path]);
     wrong.fails(2, "acl.hujson: line 1, column 11: expected a value before }");
 }
+
+#[test]
+fn a_repeated_import_keeps_disabled_rules_and_edited_groups() {
+    let controller = Controller::start();
+    let shell = Shell::admin(&controller);
+    shell.run("tenant create acme").ok();
+    shell.run("cvlan create office").ok();
+    for (n, name) in [(1, "ci"), (2, "db")] {
+        shell.args(&["node", "create", name, "--wg-public-key", &wg_key(n), "--tag", name]).ok();
+    }
+    let file = r#"{"groups": {"group:ops": []}, "acls": [
+        {"src": ["tag:ci", "group:ops"], "dst": ["tag:db:22"]}, // Deploys: "nightly"
+    ]}"#;
+    let import =
+        || shell.with_stdin(&["policy", "import", "-", "--users", "--apply", "--yes"], file).ok();
+    import();
+    shell.run("policy disable acl-1").ok();
+    shell.run("group update ops --description edited").ok();
+    assert!(import().err.contains("rule acl-1 will stay disabled"));
+
+    let shown = shell.run("policy show").ok().out;
+    assert!(shown.contains("disabled  Deploys: \"nightly\""), "{shown}");
+    let explained = shell.run("policy explain ci db tcp/22 -o name").ok();
+    assert_eq!(explained.out, "deny\n");
+    assert!(explained.err.contains("rule acl-1 would allow tcp/22"), "{}", explained.err);
+
+    shell.run("group add ops --node db,ci").ok();
+    let groups = shell.run("group list --columns description,members --no-headers").ok().out;
+    assert_eq!(groups, "edited  ci,db\n");
+}

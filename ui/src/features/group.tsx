@@ -1,6 +1,6 @@
 /** Groups: named sets of a tenant's nodes and users, shown on the Access rules page. */
 import { useQueryClient } from "@tanstack/react-query";
-import { useState } from "react";
+import { useId, useState } from "react";
 import { call, pathOf } from "../api/call";
 import { keysCreate } from "../api/session";
 import type { Tenant } from "../api/types";
@@ -15,10 +15,10 @@ import { dialogOpen } from "../kit/open";
 import { Pill, Skeleton } from "../kit/panel";
 import { type Pickable, Picker } from "../kit/picker";
 import { ProblemBox } from "../kit/problem";
-import { plural } from "../lib/format";
+import { count, plural } from "../lib/format";
 import { ROUTE_ANY, routeHref } from "../lib/route";
-import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../live/fold";
-import { useList } from "../live/queries";
+import { type Fold, itemChange, itemRemove } from "../live/fold";
+import { useCall, useList } from "../live/queries";
 import { Consequences } from "./consequences/list";
 import { nodeHint, nodesFind } from "./node/api";
 import type { Noun, SectionProps } from "./noun";
@@ -42,43 +42,11 @@ const useMembers = (group: Group) =>
 const groupFold: Fold<Group> = (items, event, { args: [tenantId] }) => {
   if (event.tenantId !== tenantId) return items;
   // The events of nodes and users do not name their groups.
-  if (event.node?.deleted || event.user?.deleted)
+  if (event.node?.deleted || event.user?.deleted || event.node?.updated?.name !== undefined)
     return items.some(({ nodes, users }) => nodes + users > 0) ? undefined : items;
   const { created, updated, deleted } = event.group ?? {};
-  if (created) {
-    const { groupId: id, name, description = "", nodeIds = [], userIds = [] } = created;
-    const sizes = { nodes: nodeIds.length, users: userIds.length };
-    return itemAdd(items, {
-      ...api.GROUP,
-      id,
-      tenantId,
-      name,
-      description,
-      ...sizes,
-      createdAt: event.time,
-      ...stamp(event),
-    });
-  }
-  // The event has the id of the provider, and the list its name.
-  if (updated?.source) return undefined;
-  if (updated) {
-    const {
-      name,
-      description,
-      addedNodeIds = [],
-      removedNodeIds = [],
-      addedUserIds = [],
-      removedUserIds = [],
-    } = updated;
-    return itemChange(items, updated.groupId, (item) => ({
-      ...item,
-      name: name ?? item.name,
-      description: description ?? item.description,
-      nodes: item.nodes + addedNodeIds.length - removedNodeIds.length,
-      users: item.users + addedUserIds.length - removedUserIds.length,
-      ...stamp(event),
-    }));
-  }
+  // The events have the ids of members and providers, and the list their names.
+  if (created || updated) return undefined;
   return deleted ? itemRemove(items, deleted.groupId) : items;
 };
 
@@ -199,7 +167,9 @@ function GroupCreateDialog({ user, tenant, onClose }: DialogProps) {
 }
 
 function GroupEditDialog({ group, ...props }: DialogProps & { group: Group }) {
-  const { data, error } = useMembers(group);
+  // The form keeps its first members, so they must not come from the cache.
+  const key = ["group-edit", group.id, useId()];
+  const { data, error } = useCall(key, api.groupMemberList, groupParams(group), { gcTime: 0 });
   if (data) return <GroupEditForm {...props} group={group} members={data.items} />;
   return (
     <Dialog title={`Edit group ${group.name}`} onClose={props.onClose}>
@@ -308,6 +278,11 @@ const sizeOf = ({ nodes, users }: Group) =>
   [nodes > 0 && plural(nodes, "machine"), users > 0 && plural(users, "user")].filter(Boolean).join(" and ") ||
   "no members";
 
+function memberSummary({ nodes, users, memberNames = [] }: Group): string {
+  const more = nodes + users - memberNames.length;
+  return memberNames.join(", ") + (more > 0 && memberNames.length > 0 ? ` and ${count(more)} more` : "");
+}
+
 export function GroupSection({ user, tenant }: SectionProps) {
   const { data, error, refetch } = useGroups(tenant.id);
   const [text, setText] = useState("");
@@ -377,6 +352,7 @@ function GroupLine({ user, tenant, group, mayWrite }: LineProps) {
               </Pill>
             )}
             {description && <bdi className="block text-left text-xs wrap-anywhere text-muted">{description}</bdi>}
+            {!open && <span className="block text-xs wrap-anywhere">{memberSummary(group)}</span>}
           </span>
         </button>
         {mayWrite && (

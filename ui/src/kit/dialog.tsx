@@ -6,7 +6,7 @@ import { useHold } from "./hold";
 import { ProblemBox } from "./problem";
 
 /** In characters. The log retains the reason permanently. */
-const REASON_MAX = 200;
+export const REASON_MAX = 200;
 
 interface DialogProps {
   title: string;

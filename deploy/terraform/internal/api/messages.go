@@ -43,6 +43,9 @@ type Rule struct {
 	To       []string `json:"to,omitempty"`
 	ToExcept []string `json:"toExcept,omitempty"`
 	Until    string   `json:"until,omitempty"`
+	// In a request, nil keeps the current value.
+	Description *string `json:"description,omitempty"`
+	Disabled    *bool   `json:"disabled,omitempty"`
 }
 
 // Route leads to a subnet or to the internet.

@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"strings"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework-validators/setvalidator"
@@ -23,6 +24,9 @@ type rule struct {
 	To       types.Set    `tfsdk:"to"`
 	ToExcept types.Set    `tfsdk:"to_except"`
 	Until    types.String `tfsdk:"until"`
+	// Null is unmanaged, so that a configuration without the attribute never enables a rule.
+	Disabled    types.Bool   `tfsdk:"disabled"`
+	Description types.String `tfsdk:"description"`
 }
 
 func newRule() resource.Resource {
@@ -49,6 +53,12 @@ func newRule() resource.Resource {
 			"until": schema.StringAttribute{
 				Description: "When the rule expires, as an RFC 3339 time. An expired rule stays in the state.",
 				Optional:    true, Validators: []validator.String{timeSpelling}, PlanModifiers: []planmodifier.String{timeSpelling},
+			},
+			"disabled": schema.BoolAttribute{
+				Description: "True turns the rule off, and false turns it on. If omitted, a disabled rule stays disabled.", Optional: true,
+			},
+			"description": schema.StringAttribute{
+				Description: "The rule's purpose: one line of at most 1024 bytes. If omitted, the current text stays.", Optional: true,
 			},
 		},
 	}}
@@ -93,6 +103,7 @@ func (r *rule) write(op operation, field string, fields api.Fields) error {
 	fields[field] = []api.Rule{{
 		Name: r.Name.ValueString(), Allow: stringsOf(r.Allow), Deny: stringsOf(r.Deny), Until: r.Until.ValueString(),
 		From: stringsOf(r.From), Except: stringsOf(r.Except), To: stringsOf(r.To), ToExcept: stringsOf(r.ToExcept),
+		Disabled: r.Disabled.ValueBoolPointer(), Description: r.Description.ValueStringPointer(),
 	}}
 	policy, err := op.client.ChangePolicy(op, fields)
 	op.warn(policy.Warnings)
@@ -115,12 +126,36 @@ func (r *rule) read(op operation) error {
 	written := *r
 	r.Allow, r.Deny, r.Until = setOf(actual.Allow), setOf(actual.Deny), timeSpelling.keep(r.Until, actual.Until)
 	r.From, r.Except, r.To, r.ToExcept = setOf(actual.From), setOf(actual.Except), setOf(actual.To), setOf(actual.ToExcept)
+	r.storeManaged(op, actual)
 	return r.adoptSpelling(op, &written)
+}
+
+// storeManaged refreshes disabled and description, if the configuration has them.
+func (r *rule) storeManaged(op operation, actual api.Rule) {
+	isDisabled := types.BoolPointerValue(actual.Disabled).ValueBool()
+	if !r.Disabled.IsNull() {
+		r.Disabled = types.BoolValue(isDisabled)
+	} else if isDisabled {
+		op.diagnostics.AddWarning("Rule "+actual.Name+" is disabled", "It has no effect. To enable it, set disabled = false.")
+	}
+	// The controller trims the text.
+	description := types.StringPointerValue(actual.Description).ValueString()
+	if !r.Description.IsNull() && strings.TrimSpace(r.Description.ValueString()) != description {
+		r.Description = types.StringValue(description)
+	}
 }
 
 // update renames a rule in one write, so that no packet meets a policy without it.
 func (r *rule) update(op operation, prior *rule) error {
-	err := r.write(op, "addRules", api.Fields{"removeRules": []string{prior.Name.ValueString()}})
+	sent := *r
+	if r.Description.IsNull() && !r.Name.Equal(prior.Name) {
+		actual, _, err := op.client.FindRule(op, prior.Name.ValueString())
+		if err != nil {
+			return err
+		}
+		sent.Description = types.StringPointerValue(actual.Description)
+	}
+	err := sent.write(op, "addRules", api.Fields{"removeRules": []string{prior.Name.ValueString()}})
 	if api.IsNotFound(err, "rule") {
 		return r.create(op)
 	}

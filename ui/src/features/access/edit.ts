@@ -71,8 +71,10 @@ export function editIsStale(policy: Policy, edit: Edit): boolean {
 
 /** The rules that `others` lacks, or has in another form. */
 export function rulesMissing(rules: readonly PolicyRule[], others: readonly PolicyRule[]): PolicyRule[] {
-  const known = new Set(others.map((rule) => JSON.stringify(rule)));
-  return rules.filter((rule) => !known.has(JSON.stringify(rule)));
+  // A suggestion has `disabled: false` where the policy omits the field.
+  const textOf = (rule: PolicyRule) => JSON.stringify({ ...rule, disabled: rule.disabled || undefined });
+  const known = new Set(others.map(textOf));
+  return rules.filter((rule) => !known.has(textOf(rule)));
 }
 
 /** `rule-3`: a name that no rule has. */

@@ -4,6 +4,7 @@ import { Problem, problemOf } from "../../api/problem";
 import * as api from "../../gen/api";
 import type { Policy, PolicyDifference, PolicySshDifference, PolicyTestResult } from "../../gen/cvlan/v1/policy";
 import { Button } from "../../kit/button";
+import { REASON_MAX } from "../../kit/dialog";
 import { Icon, type IconName } from "../../kit/icon";
 import { ProblemBox } from "../../kit/problem";
 import { useFocusBack } from "../../lib/focus";
@@ -13,6 +14,7 @@ import { type PagedPreview, usePolicyRefresh, usePreview } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
 import { Replay } from "./replay";
+import { Small } from "./small";
 import { Warnings } from "./warnings";
 import { differenceText, itemText, previewText, sshPreviewText, testText } from "./words";
 
@@ -40,6 +42,7 @@ interface EditBoxProps {
 /** An inline form with a live preview. Ctrl+Enter saves, and Escape cancels. */
 export function EditBox(props: EditBoxProps) {
   const { tenantId, policy, edit, missing = "", action, danger = false, onClose, children } = props;
+  const [reason, setReason] = useState("");
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
   // Tests do not affect traffic, so they need no rollback.
@@ -65,7 +68,11 @@ export function EditBox(props: EditBoxProps) {
     setError(undefined);
     try {
       const body = editApply(policy, edit, rollsBack ? CONFIRM_TIMEOUT_S : 0);
-      await call(api.policySet, { tenant: tenantId }, { body, ifMatch: policy.revision }).finally(refresh);
+      await call(
+        api.policySet,
+        { tenant: tenantId },
+        { body, reason: reason.trim(), ifMatch: policy.revision },
+      ).finally(refresh);
       onClose();
     } catch (failed) {
       setError(changedOr(failed));
@@ -77,7 +84,7 @@ export function EditBox(props: EditBoxProps) {
   // Focus the first field, or else Cancel.
   useEffect(() => {
     const find = (selector: string) => form.current?.querySelector<HTMLElement>(selector);
-    (find("input:not([type=radio], [type=checkbox])") ?? find("button"))?.focus();
+    (find("input:not([type=radio], [type=checkbox], [name=reason])") ?? find("button"))?.focus();
   }, []);
   // While saving, the disabled button loses the focus, so the form no longer gets key events.
   useShortcut("Escape", () => !busy && onClose());
@@ -102,6 +109,15 @@ export function EditBox(props: EditBoxProps) {
       className="grid gap-3 border-y border-l-3 border-y-edge/60 border-l-solid bg-panel px-4 py-3"
     >
       {children((field) => (fault?.field === field ? fault.text : undefined))}
+      <Small
+        label="Reason"
+        name="reason"
+        dir="auto"
+        placeholder="Optional. Recorded with the event."
+        maxLength={REASON_MAX}
+        value={reason}
+        onChange={setReason}
+      />
       {isStale && !busy && (
         <div className="grid gap-1 rounded-lg bg-warn-wash px-4 py-2.5">
           <p role="status" className="wrap-anywhere">

@@ -1,4 +1,4 @@
-import { useId, useState } from "react";
+import { useState } from "react";
 import type { Policy, PolicyRule } from "../../gen/cvlan/v1/policy";
 import { Choice } from "../../kit/field";
 import { type Words, WordsField, wordsAll } from "../../kit/words";
@@ -6,6 +6,8 @@ import { localText } from "../../lib/period";
 import type { RuleDraft } from "./draft";
 import { nameFree } from "./edit";
 import { EditBox } from "./preview";
+import { DetailFields, useDetails } from "./rule-details";
+import { Small } from "./small";
 import { isDeny, portsOf } from "./words";
 
 export const wordsStart = (chosen: readonly string[]): Words => ({ chosen, typed: "" });
@@ -63,6 +65,7 @@ export function RuleForm({ tenantId, policy, known, rule, draft, onClose }: Rule
   const [deny, setDeny] = useState(rule ? isDeny(rule) : false);
   const [name, setName] = useState(() => rule?.name ?? nameFree(policy.rules));
   const expiry = useExpiry(before?.until);
+  const details = useDetails(before, policy.rules);
   const [words, setWords] = useState<Readonly<Record<Field, Words>>>(() => ({
     from: wordsStart(rule?.from ?? draft?.from ?? []),
     except: wordsStart(rule?.except ?? []),
@@ -83,6 +86,7 @@ export function RuleForm({ tenantId, policy, known, rule, draft, onClose }: Rule
     to: to ?? ["any"],
     toExcept: all("toExcept"),
     ...(expiry.until && { until: expiry.until }),
+    ...details.stated,
   };
   return (
     <EditBox
@@ -119,42 +123,9 @@ export function RuleForm({ tenantId, policy, known, rule, draft, onClose }: Rule
             <Small label="Name" value={name} onChange={setName} fault={fault("name")} maxLength={63} />
             <Small {...expiry.field} fault={fault("until")} />
           </div>
+          <DetailFields details={details} fault={fault("description")} />
         </div>
       )}
     </EditBox>
-  );
-}
-
-interface SmallProps {
-  label: string;
-  value: string;
-  onChange: (value: string) => void;
-  fault: string | undefined;
-  type?: string;
-  placeholder?: string;
-  maxLength?: number;
-}
-
-export function Small({ label, onChange, fault, ...rest }: SmallProps) {
-  const id = useId();
-  return (
-    <div className="grid min-w-0 grid-cols-1 content-start gap-1">
-      <label htmlFor={id} className="truncate text-xs text-muted">
-        {label}
-      </label>
-      <input
-        id={id}
-        className={`input ${fault ? "border-bad" : ""}`}
-        autoComplete="off"
-        spellCheck={false}
-        aria-invalid={fault !== undefined}
-        aria-describedby={`${id}-fault`}
-        onChange={(event) => onChange(event.target.value)}
-        {...rest}
-      />
-      <p id={`${id}-fault`} aria-live="polite" className="text-xs wrap-anywhere text-bad first-letter:uppercase">
-        {fault}
-      </p>
-    </div>
   );
 }

@@ -2,7 +2,6 @@ import { Fragment, type ReactNode, useEffect, useRef, useState } from "react";
 import type { Tenant } from "../../api/types";
 import type { PolicyUsage } from "../../gen/cvlan/v1/flow";
 import type { Policy, PolicyRule, PolicyWarning } from "../../gen/cvlan/v1/policy";
-import { IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
 import { Rows, Section } from "../../kit/section";
 import { count, moment, personName, plural, remaining, timeFull } from "../../lib/format";
@@ -12,6 +11,7 @@ import { type Machines, machinesNamed } from "./count";
 import type { RuleDraft } from "./draft";
 import type { Item, Lists } from "./edit";
 import { EditBox } from "./preview";
+import { Description, DisabledMark, type RuleAction, RuleButtons, SwitchBox } from "./rule-details";
 import { type KnownWords, RuleForm } from "./rule-form";
 import { LastUse } from "./usage";
 import { RowWarnings } from "./warnings";
@@ -19,9 +19,9 @@ import {
   ANY_DESTINATION,
   clausesOf,
   isDeny,
+  itemText,
   onPorts,
   portsOf,
-  ruleText,
   separatorBefore,
   termHref,
   termOf,
@@ -29,7 +29,7 @@ import {
 } from "./words";
 
 /** The form that is open: for a new item, or for an existing item by its key. */
-export type Open = { what: "new"; draft?: RuleDraft } | { what: "edit" | "delete"; key: string } | undefined;
+export type Open = { what: "new"; draft?: RuleDraft } | { what: RuleAction; key: string } | undefined;
 
 export interface ListProps {
   tenant: Tenant;
@@ -58,11 +58,12 @@ export function RuleList(props: ListProps) {
   const close = () => onOpen(undefined);
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   const found = policy.rules.filter((rule) =>
-    words.every((word) => `${rule.name} ${ruleText(rule)}`.toLowerCase().includes(word)),
+    words.every((word) => `${rule.name} ${itemText(rule)}`.toLowerCase().includes(word)),
   );
   const shown = found.filter(({ name }, at) => at < SHOWN || name === marked);
   const closed = shown.filter(isDeny);
   const opened = shown.filter((rule) => !isDeny(rule));
+  const isAllDisabled = opened.length > 0 && policy.rules.every((rule) => isDeny(rule) || rule.disabled);
   return (
     <>
       {open?.what === "new" && (
@@ -80,7 +81,7 @@ export function RuleList(props: ListProps) {
         <input
           type="search"
           aria-label="Find a rule"
-          placeholder="Find by name, group, tag, subnet or port…"
+          placeholder="Find by name, description, group, tag, subnet or port…"
           className="input"
           value={text}
           onChange={(event) => setText(event.target.value)}
@@ -89,7 +90,12 @@ export function RuleList(props: ListProps) {
       {closed.length > 0 && (
         <Part {...props} title="Deny rules" more="They take precedence over all allow rules." rules={closed} />
       )}
-      <Part {...props} title="Allow rules" more="Order does not matter." rules={opened} />
+      <Part
+        {...props}
+        title="Allow rules"
+        more={isAllDisabled ? "All are disabled, so all traffic is denied." : "Order does not matter."}
+        rules={opened}
+      />
       {found.length > shown.length && (
         <p className="text-muted">{count(found.length - shown.length)} more. Search to find them.</p>
       )}
@@ -137,21 +143,9 @@ function Rule({ rule, ...props }: ListProps & { rule: PolicyRule }) {
   return (
     <>
       <RuleLine {...props} rule={rule}>
-        {mayWrite && (
-          <>
-            <IconButton
-              icon="edit"
-              label={`Edit ${rule.name}`}
-              onClick={() => onOpen({ what: "edit", key: rule.name })}
-            />
-            <IconButton
-              icon="trash"
-              label={`Delete ${rule.name}`}
-              onClick={() => onOpen({ what: "delete", key: rule.name })}
-            />
-          </>
-        )}
+        {mayWrite && <RuleButtons {...{ rule, onOpen }} />}
       </RuleLine>
+      {isOpen && open.what === "switch" && <SwitchBox {...{ policy, rule }} tenantId={tenant.id} onClose={close} />}
       {isOpen && open.what === "edit" && <RuleForm {...{ policy, known, rule }} tenantId={tenant.id} onClose={close} />}
       {isOpen && open.what === "delete" && (
         <DeleteBox {...{ tenant, policy }} list="rules" before={rule} name={rule.name} onClose={close} />
@@ -204,22 +198,27 @@ function RuleLine({
     <div
       ref={line}
       aria-current={isMarked || undefined}
-      className={`flex min-h-12 items-center gap-3 border-b border-line/60 px-4 py-2 phone:items-start ${isMarked ? "bg-wash" : "hover:bg-raised/60"}`}
+      className={`flex min-h-12 items-center gap-3 border-b border-line/60 px-4 py-2 phone:flex-wrap phone:gap-y-0 phone:items-start ${isMarked ? "bg-wash" : "hover:bg-raised/60"}`}
     >
-      <Icon name={deny ? "lock" : "right"} className={`phone:mt-1 ${deny ? "text-bad" : "text-ok"}`} />
-      <div className="min-w-0 flex-1 wrap-anywhere">
+      <Icon
+        name={deny ? "lock" : "right"}
+        className={`phone:mt-1 ${rule.disabled ? "text-muted" : deny ? "text-bad" : "text-ok"}`}
+      />
+      <div className={`min-w-0 flex-1 wrap-anywhere ${rule.disabled ? "text-muted" : ""}`}>
+        <DisabledMark rule={rule} />
         <Selectors {...ends} all={rule.from} except={rule.except} /> <span className="text-muted">{verbOf(rule)}</span>{" "}
         <Selectors {...ends} all={rule.to} except={rule.toExcept} isDestination />
         {onPorts(portsOf(rule))}
         <span className="hidden text-xs text-muted touch:block">{rule.name}</span>
         {rule.until && <Ends until={rule.until} />}
         {use && <LastUse usage={use} />}
+        <Description rule={rule} />
         <RowWarnings all={warnings.filter((warning) => warning.rule === rule.name)} />
       </div>
       <span className="w-44 shrink-0 truncate text-muted touch:hidden" title={rule.name}>
         {rule.name}
       </span>
-      <span className="flex shrink-0">{children}</span>
+      {children}
     </div>
   );
 }

@@ -3,8 +3,9 @@ import type { PolicyService } from "../../gen/cvlan/v1/policy";
 import { IconButton } from "../../kit/button";
 import { WordsField, wordsAll } from "../../kit/words";
 import { EditBox } from "./preview";
-import { Small, wordsStart } from "./rule-form";
+import { wordsStart } from "./rule-form";
 import { DeleteBox, type ListProps } from "./rules";
+import { Small } from "./small";
 import { either } from "./words";
 
 export function ServiceList(props: ListProps) {

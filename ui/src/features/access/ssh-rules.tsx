@@ -1,13 +1,14 @@
 /** The policy's `ssh`: who may log in to which accounts without a key. */
 import { useState } from "react";
 import type { PolicySshRule } from "../../gen/cvlan/v1/policy";
-import { IconButton } from "../../kit/button";
 import { WordsField, wordsAll } from "../../kit/words";
 import { nameFree } from "./edit";
 import { isExternal } from "./external";
 import { EditBox } from "./preview";
-import { EXPIRED, Small, useExpiry, wordsStart } from "./rule-form";
+import { Description, DetailFields, DisabledMark, RuleButtons, SwitchBox, useDetails } from "./rule-details";
+import { EXPIRED, useExpiry, wordsStart } from "./rule-form";
 import { DeleteBox, Ends, type ListProps, Selectors, useMarked } from "./rules";
+import { Small } from "./small";
 import { RowWarnings } from "./warnings";
 import { accountsText, NON_ROOT, OWN_NAME } from "./words";
 
@@ -43,25 +44,23 @@ function SshRuleLine(props: ListProps & { rule: PolicySshRule }) {
       <div
         ref={line}
         aria-current={isMarked || undefined}
-        className={`flex min-h-12 items-center gap-3 border-b border-line/60 px-4 py-2 ${isMarked ? "bg-wash" : "hover:bg-raised/60"}`}
+        className={`flex min-h-12 items-center gap-3 border-b border-line/60 px-4 py-2 phone:flex-wrap phone:gap-y-0 ${isMarked ? "bg-wash" : "hover:bg-raised/60"}`}
       >
-        <div className="min-w-0 flex-1 wrap-anywhere">
+        <div className={`min-w-0 flex-1 wrap-anywhere ${rule.disabled ? "text-muted" : ""}`}>
+          <DisabledMark rule={rule} />
           <Selectors {...ends} all={rule.from} except={rule.except} /> <span className="text-muted">may log in to</span>{" "}
           <Selectors {...ends} all={rule.to} except={rule.toExcept} /> {accountsText(rule)}
           <span className="hidden text-xs text-muted touch:block">{name}</span>
           {rule.until && <Ends until={rule.until} />}
+          <Description rule={rule} />
           <RowWarnings all={warnings.filter(({ sshRule }) => sshRule === name)} />
         </div>
         <span className="w-44 shrink-0 truncate text-muted touch:hidden" title={name}>
           {name}
         </span>
-        {mayWrite && (
-          <span className="flex shrink-0">
-            <IconButton icon="edit" label={`Edit ${name}`} onClick={() => onOpen({ what: "edit", key: name })} />
-            <IconButton icon="trash" label={`Delete ${name}`} onClick={() => onOpen({ what: "delete", key: name })} />
-          </span>
-        )}
+        {mayWrite && <RuleButtons {...{ rule, onOpen }} />}
       </div>
+      {what === "switch" && <SwitchBox {...{ policy, rule }} tenantId={tenant.id} onClose={close} />}
       {what === "edit" && <SshRuleForm {...props} onClose={close} />}
       {what === "delete" && <DeleteBox {...{ tenant, policy, name }} list="ssh" before={rule} onClose={close} />}
     </li>
@@ -89,6 +88,7 @@ function SshRuleForm({ tenant, policy, known, rule, onClose }: FormProps) {
   const [name, setName] = useState(() => rule?.name ?? nameFree(rules, "ssh"));
   const [check, setCheck] = useState(rule?.check ?? "");
   const expiry = useExpiry(before?.until);
+  const details = useDetails(before, rules);
   const [words, setWords] = useState(() => ({
     from: wordsStart(rule?.from ?? []),
     except: wordsStart(rule?.except ?? []),
@@ -110,6 +110,7 @@ function SshRuleForm({ tenant, policy, known, rule, onClose }: FormProps) {
     as: as ?? [NON_ROOT],
     ...(check.trim() && { check: check.trim() }),
     ...(expiry.until && { until: expiry.until }),
+    ...details.stated,
   };
   return (
     <EditBox
@@ -140,6 +141,7 @@ function SshRuleForm({ tenant, policy, known, rule, onClose }: FormProps) {
           />
           <Small label="Name" value={name} onChange={setName} fault={fault("name")} maxLength={63} />
           <Small {...expiry.field} fault={fault("until")} />
+          <DetailFields details={details} fault={fault("description")} />
         </div>
       )}
     </EditBox>

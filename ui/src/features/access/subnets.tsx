@@ -4,9 +4,10 @@ import { IconButton } from "../../kit/button";
 import { WordsField, wordsAll } from "../../kit/words";
 import { subnetsOf, whoHref } from "./external";
 import { EditBox } from "./preview";
-import { Small, wordsStart } from "./rule-form";
+import { wordsStart } from "./rule-form";
 import { WhoLink } from "./rule-links";
 import { DeleteBox, type ListProps } from "./rules";
+import { Small } from "./small";
 import { prefixesText } from "./words";
 
 /** Maximum number of rendered subnets. */

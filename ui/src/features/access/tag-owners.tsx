@@ -5,8 +5,9 @@ import { IconButton } from "../../kit/button";
 import { WordsField, wordsAll } from "../../kit/words";
 import { useUsers } from "../user/api";
 import { EditBox } from "./preview";
-import { Small, wordsStart } from "./rule-form";
+import { wordsStart } from "./rule-form";
 import { DeleteBox, type ListProps } from "./rules";
+import { Small } from "./small";
 import { ownersText } from "./words";
 
 interface OwnerListProps extends ListProps {

@@ -5,8 +5,9 @@ import { Choice } from "../../kit/field";
 import { StateMark } from "../../kit/state";
 import { type Words, WordsField, wordsAll } from "../../kit/words";
 import { EditBox } from "./preview";
-import { Small, wordsStart } from "./rule-form";
+import { wordsStart } from "./rule-form";
 import { DeleteBox, type ListProps, Selectors } from "./rules";
+import { Small } from "./small";
 import { RowWarnings } from "./warnings";
 import { testScope, testText, testVerb } from "./words";
 

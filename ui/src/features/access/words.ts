@@ -186,7 +186,12 @@ export function itemText(item: Item): string {
   if ("owners" in item) return `tag ${item.name} may be used by ${ownersText(item.owners)}`;
   if ("from" in item) {
     const text = "as" in item ? sshRuleText(item) : ruleText(item);
-    return item.until ? `${text}, until ${timeFull(item.until)}` : text;
+    const details = [
+      item.until && `until ${timeFull(item.until)}`,
+      item.disabled && "disabled",
+      item.description && `“${item.description}”`,
+    ];
+    return [text, ...details].filter(Boolean).join(", ");
   }
   return `${item.name} is ${either("ports" in item ? item.ports : item.prefixes, "and")}`;
 }
