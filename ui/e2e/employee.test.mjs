@@ -197,7 +197,7 @@ step("an imported policy needs a check of guessed users, and is applied with its
     .setInputFiles({ name: "acl.hujson", mimeType: "text/plain", buffer: Buffer.from(POLICY) });
   await until(async () => assert.equal(await page.getByLabel("Policy", { exact: true }).inputValue(), POLICY));
   await button("Preview").click();
-  await page.getByText("rule acl-3 is disabled").waitFor();
+  await page.getByText("rule acl-3 is omitted").waitFor();
   assert(await button("Import").isDisabled());
   await page.getByLabel("I have checked").check();
   await axeCheck(page, "import-review", shot);

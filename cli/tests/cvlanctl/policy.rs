@@ -138,7 +138,7 @@ const CONVERTED: &str = "\
 routers: separate
 rules:
 - {name: acl-1, allow: [tcp/5432], from: [group:dba, tag:ci], to: [tag:db]} # line 5
-# - {name: acl-2, allow: [tcp, udp], from: [any], to: [any]} # line 6, disabled: srcPosture
+# - {name: acl-2, allow: [tcp, udp], from: [any], to: [any]} # line 6, omitted: srcPosture
 tests:
 - {from: [tag:ci], to: [tag:db], ports: [tcp/5432], expect: allow} # line 8
 - {from: [tag:ci], to: [tag:db], ports: [tcp/22, udp/22], expect: deny} # line 8
@@ -156,7 +156,7 @@ fn tailscale_policy_is_converted_to_rules() {
         std::fs::write(&file, text).unwrap();
         let output = shell.args(&["policy", "import", path]).ok();
         assert_eq!(output.out.split_once('\n').unwrap().1, CONVERTED);
-        let note = "acl.hujson, line 6: rule acl-2 is disabled: srcPosture has no equivalent";
+        let note = "acl.hujson, line 6: rule acl-2 is omitted: srcPosture has no equivalent";
         assert!(output.err.contains(note), "{}", output.err);
         let group = r"group create dba --description 'The imported file listed ann@example.com, o'\''neil@example.com'";
         assert!(output.err.contains(group), "{}", output.err);

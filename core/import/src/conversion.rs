@@ -92,7 +92,7 @@ fn check_existing_group(
     }))
 }
 
-/// Leaves out the disabled rules.
+/// Leaves out the rules that would allow more than their originals.
 fn policy_of(converted: Converted) -> v1::PolicySetRequest {
     let enabled = converted.rules.into_iter().filter(|it| it.limited_by.is_none());
     let rules = enabled.map(|Rule { name, allow, from, to, description, .. }| v1::PolicyRule {
@@ -170,7 +170,7 @@ mod tests {
             json!({"acls": [{"src": ["*"], "dst": ["tag:db:22"], "srcPosture": ["posture:new"]}]});
         let conversion = convert(&file).unwrap();
         assert_eq!(conversion.settings.unwrap().policy.unwrap().rules, []);
-        assert!(conversion.notes[0].text.starts_with("rule acl-1 is disabled"));
+        assert!(conversion.notes[0].text.starts_with("rule acl-1 is omitted"));
     }
 
     #[test]

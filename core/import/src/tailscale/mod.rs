@@ -54,13 +54,13 @@ pub struct Rule {
     #[serde(skip)]
     pub line: u64,
     /// An unsupported field without which the rule would allow more than the original. Such a rule
-    /// is disabled.
+    /// is omitted.
     #[serde(skip)]
     pub limited_by: Option<String>,
 }
 
 impl Rule {
-    /// Returns true if the rule is enabled and either end can be an external address.
+    /// Returns true if the rule is included and either end can be an external address.
     pub fn may_match_subnets(&self) -> bool {
         let is_external = |selector: &String| selector == "any" || selector.contains("subnet:");
         self.limited_by.is_none() && self.from.iter().chain(&self.to).any(is_external)
@@ -160,7 +160,7 @@ impl Converted {
         exceptions.flat_map(|it| it.split('+')).any(|it| it.strip_prefix("group:") == Some(group))
     }
 
-    /// Adds a note to each enabled rule whose destination is `any`.
+    /// Adds a note to each included rule whose destination is `any`.
     pub fn note_exit_nodes(&mut self) {
         let enabled = self.rules.iter().filter(|rule| rule.limited_by.is_none());
         let to_any = enabled.filter(|rule| rule.to.iter().any(|selector| selector == "any"));
@@ -312,7 +312,7 @@ impl<'p> Converter<'p> {
         let limited_by = self.restricting_field(&[], &[]);
         let outcome = match &limited_by {
             None => "does the same".to_owned(),
-            Some(field) => format!("is disabled, because {field} has no equivalent"),
+            Some(field) => format!("is omitted, because {field} has no equivalent"),
         };
         let open = "the file has neither acls nor grants, so it allows all traffic";
         self.note(self.root, format!("{open}; rule {name} {outcome}"));
@@ -489,7 +489,7 @@ impl<'p> Converter<'p> {
             );
         } else if let Some(field) = &limited_by {
             let why = "has no equivalent, and without it the rule would allow more";
-            self.note(item, format!("rule {name} is disabled: {field} {why}"));
+            self.note(item, format!("rule {name} is omitted: {field} {why}"));
         }
         let port_lists = allowed.iter().flat_map(|(from, ports, to)| {
             ports.chunks(LIST_MAX).map(move |ports| (*from, ports, to))
@@ -676,12 +676,12 @@ mod tests {
             (
                 &format!("{{\"grants\": [{open}, \"via\": [\"tag:b\"]}}]}}"),
                 &[&off],
-                "disabled: via has no",
+                "omitted: via has no",
             ),
             (
                 &format!("{{\"grants\": [{open}, \"srcPosture\": [\"posture:x\"]}}]}}"),
                 &[&off],
-                "grant-1 is disabled: srcPosture has no equivalent",
+                "grant-1 is omitted: srcPosture has no equivalent",
             ),
             (
                 &format!("{{\"grants\": [{open}}}], \"defaultSrcPosture\": [\"posture:x\"]}}"),
@@ -691,7 +691,7 @@ mod tests {
             (
                 &format!("{{\"grants\": [{open}, \"later\": 1}}]}}"),
                 &[&off],
-                "disabled: later has no",
+                "omitted: later has no",
             ),
         ] {
             check(text, expected, note);

@@ -30,7 +30,7 @@ match, or create tokens for them; those commands fail with ssh_admin_required";
 #[derive(Args)]
 #[command(after_help = "\
 Reads HuJSON and prints a file for `policy apply`. The import never widens access: rules that \
-would are disabled, and the report on stderr gives the reason. Node addresses become groups, to \
+would are omitted, and the report on stderr gives the reason. Node addresses become groups, to \
 which you add the nodes. Other addresses become subnets. The sections ssh and sshTests \
 become SSH rules and tests. An entry's comment becomes the description of its rules.
 
@@ -381,13 +381,13 @@ fn yaml(file: &str, converted: &Converted) -> Result<Vec<String>, Failure> {
             all.push(format!("  {}: {}", one_line(name)?, one_line(&FlowSeq(list))?));
         }
     }
-    let all_disabled = converted.rules.iter().all(|rule| rule.limited_by.is_some());
-    all.push(if all_disabled { "rules: []" } else { "rules:" }.to_owned());
+    let all_omitted = converted.rules.iter().all(|rule| rule.limited_by.is_some());
+    all.push(if all_omitted { "rules: []" } else { "rules:" }.to_owned());
     for rule in &converted.rules {
         let (text, line) = (one_line(&FlowMap(rule))?, rule.line);
         all.push(match &rule.limited_by {
             None => format!("- {text} # line {line}"),
-            Some(field) => format!("# - {text} # line {line}, disabled: {}", sanitize(field)),
+            Some(field) => format!("# - {text} # line {line}, omitted: {}", sanitize(field)),
         });
     }
     all.extend(converted.ssh.is_some().then(|| "ssh:".to_owned()));
