@@ -89,7 +89,7 @@ stages_report() {
 is_selected() { [[ " ${selected-} " = *" $1 "* ]]; } # STAGE
 
 stage_tools() {
-  deploy/tools.sh ip nft mkfs.ext4 ping chromium-headless-shell go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres python3-venv \
+  deploy/tools.sh ip nft iptables mkfs.ext4 ping chromium-headless-shell go wg wireguard-go curl dpkg-deb rpmbuild help2man postgres python3-venv \
     systemd-nspawn mmdebstrap jq dig dnsmasq ssh ${VPP_BIN:+swanctl ethtool}
   make --no-print-directory ui/node_modules/.stamp
   deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca

@@ -1,0 +1,21 @@
+# shellcheck shell=bash
+# Peers reach a server that has Tailscale's anti-spoofing rule. A rollback leaves Tailscale's chain as it was.
+# From: 0.4.0
+# Entry: 0.5.0 Machines that also run Tailscale
+create_network --apps
+start_machine laptop
+start_machine web
+web=$(address_of web)
+eventually reaches laptop "$web"
+on web nft 'add table ip filter; add chain ip filter ts-input; add chain ip filter INPUT { type filter hook input priority 0; }
+  add rule ip filter INPUT jump ts-input; add rule ip filter ts-input iifname != "tailscale0" ip saddr 100.64.0.0/10 drop'
+rules=$(on web nft list table ip filter)
+fails reaches laptop "$web"
+
+upgrade
+start_machine web
+eventually reaches laptop "$web"
+
+use "$FROM"
+start_machine web
+[ "$(on web nft list table ip filter)" = "$rules" ]
