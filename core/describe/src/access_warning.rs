@@ -34,7 +34,7 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
         |user: &User| user.identity.as_ref().is_some_and(|it| !it.subject.is_empty());
     for provider in state
         .providers_of(tenant.record.id)
-        .filter(|it| state.provider_users(it).any(|user| is_known(user)))
+        .filter(|it| state.provider_users(it).any(|user| is_from_directory(user)))
     {
         for user in state
             .provider_users(provider)
@@ -49,6 +49,14 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
     }
     warnings.extend(state.providers_of(tenant.record.id).flat_map(|it| of_unused_links(state, it)));
     warnings
+}
+
+/// An administrator's link does not show that the provider has a directory.
+fn is_from_directory(user: &User) -> bool {
+    user.identity.as_ref().is_some_and(|it| {
+        let is_linked = it.matches_email || it.is_subject_confirmed;
+        !it.external_id.is_empty() || it.is_provisioned() && !is_linked
+    })
 }
 
 /// Warns of users who await their first login, although their account logs in as another user.
