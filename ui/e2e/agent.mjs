@@ -3,13 +3,18 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
+import { get } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { freePort, programPath } from "./controller.mjs";
 import { until } from "./wait.mjs";
 
+/** A peer drops the packets of a revoked machine without a reply. */
+const FETCH_TIMEOUT_MS = 2_000;
+
 /** `stopProgram` ends cvland or cvlan-ctrl, and `stop` ends both. Without a token, only cvland runs until `join`. */
-export async function agentStart(hostname, token) {
+export async function agentStart(hostname, token, settings = {}) {
   const directory = mkdtempSync(join(tmpdir(), "cvlan-e2e-machine-"));
   const env = {
     ...process.env,
@@ -22,6 +27,7 @@ export async function agentStart(hostname, token) {
     CVLAN_USERSPACE: "1",
     CVLAN_LISTEN_PORT: String(await freePort()),
     CVLAN_PROXY_LISTEN: `127.0.0.1:${await freePort()}`,
+    ...settings,
   };
   const log = [];
   const programs = new Map();
@@ -50,6 +56,14 @@ export async function agentStart(hostname, token) {
       await until(() => assert.equal(child.exitCode, 0, output));
       const ctrl = start("cvlan-ctrl", [`--token-file=${join(env.CVLAN_STATE_DIR, "token")}`], { stdio: "pipe" });
       for (const stream of [ctrl.stdout, ctrl.stderr]) stream.on("data", (chunk) => log.push(chunk));
+    },
+    /** Returns the body of an HTTP response that arrives through the tunnel. */
+    fetch: async (url) => {
+      const options = { path: url, agent: false, signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) };
+      const [response] = await once(get(`http://${env.CVLAN_PROXY_LISTEN}`, options), "response");
+      const body = await text(response);
+      assert.equal(response.statusCode, 200, body);
+      return body;
     },
     /** The log of cvlan-ctrl after `join`. */
     log: () => log.join(""),

@@ -8,7 +8,7 @@ import { axeCheck } from "./axe.mjs";
 import { freePort } from "./controller.mjs";
 import { phoneImport, phoneMissing } from "./phone.mjs";
 import { startProvider } from "./provider.mjs";
-import { api, contextNew, controller, fitsWidth, origin, page, shot, step, title } from "./stage.mjs";
+import { api, contextNew, controller, fitsWidth, menu, origin, page, shot, step, title } from "./stage.mjs";
 import { endpointRouteAdd, vrouterStart } from "./vrouter.mjs";
 import { until } from "./wait.mjs";
 
@@ -248,6 +248,8 @@ step("the search finds a user, and evaluates questions about users and DNS recor
 
   await search.fill("ada");
   await option("basic").click();
+  await title("Ada").waitFor();
+  await menu("Users").click();
   await title("Users").waitFor();
   await page.getByText(/group ops · last login/).waitFor();
   await shot("search-user");

@@ -4,6 +4,7 @@ import type { LogEvent } from "../api/types";
 import type { KeyKind } from "../gen/kinds";
 import {
   ROUTE_ACCESS,
+  ROUTE_API_KEYS,
   ROUTE_CLUSTER,
   ROUTE_DNS,
   ROUTE_EVENTS,
@@ -45,7 +46,15 @@ import { tokenFold } from "./token/model";
 import { TokenSection } from "./token/section";
 import { TrafficView } from "./traffic/view";
 import { trustFold } from "./trust/model";
-import { mayReadCluster, mayReadFlows, mayReadLog, mayReadUsers, totpRequirementFold, userFold } from "./user/model";
+import {
+  mayReadCluster,
+  mayReadFlows,
+  mayReadLog,
+  mayReadUsers,
+  totpRequirementFold,
+  userDetailsFold,
+  userFold,
+} from "./user/model";
 import { UsersView } from "./user/view";
 import { vrouterFold, vrouterGatewayFold } from "./vrouter/model";
 import { VRoutersView } from "./vrouter/view";
@@ -67,7 +76,7 @@ const NOUNS = {
   rollout: { folds: { rollouts: rolloutsFold, rollout: rolloutFold } },
   group: GROUP_NOUN,
   policy: POLICY_NOUN,
-  user: { folds: { users: userFold } },
+  user: { folds: { users: userFold, "user-details": userDetailsFold } },
   provider: { folds: { providers: providerFold } },
   totp: { folds: { "totp-requirements": totpRequirementFold } },
   apiKey: { folds: { "api-keys": apiKeyFold, trusts: trustFold } },
@@ -129,7 +138,7 @@ const PAGE_ENTRIES = {
     View: UsersView,
   },
   "api-keys": {
-    route: "~api-keys",
+    route: ROUTE_API_KEYS,
     title: "API keys",
     icon: "key",
     kinds: ["api_key"],

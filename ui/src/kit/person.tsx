@@ -1,10 +1,10 @@
 import { personName } from "../lib/format";
 
 /** A user's initials. */
-export function Avatar({ login }: { login: string }) {
-  const initials = personName(login)
+export function Avatar({ login, displayName }: { login: string; displayName?: string | undefined }) {
+  const initials = (displayName || personName(login))
     .split(" ", 2)
-    .map((word) => word.charAt(0))
+    .map((word) => [...word][0])
     .join("");
   return (
     <span

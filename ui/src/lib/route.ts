@@ -20,7 +20,7 @@ export const ROUTE_CLUSTER = "~cluster";
 export const ROUTE_VROUTERS = "~vrouters";
 export const ROUTE_OWN = "~my-machines";
 
-/** These replace the CVLAN segment. The last three can also replace the tenant, for cluster-wide pages. */
+/** These replace the CVLAN segment. The last four can also replace the tenant, for cluster-wide pages. */
 export const ROUTE_NETWORKS = "~networks";
 export const ROUTE_DNS = "~dns";
 export const ROUTE_ACCESS = "~access";
@@ -28,6 +28,7 @@ export const ROUTE_TRAFFIC = "~traffic";
 export const ROUTE_ROLLOUTS = "~rollouts";
 export const ROUTE_WEBHOOKS = "~webhooks";
 export const ROUTE_USERS = "~users";
+export const ROUTE_API_KEYS = "~api-keys";
 export const ROUTE_EVENTS = "~events";
 export const ROUTE_LOGINS = "~logins";
 

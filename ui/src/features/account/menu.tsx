@@ -22,8 +22,8 @@ export function AccountButtons({ user }: { user: User }) {
         onClick={() => dialogOpen((close) => <AccountMenu user={user} onClose={close} />)}
       >
         <span className="sr-only">Account: </span>
-        <Avatar login={user.name} />
-        <span className="truncate text-sm font-medium phone:sr-only">{personName(user.name)}</span>
+        <Avatar login={user.name} displayName={user.displayName} />
+        <span className="truncate text-sm font-medium phone:sr-only">{user.displayName ?? personName(user.name)}</span>
         <span className="text-muted touch:hidden">{user.role}</span>
       </button>
       <IconButton icon="out" label="Log out" onClick={() => void logout()} />

@@ -200,7 +200,7 @@ export function ProviderDeleteDialog({ provider, onClose }: { provider: Provider
       title={`Delete provider ${name}?`}
       refusal={
         users > 0 &&
-        `${name} has ${plural(users, "user")}. Delete ${users === 1 ? "that user" : "them"} first, or move them to another provider with cvlanctl user link.`
+        `${name} has ${plural(users, "user")}. Delete ${users === 1 ? "that user" : "them"} first, or link them to another provider on their pages.`
       }
       action="Delete provider"
       danger

@@ -1,4 +1,3 @@
-import { useQuery } from "@tanstack/react-query";
 import type { User } from "../../api/types";
 import * as api from "../../gen/api";
 import { USERS_MAX } from "../../gen/constants";
@@ -12,18 +11,16 @@ export const useUsers = (tenant: string, enabled: boolean) =>
 /** A login has no event of its own. */
 const DETAILS_POLL_MS = 30_000;
 
-/** The groups and last logins of a tenant's users, by id. Only the Users page needs them. */
-export const useUserDetails = (tenantId: string) =>
-  useQuery({
-    queryKey: ["user-details", tenantId],
-    queryFn: async ({ signal }) => {
-      const { items } = await listRead(api.userList, { tenant: tenantId, details: true }, USERS_MAX, signal);
-      return new Map(items.map(({ id, groups, lastLoginAt }) => [id, { groups, lastLoginAt }]));
-    },
-    enabled: tenantId !== "",
-    refetchInterval: DETAILS_POLL_MS,
-    gcTime: 0,
-  });
+/** The groups and last logins of a tenant's users, or of those who match the search text `q`. */
+export const useUserDetails = (tenant: string, q = "") =>
+  useList(
+    ["user-details", tenant, q],
+    api.userList,
+    { tenant, details: true, q: q || undefined },
+    { max: USERS_MAX, enabled: tenant !== "", refetchInterval: DETAILS_POLL_MS, gcTime: 0 },
+  );
+
+export const userParams = ({ tenantId, id }: User) => ({ tenant: tenantId, user: id });
 
 /** Searches user names on the controller. */
 export const usersFind = async (tenant: string, q: string, most: number, signal: AbortSignal): Promise<User[]> =>

@@ -1,23 +1,22 @@
 import { useState } from "react";
 import { call, pathOf } from "../../api/call";
-import { keysCreate, passwordChange } from "../../api/session";
+import { passwordChange, useSession } from "../../api/session";
 import type { Tenant, User } from "../../api/types";
 import * as api from "../../gen/api";
-import { CopyIcon } from "../../kit/copy";
-import { Dialog, DialogDone, FormDialog } from "../../kit/dialog";
+import { FormDialog } from "../../kit/dialog";
 import { Field } from "../../kit/field";
-import { Fact } from "../../kit/panel";
+import { dialogOpen } from "../../kit/open";
 import { deleteWithCreated, endWithCreated } from "../consequences/api";
 import { Consequences } from "../consequences/list";
 import { useProviders } from "../provider/model";
-import { useTenants } from "../tenant/model";
-import { loginHref } from "./account";
-import { useUsers } from "./api";
+import { userParams, useUsers } from "./api";
+import { CreateDialog } from "./create";
+import { type Credentials, CredentialsDialog, usePassword } from "./credentials";
 import { PasswordField, PasswordPair, RoleField } from "./fields";
-import { isLastSuperadmin } from "./model";
-import { generatePassword, PASSWORD_NONE, passwordReady, passwordText } from "./password";
+import { LinkDialog } from "./link";
+import { isLastSuperadmin, mayManageUsers } from "./model";
+import { PASSWORD_NONE, passwordReady, passwordText } from "./password";
 
-const userParams = ({ tenantId, id }: User) => ({ tenant: tenantId, user: id });
 const consequencesOf = (user: User) => pathOf(api.userConsequenceList, userParams(user));
 
 export type UserAction =
@@ -25,8 +24,11 @@ export type UserAction =
   | { what: "create"; tenant: Tenant | undefined }
   /** `own`: the user who is logged in. */
   | { what: "role" | "delete" | "disable"; user: User; own: boolean }
-  | { what: "password" | "enable" | "reset-totp"; user: User }
+  | { what: "password" | "enable" | "reset-totp" | "link" | "display-name" | "logout"; user: User }
   | { what: "own-password" };
+
+export const userDialogOpen = (action: UserAction) =>
+  dialogOpen((close) => <UserDialog action={action} onClose={close} />);
 
 export function UserDialog({ action, onClose }: { action: UserAction; onClose: () => void }) {
   switch (action.what) {
@@ -44,92 +46,15 @@ export function UserDialog({ action, onClose }: { action: UserAction; onClose: (
       return <EnableDialog user={action.user} onClose={onClose} />;
     case "reset-totp":
       return <TotpResetDialog user={action.user} onClose={onClose} />;
+    case "link":
+      return <LinkDialog user={action.user} onClose={onClose} />;
+    case "display-name":
+      return <DisplayNameDialog user={action.user} onClose={onClose} />;
+    case "logout":
+      return <LogoutDialog user={action.user} onClose={onClose} />;
     case "own-password":
       return <OwnPasswordDialog onClose={onClose} />;
   }
-}
-
-/** Generated once per dialog, so that a retry is the same request. */
-const usePassword = () => useState(() => ({ ...PASSWORD_NONE, generated: generatePassword() }));
-
-function CreateDialog({ tenant, onClose }: { tenant: Tenant | undefined; onClose: () => void }) {
-  const [name, setName] = useState("");
-  const [role, setRole] = useState(tenant ? "member" : "auditor");
-  const [password, setPassword] = usePassword();
-  const [created, setCreated] = useState<Credentials>();
-  const [keys] = useState(keysCreate);
-  const tenantId = tenant?.id ?? "";
-  if (created) return <CredentialsDialog {...created} tenantId={tenantId} onClose={onClose} />;
-  return (
-    <FormDialog
-      title={tenant ? `New user in ${tenant.slug}` : "New cluster-wide user"}
-      action="Create user"
-      ready={name !== "" && passwordReady(password)}
-      onClose={onClose}
-      onSubmit={async () => {
-        const body = { name, role, password: passwordText(password) };
-        await call(api.userCreate, { tenant: tenantId }, { body, keys });
-        if (password.generated) setCreated({ name, password: password.generated });
-        else onClose();
-      }}
-    >
-      <Field
-        label="Name"
-        value={name}
-        onChange={(value) => setName(value.trim().toLowerCase())}
-        placeholder="ada"
-        hint="Login name: a–z, 0–9 and . _ @ -"
-        autoCapitalize="none"
-        maxLength={63}
-        required
-      />
-      <RoleField tenantId={tenantId} value={role} onChange={setRole} />
-      <PasswordField value={password} onChange={setPassword} />
-    </FormDialog>
-  );
-}
-
-/** The submitted values, because the form may change afterwards. */
-interface Credentials {
-  name: string;
-  password: string;
-}
-
-interface CredentialsProps extends Credentials {
-  tenantId: string;
-  onClose: () => void;
-}
-
-/** Shows a generated password once. */
-function CredentialsDialog({ name, tenantId, password, onClose }: CredentialsProps) {
-  const tenant = useTenants().data?.items.find(({ id }) => id === tenantId);
-  const link = `${location.origin}${location.pathname}${loginHref(tenant?.slug ?? tenantId, name)}`;
-  return (
-    <Dialog title={`${name} can log in`} once onClose={onClose}>
-      <div className="grid gap-3 px-5 py-4">
-        <p>
-          Send these details to {name}. The password is shown only once. {name} can change it after logging in.
-        </p>
-        <dl className="rounded-lg border bg-ground px-3 py-1.5">
-          <Fact term="Login link">
-            <span className="flex items-center gap-1">
-              <span className="min-w-0 wrap-anywhere select-all">{link}</span>
-              <CopyIcon text={link} label="Copy the login link" />
-            </span>
-          </Fact>
-          <Fact term="Name">{name}</Fact>
-          <Fact term="Password">
-            <span className="flex items-center gap-1">
-              <code className="mono select-all">{password}</code>
-              <CopyIcon text={password} label="Copy the password" />
-            </span>
-          </Fact>
-          {tenantId && <Fact term="Tenant">{tenant?.slug ?? tenantId}</Fact>}
-        </dl>
-      </div>
-      <DialogDone onClose={onClose} />
-    </Dialog>
-  );
 }
 
 interface UserDialogProps {
@@ -240,6 +165,8 @@ function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }
 function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) {
   const refusal = useRefusal(user);
   const [withCreated, setWithCreated] = useState(false);
+  const session = useSession();
+  const mayRevoke = "user" in session && mayManageUsers(session.user, user.tenantId);
   return (
     <FormDialog
       title={`Disable ${user.name}?`}
@@ -262,7 +189,11 @@ function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean 
           registration tokens are deleted.
         </p>
       )}
-      <Consequences of={consequencesOf(user)} isDisabling revoke={{ checked: withCreated, onChange: setWithCreated }} />
+      <Consequences
+        of={consequencesOf(user)}
+        isDisabling
+        revoke={mayRevoke ? { checked: withCreated, onChange: setWithCreated } : undefined}
+      />
     </FormDialog>
   );
 }
@@ -282,6 +213,46 @@ function EnableDialog({ user, onClose }: UserDialogProps) {
       <p>
         {user.name} can log in again, as {user.role}. The user's machines reconnect unless their keys have expired.
       </p>
+    </FormDialog>
+  );
+}
+
+function DisplayNameDialog({ user, onClose }: UserDialogProps) {
+  const [displayName, setDisplayName] = useState(user.displayName ?? "");
+  return (
+    <FormDialog
+      title={`Display name of ${user.name}`}
+      action="Save"
+      onClose={onClose}
+      onSubmit={async () => {
+        await call(api.userUpdate, userParams(user), { body: { displayName } });
+        onClose();
+      }}
+    >
+      <Field
+        label="Display name"
+        dir="auto"
+        value={displayName}
+        onChange={setDisplayName}
+        hint={user.provider && `If it is empty, the next login at ${user.provider} sets it. Provisioning replaces it.`}
+      />
+    </FormDialog>
+  );
+}
+
+function LogoutDialog({ user, onClose }: UserDialogProps) {
+  return (
+    <FormDialog
+      title={`Log ${user.name} out everywhere?`}
+      action="End sessions"
+      onClose={onClose}
+      askReason
+      onSubmit={async (reason) => {
+        await call(api.userSessionsEnd, userParams(user), { reason });
+        onClose();
+      }}
+    >
+      <p>{user.name} can log in again. The user's machines stay connected, so disable a lost machine on its page.</p>
     </FormDialog>
   );
 }

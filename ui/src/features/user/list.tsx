@@ -1,31 +1,32 @@
 import { useEffect, useMemo, useState } from "react";
 import type { Tenant, User } from "../../api/types";
-import { IconButton } from "../../kit/button";
 import { Icon } from "../../kit/icon";
-import { dialogOpen } from "../../kit/open";
 import { Pill, Skeleton } from "../../kit/panel";
 import { Avatar } from "../../kit/person";
 import { ProblemBox } from "../../kit/problem";
-import { Section } from "../../kit/section";
+import { Section, SectionLink } from "../../kit/section";
 import { StateMark, TONE_TEXT } from "../../kit/state";
-import { count, moment, personName, plural, timeFull } from "../../lib/format";
+import { count, moment, plural, timeFull } from "../../lib/format";
 import { useMinute } from "../../lib/hooks";
 import { ROUTE_USERS, routeHref, useRoute } from "../../lib/route";
 import { loginsHref } from "../logins/model";
 import { useMachines } from "../machines/api";
 import { type Machine, machinesByOwner } from "../machines/model";
+import { shownHref } from "../machines/views";
 import { KeyExpiry } from "../node/owner";
+import { useProviders } from "../provider/model";
+import { useAllowedActions } from "../role/api";
+import { type ActionsProps, RowActions } from "./actions";
 import { useUserDetails, useUsers } from "./api";
-import { type UserAction, UserDialog } from "./dialogs";
-import { mayManageUsers, userMatches } from "./model";
+import { userDialogOpen } from "./dialogs";
+import { mayManageUsers, userMatches, userTitle } from "./model";
 import { AccessWarnings } from "./warnings";
 
 /** A longer list has a search field. */
 const FIND_ABOVE = 10;
 /** Maximum number of rendered rows. */
 const SHOWN = 50;
-
-const action = (what: UserAction) => dialogOpen((close) => <UserDialog action={what} onClose={close} />);
+const MACHINES_SHOWN = 10;
 
 interface UserListProps {
   me: User;
@@ -36,7 +37,7 @@ interface UserListProps {
 export function UserList({ me, tenant }: UserListProps) {
   const tenantId = tenant?.id ?? "";
   const mayWrite = mayManageUsers(me, tenantId);
-  const { data, dataUpdatedAt, error, refetch } = useUsers(tenantId, true);
+  const { data, error, refetch } = useUsers(tenantId, true);
   const { machines } = useMachines(tenant);
   const owned = useMemo(() => machinesByOwner(machines ?? []), [machines]);
   const route = useRoute();
@@ -44,22 +45,29 @@ export function UserList({ me, tenant }: UserListProps) {
   const [text, setText] = useState(linked);
   useEffect(() => setText(linked), [linked]);
 
-  const details = useUserDetails(tenantId).data;
-  const all = (data?.items ?? []).map((user) => ({ ...user, ...details?.get(user.id) }));
+  const detailed = useUserDetails(tenantId).data?.items;
+  const details = new Map(detailed?.map(({ id, groups, lastLoginAt }) => [id, { groups, lastLoginAt }]));
+  const all = (data?.items ?? []).map((user) => ({ ...user, ...details.get(user.id) }));
   const found = all
     .filter((user) => userMatches(user, text))
     .toSorted(
       (a, b) =>
         Number(b.name === text) - Number(a.name === text) || a.name.localeCompare(b.name, "en", { numeric: true }),
     );
+  const shown = found.slice(0, SHOWN);
+  const allowed = useAllowedActions(me, tenantId, shown);
+  const providers = useProviders(tenantId, mayWrite);
   return (
     <Section
       title={tenant ? `Users of ${tenant.slug}` : "Cluster-wide users"}
       label={tenant ? "Users" : "Cluster-wide users"}
       total={all.length}
-      add={mayWrite && { label: "New user", onClick: () => action({ what: "create", tenant }) }}
+      add={
+        mayWrite &&
+        !providers.isLoading && { label: "New user", onClick: () => userDialogOpen({ what: "create", tenant }) }
+      }
     >
-      {tenant && mayWrite && data && <AccessWarnings key={tenant.id} tenantId={tenant.id} revision={dataUpdatedAt} />}
+      {tenant && mayWrite && data && <AccessWarnings key={tenant.id} {...{ me, tenant }} />}
       {!data && !error && <Skeleton rows={2} />}
       {!data && <ProblemBox error={error} onRetry={() => void refetch()} />}
       {data && all.length === 0 && <p className="py-2 text-muted">No users yet. Superadmins manage this tenant.</p>}
@@ -74,12 +82,12 @@ export function UserList({ me, tenant }: UserListProps) {
         />
       )}
       <ul className="divide-y divide-line/60">
-        {found.slice(0, SHOWN).map((user) => (
+        {shown.map((user) => (
           <UserRow
             key={user.id}
             user={user}
-            own={user.id === me.id}
-            mayWrite={mayWrite}
+            {...{ me, allowed }}
+            isLinkable={mayWrite && !tenant && Boolean(providers.data?.items.length)}
             tenant={tenant?.slug ?? ""}
             machines={owned.get(user.id) ?? []}
           />
@@ -93,22 +101,20 @@ export function UserList({ me, tenant }: UserListProps) {
   );
 }
 
-interface UserRowProps {
-  user: User;
-  own: boolean;
-  mayWrite: boolean;
+interface UserRowProps extends ActionsProps {
+  isLinkable: boolean;
   /** The tenant's slug. */
   tenant: string;
   machines: readonly Machine[];
 }
 
-function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
+function UserRow({ me, user, allowed, isLinkable, tenant, machines }: UserRowProps) {
   const { name, role, createdAt, provider, identity, disabled, totp } = user;
   const [isOpen, setOpen] = useState(false);
   return (
     <li>
       <div className="flex min-h-10 items-center gap-2.5 touch:min-h-11 phone:py-1">
-        <Avatar login={name} />
+        <Avatar login={name} displayName={user.displayName} />
         <span className="flex min-w-0 flex-1 items-center gap-2.5 phone:flex-wrap phone:gap-y-0">
           <span className="flex min-w-0 flex-1 flex-wrap items-baseline gap-x-1.5 phone:flex-none phone:basis-full">
             <a
@@ -116,10 +122,10 @@ function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
               className={`line mr-0.5 font-medium hover:underline touch:-my-2.5 touch:min-w-10 touch:py-2.5 ${disabled ? "text-muted" : ""}`}
               title={`Since ${timeFull(createdAt)}`}
             >
-              {personName(name)}
+              <bdi>{userTitle(user)}</bdi>
             </a>
-            {personName(name).includes(" ") && <span className="text-sm text-muted">{name}</span>}
-            {own && <span className="text-2xs text-muted">you</span>}
+            {(user.displayName || userTitle(user).includes(" ")) && <span className="text-sm text-muted">{name}</span>}
+            {user.id === me.id && <span className="text-2xs text-muted">you</span>}
             {provider && <Pill tone="quiet">{identity?.subject ? provider : `${provider}, no login yet`}</Pill>}
             {totp && <Pill tone="ok">TOTP</Pill>}
             {disabled && <Pill tone="bad">disabled</Pill>}
@@ -137,7 +143,7 @@ function UserRow({ user, own, mayWrite, tenant, machines }: UserRowProps) {
           )}
           <span className="w-24 shrink-0 text-muted phone:w-auto phone:text-xs">{role}</span>
         </span>
-        {mayWrite && <UserActions {...{ user, own }} />}
+        <RowActions {...{ me, user, allowed, isLinkable }} />
       </div>
       <UserDetails user={user} />
       {isOpen && machines.length > 0 && (
@@ -160,51 +166,10 @@ function UserDetails({ user: { identity, groups, lastLoginAt } }: Pick<UserRowPr
   return facts.length > 0 && <p className="-mt-2 pb-2 pl-8.5 text-xs text-muted wrap-anywhere">{facts.join(" · ")}</p>;
 }
 
-/** The user of a provider has neither a password nor a second factor here. */
-function UserActions({ user, own }: Pick<UserRowProps, "user" | "own">) {
-  const { name, identity, disabled, totp } = user;
-  return (
-    <span className="flex shrink-0 justify-end not-phone:min-w-32.5">
-      {totp && !own && (
-        <IconButton
-          icon="lock"
-          label={`Reset the second factor of ${name}`}
-          onClick={() => action({ what: "reset-totp", user })}
-        />
-      )}
-      {!identity && (
-        <IconButton
-          icon="key"
-          label={own ? "Change your password" : `New password for ${name}`}
-          onClick={() => action(own ? { what: "own-password" } : { what: "password", user })}
-        />
-      )}
-      <IconButton
-        icon="shield"
-        label={`Change the role of ${name}`}
-        onClick={() => action({ what: "role", user, own })}
-      />
-      {disabled && (
-        <IconButton
-          icon="alert"
-          label={`Disable ${name} for another reason`}
-          onClick={() => action({ what: "disable", user, own })}
-        />
-      )}
-      <IconButton
-        icon="power"
-        label={`${disabled ? "Enable" : "Disable"} ${name}`}
-        onClick={() => action(disabled ? { what: "enable", user } : { what: "disable", user, own })}
-      />
-      <IconButton icon="trash" label={`Delete ${name}`} onClick={() => action({ what: "delete", user, own })} />
-    </span>
-  );
-}
-
 export function OwnedMachines({ user, tenant, machines }: Pick<UserRowProps, "user" | "tenant" | "machines">) {
   return (
     <ul aria-label={`Machines of ${user.name}`}>
-      {machines.slice(0, SHOWN).map(({ id, name, network, condition, node }) => (
+      {machines.slice(0, MACHINES_SHOWN).map(({ id, name, network, condition, node }) => (
         <li key={id} className="flex min-h-7 flex-wrap items-center gap-x-2.5 touch:min-h-11">
           <StateMark tone={condition.tone} />
           <a href={routeHref(tenant, network, name)} className="font-medium wrap-anywhere text-accent hover:underline">
@@ -214,7 +179,13 @@ export function OwnedMachines({ user, tenant, machines }: Pick<UserRowProps, "us
           {node && <KeyExpiry node={node} />}
         </li>
       ))}
-      {machines.length > SHOWN && <li className="py-1 text-xs text-muted">{count(machines.length - SHOWN)} more.</li>}
+      {machines.length > MACHINES_SHOWN && (
+        <li className="flex py-1">
+          <SectionLink href={shownHref(tenant, { filter: `owner ${user.name}` })}>
+            Show all {count(machines.length)}
+          </SectionLink>
+        </li>
+      )}
     </ul>
   );
 }

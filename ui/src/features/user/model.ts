@@ -3,7 +3,7 @@ import { isPast } from "../../api/past";
 import type { User } from "../../api/types";
 import { USER } from "../../gen/api";
 import { type Permission, ROLES } from "../../gen/roles";
-import { words } from "../../lib/format";
+import { personName, words } from "../../lib/format";
 import { type Fold, itemAdd, itemChange, itemRemove, stamp } from "../../live/fold";
 
 /** Scope: [tenant id], which is empty for cluster-wide users. */
@@ -12,6 +12,14 @@ export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) =>
   const { created, passwordChanged, roleChanged, deleted, linked, disabled, enabled } = event.user ?? {};
   // The list has the name of a user's provider, and events only its id.
   if (created?.identity || linked || event.user?.provisioned) return undefined;
+  if (event.user?.profileChanged) {
+    const { userId, profile } = event.user.profileChanged;
+    return itemChange(items, userId, (item) => ({
+      ...item,
+      displayName: profile?.displayName || undefined,
+      updatedAt: event.time,
+    }));
+  }
   // The user's other revocations decide whether these events change the revision.
   const repeatsRole = items.some(({ id, role }) => id === roleChanged?.userId && role === roleChanged.role);
   if (repeatsRole || event.user?.revocationLifted) return undefined;
@@ -37,18 +45,34 @@ export const userFold: Fold<User> = (items, event, { args: [tenantId = ""] }) =>
 export const totpRequirementFold: Fold<unknown> = (items, { tenantId = "", totp }, { args: [scope] }) =>
   tenantId === scope && totp?.requirementChanged ? undefined : items;
 
+/** Scope: [tenant id]. The list has the names of groups, and events only their ids. */
+export const userDetailsFold: Fold<User> = (items, { tenantId, group, user }, { args: [scope] }) =>
+  tenantId === scope && (group || user?.created) ? undefined : items;
+
+/** Users can choose their display names, so a page that shows one also shows the login name. */
+export const userTitle = ({ name, displayName }: User) => displayName ?? personName(name);
+
 const isLocalSuperadmin = ({ role, identity, disabled }: User) => role === "superadmin" && !identity && !disabled;
 
 /** The cluster keeps an enabled superadmin with a password: the last one cannot be deleted, disabled or demoted. */
 export const isLastSuperadmin = (user: User, globals: readonly User[]) =>
   isLocalSuperadmin(user) && globals.every((other) => other.id === user.id || !isLocalSuperadmin(other));
 
-/** A user matches by name, role, provider, group, or the words `local`, `disabled` and `totp`. */
+/** A user matches by name, display name, role, provider, group, or the words `local`, `disabled` and `totp`. */
 export function userMatches(
-  { name, role, provider = "local", identity, disabled, totp, groups = [] }: User,
+  { name, displayName, role, provider = "local", identity, disabled, totp, groups = [] }: User,
   text: string,
 ): boolean {
-  const facts = [name, role, provider, identity?.externalName, ...groups, disabled && "disabled", totp && "totp"];
+  const facts = [
+    name,
+    displayName,
+    role,
+    provider,
+    identity?.externalName,
+    ...groups,
+    disabled && "disabled",
+    totp && "totp",
+  ];
   const all = facts.filter(Boolean).join(" ").toLowerCase();
   return words(text.toLowerCase()).every((word) => all.includes(word));
 }

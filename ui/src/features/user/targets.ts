@@ -9,10 +9,10 @@ export function useUserTargets(me: User, tenant: Tenant | undefined): Target[] {
   const { data } = useUsers(tenant?.id ?? "", tenant !== undefined && mayReadUsers(me, tenant.id));
   if (!tenant || !data) return [];
 
-  return data.items.map(({ name, role, identity, disabled }) => ({
+  return data.items.map(({ name, displayName, role, identity, disabled }) => ({
     kind: "user",
     name,
-    more: [identity?.externalName, role, disabled && "disabled", tenant.slug].filter(Boolean).join(" · "),
-    href: routeHref(tenant.slug, ROUTE_USERS, "", { q: name }),
+    more: [displayName, identity?.externalName, role, disabled && "disabled", tenant.slug].filter(Boolean).join(" · "),
+    href: routeHref(tenant.slug, ROUTE_USERS, name),
   }));
 }

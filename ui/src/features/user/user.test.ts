@@ -40,6 +40,7 @@ describe("users", () => {
   it.each([
     [{ user: { disabled: { userId: "1" } } }, { disabled: true, revision: "9" }],
     [{ user: { enabled: { userId: "1" } } }, { disabled: false }],
+    [{ user: { profileChanged: { userId: "1", profile: { displayName: "Ada" } } } }, { displayName: "Ada" }],
     [{ totp: { enabled: { userId: "1" } } }, { totp: true }],
     [{ totp: { disabled: { userId: "1" } } }, { totp: false }],
   ])("follow the event %j", (body, changed) => {
