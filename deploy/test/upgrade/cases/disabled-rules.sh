@@ -22,12 +22,19 @@ refuses "too old" cvlanctl policy disable within-cvlan
 refuses "too old" cvlanctl policy apply -f disabled.json
 prints "they are omitted" cvlanctl policy apply -f described.json
 
-upgrade
-refuses "feature level" cvlanctl policy disable within-cvlan
-prints "they are omitted" cvlanctl policy apply -f described.json
+# The released leader would drop the field from a forwarded command.
+if [ "$FROM" = 0.4.0 ]; then
+  add_controller 2
+  key=$(cvlanctl api-key create ci --role tenantadmin -o name)
+  follower() { CVLAN_URL=https://192.0.2.2:8443 CVLAN_CA_PIN=$(ca_pin) CVLAN_API_KEY=$key cvlanctl -t acme "$@"; }
+  eventually refuses "feature level" follower policy disable within-cvlan
+  jq '{policy: .}' disabled.json >settings.json
+  refuses "feature level" follower apply settings.json --yes
+  prints "they are omitted" follower policy apply -f described.json
+fi
 
-raise_level
-cvlanctl policy apply -f disabled.json
+upgrade
+eventually cvlanctl policy apply -f disabled.json
 cvlanctl policy ssh allow any any root --name shell --disabled --description ops
 eventually fails reaches web "$db"
 prints "but it is disabled" old policy explain web db
