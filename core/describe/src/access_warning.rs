@@ -29,7 +29,9 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
     let expiring = expiring_provisioning_keys(state, tenant.record.id, now_ms);
     warnings.extend(expiring.map(|key| of_expiring_key(key, now_ms)));
 
-    let is_known = |user: &User| user.identity.as_ref().is_some_and(|it| it.is_in_directory());
+    let is_known = |user: &User| {
+        user.identity.as_ref().is_some_and(|it| it.is_in_directory() || it.is_subject_confirmed)
+    };
     let has_logged_in =
         |user: &User| user.identity.as_ref().is_some_and(|it| !it.subject.is_empty());
     for provider in state

@@ -166,7 +166,7 @@ pub struct Identity {
     pub is_subject_confirmed: bool,
     /// An administrator has set the external name, so a verified `email` claim may match it too.
     pub matches_email: bool,
-    /// The first login is refused if its `email` claim casts doubt on the name claim.
+    /// With the default name claim, only a verified `email` claim matches an external name that is an address.
     pub needs_verified_email: bool,
     /// An administrator created the user, and provisioning has not written the user yet.
     pub awaits_directory: bool,

@@ -339,7 +339,6 @@ pub(crate) fn link(
         external_name,
         is_subject_confirmed: !subject.is_empty() && level >= LEVEL_11,
         matches_email: sets_name && subject.is_empty() && level >= LEVEL_11,
-        awaits_directory: subject.is_empty() && current.is_some_and(|it| it.awaits_directory),
         external_id: with_id.map(|identity| identity.external_id.clone()).unwrap_or_default(),
         ..current.cloned().unwrap_or_default()
     };

@@ -125,15 +125,20 @@ fn find_by_name<'s>(
 }
 
 /// Returns true if the provider vouches that the account has this identity's external name.
-fn proves_name(identity: &Identity, login: &VerifiedLogin, email: Option<&EmailClaim>) -> bool {
+fn proves_name(
+    provider: &Provider,
+    identity: &Identity,
+    login: &VerifiedLogin,
+    email: Option<&EmailClaim>,
+) -> bool {
     let is_named = |name: &str| identity.external_name.eq_ignore_ascii_case(name);
     if identity.matches_email && email.is_some_and(|it| it.is_verified && is_named(&it.address)) {
         return true;
     }
-    // Either the account has another verified address, or the name claim is an address without verification.
+    // Users may choose their `preferred_username`, so it proves an address only if an administrator has selected that claim.
     let is_doubtful = identity.needs_verified_email
         && identity.external_name.contains('@')
-        && email.is_some_and(|it| it.is_verified || it.is_name_claim);
+        && provider.name_claim.is_empty();
     is_named(&login.name) && !login.is_email_unverified && !is_doubtful
 }
 
@@ -149,7 +154,7 @@ fn check_claimable(
     let Some(identity) = user.identity.as_ref().filter(|it| it.subject.is_empty()) else {
         return Ok(());
     };
-    let has_name = proves_name(identity, login, email);
+    let has_name = proves_name(provider, identity, login, email);
     let needs_name = is_prepared(state, provider, user)
         || *identity.name_hash == provider.name_hash(&identity.external_name);
     if has_name || !needs_name {
@@ -188,7 +193,7 @@ pub(crate) fn decide(
         return Err(user_disabled());
     }
     let matched_by_name = user.filter(|_| by_id.is_none()).and_then(|it| it.identity.as_ref());
-    if matched_by_name.is_some_and(|it| !proves_name(it, login, email)) {
+    if matched_by_name.is_some_and(|it| !proves_name(provider, it, login, email)) {
         return Err(email_unverified());
     }
     by_id.map(|user| check_claimable(state, provider, user, login, email)).transpose()?;

@@ -34,10 +34,10 @@ async fn only_a_verified_address_claims_a_prepared_user() {
         (claims(Some("eve"), "ann@x.org", None), "email_unverified"),
         (claims(Some("ann@x.org"), "eve@x.org", Some(true)), "email_unverified"),
         (claims(Some("ann"), "ann@y.org", Some(true)), "ann-2"),
-        // The forms of Google, Keycloak and Entra.
+        // The forms of Google and Keycloak.
         (claims(None, "Ann@X.org", Some(true)), "ann"),
         (claims(Some("robert"), "bob@x.org", Some(true)), "bob"),
-        (claims(Some("cyd@x.org"), "c.y@x.org", None), "cyd"),
+        (claims(Some("cyd@x.org"), "c.y@x.org", None), "email_unverified"),
         (claims(None, "bob@x.org", Some(true)), "bob-2"),
     ];
     for (n, (claims, expected)) in cases.into_iter().enumerate() {
@@ -49,6 +49,9 @@ async fn only_a_verified_address_claims_a_prepared_user() {
     f.update_provider(json!({"nameClaim": "preferred_username"})).await;
     f.idp.set_account("d", claims(Some("daniel"), "dan@x.org", Some(true))).await;
     assert_eq!(f.outcome("d").await, "daniel");
+    // Entra never sends `email_verified`.
+    f.idp.set_account("c", claims(Some("cyd@x.org"), "c.y@x.org", None)).await;
+    assert_eq!(f.outcome("c").await, "cyd");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,6 +133,9 @@ async fn scim_adopts_a_prepared_user_and_sets_the_display_name() {
             json!("Ada Byron"),
         ),
         (json!({"op": "Replace", "path": "displayName", "value": "A.\tL."}), json!("A. L.")),
+        (json!({"op": "replace", "path": "name", "value": {"formatted": "X"}}), json!("A. L.")),
+        (json!({"op": "replace", "path": "displayName", "value": null}), Value::Null),
+        (json!({"op": "add", "path": "displayName", "value": "Ada"}), json!("Ada")),
         (json!({"op": "remove", "path": "displayName"}), Value::Null),
     ] {
         patch(&key, &path, operation).await.expect(200);

@@ -18,12 +18,15 @@ interface AddressProps {
 
 export function AddressField({ provider, value, onChange }: AddressProps) {
   const claim = provider?.nameClaim ? `value of the claim ${provider.nameClaim}` : "verified e-mail address";
+  const remedy = provider?.nameClaim
+    ? ""
+    : " If the provider verifies no addresses, as Entra, set its name claim first.";
   return (
     <Field
       label="Address"
       {...{ value, onChange }}
       placeholder="ada@example.com"
-      hint={`The first login with this ${claim} becomes this user.`}
+      hint={`The first login with this ${claim} becomes this user.${remedy}`}
       inputMode="email"
       autoCapitalize="none"
     />

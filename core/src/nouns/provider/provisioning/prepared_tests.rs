@@ -13,7 +13,7 @@ use crate::{Command, Rules};
 use serde_json::{Value, from_value, json};
 
 fn with_provider(mut w: World) -> World {
-    w.ok(create_in(tenant(1), 1, json!({})));
+    w.ok(create_in(tenant(1), 1, json!({"nameClaim": "upn"})));
     w.ok(group_of(&[]));
     w
 }
@@ -79,6 +79,18 @@ fn the_login_and_the_directory_find_the_user_in_either_order() {
             assert_eq!(w.code(duplicate), "identity_exists");
         }
     }
+}
+
+#[test]
+fn a_link_by_subject_admits_an_unverified_account_and_still_awaits_the_directory() {
+    let mut w = given();
+    w.ok(create_in(tenant(1), 1, json!({})));
+    w.ok(prepare(json!({"groups": []})));
+    assert_eq!(w.code(login(1, "a", "ada@x.org", None)), "email_unverified");
+    let request = from_value(json!({"provider": "p1", "subject": "a"})).unwrap();
+    w.ok(Command::User(UserCommand::Link { tenant: tenant(1), id: user(1), request }));
+    w.ok(login(1, "a", "ada@x.org", None));
+    assert!(!find(&w, "ada").identity.unwrap().is_in_directory());
 }
 
 #[test]

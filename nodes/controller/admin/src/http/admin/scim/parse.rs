@@ -224,19 +224,24 @@ pub fn removes_active(operations: &[Operation<'_>]) -> bool {
     operations.iter().rfind(|it| it.path == "active").is_some_and(|it| it.op == Op::Remove)
 }
 
-/// A user's `displayName`, or else the full `name`; empty if the operations remove it. A malformed value is ignored.
-pub fn display_name(operations: &[Operation<'_>]) -> Option<String> {
-    let last = |path: &str| operations.iter().rfind(|it| it.path == path);
-    let full_name = || {
-        let name = last("name")?.value;
-        let part = |key: &str| field(name, key)?.as_str().filter(|it| !it.is_empty());
-        let joined = || Some(format!("{} {}", part("givenName")?, part("familyName")?));
-        part("formatted").map(str::to_owned).or_else(joined)
-    };
-    match last("displayname") {
-        Some(operation) if operation.op == Op::Remove => Some(String::new()),
-        operation => {
-            operation.and_then(|it| it.text().ok()).filter(|it| !it.is_empty()).or_else(full_name)
-        }
+/// The `displayName` after a PATCH; empty if the operations remove it. A malformed value is ignored.
+pub fn patched_display_name(operations: &[Operation<'_>]) -> Option<String> {
+    let last = operations.iter().rfind(|it| it.path == "displayname")?;
+    if last.op == Op::Remove || last.value.is_null() {
+        Some(String::new())
+    } else {
+        last.text().ok()
     }
+}
+
+/// The `displayName` of a whole user, or else its full `name`.
+pub fn display_name(user: &Value) -> Option<String> {
+    let text = |object: &Value, key: &str| {
+        field(object, key)?.as_str().filter(|it| !it.is_empty()).map(str::to_owned)
+    };
+    text(user, "displayName").or_else(|| {
+        let name = field(user, "name")?;
+        text(name, "formatted")
+            .or_else(|| Some(format!("{} {}", text(name, "givenName")?, text(name, "familyName")?)))
+    })
 }

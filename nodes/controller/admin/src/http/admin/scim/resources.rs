@@ -317,10 +317,14 @@ async fn write_display_name(
     let Some(user) = user.filter(|_| head.feature_level >= LEVEL_11) else { return Ok(()) };
     let body: Value = parse_json(&call.body)?;
     let is_patch = call.route.method == Method::PATCH;
-    let operations = if is_patch { parse::patch(&body)? } else { parse::resource(&body)? };
+    let name = if is_patch {
+        parse::patched_display_name(&parse::patch(&body)?)
+    } else {
+        parse::display_name(&body)
+    };
     let is_new =
         |name: &String| !user.profile.is_name_assigned || *name != user.profile.display_name;
-    let Some(name) = parse::display_name(&operations).filter(is_new) else { return Ok(()) };
+    let Some(name) = name.filter(is_new) else { return Ok(()) };
 
     let caller = Caller { idempotency: None, ..call.cx.caller()?.clone() };
     provisioning::write(&call.cx.app, &caller, provider, Action::SetDisplayName(user.id, name))
