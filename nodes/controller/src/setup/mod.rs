@@ -81,7 +81,7 @@ impl Setup {
         report!("the controller is running at {url}");
         if let Some(dir) = settings.backup_dir() {
             report!(
-                "it writes backups to {dir}; to survive the loss of this host, copy them and {} elsewhere",
+                "it writes backups to {dir}; copy them to another host regularly, with the keys in {}",
                 keys_dir.display()
             );
         }

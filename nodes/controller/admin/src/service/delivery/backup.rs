@@ -26,6 +26,7 @@ use cvlan_runtime::cluster::backup_file::check;
 use cvlan_runtime::service::App;
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,6 +41,8 @@ const STATE_CHUNK_SIZE: usize = 256 << 10;
 const EXTENSION: &str = "cvbackup";
 /// Suffix of an incomplete file.
 const PARTIAL_SUFFIX: &str = ".part";
+/// Space that a backup leaves free on the log's file system.
+const LOG_RESERVE_BYTES: u64 = 128 << 20;
 /// Delay before retrying a failed backup.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
 
@@ -288,7 +291,13 @@ async fn backup_once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u6
         app.log.status().log_bytes + backup.state.len() as u64,
         name_tag.clone(),
     );
-    let mut file = blocking(move || create_partial(&dir, &part, needed_bytes, &own_tag)).await?;
+    let data = app.site.data.clone();
+    let create = move || {
+        prepare_directory(&dir, &own_tag)?;
+        check_space(&dir, &data, needed_bytes)?;
+        File::create(part)
+    };
+    let mut file = blocking(create).await?;
     let written = async {
         while let Some(chunk) = backup.chunk().await.map_err(problem_detail)? {
             // Sync each chunk, because one large sync would stall the log's own syncs.
@@ -314,9 +323,8 @@ async fn backup_once(app: &Arc<App>, schedule: &Schedule) -> Result<(PathBuf, u6
     written.map(|()| (path, backup.to))
 }
 
-/// Creates the partial file if there is enough free space for the whole backup. Removes partial
-/// files left by a crash.
-fn create_partial(dir: &Path, part: &Path, needed_bytes: u64, name_tag: &str) -> io::Result<File> {
+/// Creates the directory, and removes partial files left by a crash.
+fn prepare_directory(dir: &Path, name_tag: &str) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().into_string().unwrap_or_default();
@@ -324,14 +332,20 @@ fn create_partial(dir: &Path, part: &Path, needed_bytes: u64, name_tag: &str) ->
             std::fs::remove_file(dir.join(name))?;
         }
     }
+    Ok(())
+}
+
+/// A backup on the file system of the `data` directory must leave room for the log.
+fn check_space(dir: &Path, data: &Path, backup_bytes: u64) -> io::Result<()> {
     let stats = rustix::fs::statvfs(dir)?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
-    if free < needed_bytes {
-        let text =
-            format!("{} has {free} bytes free, but the log needs {needed_bytes}", dir.display());
+    let is_shared = dir.metadata()?.dev() == data.metadata()?.dev();
+    let needed = backup_bytes + if is_shared { LOG_RESERVE_BYTES } else { 0 };
+    if free < needed {
+        let text = format!("{} has {free} bytes free, but a backup needs {needed}", dir.display());
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
-    File::create(part)
+    Ok(())
 }
 
 fn write_chunk(mut file: File, chunk: &[u8]) -> io::Result<File> {
