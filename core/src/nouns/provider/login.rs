@@ -38,7 +38,7 @@ pub struct VerifiedLogin {
     pub is_email_unverified: bool,
 }
 
-/// The `email` claim of a login. It is read only if the provider has the default name claim.
+/// The `email` claim of a login. It is read only if the name claim is the default or `preferred_username`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EmailClaim {
     pub address: String,

@@ -24,7 +24,7 @@ fn claims(username: Option<&str>, email: &str, is_verified: Option<bool>) -> Val
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_verified_address_claims_a_prepared_user() {
     let f = Fixture::new().await;
-    for name in ["ann", "bob", "cyd", "dan"] {
+    for name in ["ann", "bob", "cyd", "dan", "fay"] {
         prepare(&f, &format!("{name}@x.org")).await;
     }
     let cases = [
@@ -48,10 +48,16 @@ async fn only_a_verified_address_claims_a_prepared_user() {
 
     f.update_provider(json!({"nameClaim": "preferred_username"})).await;
     f.idp.set_account("d", claims(Some("daniel"), "dan@x.org", Some(true))).await;
-    assert_eq!(f.outcome("d").await, "daniel");
+    assert_eq!(f.outcome("d").await, "dan");
     // Entra never sends `email_verified`.
     f.idp.set_account("c", claims(Some("cyd@x.org"), "c.y@x.org", None)).await;
     assert_eq!(f.outcome("c").await, "cyd");
+
+    f.update_provider(json!({"nameClaim": "uid"})).await;
+    f.idp
+        .set_account("f", json!({"uid": "u7", "email": "fay@x.org", "email_verified": true}))
+        .await;
+    assert_eq!(f.outcome("f").await, "u7");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -77,7 +77,7 @@ export const PRESETS = {
     title: "Keycloak",
     issuerExample: "https://sso.example.com/realms/corp",
     advice: "Enable client authentication. For groups, add a Group Membership mapper with the claim name groups.",
-    fields: { ...STANDARD, nameClaim: "preferred_username" },
+    fields: STANDARD,
   },
   google: {
     title: "Google",

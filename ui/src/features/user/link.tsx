@@ -16,17 +16,20 @@ interface AddressProps {
   onChange: (address: string) => void;
 }
 
+function matchedClaims(nameClaim = "") {
+  if (nameClaim === "") return "verified e-mail address";
+  return nameClaim === "preferred_username"
+    ? "verified e-mail address or user name"
+    : `value of the claim ${nameClaim}`;
+}
+
 export function AddressField({ provider, value, onChange }: AddressProps) {
-  const claim = provider?.nameClaim ? `value of the claim ${provider.nameClaim}` : "verified e-mail address";
-  const remedy = provider?.nameClaim
-    ? ""
-    : " If the provider verifies no addresses, as Entra, set its name claim first.";
   return (
     <Field
       label="Address"
       {...{ value, onChange }}
       placeholder="ada@example.com"
-      hint={`The first login with this ${claim} becomes this user.${remedy}`}
+      hint={`The first login with this ${matchedClaims(provider?.nameClaim)} becomes this user.`}
       inputMode="email"
       autoCapitalize="none"
     />

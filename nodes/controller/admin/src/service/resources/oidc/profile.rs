@@ -32,8 +32,9 @@ impl ProfileClaims {
         if display_name.is_empty() {
             display_name = clean_display_name(&[text("given_name"), text("family_name")].join(" "));
         }
-        // An administrator who has chosen a name claim may distrust every other claim.
-        let email = read_email(sources).filter(|_| provider.name_claim.is_empty());
+        // An administrator who has chosen another name claim may distrust `email`.
+        let reads_email = ["", "preferred_username"].contains(&provider.name_claim.as_str());
+        let email = read_email(sources).filter(|_| reads_email);
         Self { display_name, email }
     }
 
