@@ -147,6 +147,9 @@ import type { PolicyTagOwners } from "./cvlan/v1/policy";
 import type { PolicyAutoApprovers } from "./cvlan/v1/policy";
 import type { PolicySshRules } from "./cvlan/v1/policy";
 import type { PolicySubnets } from "./cvlan/v1/policy";
+import type { PolicyGraph } from "./cvlan/v1/policy_graph";
+import type { PolicyGraphEdge } from "./cvlan/v1/policy_graph";
+import type { PolicyGraphRule } from "./cvlan/v1/policy_graph";
 import type { PolicyConvertRequest } from "./cvlan/v1/policy_import";
 import type { PolicyConversion } from "./cvlan/v1/policy_import";
 import type { PolicyConversionNote } from "./cvlan/v1/policy_import";
@@ -359,6 +362,9 @@ export const POLICY_CONVERSION_NOTE: PolicyConversionNote = { line: 0, text: "" 
 export const POLICY_DIFFERENCE: PolicyDifference = { ports: "" };
 export const POLICY_EXPLANATION: PolicyExplanation = { asked: "", verdict: "", open: "", rules: [], enforced: true, warnings: [] };
 export const POLICY_EXTERNAL_REACH: PolicyExternalReach = { items: [] };
+export const POLICY_GRAPH: PolicyGraph = { edges: [], rules: [], omitted: 0 };
+export const POLICY_GRAPH_EDGE: PolicyGraphEdge = { from: "", to: "", verdict: "", ports: "", commonPorts: "", pairs: "0", possiblePairs: "0", fromMachines: 0, toMachines: 0, rules: [], ruleCount: 0 };
+export const POLICY_GRAPH_RULE: PolicyGraphRule = { change: "" };
 export const POLICY_MACHINES: PolicyMachines = { count: 0, selectors: [], names: [] };
 export const POLICY_MATCH: PolicyMatch = { name: "", effect: "", ports: "", from: "", to: "" };
 export const POLICY_NODE: PolicyNode = { id: "", name: "", cvlan: "" };
@@ -816,6 +822,10 @@ export const groupConsequenceList: Operation<{ tenant: string; group: string }, 
 export const groupMemberList: Operation<{ tenant: string; group: string }, never, GroupMemberList> =
   { method: "GET", path: "/tenants/{tenant}/groups/{group}/members", defaults: GROUP_MEMBER_LIST, itemDefaults: GROUP_MEMBER };
 
+/** Lists what the role helpdesk may do with these users and nodes. */
+export const helpdeskActionList: Operation<{ tenant: string }, HelpdeskActionsRequest, HelpdeskActionsList> =
+  { method: "POST", path: "/tenants/{tenant}/helpdesk-actions", defaults: HELPDESK_ACTIONS_LIST, itemDefaults: HELPDESK_ACTIONS };
+
 /** Lists a tenant's custom DNS records. */
 export const nameList: Operation<{ tenant: string; limit?: number | string; cursor?: string; q?: string; cvlan?: string; name?: string }, never, DnsNameList> =
   { method: "GET", path: "/tenants/{tenant}/names", defaults: DNS_NAME_LIST, itemDefaults: DNS_NAME };
@@ -896,10 +906,6 @@ export const nodeColumnsGet: Operation<{ tenant: string }, never, NodeColumns> =
 export const nodeConsequenceList: Operation<{ tenant: string }, NodeConsequencesRequest, ConsequenceList> =
   { method: "POST", path: "/tenants/{tenant}/nodes:consequences", defaults: CONSEQUENCE_LIST, itemDefaults: CONSEQUENCE };
 
-/** Lists what deleting or disabling nodes would affect. */
-export const helpdeskActionList: Operation<{ tenant: string }, HelpdeskActionsRequest, HelpdeskActionsList> =
-  { method: "POST", path: "/tenants/{tenant}/helpdesk-actions", defaults: HELPDESK_ACTIONS_LIST, itemDefaults: HELPDESK_ACTIONS };
-
 /** Lists the changes that await confirmation. */
 export const pendingChangeList: Operation<{ tenant: string }, never, PendingChangeList> =
   { method: "GET", path: "/tenants/{tenant}/pending-changes", defaults: PENDING_CHANGE_LIST, itemDefaults: PENDING_CHANGE };
@@ -947,6 +953,14 @@ export const policyDeletedNameList: Operation<{ tenant: string }, never, Deleted
 /** Reports which rules decide a connection. */
 export const policyExplain: Operation<{ tenant: string; from: string; to: string; port?: string; ssh?: string }, never, PolicyExplanation> =
   { method: "GET", path: "/tenants/{tenant}/policy/explain", defaults: POLICY_EXPLANATION };
+
+/** Sums the access that the policy gives by tag, group, user or node. */
+export const policyGraphGet: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node" }, never, PolicyGraph> =
+  { method: "GET", path: "/tenants/{tenant}/policy/graph", defaults: POLICY_GRAPH };
+
+/** Sums the access that a draft policy would add and remove. */
+export const policyGraphPreview: Operation<{ tenant: string; from?: string; to?: string; port?: string; rule?: string; by?: "tag" | "group" | "user" | "node" }, PolicySetRequest, PolicyGraph> =
+  { method: "POST", path: "/tenants/{tenant}/policy/graph/preview", defaults: POLICY_GRAPH };
 
 /** Reports the access that a draft policy would add and remove. */
 export const policyPreview: Operation<{ tenant: string; replay?: string; replayLimit?: number | string; replayOffset?: number | string }, PolicySetRequest, PolicyPreview> =
@@ -1108,7 +1122,7 @@ export const trustGet: Operation<{ tenant: string; trust: string }, never, Trust
 export const userList: Operation<{ tenant: string; limit?: number | string; cursor?: string; q?: string; sort?: string; details?: boolean }, never, UserList> =
   { method: "GET", path: "/tenants/{tenant}/users", hasTwin: true, defaults: USER_LIST, itemDefaults: USER };
 
-/** Creates a user with a password. */
+/** Creates a user with a password, or for the first login at an identity provider. */
 export const userCreate: Operation<{ tenant: string; confirmWithin?: number | string }, UserCreateRequest, User> =
   { method: "POST", path: "/tenants/{tenant}/users", hasTwin: true, defaults: USER };
 
@@ -1120,7 +1134,7 @@ export const userDelete: Operation<{ tenant: string; user: string; confirmWithin
 export const userGet: Operation<{ tenant: string; user: string }, never, User> =
   { method: "GET", path: "/tenants/{tenant}/users/{user}", hasTwin: true, defaults: USER };
 
-/** Changes a user's role, or disables or enables the user. */
+/** Changes a user's role or display name, or disables or enables the user. */
 export const userUpdate: Operation<{ tenant: string; user: string; confirmWithin?: number | string }, UserUpdateRequest, User> =
   { method: "PATCH", path: "/tenants/{tenant}/users/{user}", hasTwin: true, defaults: USER };
 

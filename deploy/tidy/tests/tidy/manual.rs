@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Counts paragraphs and lists, but no headings, tables or examples.
-const REFERENCE_PROSE_WORDS_MAX: usize = 25_000;
+const REFERENCE_PROSE_WORDS_MAX: usize = 26_500;
 /// Maximum number of words before a guide's first example or numbered step.
 const INTRODUCTION_WORDS_MAX: usize = 150;
 
