@@ -70,3 +70,28 @@ export async function companyCreate() {
   for (const app of APPS) await appJoin(app);
   await api("PUT", `${tenant}/policy`, { rules: RULES });
 }
+
+/** Adds groups, a subnet, an exit node and their rules to the company. */
+export async function departmentsCreate() {
+  await api("POST", `${tenant}/groups`, { name: "operations", users: ["ann.lee"] });
+  await api("POST", `${tenant}/groups`, { name: "contractors", users: ["carla.diaz"] });
+  for (const prefix of ["192.168.7.0/24", "0.0.0.0/0"]) await api("POST", `${tenant}/routes`, { prefix, via: "nas" });
+  await api("PUT", `${tenant}/policy`, {
+    routers: "separate",
+    subnets: { items: [{ name: "printers", prefixes: ["192.168.7.16/28"] }] },
+    rules: [
+      ...RULES,
+      { name: "printing", from: ["group:staff"], to: ["subnet:printers"], allow: ["tcp/631"] },
+      { name: "browsing", from: ["any"], to: ["internet"], allow: ["tcp/80", "tcp/443"] },
+      { name: "backups", from: ["tag:db"], to: ["tag:storage"], allow: ["tcp/873"] },
+      { name: "db-admin", from: ["group:operations"], to: ["tag:db"], allow: ["tcp/5432"] },
+      {
+        name: "no-contractor-files",
+        description: "Contractors get their files by email",
+        from: ["group:contractors"],
+        to: ["tag:storage"],
+        deny: ["all"],
+      },
+    ],
+  });
+}

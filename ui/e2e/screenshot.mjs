@@ -2,16 +2,16 @@
 import assert from "node:assert/strict";
 import { statSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { appJoin, companyCreate, PASSWORD } from "./company.mjs";
+import { appJoin, companyCreate, departmentsCreate, PASSWORD } from "./company.mjs";
 import { flowsReport, WORKDAY } from "./flows.mjs";
 import { api, controller, logIn, page, settled, step } from "./stage.mjs";
 
 const PICTURE_BYTES_MAX = 150_000;
 
-async function pictureSave(name) {
+async function pictureSave(name, clip) {
   const path = fileURLToPath(new URL(`../../docs/images/${name}.png`, import.meta.url));
   await settled();
-  await page.screenshot({ path, animations: "disabled" });
+  await page.screenshot({ path, clip, animations: "disabled" });
   assert(statSync(path).size < PICTURE_BYTES_MAX, `${name}.png is too large for the manual`);
 }
 
@@ -37,6 +37,16 @@ step("the Traffic page is saved", async () => {
   await page.getByRole("table", { name: "Flows" }).waitFor();
   await page.getByRole("heading", { name: "Over time" }).evaluate((heading) => heading.scrollIntoView());
   await pictureSave("web-ui-traffic");
+});
+
+step("the access map is saved", async () => {
+  await departmentsCreate();
+  await page.setViewportSize({ width: 1300, height: 900 });
+  await page.goto(`${controller.url}#/main/~access?show=map`);
+  await page.getByRole("button", { name: /^Allowed in part/ }).press("Enter");
+  await pictureSave("web-ui-access-map", { x: 224, y: 192, width: 1060, height: 684 });
+  for (const { id } of (await api("GET", "/tenants/main/routes")).items)
+    await api("DELETE", `/tenants/main/routes/${id}`);
 });
 
 step("the list of machines at an earlier time is saved", async () => {

@@ -65,11 +65,12 @@ export const Rows = ({ children }: { children: ReactNode }) => (
   </div>
 );
 
+/** On an upright phone, eight or more tabs form rows of five. */
 export const SectionTabs = ({ label, children }: { label: string; children: ReactNode }) => (
   <div className="gutter mb-4 shrink-0 phone:mb-2 phone:px-2">
     <nav
       aria-label={label}
-      className="flex flex-wrap gap-x-5 border-b phone:justify-around phone:gap-x-0 phone:text-xs"
+      className="flex flex-wrap gap-x-5 border-b phone:justify-around phone:gap-x-0 phone:text-xs max-sm:has-[>:nth-child(8)]:grid max-sm:grid-cols-5 max-sm:justify-items-center"
     >
       {children}
     </nav>

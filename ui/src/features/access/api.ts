@@ -55,7 +55,13 @@ export function useExplanation(tenant: string, from: string, to: string, port = 
 
 /** Reads the page of a replay that begins at `offset`. */
 export type ReplayReader = (offset: number) => Promise<FlowReplay | undefined>;
-export type PagedPreview = PolicyPreview & { readReplay?: ReplayReader };
+
+export interface PreviewedDraft {
+  tenant: string;
+  body: Partial<PolicySetRequest>;
+}
+
+export type PagedPreview = PolicyPreview & { readReplay?: ReplayReader; draft?: PreviewedDraft };
 
 /** The first request has no `replayOffset`, which an earlier controller may refuse. */
 async function readPreview(
@@ -66,7 +72,11 @@ async function readPreview(
 ): Promise<PagedPreview> {
   const readReplay = async (replayOffset: number) =>
     (await call(api.policyPreview, { tenant, replay, replayOffset }, { body })).replay;
-  return { ...(await call(api.policyPreview, { tenant, replay }, { body, signal })), readReplay };
+  return {
+    ...(await call(api.policyPreview, { tenant, replay }, { body, signal })),
+    readReplay,
+    draft: { tenant, body },
+  };
 }
 
 /** A dry run of an edit, which is passed as JSON. */

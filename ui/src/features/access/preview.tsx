@@ -13,6 +13,7 @@ import { useDebounced, useShortcut } from "../../lib/hooks";
 import { type PagedPreview, usePolicyRefresh, usePreview } from "./api";
 import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { type Edit, editApply, editIsStale, editStored, type Fault, faultOf } from "./edit";
+import { DraftMap } from "./map/draft";
 import { Replay } from "./replay";
 import { Small } from "./small";
 import { Warnings } from "./warnings";
@@ -193,6 +194,8 @@ export function RollbackChoice(props: CheckboxProps) {
 }
 
 export function Preview({ found, verb }: { found: PagedPreview | undefined; verb: string }) {
+  // The map stays open while the next draft is calculated.
+  const [mapBy, setMapBy] = useState("");
   if (!found) {
     return (
       <p role="status" className="bg-ground px-4 py-2.5 text-muted">
@@ -212,6 +215,9 @@ export function Preview({ found, verb }: { found: PagedPreview | undefined; verb
         {ssh && ` ${sshPreviewText(ssh)}`}
       </p>
       <Changes title="Access" {...{ losses, gains }} />
+      {found.draft && losses.length + gains.length > 0 && (
+        <DraftMap draft={found.draft} by={mapBy} onChange={setMapBy} />
+      )}
       {ssh && <Changes title="SSH access" losses={ssh.losses} gains={ssh.gains} />}
       {found.replay && <Replay replay={found.replay} read={found.readReplay} />}
       <Warnings all={warnings} className="border-t" />

@@ -20,6 +20,7 @@ import { draftParse } from "./draft";
 import { externalSelectors, routedPrefixes, subnetsOf } from "./external";
 import { importOpen } from "./import";
 import { selectorsKnown, useMachinesNamed } from "./known";
+import { AccessMap } from "./map/view";
 import { RoutersMode } from "./routers";
 import { portsKnown } from "./rule-form";
 import { type Open, RuleList } from "./rules";
@@ -35,6 +36,7 @@ import { WhoReaches } from "./who";
 
 const TABS = {
   rules: "Rules",
+  map: "Map",
   ssh: "SSH",
   groups: "Groups",
   services: "Services",
@@ -168,6 +170,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
         {isPolicyTab && !lists && (policy.error ? <Failed {...policy} /> : <Skeleton rows={6} />)}
         {tab === "rules" && lists && <RuleList {...lists} />}
         {showsFlows && usage.error && <Failed {...usage} />}
+        {tab === "map" && rules && <AccessMap {...{ tenant, route, selectors, showsUsers }} policy={rules} />}
         {tab === "ssh" && lists && (
           <Rows>
             <SshRuleList {...lists} />

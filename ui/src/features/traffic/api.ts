@@ -5,8 +5,9 @@ import { optionOf } from "../../lib/filter";
 import { OBSERVED, periodShown } from "../../live/observations";
 import { useCall } from "../../live/queries";
 import { hasFlowLogs, useCvlans } from "../cvlan/model";
+import { GROUPINGS } from "../diagram/diagram";
 import { mayReadFlows } from "../user/model";
-import { type FlowFilter, GROUPINGS, SORTS, VERDICTS } from "./model";
+import { type FlowFilter, SORTS, VERDICTS } from "./model";
 
 function paramsOf(tenant: string, filter: FlowFilter) {
   const { from, to, involving, port, rule, verdict } = filter;

@@ -16,13 +16,6 @@ export const VERDICTS = [
   ["deny", "Denied"],
 ] as const;
 
-export const GROUPINGS = [
-  ["tag", "Tag"],
-  ["group", "Group"],
-  ["user", "User"],
-  ["node", "Machine"],
-] as const;
-
 export const SORTS = [
   ["last", "Last seen"],
   ["connections", "Connections"],
@@ -36,6 +29,8 @@ export const isFiltered = (filter: FlowFilter) =>
   Object.entries(filter).some(([name, value]) => name in UNFILTERED && value !== "");
 
 export const isDenied = ({ verdict }: { verdict: string }) => verdict === "deny";
+
+export const connectionsOf = ({ connections }: FlowEdge) => Number(connections);
 
 export const portText = (port: string) => (port === "many" ? "many ports" : port);
 

@@ -7,8 +7,8 @@ import { routeParse } from "../../lib/route";
 import { draftHref, draftParse } from "../access/draft";
 import { replayText } from "../access/words";
 import { cvlanFold } from "../cvlan/model";
-import { layoutOf } from "./layout";
-import { draftOf, edgesShown, FLOW_FILTER, isDenied, portsText, startsText, trafficHref } from "./model";
+import { layoutOf } from "../diagram/layout";
+import { connectionsOf, draftOf, edgesShown, FLOW_FILTER, isDenied, portsText, startsText, trafficHref } from "./model";
 import { axisOf, periodOf, ticksOf } from "./periods";
 
 const edge = (from: string, to: string, more: Partial<FlowEdge> = {}) => ({
@@ -46,7 +46,7 @@ it.each([
 
 it.each([1, 5, 20, 500])("%i lines end in their boxes, and neither boxes nor labels overlap", (length) => {
   const lane = 26;
-  const { height, sources, destinations, lines } = layoutOf(mesh(length), lane);
+  const { height, sources, destinations, lines } = layoutOf(mesh(length), lane, connectionsOf);
   for (const boxes of [sources, destinations]) {
     for (const [at, box] of boxes.entries()) expect(box.top + box.height).toBeLessThan(boxes[at + 1]?.top ?? height);
   }
@@ -62,7 +62,7 @@ it.each([1, 5, 20, 500])("%i lines end in their boxes, and neither boxes nor lab
 });
 
 it("the layout removes avoidable crossings", () => {
-  const { lines } = layoutOf([edge("a", "x"), edge("b", "y"), edge("c", "x"), edge("b", "z")], 26);
+  const { lines } = layoutOf([edge("a", "x"), edge("b", "y"), edge("c", "x"), edge("b", "z")], 26, connectionsOf);
   const starts = lines.map(({ fromY }) => fromY);
   expect(starts).toEqual(starts.toSorted((a, b) => a - b));
 });

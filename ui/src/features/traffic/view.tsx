@@ -4,7 +4,7 @@ import type { Tenant, User } from "../../api/types";
 import type { FlowEdge, FlowGraph } from "../../gen/cvlan/v1/flow";
 import { Button } from "../../kit/button";
 import { Filters, PeriodFilter, Segments, SelectFilter, TextFilter } from "../../kit/filters";
-import { Pager, usePages } from "../../kit/pager";
+import { Pager } from "../../kit/pager";
 import { Empty, PageBody, PageHead } from "../../kit/panel";
 import { Section } from "../../kit/section";
 import { NoRows, QueryState } from "../../kit/table";
@@ -15,10 +15,12 @@ import { draftHref } from "../access/draft";
 import { selectorsKnown, useMachinesNamed } from "../access/known";
 import { SuggestButton } from "../access/suggest";
 import { hasFlowLogs, useCvlans } from "../cvlan/model";
+import { GROUPINGS } from "../diagram/diagram";
+import { useLinePages } from "../diagram/pages";
 import { mayManageNetworks, mayReadFlows } from "../user/model";
 import { useFlowGraph } from "./api";
 import { Coverage } from "./coverage";
-import { LegendEntry, TrafficDiagram } from "./diagram";
+import { TrafficDiagram } from "./diagram";
 import { FlowTable } from "./flows";
 import { TrafficIntro } from "./intro";
 import {
@@ -27,7 +29,6 @@ import {
   edgeText,
   FLOW_FILTER,
   type FlowFilter,
-  GROUPINGS,
   isFiltered,
   SORTS,
   trafficHref,
@@ -37,8 +38,6 @@ import {
 import { axisOf } from "./periods";
 import { TimeAxis } from "./time-axis";
 
-/** More lines at once would cross too often to follow. */
-const DIAGRAM_LINES = 20;
 const TABLE_ROWS = 50;
 
 export function TrafficView({ user, tenant, route }: { user: User; tenant: Tenant; route: Route }) {
@@ -132,34 +131,20 @@ function FlowFilters({ tenant, filter, href }: RecordsProps) {
 
 function Graph({ graph, ...props }: RecordsProps & { graph: FlowGraph }) {
   const { filter, href } = props;
-  const pages = usePages(filter);
   const all = edgesShown(graph.edges, filter);
+  const { edges, pager, range } = useLinePages(all, filter);
   if (all.length === 0) {
     const what = isFiltered(filter) ? "No recorded connection matches" : "No connections were recorded";
     return <NoRows>{what} in this period. Machines report once a minute.</NoRows>;
   }
 
-  // A later response can have fewer pages.
-  const start = Math.min(pages.index, Math.ceil(all.length / DIAGRAM_LINES) - 1) * DIAGRAM_LINES;
-  const end = Math.min(all.length, start + DIAGRAM_LINES);
   const omitted = graph.edgeCount - graph.edges.length;
   const rest = omitted > 0 ? ` Use the filters to find ${count(omitted)} more.` : "";
   const selected = all.filter(({ from, to }) => all.length === 1 || (from === filter.from && to === filter.to));
   return (
     <>
-      <Pager
-        pages={pages}
-        next={end < all.length ? String(end) : ""}
-        text={`Lines ${start + 1}–${end} of ${count(all.length)}, the busiest first.${rest}`}
-      />
-      <div className="grid grid-cols-1 gap-2 border-b px-4 py-3">
-        <TrafficDiagram edges={all.slice(start, end)} href={href} />
-        <p className="flex flex-wrap justify-center gap-x-5 text-center text-xs text-muted">
-          <LegendEntry />
-          <LegendEntry denied />
-          <span>Thicker lines have more connections. Select a line or a box for its flows.</span>
-        </p>
-      </div>
+      <Pager {...pager} text={`${range}, the busiest first.${rest}`} />
+      <TrafficDiagram {...{ edges, href }} />
       {selected.map((edge) => (
         <SelectedEdge key={edge.verdict} {...props} edge={edge} />
       ))}

@@ -1,8 +1,13 @@
 /**
- * The vertical layout of the traffic diagram, in pixels. Sources are on the left, and destinations on the right. Each
+ * The vertical layout of a diagram, in pixels. Sources are on the left, and destinations on the right. Each
  * line has its own lane at its destination, so labels never overlap.
  */
-import type { FlowEdge } from "../../gen/cvlan/v1/flow";
+
+export interface Edge {
+  from: string;
+  to: string;
+  verdict: string;
+}
 
 export type Side = "from" | "to";
 
@@ -13,8 +18,8 @@ export interface Box {
   height: number;
 }
 
-export interface Line {
-  edge: FlowEdge;
+export interface Line<Item> {
+  edge: Item;
   fromY: number;
   toY: number;
   thickness: number;
@@ -26,8 +31,8 @@ const BOX_GAP = 8;
 const SOURCE_LANE = 11;
 const THICKNESS_MIN = 1.5;
 const THICKNESS_MAX = 9;
-/** A line with few connections stays thin, even if it is the only one. */
-const THICKEST_CONNECTIONS_MIN = 1_000;
+/** A line with little weight stays thin, even if it is the only one. */
+const THICKEST_WEIGHT_MIN = 1_000;
 const SORT_ROUNDS = 4;
 
 const OPPOSITE = { from: "to", to: "from" } as const;
@@ -37,9 +42,9 @@ const sum = (values: readonly number[]) => values.reduce((total, value) => total
 type Order = Record<Side, string[]>;
 
 /** The edges in depth-first order, which keeps unconnected parts of the graph apart. */
-function walk(edges: readonly FlowEdge[]): FlowEdge[] {
-  const visited = new Set<FlowEdge>();
-  const visit = (edge: FlowEdge) => {
+function walk(edges: readonly Edge[]): Edge[] {
+  const visited = new Set<Edge>();
+  const visit = (edge: Edge) => {
     if (visited.has(edge)) return;
     visited.add(edge);
     edges.filter(({ from, to }) => from === edge.from || to === edge.to).forEach(visit);
@@ -49,7 +54,7 @@ function walk(edges: readonly FlowEdge[]): FlowEdge[] {
 }
 
 /** Reduces crossings with the barycentre heuristic: each box moves to the mean position of its peers. */
-function orderOf(edges: readonly FlowEdge[]): Order {
+function orderOf(edges: readonly Edge[]): Order {
   const selectors = (side: Side) => [...new Set(edges.map((edge) => edge[side]))];
   const order = { from: selectors("from"), to: selectors("to") };
   for (let round = 0; round < SORT_ROUNDS; round += 1) {
@@ -65,7 +70,7 @@ function orderOf(edges: readonly FlowEdge[]): Order {
 }
 
 /** The boxes of one side, each with its edges from top to bottom. */
-function columnOf(edges: readonly FlowEdge[], order: Order, side: Side, lane: number) {
+function columnOf<Item extends Edge>(edges: readonly Item[], order: Order, side: Side, lane: number) {
   const other = OPPOSITE[side];
   const sorted = edges.toSorted((a, b) => order[other].indexOf(a[other]) - order[other].indexOf(b[other]));
   const groups = order[side].map((selector) => {
@@ -76,10 +81,10 @@ function columnOf(edges: readonly FlowEdge[], order: Order, side: Side, lane: nu
 }
 
 /** Spreads a column evenly over the diagram's height. */
-function spread(column: ReturnType<typeof columnOf>, total: number) {
+function spread<Item extends Edge>(column: ReturnType<typeof columnOf<Item>>, total: number) {
   const gap = BOX_GAP + (total - column.height) / column.groups.length;
   const boxes: Box[] = [];
-  const lanes = new Map<FlowEdge, number>();
+  const lanes = new Map<Item, number>();
   let next = gap / 2;
   for (const { selector, own, height } of column.groups) {
     const top = Math.round(next);
@@ -92,7 +97,7 @@ function spread(column: ReturnType<typeof columnOf>, total: number) {
 }
 
 /** `lane` is the height that a label needs. */
-export function layoutOf(edges: readonly FlowEdge[], lane: number) {
+export function layoutOf<Item extends Edge>(edges: readonly Item[], lane: number, weightOf: (edge: Item) => number) {
   const order = orderOf(walk(edges));
   const left = columnOf(edges, order, "from", SOURCE_LANE);
   const right = columnOf(edges, order, "to", lane);
@@ -100,9 +105,9 @@ export function layoutOf(edges: readonly FlowEdge[], lane: number) {
   const sources = spread(left, height);
   const destinations = spread(right, height);
 
-  const busiest = Math.max(THICKEST_CONNECTIONS_MIN, ...edges.map(({ connections }) => Number(connections)));
-  const lines = [...destinations.lanes].map(([edge, toY]): Line => {
-    const share = Math.sqrt(Number(edge.connections) / busiest);
+  const heaviest = Math.max(THICKEST_WEIGHT_MIN, ...edges.map(weightOf));
+  const lines = [...destinations.lanes].map(([edge, toY]): Line<Item> => {
+    const share = Math.sqrt(weightOf(edge) / heaviest);
     const thickness = THICKNESS_MIN + (THICKNESS_MAX - THICKNESS_MIN) * share;
     return { edge, fromY: sources.lanes.get(edge) ?? 0, toY, thickness };
   });

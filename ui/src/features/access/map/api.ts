@@ -1,0 +1,22 @@
+import { keepPreviousData, useQuery } from "@tanstack/react-query";
+import { call } from "../../../api/call";
+import * as api from "../../../gen/api";
+import { optionOf } from "../../../lib/filter";
+import { useItem } from "../../../live/queries";
+import { GROUPINGS } from "../../diagram/diagram";
+import type { PreviewedDraft } from "../api";
+import type { MapFilter } from "./model";
+
+export function usePolicyGraph(tenant: string, filter: MapFilter) {
+  const key = ["policy-evaluations", tenant, "graph", JSON.stringify(filter)];
+  const params = { tenant, ...filter, by: optionOf(GROUPINGS, filter.by) };
+  return useItem(key, api.policyGraphGet, params, { placeholderData: keepPreviousData });
+}
+
+export const useDraftGraph = ({ tenant, body }: PreviewedDraft, by: string) =>
+  useQuery({
+    queryKey: ["policy-preview", tenant, "graph", body, by],
+    queryFn: ({ signal }) => call(api.policyGraphPreview, { tenant, by: optionOf(GROUPINGS, by) }, { body, signal }),
+    placeholderData: keepPreviousData,
+    gcTime: 0,
+  });
