@@ -14,7 +14,7 @@ pub enum EdgeVerdict {
     Loss,
     /// The draft opens them.
     Gain,
-    /// A deny overrides an allow. They are closed with and without the draft.
+    /// A deny matches them, and overrides an allow for at least one pair. They are closed with and without the draft.
     Deny,
     /// They are open with and without the draft.
     Allow,
@@ -82,7 +82,11 @@ impl EdgeQuestion<'_> {
             let operands = matching.iter().filter_map(|at| self.rules.get(at)).map(|it| &it.ports);
             budget.spend_on_ports(operands.chain([&access.ports, self.ports]))?;
             let ports = intersect(&self.ports_with_verdict(matching), self.ports);
-            access.ports.add(&intersect(&ports, &self.ports_of(matching.iter().filter(is_cause))));
+            let mut caused = intersect(&ports, &self.ports_of(matching.iter().filter(is_cause)));
+            if self.verdict == EdgeVerdict::Deny {
+                caused = intersect(&caused, &self.ports_with_effect(matching, Effect::Allow));
+            }
+            access.ports.add(&caused);
             matched.add(matching);
             results.push((ports, pairs.unsigned_abs()));
         }
@@ -111,15 +115,14 @@ impl EdgeQuestion<'_> {
             EdgeVerdict::Loss => before.without(&after),
             EdgeVerdict::Gain => after.without(&before),
             EdgeVerdict::Allow => intersect(&before, &after),
-            EdgeVerdict::Deny => {
-                let allows = matching.iter().filter(|at| {
-                    self.rules
-                        .get(*at)
-                        .is_some_and(|it| it.after && it.rule.effect == Effect::Allow)
-                });
-                self.ports_of(allows).without(&after).without(&before)
-            }
+            EdgeVerdict::Deny => self.ports_with_effect(matching, Effect::Deny).without(&before),
         }
+    }
+
+    fn ports_with_effect(&self, matching: &Bits, effect: Effect) -> Ports {
+        self.ports_of(matching.iter().filter(|at| {
+            self.rules.get(*at).is_some_and(|it| it.after && it.rule.effect == effect)
+        }))
     }
 
     fn ports_of(&self, rules: impl Iterator<Item = usize>) -> Ports {

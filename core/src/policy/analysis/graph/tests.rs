@@ -71,6 +71,8 @@ struct Explained<'s> {
     ends: [&'s Sample<'s>; 2],
     policies: [&'s Policy; 2],
     ports: BTreeMap<EdgeVerdict, Ports>,
+    /// The ports of its allow rules after the change.
+    allowed: Ports,
     rules: BTreeSet<String>,
 }
 
@@ -79,20 +81,22 @@ impl<'s> Explained<'s> {
         let [before, after] =
             policies.map(|it| explain(it, &ends[0].subject, &ends[1].subject, NOW_MS));
         let mut allowed = Ports::default();
-        after
-            .rules
-            .iter()
-            .filter(|it| it.rule.effect == Effect::Allow)
-            .for_each(|it| allowed.add(&it.ports));
+        let mut denied = Ports::default();
+        for found in &after.rules {
+            match found.rule.effect {
+                Effect::Allow => allowed.add(&found.ports),
+                Effect::Deny => denied.add(&found.ports),
+            }
+        }
         let ports = BTreeMap::from([
             (EdgeVerdict::Loss, before.open.without(&after.open)),
             (EdgeVerdict::Gain, after.open.without(&before.open)),
-            (EdgeVerdict::Deny, allowed.without(&after.open).without(&before.open)),
+            (EdgeVerdict::Deny, denied.without(&before.open)),
             (EdgeVerdict::Allow, intersect(&before.open, &after.open)),
         ]);
         let rules =
             before.rules.iter().chain(&after.rules).map(|it| it.rule.name.to_string()).collect();
-        Self { ends, policies, ports, rules }
+        Self { ends, policies, ports, allowed, rules }
     }
 
     fn has_end_in(&self, end: usize, set: &Term) -> bool {
@@ -243,7 +247,10 @@ fn the_graph_agrees_with_explain_at_scale() {
             }
             for verdict in VERDICTS.into_iter().filter(|it| it.is_change() || draft.is_none()) {
                 let edges = found.edges.iter().filter(|it| it.verdict == verdict && pair.is_on(it));
-                let expected = intersect(&pair.ports[&verdict], &query.ports);
+                let mut expected = intersect(&pair.ports[&verdict], &query.ports);
+                if verdict == EdgeVerdict::Deny {
+                    expected = intersect(&expected, &pair.allowed);
+                }
                 let missing = edges.fold(expected, |rest, edge| rest.without(&edge.access.ports));
                 assert!(missing.is_empty(), "{what}: no edge has {verdict:?} {missing}");
             }
@@ -257,9 +264,14 @@ fn a_rule_has_the_fewest_edges_that_the_grouping_allows() {
     let open = "open allow all from any to same-cvlan";
     let dba = "dba allow postgres from group:dba to tag:db";
     let closed = "closed deny tcp/22 from tag:ci to tag:db";
-    let cases: [(&str, &[&str], &[&str]); 6] = [
+    let cases: [(&str, &[&str], &[&str]); 7] = [
         ("tag", &[open], &["allow any to any: all, 12 of 12, by open"]),
         ("tag", &[closed], &[]),
+        (
+            "tag",
+            &[dba, "shut deny all from any to tag:db"],
+            &["deny any to tag:db: tcp/5432, 3 of 3, by shut dba"],
+        ),
         (
             "tag",
             &[open, closed],
