@@ -183,11 +183,13 @@ impl AddressPlan {
 
     fn add_range(&mut self, own: &IpNet, peers: &BTreeSet<IpAddr>, host: &HostNetwork) {
         let range = own.trunc();
-        // Tailscale has a route for each IPv4 peer, so its own address stands for no larger network.
+        // If Tailscale has a route for each IPv4 peer, its own address stands for no larger network.
         let tailnet = host.tailnet.addresses().filter(|it| it.is_ipv4() && range.contains(it));
         let tailnet = BTreeSet::from_iter(tailnet);
         let mut networks = overlapping(&range, host);
-        networks.retain(|network| !(is_host(network) && tailnet.contains(&network.addr())));
+        if !host.tailnet.subnets.iter().any(|route| route.contains(&range)) {
+            networks.retain(|network| !(is_host(network) && tailnet.contains(&network.addr())));
+        }
         let covered = is_covered(&range, &networks);
         let needed = needed(&range, &networks, covered, peers, host);
         if networks.is_empty() && needed.is_empty() && tailnet.is_empty() {
@@ -844,6 +846,13 @@ mod tests {
         }
         let codes = Vec::from_iter(plan.conflicts.iter().map(Conflict::code));
         assert_eq!(codes, ["peer_address_needed", TAILSCALE_CONFLICT, TAILSCALE_CONFLICT]);
+
+        // One route for the whole tailnet hides its addresses, so only the peers enter the tunnel.
+        let tailnet = crate::Tailnet::new(host.tailnet.own.clone(), list::<IpNet>("100.64.0.0/10"));
+        let host = HostNetwork { tailnet: tailnet.into(), ..host };
+        let plan = AddressPlan::new(&own, &peers, &BTreeSet::new(), &PrefixTable::default(), &host);
+        let targets = ["100.64.0.3", "100.64.0.99"].map(|it| target(&plan.routing.routes, it));
+        assert_eq!(targets, [Tunnel, Outside]);
     }
 
     #[test]

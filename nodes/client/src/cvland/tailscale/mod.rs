@@ -127,7 +127,7 @@ impl Coexistence {
 
     async fn apply(&mut self, chain: &InputChain, networks: &Networks) -> Result<(), FilterError> {
         let name = self.table.name();
-        let old_rules = chain.rules_with(name);
+        let mut old_rules = chain.rules_with(name);
         let listing = self.table.rules().await.ok();
         let Some(drop_rule) = chain.drop_rule().filter(|_| !networks.addresses.is_empty()) else {
             if listing.is_some() || !old_rules.is_empty() {
@@ -141,6 +141,7 @@ impl Coexistence {
         let is_intact =
             old_rules.len() == desired.matches.len() && listing.as_ref() == Some(&self.listing);
         if !is_intact || self.applied.as_ref() != Some(&desired) {
+            old_rules.extend(chain.restored_returns(&desired.matches));
             self.table.apply(&desired.script(name, drop_rule, &old_rules)).await?;
             if self.applied.replace(desired).is_none() {
                 tracing::info!("exempted {} from Tailscale's anti-spoofing rule", self.ifname);

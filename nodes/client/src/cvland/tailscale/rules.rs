@@ -15,7 +15,7 @@ const CHROME_OS_RANGE: &str = "100.115.92.0/23";
 pub(super) struct Exemption {
     /// The matches that skip Tailscale's rule. Their verdict is `return`, so the host's firewall still decides.
     pub matches: Vec<String>,
-    /// The rules that replace Tailscale's. They drop only packets that Tailscale would have dropped.
+    /// The rules that replace Tailscale's. They drop only packets that Tailscale's rule matches.
     checks: Vec<String>,
 }
 
