@@ -45,13 +45,21 @@ fn of_default_role(provider: &Provider) -> Option<AccessWarning> {
 }
 
 fn of_known_password(limits: Limits<'_>, reset: &Entry) -> Option<AccessWarning> {
-    let user = limits.state.users.get(&UserId::of(&reset.key.detail)).filter(|it| !it.disabled)?;
+    let user = limits
+        .state
+        .users
+        .get(&UserId::of(&reset.key.detail))
+        .filter(|it| !it.disabled && limits.may_have_acted_as(it))?;
     let right = match user.role {
         Role::Basic => format!("whom SSH rule {} matches", limits.ssh_rule_of(user)?),
         role => format!("who has the role {}", role.as_str()),
     };
+    let remedy = match user.identity {
+        None => "set a new password and check the user's machines",
+        Some(_) => "delete the machines that were added with that password",
+    };
     let detail = format!(
-        "the help desk ({}) has set the password of user {}, {right}; as a tenantadmin, set a new password and check the user's machines",
+        "the help desk ({}) has set the password of user {}, {right}; as a tenantadmin, {remedy}",
         reset.author, user.name
     );
     Some(AccessWarning {

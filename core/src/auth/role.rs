@@ -79,6 +79,12 @@ impl Role {
         }
     }
 
+    /// Returns true if this role exceeds what `other` grants. `member` and `helpdesk` each can change something that the
+    /// other cannot, so each exceeds the other.
+    pub fn exceeds(self, other: Self) -> bool {
+        self.rank() > other.rank() || (self, other) == (Self::Helpdesk, Self::Member)
+    }
+
     pub fn of(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|r| r.as_str() == text)
     }

@@ -206,7 +206,7 @@ impl Outcome<'_> {
             true => self.named.is_change_set() && !user.disabled,
             false => !user.is_deactivated(),
         });
-        let is_raised = user.role.rank() > old.role.rank();
+        let is_raised = user.role.exceeds(old.role);
         let demotions =
             tenant.ledger.firm_demotions_undone(user.id, user.role).filter(|_| is_raised);
         let mut undone = disablings.iter().chain(demotions);

@@ -55,7 +55,7 @@ impl Observer<'_> {
                 }
             }
             Kind::Linked(e) => {
-                self.lift(&EntryKey::known_password(&e.user_id));
+                self.end_known_password(&e.user_id);
                 let Some(identity) = e.identity.as_ref().map(Identity::from_proto) else { return };
                 let user = find(&e.user_id).filter(|it| it.provider() != Some(identity.provider));
                 user.into_iter().for_each(|it| self.detach_disablings(it));
@@ -90,6 +90,15 @@ impl Observer<'_> {
             self.record(key);
         } else {
             self.lift(&key);
+        }
+    }
+
+    /// The entry stays, because the machines that were added with the password do.
+    fn end_known_password(&mut self, user: &str) {
+        let key = EntryKey::known_password(user);
+        if let Some(reset) = self.tenant.ledger.get(&key).filter(|it| it.values.is_empty()) {
+            let values = vec![self.entry(key).time_ms.to_string()];
+            self.insert(Entry { values, ..Entry::clone(reset) });
         }
     }
 
@@ -216,14 +225,18 @@ impl Observer<'_> {
                 });
             }
         }
-        if role.rank() < user.role.rank() {
+        // For a provider, a higher rank is always a promotion.
+        if role.rank() < user.role.rank() || changed.cause.is_none() && user.role.exceeds(role) {
             let entry = self.entry(EntryKind::Demoted.key(user.id, user.role.as_str()));
             // Below level 9 an event has no cause, and only the provider sets a role that it maps.
             let is_mapped = self.state.system.feature_level < LEVEL_9
                 && role_provider(self.state, user).is_some();
             let fallback = if is_mapped { Source::Login } else { entry.source };
             let source = Source::parse(changed.cause()).unwrap_or(fallback);
-            return self.insert(Entry { source, values, ..entry });
+            self.insert(Entry { source, values: values.clone(), ..entry });
+            if !role.exceeds(user.role) {
+                return;
+            }
         }
 
         for entry in self.tenant.ledger.demotions_undone(user.id, role) {

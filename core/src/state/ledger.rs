@@ -76,7 +76,7 @@ named_enum! {
         FormerUser = "former_user",
         /// A node or its owner, and the subnet of a route that an administrator took from that node.
         RouteRefused = "route_refused",
-        /// The role `helpdesk`, and a user whose password it has set.
+        /// The role `helpdesk`, and a user whose password it has set. If a link has removed that password, the value is its time.
         PasswordKnown = "password_known",
     }
 }
@@ -361,8 +361,7 @@ impl Ledger {
 
     /// The demotions that this role would undo.
     pub fn demotions_undone(&self, user: UserId, role: Role) -> impl Iterator<Item = &Arc<Entry>> {
-        let exceeds =
-            move |granted: &String| Role::of(granted).is_none_or(|it| it.rank() < role.rank());
+        let exceeds = move |granted: &String| Role::of(granted).is_none_or(|it| role.exceeds(it));
         self.of_subject(user.text())
             .filter(move |it| it.key.kind == EntryKind::Demoted && it.values.iter().all(exceeds))
     }

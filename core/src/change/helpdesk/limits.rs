@@ -44,7 +44,10 @@ impl Limits<'_> {
         let key = node.details.authorization();
         match action {
             NodeAction::Disable => Ok(()),
-            NodeAction::Enable => check_own_revocations(name, &self.tenant.disablings_of(node)),
+            NodeAction::Enable => {
+                check_own_revocations(name, &self.tenant.disablings_of(node))?;
+                self.check_no_known_ssh_password(owner)
+            }
             // Only a scheduled expiry is announced. With `--key-expiry now`, an administrator demands a new login.
             NodeAction::Renew if key.is_expired && !key.is_expiry_announced => {
                 let detail = format!(
@@ -70,7 +73,8 @@ impl Limits<'_> {
             }
             (UserAction::Disable, None) => Ok(()),
             (UserAction::Enable, None) => {
-                check_own_revocations(name, &self.state.disablings_of(user))
+                check_own_revocations(name, &self.state.disablings_of(user))?;
+                self.check_no_known_ssh_password(user)
             }
             (UserAction::ResetTotp, None) => self.check_no_known_ssh_password(user),
             (UserAction::ResetPassword, None) => self.ssh_rule_of(user).map_or(Ok(()), |rule| {
@@ -84,6 +88,19 @@ impl Limits<'_> {
     /// The name of an SSH rule whose logins a holder of the user's password could get.
     pub fn ssh_rule_of(self, user: &User) -> Option<String> {
         ssh_rule_of_user(self.tenant, user.id, self.now_ms)
+    }
+
+    /// Returns true if the help desk has set the user's password, or the user has a machine from the time of such a password.
+    pub fn may_have_acted_as(self, user: &User) -> bool {
+        let Some(reset) = self.tenant.ledger.get(&EntryKey::known_password(user.id)) else {
+            return false;
+        };
+        let linked_ms = reset.values.first().and_then(|it| it.parse::<u64>().ok());
+        linked_ms.is_none_or(|end_ms| {
+            self.tenant
+                .nodes_owned_by(user.id)
+                .any(|it| (reset.time_ms..=end_ms).contains(&it.created_ms))
+        })
     }
 
     /// Completes "it …"; `None` for a personal machine.
@@ -102,8 +119,8 @@ impl Limits<'_> {
 
     /// A reset may precede the SSH rule. The help desk could then add a machine as that user, and approve it.
     fn check_no_known_ssh_password(self, user: &User) -> Result<(), Rejection> {
-        let reset = self.tenant.ledger.get(&EntryKey::known_password(user.id));
-        let Some(rule) = reset.and_then(|_| self.ssh_rule_of(user)) else { return Ok(()) };
+        let rule = self.may_have_acted_as(user).then(|| self.ssh_rule_of(user));
+        let Some(rule) = rule.flatten() else { return Ok(()) };
         refuse_for_ssh(format!(
             "give access to {}, because it has set that user's password and SSH rule {rule} matches the user",
             user.name

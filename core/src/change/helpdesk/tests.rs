@@ -4,8 +4,8 @@ use crate::change::ChangeCommand;
 use crate::event::LEVEL_10;
 use crate::group::GroupCommand;
 use crate::node::NodeCommand;
-use crate::state::Status;
 use crate::state::revocations::REVOCATIONS_MAX;
+use crate::state::{Role, Status};
 use crate::testing::fleet::{GROUP, delete, group_of, route_via, token_with, update};
 use crate::testing::own::{ANN, BOB, DAY_MS, LAPTOP, join, office, set_user};
 use crate::testing::policy::set_ssh_rules;
@@ -223,5 +223,47 @@ fn the_role_needs_feature_level_11() {
         assert!(w.when(Actor::System, command.clone()).is_err(), "{command:?}");
         w.raise_level();
         w.ok(command);
+    }
+}
+
+#[test]
+fn an_administrator_can_force_an_expiry_that_has_already_happened() {
+    let mut w = given();
+    w.ok(approve(LAPTOP));
+    w.ok(Command::Node(NodeCommand::AnnounceExpiries { tenant: tenant(1) }));
+    w.now_ms += 2 * DAY_MS;
+    w.ok(Command::Node(NodeCommand::Expire { tenant: tenant(1), ids: vec![node(LAPTOP)] }));
+    w.ok(expiry("now"));
+    check(&mut w, DESK, expiry("renew"), FORBIDDEN);
+}
+
+#[test]
+fn a_machine_from_the_time_of_a_reset_stays_suspect_after_a_link() {
+    let mut w = given();
+    w.now_ms += 1_000;
+    check(&mut w, DESK, password(ANN), Ok(()));
+    join(&mut w, ANN, 11);
+    check(&mut w, DESK, set_laptop(false), Ok(()));
+    w.ok(create_in(tenant(1), 1, json!({})));
+    let request = from_value(json!({"provider": "p1", "subject": "ann"})).unwrap();
+    w.ok(Command::User(UserCommand::Link { tenant: tenant(1), id: user(ANN), request }));
+    set_ssh_rules(&mut w, &["shell as root from user:ann to tag:a"]);
+
+    for command in [approve(11), expiry("renew"), set_laptop(true)] {
+        check(&mut w, DESK, command, SSH_REFUSED);
+    }
+    w.ok(delete(11));
+    check(&mut w, DESK, set_laptop(true), Ok(()));
+}
+
+#[test]
+fn a_change_between_member_and_helpdesk_is_a_demotion_either_way() {
+    let mut w = given();
+    let mut roles = [Role::Helpdesk, Role::Member];
+    for _ in 0..3 {
+        w.ok(set_role(DESK, roles[1].as_str()));
+        let ledger = &w.first_tenant().ledger;
+        assert_eq!(roles.map(|it| ledger.demotions_undone(user(DESK), it).count()), [1, 0]);
+        roles.reverse();
     }
 }

@@ -5,7 +5,7 @@ use crate::id::UserId;
 use crate::policy::selector::{End, Term};
 use crate::state::TenantState;
 
-/// The name of the first such rule.
+/// Names the first such rule, for a message.
 pub(in crate::change) fn ssh_rule_of_user(
     tenant: &TenantState,
     user: UserId,
@@ -18,7 +18,7 @@ pub(in crate::change) fn ssh_rule_of_user(
         nodes.any(|node| clause.matches(Side::Source, NodeInTenant { tenant, node }))
             || may_match_new_machine(tenant, user, &rule.pairs.from)
     })?;
-    Some(rule.name.to_string())
+    Some(format!("{}{}", rule.name, if rule.is_disabled { " (disabled rules count)" } else { "" }))
 }
 
 /// The machine's CVLAN, address and tags are open, so an exception counts only if it names the user or the user's group.

@@ -159,7 +159,8 @@ pub(super) fn change_expiry(node: &Node, expiry: &str) -> Result<Option<Kind>, R
         }
         "now" => {
             let expired = Kind::KeyExpired(v1::NodeKeyExpired { node_id, early: Some(true) });
-            Ok((!current.is_expired).then_some(expired))
+            // A help desk may renew a key that has expired on schedule, until this event.
+            Ok((!current.is_expired || current.is_expiry_announced).then_some(expired))
         }
         "off" => {
             let renewed = Kind::KeyRenewed(v1::NodeKeyRenewed { node_id, key_expires_at: None });

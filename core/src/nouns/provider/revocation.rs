@@ -49,7 +49,9 @@ impl<'t> FormerUser<'t> {
     pub fn limit_role(&self, role: Role) -> Role {
         let granted =
             self.tenant.ledger.firm_demotions_undone(self.id, role).flat_map(|it| &it.values);
-        granted.filter_map(|it| Role::of(it)).min_by_key(|it| it.rank()).unwrap_or(role)
+        let limit =
+            granted.filter_map(|it| Role::of(it)).min_by_key(|it| it.rank()).unwrap_or(role);
+        if limit.exceeds(role) { Role::Basic } else { limit }
     }
 
     /// The groups in which the successor becomes unconfirmed.

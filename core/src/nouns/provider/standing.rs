@@ -86,7 +86,12 @@ impl RoleWriter<'_> {
         {
             return None;
         }
-        Some(self.fact(user, role))
+        // The provider takes `member` away, and an administrator's demotion withholds `helpdesk`.
+        let ledger = self.state.tenants.get(&user.tenant).map(|it| &it.ledger);
+        let has_neither = !is_raise
+            && role.exceeds(user.role)
+            && ledger.is_some_and(|it| it.firm_demotions_undone(user.id, role).next().is_some());
+        Some(self.fact(user, if has_neither { Role::Basic } else { role }))
     }
 
     pub fn fact(&self, user: &User, role: Role) -> Fact {

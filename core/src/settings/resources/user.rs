@@ -97,10 +97,12 @@ fn delete(tenant: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {
 }
 
 fn grants(_: &Outlook<'_>, change: &ResourceChange) -> Grants {
-    let rank = |values: &[String]| Some(Role::of(values.first()?)?.rank());
+    let role = |values: &[String]| Role::of(values.first()?);
     Grants::fields(change, |it| match it.field.as_str() {
         _ if change.action != Action::Update.as_str() => false,
-        "role" => rank(&it.after) > rank(&it.before),
+        "role" => {
+            role(&it.after).is_some_and(|new| role(&it.before).is_none_or(|old| new.exceeds(old)))
+        }
         "disabled" | "totp" => it.after.is_empty(),
         field => field != "name",
     })

@@ -453,6 +453,7 @@ fn every_route_entry_is_complete() {
             || route.path == "/tenants/{t}/policy/convert"
             || route.path == "/tenants/{t}/policy/graph/preview"
             || route.path.ends_with("{webhook}/test")
+            || route.path.ends_with("/helpdesk-actions")
             || route.path.ends_with(":consequences");
         let reads = route.method == "GET" || login || asks || raft;
         assert_eq!(

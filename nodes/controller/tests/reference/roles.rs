@@ -10,7 +10,7 @@ const INTRODUCTION: &str = "\
 Each user and API key has one role. A global role applies to all tenants. Every user of a tenant can add machines of their own.
 
 The roles of a tenant are listed from lowest to highest. That order decides between a provider's role mappings, and defines a demotion.
-A higher role can lack a permission of a lower one.
+A higher role can lack a permission of a lower one. An administrator's change between `member` and `helpdesk` is a demotion in both directions.
 ";
 
 const PERMISSIONS: &str = "\
