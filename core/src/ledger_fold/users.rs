@@ -86,10 +86,10 @@ impl Observer<'_> {
             return;
         }
         let key = EntryKey::known_password(user);
-        if role_of_author(self.state, self.event) == Some(Role::Helpdesk) {
-            self.record(key);
-        } else {
+        if role_of_author(self.state, self.event) != Some(Role::Helpdesk) {
             self.lift(&key);
+        } else if self.ledger.get(&key).is_none() {
+            self.record(key);
         }
     }
 
