@@ -113,7 +113,7 @@ step("a rule that is disabled loses its line at once, and keeps it in the past",
   await live(button(DATABASE), { state: "detached" });
 
   await open(`&at=${revision}`);
-  await button(DATABASE).press("Enter");
+  await button(DATABASE).locator("text").click();
   await selected().getByRole("link", { name: "web-to-db" }).waitFor();
   await shot("access-map-past");
 });
@@ -133,7 +133,7 @@ step("200 rules for 500 machines are paged and filtered, and a cut is reported",
   }));
   await api("POST", `${tenant}/cvlans`, { name: "fleet", ipv4Cidr: "10.80.0.0/22" });
   await api("POST", `${tenant}/nodes:bulk`, { items });
-  await api("PUT", `${tenant}/policy`, { rules });
+  await api("PUT", `${tenant}/policy`, { rules, routers: "separate" });
   await open();
   await page.getByText("Lines 1–20 of 200").waitFor();
   await button("Next").click();
