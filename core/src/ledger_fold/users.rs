@@ -115,6 +115,15 @@ impl Observer<'_> {
         }
     }
 
+    /// A user whom a login created has no external name, so the verified address takes its position.
+    fn deleted_identifiers(&self, deleted: &User, identity: &Identity) -> Vec<String> {
+        let mut identifiers = identifiers_of(self.state, identity);
+        if let Some(external_name) = identifiers.last_mut().filter(|it| it.is_empty()) {
+            external_name.clone_from(&deleted.profile.email_hash);
+        }
+        identifiers
+    }
+
     fn record_identity(&mut self, deleted: &User) {
         let Some(identity) = deleted.identity.as_ref().filter(|_| deleted.is_deactivated()) else {
             return;
@@ -122,7 +131,7 @@ impl Observer<'_> {
         let kind = EntryKind::UserDeleted;
         if self.level >= LEVEL_10 && deleted.is_disabled_by_administrator() {
             // A user who was provisioned again has no subject yet.
-            let mut values = identifiers_of(self.state, identity);
+            let mut values = self.deleted_identifiers(deleted, identity);
             let earlier = entry_of_identity(kind, self.state, self.tenant, identity);
             for (value, earlier) in values.iter_mut().zip(earlier.iter().flat_map(|it| &it.values))
             {
@@ -161,7 +170,7 @@ impl Observer<'_> {
 
         demotions.into_iter().for_each(|it| self.insert(Entry::clone(it)));
         let values =
-            [identifiers_of(self.state, identity), vec![deleted.id.text()], groups].concat();
+            [self.deleted_identifiers(deleted, identity), vec![deleted.id.text()], groups].concat();
         self.record_by_identifiers(EntryKind::FormerUser, identity, &values);
     }
 

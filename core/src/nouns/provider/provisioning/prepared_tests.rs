@@ -6,7 +6,7 @@ use crate::event::LEVEL_10;
 use crate::group::GroupCommand;
 use crate::machine::StateMachine as _;
 use crate::testing::fleet::{GROUP, group_of};
-use crate::testing::provider::{create_in, edit, login};
+use crate::testing::provider::{create_in, edit, login, provider};
 use crate::testing::{World, given, given_at, saved, tenant, user, user_create};
 use crate::user::UserCommand;
 use crate::{Command, Rules};
@@ -94,10 +94,20 @@ fn a_link_by_subject_admits_an_unverified_account_and_still_awaits_the_directory
 }
 
 #[test]
+fn an_unlisted_new_employee_does_not_stop_a_sync() {
+    let mut w = with_provider(given());
+    w.ok(prepare(json!({})));
+    assert_eq!(synced(&mut w, "bob", Some(0)), "create bob, disable ada");
+    assert_eq!(synced(&mut w, "bob ada@x.org", Some(0)), "update ada, enable ada");
+}
+
+#[test]
 fn the_revocation_of_a_deleted_user_continues() {
     let mut w = with_provider(given());
-    w.ok(login(1, "a", "ada@x.org", None));
+    w.ok(login(1, "a", "ada", None));
     let id = find(&w, "ada").id;
+    let email_hash = w.state.providers[&provider(1)].name_hash("ada@x.org");
+    w.ok(Command::User(UserCommand::ReportProfile { id, display_name: String::new(), email_hash }));
     w.ok(Command::User(UserCommand::Disable { tenant: tenant(1), id, tokens: vec![] }));
     w.ok(Command::User(UserCommand::Delete { tenant: tenant(1), id }));
     w.ok(prepare(json!({})));

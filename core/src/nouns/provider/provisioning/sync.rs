@@ -20,9 +20,19 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of existing users whose display name one sync changes. Its revocations must fit into the same log entry.
 const RENAMED_MAX: usize = 1_000;
 
+/// A new employee whom the directory does not list yet has no access to lose, and must not stop the sync of a leaver.
+fn counts_towards_limit(user: &User) -> bool {
+    !user.identity.as_ref().is_some_and(|it| it.awaits_directory && it.subject.is_empty())
+}
+
 /// A truncated export must not lock out the company, so the default is a fifth of the enabled users.
 pub fn max_disabled(state: &State, provider: &Provider, request: &v1::UserSyncRequest) -> u32 {
-    let enabled = || state.provider_users(provider).filter(|user| !user.disabled).count();
+    let enabled = || {
+        state
+            .provider_users(provider)
+            .filter(|user| !user.disabled && counts_towards_limit(user))
+            .count()
+    };
     request.max_disabled.unwrap_or_else(|| (enabled() / 5) as u32)
 }
 
@@ -145,7 +155,10 @@ pub(super) fn decide(
             members.entry(group.to_ascii_lowercase()).or_default().insert(id);
         }
     }
-    let enabled = directory.accounts.iter().filter(|(user, _)| !user.is_deactivated());
+    let enabled = directory
+        .accounts
+        .iter()
+        .filter(|(user, _)| !user.is_deactivated() && counts_towards_limit(user));
     let leaving: Vec<_> = enabled.map(|it| it.0.id).filter(|id| !active.contains(id)).collect();
     let limit = max_disabled(state, provider, request);
     if leaving.len() > limit as usize {
@@ -344,7 +357,8 @@ pub fn describe(after: &State, events: &[Event]) -> v1::UserSyncPlan {
                     plan.changes.push(change("update", &e.user_id, ""));
                 }
                 Kind::Disabled(e) => {
-                    plan.disabled += 1;
+                    plan.disabled +=
+                        u32::from(user(&e.user_id).is_none_or(|it| counts_towards_limit(it)));
                     plan.changes.push(change("disable", &e.user_id, ""));
                 }
                 Kind::RoleChanged(e) => {
