@@ -1,7 +1,7 @@
 /** Describing, disabling and enabling access rules and SSH rules. */
 import assert from "node:assert/strict";
 import { axeCheck } from "./axe.mjs";
-import { api, browserErrors, controller, logIn, page, run, shot, step } from "./stage.mjs";
+import { api, browserErrors, controller, loggedEvent, logIn, page, run, shot, step, watchEvents } from "./stage.mjs";
 
 const slug = `switch-${run}`;
 const path = `/tenants/${slug}`;
@@ -15,6 +15,8 @@ async function submit(button, action, fields = {}) {
   await form.getByRole("button", { name: action }).click();
   await form.waitFor({ state: "detached" });
 }
+
+watchEvents();
 
 step("a tenant with a rule of each kind", async () => {
   await page.goto(controller.url);
@@ -37,7 +39,7 @@ for (const tab of ["rules", "ssh"]) {
     };
     await page.goto(`${controller.url}#/${slug}/~access?show=${tab}`);
     await submit("Disable ops", "Disable ops", { Reason: `audit of ${tab}` });
-    assert.match(JSON.stringify(await api("GET", `${path}/history`)), new RegExp(`audit of ${tab}`));
+    await loggedEvent(`audit of ${tab}`).waitFor();
 
     await submit("Edit ops", "Save", { Name: "admins", Description: TEXT });
     assert.deepEqual(await stored(), [true, TEXT]);

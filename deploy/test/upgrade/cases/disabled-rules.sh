@@ -24,7 +24,7 @@ prints "they are omitted" cvlanctl policy apply -f described.json
 
 # The released leader would drop the field from a forwarded command.
 if [ "$FROM" = 0.4.0 ]; then
-  add_controller 2
+  for number in 2 3; do add_controller $number; done
   key=$(cvlanctl api-key create ci --role tenantadmin -o name)
   follower() { CVLAN_URL=https://192.0.2.2:8443 CVLAN_CA_PIN=$(ca_pin) CVLAN_API_KEY=$key cvlanctl -t acme "$@"; }
   eventually refuses "feature level" follower policy disable within-cvlan

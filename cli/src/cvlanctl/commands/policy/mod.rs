@@ -549,7 +549,7 @@ impl PolicyClient<'_> {
                     .hint("review its nodes, then set that description or omit --yes"));
             }
             print_message(&format!(
-                "group {name} already exists; the rules use its nodes for {description}"
+                "group {name} already exists; the rules use its members for {description}"
             ));
             if let Some(users) = converted.members.get(name) {
                 import.check_members(self.client, (self.t, name), users, &converted).await?;

@@ -109,7 +109,9 @@ impl PolicyClient<'_> {
 
         let has_non_root = rules.iter().any(|rule| rule.r#as.iter().any(|it| it == NON_ROOT));
         let is_named = rules.iter().any(|rule| rule.r#as.iter().any(|it| it == account));
-        SSH_RULE.list(self.global, table_rows(rules))?;
+        let is_plain = rules.iter().all(|rule| rule.description.is_none());
+        let table = SSH_RULE.without_last(self.global, if is_plain { 2 } else { 0 });
+        table.list(self.global, table_rows(rules))?;
         if !is_named {
             print_message(if has_non_root { NON_ROOT_HINT } else { OWN_NAME_HINT });
         }

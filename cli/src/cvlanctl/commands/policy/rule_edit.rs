@@ -20,9 +20,10 @@ pub struct RuleDetails {
 
 #[derive(Args)]
 #[command(mut_arg("yes", |arg| arg.help("Accepted for scripts; this command has no prompt")))]
-pub struct EditedRule {
-    /// Name of the rule
-    rule: String,
+pub struct EditedRules {
+    /// Names of the rules, which change together
+    #[arg(value_name = "RULE", required = true)]
+    rules: Vec<String>,
     #[command(flatten)]
     confirmation: ChangeOptions,
 }
@@ -33,13 +34,13 @@ pub enum EditVerb {
     #[command(after_help = "\
 The effect on traffic is that of a deletion, and the policy's tests must still pass. The rule stays disabled until you \
 run `enable`, or apply a file in which it has `disabled: false`.")]
-    Disable(EditedRule),
+    Disable(EditedRules),
     /// Turn a disabled rule on again
-    Enable(EditedRule),
+    Enable(EditedRules),
     /// Change the description of a rule
     Update {
         #[command(flatten)]
-        target: EditedRule,
+        target: EditedRules,
         /// Purpose of the rule: one line of at most 1024 bytes; "" removes it
         #[arg(long, value_name = "TEXT")]
         description: String,
@@ -68,15 +69,28 @@ impl EditVerb {
             RuleKind::Access => ("rule", &mut request.edit_rules),
             RuleKind::Ssh => ("SSH rule", &mut request.edit_ssh),
         };
-        edits.push(PolicyRuleEdit { name: target.rule.clone(), description, disabled });
+        for name in &target.rules {
+            edits.push(PolicyRuleEdit {
+                name: name.clone(),
+                description: description.clone(),
+                disabled,
+            });
+        }
 
         let result = api.client.call(PolicyUpdate { t: api.t }, &request).await;
-        let policy = result.map_err(explain_rule_fields)?;
+        let policy = result.map_err(|failure| match kind {
+            RuleKind::Access if failure.code == "rule_not_found" => {
+                failure.hint("for an SSH rule, use `cvlanctl policy ssh`")
+            }
+            _ => explain_rule_fields(failure),
+        })?;
         match api.global.output {
-            Format::Name => lines([target.rule.clone()])?,
+            Format::Name => lines(target.rules.clone())?,
             _ => print_policy(api.global, &policy)?,
         }
-        print_message(&format!("{verb} {noun} {}", target.rule));
+        for name in &target.rules {
+            print_message(&format!("{verb} {noun} {name}"));
+        }
         Ok(warnings(&policy))
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::Global;
 use crate::api::parsed::Parsed;
-use crate::commands::policy::output::{RULE, SUBNET, print_policy, subnets, table_rows, warnings};
+use crate::commands::policy::output::{
+    RULE, SUBNET, print_policy, rule_table, subnets, table_rows, warnings,
+};
 use crate::commands::policy::query::print_preview;
 use crate::commands::policy::request::{ChangeOptions, PolicyClient};
 use crate::failure::Failure;
@@ -180,7 +182,8 @@ impl SeparateRouters {
                 match rules.is_empty() {
                     true => print_message("no rule needs a change"),
                     false => {
-                        RULE.list(global, changed_rules(api.annotate(&found).await?.policy))?
+                        let table = rule_table(global, &found.policy.clone().unwrap_or_default());
+                        table.list(global, changed_rules(api.annotate(&found).await?.policy))?
                     }
                 }
                 // `--columns` refers to the table of rules.
