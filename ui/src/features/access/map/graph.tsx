@@ -107,7 +107,9 @@ export function AccessGraph({ graph, query, links }: GraphProps) {
         />
         <Legend entries={mode.legend}>{mode.hint}</Legend>
       </div>
-      {selected && <SelectedLine key={choice?.key} {...{ graph, links }} edge={selected} onClose={close} />}
+      {choice && selected && (
+        <SelectedLine key={choice.key} line={choice.line} {...{ graph, links }} edge={selected} onClose={close} />
+      )}
     </div>
   );
 }

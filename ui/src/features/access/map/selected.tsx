@@ -15,13 +15,21 @@ export interface MapLinks {
 interface SelectedProps {
   graph: PolicyGraph;
   edge: PolicyGraphEdge;
+  /** The edge in the diagram. */
+  line: Element;
   links: MapLinks | undefined;
   onClose: () => void;
 }
 
-export function SelectedLine({ graph, edge, links, onClose }: SelectedProps) {
+export function SelectedLine({ graph, edge, line, links, onClose }: SelectedProps) {
   const panel = useRef<HTMLElement>(null);
-  useEffect(() => panel.current?.focus(), []);
+  useEffect(() => {
+    const label = line.querySelector("rect");
+    if (!panel.current || !label) return;
+    panel.current.focus();
+    const isCovered = label.getBoundingClientRect().bottom > panel.current.getBoundingClientRect().top;
+    if (isCovered) label.scrollIntoView({ block: "center" });
+  }, [line]);
 
   const unlisted = edge.ruleCount - edge.rules.length;
   return (
