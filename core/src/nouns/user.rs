@@ -297,8 +297,11 @@ fn create(new: &NewUser<'_>, meta: &Meta, password_hash: &str) -> Result<Vec<Fac
         return Err(Rejection::invalid("link_invalid", detail));
     }
     if state.user_find(tenant, &name).is_some() || state.users.contains_key(&id) {
-        let remedy =
-            if identity.is_some() { "; link that user, or choose another name" } else { "" };
+        let remedy = if identity.is_some() {
+            "; specify another login name, or link that user if it is the same person"
+        } else {
+            ""
+        };
         return Err(Rejection::conflict(
             "user_exists",
             format!("user {name:?} already exists{remedy}"),
