@@ -67,6 +67,17 @@ fn a_whole_policy_without_the_field_enables_nothing() {
 }
 
 #[test]
+fn the_name_of_a_disabled_rule_disables_no_other_rule_or_new_deny() {
+    let mut w = world();
+    set_rules(&mut w, &[DB, CI]);
+    w.ok(set_disabled(&w, "db", true));
+    let before = w.first_tenant().policy();
+    let shifted = request(&[&CI.replacen("ci", "db", 1), &DB.replacen("db", "next", 1)]);
+    assert_eq!(enabled(&changed(&w, &before, &shifted).unwrap()), "db");
+    assert!(changed(&w, &before, &request(&["db deny all from any to any"])).is_err());
+}
+
+#[test]
 fn an_update_without_the_field_enables_nothing() {
     let wide = |name: &str| rule(&format!("{name} allow all from any to any"));
     let mut stated = rule(DB);

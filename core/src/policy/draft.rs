@@ -84,7 +84,12 @@ impl Draft {
         for (at, item) in rules.iter().enumerate().filter(|(_, rule)| !is_expired(rule, now_ms)) {
             let locate = |error: FieldError| error.at("rule", (at, rules.len()), Some(&item.name));
             let mut rule = parser.rule(item).map_err(locate)?;
-            parser.current.complete(&mut rule, item);
+            // An unchanged deny may stay disabled. The author of a changed one expects it to block.
+            if parser.current.has_equal(&rule) {
+                parser.current.complete(&mut rule, item);
+            } else {
+                parser.complete_single_rule(&mut rule, item)?;
+            }
             if !existing.insert(rule.name.clone()) {
                 return Err(locate(FieldError::new(
                     "name",

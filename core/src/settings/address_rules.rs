@@ -17,7 +17,6 @@ use crate::settings::fields::ResourceKind;
 use crate::state::TenantState;
 use cvlan_proto::v1::{ChangeNote, ResourceChange};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 const OPENS_ACCESS: &str = "address_opens_access";
 
@@ -120,16 +119,18 @@ pub(crate) fn adapt_to_kept_addresses(
         stays
     };
 
-    let mut policy = Policy::clone(&result.policy());
-    let rules = policy.rules.iter().filter_map(|(number, rule)| {
+    let restored = result.policy();
+    let mut policy = Policy::clone(&restored);
+    for (number, rule) in restored.numbered_rules() {
         let mut rule = Rule::clone(rule);
-        adapt(ResourceKind::Rule, &rule.name, rule.effect, &mut rule.pairs)
-            .then(|| (*number, Arc::new(rule)))
-    });
-    policy.rules = rules.collect();
-    let mut ssh = policy.ssh.to_vec();
+        match adapt(ResourceKind::Rule, &rule.name, rule.effect, &mut rule.pairs) {
+            true => policy.insert_rule(*number, rule),
+            false => policy.remove_rule(*number),
+        }
+    }
+    let mut ssh = Vec::from_iter(restored.all_ssh().cloned());
     ssh.retain_mut(|rule| adapt(ResourceKind::SshRule, &rule.name, Effect::Allow, &mut rule.pairs));
-    policy.ssh = ssh.into();
+    policy.set_ssh(ssh.into_iter());
     (!notes.is_empty()).then_some((policy, notes))
 }
 
@@ -144,12 +145,12 @@ fn rule_note(kind: ResourceKind, name: &str, code: &str, detail: String) -> Chan
     }
 }
 
-/// The rules that name addresses. They include those that a rollback may restore at any time.
+/// The rules that name addresses. They include disabled ones, and those that a rollback may restore at any time.
 fn address_rules(before: &TenantState, after: &TenantState, now_ms: u64) -> Vec<AddressRule> {
     let list = |policy: &Policy| {
         let has_address = |pairs: &Pairs| pairs.terms().any(|it| matches!(it, Term::Network(_)));
-        let rules = policy.live(now_ms).filter(|it| has_address(&it.pairs));
-        let ssh = policy.live_ssh(now_ms).filter(|it| has_address(&it.pairs));
+        let rules = policy.unexpired(now_ms).filter(|it| has_address(&it.pairs));
+        let ssh = policy.unexpired_ssh(now_ms).filter(|it| has_address(&it.pairs));
         let rules = rules.map(|it| (ResourceKind::Rule, Rule::clone(it)));
         let all = rules.chain(ssh.map(|it| (ResourceKind::SshRule, Rule::from(it))));
         BTreeMap::from_iter(all.map(|(kind, rule)| ((kind, rule.name.clone()), rule)))

@@ -65,7 +65,17 @@ pub(super) fn member_parts(
     joining.chain(leaving).map(part).collect()
 }
 
-/// How the rules use a term or a service.
+/// A rule that is switched counts as created or deleted. One that stays disabled, or is deleted while disabled, counts as
+/// enabled: otherwise a stale file could change what `policy enable` allows later.
+fn compared_versions<R>(versions: [Option<R>; 2], is_disabled: fn(&R) -> bool) -> [Option<R>; 2] {
+    let [old, new] = &versions;
+    if old.as_ref().is_some_and(is_disabled) && new.as_ref().is_none_or(is_disabled) {
+        return versions;
+    }
+    versions.map(|rule| rule.filter(|it| !is_disabled(it)))
+}
+
+/// How the rules use a term or a service, including the disabled ones.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     /// An allow has it, or a deny excepts it.
@@ -90,7 +100,7 @@ impl Usage {
 pub(super) struct Outlook<'s> {
     pub lookup: Lookup<'s>,
     pub policy: Arc<Policy>,
-    /// The rules that the set changes, before and after, by name. A disabled rule counts as absent.
+    /// The rules that the set changes, before and after, by name.
     rules: BTreeMap<String, [Option<Rule>; 2]>,
     ssh_rules: BTreeMap<String, [Option<SshRule>; 2]>,
     terms: BTreeMap<Term, Usage>,
@@ -132,7 +142,7 @@ impl<'s> Outlook<'s> {
             new.iter().for_each(|rule| outlook.add_usage(rule));
             outlook.rules.insert(
                 item.id.clone(),
-                [old.cloned(), new].map(|rule| rule.filter(|it| !it.is_disabled)),
+                compared_versions([old.cloned(), new], |it| it.is_disabled),
             );
         }
         outlook.add_ssh_rules(&policy, items);
@@ -153,15 +163,12 @@ impl<'s> Outlook<'s> {
             new.iter().for_each(|rule| self.add_usage(&rule.into()));
             self.ssh_rules.insert(
                 item.id.clone(),
-                [old.cloned(), new].map(|rule| rule.filter(|it| !it.is_disabled)),
+                compared_versions([old.cloned(), new], |it| it.is_disabled),
             );
         }
     }
 
     fn add_usage(&mut self, rule: &Rule) {
-        if rule.is_disabled {
-            return;
-        }
         let is_allow = rule.effect == Effect::Allow;
         for End { any_of, except } in [&rule.pairs.from, &rule.pairs.to] {
             for (selectors, grants) in [(any_of, is_allow), (except, !is_allow)] {

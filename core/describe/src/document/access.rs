@@ -240,8 +240,8 @@ pub(super) fn check_omitted_members(
     let (policy, now_ms) = (planner.tenant().policy(), planner.scratch.context.present_ms());
     for OmittedMember { path, group, name } in omitted {
         let term = Term::Group(*group);
-        let rules = policy.live(now_ms).filter(|it| it.restricts(&term)).map(|it| &it.name);
-        let ssh = policy.live_ssh(now_ms).filter(|it| it.restricts(&term)).map(|it| &it.name);
+        let rules = policy.unexpired(now_ms).filter(|it| it.restricts(&term)).map(|it| &it.name);
+        let ssh = policy.unexpired_ssh(now_ms).filter(|it| it.restricts(&term)).map(|it| &it.name);
         if let Some(rule) = rules.chain(ssh).next() {
             return Err(path.locate(widens_access(name, rule)));
         }

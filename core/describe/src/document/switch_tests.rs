@@ -3,7 +3,7 @@
 use super::carrier::{pack_rules, unpack_policy};
 use super::tests::{Documents as _, office, request};
 use cvlan_core::testing::World;
-use cvlan_core::testing::policy::{rule, set_disabled, ssh_rule};
+use cvlan_core::testing::policy::{rule, set_disabled, ssh_rule, update_command};
 use cvlan_proto::v1;
 use serde_json::json;
 
@@ -38,6 +38,15 @@ fn a_stale_file_keeps_each_switch_that_took_access_away() {
         w.restart();
         assert_eq!(w.apply_document(&file(in_file)), [expected]);
     }
+}
+
+#[test]
+fn a_stale_file_does_not_widen_a_rule_while_it_is_disabled() {
+    let mut w = applied(false);
+    w.ok(set_disabled(&w, "open", true));
+    let narrowed = json!({"setRules": [rule("open allow tcp/443 from any to any")]});
+    w.ok(update_command(&w, &serde_json::from_value(narrowed).unwrap()).unwrap());
+    assert_eq!(w.apply_document(&file(None)), ["restriction_kept rule open"]);
 }
 
 #[test]

@@ -35,7 +35,8 @@ impl Definition {
 #[derive(Default)]
 pub(super) struct Inheritance {
     by_name: BTreeMap<Arc<str>, Arc<Rule>>,
-    disabled: BTreeMap<Definition, Arc<Rule>>,
+    /// Of equal rules it has a disabled one. It is empty if no rule is disabled.
+    by_definition: BTreeMap<Definition, Arc<Rule>>,
     /// A disabled rule that the request removes. Any new rule of the request may be its replacement.
     removed: Option<Arc<Rule>>,
     stated_descriptions: BTreeSet<String>,
@@ -46,9 +47,15 @@ pub(super) struct Inheritance {
 impl Inheritance {
     pub fn new(current: impl Iterator<Item = Arc<Rule>>) -> Self {
         let by_name = BTreeMap::from_iter(current.map(|rule| (rule.name.clone(), rule)));
-        let disabled = by_name.values().filter(|rule| rule.is_disabled);
-        let disabled = disabled.map(|rule| (Definition::of(rule), rule.clone())).collect();
-        Self { by_name, disabled, ..Self::default() }
+        let (disabled, enabled): (Vec<_>, Vec<_>) =
+            by_name.values().partition(|rule| rule.is_disabled);
+        let mut by_definition = BTreeMap::new();
+        if !disabled.is_empty() {
+            for rule in enabled.into_iter().chain(disabled) {
+                by_definition.insert(Definition::of(rule), rule.clone());
+            }
+        }
+        Self { by_name, by_definition, ..Self::default() }
     }
 
     pub fn note_removal(&mut self, name: &str) {
@@ -79,13 +86,18 @@ impl Inheritance {
         Some(previous.name.clone())
     }
 
+    /// Returns true if a current rule differs at most in its name, its description and its switch.
+    pub fn has_equal(&self, rule: &Rule) -> bool {
+        self.by_definition.contains_key(&Definition::of(rule))
+    }
+
     fn find_previous(&self, rule: &Rule) -> Option<&Arc<Rule>> {
         let namesake = self.by_name.get(&rule.name);
-        if self.disabled.is_empty() {
+        if self.by_definition.is_empty() {
             return namesake;
         }
         let definition = Definition::of(rule);
         let unchanged = namesake.filter(|it| Definition::of(it) == definition);
-        unchanged.or(self.disabled.get(&definition)).or(namesake).or(self.removed.as_ref())
+        unchanged.or(self.by_definition.get(&definition)).or(namesake).or(self.removed.as_ref())
     }
 }
