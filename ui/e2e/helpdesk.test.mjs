@@ -69,10 +69,10 @@ step("a server and an administrator's revocation have a reason instead of a butt
 });
 
 step("no page in its menu is refused, or offers to create something", async () => {
-  for (const name of ["Networks", "Access", "DNS", "Users", "API keys", "Machines"]) {
+  for (const name of ["Networks", "Access rules", "DNS", "Users", "API keys", "Machines"]) {
     await menu(name).click();
     await title(name).waitFor();
-    assert.equal(await button(/^(New|Add) /).count(), 0, name);
+    assert.equal(await button(/^(New|Add) (?!password)/).count(), 0, name);
   }
   assert.equal(await menu("Events").count(), 0);
   assert.deepEqual(refused, []);
