@@ -132,6 +132,11 @@ export function FormDialog(props: FormDialogProps) {
   const [reason, setReason] = useState("");
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<unknown>();
+  const form = useRef<HTMLFormElement>(null);
+  // The problem is at the end of a form that may be taller than the window.
+  useEffect(() => {
+    if (error) form.current?.scrollIntoView({ block: "end" });
+  }, [error]);
   const submit = async (event: FormEvent) => {
     event.preventDefault();
     if (busy || !ready) return;
@@ -157,7 +162,7 @@ export function FormDialog(props: FormDialogProps) {
   }
   return (
     <Dialog {...rest} busy={busy}>
-      <form onSubmit={submit} noValidate>
+      <form ref={form} onSubmit={submit} noValidate>
         <div className="grid gap-4 px-5 py-4">
           {children}
           {askReason && (

@@ -7,9 +7,9 @@ import { Dialog } from "../../kit/dialog";
 import { Icon, type IconName } from "../../kit/icon";
 import { dialogOpen } from "../../kit/open";
 import { Avatar } from "../../kit/person";
-import { personName } from "../../lib/format";
 import { mayOwnNodes, OWN_HREF } from "../own/model";
 import { UserDialog } from "../user/dialogs";
+import { userTitle } from "../user/model";
 import { TotpDialog } from "./totp";
 
 export function AccountButtons({ user }: { user: User }) {
@@ -23,7 +23,7 @@ export function AccountButtons({ user }: { user: User }) {
       >
         <span className="sr-only">Account: </span>
         <Avatar login={user.name} displayName={user.displayName} />
-        <span className="truncate text-sm font-medium phone:sr-only">{user.displayName ?? personName(user.name)}</span>
+        <span className="truncate text-sm font-medium phone:sr-only">{userTitle(user)}</span>
         <span className="text-muted touch:hidden">{user.role}</span>
       </button>
       <IconButton icon="out" label="Log out" onClick={() => void logout()} />

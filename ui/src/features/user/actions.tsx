@@ -86,7 +86,7 @@ export function PageActions(props: ActionsProps) {
   const { user, allowed } = props;
   return (
     <div className="flex flex-wrap gap-2 empty:hidden">
-      {!user.disabled && allowed.has(user.id, "logout") && (
+      {!user.disabled && user.identity?.subject !== "" && allowed.has(user.id, "logout") && (
         <Button onClick={() => userDialogOpen({ what: "logout", user })}>Log out everywhere</Button>
       )}
       {offersOf(props).map(({ icon, text, onClick }) => (

@@ -2,7 +2,7 @@ import type { User } from "../../api/types";
 import * as api from "../../gen/api";
 import { USERS_MAX } from "../../gen/constants";
 import { listRead } from "../../live/list";
-import { useList } from "../../live/queries";
+import { useList, useRefresh } from "../../live/queries";
 
 /** An empty tenant id selects the cluster-wide users. */
 export const useUsers = (tenant: string, enabled: boolean) =>
@@ -19,6 +19,9 @@ export const useUserDetails = (tenant: string, q = "") =>
     { tenant, details: true, q: q || undefined },
     { max: USERS_MAX, enabled: tenant !== "", refetchInterval: DETAILS_POLL_MS, gcTime: 0 },
   );
+
+/** The help desk has no event stream, and would see its own change only after the next poll. */
+export const useUserRefresh = ({ tenantId }: User) => useRefresh(["users", tenantId]);
 
 export const userParams = ({ tenantId, id }: User) => ({ tenant: tenantId, user: id });
 

@@ -86,7 +86,7 @@ function CreateForm({ tenant, providers, onClose }: CreateProps & { providers: r
         label="Name"
         value={name}
         onChange={(value) => setName(value.trim().toLowerCase())}
-        placeholder={provider ? "Optional: the address without its domain" : "ada"}
+        placeholder={provider ? "Optional: from the address" : "ada"}
         hint="Login name: a–z, 0–9 and . _ @ -"
         autoCapitalize="none"
         maxLength={63}

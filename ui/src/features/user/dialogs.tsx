@@ -9,7 +9,7 @@ import { dialogOpen } from "../../kit/open";
 import { deleteWithCreated, endWithCreated } from "../consequences/api";
 import { Consequences } from "../consequences/list";
 import { useProviders } from "../provider/model";
-import { userParams, useUsers } from "./api";
+import { userParams, useUserRefresh, useUsers } from "./api";
 import { CreateDialog } from "./create";
 import { type Credentials, CredentialsDialog, usePassword } from "./credentials";
 import { PasswordField, PasswordPair, RoleField } from "./fields";
@@ -165,6 +165,7 @@ function DeleteDialog({ user, own, onClose }: UserDialogProps & { own: boolean }
 function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean }) {
   const refusal = useRefusal(user);
   const [withCreated, setWithCreated] = useState(false);
+  const refresh = useUserRefresh(user);
   const session = useSession();
   const mayRevoke = "user" in session && mayManageUsers(session.user, user.tenantId);
   return (
@@ -178,6 +179,7 @@ function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean 
       onSubmit={async (reason) => {
         const disable = () => call(api.userUpdate, userParams(user), { body: { disabled: true }, reason });
         await (withCreated ? endWithCreated(consequencesOf(user), reason, disable) : disable());
+        await refresh();
         onClose();
       }}
     >
@@ -199,6 +201,7 @@ function DisableDialog({ user, own, onClose }: UserDialogProps & { own: boolean 
 }
 
 function EnableDialog({ user, onClose }: UserDialogProps) {
+  const refresh = useUserRefresh(user);
   return (
     <FormDialog
       title={`Enable ${user.name}?`}
@@ -207,6 +210,7 @@ function EnableDialog({ user, onClose }: UserDialogProps) {
       askReason
       onSubmit={async (reason) => {
         await call(api.userUpdate, userParams(user), { body: { disabled: false }, reason });
+        await refresh();
         onClose();
       }}
     >

@@ -167,9 +167,10 @@ function UserDetails({ user: { identity, groups, lastLoginAt } }: Pick<UserRowPr
 }
 
 export function OwnedMachines({ user, tenant, machines }: Pick<UserRowProps, "user" | "tenant" | "machines">) {
+  const sorted = machines.toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   return (
     <ul aria-label={`Machines of ${user.name}`}>
-      {machines.slice(0, MACHINES_SHOWN).map(({ id, name, network, condition, node }) => (
+      {sorted.slice(0, MACHINES_SHOWN).map(({ id, name, network, condition, node }) => (
         <li key={id} className="flex min-h-7 flex-wrap items-center gap-x-2.5 touch:min-h-11">
           <StateMark tone={condition.tone} />
           <a href={routeHref(tenant, network, name)} className="font-medium wrap-anywhere text-accent hover:underline">

@@ -49,8 +49,15 @@ export const totpRequirementFold: Fold<unknown> = (items, { tenantId = "", totp 
 export const userDetailsFold: Fold<User> = (items, { tenantId, group, user }, { args: [scope] }) =>
   tenantId === scope && (group || user?.created) ? undefined : items;
 
+/** A longer title would push the actions off the screen of a phone. */
+const TITLE_MAX = 48;
+
 /** Users can choose their display names, so a page that shows one also shows the login name. */
-export const userTitle = ({ name, displayName }: User) => displayName ?? personName(name);
+export function userTitle({ name, displayName }: User): string {
+  if (!displayName) return personName(name);
+  const characters = [...displayName];
+  return characters.length > TITLE_MAX ? `${characters.slice(0, TITLE_MAX).join("")}…` : displayName;
+}
 
 const isLocalSuperadmin = ({ role, identity, disabled }: User) => role === "superadmin" && !identity && !disabled;
 

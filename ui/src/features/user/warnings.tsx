@@ -45,7 +45,7 @@ function PageLink({ tenant, kind }: { tenant: Tenant; kind: string }) {
 export function AccessWarnings({ me, tenant, userId }: { me: User; tenant: Tenant; userId?: string }) {
   const users = useUsers(tenant.id, true);
   const key = ["access-warnings", tenant.id, users.dataUpdatedAt];
-  const options = { placeholderData: keepPreviousData, gcTime: 0 };
+  const options = { placeholderData: keepPreviousData, gcTime: 0, staleTime: 0 };
   const all = useCall(key, api.accessWarningList, { tenant: tenant.id }, options).data?.items ?? [];
   const items = all.filter(({ id }) => !userId || id === userId);
   if (items.length === 0) return null;
