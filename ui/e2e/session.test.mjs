@@ -26,6 +26,7 @@ step("a superadmin logs in at the address of a tenant, and creates a user there"
   await page.keyboard.press("Enter");
   await page.getByRole("button", { name: "New user" }).first().click();
   await page.getByLabel("Name").fill("ada");
+  await page.getByRole("dialog").getByText("member", { exact: true }).click();
   await page.keyboard.press("Enter");
   const created = page.getByRole("dialog", { name: "ada can log in" });
   password = await created.locator("code").textContent();
