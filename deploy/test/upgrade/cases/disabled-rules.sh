@@ -27,9 +27,9 @@ if [ "$FROM" = 0.4.0 ]; then
   for number in 2 3; do add_controller $number; done
   key=$(cvlanctl api-key create ci --role tenantadmin -o name)
   follower() { CVLAN_URL=https://192.0.2.2:8443 CVLAN_CA_PIN=$(ca_pin) CVLAN_API_KEY=$key cvlanctl -t acme "$@"; }
-  eventually refuses "feature level" follower policy disable within-cvlan
+  eventually refuses feature_level follower policy disable within-cvlan
   jq '{policy: .}' disabled.json >settings.json
-  refuses "feature level" follower apply settings.json --yes
+  refuses feature_level follower apply settings.json --yes
   prints "they are omitted" follower policy apply -f described.json
 fi
 
