@@ -7,7 +7,7 @@ use reqwest::{Method, Response};
 use std::sync::OnceLock;
 
 /// Endings of the paths whose POST only computes a result.
-const QUERIES: [&str; 3] = [":consequences", "/preview", "/plan"];
+const QUERIES: [&str; 4] = [":consequences", "/preview", "/plan", "/policy/convert"];
 
 /// The change that awaits confirmation. A process runs one command, which starts at most one timer.
 static STARTED: OnceLock<StartedTimer> = OnceLock::new();

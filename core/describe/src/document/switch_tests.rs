@@ -2,8 +2,8 @@
 
 use super::carrier::{pack_rules, unpack_policy};
 use super::tests::{Documents as _, office, request};
-use cvlan_core::testing::World;
 use cvlan_core::testing::policy::{rule, set_disabled, ssh_rule, update_command};
+use cvlan_core::testing::{World, tenant};
 use cvlan_proto::v1;
 use serde_json::json;
 
@@ -46,7 +46,10 @@ fn a_stale_file_does_not_widen_a_rule_while_it_is_disabled() {
     w.ok(set_disabled(&w, "open", true));
     let narrowed = json!({"setRules": [rule("open allow tcp/443 from any to any")]});
     w.ok(update_command(&w, &serde_json::from_value(narrowed).unwrap()).unwrap());
-    assert_eq!(w.apply_document(&file(None)), ["restriction_kept rule open"]);
+    assert_eq!(
+        w.apply_document(&file(None)),
+        ["kept tenant tenant1", "restriction_kept rule open"]
+    );
 }
 
 #[test]
@@ -60,4 +63,17 @@ fn the_export_of_an_older_cvlanctl_keeps_rules_disabled_in_another_cluster() {
     let mut other = office();
     other.apply_document(&request(json!({"policy": carried}), &[]));
     assert_eq!(other.exported().policy, Some(policy));
+}
+
+#[test]
+fn a_disabled_deny_needs_all_members_of_its_group() {
+    let deny =
+        v1::PolicyRule { disabled: Some(true), ..rule("shut deny all from group:held to any") };
+    let settings = json!({
+        "nodes": {"net/db": {}},
+        "groups": {"held": {"nodes": ["net/db"]}},
+        "policy": {"rules": [deny]},
+    });
+    let plan = office().plan(tenant(1), &request(settings, &[]), true);
+    assert_eq!(plan.unwrap_err().code, "reference_missing");
 }

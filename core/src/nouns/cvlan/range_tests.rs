@@ -207,6 +207,17 @@ fn no_rule_that_names_addresses_allows_more_afterwards() {
 }
 
 #[test]
+fn a_disabled_deny_keeps_the_addresses_that_it_names() {
+    let mut w = office();
+    set_rules(&mut w, &["old deny all from any to 10.0.0.200"]);
+    w.ok(crate::testing::policy::set_disabled(&w, "old", true));
+    assert_eq!(
+        renumber(&mut w, json!({"ipv4Cidr": "10.5.0.0/24"})).map(drop),
+        Err("range_opens_access")
+    );
+}
+
+#[test]
 fn a_revert_gives_no_rule_to_a_node_that_it_only_moves_along() {
     let mut w = office();
     set_rules(&mut w, &["admins allow all from 10.0.0.0/28 to node:db"]);

@@ -34,6 +34,12 @@ if [ "$FROM" = 0.4.0 ]; then
 fi
 
 upgrade
+# A comment does not end the hour in which a single controller can be downgraded.
+if [ "$FROM" = 0.3.0 ]; then
+  echo '{"acls": [/* why */ {"src": ["*"], "dst": ["*:22"]}]}' >acl.hujson
+  refuses "they are omitted" cvlanctl policy import acl.hujson --apply
+  fails grep "raised the log's feature level" controller-1.log
+fi
 eventually cvlanctl policy apply -f disabled.json
 cvlanctl policy ssh allow any any root --name shell --disabled --description ops
 eventually fails reaches web "$db"

@@ -4,7 +4,9 @@ use crate::Global;
 use crate::api::client::Client;
 use crate::api::parsed::{Parsed, parse};
 use crate::commands::policy::file::{PolicyFile, read_text};
-use crate::commands::policy::request::{ChangeOptions, PolicyClient, is_too_old};
+use crate::commands::policy::request::{
+    ChangeOptions, PolicyClient, is_too_old, warn_of_omitted_descriptions,
+};
 use crate::commands::policy::ssh_query::NON_ROOT_HINT;
 use crate::failure::Failure;
 use crate::output::print::{Format, document, lines, print_message, sanitize};
@@ -13,7 +15,7 @@ use cvlan_core::policy::ssh_account::NON_ROOT;
 use cvlan_core::policy::subnet::Routers;
 use cvlan_import::tailscale::users::TenantUser;
 use cvlan_import::tailscale::{Converted, Rule, SshRule, Test, convert};
-use cvlan_operations::{GroupMemberList, UserList};
+use cvlan_operations::{GroupMemberList, PolicyConvert, UserList};
 use cvlan_proto::v1;
 use serde::Serialize;
 use serde_json::json;
@@ -170,6 +172,27 @@ impl PolicyClient<'_> {
         }
         let draft = import.policy(&inline_groups(converted.clone(), new), new);
         self.preview_file(&draft, None).await.ok()
+    }
+
+    /// A comment must not raise the feature level of a controller that can still be downgraded. Only cluster administrators
+    /// can read that level, so this tests whether the controller's own conversion keeps a comment.
+    pub(super) async fn omit_unsupported_descriptions(&mut self, converted: &mut Converted) {
+        let rules = converted.rules.iter_mut().map(|rule| &mut rule.description);
+        let ssh = converted.ssh.iter_mut().flatten().map(|rule| &mut rule.description);
+        let descriptions = Vec::from_iter(rules.chain(ssh).filter(|it| it.is_some()));
+        if descriptions.is_empty() {
+            return;
+        }
+
+        let text = r#"{"acls": [/* probe */ {"src": ["*"], "dst": ["*:*"]}]}"#.to_owned();
+        let request = v1::PolicyConvertRequest { text, ..Default::default() };
+        let Ok(probe) = self.client.call(PolicyConvert { t: self.t }, &request).await else {
+            return;
+        };
+        if probe.json.pointer("/settings/policy/rules/0/description").is_none() {
+            descriptions.into_iter().for_each(|it| *it = None);
+            warn_of_omitted_descriptions();
+        }
     }
 
     /// The access rules of a file can be imported even if its SSH rules cannot.

@@ -526,6 +526,7 @@ impl PolicyClient<'_> {
         if converted.auto_approvers.is_none() && self.has_auto_approvers().await? {
             converted.auto_approvers = Some(BTreeMap::new());
         }
+        self.omit_unsupported_descriptions(&mut converted).await;
         self.omit_unsupported_ssh(import, &mut converted).await;
         let listed = Group::all(self.client, self.t).await?;
         let listed = BTreeMap::from_iter(listed.iter().map(|group| (group.name.clone(), group)));
@@ -552,7 +553,13 @@ impl PolicyClient<'_> {
                 "group {name} already exists; the rules use its members for {description}"
             ));
             if let Some(users) = converted.members.get(name) {
-                import.check_members(self.client, (self.t, name), users, &converted).await?;
+                let is_mirrored = listed.get(name).is_some_and(|group| group.source.is_some());
+                let checked =
+                    import.check_members(self.client, (self.t, name), users, &converted).await;
+                checked.map_err(|failure| match is_mirrored && failure.code == "usage" {
+                    true => failure.hint("list the identity provider's users in the file"),
+                    false => failure,
+                })?;
             }
         }
         if self.global.confirm_within.is_some() && !new.is_empty() {
