@@ -38,7 +38,7 @@ async fn a_reset_is_reported_once_the_user_gains_rights() {
     let offered =
         desk.post("/tenants/acme/helpdesk-actions", json!({"ids": ids})).await.expect(200).json();
     assert_eq!(offered["items"].as_array().unwrap().len(), 1, "only ann is in the tenant");
-    assert_eq!(offered["items"][0]["actions"], json!(["disable", "enable", "logout"]));
+    assert_eq!(offered["items"][0]["actions"], json!(["disable", "logout"]));
 
     admin.post(reset, password).await.expect(204);
     assert_eq!(admin.get(WARNINGS).await.json()["items"], json!([]));
