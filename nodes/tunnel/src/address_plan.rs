@@ -10,8 +10,7 @@
 //! ```
 //! - Every peer is reachable, unless its address is that of a router, name server or controller
 //!   that the machine needs. Packets for a peer enter the tunnel or are dropped.
-//! - The addresses of a tailnet stay outside the tunnel. If a peer has one too, it is rejected: either node could
-//!   otherwise get the packets for the other.
+//! - The addresses of a tailnet stay outside the tunnel, unless a peer has one too.
 //! - Routing to all other addresses of the machine's local networks is unchanged, unless a subnet overrides them.
 //! - An exit node gets internet traffic, but none for ranges that are local to every machine.
 //!
@@ -107,7 +106,7 @@ impl fmt::Display for Conflict {
             Conflict::Tailnet(address) => write!(
                 f,
                 "a CVLAN node and a Tailscale node both have the address {address}, so this machine \
-                 blocks it; change it with `cvlanctl node update NODE --address ADDRESS`, or in Tailscale"
+                 cannot tell them apart; change it with `cvlanctl node update NODE --address ADDRESS`, or in Tailscale"
             ),
             Conflict::Peer(address) => write!(
                 f,
@@ -219,8 +218,8 @@ impl AddressPlan {
         for address in tailnet {
             let is_shared = peers.contains(&address);
             self.conflicts.extend(is_shared.then_some(Conflict::Tailnet(address)));
-            let is_blocked = is_shared && !needed.contains(&address);
-            let target = if is_blocked { RouteTarget::Unreachable } else { RouteTarget::Outside };
+            let is_peer = is_shared && !needed.contains(&address);
+            let target = if is_peer { RouteTarget::Tunnel } else { RouteTarget::Outside };
             self.routing.routes.insert(IpNet::from(address), target);
         }
         if needed.contains(&own.addr()) {
@@ -821,7 +820,7 @@ mod tests {
 
     #[test]
     fn tailnet_keeps_its_addresses_unless_a_peer_shares_one() {
-        use RouteTarget::{Outside, Tunnel, Unreachable};
+        use RouteTarget::{Outside, Tunnel};
         let routes = list::<IpNet>("100.64.0.4/32 100.64.0.5/32 100.64.0.6/32 100.99.0.1/32");
         let tailnet = crate::Tailnet::new(BTreeSet::from_iter(list("100.64.0.8")), routes);
         let host = HostNetwork {
@@ -836,7 +835,7 @@ mod tests {
         let plan = AddressPlan::new(&own, &peers, &BTreeSet::new(), &PrefixTable::default(), &host);
         for (address, expected) in [
             ("100.64.0.3", Tunnel),
-            ("100.64.0.4", Unreachable),
+            ("100.64.0.4", Tunnel),
             ("100.64.0.5", Outside),
             ("100.64.0.6", Outside),
             ("100.64.0.99", Tunnel),
