@@ -86,7 +86,7 @@ step("each dialog takes the focus, and Escape gives it back", async () => {
     for (const button of await buttons.all()) {
       const name = ((await button.getAttribute("aria-label")) ?? (await button.textContent())).trim();
       // These open an inline form or nothing. Column headers only sort, and list items expand.
-      if (/^(Copy|Event JSON|Show more|Load older|New rule$|(Edit|Delete) within)/.test(name)) continue;
+      if (/^(Copy|Event JSON|Show more|Load older|New rule$|(Edit|Delete|Disable) within)/.test(name)) continue;
       await button.focus();
       await page.keyboard.press("Enter");
       const dialog = page.locator("dialog:modal");
@@ -107,14 +107,15 @@ step("each dialog takes the focus, and Escape gives it back", async () => {
 
 step("closing an inline rule form returns the focus to its button", async () => {
   await open(`${slug}/~access`);
-  const edit = page.getByRole("button", { name: "Edit within-cvlan" });
-  await edit.focus();
-  await page.keyboard.press("Enter");
-  const form = page.getByRole("form");
-  await form.waitFor();
-  await page.keyboard.press("Escape");
-  await form.waitFor({ state: "detached" });
-  await hasFocus("Edit within-cvlan");
+  for (const name of ["Disable within-cvlan", "Edit within-cvlan"]) {
+    await page.getByRole("button", { name }).focus();
+    await page.keyboard.press("Enter");
+    const form = page.getByRole("form");
+    await form.waitFor();
+    await page.keyboard.press("Escape");
+    await form.waitFor({ state: "detached" });
+    await hasFocus(name);
+  }
   await shot("keyboard-rule");
 });
 

@@ -1,11 +1,10 @@
 import { describe, expect, it } from "vitest";
 import type { LogEvent } from "../api/types";
 import { snapshotFold } from "../live/fold";
-import { event, nodeDeleted, TENANT_ID, TIME } from "./fixtures";
+import { event, nodeDeleted, TENANT_ID } from "./fixtures";
 import { FOLDS } from "./registry";
 
 const group = { id: "g1", tenantId: TENANT_ID, name: "eu", description: "", nodes: 2, users: 1, revision: "9" };
-const changed = { updatedAt: TIME, revision: "11" };
 const of = (body: Record<string, unknown>) => event(11, { group: body });
 
 function folded(noun: string, args: string[], items: object[], change: LogEvent) {
@@ -16,16 +15,10 @@ function folded(noun: string, args: string[], items: object[], change: LogEvent)
 
 describe("groups", () => {
   it.each<[string, LogEvent, object[] | undefined]>([
-    [
-      "created",
-      of({ created: { groupId: "g2", name: "us", nodeIds: ["n1"] } }),
-      [group, { ...group, id: "g2", name: "us", nodes: 1, users: 0, createdAt: TIME, ...changed }],
-    ],
-    [
-      "another name and other members",
-      of({ updated: { groupId: "g1", name: "europe", addedNodeIds: ["n3", "n4"], removedUserIds: ["u1"] } }),
-      [{ ...group, name: "europe", nodes: 4, users: 0, ...changed }],
-    ],
+    // Only the controller knows the members' names, so the list is fetched again.
+    ["created", of({ created: { groupId: "g2", name: "us", nodeIds: ["n1"] } }), undefined],
+    ["other members", of({ updated: { groupId: "g1", addedNodeIds: ["n3"], removedUserIds: ["u1"] } }), undefined],
+    ["a node is renamed", event(11, { node: { updated: { nodeId: "n1", name: "www" } } }), undefined],
     ["deleted", of({ deleted: { groupId: "g1" } }), []],
     ["a node that may be a member is deleted", nodeDeleted(11, "n1"), undefined],
     ["another tenant's", { ...of({ deleted: { groupId: "g1" } }), tenantId: "t2" }, [group]],

@@ -90,7 +90,7 @@ pub enum Verb {
 Examples:
   cvlanctl policy allow group:dba tag:db tcp/5432 --for 8h
   cvlanctl policy allow group:dev subnet:192.168.1.77 tcp/631
-  cvlanctl policy allow group:staff internet all --description 'Browsing on public Wi-Fi'")]
+  cvlanctl policy allow group:staff internet all --description 'Public Wi-Fi'")]
     Allow(NewRule),
     /// Add a rule that denies connections; it overrides every allow
     #[command(after_help = "\
@@ -140,7 +140,8 @@ Example file:
   tagOwners: {db: [group:dba, user:ann]}
   autoApprovers: {192.168.0.0/16: [tag:router], exit-node: [tag:exit]}
   rules:
-  - {name: print, allow: tcp/631, from: group:dev, to: subnet:printer, description: Second floor}
+  - {name: print, allow: tcp/631, from: group:dev, to: subnet:printer,
+     description: Second floor}
   - {name: browse, allow: all, from: group:staff, to: internet, disabled: true}
   - {name: ssh, allow: tcp/22, from: group:ops, to: tag:server}
   ssh:
