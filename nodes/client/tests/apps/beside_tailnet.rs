@@ -123,10 +123,8 @@ impl Lab<'_> {
     /// Restarts the client with `iptables-nft` or `iptables-legacy`. Returns false if that is missing.
     fn use_iptables(&mut self, backend: &str) -> bool {
         let program = format!("/usr/sbin/xtables-{backend}-multi");
-        if !tool(
-            "ip",
-            &["netns", "exec", &self.agent.netns.0, &program, "iptables", "-t", "nat", "-S"],
-        ) {
+        // The probe needs an empty namespace, because iptables refuses the tables of Tailscale's nftables mode.
+        if !tool("unshare", &["--net", &program, "iptables", "-t", "nat", "-S"]) {
             skip(&format!("Tailscale's iptables mode needs iptables-{backend}"));
             return false;
         }
