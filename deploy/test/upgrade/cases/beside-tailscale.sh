@@ -20,7 +20,7 @@ use "$FROM"
 start_machine web
 [ "$(on web nft list table ip filter)" = "$rules" ]
 
-# Without that rule, a peer could use an address of the tailnet. The upgrade blocks it, and names the conflict.
+# Without that rule, a peer can use an address of the tailnet. The upgrade keeps its connections, and names the conflict.
 on web nft delete table ip filter
 on web ip tuntap add tailscale0 mode tun
 on web ip address add 100.101.0.2/32 dev tailscale0
@@ -30,4 +30,4 @@ eventually reaches laptop "$web"
 use new
 start_machine web
 eventually prints 'Tailscale node' cvlanctl node get web
-fails reaches laptop "$web"
+eventually reaches laptop "$web"
