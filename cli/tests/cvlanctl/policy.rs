@@ -158,7 +158,7 @@ fn tailscale_policy_is_converted_to_rules() {
         assert_eq!(output.out.split_once('\n').unwrap().1, CONVERTED);
         let note = "acl.hujson, line 6: rule acl-2 is omitted: srcPosture has no equivalent";
         assert!(output.err.contains(note), "{}", output.err);
-        let group = r"group create dba --description 'The imported file listed ann@example.com, o'\''neil@example.com'";
+        let group = r"group create dba --description 'ann@example.com, o'\''neil@example.com'";
         assert!(output.err.contains(group), "{}", output.err);
     }
 
@@ -184,7 +184,7 @@ fn tailscale_policy_is_converted_to_rules() {
     shell.args(&["policy", "import", path, "--apply", "--yes"]).ok();
     shell.run("group update dba --description others").ok();
     let other = shell.args(&["policy", "import", path, "--apply", "--yes"]);
-    let refused = "group dba already exists, and its description is not The imported file listed ann@example.com, o'neil@";
+    let refused = "group dba already exists, and its description is not ann@example.com, o'neil@";
     assert!(other.exit == 2 && other.err.contains(refused), "{}", other.err);
 
     std::fs::write(&file, "{\"acls\": [}").unwrap();

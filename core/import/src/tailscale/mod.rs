@@ -22,7 +22,6 @@ use crate::hujson::SpannedValue;
 use crate::tailscale::sections::{DEFAULT_POSTURE, entries, reason};
 use crate::tailscale::selectors::{KnownNetwork, NAMED_SECTIONS, SELF, Selectors, Side, Subnet};
 use crate::tailscale::users::{PERSONAL, TenantUser};
-use cvlan_core::name::DESCRIPTION_MAX;
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::LIST_MAX;
 use serde::Serialize;
@@ -137,14 +136,10 @@ impl Converted {
     ///
     /// A group that the import leaves empty keeps the file's users on record, so that an administrator can add their nodes.
     pub fn group_description(&self, name: &str) -> String {
-        let listed = self.groups.get(name).cloned().unwrap_or_default();
-        let mut text = match self.members.contains_key(name) {
+        match self.members.contains_key(name) {
             true => "Imported from a policy file".to_owned(),
-            false if listed.contains('@') => format!("The imported file listed {listed}"),
-            false => listed,
-        };
-        text.truncate(text.floor_char_boundary(DESCRIPTION_MAX));
-        text
+            false => self.groups.get(name).cloned().unwrap_or_default(),
+        }
     }
 
     /// Removes the SSH rules and tests.
