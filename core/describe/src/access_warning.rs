@@ -25,7 +25,7 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
     let mut warnings: Vec<_> = keys.filter_map(|key| of_key(state, key)).collect();
     warnings.extend(tenant.groups.values().filter_map(|group| of_group(tenant, group)));
     warnings.extend(tenant.groups.values().filter_map(|group| of_unconfirmed_users(state, group)));
-    warnings.extend(role_warnings(state, tenant.record.id, now_ms));
+    warnings.extend(role_warnings(state, tenant.record.id));
     let expiring = expiring_provisioning_keys(state, tenant.record.id, now_ms);
     warnings.extend(expiring.map(|key| of_expiring_key(key, now_ms)));
 

@@ -35,17 +35,7 @@ fn may_undo_revocation(event: &Event) -> bool {
 }
 
 fn may_add_role_warning(event: &Event) -> bool {
-    match &event.body {
-        Some(Body::Policy(v1::PolicyEvent { kind: Some(v1::policy_event::Kind::Changed(e)) })) => {
-            e.ssh.is_some() || e.ssh_edits.is_some()
-        }
-        Some(Body::Group(v1::GroupEvent { kind: Some(v1::group_event::Kind::Updated(e)) })) => {
-            !e.added_user_ids.is_empty()
-        }
-        _ => {
-            matches!(kind_of(event), ("provider", "created" | "updated") | ("user", "role_changed"))
-        }
-    }
+    matches!(kind_of(event), ("provider", "created" | "updated"))
 }
 
 fn changes_address(event: &Event) -> bool {
@@ -69,7 +59,7 @@ pub fn notices(before: &State, events: &[Event], shows_authors: bool) -> Vec<Str
     }
     if shows_authors && let Some(event) = events.iter().find(|it| may_add_role_warning(it)) {
         let [old, new] = [before, &after].map(|state| {
-            let warnings = role_warnings(state, tenant_of(event), Rules::time_ms(event));
+            let warnings = role_warnings(state, tenant_of(event));
             BTreeSet::from_iter(warnings.into_iter().map(|it| it.detail))
         });
         notices.extend(new.difference(&old).map(|it| format!("warning: {it}")));

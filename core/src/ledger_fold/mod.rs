@@ -4,6 +4,7 @@
 //! digest, so what a released level records never changes.
 
 mod edits;
+mod helpdesk;
 mod level_9;
 mod nodes;
 mod replay;
@@ -71,6 +72,7 @@ impl Observer<'_> {
         } else {
             self.observe_level_9(body);
         }
+        self.observe_known_credentials(body);
         match body {
             Body::Node(e) => e.kind.iter().for_each(|kind| self.observe_node(kind)),
             Body::User(e) => e.kind.iter().for_each(|kind| self.observe_user(kind)),

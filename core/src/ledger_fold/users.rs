@@ -1,7 +1,6 @@
 //! Records the revocations of users, their identities and their roles.
 
 use super::Observer;
-use crate::auth::access::role_of_author;
 use crate::event::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::id::UserId;
 use crate::nouns::provider::account::role_provider;
@@ -9,7 +8,7 @@ use crate::nouns::provider::revocation::{
     FormerUser, IDENTIFIER_COUNT, entry_of_identity, identifiers_of,
 };
 use crate::policy::selector::Term;
-use crate::state::ledger::{Entry, EntryKey, EntryKind, Source};
+use crate::state::ledger::{Entry, EntryKind, Source};
 use crate::state::provider::Identity;
 use crate::state::{Role, User};
 use cvlan_proto::v1::{self, user_event};
@@ -47,7 +46,6 @@ impl Observer<'_> {
                 user.iter().flat_map(|it| &it.identity).for_each(|it| self.lift_identity(it));
             }
             Kind::Deleted(e) => {
-                self.lift(&EntryKey::known_password(&e.user_id));
                 self.lift_all(&e.user_id, &[EntryKind::UserDisabled, EntryKind::Demoted]);
                 if let Some(user) = find(&e.user_id) {
                     self.record_identity(user);
@@ -55,7 +53,6 @@ impl Observer<'_> {
                 }
             }
             Kind::Linked(e) => {
-                self.end_known_password(&e.user_id);
                 let Some(identity) = e.identity.as_ref().map(Identity::from_proto) else { return };
                 let user = find(&e.user_id).filter(|it| it.provider() != Some(identity.provider));
                 user.into_iter().for_each(|it| self.detach_disablings(it));
@@ -71,34 +68,12 @@ impl Observer<'_> {
                 }
                 self.succeed_former_user(&e.user_id, Role::of(&e.role), &identity);
             }
-            Kind::PasswordChanged(e) => self.observe_password(&e.user_id),
-            Kind::SessionEnded(_)
+            Kind::PasswordChanged(_)
+            | Kind::SessionEnded(_)
             | Kind::LoggedIn(_)
             | Kind::Erased(_)
             | Kind::ProfileChanged(_)
             | Kind::Provisioned(_) => {}
-        }
-    }
-
-    /// The user's own change proves nothing, because the help desk can make it with the password that it knows.
-    fn observe_password(&mut self, user: &str) {
-        if self.event.actor.as_ref().is_some_and(|it| it.id == user) {
-            return;
-        }
-        let key = EntryKey::known_password(user);
-        if role_of_author(self.state, self.event) != Some(Role::Helpdesk) {
-            self.lift(&key);
-        } else if self.ledger.get(&key).is_none() {
-            self.record(key);
-        }
-    }
-
-    /// The entry stays, because the machines that were added with the password do.
-    fn end_known_password(&mut self, user: &str) {
-        let key = EntryKey::known_password(user);
-        if let Some(reset) = self.tenant.ledger.get(&key).filter(|it| it.values.is_empty()) {
-            let values = vec![self.entry(key).time_ms.to_string()];
-            self.insert(Entry { values, ..Entry::clone(reset) });
         }
     }
 

@@ -76,8 +76,10 @@ named_enum! {
         FormerUser = "former_user",
         /// A node or its owner, and the subnet of a route that an administrator took from that node.
         RouteRefused = "route_refused",
-        /// The role `helpdesk`, and a user whose password it has set. If a link has removed that password, the value is its time.
+        /// The role `helpdesk`, and a user whose password it has set.
         PasswordKnown = "password_known",
+        /// The role `helpdesk`, and a node or registration token whose key was added with such a password.
+        KeyKnown = "key_known",
     }
 }
 
@@ -128,6 +130,10 @@ pub struct EntryKey {
 impl EntryKey {
     pub(crate) fn known_password(user: impl ToString) -> Self {
         EntryKind::PasswordKnown.key(Role::Helpdesk.as_str(), user)
+    }
+
+    pub(crate) fn known_key(node_or_token: impl ToString) -> Self {
+        EntryKind::KeyKnown.key(Role::Helpdesk.as_str(), node_or_token)
     }
 
     pub fn to_reference(&self, seq: Seq) -> v1::LedgerReference {
@@ -210,7 +216,10 @@ impl Entry {
             is_pinned: key.kind.is_revocation()
                 || matches!(
                     key.kind,
-                    EntryKind::NameUnaccepted | EntryKind::RouteRefused | EntryKind::PasswordKnown
+                    EntryKind::NameUnaccepted
+                        | EntryKind::RouteRefused
+                        | EntryKind::PasswordKnown
+                        | EntryKind::KeyKnown
                 ),
             key,
             seq,

@@ -39,6 +39,7 @@ pub const OUTCOMES: [&str; 7] = [
 pub struct Model {
     /// The numbers of the events that the help desk caused.
     own_events: BTreeSet<u64>,
+    password_hashes: BTreeSet<Arc<str>>,
     pub outcomes: BTreeSet<&'static str>,
 }
 
@@ -113,6 +114,7 @@ impl Model {
     }
 
     pub fn step(&mut self, history: &mut History) -> Result<(), String> {
+        self.check_known_passwords(&history.world.state, history.world.now_ms)?;
         let Some(command) = random_command(history) else { return Ok(()) };
         if history.rng.one_in(6) {
             history.run_as(session(ADMIN), command);
@@ -187,10 +189,21 @@ impl Model {
         }
         if old.password_hash != new.password_hash {
             self.outcomes.insert("reset");
+            self.password_hashes.insert(new.password_hash.clone());
             require(old.identity.is_none(), "gave a provider's user a password")?;
             require(!has_ssh_login(before, old, now_ms), "set the password of an SSH user")?;
         }
         Ok(())
+    }
+
+    /// This holds after the writes of all roles.
+    fn check_known_passwords(&self, state: &State, now_ms: u64) -> Result<(), String> {
+        let users = state.users.values().filter(|it| !it.disabled);
+        let mut known = users.filter(|it| self.password_hashes.contains(&it.password_hash));
+        require(
+            known.all(|it| it.role == Role::Basic && !has_ssh_login(state, it, now_ms)),
+            "knows a password that has gained rights",
+        )
     }
 
     fn check_undone(&self, revocations: &[Arc<Entry>]) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use crate::change::ssh_guard::source_user::ssh_rule_of_user;
 use crate::rejection::Rejection;
-use crate::state::ledger::{Entry, EntryKey};
+use crate::state::ledger::Entry;
 use crate::state::{Node, Role, State, TenantState, User};
 use std::sync::Arc;
 
@@ -37,17 +37,13 @@ impl Limits<'_> {
             return refuse(format!("change {name}, which counts as a server because it {cause}"));
         }
         let owner = node.owner.and_then(|id| self.state.users.get(&id));
-        let Some(owner) = owner.filter(|it| it.role == Role::Basic) else {
+        if owner.is_none_or(|it| it.role != Role::Basic) {
             return refuse(format!("change {name}, whose owner does not have the role basic"));
-        };
+        }
 
         let key = node.details.authorization();
         match action {
-            NodeAction::Disable => Ok(()),
-            NodeAction::Enable => {
-                check_own_revocations(name, &self.tenant.disablings_of(node))?;
-                self.check_no_known_ssh_password(owner)
-            }
+            NodeAction::Enable => check_own_revocations(name, &self.tenant.disablings_of(node)),
             // Only a scheduled expiry is announced. With `--key-expiry now`, an administrator demands a new login.
             NodeAction::Renew if key.is_expired && !key.is_expiry_announced => {
                 let detail = format!(
@@ -55,7 +51,7 @@ impl Limits<'_> {
                 );
                 Err(Rejection::forbidden("forbidden", detail))
             }
-            NodeAction::Approve | NodeAction::Renew => self.check_no_known_ssh_password(owner),
+            NodeAction::Approve | NodeAction::Disable | NodeAction::Renew => Ok(()),
         }
     }
 
@@ -71,36 +67,17 @@ impl Limits<'_> {
             (_, Some(server)) => {
                 refuse(format!("change user {name}, who owns the server {}", server.name))
             }
-            (UserAction::Disable, None) => Ok(()),
+            (UserAction::Disable | UserAction::ResetTotp, None) => Ok(()),
             (UserAction::Enable, None) => {
-                check_own_revocations(name, &self.state.disablings_of(user))?;
-                self.check_no_known_ssh_password(user)
+                check_own_revocations(name, &self.state.disablings_of(user))
             }
-            (UserAction::ResetTotp, None) => self.check_no_known_ssh_password(user),
-            (UserAction::ResetPassword, None) => self.ssh_rule_of(user).map_or(Ok(()), |rule| {
-                refuse_for_ssh(format!(
-                    "reset the password of {name}, whom SSH rule {rule} matches"
-                ))
-            }),
+            (UserAction::ResetPassword, None) => {
+                let rule = ssh_rule_of_user(self.tenant, user.id, self.now_ms);
+                let Some(rule) = rule else { return Ok(()) };
+                refuse(format!("reset the password of {name}, whom SSH rule {rule} matches"))
+                    .map_err(|it| Rejection::forbidden("ssh_admin_required", it.detail))
+            }
         }
-    }
-
-    /// The name of an SSH rule whose logins a holder of the user's password could get.
-    pub fn ssh_rule_of(self, user: &User) -> Option<String> {
-        ssh_rule_of_user(self.tenant, user.id, self.now_ms)
-    }
-
-    /// Returns true if the help desk has set the user's password, or the user has a machine from the time of such a password.
-    pub fn may_have_acted_as(self, user: &User) -> bool {
-        let Some(reset) = self.tenant.ledger.get(&EntryKey::known_password(user.id)) else {
-            return false;
-        };
-        let linked_ms = reset.values.first().and_then(|it| it.parse::<u64>().ok());
-        linked_ms.is_none_or(|end_ms| {
-            self.tenant
-                .nodes_owned_by(user.id)
-                .any(|it| (reset.time_ms..=end_ms).contains(&it.created_ms))
-        })
     }
 
     /// Completes "it …"; `None` for a personal machine.
@@ -115,16 +92,6 @@ impl Limits<'_> {
             .routes_via(node.id)
             .any(|(route, _)| !route.awaits_approval)
             .then_some("has routes")
-    }
-
-    /// A reset may precede the SSH rule. The help desk could then add a machine as that user, and approve it.
-    fn check_no_known_ssh_password(self, user: &User) -> Result<(), Rejection> {
-        let rule = self.may_have_acted_as(user).then(|| self.ssh_rule_of(user));
-        let Some(rule) = rule.flatten() else { return Ok(()) };
-        refuse_for_ssh(format!(
-            "give access to {}, because it has set that user's password and SSH rule {rule} matches the user",
-            user.name
-        ))
     }
 }
 
@@ -144,8 +111,4 @@ fn refuse(action: String) -> Result<(), Rejection> {
         "forbidden",
         format!("the role helpdesk cannot {action}; ask a tenantadmin"),
     ))
-}
-
-fn refuse_for_ssh(action: String) -> Result<(), Rejection> {
-    refuse(action).map_err(|it| Rejection::forbidden("ssh_admin_required", it.detail))
 }

@@ -3,10 +3,12 @@
 //! Every write passes here, whichever route or bulk request led to it. Anything unlisted is refused, so a new event or a new
 //! field of a node gives the role nothing.
 
+mod known_credentials;
 mod limits;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use known_credentials::check_known_credentials;
 pub use limits::{Limits, NodeAction, UserAction};
 
 use super::ssh_guard::author::is_self_service;

@@ -4,11 +4,15 @@ use crate::change::ChangeCommand;
 use crate::event::LEVEL_10;
 use crate::group::GroupCommand;
 use crate::node::NodeCommand;
+use crate::node::own::OwnAction;
 use crate::state::revocations::REVOCATIONS_MAX;
 use crate::state::{Role, Status};
 use crate::testing::fleet::{GROUP, delete, group_of, route_via, token_with, update};
-use crate::testing::own::{ANN, BOB, DAY_MS, LAPTOP, join, office, set_user};
-use crate::testing::policy::set_ssh_rules;
+use crate::testing::own::{
+    ANN, BOB, DAY_MS, LAPTOP, add_gateway, add_phone, join, laptop, office, request_token, run_as,
+    set_cvlan, set_user,
+};
+use crate::testing::policy::{set_ssh_rules, update_command};
 use crate::testing::provider::create_in;
 use crate::testing::{World, given_at, node, tenant, user, user_create};
 use crate::totp::TotpCommand;
@@ -19,17 +23,21 @@ use serde_json::{Value, from_value, json};
 const DESK: u128 = 7;
 const COLLEAGUE: u128 = 8;
 const MEMBER: u128 = 9;
+const ADMIN: u128 = 6;
 const SERVER: u128 = 1;
 
 type Outcome = Result<(), &'static str>;
 const FORBIDDEN: Outcome = Err("forbidden");
+const KNOWN: Outcome = Err("password_known");
 const SSH_REFUSED: Outcome = Err("ssh_admin_required");
 
 /// Ann's laptop awaits approval.
 fn given() -> World {
     let mut w = office("users");
     join(&mut w, ANN, LAPTOP);
-    for (n, role) in [(DESK, "helpdesk"), (COLLEAGUE, "helpdesk"), (MEMBER, "member")] {
+    for (n, role) in
+        [(DESK, "helpdesk"), (COLLEAGUE, "helpdesk"), (MEMBER, "member"), (ADMIN, "tenantadmin")]
+    {
         w.ok(user_create(Some(1), n, &format!("u{n}"), role));
     }
     w
@@ -60,6 +68,11 @@ fn password(n: u128) -> Command {
 
 fn set_role(n: u128, role: &str) -> Command {
     Command::User(UserCommand::Role { tenant: tenant(1), id: user(n), role: role.into() })
+}
+
+fn edit_group(request: Value) -> Command {
+    let request = from_value(request).unwrap();
+    Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request })
 }
 
 fn bulk(nodes: &[u128], request: Value) -> Command {
@@ -190,23 +203,49 @@ fn a_password_reset_gives_no_ssh_login() {
     ] {
         let mut w = given();
         w.ok(group_of(&[LAPTOP]));
-        let request = from_value(json!({"addUsers": [user(BOB).text()]})).unwrap();
-        w.ok(Command::Group(GroupCommand::Update { tenant: tenant(1), id: GROUP, request }));
+        w.ok(edit_group(json!({"addUsers": [user(BOB).text()]})));
         set_ssh_rules(&mut w, &[&format!("shell as root from {sources} to any")]);
         check(&mut w, DESK, password(target), expected);
     }
 }
 
 #[test]
-fn a_reset_before_the_ssh_rule_blocks_approvals_until_an_administrator_resets() {
+fn a_known_password_gains_no_rights_until_an_administrator_replaces_it() {
+    let grants: [fn(&World) -> Command; 4] = [
+        |_| set_role(ANN, "readonly"),
+        |_| edit_group(json!({"addUsers": [user(ANN).text()]})),
+        |_| update(LAPTOP, json!({"tags": ["ops"]})),
+        |w| {
+            let rule = json!({"name": "all", "as": ["root"], "from": ["any"], "to": ["tag:a"]});
+            update_command(w, &from_value(json!({"setSsh": {"items": [rule]}})).unwrap()).unwrap()
+        },
+    ];
+    for grant in grants {
+        let mut w = given();
+        w.ok(group_of(&[SERVER]));
+        set_ssh_rules(&mut w, &["shell as root from group:jobs,tag:ops to tag:a"]);
+        let grant = grant(&w);
+        check(&mut w, DESK, password(ANN), Ok(()));
+        check(&mut w, ANN, password(ANN), Ok(()));
+        w.restart();
+        check(&mut w, ADMIN, grant.clone(), KNOWN);
+
+        check(&mut w, ADMIN, set_user(ANN, false), Ok(()));
+        check(&mut w, ADMIN, grant, Ok(()));
+        check(&mut w, ADMIN, set_user(ANN, true), KNOWN);
+        check(&mut w, ADMIN, password(ANN), Ok(()));
+        check(&mut w, ADMIN, set_user(ANN, true), Ok(()));
+    }
+}
+
+#[test]
+fn a_reset_is_refused_if_a_rollback_would_give_it_rights() {
     let mut w = given();
-    check(&mut w, DESK, password(ANN), Ok(()));
-    check(&mut w, ANN, password(ANN), Ok(()));
-    set_ssh_rules(&mut w, &["shell as root from user:ann to tag:a"]);
-    w.restart();
-    check(&mut w, COLLEAGUE, approve(LAPTOP), SSH_REFUSED);
-    w.ok(password(ANN));
-    check(&mut w, COLLEAGUE, approve(LAPTOP), Ok(()));
+    w.ok(group_of(&[LAPTOP]));
+    set_ssh_rules(&mut w, &["shell as root from group:jobs to tag:a"]);
+    let command = edit_group(json!({"removeNodes": [node(LAPTOP).text()]})).into();
+    check(&mut w, ADMIN, Command::Change(ChangeCommand::Pending { within_s: 60, command }), Ok(()));
+    check(&mut w, DESK, password(ANN), KNOWN);
 }
 
 #[test]
@@ -238,22 +277,46 @@ fn an_administrator_can_force_an_expiry_that_has_already_happened() {
 }
 
 #[test]
-fn a_machine_from_the_time_of_a_reset_stays_suspect_after_a_link() {
-    let mut w = given();
-    w.now_ms += 1_000;
-    check(&mut w, DESK, password(ANN), Ok(()));
-    join(&mut w, ANN, 11);
-    check(&mut w, DESK, set_laptop(false), Ok(()));
-    w.ok(create_in(tenant(1), 1, json!({})));
-    let request = from_value(json!({"provider": "p1", "subject": "ann"})).unwrap();
-    w.ok(Command::User(UserCommand::Link { tenant: tenant(1), id: user(ANN), request }));
-    set_ssh_rules(&mut w, &["shell as root from user:ann to tag:a"]);
+fn a_key_that_was_added_with_a_known_password_needs_a_confirmation() {
+    type AddKey = fn(&mut World);
+    let additions: [(u128, AddKey); 3] = [
+        (11, |w| join(w, ANN, 11)),
+        (11, |w| assert!(add_phone(w, 11, "tablet").is_ok())),
+        (12, |w| {
+            run_as(w, ANN, OwnAction::ReplaceConfig { id: node(12), wg_key: [77; 32] }).unwrap();
+        }),
+    ];
+    for (n, add) in additions {
+        let mut w = given();
+        w.ok(set_cvlan(json!({"approval": "off"})));
+        w.ok(create_in(tenant(1), 1, json!({})));
+        add_gateway(&mut w);
+        add_phone(&mut w, 12, "phone").unwrap();
+        check(&mut w, DESK, password(ANN), Ok(()));
+        add(&mut w);
+        check(&mut w, ADMIN, password(ANN), Ok(()));
+        w.restart();
 
-    for command in [approve(11), expiry("renew"), set_laptop(true)] {
-        check(&mut w, DESK, command, SSH_REFUSED);
+        let request = from_value(json!({"provider": "p1", "subject": "ann"})).unwrap();
+        let link = Command::User(UserCommand::Link { tenant: tenant(1), id: user(ANN), request });
+        check(&mut w, ADMIN, link.clone(), KNOWN);
+        check(&mut w, ADMIN, set_role(ANN, "member"), KNOWN);
+        check(&mut w, DESK, update(n, json!({"status": "disabled"})), Ok(()));
+        check(&mut w, ADMIN, link, Ok(()));
+        check(&mut w, DESK, update(n, json!({"status": "active"})), KNOWN);
+        check(&mut w, ADMIN, update(n, json!({"status": "active"})), Ok(()));
     }
-    w.ok(delete(11));
-    check(&mut w, DESK, set_laptop(true), Ok(()));
+}
+
+#[test]
+fn a_token_from_a_known_password_does_not_get_later_rights() {
+    let mut w = given();
+    check(&mut w, DESK, password(ANN), Ok(()));
+    request_token(&mut w, ANN, 11, json!({})).unwrap();
+    check(&mut w, ADMIN, password(ANN), Ok(()));
+    set_ssh_rules(&mut w, &["shell as root from user:ann to tag:a"]);
+    assert_eq!(w.register(laptop(11)), Err("password_known"));
+    join(&mut w, ANN, 12);
 }
 
 #[test]

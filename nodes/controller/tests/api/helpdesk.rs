@@ -8,7 +8,7 @@ const USERS: &str = "/tenants/acme/users";
 const WARNINGS: &str = "/tenants/acme/access-warnings";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reset_is_reported_once_the_user_gains_rights() {
+async fn a_reset_and_an_ssh_rule_exclude_each_other() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;
     admin.acme().await;
@@ -26,22 +26,21 @@ async fn a_reset_is_reported_once_the_user_gains_rights() {
     desk.post(&format!("{USERS}/desk/password"), password.clone()).await.problem(403, "forbidden");
     key.post(reset, password.clone()).await.problem(403, "forbidden");
     desk.post(reset, password.clone()).await.expect(204);
-    assert_eq!(admin.get(WARNINGS).await.json()["items"], json!([]));
 
     let rule = json!({"name": "shell", "as": ["root"], "from": ["user:ann"], "to": ["tag:db"]});
-    let written =
-        admin.patch("/tenants/acme/policy", json!({"setSsh": {"items": [rule]}})).await.expect(200);
-    assert!(written.header("cvlan-notice").contains("has set the password of user ann"));
-    assert_eq!(admin.get(WARNINGS).await.json()["items"][0]["code"], "password_known");
-    desk.post(reset, password.clone()).await.problem(403, "ssh_admin_required");
+    let edit = json!({"setSsh": {"items": [rule]}});
+    admin.patch("/tenants/acme/policy", edit.clone()).await.problem(409, "password_known");
+    admin.post(reset, password.clone()).await.expect(204);
+    admin.patch("/tenants/acme/policy", edit).await.expect(200);
+    desk.post(reset, password).await.problem(403, "ssh_admin_required");
 
     let offered =
         desk.post("/tenants/acme/helpdesk-actions", json!({"ids": ids})).await.expect(200).json();
     assert_eq!(offered["items"].as_array().unwrap().len(), 1, "only ann is in the tenant");
-    assert_eq!(offered["items"][0]["actions"], json!(["disable", "logout"]));
-
-    admin.post(reset, password).await.expect(204);
-    assert_eq!(admin.get(WARNINGS).await.json()["items"], json!([]));
+    assert_eq!(
+        offered["items"][0]["actions"],
+        json!(["disable", "enable", "logout", "reset_totp"])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -196,6 +196,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("observations_unavailable", &[503], "The store of flows and logins fails, or too few voters have stored a report."),
     ("offers_changed", &[409], "The machine changed its advertised routes less than 10 seconds ago."),
     ("outcome_unknown", &[503], "The write may have been applied. Retry with the same `Idempotency-Key`."),
+    ("password_known", &[409], "The change would give rights to a password or machine that the help desk may hold."),
     ("password_weak", &[400], "The password is too short or too long."),
     ("password_wrong", &[403], "The current password is wrong."),
     ("patch_path_invalid", &[400], "A SCIM PATCH operation has an unsupported path."),

@@ -20,13 +20,12 @@ const SHOWN_MAX = 10;
 const SUGGESTIONS_MAX = 50;
 
 /** By the warning's code. */
-const USER_REMEDIES: Record<string, readonly (readonly ["link" | "disable" | "delete" | "password", string])[]> = {
+const USER_REMEDIES: Record<string, readonly (readonly ["link" | "disable" | "delete", string])[]> = {
   not_in_directory: [
     ["link", "Link…"],
     ["disable", "Disable…"],
   ],
   link_unused: [["delete", "Delete the unused user…"]],
-  password_known: [["password", "Set a password…"]],
 };
 
 /** The page on which the subject of a warning is edited or deleted. */

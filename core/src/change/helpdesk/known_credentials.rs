@@ -1,0 +1,101 @@
+//! Keeps rights away from the passwords and keys that the help desk may hold.
+//!
+//! Their users stay local, keep the role `basic`, and match no SSH rule. Every write passes here, and only its result counts.
+//! A link to a provider is refused as a whole, because a refusal of the provider's later changes would also stop its revocations.
+
+use crate::change::ssh_guard::source_user::ssh_rule_of_user;
+use crate::change::states_after_rollback;
+use crate::event::tenant_of;
+use crate::fold;
+use crate::id::{NodeId, TenantId, UserId};
+use crate::machine::Context;
+use crate::meta::Actor;
+use crate::nouns::kind_of;
+use crate::rejection::Rejection;
+use crate::state::ledger::{EntryKey, EntryKind};
+use crate::state::{Role, State, Status, TenantState, User};
+use cvlan_proto::v1::Event;
+use std::collections::BTreeSet;
+
+/// Maximum number of credentials that a refusal names.
+const NAMED_MAX: usize = 10;
+
+/// `events` are the result of a command in the state `before`.
+pub(crate) fn check_known_credentials(
+    before: &State,
+    ctx: &Context,
+    actor: &Actor,
+    events: &[Event],
+) -> Result<(), Rejection> {
+    let has = |kind| events.iter().any(|it| kind_of(it) == kind);
+    // Reports set nothing that a rule reads. Each write before a rollback was checked against its result.
+    if matches!(actor, Actor::Node(..) | Actor::VRouter(..)) || has(("change", "rolled_back")) {
+        return Ok(());
+    }
+    let has_reset = has(("user", "password_changed"));
+    let now_ms = ctx.present_ms();
+    for tenant in BTreeSet::from_iter(events.iter().map(tenant_of)) {
+        if !before.tenants.get(&tenant).is_some_and(|it| has_reset || known(it).next().is_some()) {
+            continue;
+        }
+        let mut after = before.clone();
+        events.iter().for_each(|event| fold::apply(&mut after, event));
+
+        check_state(before, &after, tenant, now_ms)?;
+        for [rolled_back, _] in states_after_rollback([&after, &after], tenant, now_ms) {
+            check_state(before, &rolled_back, tenant, now_ms).map_err(|it| Rejection {
+                detail: format!("if a pending change is rolled back, {}", it.detail),
+                ..it
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn known(tenant: &TenantState) -> impl Iterator<Item = &EntryKey> {
+    tenant.ledger.of_subject(Role::Helpdesk.as_str().to_owned()).map(|it| &it.key)
+}
+
+fn check_state(before: &State, after: &State, id: TenantId, now_ms: u64) -> Result<(), Rejection> {
+    let mut found = Vec::new();
+    for key in after.tenants.get(&id).into_iter().flat_map(|it| known(it)) {
+        let is_new = |_: &String| exposure(before, id, key, now_ms).is_none();
+        found.extend(exposure(after, id, key, now_ms).filter(is_new));
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+
+    let omitted = found.len().saturating_sub(NAMED_MAX);
+    found.truncate(NAMED_MAX);
+    found.extend((omitted > 0).then(|| format!("and {omitted} more")));
+    let detail = format!(
+        "this change would give rights to credentials that the help desk may hold since a password reset: {}. As a tenantadmin, \
+         first set each password. Disable each machine, and enable it again if it is the user's",
+        found.join(", ")
+    );
+    Err(Rejection::conflict("password_known", detail))
+}
+
+/// Names the credential, if it works and has more rights than the help desk may get.
+fn exposure(state: &State, tenant: TenantId, key: &EntryKey, now_ms: u64) -> Option<String> {
+    let tenant = state.tenants.get(&tenant).filter(|it| it.ledger.get(key).is_some())?;
+    if key.kind == EntryKind::PasswordKnown {
+        let user = state.users.get(&UserId::of(&key.detail))?;
+        let right = excess_right(tenant, user, now_ms)?;
+        return Some(format!("the password of {} ({right})", user.name));
+    }
+    let node = tenant.nodes.get(&NodeId::of(&key.detail))?;
+    let owner = state.users.get(&node.owner.filter(|_| node.status != Status::Disabled)?)?;
+    let right = excess_right(tenant, owner, now_ms)?;
+    Some(format!("the machine {} of {} ({right})", node.name, owner.name))
+}
+
+fn excess_right(tenant: &TenantState, user: &User, now_ms: u64) -> Option<String> {
+    match user.role {
+        _ if user.identity.is_some() => Some("the provider's groups and roles".to_owned()),
+        _ if user.disabled => None,
+        Role::Basic => Some(format!("SSH rule {}", ssh_rule_of_user(tenant, user.id, now_ms)?)),
+        role => Some(format!("role {}", role.as_str())),
+    }
+}
