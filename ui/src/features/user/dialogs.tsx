@@ -262,6 +262,7 @@ function LogoutDialog({ user, onClose }: UserDialogProps) {
 }
 
 function TotpResetDialog({ user, onClose }: UserDialogProps) {
+  const refresh = useUserRefresh(user);
   return (
     <FormDialog
       title={`Reset the second factor of ${user.name}?`}
@@ -271,6 +272,7 @@ function TotpResetDialog({ user, onClose }: UserDialogProps) {
       askReason
       onSubmit={async (reason) => {
         await call(api.userTotpReset, userParams(user), { reason });
+        await refresh();
         onClose();
       }}
     >
