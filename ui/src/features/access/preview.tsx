@@ -130,7 +130,8 @@ export function EditBox(props: EditBoxProps) {
           </Checkbox>
         </div>
       )}
-      <div className="overflow-hidden rounded-lg border">
+      {/* With overflow-hidden, the selected line of the map would not stick to the window. */}
+      <div className="min-w-0 overflow-clip rounded-lg border">
         {missing || fault ? (
           <p className="bg-ground px-4 py-2.5 text-muted">
             {missing || fault?.field ? missing || "Fix the highlighted field." : fault?.text}
