@@ -6,6 +6,7 @@ import * as api from "../gen/api";
 import type { Route } from "../gen/cvlan/v1/route";
 import { Button, IconButton } from "../kit/button";
 import { FormDialog } from "../kit/dialog";
+import { useDraft } from "../kit/draft";
 import { Choice, Field } from "../kit/field";
 import { dialogOpen } from "../kit/open";
 import { Skeleton } from "../kit/panel";
@@ -69,12 +70,60 @@ function PublishAsField(props: { value: string; onChange: (value: string) => voi
   );
 }
 
+const LABELS = {
+  masquerade: "Masquerade",
+  inbound: "Inbound connections",
+  published: "Publish as",
+  description: "Description",
+};
+type RouteDraft = typeof LABELS;
+
+const routeDraft = (route: Route): RouteDraft => ({
+  masquerade: route.masquerade ? "on" : "off",
+  inbound: route.inbound ? "on" : "off",
+  published: route.localPrefix ? route.prefix : "",
+  description: route.description,
+});
+
+interface FieldsProps {
+  draft: RouteDraft;
+  set: (key: keyof RouteDraft) => (value: string) => void;
+}
+
+function RouteFields({ draft: { masquerade, inbound, published, description }, set }: FieldsProps) {
+  return (
+    <>
+      <Choice
+        label="Masquerade (source NAT)"
+        value={masquerade}
+        onChange={set("masquerade")}
+        options={[
+          ["on", "On"],
+          ["off", "Off"],
+        ]}
+      />
+      <Choice
+        label="Inbound connections from the subnet"
+        value={inbound}
+        onChange={set("inbound")}
+        options={[
+          ["off", "Deny"],
+          ["on", "Allow"],
+        ]}
+      />
+      {(masquerade === "off" || inbound === "on") && (
+        <p className="text-muted">Hosts in the subnet need a return route through the subnet router.</p>
+      )}
+      <PublishAsField value={published} onChange={set("published")} />
+      <Field label="Description" dir="auto" value={description} onChange={set("description")} maxLength={1024} />
+    </>
+  );
+}
+
 export function RouteAddDialog({ tenant, onClose }: DialogProps) {
   const [prefix, setPrefix] = useState("");
-  const [published, setPublished] = useState("");
-  const [description, setDescription] = useState("");
-  const [masquerade, setMasquerade] = useState<"on" | "off">("on");
-  const [inbound, setInbound] = useState<"on" | "off">("off");
+  const [draft, setDraft] = useState(routeDraft({ ...api.ROUTE, masquerade: true }));
+  const { masquerade, inbound, published, description } = draft;
   const [machine, setMachine] = useState<Pickable>();
   const [keys] = useState(keysCreate);
   const refresh = useRoutesRefresh(tenant.id);
@@ -119,29 +168,7 @@ export function RouteAddDialog({ tenant, onClose }: DialogProps) {
           find={find}
         />
       </div>
-      <Choice
-        label="Masquerade (source NAT)"
-        value={masquerade}
-        onChange={setMasquerade}
-        options={[
-          ["on", "On"],
-          ["off", "Off"],
-        ]}
-      />
-      <Choice
-        label="Inbound connections from the subnet"
-        value={inbound}
-        onChange={setInbound}
-        options={[
-          ["off", "Deny"],
-          ["on", "Allow"],
-        ]}
-      />
-      {(masquerade === "off" || inbound === "on") && (
-        <p className="text-muted">Hosts in the subnet need a return route through the subnet router.</p>
-      )}
-      <PublishAsField value={published} onChange={setPublished} />
-      <Field label="Description" dir="auto" value={description} onChange={setDescription} maxLength={1024} />
+      <RouteFields draft={draft} set={(key) => (value) => setDraft((before) => ({ ...before, [key]: value }))} />
     </FormDialog>
   );
 }
@@ -171,24 +198,38 @@ export function RouteApproveDialog({ route, onClose }: { route: Route; onClose: 
   );
 }
 
-function RouteTranslateDialog({ route, onClose }: { route: Route; onClose: () => void }) {
+function RouteEditDialog({ route, onClose }: { route: Route; onClose: () => void }) {
   const subnet = route.localPrefix ?? route.prefix;
-  const [published, setPublished] = useState(route.localPrefix ? route.prefix : "");
+  const name = `route ${subnet} via ${route.via}`;
   const refresh = useRoutesRefresh(route.tenantId);
+  const { draft, set, submit } = useDraft(route, name, LABELS, {
+    draftOf: routeDraft,
+    tidy: (typed) => ({ ...typed, published: typed.published.trim(), description: typed.description.trim() }),
+    read: () => call(api.routeGet, routeParams(route)),
+    save: async (base, { masquerade, inbound, published, description }) => {
+      const before = routeDraft(base);
+      const body = {
+        ...(masquerade !== before.masquerade && { masquerade: masquerade === "on" }),
+        ...(inbound !== before.inbound && { inbound: inbound === "on" }),
+        ...(published !== before.published && { prefix: published || subnet }),
+        ...(description !== before.description && { description }),
+      };
+      await call(api.routeUpdate, routeParams(route), { body, ifMatch: base.revision });
+    },
+  });
   return (
     <FormDialog
-      title={`Translate ${subnet} via ${route.via}`}
+      title={`Edit ${name}`}
       action="Save"
       onClose={onClose}
       onSubmit={async () => {
-        const body = { prefix: published.trim() || subnet };
-        await call(api.routeUpdate, routeParams(route), { body });
+        await submit();
         await refresh();
         onClose();
       }}
     >
-      <PublishAsField value={published} onChange={setPublished} />
-      <p className="text-muted">A change breaks open connections, and devices need a new WireGuard file.</p>
+      <RouteFields {...{ draft, set }} />
+      <p className="text-muted">Another prefix breaks open connections, and devices then need a new WireGuard file.</p>
     </FormDialog>
   );
 }
@@ -250,7 +291,7 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
   const { prefix, cvlan, viaId, via, description, state, masquerade, inbound, fault } = route;
   const remove = () => dialogOpen((close) => <RouteDeleteDialog route={route} onClose={close} />);
   const approve = () => dialogOpen((close) => <RouteApproveDialog route={route} onClose={close} />);
-  const translate = () => dialogOpen((close) => <RouteTranslateDialog route={route} onClose={close} />);
+  const edit = () => dialogOpen((close) => <RouteEditDialog route={route} onClose={close} />);
   const passage = [
     route.localPrefix ? `translated to ${route.localPrefix}` : "",
     masquerade ? "" : "no masquerade",
@@ -276,7 +317,7 @@ export function RouteLine({ tenant, route, mayWrite }: { tenant: string; route: 
         </Button>
       )}
       {mayWrite && state !== "offered" && !prefix.endsWith("/0") && (
-        <IconButton icon="edit" label={`Translate ${prefix} via ${via}`} onClick={translate} />
+        <IconButton icon="edit" label={`Edit route ${prefix} via ${via}`} onClick={edit} />
       )}
       {mayWrite && <IconButton icon="trash" label={`Delete route ${prefix} via ${via}`} onClick={remove} />}
       {words !== "" && words !== "offline" && <RowWarning>{fault?.detail}</RowWarning>}

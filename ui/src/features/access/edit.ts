@@ -1,7 +1,8 @@
-/** A change of one rule, SSH rule, service, subnet, test or owned tag, as a request for the whole policy. */
+/** A change of one item of the policy, such as a rule, as a request for the whole policy. */
 import type { Problem } from "../../api/problem";
 import type {
   Policy,
+  PolicyAutoApprover,
   PolicyRule,
   PolicyService,
   PolicySetRequest,
@@ -18,6 +19,7 @@ export interface Lists {
   subnets: PolicySubnet;
   tests: PolicyTest;
   tagOwners: PolicyTagOwner;
+  autoApprovers: PolicyAutoApprover;
 }
 
 /** Without `before` it adds, and without `after` it deletes. */
@@ -30,7 +32,8 @@ export interface Edit<List extends keyof Lists = keyof Lists> {
 export type Item = Lists[keyof Lists];
 
 /** A request that omits one of these lists leaves it unchanged. */
-const isOptional = (list: keyof Lists) => list === "subnets" || list === "tagOwners" || list === "ssh";
+const isOptional = (list: keyof Lists) =>
+  list === "subnets" || list === "tagOwners" || list === "autoApprovers" || list === "ssh";
 
 const itemsOf = (policy: Policy, list: keyof Lists): readonly Item[] =>
   isOptional(list) ? (policy[list]?.items ?? []) : policy[list];
@@ -99,6 +102,7 @@ const LOCATION_KINDS: Readonly<Record<keyof Lists, string>> = {
   subnets: "subnet",
   tests: "test",
   tagOwners: "tag",
+  autoApprovers: "approval",
 };
 
 /** Places an error beside its field. An error about another item than the edited one keeps its whole detail. */
@@ -106,7 +110,7 @@ export function faultOf({ detail, location }: Pick<Problem, "detail" | "location
   const at = editIndex(policy, edit);
   const position = (at < 0 ? itemsOf(policy, edit.list).length : at) + 1;
   const name = edit.after && "name" in edit.after ? edit.after.name : "";
-  const isNamed = edit.list === "services" || edit.list === "subnets" || edit.list === "tagOwners";
+  const isNamed = ["services", "subnets", "tagOwners", "autoApprovers"].includes(edit.list);
   const isSame = isNamed ? location?.name === name : location?.position === position;
   const kind = LOCATION_KINDS[edit.list];
   if (!edit.after || !isSame || location?.kind !== kind) return { field: "", text: detail };

@@ -192,7 +192,7 @@ export function AccessView({ user, tenant, route }: ViewProps) {
             <SubnetList {...lists} />
           </Rows>
         )}
-        {tab === "subnets" && rules && <AutoApproverList policy={rules} />}
+        {tab === "subnets" && lists && <AutoApproverList {...lists} />}
         {tab === "tests" && lists && (
           <Rows>
             <TestList {...lists} results={tests} />

@@ -184,6 +184,7 @@ export const ownersText = (owners: readonly string[]): string =>
 export function itemText(item: Item): string {
   if ("expect" in item) return testText(item);
   if ("owners" in item) return `tag ${item.name} may be used by ${ownersText(item.owners)}`;
+  if ("approvers" in item) return `${item.name} advertised by ${item.approvers.join(", ")}`;
   if ("from" in item) {
     const text = "as" in item ? sshRuleText(item) : ruleText(item);
     const details = [

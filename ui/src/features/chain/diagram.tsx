@@ -8,7 +8,7 @@ import type { Tenant } from "../../api/types";
 import type { Chain, ChainLink, PolicyNode } from "../../gen/cvlan/v1/policy";
 import { CopyIcon } from "../../kit/copy";
 import { StateMark, TONE_TEXT } from "../../kit/state";
-import { ROUTE_ACCESS, routeHref } from "../../lib/route";
+import { ROUTE_ACCESS, ROUTE_NETWORKS, routeHref } from "../../lib/route";
 import { useExplanation } from "../access/api";
 import { endHref, endName, endOf } from "../access/external";
 import { ruleHref } from "../access/rule-links";
@@ -39,11 +39,20 @@ export function ChainDiagram({ tenant, chain, port, here }: DiagramProps) {
     receiver: machineHref(to),
     network: to?.external && endHref(tenant.slug, to),
   };
+  // A failed link leads to the page on which it is fixed.
+  const remedyHrefs: typeof hrefs = {
+    sender_network: routeHref(tenant.slug, ROUTE_NETWORKS),
+    network: routeHref(tenant.slug, ROUTE_NETWORKS),
+    way: from && routeHref(tenant.slug, from.cvlan),
+    config: machineHref(from),
+    receiver_config: machineHref(to),
+  };
+  const hrefOf = ({ kind, state }: ChainLink) => (state === "broken" && remedyHrefs[kind]) || hrefs[kind];
   return (
     <>
       <ol aria-label={`From ${from?.name} to ${endName(to)}`} className="mt-3 flex flex-col @3xl:flex-row">
         {links.map((link, at) => (
-          <Link key={link.kind} link={link} name={nameOfLink(chain, link)} wire={wires[at]} href={hrefs[link.kind]} />
+          <Link key={link.kind} link={link} name={nameOfLink(chain, link)} wire={wires[at]} href={hrefOf(link)} />
         ))}
       </ol>
       <Warnings all={chain.warnings} className="mt-3 rounded-md" />

@@ -18,10 +18,11 @@ import { useNode } from "./api";
 import { NodeDeleteDialog } from "./delete";
 import { DeviceConfig, DeviceKeyDialog } from "./device";
 import { NodeEditDialog, NodeGatewayDialog, NodeStatusDialog } from "./edit";
+import { NodeExitDialog } from "./exit";
 import { NODE_TEXTS } from "./fields";
 import { KeyExpiry, KeyExpiryActions, NodeOwner } from "./owner";
 import { sshServerText, sshSourceText } from "./ssh";
-import { type Condition, conditionWords, configWords, nodeCondition } from "./state";
+import { type Condition, conditionWords, configWords, isDevice, nodeCondition } from "./state";
 import { systemOf } from "./system";
 
 const Text = ({ text }: { text: string }) => <bdi className="wrap-anywhere">{text}</bdi>;
@@ -103,7 +104,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
     ["SSH server", (node.tokenId || node.app) && node.ssh && sshServerText(node.ssh)],
     ["SSH source", !node.gateway && sshSourceText(node.ssh)],
     ["Lifetime", node.ephemeral && "Ephemeral: removed when it leaves or stays offline"],
-    ["Exit node", node.exitId && <Text key="x" text={node.exit || "deleted"} />],
+    ["Exit node", (node.exitId || (mayWrite && isDevice(node))) && <Exit key="x" {...{ node, mayWrite }} />],
     ["Paths", node.tokenId && !node.app && node.state === "online" && <Paths key="p" node={node} />],
     ["Public key", copyable(node.wgPublicKey, "the WireGuard public key")],
     ["ID", copyable(node.id, "the ID")],
@@ -174,6 +175,20 @@ function System({ text, node, mayWrite }: { text: string; node: Node; mayWrite: 
       {mayWrite && !node.gateway && !node.app && (
         <button type="button" onClick={replace} className={LINK_BUTTON}>
           Replace this machine
+        </button>
+      )}
+    </span>
+  );
+}
+
+function Exit({ node, mayWrite }: { node: Node; mayWrite: boolean }) {
+  const change = () => dialogOpen((close) => <NodeExitDialog node={node} onClose={close} />);
+  return (
+    <span className="flex flex-wrap items-baseline gap-x-4">
+      {node.exitId ? <Text text={node.exit || "deleted"} /> : <span className="text-muted">none</span>}
+      {mayWrite && (
+        <button type="button" onClick={change} className={LINK_BUTTON}>
+          Choose exit node
         </button>
       )}
     </span>
