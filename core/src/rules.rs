@@ -62,7 +62,7 @@ impl StateMachine for Rules {
         change::helpdesk::check_helpdesk(state, ctx, &command.command, &events)?;
         change::check_revocations(state, &command.command, &events)?;
         change::check_ssh_access(state, ctx, command, &events)?;
-        change::helpdesk::check_known_credentials(state, ctx, &meta.actor, &events)?;
+        change::helpdesk::check_known_credentials(state, ctx, command, &events)?;
         Ok(events)
     }
 

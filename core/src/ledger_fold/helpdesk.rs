@@ -65,7 +65,7 @@ impl Observer<'_> {
                     self.record(EntryKey::known_key(&e.node_id));
                 }
             }
-            Kind::Approved(e) => self.confirm_key(&e.node_id),
+            // An approval is routine, and confirms nothing.
             Kind::Updated(e) if e.status() == Status::Active.as_str() => {
                 self.confirm_key(&e.node_id);
             }

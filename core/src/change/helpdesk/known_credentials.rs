@@ -3,14 +3,17 @@
 //! Their users stay local, keep the role `basic`, and match no SSH rule. Every write passes here, and only its result counts.
 //! A link to a provider is refused as a whole, because a refusal of the provider's later changes would also stop its revocations.
 
+use crate::change::ssh_guard::author::innermost;
 use crate::change::ssh_guard::source_user::ssh_rule_of_user;
 use crate::change::states_after_rollback;
-use crate::event::tenant_of;
+use crate::event::{LEVEL_11, check_revision, tenant_of};
 use crate::fold;
 use crate::id::{NodeId, TenantId, UserId};
 use crate::machine::Context;
 use crate::meta::Actor;
-use crate::nouns::kind_of;
+use crate::nouns::node::NodeCommand;
+use crate::nouns::node::own::OwnAction;
+use crate::nouns::{Command, CommandEnvelope, kind_of};
 use crate::rejection::Rejection;
 use crate::state::ledger::{EntryKey, EntryKind};
 use crate::state::{Role, State, Status, TenantState, User};
@@ -20,16 +23,35 @@ use std::collections::BTreeSet;
 /// Maximum number of credentials that a refusal names.
 const NAMED_MAX: usize = 10;
 
+/// Such a command carries the user's revision. Otherwise it could pass the listener just before an administrator's reset,
+/// and add its key unrecorded after it.
+pub fn adds_own_node(command: &Command) -> bool {
+    match innermost(command) {
+        Command::Node(NodeCommand::Own(own)) => {
+            matches!(own.action, OwnAction::Join { .. } | OwnAction::AddDevice { .. })
+        }
+        command => matches!(command, Command::Node(NodeCommand::AppLogin(_))),
+    }
+}
+
 /// `events` are the result of a command in the state `before`.
 pub(crate) fn check_known_credentials(
     before: &State,
     ctx: &Context,
-    actor: &Actor,
+    command: &CommandEnvelope,
     events: &[Event],
 ) -> Result<(), Rejection> {
+    let actor = &command.meta.actor;
+    if let Actor::User(id, _) = actor
+        && let Some(user) = before.users.get(id).filter(|_| ctx.level >= LEVEL_11)
+        && adds_own_node(&command.command)
+    {
+        check_revision(&command.meta, user.revision)?;
+    }
     let has = |kind| events.iter().any(|it| kind_of(it) == kind);
-    // Reports set nothing that a rule reads. Each write before a rollback was checked against its result.
-    if matches!(actor, Actor::Node(..) | Actor::VRouter(..)) || has(("change", "rolled_back")) {
+    // Reports set nothing that a rule reads. Each write before a timer's rollback was checked against its result.
+    let is_timer = matches!(actor, Actor::System) && has(("change", "rolled_back"));
+    if is_timer || matches!(actor, Actor::Node(..) | Actor::VRouter(..)) {
         return Ok(());
     }
     let has_reset = has(("user", "password_changed"));
@@ -59,7 +81,7 @@ fn known(tenant: &TenantState) -> impl Iterator<Item = &EntryKey> {
 fn check_state(before: &State, after: &State, id: TenantId, now_ms: u64) -> Result<(), Rejection> {
     let mut found = Vec::new();
     for key in after.tenants.get(&id).into_iter().flat_map(|it| known(it)) {
-        let is_new = |_: &String| exposure(before, id, key, now_ms).is_none();
+        let is_new = |it: &String| exposure(before, id, key, now_ms).as_ref() != Some(it);
         found.extend(exposure(after, id, key, now_ms).filter(is_new));
     }
     if found.is_empty() {
@@ -71,7 +93,7 @@ fn check_state(before: &State, after: &State, id: TenantId, now_ms: u64) -> Resu
     found.extend((omitted > 0).then(|| format!("and {omitted} more")));
     let detail = format!(
         "this change would give rights to credentials that the help desk may hold since a password reset: {}. As a tenantadmin, \
-         first set each password. Disable each machine, and enable it again if it is the user's",
+         first set each password, or disable its user. Disable each machine, and enable it again if it is the user's",
         found.join(", ")
     );
     Err(Rejection::conflict("password_known", detail))
@@ -85,8 +107,12 @@ fn exposure(state: &State, tenant: TenantId, key: &EntryKey, now_ms: u64) -> Opt
         let right = excess_right(tenant, user, now_ms)?;
         return Some(format!("the password of {} ({right})", user.name));
     }
-    let node = tenant.nodes.get(&NodeId::of(&key.detail))?;
-    let owner = state.users.get(&node.owner.filter(|_| node.status != Status::Disabled)?)?;
+    let node =
+        tenant.nodes.get(&NodeId::of(&key.detail)).filter(|it| it.status != Status::Disabled)?;
+    let Some(owner) = node.owner else {
+        return Some(format!("the machine {} (a server's rights, without an owner)", node.name));
+    };
+    let owner = state.users.get(&owner)?;
     let right = excess_right(tenant, owner, now_ms)?;
     Some(format!("the machine {} of {} ({right})", node.name, owner.name))
 }

@@ -3,8 +3,9 @@
 use crate::change::ChangeCommand;
 use crate::event::LEVEL_10;
 use crate::group::GroupCommand;
+use crate::meta::Meta;
 use crate::node::NodeCommand;
-use crate::node::own::OwnAction;
+use crate::node::own::{OwnAction, OwnCommand};
 use crate::state::revocations::REVOCATIONS_MAX;
 use crate::state::{Role, Status};
 use crate::testing::fleet::{GROUP, delete, group_of, route_via, token_with, update};
@@ -14,7 +15,7 @@ use crate::testing::own::{
 };
 use crate::testing::policy::{set_ssh_rules, update_command};
 use crate::testing::provider::create_in;
-use crate::testing::{World, given_at, node, tenant, user, user_create};
+use crate::testing::{World, given_at, key, node, tenant, token, user, user_create};
 use crate::totp::TotpCommand;
 use crate::user::UserCommand;
 use crate::{Actor, Command};
@@ -301,6 +302,7 @@ fn a_key_that_was_added_with_a_known_password_needs_a_confirmation() {
         let link = Command::User(UserCommand::Link { tenant: tenant(1), id: user(ANN), request });
         check(&mut w, ADMIN, link.clone(), KNOWN);
         check(&mut w, ADMIN, set_role(ANN, "member"), KNOWN);
+        check(&mut w, ADMIN, update(n, json!({"owner": ""})), KNOWN);
         check(&mut w, DESK, update(n, json!({"status": "disabled"})), Ok(()));
         check(&mut w, ADMIN, link, Ok(()));
         check(&mut w, DESK, update(n, json!({"status": "active"})), KNOWN);
@@ -329,4 +331,25 @@ fn a_change_between_member_and_helpdesk_is_a_demotion_either_way() {
         assert_eq!(roles.map(|it| ledger.demotions_undone(user(DESK), it).count()), [1, 0]);
         roles.reverse();
     }
+}
+
+#[test]
+fn a_join_that_a_reset_overtakes_is_refused() {
+    let mut w = given();
+    let if_revision = Some(w.state.users[&user(ANN)].revision.0);
+    check(&mut w, ADMIN, password(ANN), Ok(()));
+
+    let request = from_value(json!({"wgPublicKey": format!("{}A=", "B".repeat(42))})).unwrap();
+    let action = OwnAction::Join {
+        token: token(11),
+        key: key(1),
+        request,
+        key_expires_ms: w.now_ms + DAY_MS,
+    };
+    let own = OwnCommand { tenant: tenant(1), user: user(ANN), action };
+    let join = Command::Node(NodeCommand::Own(own.into()));
+    let meta =
+        Meta { actor: Actor::User(user(ANN), String::new()), if_revision, ..Meta::default() };
+    assert!(w.when_meta(meta, join.clone()).is_err());
+    check(&mut w, ANN, join, Ok(()));
 }

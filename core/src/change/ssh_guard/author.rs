@@ -73,7 +73,7 @@ fn is_active_helpdesk(state: &State, actor: &Actor) -> bool {
     }
 }
 
-fn innermost(command: &Command) -> &Command {
+pub(in crate::change) fn innermost(command: &Command) -> &Command {
     match command {
         Command::Change(ChangeCommand::Pending { command, .. })
         | Command::Policy(PolicyCommand::Tested { command, .. }) => innermost(command),

@@ -16,6 +16,7 @@ use crate::service::policy::write_checks::{
 };
 use crate::service::{App, Caller};
 use cvlan_core::change::access_effect::{AccessEffect, AffectsAccess as _};
+use cvlan_core::change::helpdesk::adds_own_node;
 use cvlan_core::change::{check_rollback_complete, needs_each_revocation};
 use cvlan_core::id::TenantId;
 use cvlan_core::id::{Checkpoint, CommandId};
@@ -177,7 +178,12 @@ async fn submit(
     command: Command,
 ) -> Result<CommandResponse<Rules>, Problem> {
     let earlier = app.log.head();
-    let response = app.command(App::meta(caller)?, caller.timer.wrap(command)).await?;
+    let mut meta = App::meta(caller)?;
+    if adds_own_node(&command) {
+        let local_user = caller.session.user().ok().filter(|it| it.identity.is_none());
+        meta.if_revision = local_user.map(|it| it.revision.0);
+    }
+    let response = app.command(meta, caller.timer.wrap(command)).await?;
     caller.timer.record(&response.events);
     check_rollback_complete(&response.events)?;
     notices::record(app, caller, earlier, &response.events).await;
