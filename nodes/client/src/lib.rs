@@ -26,6 +26,7 @@
 
 pub mod ctrl;
 pub mod cvland;
+pub mod lock;
 pub mod names_mode;
 pub mod preferences;
 mod removal_mark;

@@ -55,6 +55,7 @@ pub struct NetworkId {
 pub struct HostPreferences {
     pub accept_routes: bool,
     pub accept_dns: bool,
+    pub offered_routes_only: bool,
     pub overlap: OverlapMode,
     pub exit_lan_access: bool,
     pub docker_short_names: bool,
@@ -69,6 +70,9 @@ pub struct HostPreferences {
 pub struct HostChange {
     pub accept_routes: Option<bool>,
     pub accept_dns: Option<bool>,
+    /// A daemon of 0.4 refuses this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offered_routes_only: Option<bool>,
     pub overlap: Option<OverlapMode>,
     pub exit_lan_access: Option<bool>,
     pub docker_short_names: Option<bool>,
@@ -119,6 +123,7 @@ impl Default for HostPreferences {
         Self {
             accept_routes: true,
             accept_dns: true,
+            offered_routes_only: false,
             overlap: OverlapMode::default(),
             exit_lan_access: true,
             docker_short_names: false,

@@ -46,6 +46,8 @@ drop_reasons! {
     InvalidTag = "invalid_tag": "A transport message failed authentication.",
     Replayed = "replayed": "A transport message is a duplicate, or is behind the replay window. Peers send duplicates through the relay while they verify a direct path.",
     InvalidPacket = "invalid_packet": "The inner packet is not a valid IP packet.",
+    Locked = "locked": "The machine's lock does not list the peer's key with both addresses.",
+    NotOffered = "not_offered": "The machine forwards only what it offers.",
     SourceNotAllowed = "source_not_allowed": "The inner source address is not in the peer's allowed IPs.",
     Filtered = "filtered": "The access rules denied the packet.",
     NoRoute = "no_route": "No peer has the destination address.",

@@ -32,6 +32,7 @@
 //! - While the machine uses an exit node, internet traffic also enters the tunnel or is dropped,
 //!   except for the tunnel's own packets.
 //! - A [`Filter`] tracks each flow with a peer, and enforces the access rules at both ends.
+//! - A packet needs both the configuration and the [`Consent`] of the machine's root.
 //! - Path selection does no I/O and reads no clock.
 //!
 //! Start reading at [`Tunnel`], then `plain_peer.rs` for peers of any version, and `peer_path/mod.rs` for
@@ -60,6 +61,7 @@ pub mod fuzz;
 mod hub;
 #[cfg(test)]
 mod lab;
+mod lock;
 mod lost_peers;
 mod message;
 mod noise;
@@ -95,11 +97,12 @@ pub use filter::{
     RuleCount, SAVED_TABLE_BYTES_MAX, SavedTableError,
 };
 pub use hub::{Hub, Outlet, Switch};
+pub use lock::Lock;
 pub use packet::{DnsFlow, IdentKind, IdentMessage, SshFlow, Volume};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{
-    DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, IdentHook, IdentPort, PacketPort,
-    UserStack, Verdict,
+    Consent, DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, IdentHook, IdentPort,
+    LockDrop, PacketPort, UserStack, Verdict,
 };
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use source_address::HubEndpoints;
@@ -437,6 +440,17 @@ pub trait Tunnel: Send {
 
     /// Sets the receiver of ident messages. Call this before the tunnel comes up.
     fn set_ident_hook(&mut self, _hook: Arc<dyn IdentHook>) {}
+
+    /// Sets the limits that no configuration can raise. A tunnel that is down keeps them until it comes up.
+    fn set_consent(&mut self, _consent: Consent) {}
+
+    /// The packets that the lock has refused, the latest first.
+    fn lock_drops(&self) -> Vec<LockDrop> {
+        Vec::new()
+    }
+
+    /// Keeps the addresses that the filter allows some traffic to a route of this machine.
+    fn retain_users(&self, _route: IpNet, _members: &mut Vec<IpAddr>) {}
 
     /// The filter's statistics.
     fn filter_report(&self) -> FilterReport {

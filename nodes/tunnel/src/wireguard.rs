@@ -14,7 +14,7 @@ use crate::{
     Config, Conflict, Device, DropReason, Filter, FilterReport, HostNetwork, KEEPALIVE_S, Offloads,
     Patch, Peer, PeerStats, PrefixAction, PrefixTable, PublicKey, Tunnel, TunnelError,
 };
-use crate::{ExitDns, IdentHook};
+use crate::{Consent, ExitDns, IdentHook, LockDrop};
 use cvlan_system::routing::{
     DeviceRouting, MARK, RouteTarget, Routing, RoutingPlan, release_rules,
 };
@@ -22,6 +22,7 @@ use cvlan_system::tun_device::{Tun, TunDevice};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -63,6 +64,7 @@ pub struct WireGuard {
     /// As configured by the controller.
     offloads: Offloads,
     filter: Option<Arc<Filter>>,
+    consent: Consent,
     dns_hook: Option<Arc<dyn DnsHook>>,
     prefixes: PrefixTable,
     exit_dns: Option<Arc<dyn ExitDns>>,
@@ -127,6 +129,7 @@ impl WireGuard {
             host_network,
             offloads,
             filter,
+            consent: Consent::default(),
             dns_hook: None,
             prefixes,
             exit_dns: None,
@@ -171,6 +174,7 @@ impl WireGuard {
             plane.plane.set_timestamp_floor(self.timestamp_floor);
             // The plane has no peers yet, so no packet passes before the filter is set.
             plane.plane.filter_set(self.filter.clone());
+            plane.plane.set_consent(self.consent.clone());
             if let Some(hook) = &self.dns_hook {
                 plane.plane.dns_hook_set(hook.clone());
             }
@@ -344,6 +348,21 @@ impl Tunnel for WireGuard {
             running.plane.plane.filter_set(filter.clone());
         }
         self.filter = filter;
+    }
+
+    fn set_consent(&mut self, consent: Consent) {
+        if let Some(running) = &self.running {
+            running.plane.plane.set_consent(consent.clone());
+        }
+        self.consent = consent;
+    }
+
+    fn lock_drops(&self) -> Vec<LockDrop> {
+        self.running.as_ref().map(|running| running.plane.plane.lock_drops()).unwrap_or_default()
+    }
+
+    fn retain_users(&self, route: IpNet, members: &mut Vec<IpAddr>) {
+        self.filter.iter().for_each(|filter| filter.retain_users(route, members));
     }
 
     fn dns_hook_set(&mut self, hook: Arc<dyn DnsHook>) {

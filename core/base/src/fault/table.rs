@@ -9,6 +9,8 @@ pub const GATEWAY_OTHER_KEY: &str = "gateway_other_key";
 pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
 pub const HOST_UNPROTECTED: &str = "host_unprotected";
 pub const IPV6_OFF: &str = "ipv6_off";
+pub const LOCK_DAMAGED: &str = "lock_damaged";
+pub const LOCK_MISMATCH: &str = "lock_mismatch";
 pub const NETWORK_DOWN: &str = "network_down";
 pub const NODE_OFFLINE: &str = "node_offline";
 pub const PORT_TAKEN: &str = "port_taken";
@@ -89,6 +91,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Tunnel down",
         meaning: "The data plane is not running, or cannot bring up its tunnel.",
         remedy: "Restart `cvland` and read its log. On a gateway, run `vrouterctl status`.",
+    },
+    FaultKind {
+        code: LOCK_DAMAGED,
+        severity: Severity::Critical,
+        listed: Listed::Always,
+        title: "Lock damaged",
+        meaning: "The machine cannot use `/etc/cvlan/lock`, so it admits no peer.",
+        remedy: "Correct the file from the console, or run `cvlancli lock off`.",
     },
     FaultKind {
         code: USER_DOWN,
@@ -225,6 +235,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "IPv6 disabled",
         meaning: "IPv6 is disabled on the machine, so its name resolves to IPv4 only.",
         remedy: "Enable IPv6 on the machine if you need it.",
+    },
+    FaultKind {
+        code: LOCK_MISMATCH,
+        severity: Severity::Warning,
+        listed: Listed::Always,
+        title: "Lock differs",
+        meaning: "A node in the machine's lock has another key or address, and is cut off.",
+        remedy: "If that change was intended, correct `/etc/cvlan/lock`.",
     },
     FaultKind {
         code: HOST_UNPROTECTED,

@@ -9,10 +9,10 @@ use cvlan_client::ctrl::{self, status::DaemonLocation};
 use cvlan_client::tool::service::{self, ServiceStep};
 use cvlan_client::tool::ssh::{self, SshCommand};
 use cvlan_client::tool::{
-    Format, debug, down, exit, join, nc, netcheck, peers, ping, set, settings, status, update,
-    whois,
+    Format, confirm, debug, down, exit, join, lock, nc, netcheck, peers, ping, set, settings,
+    status, update, whois,
 };
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -192,6 +192,20 @@ Other accounts keep their keys and passwords. It needs systemd, nftables, and Op
 `on` adds three steps to /etc/pam.d/sshd, and `off` removes them."
     )]
     Ssh(SshCommand),
+    /// Admit only the keys and addresses that root lists, whatever the controller sends
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  sudo cvlancli lock on web backup   admit only these peers
+  cvlancli lock line                 on a new peer: print its line
+  sudo cvlancli lock add laptop KEY 10.64.0.7
+  sudo cvlancli lock off
+
+A locked machine takes no names and no packages from a controller. Access rules and revocations still apply.
+The commands only edit /etc/cvlan/lock. A damaged file admits no peer; correct or delete it from the console."
+    )]
+    Lock(lock::LockCommand),
     /// Show the settings that cvlan-ctrl and cvland run with
     Config,
     /// Install the version that the controller has, and roll back if the health check fails
@@ -296,6 +310,7 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Up => down::up(&daemon).await?,
         Command::Set(flags) => set::run(&daemon, flags, output).await?,
         Command::Ssh(command) => return ssh::run(&daemon, command, output).await,
+        Command::Lock(command) => return lock::run(&daemon, command, output).await,
         Command::Config => settings::show(&daemon, output).await?,
         Command::Update { asked: true, .. } => update::run_requested(&daemon).await?,
         Command::Update { package, .. } => return update::run(&daemon, package.as_deref()).await,
@@ -333,14 +348,4 @@ async fn leave(daemon: &DaemonLocation, yes: bool) -> Result<bool> {
     };
     let _ = std::io::stderr().write_all(message.as_bytes());
     Ok(true)
-}
-
-fn confirm(question: &str) -> Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation without a terminal; add --yes");
-    }
-    write!(std::io::stderr(), "{question} [y/N] ")?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

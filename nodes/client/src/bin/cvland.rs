@@ -208,6 +208,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
             .collect(),
     };
     cvland.load_preferences(&args.state_dir, variables);
+    cvland.load_lock(cvlan_client::lock::FILE.as_ref());
     if let Some(port) = port {
         tokio::spawn(cvland.connector(port).run());
     }

@@ -33,6 +33,7 @@ pub(crate) struct CvlandInfo {
     pub ifname: String,
     pub protects_ssh_identity: bool,
     pub ssh: Option<cvlan_proto::v1::SshReport>,
+    pub is_locked: Option<bool>,
 }
 
 impl CvlandInfo {
@@ -44,6 +45,7 @@ impl CvlandInfo {
             ifname: status.ifname.clone(),
             protects_ssh_identity: status.protects_ssh_identity,
             ssh: super::health::ssh_report(status),
+            is_locked: status.lock_report.as_ref().map(|it| it.locked),
         }
     }
 }
@@ -155,6 +157,14 @@ impl CvlandClient<'_> {
             relays,
             controllers: self.shared.controllers.borrow().clone(),
             control_hosts: controllers::hosts(self.shared)?,
+            offers: self
+                .shared
+                .preferences
+                .borrow()
+                .offer_routes
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             ..Config::default()
         })
     }

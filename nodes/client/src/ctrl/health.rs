@@ -4,9 +4,9 @@ use super::Shared;
 use super::gateway_reachability::GatewayReach;
 use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
-    CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, NETWORK_DOWN,
-    ROUTE_SHADOWED, SSH_IDENTITY_SHARED, TAILSCALE_CONFLICT, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN,
-    USER_DOWN, new_fault, rules_unenforced,
+    CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, LOCK_DAMAGED,
+    LOCK_MISMATCH, NETWORK_DOWN, ROUTE_SHADOWED, SSH_IDENTITY_SHARED, TAILSCALE_CONFLICT,
+    TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, USER_DOWN, new_fault, rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
@@ -123,6 +123,7 @@ pub(crate) async fn watch(
                 shared.map_changed.send_replace(());
             }
             let ssh = ssh_report(&status);
+            let lock = status.lock_report.clone().unwrap_or_default();
             if polls >= POLLS_PER_SUMMARY {
                 polls = 0;
                 report = match summary(shared, status) {
@@ -131,6 +132,7 @@ pub(crate) async fn watch(
                 };
             }
             report.ssh = ssh;
+            report.lock = Some(lock);
             report.ipv6_off = is_ipv6_off.then_some(true);
             found.extend(shared.upgrade.faults());
             report.faults = faults.update(found, Instant::now());
@@ -169,7 +171,7 @@ pub(super) fn ssh_report(status: &local::Status) -> Option<v1::SshReport> {
 fn fault_of(warning: &Warning) -> Option<v1::Fault> {
     let code = match warning.code.as_str() {
         CONNECTIONS_EXHAUSTED => CONNECTIONS_EXHAUSTED,
-        HOST_UNPROTECTED | ROUTE_SHADOWED | TAILSCALE_CONFLICT => {
+        HOST_UNPROTECTED | LOCK_DAMAGED | LOCK_MISMATCH | ROUTE_SHADOWED | TAILSCALE_CONFLICT => {
             let shadowed_prefix = warning.shadowed_prefix.clone();
             return Some(v1::Fault {
                 shadowed_prefix,

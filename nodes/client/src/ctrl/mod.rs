@@ -35,6 +35,7 @@ mod updater_authorities;
 pub(crate) mod upgrade;
 pub mod whois;
 
+use crate::lock::LockWatch;
 use crate::preferences::{CtrlChange, CtrlPreferences, HostRequest};
 use cvlan_base::id::Checkpoint;
 use cvlan_link::feed::Queue;
@@ -85,7 +86,7 @@ pub(crate) struct Shared {
     relays: RefCell<v1::Relays>,
     /// Addresses of the controllers.
     controllers: RefCell<Vec<String>>,
-    /// Signalled when the relays, controllers, certificate authorities or exit node change.
+    /// Signalled when the relays, controllers, certificate authorities, offers or exit node change.
     settings_changed: Notify,
     /// Sends status requests to the data daemon.
     cvland: mpsc::Sender<cvland_client::StatusRequest>,
@@ -97,6 +98,7 @@ pub(crate) struct Shared {
     is_ipv6_off: Cell<bool>,
     /// A user has taken the tunnel down.
     is_down: Cell<bool>,
+    lock: RefCell<LockWatch>,
     preferences: watch::Sender<CtrlPreferences>,
     /// The data daemon receives all DNS queries of this machine.
     is_dns_complete: Cell<bool>,

@@ -18,6 +18,7 @@ use cvlan_system::interfaces::interface_exists;
 use cvlan_system::name_table::{
     FileWatch, NameBlock, NameTable, record_section, system_hosts_file,
 };
+use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -202,6 +203,15 @@ impl HostsUpdater {
         if self.setting == HostsFile::System && !interface_exists(&self.block.device) {
             return Ok(Ok(WriteOutcome::TunnelDown));
         }
+        if let Some(lock) = shared.lock.borrow().current() {
+            store.add_hosts_block(&self.block)?;
+            let mut lines = lock.hosts_lines();
+            lines.retain(|line| !(shared.is_ipv6_off.get() && line.contains(':')));
+            lines.truncate(2 * MACHINES_MAX);
+            return Ok(table
+                .set_exclusive(|_| lines.clone(), |_, _| false)
+                .map(|()| WriteOutcome::Done));
+        }
         let peers = store.peers()?;
         if self.setting.yields_to_dns(mode, shared.is_dns_complete.get(), peers.len() + 1) {
             return Ok(table.remove().map(|()| WriteOutcome::Done));
@@ -247,6 +257,16 @@ impl HostsUpdater {
         let previous = shared.hosts_warning.replace(Some(warning.clone()));
         if previous.as_ref() != Some(&warning) {
             tracing::warn!("{}", warning.detail);
+        }
+    }
+}
+
+/// Has the names rewritten after each change of the lock.
+pub(crate) async fn watch_lock(shared: &Shared) -> Infallible {
+    loop {
+        sleep(crate::lock::POLL_INTERVAL).await;
+        if shared.lock.borrow_mut().poll(std::time::Instant::now()) {
+            shared.map_changed.send_replace(());
         }
     }
 }

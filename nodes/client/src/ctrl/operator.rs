@@ -74,13 +74,15 @@ async fn is_operator(shared: &Shared, client: &UnixStream) -> bool {
     peer.uid() == operator.uid && find_user(&operator.name).await == Some(operator.uid)
 }
 
-/// The operator can neither pass that role on, nor exempt an interface from the access rules.
+/// The operator cannot pass that role on, exempt an interface from the access rules, or leave the routes to the controller.
 fn is_permitted(request: &Request) -> bool {
     let Request::Query(json) = request else { return false };
     match serde_json::from_str(json) {
         Ok(CtrlRequest::Status | CtrlRequest::Exit(_)) => true,
         Ok(CtrlRequest::Host(HostRequest::Up | HostRequest::Down { .. })) => true,
-        Ok(CtrlRequest::Host(HostRequest::Set(change))) => change.trusted_interfaces.is_none(),
+        Ok(CtrlRequest::Host(HostRequest::Set(change))) => {
+            change.trusted_interfaces.is_none() && change.offered_routes_only.is_none()
+        }
         Ok(CtrlRequest::Set(change)) => change.operator.is_none(),
         Ok(CtrlRequest::Settings | CtrlRequest::Leave) | Err(_) => false,
     }

@@ -74,6 +74,7 @@ pub(super) async fn change(shared: &Shared, change: CtrlChange) -> Result<Reply,
         stored.values = values.clone();
         write(&mut store, &stored)?;
         shared.preferences.send_replace(values);
+        shared.settings_changed.notify_one();
     }
     Ok(Reply::json_response(&stored.values))
 }

@@ -4,7 +4,7 @@ use super::cvland_client::{
     CvlandClient, CvlandInfo, assume_failed, connect, watch_signing_authority,
 };
 use super::flows::{self, LEAVE_FLUSH_TIMEOUT, LastDelivery, SHUTDOWN_FLUSH_TIMEOUT};
-use super::names::{HostsFile, HostsUpdater, remove_written_blocks};
+use super::names::{HostsFile, HostsUpdater, remove_written_blocks, watch_lock};
 use super::removal::{RemovalCause, RemovalClient};
 use super::status::{self, Status};
 use super::{
@@ -12,6 +12,7 @@ use super::{
     public_status, ssh, token_file, whois,
 };
 use crate::ctrl::upgrade::UpgradeRequest;
+use crate::lock::{self, LockWatch};
 use crate::names_mode::NamesMode;
 use crate::removal_mark;
 use crate::ssh::spool::Spool;
@@ -403,9 +404,11 @@ async fn sync_until_removed(
     let ssh_block = health::SshBlock { is_confirmed: info.protects_ssh_identity };
     let faults = ssh_block.complete(faults, &store)?;
     let ssh = info.ssh.clone();
+    let lock_watch = LockWatch::new(lock::FILE, info.is_locked == Some(true));
+    let lock = info.is_locked.map(|locked| v1::LockReport { locked, ..Default::default() });
     let (info_tx, infos) = watch::channel(info);
     let (health_tx, health) =
-        watch::channel(v1::Health { ipv6_off, faults, ssh, ..v1::Health::default() });
+        watch::channel(v1::Health { ipv6_off, faults, ssh, lock, ..v1::Health::default() });
     let tls = enrol::identity_tls(&identity, store.authorities()?)?;
     let controller = ControllerClient::new(&tls)?;
     let follow_with = Follow {
@@ -432,6 +435,7 @@ async fn sync_until_removed(
         map_changed: watch::Sender::new(()),
         is_ipv6_off: Cell::new(ipv6_off.is_some()),
         is_down: Cell::default(),
+        lock: RefCell::new(lock_watch),
         preferences: watch::Sender::new(preferences),
         is_dns_complete: Cell::default(),
         hosts_warning: RefCell::default(),
@@ -472,6 +476,7 @@ async fn sync_until_removed(
         error = health::watch(&shared, &controller, &health_tx, ssh_block) => End::Store(error),
         error = flows::report(&shared, &controller, identity.node_id, socket) => End::Store(error),
         never = ssh::serve(&shared, &controller, ssh_spool, socket) => match never {},
+        never = watch_lock(&shared) => match never {},
         never = watch_endpoints(settings, &endpoints_tx, infos) => match never {},
         never = local::respond(listener, |request| {
             handle_request(request, settings, status, Some(sources))

@@ -2,7 +2,10 @@
 
 use super::preferences::CHANGE_TIMEOUT;
 use super::{CtrlRequest, RESPONSE_TIMEOUT, operator, public_status};
+use crate::cvland::ROUTE_REFUSED;
 use anyhow::{anyhow, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use cvlan_base::fault::{Severity, severity_of};
 use cvlan_link::local::{
     self, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, ISOLATED, LocalError, PeerState,
@@ -150,6 +153,15 @@ pub struct Status {
     /// Absent if the data daemon is down, or older than 0.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ssh_report: Option<cvlan_proto::v1::SshReport>,
+    /// Its WireGuard key, as the data daemon has it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub public_key: String,
+    /// Present while the data daemon enforces a lock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock: Option<local::LockStatus>,
+    /// The nodes that may use the first routes of `networks`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forwards: Vec<local::ForwardedRoute>,
 }
 
 /// The status of a peer.
@@ -271,6 +283,7 @@ impl Status {
     pub fn is_healthy(&self) -> bool {
         self.connected
             && !self.is_cut_off()
+            && self.lock.as_ref().is_none_or(|lock| lock.error.is_none())
             && exit_warning(self).is_none_or(|warning| warning.code == EXIT_OFFLINE)
             && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
             && self.peers.iter().all(|peer| peer.path != UNREACHED)
@@ -386,6 +399,12 @@ impl Status {
         self.ignores_routes = plane.ignores_routes;
         self.blocks_lan = plane.blocks_lan;
         self.ssh_report = plane.ssh;
+        self.public_key = BASE64.encode(plane.public_key);
+        self.lock = plane.lock;
+        self.forwards = plane.forwards;
+        for refusal in plane.warnings.iter().filter(|it| it.code == ROUTE_REFUSED) {
+            self.networks.retain(|it| !refusal.networks.contains(it));
+        }
         // Otherwise the relay may be about to reconnect, and a controller knows which peers are online.
         let is_cut_off = self.relay.is_empty() && !self.connected;
         let mut by_id: BTreeMap<String, PeerState> =
@@ -418,7 +437,12 @@ impl Status {
     /// Sets the reason for each unreachable peer.
     fn add_unreachable_reasons(&mut self) {
         let relay = !self.relay.is_empty();
+        let refused = BTreeSet::from_iter(self.lock.iter().flat_map(|it| &it.refused));
         for peer in &mut self.peers {
+            if refused.contains(&peer.node_id) {
+                "not in this machine's lock".clone_into(&mut peer.reason);
+                continue;
+            }
             let has = |address: &String| peer.ipv4 == *address || peer.ipv6 == *address;
             let conflict =
                 self.warnings.iter().find(|warning| warning.unreached.as_ref().is_some_and(has));

@@ -3,6 +3,7 @@
 use cvlan_base::net::translation::PrefixMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use uuid::Uuid;
 
@@ -66,6 +67,27 @@ pub(crate) struct Routes {
     /// The addresses of the peers that an isolated machine had.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_peers: Vec<IpAddr>,
+    #[serde(default, skip_serializing_if = "SavedConsent::is_default")]
+    pub consent: SavedConsent,
+}
+
+/// The limits under which the routes were computed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SavedConsent {
+    pub is_locked: bool,
+    /// Present if the machine forwards only these prefixes.
+    pub offers: Option<Vec<IpNet>>,
+    /// The routes that the lock does not list, each with its local prefix.
+    pub unlisted: BTreeMap<IpNet, IpNet>,
+    /// The same for the routes that the machine does not offer.
+    pub unoffered: BTreeMap<IpNet, IpNet>,
+}
+
+impl SavedConsent {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Routes {

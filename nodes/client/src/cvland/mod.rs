@@ -7,6 +7,8 @@
 //! ```
 
 mod config;
+mod consent;
+mod consent_status;
 mod devices;
 mod dns;
 mod exit_dns;
@@ -35,6 +37,7 @@ mod translation;
 mod user_control;
 pub mod watchdog;
 
+use crate::lock::LockWatch;
 use crate::userspace::Stack;
 use cvlan_link::local::{self, Reply, Request, Warning};
 use cvlan_link::network_map::{MapDiff, SharedMap};
@@ -53,6 +56,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
+pub(crate) use consent_status::ROUTE_REFUSED;
 pub use dns::SearchMode;
 pub use fail_closed::{block_private_traffic, clean_up, release_other_block};
 pub(crate) use fail_closed::{read_service_tunnel, release_service_block, remove_service_tunnel};
@@ -105,6 +109,11 @@ pub struct Daemon<T> {
     relay: watch::Receiver<String>,
     /// Subnet routes and the exit node.
     routes: Routes,
+    /// The prefixes that `cvlan-ctrl` offers to the controller.
+    offers: Vec<IpNet>,
+    lock_watch: Option<LockWatch>,
+    /// `None` after a change of the lock or the map, until the next status request.
+    admission: Option<consent_status::Admission>,
     /// Until the first configuration since the start, it has only what the filter and DNS need.
     map: SharedMap,
     access: AccessTable,
@@ -213,6 +222,9 @@ impl<T: Tunnel> Daemon<T> {
             relays: None,
             active_relays: watch::channel(None).0,
             relay: watch::channel(String::new()).1,
+            offers: routes.consent.offers.clone().unwrap_or_default(),
+            lock_watch: None,
+            admission: None,
             routes,
             map: access.network_map().clone(),
             access,
@@ -279,6 +291,7 @@ impl<T: Tunnel> Daemon<T> {
     /// Programs of this machine reach the CVLAN by a proxy at `address`.
     pub fn set_proxy(&mut self, address: SocketAddr, stack: Arc<Stack>) {
         (self.proxy, self.stack) = (Some(address), Some(stack));
+        self.share_consent();
     }
 
     /// Call this before the first tick.
@@ -289,11 +302,15 @@ impl<T: Tunnel> Daemon<T> {
     /// Handles a request. [`Reply::Done`] means that the change is applied and, except for peer
     /// endpoints, durable.
     pub async fn handle(&mut self, request: Request, now: Instant) -> Reply {
+        if matches!(request, Request::Configure(_) | Request::Down(()) | Request::Isolate(_)) {
+            self.admission = None;
+        }
         let reply = match request {
             Request::Status(query) => {
                 if query.is_synced {
                     self.ssh.sync_lease.renew();
                 }
+                self.update_admission();
                 Reply::Status(Box::new(self.status(query, now).await))
             }
             Request::Prove(challenge) => self.prove(&challenge),
@@ -331,6 +348,7 @@ impl<T: Tunnel> Daemon<T> {
             controllers,
             names,
             control_hosts,
+            offers,
         } = config;
         // The first configuration after startup must be a full one, because the saved state lacks
         // some peer data.
@@ -338,6 +356,7 @@ impl<T: Tunnel> Daemon<T> {
             return Err(ConfigError::OutOfSync);
         }
         self.set_control_hosts(&control_hosts);
+        self.offers = offers.iter().filter_map(|it| it.parse().ok()).collect();
         let known = self.set_controllers(&controllers);
         if let Some(relays) = relays {
             self.set_relays(&relays);
@@ -358,8 +377,7 @@ impl<T: Tunnel> Daemon<T> {
             self.ssh.invalidate();
         }
         self.update_filter();
-        let mut routes = networks::routes(&self.map.read(), exit);
-        networks::keep_exit_dns(&mut routes, &self.routes);
+        let routes = self.routes_of_map(exit);
         self.update_stack(&diff, &routes);
         let addresses = self.map.read().own_addresses();
         if base.is_none() {
@@ -583,6 +601,7 @@ impl<T: Tunnel> Daemon<T> {
         let desired = tunnel_config(&self.key, &config, &self.routes);
         tracing::info!(checkpoint = %config.checkpoint, peers = config.peers.len(), "configured");
         (self.config, self.up) = (Some(config), false);
+        self.share_consent();
         let saved = self.save_change(is_endpoints_only, now);
         if !self.is_down() {
             self.tunnel.configure(&desired, now).await?;
@@ -631,6 +650,9 @@ impl<T: Tunnel> Daemon<T> {
             removed = change.removed.len(),
             "patched"
         );
+        if patch.addresses.is_some() {
+            self.share_consent();
+        }
         // From here on, an error leaves the tunnel marked down and not at this checkpoint. A full
         // configuration repairs that.
         self.up = false;

@@ -42,6 +42,7 @@ impl<T: Tunnel> Daemon<T> {
         routes: Routes,
         now: Instant,
     ) -> Result<(), ConfigError> {
+        let routes = self.limit_routes(routes);
         if routes == self.routes {
             return Ok(());
         }
@@ -55,6 +56,7 @@ impl<T: Tunnel> Daemon<T> {
         let (before, after) = (by_router(&self.routes), by_router(&routes));
         self.tunnel.prefixes_set(prefix_table(&routes));
         self.routes = routes;
+        self.share_consent();
         self.update_host_network();
         let saved = self.save_routes();
         let Some(config) = self.config.as_ref().filter(|_| self.up) else { return Ok(saved?) };

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Duration, Instant, sleep_until};
+use tokio::time::{Duration, Instant, MissedTickBehavior, interval, sleep_until};
 
 /// Maximum number of concurrent local connections.
 const CONNECTIONS_MAX: usize = 8;
@@ -66,6 +66,8 @@ pub async fn serve<T: Tunnel>(
     let after = daemon.tick(std::time::Instant::now()).await;
     let (mut due, mut awake_until) =
         (Instant::now() + after, since_boot() + after + SUSPEND_THRESHOLD);
+    let mut lock_polls = interval(crate::lock::POLL_INTERVAL);
+    lock_polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tokio::pin!(shutdown);
     let reason = loop {
         tokio::select! {
@@ -91,6 +93,11 @@ pub async fn serve<T: Tunnel>(
             () = watch.changed() => {
                 refresh_host_network(&mut daemon, ifname);
                 due = Instant::now();
+            }
+            _ = lock_polls.tick() => {
+                if daemon.poll_lock(std::time::Instant::now()).await {
+                    due = Instant::now();
+                }
             }
             () = sleep_until(due) => {
                 if let Some(forward_jump) = clock.forward_jump(ClockOffset::read()) {

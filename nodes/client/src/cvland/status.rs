@@ -39,6 +39,7 @@ impl<T: Tunnel> Daemon<T> {
                 .iter()
                 .filter(|conflict| !matches!(conflict, Conflict::Tailnet(_)))
                 .map(warning)
+                .chain(self.consent_warnings())
                 .chain(faults)
                 .chain(self.coexistence.warnings.borrow().clone())
                 .chain(self.isolation_warning())
@@ -69,6 +70,9 @@ impl<T: Tunnel> Daemon<T> {
             blocks_lan: self.blocks_lan(),
             protects_ssh_identity: true,
             ssh: Some(self.ssh_report()),
+            lock_report: Some(self.lock_report()),
+            lock: self.lock_status(!question.without_peers),
+            forwards: if question.without_peers { Vec::new() } else { self.forwarded_routes() },
             proxy: self.proxy.map(|at| at.to_string()).unwrap_or_default(),
         }
     }

@@ -48,6 +48,8 @@ impl<T: Tunnel> Daemon<T> {
                 }
             }
         }
+        // The loss of the settings must not open the owner's network.
+        self.preferences.values.offered_routes_only |= self.routes.consent.offers.is_some();
         self.preferences.follow(variables);
     }
 
@@ -136,6 +138,8 @@ impl<T: Tunnel> Daemon<T> {
         }
         values.accept_routes = change.accept_routes.unwrap_or(values.accept_routes);
         values.accept_dns = change.accept_dns.unwrap_or(values.accept_dns);
+        values.offered_routes_only =
+            change.offered_routes_only.unwrap_or(values.offered_routes_only);
         values.overlap = change.overlap.unwrap_or(values.overlap);
         values.exit_lan_access = change.exit_lan_access.unwrap_or(values.exit_lan_access);
         values.docker_short_names = change.docker_short_names.unwrap_or(values.docker_short_names);
@@ -146,6 +150,9 @@ impl<T: Tunnel> Daemon<T> {
             tracing::info!(?values, "a user has changed the settings");
             self.preferences.values = values;
             self.update_host_network();
+        }
+        if change.offered_routes_only.is_some() {
+            self.apply_consent(now).await;
         }
         if !self.preferences.values.accept_dns {
             self.release_names().await;

@@ -4,6 +4,7 @@ pub mod debug;
 pub mod down;
 pub mod exit;
 pub mod join;
+pub mod lock;
 pub mod nc;
 pub mod netcheck;
 pub mod peers;
@@ -18,6 +19,20 @@ pub mod update;
 pub mod whois;
 
 pub use cvlan_link::output::{Format, print, print_json};
+
+use anyhow::{Result, bail};
+use std::io::{IsTerminal, Write};
+
+/// Asks a question on the terminal. The default answer is no.
+pub fn confirm(question: &str) -> Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        bail!("cannot ask for confirmation without a terminal; add --yes");
+    }
+    write!(std::io::stderr(), "{question} [y/N] ")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}
 
 /// Aligns columns to their widest cells, two spaces apart, without trailing spaces.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {

@@ -2,6 +2,7 @@
 
 use super::peers;
 use crate::ctrl::status::{DaemonLocation, Status, from_store};
+use crate::lock::{self, LockWatch};
 use anyhow::{Context, Result, bail};
 use cvlan_link::local::{Client, Reply, Request, StatusQuery};
 use cvlan_link::store::Store;
@@ -31,7 +32,11 @@ pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
             (status, proxy)
         }
     };
-    let resolved = status.and_then(|status| machine(&status, host));
+    let is_locked = status.as_ref().is_some_and(|status| status.lock.is_some());
+    let resolved = match LockWatch::new(lock::FILE, is_locked).current() {
+        Some(lock) => lock.resolve(host).map(|addresses| (host.to_owned(), addresses)),
+        None => status.and_then(|status| machine(&status, host)),
+    };
     let (host, addresses) = resolved.unwrap_or_else(|| (host.to_owned(), Vec::new()));
     let stream = match proxy {
         Some(proxy) => connect_via_socks(proxy, &host, port),

@@ -41,6 +41,10 @@ pub struct Set {
     /// An administrator approves each route
     #[arg(long, value_name = "PREFIXES", visible_alias = "advertise-routes", alias = "offer-route", value_parser = |text: &str| List::read(text, prefix_parse))]
     offer_routes: Option<List<IpNet>>,
+    /// Forward only the subnets of --offer-routes, and be an exit node only if they include 0.0.0.0/0 or ::/0. Otherwise an
+    /// administrator can route any prefix through this machine. Needs root
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    offered_routes_only: Option<bool>,
     /// Resolve short names also for containers on Docker's user-defined networks
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     docker_short_names: Option<bool>,
@@ -71,6 +75,7 @@ pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<
     let host_change = HostChange {
         accept_routes: flags.accept_routes,
         accept_dns: flags.accept_dns,
+        offered_routes_only: flags.offered_routes_only,
         overlap: flags.overlap,
         exit_lan_access: flags.exit_lan_access,
         docker_short_names: flags.docker_short_names,
@@ -133,6 +138,7 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
         ("overlap", overlap.unwrap_or_default()),
         ("docker-short-names", host.docker_short_names.to_string()),
         ("trusted-interfaces", list(trusted.collect())),
+        ("offered-routes-only", host.offered_routes_only.to_string()),
     ];
     if let Some(ctrl) = ctrl {
         rows.push(("offer-routes", list(ctrl.offer_routes.iter().map(IpNet::to_string).collect())));

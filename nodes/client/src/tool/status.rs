@@ -2,6 +2,7 @@
 
 use super::{Format, print, print_json};
 use crate::ctrl::status::{AWAY, DELETED, Status, UNREACHED};
+use crate::lock::abbreviate;
 use cvlan_base::flows::FlowLogs;
 use cvlan_link::local::{DnsStatus, DropCounter, Dropped};
 use std::fmt::Write;
@@ -49,6 +50,16 @@ fn text(status: &Status, verbose: bool) -> String {
     line("addresses", &addresses.join(", "));
     if !status.networks.is_empty() {
         line("router for", &status.networks.join(", "));
+    }
+    for route in &status.forwards {
+        let nodes = match route.node_count {
+            0 => "no node".to_owned(),
+            count => abbreviate(&route.nodes, count as usize),
+        };
+        line("forwards", &format!("{} for {nodes}", route.prefix));
+    }
+    if let Some(summary) = super::lock::summary(status) {
+        line("lock", &summary);
     }
     let controller = match (status.running, status.connected) {
         (false, _) => "cvlan-ctrl is not running: no updates are received".to_owned(),
@@ -102,7 +113,7 @@ fn text(status: &Status, verbose: bool) -> String {
     }
     if let Some(dns) = &status.dns {
         let has_failed = status.warnings.iter().any(|warning| warning.code.starts_with("dns_"));
-        let is_off = dns.method == DnsStatus::HOSTS && !has_failed;
+        let is_off = dns.method == DnsStatus::HOSTS && !has_failed && status.lock.is_none();
         let remedy = if is_off { "; `cvlancli set --accept-dns` lets cvland answer" } else { "" };
         line("names", &(names_summary(dns) + remedy));
         if verbose || dns.dropped > 0 {
@@ -137,9 +148,15 @@ fn text(status: &Status, verbose: bool) -> String {
     for peer in status.peers.iter().filter(|peer| peer.path == UNREACHED) {
         line("unreachable", &format!("{}: {}", peer.name, peer.reason));
     }
-    for dropped in Dropped::recent(&status.dropped) {
+    let with_names = |dropped: &Dropped| {
         let [from, to] = [&dropped.from, &dropped.to].map(|ip| status.name_of(ip).to_owned());
-        line("dropped", &Dropped { from, to, ..dropped.clone() }.to_string());
+        Dropped { from, to, ..dropped.clone() }
+    };
+    for dropped in status.lock.iter().flat_map(|lock| Dropped::recent(&lock.dropped)) {
+        line("dropped", &format!("{}: not in the lock", with_names(dropped).traffic()));
+    }
+    for dropped in Dropped::recent(&status.dropped) {
+        line("dropped", &with_names(dropped).to_string());
     }
     if !status.drop_counters.is_empty() {
         let summary = DropCounter::summary(&status.drop_counters);

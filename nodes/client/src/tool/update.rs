@@ -7,6 +7,7 @@
 
 use crate::ctrl::status::DaemonLocation;
 use crate::ctrl::upgrade::REQUEST;
+use crate::lock;
 use crate::state_file;
 use crate::tool::print;
 use crate::tool::release_key::ReleaseKey;
@@ -60,6 +61,7 @@ pub async fn run(daemon: &DaemonLocation, package: Option<&Path>) -> Result<bool
             package
         }
         None => {
+            check_unlocked()?;
             downloaded = download(daemon, None).await?;
             downloaded.path().to_owned()
         }
@@ -114,6 +116,7 @@ pub async fn run_requested(daemon: &DaemonLocation) -> Result<()> {
 }
 
 async fn install_version(daemon: &DaemonLocation, version: &str) -> Result<(), Failure> {
+    check_unlocked()?;
     // The launcher hands an interrupted update to the version that started it.
     if Path::new(DIRECTORY).join(RECORD).exists()
         && !Command::new(LAUNCHER)
@@ -132,6 +135,13 @@ async fn install_version(daemon: &DaemonLocation, version: &str) -> Result<(), F
     match update::run(Some(package.path()), true) {
         Outcome::Failed(failure) => Err(failure),
         _ => Ok(()),
+    }
+}
+
+fn check_unlocked() -> Result<(), Failure> {
+    match lock::may_exist(lock::FILE) {
+        true => Err(Failure::new(FailureCode::Locked, lock::NO_PACKAGES)),
+        false => Ok(()),
     }
 }
 

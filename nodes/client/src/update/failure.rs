@@ -18,6 +18,8 @@ pub enum FailureCode {
     InvalidPackage,
     /// `apt-mark hold` is set.
     Held,
+    /// The machine takes no package from a controller.
+    Locked,
     /// The package has failed a health check before.
     Blocklisted,
     NotConnected,

@@ -4,6 +4,7 @@ use super::failure::{Failure, FailureCode};
 use super::plan::{Candidate, Observation, Preparation, Record, Rollback, Step, rolled_back};
 use super::system::{InstallError, System};
 use super::{ASKED, DIRECTORY, DOWNLOAD, FAILED, RECORD, health};
+use crate::lock;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 use sha2::{Digest, Sha256};
@@ -286,6 +287,10 @@ impl<S: System> Host<S> {
     }
 
     fn install_new(&mut self) -> Observation {
+        // A controller can delay the download until root has locked the machine.
+        if self.is_download(&self.package) && lock::may_exist(self.path(lock::FILE)) {
+            return Observation::Unchanged(lock::NO_PACKAGES.to_owned());
+        }
         let old = self.system.installed_label();
         let new = self.system.package_label(&self.file(NEW_PACKAGE)).unwrap_or_default();
         self.system.log(&format!("replacing {} with {new}", old.as_deref().unwrap_or_default()));

@@ -73,6 +73,7 @@ impl Dialer {
             false => self.stack.target(to.ip()).await?,
         };
         if target == RouteTarget::Tunnel
+            && self.stack.lock_file().is_none()
             && let Some(stream) = dns_stream::connect(&self.resolver.server, to)
         {
             return Ok(Box::new(stream));

@@ -66,6 +66,12 @@ impl Resolver {
         system: &impl SystemResolver,
     ) -> io::Result<Vec<IpAddr>> {
         let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        if let Some(lock) = self.stack.lock_file() {
+            return match lock.resolve(&name) {
+                Some(addresses) => Ok(addresses),
+                None => system.lookup(host).await,
+            };
+        }
         let is_internal = name.rsplit_once('.').is_some_and(|(_, last)| last == DOMAIN);
         // The proxy has no block in the hosts file, so a line there cannot displace a node's name.
         if is_internal {

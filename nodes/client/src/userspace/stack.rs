@@ -4,6 +4,7 @@
 //! [`Stack::run`] polls it for timers.
 
 use super::socket_table::{CONNECTIONS_MAX, InboundConnection, SocketTable};
+use crate::lock::LockFile;
 use cvlan_base::fault::CONNECTIONS_EXHAUSTED;
 use cvlan_dns::PacketClient;
 use cvlan_link::local::Warning;
@@ -39,6 +40,7 @@ pub struct Stack {
     refused: Mutex<Vec<Vec<u8>>>,
     routes: watch::Sender<Routes>,
     is_down: AtomicBool,
+    lock_file: watch::Sender<Option<Arc<LockFile>>>,
     /// Notified when a timer is due earlier than [`Stack::run`] expects.
     due_earlier: Notify,
     /// The proxy is at its client limit.
@@ -63,6 +65,7 @@ impl Stack {
             connections: Mutex::new(table),
             refused: Mutex::default(),
             routes: watch::Sender::default(),
+            lock_file: watch::Sender::default(),
             is_down: AtomicBool::new(false),
             due_earlier: Notify::new(),
             is_proxy_full: AtomicBool::new(false),
@@ -79,6 +82,15 @@ impl Stack {
             stack.flush(&mut connections);
             Ok(())
         })
+    }
+
+    pub(crate) fn set_lock_file(&self, lock: Option<Arc<LockFile>>) {
+        self.lock_file.send_replace(lock);
+    }
+
+    /// While there is one, the proxy takes no names from the network map.
+    pub(super) fn lock_file(&self) -> Option<Arc<LockFile>> {
+        self.lock_file.borrow().clone()
     }
 
     pub(super) fn has_joined(&self) -> bool {

@@ -211,6 +211,9 @@ pub struct Config {
     /// Hosts of the controllers and of the proxy, which are never resolved through an exit node; empty if unchanged.
     #[prost(string, repeated, tag = "12")]
     pub control_hosts: Vec<String>,
+    /// The prefixes that this machine offers.
+    #[prost(string, repeated, tag = "13")]
+    pub offers: Vec<String>,
 }
 
 /// Controllers that relay packets.
@@ -297,6 +300,47 @@ pub struct Status {
     /// Absent from an earlier version, which does not vouch.
     #[prost(message, optional, tag = "35")]
     pub ssh: Option<v1::SshReport>,
+    /// Absent from an earlier version, which ignores the lock.
+    #[prost(message, optional, tag = "36")]
+    pub lock_report: Option<v1::LockReport>,
+    /// Present while the machine is locked.
+    #[prost(message, optional, tag = "37")]
+    pub lock: Option<LockStatus>,
+    /// The first routes that this machine forwards. Omitted with the peers.
+    #[prost(message, repeated, tag = "38")]
+    pub forwards: Vec<ForwardedRoute>,
+}
+
+/// The lock that the data daemon enforces. Tools print it as JSON.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct LockStatus {
+    /// Number of peers in the file.
+    #[prost(uint64, tag = "1")]
+    pub peers: u64,
+    /// SHA-256 of the file.
+    #[prost(string, tag = "2")]
+    pub sha256: String,
+    /// Why the file admits no peer.
+    #[prost(string, optional, tag = "3")]
+    pub error: Option<String>,
+    /// Newest first. Omitted with the peers, as is `refused`.
+    #[prost(message, repeated, tag = "4")]
+    pub dropped: Vec<Dropped>,
+    /// Ids of the peers in the network map that the file does not admit.
+    #[prost(string, repeated, tag = "5")]
+    pub refused: Vec<String>,
+}
+
+/// A route of this machine, and the nodes that may use it. Tools print it as JSON.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct ForwardedRoute {
+    #[prost(string, tag = "1")]
+    pub prefix: String,
+    /// The first of their names.
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: Vec<String>,
+    #[prost(uint64, tag = "3")]
+    pub node_count: u64,
 }
 
 /// A user has taken the tunnel down. Tools print it as JSON.
@@ -427,19 +471,24 @@ impl Dropped {
     pub fn recent(all: &[Self]) -> impl Iterator<Item = &Self> {
         all.iter().filter(|dropped| dropped.seconds < RECENT_DROPS_S).take(RECENT_DROPS_MAX)
     }
+
+    /// Describes the packets, without the cause of their drop.
+    pub fn traffic(&self) -> String {
+        let Self { from, to, port, packets, seconds, .. } = self;
+        let s = if *packets == 1 { "" } else { "s" };
+        let age = match seconds {
+            ..120 => format!("{seconds} s"),
+            _ => format!("{} min", seconds / 60),
+        };
+        format!("{packets} packet{s} from {from} to {to}, {port}, {age} ago")
+    }
 }
 
 /// Human-readable. Callers may first replace the addresses with names.
 impl fmt::Display for Dropped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { from, to, port, rule, packets, seconds } = self;
-        let s = if *packets == 1 { "" } else { "s" };
-        write!(f, "{packets} packet{s} from {from} to {to}, {port}, ")?;
-        match seconds {
-            ..120 => write!(f, "{seconds} s ago: ")?,
-            _ => write!(f, "{} min ago: ", seconds / 60)?,
-        }
-        match rule {
+        write!(f, "{}: ", self.traffic())?;
+        match &self.rule {
             Some(rule) => write!(f, "denied by rule {rule}"),
             None => f.write_str("no rule allows this traffic"),
         }

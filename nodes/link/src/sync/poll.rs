@@ -174,6 +174,7 @@ fn encode_health(health: &v1::Health) -> String {
         faults,
         ipv6_off,
         ssh: health.ssh.clone(),
+        lock: health.lock.as_ref().map(|it| v1::LockReport { locked: it.locked, ..<_>::default() }),
         ..v1::Health::default()
     };
     BASE64.encode(short.encode_to_vec())

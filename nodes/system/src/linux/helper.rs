@@ -33,6 +33,8 @@ pub enum HelperRequest {
         ifname: String,
     },
     FlushCaches,
+    /// Returns `true` or `false`. The daemons cannot tell if only root may enter `/etc/cvlan`.
+    HasLock,
     /// Returns the registration token of the service.
     ReadToken,
     /// Removes the token file if it still contains this token.

@@ -5,7 +5,8 @@ use crate::PublicKey;
 use cvlan_base::id::NodeId;
 use cvlan_base::policy::access::{Access, Class, Sides};
 use cvlan_base::policy::external::ExternalSides;
-use std::collections::BTreeMap;
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// A machine, as rules see it.
@@ -81,6 +82,18 @@ impl Hosts {
             Some(externals) => externals.internet(own.node).any(is_open),
             None => is_open(sides),
         }
+    }
+
+    pub fn retain_users(&self, access: &Access, route: IpNet, members: &mut Vec<IpAddr>) {
+        if route.prefix_len() == 0 {
+            return members.retain(|it| self.reaches_internet(access, *it));
+        }
+        let edges = access.addresses.iter().flat_map(|it| &it.ranges).map(|(first, _)| *first);
+        let edges = edges.filter(|it| route.contains(it)).chain([route.network()]);
+        let parts = BTreeSet::from_iter(edges.filter_map(|it| self.local(it)));
+        let is_user = |from| parts.iter().any(|to| access.allowing_rule(from, to).is_some());
+        let by_class = Vec::from_iter(self.classes.iter().map(is_user));
+        members.retain(|it| self.addresses.get(it).and_then(|at| by_class.get(*at)) == Some(&true));
     }
 
     /// An address on the other side: a machine, or a host behind `peer`.

@@ -29,6 +29,7 @@ use flow::{Entry, Key, PeerTag, Side};
 use flow_log::{Evaluated, Meter};
 use foldhash::fast::RandomState;
 use hosts::Hosts;
+use ipnet::IpNet;
 use memory::Count;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub use saved::{SAVED_TABLE_BYTES_MAX, SavedTableError};
 
 /// Used for per-packet lookups. Nothing depends on its order.
 #[allow(clippy::disallowed_types)]
-type FastMap<K, V> = std::collections::HashMap<K, V, RandomState>;
+pub(crate) type FastMap<K, V> = std::collections::HashMap<K, V, RandomState>;
 
 /// Enforces the access rules between the machines of a CVLAN.
 pub struct Filter {
@@ -199,6 +200,13 @@ impl Filter {
     /// Returns true if the rules allow the machine at `member` some traffic to the internet through this machine.
     pub fn allows_internet(&self, member: IpAddr) -> bool {
         !self.has_rules || self.hosts.reaches_internet(&self.access, member)
+    }
+
+    /// Keeps the machines that the rules allow some traffic to a route of this machine.
+    pub(crate) fn retain_users(&self, route: IpNet, members: &mut Vec<IpAddr>) {
+        if self.has_rules {
+            self.hosts.retain_users(&self.access, route, members);
+        }
     }
 
     /// Returns false for [`Filter::without_rules`].

@@ -251,7 +251,7 @@ impl Control<'_> {
 
     fn send_staged(&mut self, peer: &Arc<PeerState>) {
         for mut frame in peer.take_staged() {
-            self.plane.seal_for(peer, &mut frame, &mut self.batch);
+            self.plane.seal_with_consent(peer, &mut frame, &mut self.batch);
         }
         self.plane.flush(&mut self.batch);
     }

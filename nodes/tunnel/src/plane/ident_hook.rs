@@ -58,7 +58,11 @@ impl Plane {
     pub(super) fn receive_ident(&self, peer: &PublicKey, packet: &[u8]) -> bool {
         let Some(message) = IdentMessage::parse(packet) else { return false };
         let Some(hook) = self.ident_hook.get() else { return false };
-        hook.receive(*peer, message);
+        let verdict = self.peers().consent.check_ident(peer, &message);
+        match verdict {
+            Ok(()) => hook.receive(*peer, message),
+            Err(reason) => self.drops.add(reason, 1),
+        }
         true
     }
 

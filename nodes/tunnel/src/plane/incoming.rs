@@ -38,6 +38,8 @@ struct Series {
     has_data: bool,
     /// The last inner source address, and whether the peer may use it.
     source: Option<(IpAddr, bool)>,
+    /// The last inner source and destination that had the [`Consent`].
+    admitted: Option<[IpAddr; 2]>,
 }
 
 /// The flow key shared by a connection's packets.
@@ -153,6 +155,7 @@ impl Plane {
         let table = self.peers();
         let filter = table.filter.clone();
         let Some(translator) = table.prefixes.translator.clone() else { return filter };
+        let consent = table.consent.clone();
         drop(table);
 
         decrypted.retain(|it| {
@@ -160,11 +163,9 @@ impl Plane {
             if filter.as_ref().is_some_and(|filter| !self.allows_inbound(filter, packet, now_ms)) {
                 return false;
             }
-            let is_translated = translator.translate_inbound(packet).is_some();
-            if !is_translated {
-                self.drops.add(DropReason::NoRoute, 1);
-            }
-            is_translated
+            let translated = translator.translate_inbound(packet).ok_or(DropReason::NoRoute);
+            let verdict = translated.and_then(|()| consent.check_translated(packet, true));
+            verdict.inspect_err(|reason| self.drops.add(*reason, 1)).is_ok()
         });
         None
     }
@@ -243,11 +244,16 @@ impl Plane {
         // The length has to cover the header that the addresses came from.
         let packet = plaintext.get_mut(..length).filter(|packet| addresses(packet).is_some());
         let packet = packet.ok_or(DropReason::InvalidPacket)?;
-        if [source, to].contains(&EXIT_RESOLVER.ip()) && self.receive_exit_dns(&series.peer, packet)
-        {
+        if self.receive_ident(&series.peer.key, packet) {
             return Ok(0);
         }
-        if self.receive_ident(&series.peer.key, packet) {
+        if series.admitted != Some([source, to]) {
+            let verdict = self.peers().consent.check(&series.peer.key, source, to);
+            verdict.inspect_err(|reason| self.record_lock_drop(*reason, packet))?;
+            series.admitted = Some([source, to]);
+        }
+        if [source, to].contains(&EXIT_RESOLVER.ip()) && self.receive_exit_dns(&series.peer, packet)
+        {
             return Ok(0);
         }
 
@@ -272,7 +278,7 @@ impl Plane {
         let peer = self.peers().by_index(index).cloned().ok_or(DropReason::UnknownSession)?;
         let session = peer.channel.find(index, now_ms)?;
         let (bytes, datagrams, has_data, source) = Default::default();
-        Ok(Series { session, peer, from, bytes, datagrams, has_data, source })
+        Ok(Series { session, peer, from, bytes, datagrams, has_data, source, admitted: None })
     }
 
     fn series_end(&self, series: Option<Series>, now_ms: u64) {

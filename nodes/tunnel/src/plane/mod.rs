@@ -14,6 +14,7 @@
 //! peer.
 
 mod batch;
+mod consent;
 mod control;
 mod dns_hook;
 mod exit_dns;
@@ -29,6 +30,7 @@ mod uapi;
 mod user_stack;
 mod wait;
 
+pub use consent::{Consent, LockDrop};
 pub use dns_hook::{DevicePort, DnsHook};
 pub use exit_dns::{EXIT_RESOLVER, ExitDns, ExitDnsPort};
 pub use ident_hook::{IdentHook, IdentPort};
@@ -101,6 +103,7 @@ pub(crate) struct Plane {
     peers: RwLock<PeerTable>,
     pub socket: Socket,
     pub drops: DropCounters,
+    lock_drops: Mutex<Vec<LockDrop>>,
     output: Output,
     dns_hook: OnceLock<Arc<dyn DnsHook>>,
     ident_hook: OnceLock<Arc<dyn IdentHook>>,
@@ -183,6 +186,7 @@ impl Plane {
             peers: RwLock::default(),
             socket,
             drops: DropCounters::default(),
+            lock_drops: Mutex::default(),
             output,
             dns_hook: OnceLock::new(),
             ident_hook: OnceLock::new(),

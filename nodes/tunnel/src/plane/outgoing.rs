@@ -58,14 +58,18 @@ impl Plane {
     /// one connection, so the filter evaluates them once.
     pub(super) fn seal(&self, frame: &mut [u8], batch: &mut Batch) {
         let table = self.peers();
-        if let Some(translator) = &table.prefixes.translator
-            && translator.translate_outbound(frame).is_none()
-        {
-            return self.drops.add(DropReason::SourceNotAllowed, 1);
+        if let Some(translator) = &table.prefixes.translator {
+            let packet = frame.get(VNET_BYTES..).unwrap_or_default();
+            if let Err(reason) = table.consent.check_translated(packet, false) {
+                return self.drops.add(reason, 1);
+            }
+            if translator.translate_outbound(frame).is_none() {
+                return self.drops.add(DropReason::SourceNotAllowed, 1);
+            }
         }
 
         let packet = frame.get(VNET_BYTES..).unwrap_or_default();
-        let Some((_, to, _)) = addresses(packet) else {
+        let Some((source, to, _)) = addresses(packet) else {
             return self.drops.add(DropReason::InvalidPacket, 1);
         };
 
@@ -94,6 +98,10 @@ impl Plane {
             }
             return self.drops.add(DropReason::NoRoute, 1);
         };
+        if let Err(reason) = table.consent.check(&peer.key, to, source) {
+            drop(table);
+            return self.reject(reason, packet);
+        }
         let allows = |filter: &Arc<Filter>| {
             filter.allows_outbound_series(packet, volume, &peer.key, self.now_ms())
         };
@@ -101,13 +109,14 @@ impl Plane {
         drop(table);
         match is_allowed {
             true => self.seal_for(&peer, frame, batch),
-            false => self.reject(packet),
+            false => self.reject(DropReason::Filtered, packet),
         }
     }
 
-    /// Drops a packet that the access rules deny, and notifies its sender.
-    fn reject(&self, packet: &[u8]) {
-        self.drops.add(DropReason::Filtered, 1);
+    /// Drops a packet, and notifies its sender.
+    fn reject(&self, reason: DropReason, packet: &[u8]) {
+        self.drops.add(reason, 1);
+        self.record_lock_drop(reason, packet);
         self.reply(deny_reply(packet));
     }
 
@@ -135,6 +144,7 @@ impl Plane {
         }
     }
 
+    /// The caller has checked the [`Consent`].
     pub(super) fn seal_for(&self, peer: &Arc<PeerState>, frame: &mut [u8], batch: &mut Batch) {
         let now_ms = self.now_ms();
         let Some(session) = peer.channel.current(now_ms) else {
@@ -208,7 +218,7 @@ impl Plane {
         }
         let mut batch = Batch::default();
         match peer {
-            Some(peer) => self.seal_for(peer, &mut frame, &mut batch),
+            Some(peer) => self.seal_with_consent(peer, &mut frame, &mut batch),
             None => self.seal(&mut frame, &mut batch),
         }
         self.flush(&mut batch);

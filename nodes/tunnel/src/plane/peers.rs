@@ -5,7 +5,7 @@ use super::gso_support::GsoSupport;
 use crate::datagram::Destination;
 use crate::noise::{Channel, Demand, PeerId, REKEY_ATTEMPT_TIME};
 use crate::packet::network;
-use crate::{ExitDns, Filter, PrefixAction, PrefixTable, PublicKey};
+use crate::{Consent, ExitDns, Filter, PrefixAction, PrefixTable, PublicKey};
 use foldhash::fast::RandomState;
 use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -135,6 +135,7 @@ pub(crate) struct PeerTable {
     pub prefixes: PrefixTable,
     /// The packet filter; `None` allows everything.
     pub filter: Option<Arc<Filter>>,
+    pub consent: Consent,
     pub exit_dns: Option<Arc<dyn ExitDns>>,
 }
 

@@ -92,7 +92,7 @@ fn every_dropped_datagram_is_counted_under_its_reason() {
         plane.messages.store(queue_length, Relaxed);
         plane.message_add(&initiation, DatagramSource::Address(socket.local_addr().unwrap()));
     };
-    let cases: [(&dyn Fn(), DropReason); 7] = [
+    let cases: [(&dyn Fn(), DropReason); 9] = [
         (&|| receive_behind(HANDSHAKE_QUEUE_MAX), DropReason::QueueFull),
         (&|| receive_behind(HANDSHAKE_QUEUE_MAX / 2), DropReason::CookieRequired),
         (
@@ -134,6 +134,20 @@ fn every_dropped_datagram_is_counted_under_its_reason() {
                 send_to(1);
             },
             DropReason::Filtered,
+        ),
+        (
+            &|| {
+                plane.set_consent(Consent { offered: Some(Arc::default()), lock: None });
+                send_to(1);
+            },
+            DropReason::NotOffered,
+        ),
+        (
+            &|| {
+                plane.set_consent(Consent { lock: Some(Arc::default()), offered: None });
+                socket.send(&sealed(&session, &packet(1, 2, 20))).unwrap();
+            },
+            DropReason::Locked,
         ),
     ];
     let mut expected: BTreeSet<DropReason> = expected.into_keys().collect();

@@ -126,7 +126,7 @@ impl<T: Tunnel> Daemon<T> {
 
     /// Returns true if the machine's DNS queries are to be captured.
     pub fn answers_dns(&self) -> bool {
-        self.dns.running.is_some() && self.preferences.values.accept_dns
+        self.dns.running.is_some() && self.preferences.values.accept_dns && self.lock().is_none()
     }
 
     pub(super) fn short_names_warning(&self) -> Option<Warning> {

@@ -98,7 +98,9 @@ impl<T: Tunnel> Daemon<T> {
     pub(super) fn exit_dns_warning(&self) -> Option<Warning> {
         let exit = self.routes.exit.as_ref().filter(|_| !self.is_down());
         let (exit, exit_dns) = (exit?, self.exit_dns.as_ref()?);
-        let cause = if !exit.answers_dns {
+        let cause = if self.lock().is_some() {
+            "this machine is locked"
+        } else if !exit.answers_dns {
             "the exit node does not answer DNS; upgrade its agent"
         } else if self.dns.running.is_some() && !self.can_capture() {
             "cvland does not capture them; it needs `cvlancli set --accept-dns` and working routing rules"

@@ -5,9 +5,11 @@
 //! ```
 //! This command never contacts the web UI's URL. The browser verifies that certificate, and the token pins the cluster's CA.
 
+use crate::ctrl::ask_cvland;
 use crate::ctrl::login::{EXPIRED, PENDING_APPROVAL, store_web_url, stored_web_url};
 use crate::ctrl::status::{DELETED, DaemonLocation, SERVICE_STATE_DIR, Status};
 use crate::ctrl::token_file::SERVICE_FILE;
+use crate::preferences::{HostChange, HostRequest};
 use crate::tool::{Format, status};
 use crate::update::authorities::AuthorityFile;
 use anyhow::{Context, Result, bail, ensure};
@@ -135,6 +137,9 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
         is_renewal || !is_enrolled,
         "this machine is already enrolled, but not as yours at {url}; to move it, run `cvlancli leave` first"
     );
+    if !is_renewal {
+        join.limit_forwarding(daemon).await?;
+    }
     let store_url = || {
         if is_service && root_directory.exists() {
             store_web_url(root_directory, &url).context(crate::update::DIRECTORY)?;
@@ -193,13 +198,25 @@ pub async fn run(daemon: &DaemonLocation, join: &Join, format: Format) -> Result
 }
 
 impl Join {
-    async fn link(&self, daemon: &DaemonLocation, url: &str, status: &Status) -> Result<String> {
-        let socket = match &self.cvland_socket {
+    fn cvland_socket(&self, daemon: &DaemonLocation) -> Result<PathBuf> {
+        Ok(match &self.cvland_socket {
             Some(socket) => socket.clone(),
             // cvlan-ctrl has never run.
             None if daemon.ctrl_socket()?.as_os_str().is_empty() => "/run/cvlan/cvland.sock".into(),
             None => daemon.cvland_socket()?,
-        };
+        })
+    }
+
+    /// Precedes the enrolment, so no route can open the user's network in between.
+    async fn limit_forwarding(&self, daemon: &DaemonLocation) -> Result<()> {
+        let change = HostChange { offered_routes_only: Some(true), ..HostChange::default() };
+        let reply = ask_cvland(&self.cvland_socket(daemon)?, &HostRequest::Set(change)).await;
+        let failure = "cvland has not stored a setting; restart it, then try again";
+        reply.context(failure)?.context(failure).map(drop)
+    }
+
+    async fn link(&self, daemon: &DaemonLocation, url: &str, status: &Status) -> Result<String> {
+        let socket = self.cvland_socket(daemon)?;
         let cvland =
             timeout(CVLAND_TIMEOUT, async { Client::connect(&socket).await?.status().await });
         let cvland = cvland.await.context("cvland is not responding; check its log")?;

@@ -1,0 +1,114 @@
+//! Applies the limits that the machine's root has set: the lock, and `--offered-routes-only`.
+//!
+//! The tunnel checks each packet. The routes are limited too, because their NAT and firewall rules also affect packets that
+//! never enter the tunnel.
+
+use super::config::{Routes, SavedConsent};
+use super::routes::prefix_table;
+use super::{Daemon, networks};
+use crate::lock::{LockFile, LockWatch};
+use cvlan_link::networks::is_internet;
+use cvlan_tunnel::{Consent, Lock, Tunnel};
+use ipnet::IpNet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+use uuid::Uuid;
+
+impl<T: Tunnel> Daemon<T> {
+    /// Call this after the preferences are loaded, and before any task starts.
+    pub fn load_lock(&mut self, path: &Path) {
+        self.lock_watch = Some(LockWatch::new(path, self.routes.consent.is_locked));
+        let routes = self.limit_routes(self.routes.clone());
+        self.tunnel.prefixes_set(prefix_table(&routes));
+        self.needs_save |= routes != self.routes;
+        self.routes = routes;
+        self.share_consent();
+    }
+
+    pub(super) fn lock(&self) -> Option<&Arc<LockFile>> {
+        self.lock_watch.as_ref()?.current()
+    }
+
+    /// Returns true if the file has changed. A tick must follow then.
+    pub(super) async fn poll_lock(&mut self, now: Instant) -> bool {
+        if !self.lock_watch.as_mut().is_some_and(|watch| watch.poll(now)) {
+            return false;
+        }
+        let peers = self.lock().map(|it| it.peers.len());
+        let error = self.lock().and_then(|it| it.error.as_deref());
+        tracing::info!(is_locked = peers.is_some(), peers, error, "the lock has changed");
+        self.apply_consent(now).await;
+        self.update_host_network();
+        if self.lock().is_some() {
+            self.release_names().await;
+        }
+        true
+    }
+
+    /// The saved state lacks the refused routes, so they return only with a network map.
+    pub(super) async fn apply_consent(&mut self, now: Instant) {
+        self.admission = None;
+        self.share_consent();
+        let Some(config) = &self.config else { return };
+        let routes = match self.was_configured && !config.checkpoint.is_empty() {
+            true => self.routes_of_map(self.routes.exit.as_ref().map(|it| it.router)),
+            false => self.routes.clone(),
+        };
+        if let Err(error) = self.set_routes(routes, now).await {
+            tracing::warn!("{error}");
+        }
+    }
+
+    pub(super) fn routes_of_map(&self, exit: Option<Uuid>) -> Routes {
+        let mut routes = networks::routes(&self.map.read(), exit);
+        networks::keep_exit_dns(&mut routes, &self.routes);
+        routes
+    }
+
+    /// Call this after a change of the lock, the routes or the machine's addresses.
+    pub(super) fn share_consent(&mut self) {
+        let own = self.config.iter().flat_map(|it| &it.addresses).map(|it| IpNet::from(it.addr()));
+        let subnets = self.routes.local_subnets().map(|it| it.network);
+        let published = self.routes.translation.maps().map(|it| it.from);
+        let is_limited = self.preferences.values.offered_routes_only;
+        let offered =
+            is_limited.then(|| Arc::new(local_table(own.chain(subnets).chain(published))));
+        let lock = self.lock().map(|it| it.table.clone());
+        self.tunnel.set_consent(Consent { lock, offered });
+        self.stack.iter().for_each(|stack| stack.set_lock_file(self.lock().cloned()));
+    }
+
+    /// Removes the forwarded routes that root has not allowed.
+    pub(super) fn limit_routes(&self, mut routes: Routes) -> Routes {
+        let offers = self.preferences.values.offered_routes_only.then(|| self.offers.clone());
+        let offered = offers.as_ref().map(|it| local_table(it.iter().copied()));
+        let is_listed = |prefix| self.lock().is_none_or(|it| it.table.allows_route(prefix));
+        let mut consent =
+            SavedConsent { is_locked: self.lock().is_some(), offers, ..routes.consent };
+
+        let mut allows = |published: IpNet, local: IpNet| {
+            let refused = if !is_listed(published) || !is_listed(local) {
+                &mut consent.unlisted
+            } else if offered.as_ref().is_some_and(|it| !it.allows_route(local)) {
+                &mut consent.unoffered
+            } else {
+                return true;
+            };
+            refused.insert(published, local);
+            // The machine itself still uses that network directly.
+            routes.standby.extend(Some(local).filter(|it| !is_internet(it)));
+            false
+        };
+        routes.forwarded.retain(|it| allows(it.network, it.network));
+        routes.translation.subnets.retain(|it| allows(it.published, it.local.network));
+        routes.consent = consent;
+        routes
+    }
+}
+
+fn local_table(prefixes: impl Iterator<Item = IpNet>) -> Lock {
+    let mut table = Lock::default();
+    prefixes.for_each(|it| table.add_local(it));
+    table
+}

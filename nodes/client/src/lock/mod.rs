@@ -1,0 +1,89 @@
+//! The machine's lock: a file in which root lists the keys and addresses that the tunnel may carry.
+//!
+//! ```text
+//!                     ┌─► cvland: packets, forwarded routes, no DNS server
+//!  /etc/cvlan/lock ───┼─► cvlan-ctrl: the file's names in /etc/hosts
+//!                     └─► updater: no package from a controller
+//! ```
+//! Each program reads the file itself. No setting names another path, so all of them agree.
+
+mod syntax;
+mod watch;
+
+pub use syntax::{LockFile, PeerLine, format_prefixes};
+pub use watch::{LockWatch, POLL_INTERVAL};
+
+use anyhow::{Context, Result, ensure};
+use rustix::fs::OFlags;
+use std::fs::{self, File, Metadata};
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+pub const FILE: &str = "/etc/cvlan/lock";
+pub const NO_PACKAGES: &str = "this machine is locked, so it takes no package from a controller; use its package manager, or `cvlancli update FILE`";
+/// Enough for 100,000 peers.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns false only if the file is known to be absent. A dangling link counts as a file.
+pub fn may_exist(path: impl AsRef<Path>) -> bool {
+    let absent = [ErrorKind::NotFound, ErrorKind::NotADirectory];
+    !fs::symlink_metadata(path).is_err_and(|error| absent.contains(&error.kind()))
+}
+
+/// Reads any file, whoever owns it.
+pub fn read_bytes(path: &Path) -> Result<(Vec<u8>, Metadata)> {
+    // Opening a FIFO would block.
+    let flags = OFlags::NONBLOCK.bits().cast_signed();
+    let file = File::options().read(true).custom_flags(flags).open(path);
+    let file = file.map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => {
+            anyhow::anyhow!("the agent may not read it; give it mode 644, and its directory 755")
+        }
+        _ => error.into(),
+    })?;
+    let metadata = file.metadata()?;
+    ensure!(metadata.is_file(), "it is not a regular file");
+
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it exceeds {} MiB", FILE_BYTES_MAX >> 20);
+    Ok((bytes, metadata))
+}
+
+/// Fails if another user could have written the file.
+pub fn read_trusted(path: &Path) -> Result<Vec<u8>> {
+    let (bytes, metadata) = read_bytes(path)?;
+    ensure!(
+        is_only_for_root(&metadata),
+        "another user may write it; give it owner root and mode 644"
+    );
+    check_directory(path)?;
+    check_directory(&path.canonicalize()?)?;
+    Ok(bytes)
+}
+
+/// Another user could replace or delete a file in a writable directory.
+pub fn check_directory(file: &Path) -> Result<()> {
+    let directory = file.parent().context("it has no directory")?;
+    ensure!(
+        is_only_for_root(&directory.metadata()?),
+        "another user may write {}; give that directory owner root and mode 755",
+        directory.display()
+    );
+    Ok(())
+}
+
+fn is_only_for_root(metadata: &Metadata) -> bool {
+    metadata.uid() == 0 && metadata.mode() & 0o022 == 0
+}
+
+/// Names the first few of `count` items.
+pub(crate) fn abbreviate(names: &[String], count: usize) -> String {
+    const NAMED_MAX: usize = 10;
+    let named = names.get(..NAMED_MAX).unwrap_or(names);
+    match count.saturating_sub(named.len()) {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}

@@ -1,0 +1,118 @@
+//! Follows the lock file. It polls, because the file, its directory and the target of a link can all appear later.
+
+use super::{LockFile, may_exist, read_trusted};
+use cvlan_system::helper::{self, HelperRequest};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// An editor may rename the file before it writes the new one. That must not unlock the machine.
+const ABSENCE_MIN: Duration = Duration::from_millis(400);
+/// A failed read may succeed later without a change of the file.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+pub struct LockWatch {
+    path: PathBuf,
+    current: Option<Arc<LockFile>>,
+    /// Of the file and its directory, before the last read.
+    stamps: [Option<Stamp>; 2],
+    read_at: Instant,
+    absent_since: Option<Instant>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    changed: [i64; 2],
+    /// Two writes can have one timestamp, so the file is read again when this ends.
+    is_recent: bool,
+}
+
+impl Stamp {
+    fn of(metadata: Metadata) -> Self {
+        let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
+        let changed = [metadata.ctime(), metadata.ctime_nsec()];
+        Self { inode: metadata.ino(), changed, is_recent: metadata.ctime() == now_s }
+    }
+}
+
+impl LockWatch {
+    /// `was_locked` is the last known state. It holds while the file's existence cannot be determined.
+    pub fn new(path: impl Into<PathBuf>, was_locked: bool) -> Self {
+        let path = path.into();
+        let stamps = stamps(&path);
+        let current = load(&path, was_locked);
+        Self { path, current, stamps, read_at: Instant::now(), absent_since: None }
+    }
+
+    /// `None` while the machine is not locked.
+    pub fn current(&self) -> Option<&Arc<LockFile>> {
+        self.current.as_ref()
+    }
+
+    /// Returns true if the lock has changed.
+    pub fn poll(&mut self, now: Instant) -> bool {
+        let stamps = stamps(&self.path);
+        let is_damaged = self.current.as_ref().is_some_and(|it| it.error.is_some());
+        if stamps == self.stamps && !(is_damaged && now - self.read_at >= RETRY_INTERVAL) {
+            self.absent_since = None;
+            return false;
+        }
+        let found = load(&self.path, self.current.is_some());
+        let is_removed = found.is_none() && self.current.is_some();
+        if is_removed && now - *self.absent_since.get_or_insert(now) < ABSENCE_MIN {
+            return false;
+        }
+
+        self.absent_since = None;
+        self.stamps = stamps;
+        self.read_at = now;
+        std::mem::replace(&mut self.current, found) != self.current
+    }
+}
+
+fn stamps(path: &Path) -> [Option<Stamp>; 2] {
+    [Some(path), path.parent()].map(|it| it?.metadata().ok().map(Stamp::of))
+}
+
+fn load(path: &Path, was_locked: bool) -> Option<Arc<LockFile>> {
+    // A directory that only root may enter must not cut off a machine that has no lock.
+    let is_hidden =
+        path.symlink_metadata().is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
+    let exists = match is_hidden {
+        true if helper::is_configured() => {
+            HelperRequest::HasLock.send_blocking().map_or(was_locked, |reply| reply != "false")
+        }
+        true => was_locked,
+        false => may_exist(path),
+    };
+    exists.then(|| {
+        let parsed = read_trusted(path).and_then(|bytes| LockFile::parse(&bytes));
+        Arc::new(parsed.unwrap_or_else(|error| LockFile::damaged(format!("{error:#}"))))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn only_a_lasting_absence_unlocks() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("lock");
+        let now = Instant::now();
+        fs::write(&path, "self 10.0.0.1").unwrap();
+        let mut watch = LockWatch::new(&path, false);
+
+        fs::remove_file(&path).unwrap();
+        assert!(!watch.poll(now) && watch.current().is_some());
+        assert!(watch.poll(now + POLL_INTERVAL) && watch.current().is_none());
+
+        std::os::unix::fs::symlink("missing", &path).unwrap();
+        assert!(LockWatch::new(&path, false).current().unwrap().error.is_some());
+    }
+}

@@ -1,0 +1,79 @@
+//! Changes the lock file atomically and durably.
+
+use crate::lock::{self, FILE, PeerLine};
+use anyhow::{Context, Result, ensure};
+use cvlan_tunnel_state::files::dir_sync;
+use rustix::fs::{FlockOperation, flock};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+/// Excludes other `cvlancli lock` commands while it exists. Otherwise one could restore a line that another has removed.
+pub(super) struct Editor {
+    _mutex: File,
+}
+
+impl Editor {
+    pub fn open() -> Result<Self> {
+        const MUTEX: &str = "/run/cvlan-lock.mutex";
+        ensure!(
+            rustix::process::geteuid().is_root(),
+            "only root may do this; run the command with sudo"
+        );
+        let mutex =
+            File::options().append(true).create(true).mode(0o600).open(MUTEX).context(MUTEX)?;
+        if flock(&mutex, FlockOperation::NonBlockingLockExclusive).is_err() {
+            eprintln!("Waiting for another `cvlancli lock` command.");
+            flock(&mutex, FlockOperation::LockExclusive)?;
+        }
+        Ok(Self { _mutex: mutex })
+    }
+
+    pub fn read(&self) -> Result<Vec<u8>> {
+        ensure!(lock::may_exist(FILE), "this machine is not locked; see `cvlancli lock on --help`");
+        lock::read_trusted(Path::new(FILE)).context(FILE)
+    }
+
+    pub fn write(&self, text: &str) -> Result<()> {
+        // The agent's user has to read the file.
+        crate::update::set_umask();
+        let path = Path::new(FILE);
+        let directory = path.parent().context(FILE)?;
+        fs::create_dir_all(directory).and_then(|()| dir_sync(directory)).context(FILE)?;
+        lock::check_directory(path)?;
+        ensure!(
+            directory.metadata()?.mode() & 0o001 != 0,
+            "the agent could not read {FILE}; first run: chmod o+x {}",
+            directory.display()
+        );
+        replace(path, text).with_context(|| format!("cannot write {FILE}"))
+    }
+
+    pub fn remove(&self) -> Result<()> {
+        if lock::may_exist(FILE) {
+            // Docker creates a directory in place of a missing file that it is to mount.
+            let removed =
+                fs::remove_file(FILE).or_else(|error| fs::remove_dir(FILE).or(Err(error)));
+            removed.and_then(|()| dir_sync(Path::new(FILE))).context(FILE)?;
+        }
+        Ok(())
+    }
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let _ = fs::remove_file(&temporary);
+    let mut file = File::options().write(true).create_new(true).mode(0o644).open(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    dir_sync(path)
+}
+
+/// Replaces the lines of a peer, and keeps all other lines with their comments.
+pub(super) fn with_peer(text: &str, name: &str, line: Option<&PeerLine>) -> String {
+    let lines = text.lines().flat_map(|it| it.split('\r'));
+    let kept = lines.filter(|it| !PeerLine::parse(it).is_ok_and(|it| it.name == name));
+    kept.map(str::to_owned).chain(line.map(PeerLine::to_string)).map(|it| it + "\n").collect()
+}
