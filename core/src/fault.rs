@@ -116,6 +116,11 @@ impl TenantState {
         self.faults(node).iter().any(|fault| *fault.code == *IPV6_OFF)
     }
 
+    /// Returns true if the node's machine was locked at its last report.
+    pub fn is_locked(&self, node: NodeId) -> bool {
+        self.faults(node).iter().any(|fault| *fault.code == *LOCKED)
+    }
+
     /// Servers of 0.4 refuse a source only for this fault, through a label. Its absence confirms nothing.
     pub(crate) fn has_ssh_identity_fault(&self, node: NodeId) -> bool {
         self.faults(node).iter().any(|fault| *fault.code == *SSH_IDENTITY_SHARED)
@@ -255,6 +260,7 @@ fn changed(
     let (needs_routes, has_rules) = (tenant.needs_routes(node), tenant.rules().is_some());
     let mut faults = raw_faults.to_vec();
     faults.retain(|fault| match fault.code.as_str() {
+        LOCKED => false,
         AGENT_OLD => needs_routes,
         TRANSLATION_UNSUPPORTED => tenant.has_translated_route(node),
         RULES_UNENFORCED => has_rules,
@@ -267,7 +273,11 @@ fn changed(
     });
     // The limit on faults drops the last ones.
     faults.sort_by_key(|fault| fault.code != SSH_IDENTITY_SHARED);
-    let faults = faults_read(&faults);
+    let mut faults = faults_read(&faults);
+    // A lock does not count towards that limit.
+    if raw_faults.iter().any(|fault| fault.code == LOCKED) {
+        faults.push(locked());
+    }
     let is_new = !faults.iter().map(Fault::of).eq(tenant.faults(node).iter().cloned());
     is_new.then(|| v1::NodeFaults { node_id: node.text(), faults, peer_changed: None })
 }

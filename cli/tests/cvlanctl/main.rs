@@ -18,6 +18,7 @@ mod gateway;
 mod import;
 mod least_privilege;
 mod lifecycle;
+mod lock;
 mod logins;
 mod nouns;
 mod pending_change;

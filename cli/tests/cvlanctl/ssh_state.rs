@@ -8,7 +8,7 @@ const ALLOW: &str = "policy ssh allow node:web node:db deploy --name deploy";
 const EXPLAIN: &str = "policy explain web db --ssh deploy";
 const WHO: &str = "policy who db --ssh deploy";
 
-async fn office(controller: &Controller) -> (Shell, [FlowReporter; 2]) {
+pub async fn office(controller: &Controller) -> (Shell, [FlowReporter; 2]) {
     let shell = Shell::admin(controller);
     shell.run("tenant create acme").ok();
     shell.run("cvlan create office").ok();
@@ -17,13 +17,13 @@ async fn office(controller: &Controller) -> (Shell, [FlowReporter; 2]) {
     (shell, [enrol("web").await, enrol("db").await])
 }
 
-fn printed(shell: &Shell, command: &str) -> String {
+pub fn printed(shell: &Shell, command: &str) -> String {
     let output = shell.run(command);
     format!("{}{}", output.out, output.err)
 }
 
 #[track_caller]
-fn until_printed(shell: &Shell, command: &str, expected: &str) {
+pub fn until_printed(shell: &Shell, command: &str, expected: &str) {
     until_blocking(expected, || {
         let text = printed(shell, command);
         if text.contains(expected) { Ok(()) } else { Err(text) }

@@ -1,14 +1,15 @@
-//! What the author of a command without a plan has to know: the revocations that it removed, and the rules and roles that now allow more.
+//! What the author of a command without a plan has to know: the revocations that it removed, the rules and roles that now allow more,
+//! and the routes that need their owner's consent.
 
 use crate::role_warning::role_warnings;
 use cvlan_core::Rules;
-use cvlan_core::id::{CommandId, Key};
+use cvlan_core::id::{CommandId, Key, RouteId};
 use cvlan_core::machine::StateMachine as _;
 use cvlan_core::rules::{kind_of, tenant_of};
 use cvlan_core::settings::address_notes;
 use cvlan_core::state::ledger::{Entry, EntryKind, Source};
 use cvlan_core::state::{State, Status};
-use cvlan_proto::v1::{self, Event, event::Body, node_event};
+use cvlan_proto::v1::{self, Event, event::Body, node_event, route_event};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes or users that a notice names.
@@ -20,9 +21,12 @@ const REASON_MAX: usize = 80;
 pub fn may_have_notices(events: &[Event]) -> bool {
     let is_change_set = events.first().is_some_and(|it| kind_of(it).0 == "change");
     !is_change_set
-        && events
-            .iter()
-            .any(|it| may_undo_revocation(it) || changes_address(it) || may_add_role_warning(it))
+        && events.iter().any(|it| {
+            may_undo_revocation(it)
+                || changes_address(it)
+                || may_add_role_warning(it)
+                || assigned_route(it).is_some()
+        })
 }
 
 fn may_undo_revocation(event: &Event) -> bool {
@@ -36,6 +40,18 @@ fn may_undo_revocation(event: &Event) -> bool {
 
 fn may_add_role_warning(event: &Event) -> bool {
     matches!(kind_of(event), ("provider", "created" | "updated"))
+}
+
+/// The route that the event creates, or moves to another router.
+fn assigned_route(event: &Event) -> Option<RouteId> {
+    let Some(Body::Route(route)) = &event.body else { return None };
+    match &route.kind {
+        Some(route_event::Kind::Created(e)) => Some(RouteId::of(&e.route_id)),
+        Some(route_event::Kind::Updated(e)) if e.node_id.is_some() => {
+            Some(RouteId::of(&e.route_id))
+        }
+        _ => None,
+    }
 }
 
 fn changes_address(event: &Event) -> bool {
@@ -64,6 +80,10 @@ pub fn notices(before: &State, events: &[Event], shows_authors: bool) -> Vec<Str
         });
         notices.extend(new.difference(&old).map(|it| format!("warning: {it}")));
     }
+    notices.extend(events.iter().filter_map(|event| {
+        let tenant = after.tenants.get(&tenant_of(event))?;
+        tenant.routes.get(&assigned_route(event)?)?.offer_notice(tenant)
+    }));
     notices.extend(removed_revocations(before, &after, events, shows_authors));
     notices
 }

@@ -58,6 +58,7 @@ coded_enum!(Reason {
     Deleted = "deleted",
     FailedBefore = "failed_before",
     NotPackaged = "not_packaged",
+    Locked = "locked",
     /// An administrator changed the node's desired version during the rollout.
     Overridden = "overridden",
     /// The node was updating when the rollout was cancelled.

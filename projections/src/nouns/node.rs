@@ -136,6 +136,7 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         app: None,
         logged_out: None,
         config_replaceable: None,
+        locked: None,
         ssh: None,
     })
 }

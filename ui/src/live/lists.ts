@@ -149,11 +149,11 @@ function statesOverlay(
   const items = snapshot.items.map((node) => {
     const update = updates.get(node.id);
     if (!update || Number(update.seq) < minSeq) return node;
-    const { state, attention, ssh } = update;
+    const { state, attention, ssh, locked } = update;
     const isSameSsh = JSON.stringify(ssh) === JSON.stringify(node.ssh);
-    if (state === node.state && attention === node.attention && isSameSsh) return node;
+    if (state === node.state && attention === node.attention && locked === node.locked && isSameSsh) return node;
     changed = true;
-    return { ...node, state, attention, ssh };
+    return { ...node, state, attention, ssh, locked };
   });
   return changed ? { ...snapshot, items } : snapshot;
 }

@@ -126,3 +126,8 @@ pub fn duplicate_identity(detail: &str) -> v1::Fault {
 pub fn ipv6_off() -> v1::Fault {
     new_fault(IPV6_OFF, "IPv6 is disabled on the machine")
 }
+
+/// The record of a lock in the log.
+pub fn locked() -> v1::Fault {
+    new_fault(LOCKED, "root has locked the machine")
+}

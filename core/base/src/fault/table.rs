@@ -9,6 +9,7 @@ pub const GATEWAY_OTHER_KEY: &str = "gateway_other_key";
 pub const GATEWAY_UNREACHED: &str = "gateway_unreached";
 pub const HOST_UNPROTECTED: &str = "host_unprotected";
 pub const IPV6_OFF: &str = "ipv6_off";
+pub const LOCKED: &str = "locked";
 pub const LOCK_DAMAGED: &str = "lock_damaged";
 pub const LOCK_MISMATCH: &str = "lock_mismatch";
 pub const NETWORK_DOWN: &str = "network_down";
@@ -28,6 +29,8 @@ pub const TUNNEL_DOWN: &str = "tunnel_down";
 pub const UPGRADE_FAILED: &str = "upgrade_failed";
 /// Accompanies [`UPGRADE_FAILED`], which released programs need.
 pub const UPGRADE_NOT_PACKAGED: &str = "not_packaged";
+/// Accompanies [`UPGRADE_FAILED`] on a locked machine.
+pub const UPGRADE_LOCKED: &str = "upgrade_locked";
 /// Begins the code of a warning that accompanies [`UPGRADE_FAILED`] and names its cause.
 pub const UPGRADE_CAUSE_PREFIX: &str = "upgrade_";
 pub const USER_DOWN: &str = "user_down";
@@ -235,6 +238,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "IPv6 disabled",
         meaning: "IPv6 is disabled on the machine, so its name resolves to IPv4 only.",
         remedy: "Enable IPv6 on the machine if you need it.",
+    },
+    FaultKind {
+        code: LOCKED,
+        severity: Severity::Warning,
+        listed: Listed::Never,
+        title: "Locked",
+        meaning: "Root has locked the machine. Only events show this as a fault.",
+        remedy: "Nothing.",
     },
     FaultKind {
         code: LOCK_MISMATCH,

@@ -7,7 +7,7 @@ use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::Secret;
 use crate::effects::{Effects, EventOrigin};
-use crate::event::{Fact, Stamp, check_revision, timestamp, timestamp_ms};
+use crate::event::{Fact, LEVEL_11, Stamp, check_revision, timestamp, timestamp_ms};
 use crate::fault::USER_DOWN;
 use crate::id::{ApiKeyId, Key, NodeId, RolloutId, Seq, TenantId, UserId};
 use crate::machine::{Context, Unreadable};
@@ -165,14 +165,20 @@ fn finished(rollout: &Rollout, state: RolloutState) -> Body {
 /// The events of some transitions, then the changes of desired versions. `deadline_ms` starts a step.
 fn progressed(
     tenant: &TenantState,
+    ctx: &Context,
     rollout: &Rollout,
     transitions: &[Transition],
     deadline_ms: Option<u64>,
 ) -> Vec<Body> {
+    // An older cluster member would drop the unknown reason, and compute a different state.
+    let to_proto = |transition: &Transition| {
+        let reason = transition.reason.filter(|it| *it != Reason::Locked || ctx.level >= LEVEL_11);
+        Transition { reason, ..transition.clone() }.to_proto()
+    };
     let events = transitions.chunks(TRANSITIONS_PER_EVENT_MAX).map(|chunk| {
         body(Kind::Progressed(v1::RolloutProgressed {
             rollout_id: rollout.id.text(),
-            nodes: chunk.iter().map(Transition::to_proto).collect(),
+            nodes: chunk.iter().map(to_proto).collect(),
             deadline: deadline_ms.map(timestamp),
         }))
     });
@@ -239,11 +245,16 @@ fn create(
     }
     let deadline_ms = Some(ctx.present_ms() + STEP_TIMEOUT_MS);
     let mut bodies = vec![body(Kind::Created(created))];
-    bodies.extend(progressed(tenant, &rollout, &transitions, deadline_ms));
+    bodies.extend(progressed(tenant, ctx, &rollout, &transitions, deadline_ms));
     Ok(bodies)
 }
 
-fn cancel(tenant: &TenantState, meta: &Meta, id: RolloutId) -> Result<Vec<Body>, Rejection> {
+fn cancel(
+    tenant: &TenantState,
+    ctx: &Context,
+    meta: &Meta,
+    id: RolloutId,
+) -> Result<Vec<Body>, Rejection> {
     let rollout = tenant.rollout(id).ok_or_else(rollout_unknown)?;
     check_revision(meta, rollout.revision)?;
     if rollout.state != RolloutState::Running {
@@ -252,7 +263,7 @@ fn cancel(tenant: &TenantState, meta: &Meta, id: RolloutId) -> Result<Vec<Body>,
         return Err(Rejection::conflict("rollout_finished", detail));
     }
     let results = rollout.plan_cancellation(|node| observe(tenant, node));
-    let mut bodies = progressed(tenant, rollout, &results, None);
+    let mut bodies = progressed(tenant, ctx, rollout, &results, None);
     bodies.push(finished(rollout, RolloutState::Cancelled));
     Ok(bodies)
 }
@@ -262,8 +273,8 @@ fn advance(tenant: &TenantState, ctx: &Context, leading_ms: u64) -> Vec<Body> {
     let now_ms = ctx.present_ms();
     match tenant.plan_rollout(now_ms, leading_ms) {
         Plan::Wait => Vec::new(),
-        Plan::Record(results) => progressed(tenant, rollout, &results, None),
-        Plan::Step(step) => progressed(tenant, rollout, &step, Some(now_ms + STEP_TIMEOUT_MS)),
+        Plan::Record(results) => progressed(tenant, ctx, rollout, &results, None),
+        Plan::Step(step) => progressed(tenant, ctx, rollout, &step, Some(now_ms + STEP_TIMEOUT_MS)),
         Plan::Finish(state) => vec![finished(rollout, state)],
     }
 }
@@ -299,7 +310,7 @@ impl Noun for RolloutCommand {
         let tenant = state.tenants.get(tenant_id).ok_or_else(tenant_unknown)?;
         let bodies = match self {
             Self::Create { id, nodes, request, .. } => create(tenant, ctx, *id, nodes, request)?,
-            Self::Cancel { id, .. } => cancel(tenant, meta, *id)?,
+            Self::Cancel { id, .. } => cancel(tenant, ctx, meta, *id)?,
             Self::Advance { .. } if meta.actor != Actor::System => {
                 return Err(Rejection::forbidden(
                     "forbidden",

@@ -5,7 +5,7 @@
 //!     └── a failure: one node per step ─► more than max_failures: the rollout fails
 //! ```
 
-use crate::fault::{Fault, UPGRADE_FAILED};
+use crate::fault::{Fault, LOCKED, UPGRADE_FAILED, UPGRADE_LOCKED};
 use crate::id::NodeId;
 use crate::state::rollout::{NodeProgress, Reason, Rollout, RolloutState, Transition, UpdateState};
 use cvlan_proto::v1;
@@ -25,6 +25,9 @@ pub struct Observation {
     /// The agent's report of a failed update.
     failure: Option<String>,
     is_not_packaged: bool,
+    is_locked: bool,
+    /// The cause of `failure` is a lock, which root may have removed since.
+    was_locked: bool,
 }
 
 impl Observation {
@@ -36,6 +39,8 @@ impl Observation {
             is_disabled,
             failure: failure.map(|fault| fault.detail.clone()),
             is_not_packaged: faults.iter().any(|fault| Fault::of(fault).is_not_packaged()),
+            is_locked: faults.iter().any(|fault| fault.code == LOCKED),
+            was_locked: faults.iter().any(|fault| fault.code == UPGRADE_LOCKED),
         }
     }
 }
@@ -69,8 +74,11 @@ impl Transition {
     /// Returns true if the node's desired version must be cleared, so that the node does not install it later. It stays
     /// after [`Reason::UpgradeFailed`], because the agent reports that fault only for its desired version.
     pub fn withdraws_request(&self) -> bool {
-        use Reason::{Cancelled, Disabled, NotPackaged, Timeout, UpToDate};
-        matches!(self.reason, Some(Cancelled | Disabled | NotPackaged | Timeout | UpToDate))
+        use Reason::{Cancelled, Disabled, Locked, NotPackaged, Timeout, UpToDate};
+        matches!(
+            self.reason,
+            Some(Cancelled | Disabled | Locked | NotPackaged | Timeout | UpToDate)
+        )
     }
 }
 
@@ -83,6 +91,7 @@ impl Rollout {
             (node.version == *self.version, Reason::UpToDate),
             (node.version.starts_with("0.1."), Reason::AgentTooOld),
             (node.is_disabled, Reason::Disabled),
+            (node.is_locked, Reason::Locked),
             (!node.is_online, Reason::Offline),
             (node.is_not_packaged && !self.retry_failed, Reason::NotPackaged),
             (has_failed && !self.retry_failed, Reason::FailedBefore),
@@ -149,6 +158,9 @@ impl Rollout {
             _ if progress.is_overridden => skipped(Reason::Overridden),
             _ if node.is_not_packaged => skipped(Reason::NotPackaged),
             Some(detail) if detail != *progress.detail => {
+                if node.is_locked || node.was_locked {
+                    return skipped(Reason::Locked);
+                }
                 Some(Transition { detail, ..failed(Reason::UpgradeFailed) })
             }
             _ if node.is_disabled => skipped(Reason::Disabled),

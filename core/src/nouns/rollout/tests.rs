@@ -1,6 +1,7 @@
 //! Rollouts through `decide` and `apply`, with a simulated clock.
 
-use crate::fault::{NOT_PACKAGED, USER_DOWN, new_fault, upgrade_failed};
+use crate::event::LEVEL_10;
+use crate::fault::{NOT_PACKAGED, UPGRADE_LOCKED, USER_DOWN, locked, new_fault, upgrade_failed};
 use crate::id::{MemberId, NodeId, RolloutId};
 use crate::machine::StateMachine as _;
 use crate::node::NodeCommand;
@@ -25,6 +26,9 @@ enum Input {
     Desire(u128, &'static str),
     Disable(u128),
     Down(u128),
+    Lock(u128),
+    /// The updater has found a lock.
+    Refuses(u128),
     Delete(u128),
     /// Lets the step time out, under a leader that has been in office for this many milliseconds.
     Timeout(u64),
@@ -90,6 +94,8 @@ fn feed(w: &mut World, input: Input) -> Vec<NodeId> {
             report(n, (!detail.is_empty()).then(|| upgrade_failed(detail)).into_iter().collect())
         }
         Down(n) => report(n, vec![new_fault(USER_DOWN, "down")]),
+        Lock(n) => report(n, vec![locked()]),
+        Refuses(n) => report(n, vec![upgrade_failed(FAILURE), new_fault(UPGRADE_LOCKED, "")]),
         Desire(n, version) => {
             let upgrade_to = Some(version.into());
             change(n, v1::NodeUpdateRequest { upgrade_to, ..Default::default() })
@@ -259,4 +265,21 @@ fn invalid_requests_are_refused_and_old_rollouts_are_evicted() {
         w.ok(cancel(n));
     }
     assert_eq!([w.code(cancel(0)), w.code(cancel(1))], ["rollout_not_found", "rollout_finished"]);
+}
+
+#[test]
+fn locked_machines_are_skipped() {
+    check(&[Lock(1)], true, &[], &[2], "running: locked updating* pending");
+    check(&[], false, &[Refuses(1), Lock(2)], &[1, 3], "running: locked locked updating*");
+    // Root has removed the lock since that refusal.
+    check(&[Refuses(1)], true, &[], &[1], "running: updating* pending pending");
+
+    let mut w = fleet(1);
+    w.level = LEVEL_10;
+    w.ok(create(1, vec![node(1)], to_version_2()));
+    for input in [Tick, Refuses(1), Tick] {
+        feed(&mut w, input);
+    }
+    let progress = &w.first_tenant().rollout(rollout_id(1)).unwrap().nodes[&node(1)];
+    assert_eq!((progress.state, progress.reason), (UpdateState::Skipped, None));
 }

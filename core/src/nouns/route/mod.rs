@@ -803,6 +803,22 @@ mod tests {
     }
 
     #[test]
+    fn an_added_route_is_unaffected_by_a_later_offer_and_its_withdrawal() {
+        for prefix in [LAN, "192.168.77.0/24"] {
+            let mut w = world();
+            let request = v1::RouteCreateRequest {
+                prefix: prefix.into(),
+                local_prefix: Some(LAN.into()),
+                via: node(1).text(),
+                ..Default::default()
+            };
+            let id = route(1);
+            w.ok(Command::Route(RouteCommand::Create { tenant: tenant(1), id, request }));
+            assert_eq!([LAN, ""].map(|it| offers(&mut w, it)), [Ok(0); 2], "{prefix}");
+        }
+    }
+
+    #[test]
     fn offer_awaits_approval_and_ends_when_withdrawn() {
         let mut w = world();
         let none: [Vec<String>; 2] = [vec![], vec![]];

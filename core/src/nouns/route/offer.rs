@@ -1,5 +1,7 @@
 //! Subnets that a machine advertises. Each becomes a route that awaits an administrator's approval.
 
+use super::prefix::is_internet;
+use crate::fault::FORWARDING_BLOCKED;
 use crate::id::RouteId;
 use crate::net::address::prefix_parse;
 use crate::rejection::{Rejection, check_limit};
@@ -70,6 +72,35 @@ pub(crate) fn offer(
         })
     }));
     Ok(kinds)
+}
+
+impl Route {
+    /// What the owner has to run if the router is a user's machine that does not offer the subnet.
+    pub fn offer_notice(&self, tenant: &TenantState) -> Option<String> {
+        let router =
+            tenant.nodes.get(&self.via).filter(|it| it.owner.is_some() && it.runs_agent())?;
+        let subnet = self.subnet();
+        let routes = || tenant.routes_via(self.via).map(|(route, _)| route);
+        let mut offered = routes().filter(|it| it.offered).map(|it| it.subnet());
+        if offered.any(|it| it.contains(&subnet) && is_internet(&it) == is_internet(&subnet)) {
+            return None;
+        }
+
+        // An offer that follows an administrator's route leaves no record, so only the refused routes are left out.
+        let is_refused = |route: &Route| {
+            let mut faults = tenant.faults(self.via).iter();
+            faults
+                .any(|it| *it.code == *FORWARDING_BLOCKED && it.networks.contains(&route.subnet()))
+        };
+        let kept = routes().filter(|it| it.offered || !is_refused(it)).map(|it| it.subnet());
+        let offers = BTreeSet::from_iter(kept.chain([subnet]));
+        let offers = Vec::from_iter(offers.iter().map(ToString::to_string)).join(",");
+        Some(format!(
+            "{} is a user's machine. If it forwards only the routes that it offers, its owner has to run \
+             `sudo cvlancli set --offer-routes {offers}`",
+            router.name
+        ))
+    }
 }
 
 /// Builds the event that deletes a route, offered or not.

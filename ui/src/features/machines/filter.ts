@@ -6,7 +6,7 @@
  *   term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way), ssh-server
  *           | "version" [ "below" | "above" ] NUMBERS
  *           | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
- *           | "trouble"
+ *           | "trouble" | "locked"
  *           | TEXT                             a part of the name, an address, the host name or the description
  *
  * A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
@@ -33,6 +33,7 @@ export interface Facts {
   version: string;
   /** It needs attention. */
   trouble: boolean;
+  locked?: boolean | undefined;
   /** Since when it is not connected, in milliseconds since 1970; absent if it is connected, or if that is not known. */
   offSinceMs?: number | undefined;
 }
@@ -143,6 +144,7 @@ const FIELDS: Readonly<Record<string, Read>> = {
   version,
   off,
   trouble: () => ({ value: "", holds: ({ trouble }) => trouble }),
+  locked: () => ({ value: "", holds: ({ locked }) => locked === true }),
 };
 
 /** `tag:db`, as access rules write it, is `tag db`. */

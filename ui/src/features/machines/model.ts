@@ -94,6 +94,7 @@ function machineOf(node: Node, network: string, losses: readonly Loss[] | undefi
       version: node.app ? "" : agentVersion,
       ways: nodePaths(node),
       sshServer: node.ssh?.server,
+      locked: node.locked,
       system: os.toLowerCase(),
       trouble: node.attention !== "",
       offSinceMs: since ? timeMs(since) : undefined,

@@ -75,6 +75,7 @@ const isSame = (old: Node, now: Node) =>
   old.ssh?.server === now.ssh?.server &&
   old.ssh?.detail === now.ssh?.detail &&
   old.ssh?.source === now.ssh?.source &&
+  old.locked === now.locked &&
   old.configState === now.configState &&
   old.configReplaceable === now.configReplaceable &&
   (old.configChanges === now.configChanges || old.configChanges.join() === now.configChanges.join()) &&
@@ -116,6 +117,7 @@ function columnReaders(wire: Wire<NodeColumns>) {
     gateway: yes(wire.gateway),
     ephemeral: yes(wire.ephemeral),
     app: yes(wire.app),
+    locked: yes(wire.locked),
     loggedOut: yes(wire.loggedOut),
     configReplaceable: yes(wire.configReplaceable),
   };
@@ -164,6 +166,7 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       gateway: of.gateway(index),
       ephemeral: of.ephemeral(index) || undefined,
       app: of.app(index) || undefined,
+      locked: of.locked(index) || undefined,
       loggedOut: of.loggedOut(index) || undefined,
       faults: faults.get(id)?.faults ?? NODE.faults,
       exitId,

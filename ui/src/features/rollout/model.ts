@@ -67,6 +67,7 @@ const REASONS = new Map([
   ["deleted", "Deleted"],
   ["failed_before", "Failed to install this version before"],
   ["not_packaged", "Not installed from a package; upgrade it manually"],
+  ["locked", "Locked; upgrade it with its package manager"],
   ["overridden", "An administrator changed its desired version"],
   ["cancelled", "Request withdrawn; an installation that had begun may still finish"],
 ]);

@@ -45,6 +45,7 @@ pub const NOUN: Noun<Node> = Noun {
         "app" wide: node.app,
         "ssh-server" wide: ssh_server(node),
         "ssh-source" wide: ssh_source(node),
+        "locked" wide: node.locked,
     },
 };
 

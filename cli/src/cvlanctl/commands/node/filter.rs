@@ -6,7 +6,7 @@
 //!  term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way), ssh-server
 //!          | "version" [ "below" | "above" ] NUMBERS
 //!          | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
-//!          | "trouble"
+//!          | "trouble" | "locked"
 //!          | TEXT                             a substring of the name, an address, the host name or the description
 //! ```
 //! A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
@@ -38,6 +38,7 @@ struct NodeAttributes {
     /// The agent's version. Empty for an app, whose version is Tailscale's.
     version: String,
     trouble: bool,
+    locked: bool,
     off_since_ms: Option<u64>,
 }
 
@@ -50,6 +51,7 @@ enum Term {
     /// Offline for at least this many milliseconds.
     OfflineFor(u64),
     Trouble,
+    Locked,
     Text(String),
 }
 
@@ -164,6 +166,7 @@ impl NodeFilter {
                 }
                 ("off", _) => parse_offline_term(&mut words)?,
                 ("trouble", _) => Term::Trouble,
+                ("locked", _) => Term::Locked,
                 (text, None) => Term::Text(text.replace('"', "")),
             };
             terms.push((negated, wanted));
@@ -303,6 +306,7 @@ impl Term {
                 facts.off_since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= *min_ms)
             }
             Self::Trouble => facts.trouble,
+            Self::Locked => facts.locked,
             Self::Text(text) => {
                 facts.text.contains(text)
                     || text.len() >= ID_PREFIX_MIN && facts.id.starts_with(text)
@@ -334,6 +338,7 @@ fn node_attributes(node: &Node, cvlan: &str) -> NodeAttributes {
         version: if node.app() { String::new() } else { node.agent_version.clone() },
         ssh_server: node.ssh.as_ref().map_or("unknown", |ssh| &ssh.server).to_owned(),
         trouble: !node.attention.is_empty(),
+        locked: node.locked(),
         off_since_ms: off_since.map(|it| u64::try_from(it.seconds).unwrap_or_default() * 1_000),
     }
 }

@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::output::print::print_message;
 use crate::output::prompt::confirm;
 use clap::Args;
+use cvlan_core::fault::locked;
 use cvlan_core::id::NodeId;
 use cvlan_core::name::plural;
 use cvlan_core::node::NODES_CHANGED_MAX;
@@ -61,7 +62,8 @@ type Nodes = BTreeMap<NodeId, Node>;
 fn observe(node: &Node) -> Observation {
     let is_disabled = node.status == Status::Disabled.as_str();
     let version = if node.app() { "" } else { &node.agent_version };
-    Observation::new(version, node.online, is_disabled, &node.faults)
+    let faults = Vec::from_iter(node.faults.iter().cloned().chain(node.locked().then(locked)));
+    Observation::new(version, node.online, is_disabled, &faults)
 }
 
 impl Upgrade {

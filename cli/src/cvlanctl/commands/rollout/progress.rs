@@ -42,6 +42,7 @@ pub fn describe(reason: Reason) -> Cow<'static, str> {
         Reason::Deleted => "deleted",
         Reason::FailedBefore => "failed to install this version before (--again retries)",
         Reason::NotPackaged => "CVLAN was not installed from a package; update it by hand",
+        Reason::Locked => "locked (update it with its package manager)",
         Reason::Overridden => "an administrator changed its desired version",
         Reason::Cancelled => "the rollout was cancelled before it reported a result",
     })

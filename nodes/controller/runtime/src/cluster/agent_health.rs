@@ -7,7 +7,8 @@ use cvlan_core::fault::{
 };
 use cvlan_core::ssh_state::{SshRecord, SshServerState, SshSource};
 use cvlan_core::sync::agent_feature::{NAMES, SSH, VOUCH};
-use cvlan_proto::v1::{Fault, Health};
+use cvlan_proto::v1::{Fault, Health, LockReport};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Minimum interval between changes of a node's faults in the log. Every fault is logged within 5
@@ -39,6 +40,8 @@ pub struct AgentHealth {
     answers_dns: Option<bool>,
     /// `None` until it is known.
     ssh: Option<SshRecord>,
+    /// `None` until it is known.
+    lock: Option<Arc<LockReport>>,
     /// `None` until the agent has reported them.
     faults: Option<Vec<Fault>>,
     /// When a change of the faults was last committed to the log.
@@ -57,6 +60,8 @@ impl AgentHealth {
         if !supports(VOUCH) {
             let source = if supports(SSH) { SshSource::Shared } else { SshSource::Refused };
             self.ssh = Some(SshRecord::new(source, SshServerState::Unknown));
+            // Such an agent also predates locks, and ignores the file after a downgrade.
+            self.lock = Some(Arc::default());
         }
         let reports = supports(HEALTH);
         self.faults = self.faults.take().or_else(|| (!reports).then(Vec::new));
@@ -70,6 +75,7 @@ impl AgentHealth {
     /// Records a health report.
     pub fn record_report(&mut self, mut health: Health) {
         let ipv6_off = health.ipv6_off.take().unwrap_or_default().then(ipv6_off);
+        self.lock = health.lock.take().map(Arc::new).or(self.lock.take());
         if let Some(report) = health.ssh.take() {
             self.ssh = Some(SshRecord::of_report(&report));
             // Below feature level 11, the log has faults but no SSH reports.
@@ -99,6 +105,10 @@ impl AgentHealth {
     /// The node's SSH state; `None` until it is known.
     pub fn ssh(&self) -> Option<SshRecord> {
         self.ssh.clone()
+    }
+
+    pub fn lock_report(&self) -> Option<Arc<LockReport>> {
+        self.lock.clone()
     }
 
     /// The machine's paths to its peers; `None` until it has reported them.

@@ -21,7 +21,7 @@ use cvlan_core::id::{CvlanId, MemberId, NodeId, TenantId};
 use cvlan_core::presence;
 use cvlan_core::ssh_state::SshRecord;
 use cvlan_core::sync::{ENDPOINTS_INTERVAL_MS, SharedPeers};
-use cvlan_proto::v1::{Event, Fault, Health};
+use cvlan_proto::v1::{Event, Fault, Health, LockReport};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -348,6 +348,11 @@ impl Streams {
         self.stream(node)?.health().paths()
     }
 
+    /// Like [`Self::health`], for the machine's lock.
+    pub fn lock_report(&self, node: NodeId) -> Option<Arc<LockReport>> {
+        self.stream(node)?.health().lock_report()
+    }
+
     fn stream(&self, node: NodeId) -> Option<Arc<Stream>> {
         self.inner().by_node.get(&node).cloned()
     }
@@ -396,7 +401,7 @@ impl Streams {
     pub fn set_health(&self, stream: &Stream, health: Health) {
         let logged = || {
             let health = stream.health();
-            (health.faults(), health.ssh())
+            (health.faults(), health.ssh(), health.lock_report().map(|it| it.locked))
         };
         let before = logged();
         stream.health().record_report(health);

@@ -121,7 +121,11 @@ export interface Node {
     | boolean
     | undefined;
   /** The node as a server and as a source of SSH by identity. Identical on every cluster member. */
-  ssh?: SshState | undefined;
+  ssh?:
+    | SshState
+    | undefined;
+  /** True or absent. The machine was locked by its root at its last report. */
+  locked?: boolean | undefined;
 }
 
 /** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
@@ -133,6 +137,7 @@ export interface NodeStateUpdate {
   /** The last event that the values reflect. A list with a later checkpoint supersedes them. */
   seq: string;
   ssh?: SshState | undefined;
+  locked?: boolean | undefined;
 }
 
 /**
@@ -429,7 +434,11 @@ export interface NodeColumns {
   /** The fields of Node.ssh. */
   sshServers?: SharedTexts | undefined;
   sshDetails?: SharedTexts | undefined;
-  sshSources?: SharedTexts | undefined;
+  sshSources?:
+    | SharedTexts
+    | undefined;
+  /** 1 or 0 for each node. Absent if no node is locked. */
+  locked?: string | undefined;
 }
 
 /** SharedTexts is a dictionary-encoded column of strings. */

@@ -66,7 +66,7 @@ export interface RolloutNode {
   /**
    * Of a failed node: upgrade_failed, timeout. Of a skipped node: up_to_date, no_agent, agent_too_old, offline, disabled,
    * deleted, failed_before, not_packaged, overridden (an administrator changed its desired version), cancelled,
-   * newer. Otherwise empty.
+   * newer, locked. Otherwise empty.
    */
   reason: string;
   /** The agent's own report, for upgrade_failed. */

@@ -480,7 +480,23 @@ export interface Health {
     | boolean
     | undefined;
   /** Absent until the data daemon has responded. The controller then keeps the previous report. */
-  ssh?: SshReport | undefined;
+  ssh?:
+    | SshReport
+    | undefined;
+  /** Absent until the data daemon has responded, and from a version without locks. */
+  lock?: LockReport | undefined;
+}
+
+/** LockReport is a machine's own report on /etc/cvlan/lock. */
+export interface LockReport {
+  locked: boolean;
+  /** Ids of the nodes in its network map whose key and IPv4 address the file lists. At most 64. */
+  admitted: string[];
+  /** Ids of the other nodes in that map. At most 64. */
+  refused: string[];
+  /** The lengths of both lists before their truncation. */
+  admittedCount: number;
+  refusedCount: number;
 }
 
 /** SshReport is a machine's own report on SSH by identity. */

@@ -45,7 +45,7 @@ use cvlan_runtime::service::app::list::Params;
 use cvlan_runtime::service::policy::reach_cache::Reachable;
 use cvlan_runtime::service::policy::ssh_warnings::{login_warnings, unserved_rules};
 use http::StatusCode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -290,8 +290,26 @@ fn unenforced(view: &View, machines: &[&Node], carriers: &[&Coverage]) -> Vec<St
 
 /// Explains whether one endpoint may reach another, or log in to it.
 pub fn explain(cx: &CallContext) -> Reply<v1::PolicyExplanation> {
-    let body = explain_with(cx, |has_only_nodes| Requested::login(&cx.query, has_only_nodes))?;
+    let mut body = explain_with(cx, |has_only_nodes| Requested::login(&cx.query, has_only_nodes))?;
+    for end in body.from.iter().chain(&body.to) {
+        body.warnings.extend(lock_warnings(cx.tenant()?, end));
+    }
     Ok(cx.read(body))
+}
+
+/// Warnings about the locks of an endpoint's node, or of its routers.
+fn lock_warnings(tenant: &TenantState, end: &v1::PolicyNode) -> Vec<String> {
+    let via = Vec::<String>::from(end.via.clone().unwrap_or_default());
+    let routers = tenant.routes.values().filter_map(|route| tenant.nodes.get(&route.via));
+    let routers = routers.filter(|node| {
+        via.iter().any(|name| **name == *node.name) && cvlan_name(tenant, node.cvlan) == end.cvlan
+    });
+    let nodes = routers.chain(tenant.nodes.get(&NodeId::of(&end.id)));
+    let locked = nodes.filter(|node| tenant.is_locked(node.id)).map(|node| &*node.name);
+    let warning = |name: &str| {
+        format!("{name} is locked, and may drop traffic that the rules allow; see `cvlanctl why`")
+    };
+    BTreeSet::from_iter(locked).into_iter().map(warning).collect()
 }
 
 /// Like [`explain`], for an operation without `?ssh=`.

@@ -4,7 +4,7 @@ use crate::service::call::{Call, CallContext, Reply};
 use crate::service::collection::{Collection, Rendered, Source};
 use crate::service::resources::node;
 use cvlan_core::Command;
-use cvlan_core::fault::{RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
+use cvlan_core::fault::{LOCKED, RULES_UNENFORCED, SUBNETS_UNSUPPORTED};
 use cvlan_core::id::{NodeId, RouteId, TenantId};
 use cvlan_core::net::address::prefix_parse;
 use cvlan_core::route::{Route, RouteCommand, route_unknown};
@@ -112,7 +112,7 @@ async fn await_agent_check(app: &App, via: NodeId) {
         let last = head.state.presence(via).filter(|last| last.online);
         let is_elsewhere = last.is_some_and(|last| last.member != app.member);
         let is_healthy = head.state.node_find(via).is_some_and(|(tenant, _)| {
-            let harmless = [RULES_UNENFORCED, SUBNETS_UNSUPPORTED];
+            let harmless = [LOCKED, RULES_UNENFORCED, SUBNETS_UNSUPPORTED];
             tenant.faults(via).iter().all(|fault| harmless.contains(&&*fault.code))
         });
         (is_elsewhere || app.streams.is_old(via)) && is_healthy

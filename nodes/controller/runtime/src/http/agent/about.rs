@@ -29,6 +29,8 @@ use std::time::Duration;
 const UNREACHED_MAX: usize = 16;
 const WARNINGS_MAX: usize = 8;
 const TEXT_MAX: usize = 512;
+/// Maximum length of each list in a lock report.
+const LOCK_NODES_MAX: usize = 64;
 
 /// Extracts the machine's details and health from a frame.
 pub fn handle_frame(app: &Arc<App>, stream: &Stream, source: IpAddr, frame: &SyncFrame) {
@@ -80,7 +82,23 @@ fn sanitize(health: v1::Health) -> v1::Health {
         unreached: texts(&health.unreached, UNREACHED_MAX),
         warnings: texts(&health.warnings, WARNINGS_MAX),
         faults: faults_read(&health.faults),
+        lock: health.lock.as_ref().map(sanitize_lock),
         ..health
+    }
+}
+
+/// A list that loses an entry here counts as truncated.
+fn sanitize_lock(report: &v1::LockReport) -> v1::LockReport {
+    let ids = |all: &[String]| -> Vec<String> {
+        let valid = all.iter().take(LOCK_NODES_MAX).filter_map(|id| id.parse::<NodeId>().ok());
+        valid.map(|id| id.text()).collect()
+    };
+    v1::LockReport {
+        locked: report.locked,
+        admitted: ids(&report.admitted),
+        refused: ids(&report.refused),
+        admitted_count: report.admitted_count.max(report.admitted.len() as u32),
+        refused_count: report.refused_count.max(report.refused.len() as u32),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::base::problem::Problem;
 use crate::base::task::spawn;
 use crate::service::App;
 use crate::service::agents::duplicate_identity::other_member;
-use cvlan_core::fault::{FAULTY_NODES_MAX, IPV6_OFF, faults_due};
+use cvlan_core::fault::{FAULTY_NODES_MAX, IPV6_OFF, LOCKED, faults_due, locked};
 use cvlan_core::id::{MemberId, NodeId, TenantId};
 use cvlan_core::presence::{PresenceCommand, TRANSITIONS_MAX, Transition, pending_transition};
 use cvlan_core::rules::{LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_11};
@@ -174,6 +174,11 @@ fn faults_changed(
     if head.feature_level < LEVEL_9 {
         faults.iter_mut().for_each(|fault| fault.shadowed_prefix = None);
     }
+    let (tenant, _) = head.state.node_find(node)?;
+    let is_locked = app.streams.lock_report(node).map_or(tenant.is_locked(node), |it| it.locked);
+    faults.retain(|fault| fault.code != LOCKED);
+    // An older controller would list the unknown code as a problem.
+    faults.extend((is_locked && head.feature_level >= LEVEL_11).then(locked));
     let changed = faults_due(&head.state, app.member, node, &faults)?;
     if pause.is_zero() {
         return Some(changed);

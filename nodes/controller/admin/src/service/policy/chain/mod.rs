@@ -7,6 +7,7 @@
 
 pub(crate) mod end;
 pub(crate) mod link;
+mod lock;
 pub(crate) mod rules;
 mod shadowed;
 mod tailscale;
@@ -16,6 +17,7 @@ use crate::service::policy;
 use crate::service::policy::View;
 use crate::service::policy::chain::end::{Addresses, End};
 use crate::service::policy::chain::link::{LinkStatus, broken, ok, unknown};
+use crate::service::policy::chain::lock::LockCheck;
 use crate::service::policy::chain::rules::Connection;
 use crate::service::policy::query::{NO_TRANSIT, QueryEndpoint, requested_ports};
 use crate::service::resources::device_config::{Finding, check_connection};
@@ -75,22 +77,24 @@ pub fn get(cx: &CallContext) -> Reply<v1::Chain> {
     };
     let is_transit = [&from, &to].iter().all(|policy_end| policy_end.endpoint().node().is_none());
     let is_site_to_site = source.is_translated(tenant) && destination.is_translated(tenant);
+    let live = cx.read_time().is_present().then_some(&*cx.app);
     let path = |(one, other)| match is_transit && !is_site_to_site {
         true => broken(
             NO_TRANSIT.to_owned(),
             "install the agent on one of the two hosts, or translate both subnets".to_owned(),
         ),
-        false => {
-            check_path(cx.read_time().is_present().then_some(&cx.app), state, tenant, one, other)
-        }
+        false => check_path(live, state, tenant, one, other),
     };
-    let check_end = |node: &Node| {
-        tailscale::amend(check_node(state, tenant, node), tenant, node, [&source, &destination])
+    let are_peers = rules.as_ref().is_some_and(|link| !link.is_broken());
+    let locks = LockCheck { live, tenant, are_peers };
+    let check_end = |node: &Node, far: &End<'_>| {
+        let link = locks.amend(check_node(state, tenant, node), node, far);
+        tailscale::amend(link, tenant, node, [&source, &destination])
     };
-    let receiver = destination.node.map(check_end);
-    let sender = source
-        .node
-        .map(|node| shadowed::check(tenant, node, &destination).unwrap_or_else(|| check_end(node)));
+    let receiver = destination.node.map(|node| check_end(node, &source));
+    let sender = source.node.map(|node| {
+        shadowed::check(tenant, node, &destination).unwrap_or_else(|| check_end(node, &destination))
+    });
     let settings = app_settings(&source, &destination);
     let ssh = to.endpoint().node().and_then(|node| check_ssh(tenant, node, &explained.asked));
     let links = [

@@ -39,6 +39,7 @@ struct Columns {
     has_owners: bool,
     ephemeral: String,
     app: String,
+    locked: String,
     logged_out: String,
     config_replaceable: String,
     ipv4: DeltaEncoder,
@@ -99,6 +100,7 @@ impl Columns {
         response.gateway.push(flag(node.reached == Reached::AsGateway));
         self.ephemeral.push(flag(node.is_ephemeral()));
         self.app.push(flag(node.is_app()));
+        self.locked.push(flag(tenant.is_locked(node.id)));
         self.logged_out.push(flag(node.is_logged_out()));
         self.config_replaceable.push(flag(owner_can_replace(state, node, self.level)));
         let faults = tenant.visible_faults(node.id);
@@ -196,6 +198,7 @@ impl Columns {
             ssh_sources: self.ssh_sources.finish(),
             ephemeral: Some(self.ephemeral).filter(|flags| flags.contains('1')),
             app: Some(self.app).filter(|flags| flags.contains('1')),
+            locked: Some(self.locked).filter(|flags| flags.contains('1')),
             logged_out: Some(self.logged_out).filter(|flags| flags.contains('1')),
             config_replaceable: Some(self.config_replaceable).filter(|flags| flags.contains('1')),
             ..response

@@ -95,6 +95,7 @@ fn add_live_state(app: &App, state: &State, time: ReadTime, node: &mut v1::Node)
         node.last_seen_at = presence.last_seen_ms.map(timestamp);
     }
     node.faults = tenant.map(|tenant| tenant.visible_faults(id)).unwrap_or_default();
+    node.locked = tenant.is_some_and(|tenant| tenant.is_locked(id)).then_some(true);
     let exit = tenant.and_then(|tenant| tenant.nodes.get(&NodeId::of(&node.exit_id)));
     node.exit = exit.map(|exit| exit.name.to_string()).unwrap_or_default();
 }

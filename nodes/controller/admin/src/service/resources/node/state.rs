@@ -61,8 +61,15 @@ pub fn updates(app: &App, head: &Head<State>, events: &[Event]) -> Vec<v1::NodeS
                 Some((&mut configs, node)),
                 &mut shown,
             );
-            let v1::Node { id: node_id, state, attention, ssh, .. } = shown;
-            updates.push(v1::NodeStateUpdate { node_id, state, attention, ssh, seq: head.seq.0 });
+            let v1::Node { id: node_id, state, attention, ssh, locked, .. } = shown;
+            updates.push(v1::NodeStateUpdate {
+                node_id,
+                state,
+                attention,
+                ssh,
+                locked,
+                seq: head.seq.0,
+            });
         }
     }
     updates
