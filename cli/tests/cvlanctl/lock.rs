@@ -46,10 +46,10 @@ async fn queries_name_the_lock() {
     for ends in ["web db", "db web", "web 192.168.7.0/24"] {
         until_printed(&shell, &format!("policy explain {ends}"), "db is locked");
     }
-    assert_eq!(shell.run("node list locked not trouble -o name").ok().out, "db\n");
+    assert_eq!(shell.run("node list state locked not trouble -o name").ok().out, "db\n");
 
     report(&mut agent, Some(LockReport::default()), Vec::new()).await;
-    until_printed(&shell, "node list not locked -o name", "db\n");
+    until_printed(&shell, "node list not state locked -o name", "db\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,7 +58,7 @@ async fn a_lock_outlasts_an_absent_report_and_many_faults_but_no_downgrade() {
     let (shell, [_, db]) = office(&controller).await;
     let mut agent = db.connect(&controller.member).await;
     report(&mut agent, Some(locked()), Vec::new()).await;
-    until_printed(&shell, "node list locked -o name", "db\n");
+    until_printed(&shell, "node list state locked -o name", "db\n");
     drop(agent);
 
     let mut agent = db.connect(&controller.member).await;
@@ -71,7 +71,7 @@ async fn a_lock_outlasts_an_absent_report_and_many_faults_but_no_downgrade() {
 
     let mut older = db.machine.sync(&controller.member, &db.certificate).await.unwrap();
     older.hello_with_features("", &[SSH]).await;
-    until_printed(&shell, "node list not locked -o name", "db\n");
+    until_printed(&shell, "node list not state locked -o name", "db\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

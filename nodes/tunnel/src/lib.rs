@@ -51,6 +51,7 @@
 mod address_plan;
 mod bounds;
 mod clock;
+mod consent;
 mod datagram;
 mod direct_path;
 mod disco;
@@ -91,6 +92,7 @@ use std::time::{Duration, Instant};
 
 pub use address_plan::Conflict;
 pub use clock::uptime_ms;
+pub use consent::Consent;
 pub use drops::{DropCounters, DropReason};
 pub use filter::{
     Dropped, Filter, FilterMember, FilterMemory, FilterReport, FlowRecorder, FlowScope, Port,
@@ -101,8 +103,8 @@ pub use lock::Lock;
 pub use packet::{DnsFlow, IdentKind, IdentMessage, SshFlow, Volume};
 pub use peer_transport::{RelayInbox, RelayPort};
 pub use plane::{
-    Consent, DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, IdentHook, IdentPort,
-    LockDrop, PacketPort, UserStack, Verdict,
+    DevicePort, DnsHook, EXIT_RESOLVER, ExitDns, ExitDnsPort, IdentHook, IdentPort, LockDrop,
+    PacketPort, UserStack, Verdict,
 };
 pub use prefix_table::{PrefixAction, PrefixTable};
 pub use source_address::HubEndpoints;

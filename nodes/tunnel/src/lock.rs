@@ -11,7 +11,12 @@ use ipnet::IpNet;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
-static NON_INTERNET: LazyLock<Vec<IpNet>> = LazyLock::new(non_internet_ranges);
+/// A dual-stack socket would take an IPv4-mapped source for that IPv4 address.
+static NON_INTERNET: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
+    let reserved =
+        ["127.0.0.0/8", "::1/128", "::ffff:0:0/96"].into_iter().flat_map(str::parse::<IpNet>);
+    reserved.chain(non_internet_ranges()).collect()
+});
 
 /// The empty table admits nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,6 +112,7 @@ mod tests {
             ("198.51.100.1", &[0, 3]),
             ("10.65.0.1", &[]),
             ("fd00::2", &[1]),
+            ("::ffff:10.64.0.2", &[]),
             ("fd00::3", &[]),
             ("2001:db8::1", &[3]),
         ] {

@@ -7,7 +7,6 @@ use super::config::{Routes, SavedConsent};
 use super::routes::prefix_table;
 use super::{Daemon, networks};
 use crate::lock::{LockFile, LockWatch};
-use cvlan_link::networks::is_internet;
 use cvlan_tunnel::{Consent, Lock, Tunnel};
 use ipnet::IpNet;
 use std::path::Path;
@@ -60,8 +59,18 @@ impl<T: Tunnel> Daemon<T> {
         }
     }
 
+    /// A refused route counts as absent, so it does not displace the routes of other routers either.
     pub(super) fn routes_of_map(&self, exit: Option<Uuid>) -> Routes {
-        let mut routes = networks::routes(&self.map.read(), exit);
+        let map = self.map.read();
+        let mut routes = self.limit_routes(networks::routes(&map, exit));
+        let SavedConsent { unlisted, unoffered, .. } = &routes.consent;
+        let refused = Vec::from_iter(unlisted.keys().chain(unoffered.keys()).copied());
+        if !refused.is_empty() {
+            routes = Routes {
+                consent: routes.consent,
+                ..networks::routes_without(&map, exit, &refused)
+            };
+        }
         networks::keep_exit_dns(&mut routes, &self.routes);
         routes
     }
@@ -83,7 +92,7 @@ impl<T: Tunnel> Daemon<T> {
     pub(super) fn limit_routes(&self, mut routes: Routes) -> Routes {
         let offers = self.preferences.values.offered_routes_only.then(|| self.offers.clone());
         let offered = offers.as_ref().map(|it| local_table(it.iter().copied()));
-        let is_listed = |prefix| self.lock().is_none_or(|it| it.table.allows_route(prefix));
+        let is_listed = |prefix| self.lock().is_none_or(|it| it.allows_route(prefix));
         let mut consent =
             SavedConsent { is_locked: self.lock().is_some(), offers, ..routes.consent };
 
@@ -96,8 +105,6 @@ impl<T: Tunnel> Daemon<T> {
                 return true;
             };
             refused.insert(published, local);
-            // The machine itself still uses that network directly.
-            routes.standby.extend(Some(local).filter(|it| !is_internet(it)));
             false
         };
         routes.forwarded.retain(|it| allows(it.network, it.network));

@@ -12,8 +12,23 @@ use uuid::Uuid;
 /// Computes the routes, given the selected exit node `chosen`. A subnet that this machine routes
 /// itself is never routed through a peer.
 pub(super) fn routes(map: &NetworkMap, chosen: Option<Uuid>) -> Routes {
-    let unknown = v1::Self_::default();
-    let own = map.own().unwrap_or(&unknown);
+    routes_of(map, map.own().unwrap_or(&v1::Self_::default()), chosen)
+}
+
+/// The same, as if these routes through this machine did not exist.
+pub(super) fn routes_without(map: &NetworkMap, chosen: Option<Uuid>, refused: &[IpNet]) -> Routes {
+    let is_kept =
+        |text: &String| !text.parse().is_ok_and(|it: IpNet| refused.contains(&it.trunc()));
+    let mut own = map.own().cloned().unwrap_or_default();
+    for list in [&mut own.networks, &mut own.networks_plain, &mut own.prefixes] {
+        let all = list.take().map(Vec::<String>::from).unwrap_or_default();
+        *list = Some(Vec::from_iter(all.into_iter().filter(is_kept)).into());
+    }
+    own.translations.iter_mut().for_each(|it| it.routes.retain(|route| is_kept(&route.prefix)));
+    routes_of(map, &own, chosen)
+}
+
+fn routes_of(map: &NetworkMap, own: &v1::Self_, chosen: Option<Uuid>) -> Routes {
     let forwarded = forwarded(own);
     let own_subnets = || forwarded.iter().map(|own| own.network).filter(|own| !is_internet(own));
     let is_own = |network: &IpNet| own_subnets().any(|own| own.contains(network));

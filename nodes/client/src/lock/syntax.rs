@@ -96,6 +96,12 @@ impl LockFile {
         found.is_some_and(|(key, address)| self.table.is_address_of(&key, *address))
     }
 
+    /// A route to the machine's own address could give that address to a host behind it.
+    pub fn allows_route(&self, prefix: IpNet) -> bool {
+        self.table.allows_route(prefix)
+            && host_addresses(&self.own).all(|it| prefix != IpNet::from(it))
+    }
+
     /// Resolves a short or a full name.
     pub fn resolve(&self, name: &str) -> Option<Vec<IpAddr>> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();

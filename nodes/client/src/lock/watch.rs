@@ -3,6 +3,7 @@
 use super::{LockFile, may_exist, read_trusted};
 use cvlan_system::helper::{self, HelperRequest};
 use std::fs::Metadata;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ pub struct LockWatch {
     current: Option<Arc<LockFile>>,
     /// Of the file and its directory, before the last read.
     stamps: [Option<Stamp>; 2],
-    read_at: Instant,
+    /// Set after a failed read.
+    retry_at: Option<Instant>,
     absent_since: Option<Instant>,
 }
 
@@ -44,8 +46,11 @@ impl LockWatch {
     pub fn new(path: impl Into<PathBuf>, was_locked: bool) -> Self {
         let path = path.into();
         let stamps = stamps(&path);
-        let current = load(&path, was_locked);
-        Self { path, current, stamps, read_at: Instant::now(), absent_since: None }
+        let exists = exists(&path);
+        let current = exists.unwrap_or(was_locked).then(|| load(&path));
+        let mut watch = Self { path, current, stamps, retry_at: None, absent_since: None };
+        watch.plan_retry(exists, Instant::now());
+        watch
     }
 
     /// `None` while the machine is not locked.
@@ -56,12 +61,12 @@ impl LockWatch {
     /// Returns true if the lock has changed.
     pub fn poll(&mut self, now: Instant) -> bool {
         let stamps = stamps(&self.path);
-        let is_damaged = self.current.as_ref().is_some_and(|it| it.error.is_some());
-        if stamps == self.stamps && !(is_damaged && now - self.read_at >= RETRY_INTERVAL) {
+        if stamps == self.stamps && self.retry_at.is_none_or(|at| now < at) {
             self.absent_since = None;
             return false;
         }
-        let found = load(&self.path, self.current.is_some());
+        let exists = exists(&self.path);
+        let found = exists.unwrap_or(self.current.is_some()).then(|| load(&self.path));
         let is_removed = found.is_none() && self.current.is_some();
         if is_removed && now - *self.absent_since.get_or_insert(now) < ABSENCE_MIN {
             return false;
@@ -69,8 +74,14 @@ impl LockWatch {
 
         self.absent_since = None;
         self.stamps = stamps;
-        self.read_at = now;
-        std::mem::replace(&mut self.current, found) != self.current
+        let has_changed = std::mem::replace(&mut self.current, found) != self.current;
+        self.plan_retry(exists, now);
+        has_changed
+    }
+
+    fn plan_retry(&mut self, exists: Option<bool>, now: Instant) {
+        let is_damaged = self.current.as_ref().is_some_and(|it| it.error.is_some());
+        self.retry_at = (is_damaged || exists.is_none()).then(|| now + RETRY_INTERVAL);
     }
 }
 
@@ -78,21 +89,17 @@ fn stamps(path: &Path) -> [Option<Stamp>; 2] {
     [Some(path), path.parent()].map(|it| it?.metadata().ok().map(Stamp::of))
 }
 
-fn load(path: &Path, was_locked: bool) -> Option<Arc<LockFile>> {
-    // A directory that only root may enter must not cut off a machine that has no lock.
-    let is_hidden =
-        path.symlink_metadata().is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
-    let exists = match is_hidden {
-        true if helper::is_configured() => {
-            HelperRequest::HasLock.send_blocking().map_or(was_locked, |reply| reply != "false")
-        }
-        true => was_locked,
-        false => may_exist(path),
-    };
-    exists.then(|| {
-        let parsed = read_trusted(path).and_then(|bytes| LockFile::parse(&bytes));
-        Arc::new(parsed.unwrap_or_else(|error| LockFile::damaged(format!("{error:#}"))))
-    })
+/// `None` if only root may enter the directory, and no helper responds. That must not cut off a machine without a lock.
+fn exists(path: &Path) -> Option<bool> {
+    if !path.symlink_metadata().is_err_and(|it| it.kind() == ErrorKind::PermissionDenied) {
+        return Some(may_exist(path));
+    }
+    helper::is_configured().then(|| HelperRequest::HasLock.send_blocking())?.ok()?.parse().ok()
+}
+
+fn load(path: &Path) -> Arc<LockFile> {
+    let parsed = read_trusted(path).and_then(|bytes| LockFile::parse(&bytes));
+    Arc::new(parsed.unwrap_or_else(|error| LockFile::damaged(format!("{error:#}"))))
 }
 
 #[cfg(test)]

@@ -43,6 +43,11 @@ pub async fn run(
     let peer = peers::find(&status, name)?;
     let node =
         Uuid::parse_str(&peer.node_id).context("the status has no valid id for that machine")?;
+    if status.lock.is_some() {
+        eprintln!(
+            "This machine is locked. The internet is blocked unless the lock lists 0.0.0.0/0 for {name}."
+        );
+    }
     // An SSH session may not survive the selection.
     if !peer.internet.is_empty() && std::io::stderr().is_terminal() {
         let _ = writeln!(std::io::stderr(), "{INBOUND_WARNING}");

@@ -110,7 +110,7 @@ impl Follow {
             let response = tokio::select! {
                 response = send_poll(&controller, url, request, &health, features) => response,
                 // Otherwise the value would stay locked during the wait.
-                true = async { self.health.wait_for(|now| (&now.faults, now.ipv6_off, &now.ssh) != (&health.faults, health.ipv6_off, &health.ssh)).await.is_ok() } => {
+                true = async { self.health.wait_for(|now| urgent_part(now) != urgent_part(&health)).await.is_ok() } => {
                     sleep_until(started + POLL_INTERVAL_MIN).await;
                     continue;
                 }
@@ -160,6 +160,12 @@ fn broken(error: String, received: bool) -> StreamEnd {
 fn poll_request(hello: v1::Hello, is_connected: bool) -> v1::PollRequest {
     let wait = if is_connected { LONG_POLL_S } else { 1 };
     v1::PollRequest { checkpoint: hello.checkpoint, endpoints: hello.endpoints, wait }
+}
+
+/// A change of these fields replaces the pending request.
+fn urgent_part(health: &v1::Health) -> impl PartialEq + use<> {
+    let is_locked = health.lock.as_ref().map(|it| it.locked);
+    (health.faults.clone(), health.ipv6_off, health.ssh.clone(), is_locked)
 }
 
 /// Encodes the health for a header, because older controllers reject unknown fields in the body.

@@ -2,20 +2,12 @@
 
 use super::batch::Batch;
 use super::*;
-use crate::Lock;
+use crate::Consent;
 use crate::packet::{Content, IdentMessage, VNET_BYTES, addresses, content};
 use std::net::IpAddr;
 
 /// Maximum number of [`LockDrop`] records.
 const LOCK_DROPS_MAX: usize = 16;
-
-/// The default has no limits.
-#[derive(Clone, Debug, Default)]
-pub struct Consent {
-    pub lock: Option<Arc<Lock>>,
-    /// The local addresses of a machine that forwards only what it offers. Its peers are not limited.
-    pub offered: Option<Arc<Lock>>,
-}
 
 /// Packets between two addresses that the lock has refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,51 +19,6 @@ pub struct LockDrop {
     pub packets: u64,
     /// The [`crate::uptime_ms`] of the last packet.
     pub last_ms: u64,
-}
-
-impl Consent {
-    #[inline]
-    pub(super) fn check(
-        &self,
-        key: &PublicKey,
-        remote: IpAddr,
-        local: IpAddr,
-    ) -> Result<(), DropReason> {
-        match &self.lock {
-            Some(lock) if !lock.is_address_of(key, remote) => Err(DropReason::Locked),
-            _ => self.check_local(local),
-        }
-    }
-
-    #[inline]
-    fn check_local(&self, local: IpAddr) -> Result<(), DropReason> {
-        match (&self.lock, &self.offered) {
-            (Some(lock), _) if !lock.is_local(local) => Err(DropReason::Locked),
-            (_, Some(offered)) if !offered.is_local(local) => Err(DropReason::NotOffered),
-            _ => Ok(()),
-        }
-    }
-
-    /// A controller chooses the translations, so the address on the kernel's side needs its own check.
-    pub(super) fn check_translated(
-        &self,
-        packet: &[u8],
-        is_inbound: bool,
-    ) -> Result<(), DropReason> {
-        let (source, to, _) = addresses(packet).ok_or(DropReason::InvalidPacket)?;
-        self.check_local(if is_inbound { to } else { source })
-    }
-
-    /// An ident message has the addresses of no node, so the connection that it describes counts.
-    pub(super) fn check_ident(
-        &self,
-        key: &PublicKey,
-        message: &IdentMessage,
-    ) -> Result<(), DropReason> {
-        let client = message.flow.client.ip();
-        let server = message.flow.server;
-        self.check(key, client, server).or_else(|_| self.check(key, server, client))
-    }
 }
 
 impl Plane {

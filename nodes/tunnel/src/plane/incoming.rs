@@ -38,7 +38,7 @@ struct Series {
     has_data: bool,
     /// The last inner source address, and whether the peer may use it.
     source: Option<(IpAddr, bool)>,
-    /// The last inner source and destination that had the [`Consent`].
+    /// The last inner source and destination that had the [`crate::Consent`].
     admitted: Option<[IpAddr; 2]>,
 }
 

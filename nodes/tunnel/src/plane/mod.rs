@@ -30,7 +30,7 @@ mod uapi;
 mod user_stack;
 mod wait;
 
-pub use consent::{Consent, LockDrop};
+pub use consent::LockDrop;
 pub use dns_hook::{DevicePort, DnsHook};
 pub use exit_dns::{EXIT_RESOLVER, ExitDns, ExitDnsPort};
 pub use ident_hook::{IdentHook, IdentPort};

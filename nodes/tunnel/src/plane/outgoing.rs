@@ -8,7 +8,8 @@ use crate::MTU_MIN;
 use crate::bounds::InBounds;
 use crate::noise::{HEADER_BYTES, Session, TAG_BYTES};
 use crate::packet::{
-    GsoPacket, VNET_BYTES, addresses, deny_reply, frame_volume, reject_route_reply, too_big_reply,
+    Content, GsoPacket, VNET_BYTES, addresses, content, deny_reply, frame_volume,
+    reject_route_reply, too_big_reply,
 };
 use cvlan_system::heartbeat::Heartbeat;
 use rustix::event::PollFlags;
@@ -98,7 +99,10 @@ impl Plane {
             }
             return self.drops.add(DropReason::NoRoute, 1);
         };
-        if let Err(reason) = table.consent.check(&peer.key, to, source) {
+        // The routers on the path to an offered prefix have other addresses.
+        if let Err(reason) = table.consent.check(&peer.key, to, source)
+            && !(reason == DropReason::NotOffered && content(packet) == Some(Content::Error))
+        {
             drop(table);
             return self.reject(reason, packet);
         }
@@ -144,7 +148,7 @@ impl Plane {
         }
     }
 
-    /// The caller has checked the [`Consent`].
+    /// The caller has checked the [`crate::Consent`].
     pub(super) fn seal_for(&self, peer: &Arc<PeerState>, frame: &mut [u8], batch: &mut Batch) {
         let now_ms = self.now_ms();
         let Some(session) = peer.channel.current(now_ms) else {

@@ -1,6 +1,7 @@
 //! Tests of a running data plane, with the other side of the tunnel simulated over UDP.
 
 use super::*;
+use crate::Consent;
 use crate::message::{Message, OwnKey};
 use crate::noise::Incoming;
 use crate::noise::kit::{Side, address, key, sealed};

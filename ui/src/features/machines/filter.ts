@@ -6,7 +6,7 @@
  *   term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way), ssh-server
  *           | "version" [ "below" | "above" ] NUMBERS
  *           | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
- *           | "trouble" | "locked"
+ *           | "trouble"
  *           | TEXT                             a part of the name, an address, the host name or the description
  *
  * A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
@@ -54,7 +54,7 @@ export interface Filter {
 
 export const STATES = [
   ...["online", "faulty", "offline", "disabled", "device", "refused"],
-  ...["expired", "pending_approval", "owner_disabled", "apps_off"],
+  ...["expired", "pending_approval", "owner_disabled", "apps_off", "locked"],
 ] as const;
 const SSH_STATES = ["on", "off", "broken", "unknown"] as const;
 const WAYS = ["direct", "relayed", "gateway"] as const;
@@ -137,14 +137,13 @@ const FIELDS: Readonly<Record<string, Read>> = {
   network: named("network office", ({ network }, name) => network === name),
   owner: named("owner mara", ({ owner }, name) => owner === name),
   system: named("system linux", ({ system }, name) => system.includes(name)),
-  state: named("state offline", ({ state }, name) => state === name, STATES),
+  state: named("state offline", (it, name) => (name === "locked" ? it.locked === true : it.state === name), STATES),
   path: named("path relayed", ({ ways }, name) => ways.includes(name), WAYS),
   way: named("way relayed", ({ ways }, name) => ways.includes(name), WAYS),
   "ssh-server": named("ssh-server broken", ({ sshServer }, name) => sshServer === name, SSH_STATES),
   version,
   off,
   trouble: () => ({ value: "", holds: ({ trouble }) => trouble }),
-  locked: () => ({ value: "", holds: ({ locked }) => locked === true }),
 };
 
 /** `tag:db`, as access rules write it, is `tag db`. */

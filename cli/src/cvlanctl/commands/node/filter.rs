@@ -6,7 +6,7 @@
 //!  term    = FIELD VALUE { "," VALUE }        FIELD: tag, network, owner, system, state, path (or way), ssh-server
 //!          | "version" [ "below" | "above" ] NUMBERS
 //!          | "off" [ NUMBER UNIT ]            UNIT: minutes, hours, days, weeks
-//!          | "trouble" | "locked"
+//!          | "trouble"
 //!          | TEXT                             a substring of the name, an address, the host name or the description
 //! ```
 //! A TEXT matches an id only by its first 8 characters or more. It matches an IPv6 address or an endpoint only if it
@@ -51,7 +51,6 @@ enum Term {
     /// Offline for at least this many milliseconds.
     OfflineFor(u64),
     Trouble,
-    Locked,
     Text(String),
 }
 
@@ -59,7 +58,7 @@ enum Term {
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeFilter(Vec<(bool, Term)>);
 
-const STATES: [&str; 10] = [
+const STATES: [&str; 11] = [
     "online",
     "faulty",
     "offline",
@@ -70,6 +69,7 @@ const STATES: [&str; 10] = [
     "pending_approval",
     "owner_disabled",
     "apps_off",
+    "locked",
 ];
 const PATHS: [&str; 3] = ["direct", "relayed", "gateway"];
 /// The fields that take values: name, allowed values (empty for any), and an example.
@@ -166,7 +166,6 @@ impl NodeFilter {
                 }
                 ("off", _) => parse_offline_term(&mut words)?,
                 ("trouble", _) => Term::Trouble,
-                ("locked", _) => Term::Locked,
                 (text, None) => Term::Text(text.replace('"', "")),
             };
             terms.push((negated, wanted));
@@ -297,6 +296,7 @@ impl Term {
                 "network" => facts.network == *name,
                 "owner" => facts.owner == *name,
                 "ssh-server" => facts.ssh_server == *name,
+                _ if name == "locked" => facts.locked,
                 _ => facts.state == *name,
             }),
             Self::Version(ordering, wanted) => {
@@ -306,7 +306,6 @@ impl Term {
                 facts.off_since_ms.is_some_and(|since| now_ms.saturating_sub(since) >= *min_ms)
             }
             Self::Trouble => facts.trouble,
-            Self::Locked => facts.locked,
             Self::Text(text) => {
                 facts.text.contains(text)
                     || text.len() >= ID_PREFIX_MIN && facts.id.starts_with(text)

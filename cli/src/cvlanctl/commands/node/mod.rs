@@ -107,7 +107,7 @@ Machines that run cvlan-ctrl enrol with a registration token instead:
     #[command(after_help = "\
 All terms must match; `not` negates the next term:
   tag db  network office  system linux  state offline  path relayed
-  ssh-server broken  locked
+  ssh-server broken  state locked
   version below 0.9  owner mara
   off 30 days   offline for at least 30 days; also minutes, hours, weeks
   trouble       has a fault, a warning, unreachable peers or an outdated

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cvlan_base::name::{DOMAIN, name_check, plural};
 use cvlan_link::local::{Client, Reply, Request, StatusQuery};
 use cvlan_link::network_map::{NetworkMap, SharedMap};
+use cvlan_link::networks;
 use cvlan_link::store::Store;
 use edit::Editor;
 use ipnet::IpNet;
@@ -84,8 +85,14 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
         }
         LockCommand::Check { file: None } => {
             let file = LockFile::parse(&Editor::open()?.read()?).context(FILE)?;
+            check_no_update()?;
             let is_running = wait_for(daemon, Some(&file)).await?;
             ensure!(is_running, "cvland is not responding; see `cvlancli status`");
+            let status = daemon.status().await?;
+            ensure!(
+                status.running && status.lock.is_some(),
+                "the hosts file may still have the controller's names; restart cvlan-ctrl"
+            );
             show(format, "result", &format!("on, {}", plural(file.peers.len(), "peer")))?;
         }
     }
@@ -135,6 +142,7 @@ fn read_map(daemon: &DaemonLocation) -> Result<SharedMap> {
 fn first_text(status: &Status, map: &NetworkMap, peers: &[String]) -> Result<String> {
     let mut own = own_addresses(status)?;
     own.extend(status.networks.iter().filter_map(|it| it.parse::<IpNet>().ok()));
+    own.extend(networks::parse(map.own().and_then(|it| it.networks_standby.as_ref())));
     let translations = map.own().and_then(|it| it.translations.as_ref());
     let translated = translations.into_iter().flat_map(|it| &it.routes);
     let translated = translated.filter(|it| status.networks.contains(&it.prefix));
@@ -169,6 +177,14 @@ async fn turn_on(daemon: &DaemonLocation, peers: &[String], yes: bool) -> Result
     eprintln!("{text}");
     eprintln!(
         "These lines come from the controller. Compare them with `cvlancli lock line` on each peer."
+    );
+    if text.contains('/') {
+        eprintln!(
+            "The subnets in them come from the controller's routes. Check that you want each one."
+        );
+    }
+    eprintln!(
+        "Only the full names of these peers will resolve: no short names, records or split DNS."
     );
     preview::warn(&status, &map.read(), None, &file);
     if !yes && !confirm("Lock this machine?")? {
@@ -205,12 +221,19 @@ async fn set_peer(
     let status = daemon.status().await.unwrap_or_default();
     let map = read_map(daemon).unwrap_or_default();
     let ends_connection = preview::warn(&status, &map.read(), Some(&before), &after);
+    if line.is_none() && is_admitted(&map.read(), &after, name) {
+        eprintln!("warning: another line of {FILE} still admits {name}.");
+    }
     if ends_connection && !yes && !confirm("Continue?")? {
         return Ok(false);
     }
     editor.write(&text)?;
     report(daemon, Some(&after)).await?;
     Ok(true)
+}
+
+fn is_admitted(map: &NetworkMap, file: &LockFile, name: &str) -> bool {
+    map.peers().any(|it| it.name == name && file.admits(map, it))
 }
 
 async fn report(daemon: &DaemonLocation, file: Option<&LockFile>) -> Result<()> {
