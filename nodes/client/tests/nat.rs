@@ -19,6 +19,7 @@ mod flows;
 mod ipv6_off;
 mod join;
 mod lifecycle;
+mod lock;
 mod pairs;
 mod ranges;
 mod real_hosts;
@@ -151,7 +152,10 @@ impl<'a> Controller<'a> {
         let file = |name: &str| {
             File::options().create(true).append(true).open(self.dir.join(name)).unwrap()
         };
-        let mut command = self.net.command(program("cvlan-api").to_str().unwrap());
+        // A controller finds its agent packages relative to its program.
+        let installed = Some(self.dir.join("bin/cvlan-api")).filter(|it| it.exists());
+        let mut command =
+            self.net.command(installed.unwrap_or_else(|| program("cvlan-api")).to_str().unwrap());
         command.arg("--data-dir").arg(self.dir.join("data")).args(flags);
         let (host, port) = (self.host, self.port);
         command.args(["--listen", "127.0.0.1:8443", "--node-listen", &format!("0.0.0.0:{port}")]);

@@ -2,6 +2,7 @@
 
 use crate::wait::{TEST_TIMEOUT, until_blocking};
 use std::collections::BTreeSet;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -28,6 +29,28 @@ pub fn ip(args: &str) {
     let args: Vec<&str> = args.split_whitespace().collect();
     let output = Command::new("ip").args(&args).output().unwrap();
     assert!(output.status.success(), "ip {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Prepares `layer` for [`with_private_config`]. Returns the directory that becomes `/etc/cvlan`.
+pub fn create_private_config(layer: &Path) -> std::io::Result<PathBuf> {
+    let config = layer.join("cvlan");
+    std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&config)?;
+    Ok(config)
+}
+
+/// Runs `program` with an `/etc/cvlan` of its own, or not at all. The host may lack that mount point, so a read-only
+/// overlay adds it. `/etc/netns` stays writable, because an agent keeps its namespace's hosts file there.
+pub fn with_private_config(layer: &Path, program: &Path) -> Command {
+    let script = r#"(
+            cd /etc
+            mount -t overlay overlay -o "lowerdir=$0:/etc" /etc
+            mount --bind "$0/cvlan" /etc/cvlan
+            [ ! -d netns ] || mount --no-canonicalize --bind netns /etc/netns
+        )
+        exec "$@""#;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", script]).args([layer, program]);
+    command
 }
 
 /// A network namespace. Dropping this deletes it with its devices, also after a panic.
@@ -59,8 +82,22 @@ impl Netns {
         dir.join(name)
     }
 
+    /// Returns the directory that programs started from now on see as `/etc/cvlan`. See [`with_private_config`].
+    pub fn private_config_dir(&self) -> PathBuf {
+        create_private_config(&self.etc_layer()).unwrap()
+    }
+
+    fn etc_layer(&self) -> PathBuf {
+        std::env::temp_dir().join(&self.0)
+    }
+
     pub fn command(&self, program: &str) -> Command {
-        let mut command = Command::new("ip");
+        let layer = self.etc_layer();
+        let mut command = if layer.exists() {
+            with_private_config(&layer, "ip".as_ref())
+        } else {
+            Command::new("ip")
+        };
         command.args(["netns", "exec", &self.0, program]);
         // The system's proxy cannot be reached from here.
         for proxy in ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"] {
@@ -120,6 +157,7 @@ impl Drop for Netns {
     fn drop(&mut self) {
         tool("ip", &["netns", "del", &self.0]);
         let _ = std::fs::remove_dir_all(Path::new("/etc/netns").join(&self.0));
+        let _ = std::fs::remove_dir_all(self.etc_layer());
     }
 }
 

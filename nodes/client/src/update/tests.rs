@@ -471,6 +471,28 @@ fn the_inspected_package_is_installed_and_a_concurrent_download_is_kept() {
 }
 
 #[test]
+fn a_machine_that_is_locked_after_a_download_installs_only_a_local_package() {
+    for (is_locked, is_download, version) in
+        [(true, true, OLD), (true, false, NEW), (false, true, NEW)]
+    {
+        let mut machine = Machine::new(Defect::None);
+        let download = Download::store(&machine.host.path(DIRECTORY), NEW.as_bytes()).unwrap();
+        if is_download {
+            let model = std::mem::take(&mut machine.host.system);
+            machine.host = Host::new(machine.root.path(), model, Some(download.path()), true);
+        }
+        if is_locked {
+            fs::create_dir_all(machine.root.path().join("etc/cvlan")).unwrap();
+            fs::write(machine.root.path().join("etc/cvlan/lock"), "").unwrap();
+        }
+        let outcome = format!("{:?}", machine.update());
+        machine.assert_settled(version, &outcome);
+        assert_eq!(outcome.contains("this machine is locked"), version == OLD, "{outcome}");
+        assert_eq!(machine.host.system.installations, usize::from(version == NEW));
+    }
+}
+
+#[test]
 fn a_locked_package_database_is_recognised() {
     for (output, is_locked) in [
         ("dpkg: error: dpkg frontend lock was locked by another process with pid 7\nNote: …", true),

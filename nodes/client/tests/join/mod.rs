@@ -176,6 +176,12 @@ fn wait_for_status(machine: &Machine<'_>, wanted: &str, peers: &[&str]) -> Statu
     })
 }
 
+fn forwards_only_offers(machine: &Machine<'_>) -> bool {
+    let settings = machine.cli(&["set"]);
+    let value = settings.lines().find_map(|line| line.strip_prefix("offered-routes-only"));
+    value.expect(&settings).trim().parse().unwrap()
+}
+
 #[test]
 fn a_user_joins_reaches_only_own_machines_and_is_cut_off_while_disabled() {
     let Some(net) = net_with_curl() else { return };
@@ -213,7 +219,10 @@ fn a_user_joins_reaches_only_own_machines_and_is_cut_off_while_disabled() {
     wait_for_status(&other, "active", &[]);
     assert!(!hosts[2].pings(&address));
 
+    assert!(forwards_only_offers(&laptop));
+    assert_eq!(laptop.cli(&["set", "--offered-routes-only=false"]), "");
     let renewed = join(&laptop, &["join"], &ann);
+    assert!(!forwards_only_offers(&laptop), "a renewal keeps root's choice");
     assert!(renewed.contains("is renewed") && renewed.contains("is connected"), "{renewed}");
 
     admin.send("PATCH", "tenants/acme/users/ann", &json!({"disabled": true}));

@@ -103,7 +103,7 @@ impl Site {
 }
 
 #[track_caller]
-fn wait_for_text(part: &str, read: impl Fn() -> String) {
+pub fn wait_for_text(part: &str, read: impl Fn() -> String) {
     until_blocking(part, || {
         let text = read();
         if text.contains(part) { Ok(()) } else { Err(text) }
@@ -112,7 +112,7 @@ fn wait_for_text(part: &str, read: impl Fn() -> String) {
 
 /// Runs `cvlancli set`, which prints nothing unless it fails.
 #[track_caller]
-fn set(machine: &Machine<'_>, flag: &str) {
+pub fn set(machine: &Machine<'_>, flag: &str) {
     assert_eq!(machine.cli(&["set", flag]), "");
 }
 
@@ -302,7 +302,13 @@ fn only_the_operator_needs_no_root_and_cannot_widen_that() {
         assert!(succeeds(nobody, line), "{line}");
     }
     assert_eq!(site.device(SUBNET_HOST), "wan");
-    for line in ["set --operator daemon", "set --trusted-interfaces *", "leave --yes", "config"] {
+    for line in [
+        "set --operator daemon",
+        "set --trusted-interfaces *",
+        "set --offered-routes-only=false",
+        "leave --yes",
+        "config",
+    ] {
         assert!(!succeeds(nobody, line), "{line}");
     }
     set(&office.laptop, "--operator=");

@@ -80,6 +80,7 @@ fn a_rule_and_roots_consent_give_a_login_until_the_rule_is_removed() {
         host.wait_for("journalctl -t sshd | grep 'Accepted publickey for git'");
         office.wait_for_record("deploy", "ops", "");
         office.wait_for_record("other", "", "account_not_allowed");
+        lock_over_ssh(office);
 
         let mut by_identity = office.open("deploy");
         let mut by_key = office.open("git");
@@ -100,6 +101,26 @@ fn a_rule_and_roots_consent_give_a_login_until_the_rule_is_removed() {
         assert_cleaned_up(host);
         by_key.assert_open();
     });
+}
+
+/// Leaves the server locked, with only the laptop admitted.
+fn lock_over_ssh(office: &Office) {
+    const WARNING: &str = "this ends your SSH session";
+    let Office { host, laptop, site, .. } = *office;
+    host.run("install -D -m 600 /root/key.pub /root/.ssh/authorized_keys");
+    // As under sudo, only a parent process has the variable.
+    let lock = |arguments: &str| {
+        let command = format!("env -u SSH_CONNECTION cvlancli lock {arguments} && true");
+        office.run(laptop, &format!("ssh -F config root@{IPV4} '{command}'"))
+    };
+    let refusal = lock("on gw").unwrap_err();
+    assert!(refusal.contains(WARNING) && refusal.contains("add --yes"), "{refusal}");
+    let output = lock("on laptop --yes").unwrap();
+    assert!(!output.contains(WARNING) && output.contains("admits 1 peer"), "{output}");
+    assert!(lock("remove laptop").unwrap_err().contains(WARNING));
+
+    office.assert_login(laptop, "deploy", IPV6);
+    assert!(!site.gw.pings(IPV4));
 }
 
 fn seeded_rules_agree_with_explain(office: &mut Office) {
