@@ -12,7 +12,7 @@ supporting=()
 case $name in
   '') measured+=(cvlan-machine vrouterd cvlanctl) ;;
   # The kernel or OpenSSH generates their load.
-  tunnel | tunnel_singly | tunnel_narrow | tunnel_rules | tunnel_flows | ssh_login)
+  tunnel | tunnel_singly | tunnel_narrow | tunnel_rules | tunnel_flows | tunnel_lock | ssh_login)
     measured=(cvlan-machine)
     supporting=(cvlan-lab cvlan-api)
     ;;

@@ -13,13 +13,15 @@ use super::process::{Controller, START_TIMEOUT, post};
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, anyhow, bail};
 use cvlan_proto::v1;
+use cvlan_testkit::namespaces::{create_private_config, with_private_config};
 use cvlan_testkit::{Process, poll, program};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use std::fs::File;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::UdpSocket;
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -150,6 +152,8 @@ pub(super) struct Launch<'a> {
     pub options: &'a [&'a str],
     /// Replaces `/etc/resolv.conf`, in a mount namespace of its own.
     pub resolv_conf: Option<&'a Path>,
+    /// Gives it an `/etc/cvlan` of its own instead, for [`Machine::write_lock`].
+    pub is_lockable: bool,
 }
 
 impl Launch<'_> {
@@ -186,7 +190,12 @@ impl Machine {
         std::fs::create_dir(file("bin"))?;
         std::fs::copy(program("cvlan-machine")?, file(CVLAND))?;
         std::fs::hard_link(file(CVLAND), file(CTRL))?;
-        let mut cvland = launch.command(&file(CVLAND));
+        let mut cvland = if launch.is_lockable {
+            create_private_config(&file("etc"))?;
+            with_private_config(&file("etc").canonicalize()?, &file(CVLAND))
+        } else {
+            launch.command(&file(CVLAND))
+        };
         cvland.env("CVLAN_LOG", "error").arg("--socket").arg(file("cvland.sock"));
         cvland.arg("--state-dir").arg(file("cvland")).args(launch.options);
         let mut ctrl = Self::ctrl(dir.path(), &[]);
@@ -194,6 +203,12 @@ impl Machine {
         let cvland = at.run_inside(|| Process::start(&mut cvland))?;
         let ctrl = at.run_inside(|| Process::start(&mut ctrl))?;
         Ok(Self { cvland, ctrl, dir })
+    }
+
+    pub(super) fn write_lock(&self, text: &str) -> anyhow::Result<()> {
+        let path = self.dir.path().join("etc/cvlan/lock");
+        let mut file = File::options().write(true).create_new(true).mode(0o644).open(path)?;
+        Ok(file.write_all(text.as_bytes())?)
     }
 
     fn ctrl(dir: &Path, verb: &[&str]) -> Command {

@@ -259,6 +259,7 @@ pub const FIGURES: &[Figure] = &[
     beside("tunnel_small", "packets/s", None, None, tunnel::small),
     beside("tunnel_rules", "%", None, None, tunnel::rules),
     beside("tunnel_flows", "%", None, None, tunnel::flow_logs),
+    beside("tunnel_lock", "%", None, None, tunnel::lock),
     beside("dns", "us", None, None, dns::latency),
     beside("dns_flood", "us", None, None, dns_flood::flood),
     beside("dns_streams", "ms", None, None, machines::record::<10_000>),

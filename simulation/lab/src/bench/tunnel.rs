@@ -6,15 +6,15 @@
 //!               198.18.0.1 ───────────────────── veth ───────────────────── 198.18.0.2
 //! ```
 
-use super::agents::{ADDRESSES, Machine, Namespace, token, veth_pair};
+use super::agents::{ADDRESSES, Launch, Machine, Namespace, token, veth_pair};
 use super::hub::{WireGuard, generate_key, transfer};
 use super::process::{Controller, START_TIMEOUT, headers};
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, ensure};
-use cvlan_testkit::{Process, poll};
+use cvlan_testkit::{Process, poll, wg_key};
 use serde_json::{Value, json};
 use std::io::ErrorKind;
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,6 +28,8 @@ const SMALL_PACKET_BYTES: usize = 200;
 const TURNS: u32 = 4;
 /// Number of access rules. The last one allows the measured traffic.
 const RULES: u16 = 20;
+/// Number of peers in each lock, including the other machine.
+const LOCK_PEERS: u32 = 10_000;
 
 /// `tunnel`: one TCP connection.
 pub(super) fn one_stream(bench: &Bench) -> anyhow::Result<Sample> {
@@ -54,20 +56,26 @@ pub(super) fn small(bench: &Bench) -> anyhow::Result<Sample> {
 /// `tunnel_rules`: throughput of one TCP connection with access rules, as a percentage of that
 /// without.
 pub(super) fn rules(bench: &Bench) -> anyhow::Result<Sample> {
-    relative_throughput(bench, Machines::set_rules)
+    relative_throughput(bench, Launch::default(), Machines::set_rules)
 }
 
 /// `tunnel_flows`: the same for flow logs.
 pub(super) fn flow_logs(bench: &Bench) -> anyhow::Result<Sample> {
-    relative_throughput(bench, Machines::enable_flow_logs)
+    relative_throughput(bench, Launch::default(), Machines::enable_flow_logs)
+}
+
+/// `tunnel_lock`: the same for a lock at both ends.
+pub(super) fn lock(bench: &Bench) -> anyhow::Result<Sample> {
+    relative_throughput(bench, Launch { is_lockable: true, ..Launch::default() }, Machines::lock)
 }
 
 /// The two pairs alternate, because the host's speed varies by more than a feature costs.
 fn relative_throughput(
     bench: &Bench,
+    launch: Launch,
     enable: fn(&Machines) -> anyhow::Result<()>,
 ) -> anyhow::Result<Sample> {
-    let pairs = [Machines::new(bench, &[])?, Machines::new(bench, &[])?];
+    let pairs = [Machines::new(bench, &[], launch)?, Machines::new(bench, &[], launch)?];
     enable(&pairs[1])?;
     let mut sums = [0.0; 2];
     for _ in 0..TURNS {
@@ -93,7 +101,7 @@ struct Machines {
 
 impl Machines {
     /// `link` is a command to run on both ends of the link.
-    fn new(bench: &Bench, link: &[&str]) -> anyhow::Result<Self> {
+    fn new(bench: &Bench, link: &[&str], launch: Launch) -> anyhow::Result<Self> {
         let (dir, ends) = (bench.dir()?, veth_pair()?.map(Arc::new));
         if let Some((program, arguments)) = link.split_first() {
             for end in &ends {
@@ -107,7 +115,8 @@ impl Machines {
         let [a, b] = &ends;
         let controller = a.run_inside(|| Controller::start(dir.path(), ADDRESSES[0]))?;
         let token = a.run_inside(|| token(&controller, 2))?;
-        let machines = [Machine::start(bench, a, &token)?, Machine::start(bench, b, &token)?];
+        let start = |end| Machine::start_with(bench, end, &token, launch);
+        let machines = [start(a)?, start(b)?];
         let other = machines[0].until("the peer in its network map", |status| {
             status.pointer("/peers/0/ipv4").is_some()
         })?;
@@ -143,6 +152,29 @@ impl Machines {
         self.configure("PATCH", "cvlans/net", &json!({"flowLogs": "on"}), "/flow_logs")
     }
 
+    /// Locks both machines, and waits until they enforce their files.
+    fn lock(&self) -> anyhow::Result<()> {
+        let read = |machine: &Machine, field: &str| -> anyhow::Result<String> {
+            let status = machine.until(field, |status| status.pointer(field).is_some())?;
+            Ok(status.pointer(field).and_then(Value::as_str).context("not a string")?.to_owned())
+        };
+        let absent_peers = String::from_iter((1..LOCK_PEERS).map(|n| {
+            let address = Ipv4Addr::from_bits(Ipv4Addr::new(172, 16, 0, 0).to_bits() + n);
+            format!("peer-{n} {} {address} fd00::{n:x}\n", wg_key())
+        }));
+        let [a, b] = &self.machines;
+        for (machine, other) in [(a, b), (b, a)] {
+            let own = read(other, "/peers/0/ipv4")?;
+            let address = read(machine, "/peers/0/ipv4")?;
+            let key = read(other, "/public_key")?;
+            machine.write_lock(&format!("self {own}\n{absent_peers}other {key} {address}\n"))?;
+            machine.until("the lock", |status| {
+                status.pointer("/lock/peers") == Some(&json!(LOCK_PEERS))
+            })?;
+        }
+        Ok(())
+    }
+
     /// Changes a resource of the tenant, and waits until the status of both machines has `field`.
     fn configure(
         &self,
@@ -176,7 +208,7 @@ struct Pair {
 impl Pair {
     /// `link` is a command to run on both ends of the link.
     fn new(bench: &Bench, link: &[&str]) -> anyhow::Result<Self> {
-        let own = Machines::new(bench, link)?;
+        let own = Machines::new(bench, link, Launch::default())?;
         let ([a, b], dir) = (&own.ends, own.dir.path());
         let keys = [generate_key()?, generate_key()?];
         let others = [WireGuard::start(a.clone(), dir, 1)?, WireGuard::start(b.clone(), dir, 2)?];
