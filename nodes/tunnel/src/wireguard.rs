@@ -490,6 +490,10 @@ impl Running {
     }
 
     fn patch_peers(&mut self, patch: &Patch, now: Instant) {
+        // First, because a patch that moves a key to another node removes and adds it.
+        for key in &patch.removed {
+            self.peers.remove(key);
+        }
         let changed = patch.upserts.iter().filter(|peer| {
             self.peers.get(&peer.public_key).is_none_or(|known| !known.has_same_allowed_ips(peer))
         });
@@ -498,7 +502,6 @@ impl Running {
         for key in &patch.removed {
             self.transport.paths().remove(key);
             self.searches.remove(key);
-            self.peers.remove(key);
         }
         for peer in &patch.upserts {
             let Some(state) = self.plane.plane.peer(&peer.public_key) else { continue };

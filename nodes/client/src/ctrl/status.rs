@@ -287,7 +287,7 @@ impl Status {
             && exit_warning(self).is_none_or(|warning| warning.code == EXIT_OFFLINE)
             && self.data_plane.as_ref().is_some_and(|checkpoint| !checkpoint.is_empty())
             && self.peers.iter().all(|peer| peer.path != UNREACHED)
-            && self.warnings.iter().all(|warning| warning.networks.is_empty())
+            && self.warnings.iter().all(|it| it.networks.is_empty() || it.code == ROUTE_REFUSED)
     }
 
     /// Returns true if this machine's tunnel is up. The state of controllers and peers does not matter.
