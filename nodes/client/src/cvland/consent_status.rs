@@ -35,7 +35,9 @@ impl<T: Tunnel> Daemon<T> {
         let map = self.map.read();
         let is_listed = map.own_addresses().first().is_none_or(|it| lock.table.is_local(it.addr()));
         let mut admission = Admission::default();
-        admission.mismatched.extend((!is_listed).then(|| "this machine".to_owned()));
+        admission
+            .mismatched
+            .extend((!is_listed).then(|| "this machine (the line `self`)".to_owned()));
         for peer in map.peers() {
             let is_admitted = lock.admits(&map, peer);
             match is_admitted && is_listed {

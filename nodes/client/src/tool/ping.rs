@@ -96,6 +96,7 @@ impl PingResult {
         };
         match ms {
             Some(ms) => format!("{name} ({address}) replied in {ms} ms {path_text}"),
+            None if !reason.is_empty() => format!("{name} ({address}) did not reply: {reason}"),
             None if path_text.is_empty() => format!("{name} ({address}) did not reply"),
             None if ["direct", "relayed", GATEWAY].contains(&path.as_str()) => format!(
                 "{name} ({address}) did not reply; packets go {path_text}. A firewall on that machine \

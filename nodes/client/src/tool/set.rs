@@ -98,7 +98,7 @@ pub async fn run(daemon: &DaemonLocation, flags: Set, format: Format) -> Result<
     if let Some(prefix) = offer {
         let name = daemon.status().await?.name;
         let hint = format!(
-            "The controller lists the offer within 15 seconds. An administrator approves it with:\n  cvlanctl route approve {prefix} --via {name}"
+            "The controller lists the offer within 15 seconds. Unless the route exists, an administrator approves it with:\n  cvlanctl route approve {prefix} --via {name}"
         );
         let _ = writeln!(std::io::stderr(), "{hint}");
     }

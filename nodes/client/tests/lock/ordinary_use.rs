@@ -136,6 +136,6 @@ fn a_damaged_file_admits_nobody_from_the_boot_until_lock_off() {
         wait_for_status(&db, cause);
         assert_eq!(delivered(&db), 0, "{cause}");
     }
-    assert!(db.cli(&["lock", "off"]).contains("This machine is not locked"));
+    assert!(db.cli(&["lock", "off"]).contains("The lock is off"));
     web.netns.wait_until_reachable(ADDRESSES[1]);
 }

@@ -67,7 +67,10 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
     match command {
         LockCommand::On { peers, yes } => return turn_on(daemon, &peers, yes).await,
         LockCommand::Add { line, yes } => {
-            let line = PeerLine::parse(&line.join(" "))?;
+            let is_self = line.first().is_some_and(|it| it == "self");
+            let line = PeerLine::parse(&line.join(" "));
+            ensure!(line.is_ok() || !is_self, "to change the line `self`, edit {FILE}");
+            let line = line?;
             return set_peer(daemon, &line.name, Some(&line), yes).await;
         }
         LockCommand::Remove { name, yes } => {
@@ -93,6 +96,10 @@ pub async fn run(daemon: &DaemonLocation, command: LockCommand, format: Format) 
                 status.running && status.lock.is_some(),
                 "the hosts file may still have the controller's names; restart cvlan-ctrl"
             );
+            let own = status.addresses.first().and_then(|it| it.parse::<IpNet>().ok());
+            if let Some(own) = own.map(|it| it.addr()).filter(|it| !file.table.is_local(*it)) {
+                bail!("the line `self` of {FILE} lacks {own}, so this machine is cut off");
+            }
             show(format, "result", &format!("on, {}", plural(file.peers.len(), "peer")))?;
         }
     }
@@ -178,7 +185,7 @@ async fn turn_on(daemon: &DaemonLocation, peers: &[String], yes: bool) -> Result
     eprintln!(
         "These lines come from the controller. Compare them with `cvlancli lock line` on each peer."
     );
-    if text.contains('/') {
+    if text.split_whitespace().any(|it| it.parse::<IpNet>().is_ok()) {
         eprintln!(
             "The subnets in them come from the controller's routes. Check that you want each one."
         );
@@ -224,7 +231,12 @@ async fn set_peer(
     if line.is_none() && is_admitted(&map.read(), &after, name) {
         eprintln!("warning: another line of {FILE} still admits {name}.");
     }
-    if ends_connection && !yes && !confirm("Continue?")? {
+    // A replaced line that cuts its peer off probably has a typo.
+    let [was_admitted, stays] = [&before, &after].map(|it| is_admitted(&map.read(), it, name));
+    if (ends_connection || line.is_some() && was_admitted && !stays)
+        && !yes
+        && !confirm("Continue?")?
+    {
         return Ok(false);
     }
     editor.write(&text)?;
@@ -244,7 +256,7 @@ async fn report(daemon: &DaemonLocation, file: Option<&LockFile>) -> Result<()> 
         (true, Some(file)) => {
             eprintln!("This machine is locked, and admits {}.", plural(file.peers.len(), "peer"))
         }
-        (true, None) => eprintln!("This machine is not locked."),
+        (true, None) => eprintln!("The lock is off, and this machine trusts the controller."),
     }
     Ok(())
 }

@@ -29,7 +29,9 @@ impl LockCheck<'_> {
             Some(false) => {
                 return broken(
                     format!("{name} is locked, and does not admit {other}"),
-                    format!("root can list {other} with `cvlancli lock add` on {name}"),
+                    format!(
+                        "root can list {other} with `cvlancli lock add` on {name}; `cvlancli lock check` finds other mistakes"
+                    ),
                 );
             }
             Some(true) if far.network.is_none() => return link,
