@@ -85,8 +85,9 @@ async fn a_route_through_a_users_machine_names_the_owners_command() {
     let offers = serde_json::json!({"prefixes": ["0.0.0.0/0", "192.168.2.0/23"]});
     let sent = web.post_json(&controller.member, "/client/offers", &offers).await;
     assert_eq!(sent.0, 200);
+    let id = shell.run("node list web --columns id --no-headers").ok().out;
     let check = |command: &str, added: Option<&str>| {
-        let text = shell.run(command).ok().err;
+        let text = shell.run(&command.replace("web", id.trim())).ok().err;
         let offers = text.split("--offer-routes ").nth(1).and_then(|it| it.split('`').next());
         let expected = added.map(|it| format!("0.0.0.0/0,192.168.2.0/23,{it}"));
         assert_eq!(offers, expected.as_deref(), "{text}");
