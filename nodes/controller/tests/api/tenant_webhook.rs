@@ -154,7 +154,8 @@ async fn only_a_superadmin_opens_private_addresses_and_no_redirect_is_followed()
 
     admin.post(WEBHOOKS, private.clone()).await.expect(201);
     ann.patch(CHAT, json!({"url": format!("{url}/other")})).await.problem(403, "forbidden");
-    ann.patch(CHAT, json!({"tags": ["db"]})).await.expect(200);
+    // A narrower filter would send `webhook.reduced` to the receiver.
+    ann.patch(CHAT, json!({"types": ["node.recovered", "node.faulty"]})).await.expect(200);
     receiver.respond_with(Some(307));
     assert_eq!(send_test(&ann).await["status"], 307);
     assert_eq!(receiver.request_count(), 1);
