@@ -484,6 +484,23 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_covers_only_the_routes_that_it_lists() {
+        let many = Vec::from_iter((0..=NETWORKS_MAX).map(|n| format!("10.{n}.0.0/16")));
+        let many = Vec::from_iter(many.iter().map(String::as_str));
+        for (code, networks, route, is_covered) in [
+            (ROUTE_REFUSED, &["10.1.0.0/16"][..], "10.1.0.0/16", true),
+            (ROUTE_REFUSED, &["10.1.0.0/16", "0.0.0.0/0"], "10.1.2.0/24", false),
+            (ROUTE_REFUSED, &many, "10.1.0.0/16", true),
+            (FORWARDING_BLOCKED, &["10.1.0.0/16"], "10.1.2.0/24", true),
+        ] {
+            let networks = networks.iter().map(|&net| net.to_owned()).collect();
+            let read = faults_read(&[v1::Fault { networks, ..new_fault(code, "x") }]);
+            let prefix: IpNet = route.parse().unwrap();
+            assert_eq!(Fault::of(&read[0]).covers(&prefix), is_covered, "{route}: {read:?}");
+        }
+    }
+
+    #[test]
     fn reported_faults_are_bounded() {
         let many: Vec<String> = (0..40).map(|n| format!("10.{n}.0.0/16")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();

@@ -2,7 +2,7 @@
 
 use crate::common::Controller;
 use crate::ssh_state::{office, printed, until_printed};
-use cvlan_core::fault::{FORWARDING_BLOCKED, new_fault};
+use cvlan_core::fault::{ROUTE_REFUSED, new_fault};
 use cvlan_core::sync::agent_feature::SSH;
 use cvlan_proto::v1::{self, LockReport, sync_frame::Frame};
 use cvlan_testkit::Sync;
@@ -98,7 +98,7 @@ async fn a_route_through_a_users_machine_names_the_owners_command() {
 
     let mut agent = web.connect(&controller.member).await;
     let networks = vec!["192.168.7.0/24".to_owned()];
-    let refusal = v1::Fault { networks, ..new_fault(FORWARDING_BLOCKED, "not agreed") };
+    let refusal = v1::Fault { networks, ..new_fault(ROUTE_REFUSED, "not agreed") };
     report(&mut agent, None, vec![refusal]).await;
     until_printed(&shell, "route get 192.168.7.0/24 -o json", "not agreed");
     check("route add 192.168.9.0/24 --via web", Some("192.168.8.0/24,192.168.9.0/24"));

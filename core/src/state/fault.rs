@@ -2,7 +2,7 @@
 
 use crate::released_text::NOT_PACKAGED;
 use cvlan_base::fault::{
-    AGENT_OLD, FaultKind, Listed, Severity, UPGRADE_CAUSE_PREFIX, UPGRADE_FAILED,
+    AGENT_OLD, FaultKind, Listed, ROUTE_REFUSED, Severity, UPGRADE_CAUSE_PREFIX, UPGRADE_FAILED,
     UPGRADE_NOT_PACKAGED, severity_of,
 };
 use cvlan_proto::v1;
@@ -87,6 +87,8 @@ impl Fault {
     pub(crate) fn covers(&self, prefix: &IpNet) -> bool {
         match self.severity {
             Severity::Critical => true,
+            // A machine that refuses a wide route still forwards the narrower ones that it allows.
+            Severity::Major if *self.code == *ROUTE_REFUSED => self.networks.contains(prefix),
             Severity::Major => self.networks.iter().any(|net| net.contains(prefix)),
             Severity::Warning => false,
         }

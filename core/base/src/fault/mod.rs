@@ -74,7 +74,7 @@ pub fn errno_strip(text: &str) -> String {
 /// Sanitises one fault; `None` if it is invalid.
 fn sanitize(raw: &v1::Fault, budget: &mut usize) -> Option<v1::Fault> {
     let is_code_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    let code = raw.code.clone();
+    let mut code = raw.code.clone();
     if code.is_empty() || code.len() > CODE_MAX || !code.chars().all(is_code_char) {
         return None;
     }
@@ -89,7 +89,13 @@ fn sanitize(raw: &v1::Fault, budget: &mut usize) -> Option<v1::Fault> {
     let is_warning = severity_of(&raw.networks) == Severity::Warning;
     match budget.checked_sub(if is_warning { 0 } else { networks.len() }) {
         Some(left) => *budget = left,
-        None => networks = all_networks().into(),
+        None => {
+            networks = all_networks().into();
+            // A refusal of the default routes would not cover the networks that they replace.
+            if code == ROUTE_REFUSED {
+                FORWARDING_BLOCKED.clone_into(&mut code);
+            }
+        }
     }
     let networks = networks.iter().map(IpNet::to_string).collect();
     let shadowed_prefix =

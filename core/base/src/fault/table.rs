@@ -15,6 +15,7 @@ pub const LOCK_MISMATCH: &str = "lock_mismatch";
 pub const NETWORK_DOWN: &str = "network_down";
 pub const NODE_OFFLINE: &str = "node_offline";
 pub const PORT_TAKEN: &str = "port_taken";
+pub const ROUTE_REFUSED: &str = "route_refused";
 pub const ROUTE_SHADOWED: &str = "route_shadowed";
 pub const RULES_NOT_INSTALLED: &str = "rules_not_installed";
 pub const RULES_UNENFORCED: &str = "rules_unenforced";
@@ -100,7 +101,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Critical,
         listed: Listed::Always,
         title: "Lock damaged",
-        meaning: "The machine cannot use `/etc/cvlan/lock`, so it admits no peer.",
+        meaning: "The machine cannot use `/etc/cvlan-lock/lock`, so it admits no peer.",
         remedy: "Correct the file from the console, or run `cvlancli lock off`.",
     },
     FaultKind {
@@ -166,6 +167,14 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         title: "Forwarding blocked",
         meaning: "A subnet router or exit node cannot forward packets, for example because its firewall drops them.",
         remedy: "Run `cvlancli status` on the machine, which names the cause.",
+    },
+    FaultKind {
+        code: ROUTE_REFUSED,
+        severity: Severity::Major,
+        listed: Listed::IfRouted,
+        title: "Route refused",
+        meaning: "The machine's lock or offers lack a route's prefix.",
+        remedy: "Allow the prefix on the machine, or delete the route.",
     },
     FaultKind {
         code: AGENT_OLD,
@@ -253,7 +262,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         listed: Listed::Always,
         title: "Lock differs",
         meaning: "A node in the machine's lock has another key or address, and is cut off.",
-        remedy: "If that change was intended, correct `/etc/cvlan/lock`.",
+        remedy: "If that change was intended, correct `/etc/cvlan-lock/lock`.",
     },
     FaultKind {
         code: HOST_UNPROTECTED,

@@ -1,7 +1,7 @@
 //! Subnets that a machine advertises. Each becomes a route that awaits an administrator's approval.
 
 use super::prefix::is_internet;
-use crate::fault::FORWARDING_BLOCKED;
+use crate::fault::ROUTE_REFUSED;
 use crate::id::RouteId;
 use crate::net::address::prefix_parse;
 use crate::rejection::{Rejection, check_limit};
@@ -89,8 +89,7 @@ impl Route {
         // An offer that follows an administrator's route leaves no record, so only the refused routes are left out.
         let is_refused = |route: &Route| {
             let mut faults = tenant.faults(self.via).iter();
-            faults
-                .any(|it| *it.code == *FORWARDING_BLOCKED && it.networks.contains(&route.subnet()))
+            faults.any(|it| *it.code == *ROUTE_REFUSED && it.networks.contains(&route.subnet()))
         };
         let kept = routes().filter(|it| it.offered || !is_refused(it)).map(|it| it.subnet());
         let offers = BTreeSet::from_iter(kept.chain([subnet]));

@@ -5,8 +5,9 @@ use super::gateway_reachability::GatewayReach;
 use super::updater_authorities::AuthorityRefresh;
 use cvlan_base::fault::{
     CONNECTIONS_EXHAUSTED, FORWARDING_BLOCKED, HOST_UNPROTECTED, IPV6_OFF, LOCK_DAMAGED,
-    LOCK_MISMATCH, NETWORK_DOWN, ROUTE_SHADOWED, SSH_IDENTITY_SHARED, TAILSCALE_CONFLICT,
-    TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, USER_DOWN, new_fault, rules_unenforced,
+    LOCK_MISMATCH, NETWORK_DOWN, ROUTE_REFUSED, ROUTE_SHADOWED, SSH_IDENTITY_SHARED,
+    TAILSCALE_CONFLICT, TRANSLATION_UNSUPPORTED, TUNNEL_DOWN, USER_DOWN, new_fault,
+    rules_unenforced,
 };
 use cvlan_link::controller::ControllerClient;
 use cvlan_link::local::{self, DIRECT, PeerState, RELAYED, StatusQuery, UNREACHED, Warning};
@@ -180,6 +181,7 @@ fn fault_of(warning: &Warning) -> Option<v1::Fault> {
         }
         _ if warning.networks.is_empty() => return None,
         "network_down" | "network_unreachable" => NETWORK_DOWN,
+        ROUTE_REFUSED => ROUTE_REFUSED,
         _ => FORWARDING_BLOCKED,
     };
     let (detail, networks) = (warning.detail.clone(), warning.networks.clone());

@@ -2,11 +2,10 @@
 
 use super::preferences::CHANGE_TIMEOUT;
 use super::{CtrlRequest, RESPONSE_TIMEOUT, operator, public_status};
-use crate::cvland::ROUTE_REFUSED;
 use anyhow::{anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cvlan_base::fault::{Severity, severity_of};
+use cvlan_base::fault::{ROUTE_REFUSED, Severity, severity_of};
 use cvlan_link::local::{
     self, Client, ConnectionCounts, DIRECT, DropCounter, Dropped, ISOLATED, LocalError, PeerState,
     RELAYED, RuleCount, UserDown, Warning,

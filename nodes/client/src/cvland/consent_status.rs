@@ -2,7 +2,7 @@
 
 use super::Daemon;
 use crate::lock::{FILE, abbreviate};
-use cvlan_base::fault::{LOCK_DAMAGED, LOCK_MISMATCH};
+use cvlan_base::fault::{LOCK_DAMAGED, LOCK_MISMATCH, ROUTE_REFUSED};
 use cvlan_link::local::{Dropped, ForwardedRoute, LockStatus, Warning};
 use cvlan_proto::v1;
 use cvlan_tunnel::{Tunnel, uptime_ms};
@@ -10,8 +10,6 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// The code of the warnings about routes that root has not allowed.
-pub(crate) const ROUTE_REFUSED: &str = "route_refused";
 /// Maximum length of each list in a [`v1::LockReport`].
 const REPORTED_NODES_MAX: usize = 64;
 /// Maximum numbers of [`ForwardedRoute`] records, and of names in each.

@@ -56,7 +56,6 @@ use tokio::sync::watch;
 use uuid::Uuid;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-pub(crate) use consent_status::ROUTE_REFUSED;
 pub use dns::SearchMode;
 pub use fail_closed::{block_private_traffic, clean_up, release_other_block};
 pub(crate) use fail_closed::{read_service_tunnel, release_service_block, remove_service_tunnel};
