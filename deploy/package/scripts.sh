@@ -113,7 +113,7 @@ cat >"$out/prerm" <<END
 #!/bin/sh
 set -e
 case "$units \$1 \${2-}" in *cvlan-ctrl*" upgrade 0."[0-4].*)
-  [ ! -e /etc/cvlan/lock ] || echo "cvlan: warning: version \$2 ignores /etc/cvlan/lock, so this machine trusts the controller again" >&2
+  [ ! -e /etc/cvlan-lock/lock ] || echo "cvlan: warning: version \$2 ignores /etc/cvlan-lock/lock, so this machine trusts the controller again" >&2
 esac
 # An upgrade stops nothing.
 case "\$1" in remove | 0) ;; *) exit 0 ;; esac

@@ -31,20 +31,20 @@ pub fn ip(args: &str) {
     assert!(output.status.success(), "ip {args:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Prepares `layer` for [`with_private_config`]. Returns the directory that becomes `/etc/cvlan`.
-pub fn create_private_config(layer: &Path) -> std::io::Result<PathBuf> {
-    let config = layer.join("cvlan");
-    std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&config)?;
-    Ok(config)
+/// Prepares `layer` for [`with_private_lock`]. Returns the directory that becomes `/etc/cvlan-lock`.
+pub fn create_lock_dir(layer: &Path) -> std::io::Result<PathBuf> {
+    let directory = layer.join("cvlan-lock");
+    std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&directory)?;
+    Ok(directory)
 }
 
-/// Runs `program` with an `/etc/cvlan` of its own, or not at all. The host may lack that mount point, so a read-only
+/// Runs `program` with an `/etc/cvlan-lock` of its own, or not at all. The host may lack that mount point, so a read-only
 /// overlay adds it. `/etc/netns` stays writable, because an agent keeps its namespace's hosts file there.
-pub fn with_private_config(layer: &Path, program: &Path) -> Command {
+pub fn with_private_lock(layer: &Path, program: &Path) -> Command {
     let script = r#"(
             cd /etc
             mount -t overlay overlay -o "lowerdir=$0:/etc" /etc
-            mount --bind "$0/cvlan" /etc/cvlan
+            mount --bind "$0/cvlan-lock" /etc/cvlan-lock
             [ ! -d netns ] || mount --no-canonicalize --bind netns /etc/netns
         )
         exec "$@""#;
@@ -82,9 +82,9 @@ impl Netns {
         dir.join(name)
     }
 
-    /// Returns the directory that programs started from now on see as `/etc/cvlan`. See [`with_private_config`].
-    pub fn private_config_dir(&self) -> PathBuf {
-        create_private_config(&self.etc_layer()).unwrap()
+    /// Returns the directory that programs started from now on see as `/etc/cvlan-lock`. See [`with_private_lock`].
+    pub fn lock_dir(&self) -> PathBuf {
+        create_lock_dir(&self.etc_layer()).unwrap()
     }
 
     fn etc_layer(&self) -> PathBuf {
@@ -94,7 +94,7 @@ impl Netns {
     pub fn command(&self, program: &str) -> Command {
         let layer = self.etc_layer();
         let mut command = if layer.exists() {
-            with_private_config(&layer, "ip".as_ref())
+            with_private_lock(&layer, "ip".as_ref())
         } else {
             Command::new("ip")
         };

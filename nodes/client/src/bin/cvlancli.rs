@@ -203,7 +203,7 @@ Examples:
   sudo cvlancli lock off
 
 A locked machine takes no names and no packages from a controller. Access rules and revocations still apply.
-The commands only edit /etc/cvlan/lock. A damaged file admits no peer; correct or delete it from the console."
+The commands only edit /etc/cvlan-lock/lock. A damaged file admits no peer; correct or delete it from the console."
     )]
     Lock(lock::LockCommand),
     /// Show the settings that cvlan-ctrl and cvland run with

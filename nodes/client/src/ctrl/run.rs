@@ -404,7 +404,7 @@ async fn sync_until_removed(
     let ssh_block = health::SshBlock { is_confirmed: info.protects_ssh_identity };
     let faults = ssh_block.complete(faults, &store)?;
     let ssh = info.ssh.clone();
-    let lock_watch = LockWatch::new(lock::FILE, info.is_locked == Some(true));
+    let lock_watch = LockWatch::new(lock::FILE);
     let lock = info.is_locked.map(|locked| v1::LockReport { locked, ..Default::default() });
     let (info_tx, infos) = watch::channel(info);
     let (health_tx, health) =

@@ -75,7 +75,6 @@ pub(crate) struct Routes {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SavedConsent {
-    pub is_locked: bool,
     /// Present if the machine forwards only these prefixes.
     pub offers: Option<Vec<IpNet>>,
     /// The routes that the lock does not list, each with its local prefix.

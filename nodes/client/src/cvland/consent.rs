@@ -17,7 +17,7 @@ use uuid::Uuid;
 impl<T: Tunnel> Daemon<T> {
     /// Call this after the preferences are loaded, and before any task starts.
     pub fn load_lock(&mut self, path: &Path) {
-        self.lock_watch = Some(LockWatch::new(path, self.routes.consent.is_locked));
+        self.lock_watch = Some(LockWatch::new(path));
         let routes = self.limit_routes(self.routes.clone());
         self.tunnel.prefixes_set(prefix_table(&routes));
         self.needs_save |= routes != self.routes;
@@ -93,8 +93,7 @@ impl<T: Tunnel> Daemon<T> {
         let offers = self.preferences.values.offered_routes_only.then(|| self.offers.clone());
         let offered = offers.as_ref().map(|it| local_table(it.iter().copied()));
         let is_listed = |prefix| self.lock().is_none_or(|it| it.allows_route(prefix));
-        let mut consent =
-            SavedConsent { is_locked: self.lock().is_some(), offers, ..routes.consent };
+        let mut consent = SavedConsent { offers, ..routes.consent };
 
         let mut allows = |published: IpNet, local: IpNet| {
             let refused = if !is_listed(published) || !is_listed(local) {

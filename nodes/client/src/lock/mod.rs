@@ -1,9 +1,9 @@
 //! The machine's lock: a file in which root lists the keys and addresses that the tunnel may carry.
 //!
 //! ```text
-//!                     ┌─► cvland: packets, forwarded routes, no DNS server
-//!  /etc/cvlan/lock ───┼─► cvlan-ctrl: the file's names in /etc/hosts
-//!                     └─► updater: no package from a controller
+//!                          ┌─► cvland: packets, forwarded routes, no DNS server
+//!  /etc/cvlan-lock/lock ───┼─► cvlan-ctrl: the file's names in /etc/hosts
+//!                          └─► updater: no package from a controller
 //! ```
 //! Each program reads the file itself. No setting names another path, so all of them agree.
 
@@ -20,7 +20,10 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-pub const FILE: &str = "/etc/cvlan/lock";
+/// The directory has no other purpose, so an agent that cannot enter it counts as locked. That rule would not work in
+/// `/etc/cvlan`, which has secrets: machines without a lock may have closed it to the agent.
+pub const DIRECTORY: &str = "/etc/cvlan-lock";
+pub const FILE: &str = "/etc/cvlan-lock/lock";
 pub const NO_PACKAGES: &str = "this machine is locked, so it takes no package from a controller; use its package manager, or `cvlancli update FILE`";
 /// Enough for 100,000 peers.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -31,7 +34,7 @@ pub fn may_exist(path: impl AsRef<Path>) -> bool {
     !fs::symlink_metadata(path).is_err_and(|error| absent.contains(&error.kind()))
 }
 
-/// Reads any file, whoever owns it.
+/// Does not check the file's owner or mode.
 pub fn read_bytes(path: &Path) -> Result<(Vec<u8>, Metadata)> {
     // Opening a FIFO would block.
     let flags = OFlags::NONBLOCK.bits().cast_signed();

@@ -1,9 +1,7 @@
 //! Follows the lock file. It polls, because the file, its directory and the target of a link can all appear later.
 
 use super::{LockFile, may_exist, read_trusted};
-use cvlan_system::helper::{self, HelperRequest};
 use std::fs::Metadata;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,14 +40,12 @@ impl Stamp {
 }
 
 impl LockWatch {
-    /// `was_locked` is the last known state. It holds while the file's existence cannot be determined.
-    pub fn new(path: impl Into<PathBuf>, was_locked: bool) -> Self {
+    pub fn new(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
         let stamps = stamps(&path);
-        let exists = exists(&path);
-        let current = exists.unwrap_or(was_locked).then(|| load(&path));
+        let current = load(&path);
         let mut watch = Self { path, current, stamps, retry_at: None, absent_since: None };
-        watch.plan_retry(exists, Instant::now());
+        watch.plan_retry(Instant::now());
         watch
     }
 
@@ -65,8 +61,7 @@ impl LockWatch {
             self.absent_since = None;
             return false;
         }
-        let exists = exists(&self.path);
-        let found = exists.unwrap_or(self.current.is_some()).then(|| load(&self.path));
+        let found = load(&self.path);
         let is_removed = found.is_none() && self.current.is_some();
         if is_removed && now - *self.absent_since.get_or_insert(now) < ABSENCE_MIN {
             return false;
@@ -75,13 +70,13 @@ impl LockWatch {
         self.absent_since = None;
         self.stamps = stamps;
         let has_changed = std::mem::replace(&mut self.current, found) != self.current;
-        self.plan_retry(exists, now);
+        self.plan_retry(now);
         has_changed
     }
 
-    fn plan_retry(&mut self, exists: Option<bool>, now: Instant) {
+    fn plan_retry(&mut self, now: Instant) {
         let is_damaged = self.current.as_ref().is_some_and(|it| it.error.is_some());
-        self.retry_at = (is_damaged || exists.is_none()).then(|| now + RETRY_INTERVAL);
+        self.retry_at = is_damaged.then(|| now + RETRY_INTERVAL);
     }
 }
 
@@ -89,17 +84,11 @@ fn stamps(path: &Path) -> [Option<Stamp>; 2] {
     [Some(path), path.parent()].map(|it| it?.metadata().ok().map(Stamp::of))
 }
 
-/// `None` if only root may enter the directory, and no helper responds. That must not cut off a machine without a lock.
-fn exists(path: &Path) -> Option<bool> {
-    if !path.symlink_metadata().is_err_and(|it| it.kind() == ErrorKind::PermissionDenied) {
-        return Some(may_exist(path));
-    }
-    helper::is_configured().then(|| HelperRequest::HasLock.send_blocking())?.ok()?.parse().ok()
-}
-
-fn load(path: &Path) -> Arc<LockFile> {
-    let parsed = read_trusted(path).and_then(|bytes| LockFile::parse(&bytes));
-    Arc::new(parsed.unwrap_or_else(|error| LockFile::damaged(format!("{error:#}"))))
+fn load(path: &Path) -> Option<Arc<LockFile>> {
+    may_exist(path).then(|| {
+        let parsed = read_trusted(path).and_then(|bytes| LockFile::parse(&bytes));
+        Arc::new(parsed.unwrap_or_else(|error| LockFile::damaged(format!("{error:#}"))))
+    })
 }
 
 #[cfg(test)]
@@ -113,13 +102,13 @@ mod tests {
         let path = directory.path().join("lock");
         let now = Instant::now();
         fs::write(&path, "self 10.0.0.1").unwrap();
-        let mut watch = LockWatch::new(&path, false);
+        let mut watch = LockWatch::new(&path);
 
         fs::remove_file(&path).unwrap();
         assert!(!watch.poll(now) && watch.current().is_some());
         assert!(watch.poll(now + POLL_INTERVAL) && watch.current().is_none());
 
         std::os::unix::fs::symlink("missing", &path).unwrap();
-        assert!(LockWatch::new(&path, false).current().unwrap().error.is_some());
+        assert!(LockWatch::new(&path).current().unwrap().error.is_some());
     }
 }

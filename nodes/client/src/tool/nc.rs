@@ -32,8 +32,7 @@ pub async fn run(daemon: &DaemonLocation, host: &str, port: u16) -> Result<()> {
             (status, proxy)
         }
     };
-    let is_locked = status.as_ref().is_some_and(|status| status.lock.is_some());
-    let resolved = match LockWatch::new(lock::FILE, is_locked).current() {
+    let resolved = match LockWatch::new(lock::FILE).current() {
         Some(lock) => lock.resolve(host).map(|addresses| (host.to_owned(), addresses)),
         None => status.and_then(|status| machine(&status, host)),
     };

@@ -305,7 +305,13 @@ impl<S: System> Host<S> {
 
     fn install(&mut self, name: &str, lock_timeout: Duration) -> Result<()> {
         let (package, mut waited) = (self.file(name), Duration::ZERO);
+        let label = self.system.package_label(&package).unwrap_or_default();
         loop {
+            // This includes a rollback, which a controller could cause by failing the health check.
+            ensure!(
+                !ignores_lock(&label) || !lock::may_exist(self.path(lock::FILE)),
+                "this machine is locked, and {label} would ignore that; to downgrade, first run `cvlancli lock off`"
+            );
             // The package manager that held the lock may have removed CVLAN.
             ensure!(!self.is_uninstalled(), "the package was removed");
             match self.system.install(&package) {
@@ -439,6 +445,11 @@ impl<S: System> Host<S> {
             .and_then(|()| path.parent().map_or(Ok(()), |parent| self.system.sync(parent)));
         written.inspect_err(|_| remove(&temporary)).with_context(|| path.display().to_string())
     }
+}
+
+/// Returns true for the package of a version before 0.5.
+fn ignores_lock(label: &str) -> bool {
+    (0..5).any(|minor| label.contains(&format!(" 0.{minor}.")))
 }
 
 fn hash_file(path: &Path) -> Result<String> {

@@ -8,6 +8,7 @@ use super::status::{AgentStatus, Peer};
 use super::system::{InstallError, System};
 use super::{ASKED, DIRECTORY, Download, FAILED, Failure, FailureCode, Outcome, RECORD, drive};
 use crate::ctrl::status::{PeerStatus, Status};
+use crate::lock;
 use anyhow::{Result, bail};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -482,13 +483,30 @@ fn a_machine_that_is_locked_after_a_download_installs_only_a_local_package() {
             machine.host = Host::new(machine.root.path(), model, Some(download.path()), true);
         }
         if is_locked {
-            fs::create_dir_all(machine.root.path().join("etc/cvlan")).unwrap();
-            fs::write(machine.root.path().join("etc/cvlan/lock"), "").unwrap();
+            fs::create_dir_all(machine.host.path(lock::DIRECTORY)).unwrap();
+            fs::write(machine.host.path(lock::FILE), "").unwrap();
         }
         let outcome = format!("{:?}", machine.update());
         machine.assert_settled(version, &outcome);
         assert_eq!(outcome.contains("this machine is locked"), version == OLD, "{outcome}");
         assert_eq!(machine.host.system.installations, usize::from(version == NEW));
+    }
+}
+
+#[test]
+fn a_locked_machine_refuses_a_version_that_ignores_the_lock() {
+    for (label, is_locked, is_refused) in
+        [("cvlan 0.4.0", true, true), ("cvlan 0.4.0", false, false), ("cvlan 0.40.0", true, false)]
+    {
+        let mut machine = Machine::new(Defect::None);
+        fs::write(machine.root.path().join("package"), label).unwrap();
+        if is_locked {
+            fs::create_dir_all(machine.host.path(lock::DIRECTORY)).unwrap();
+            fs::write(machine.host.path(lock::FILE), "").unwrap();
+        }
+        let outcome = format!("{:?}", machine.update());
+        assert_eq!(outcome.contains("`cvlancli lock off`"), is_refused, "{outcome}");
+        assert_eq!(machine.host.system.installations == 0, is_refused, "{outcome}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! The limits that a machine's root sets: the lock, and `--offered-routes-only`.
 //!
-//! Every host has an `/etc/cvlan` of its own, so no test can lock the machine that runs it.
+//! Every host has an `/etc/cvlan-lock` of its own, so no test can lock the machine that runs it.
 
 mod any_map;
 mod mock_peers;
@@ -26,7 +26,7 @@ fn hosts<const N: usize>(net: &Netns) -> [Netns; N] {
         set_name_servers(&host, &["192.0.2.1"]);
         host.etc("nsswitch.conf", "hosts: files dns\n");
         host.etc("hosts", "127.0.0.1 localhost\n");
-        host.private_config_dir();
+        host.lock_dir();
         host
     })
 }
@@ -67,7 +67,7 @@ fn lan(router: &Netns, n: u8) -> Netns {
 }
 
 fn write_lock(host: &Netns, text: &str, mode: u32) {
-    let temporary = host.private_config_dir().join("next");
+    let temporary = host.lock_dir().join("next");
     fs::write(&temporary, text).unwrap();
     fs::set_permissions(&temporary, fs::Permissions::from_mode(mode)).unwrap();
     fs::rename(&temporary, temporary.with_file_name("lock")).unwrap();
@@ -76,7 +76,7 @@ fn write_lock(host: &Netns, text: &str, mode: u32) {
 /// Runs a `cvlancli lock` command that leaves the machine locked.
 #[track_caller]
 fn lock(machine: &Machine, arguments: &str) -> String {
-    machine.netns.private_config_dir();
+    machine.netns.lock_dir();
     let line = format!("lock {arguments} --yes");
     let output = machine.cli(&Vec::from_iter(line.split_whitespace()));
     assert!(output.contains("This machine is locked"), "{output}");

@@ -8,7 +8,9 @@ use crate::dns_kit::{NameServer, container, set_name_servers, wait_for_address};
 use crate::namespaces::{Pings, wait_for};
 use crate::rules::{connect, is_echo_closed, serve_echo};
 use crate::user_control::wait_for_text;
-use crate::{Controller, filter, net, web_page};
+use crate::{Controller, filter, net, userspace, web_page};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 
 const ADDRESSES: [&str; 3] = ["10.20.0.2", "10.20.0.3", "10.20.0.4"];
 
@@ -136,6 +138,25 @@ fn a_damaged_file_admits_nobody_from_the_boot_until_lock_off() {
         wait_for_status(&db, cause);
         assert_eq!(delivered(&db), 0, "{cause}");
     }
+    assert!(db.cli(&["lock", "off"]).contains("The lock is off"));
+    web.netns.wait_until_reachable(ADDRESSES[1]);
+}
+
+#[test]
+fn an_agent_that_cannot_enter_the_directory_admits_nobody_until_lock_off() {
+    let Some(net) = net() else { return };
+    let hosts = hosts::<2>(&net);
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, token) = Controller::new(&net, dir.path(), 8444);
+    let [web] = enrol(&controller, &token, &hosts, ["web"]);
+    let valid = format!("self {}\n{}", ADDRESSES[1], web.cli(&["lock", "line"]));
+    write_lock(&hosts[1], &valid, 0o644);
+    fs::set_permissions(hosts[1].lock_dir(), Permissions::from_mode(0o700)).unwrap();
+
+    // This agent has neither root nor a helper, and has never seen a lock.
+    let db = userspace::start(&hosts[1], "db", &token);
+    wait_for_status(&db, "its directory 755");
+    assert_dropped(web.netns, ADDRESSES[1], &db, "locked");
     assert!(db.cli(&["lock", "off"]).contains("The lock is off"));
     web.netns.wait_until_reachable(ADDRESSES[1]);
 }

@@ -14,8 +14,6 @@ pub const SOCKET_VARIABLE: &str = "CVLAN_HELPER_SOCKET";
 /// Maximum size of a request or a reply.
 pub const MESSAGE_BYTES_MAX: u64 = 8 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The event loop of `cvland` waits for this reply, under its watchdog.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// No request names a file or a program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,8 +33,6 @@ pub enum HelperRequest {
         ifname: String,
     },
     FlushCaches,
-    /// Returns `true` or `false`. The daemons cannot tell if only root may enter `/etc/cvlan`.
-    HasLock,
     /// Returns the registration token of the service.
     ReadToken,
     /// Removes the token file if it still contains this token.
@@ -74,8 +70,7 @@ impl HelperRequest {
     fn exchange(&self) -> io::Result<HelperReply> {
         let mut stream =
             UnixStream::connect(std::env::var_os(SOCKET_VARIABLE).unwrap_or_default())?;
-        let timeout = if *self == Self::HasLock { LOCK_TIMEOUT } else { CALL_TIMEOUT };
-        stream.set_read_timeout(Some(timeout))?;
+        stream.set_read_timeout(Some(CALL_TIMEOUT))?;
         stream.set_write_timeout(Some(CALL_TIMEOUT))?;
         stream.write_all(&serde_json::to_vec(self)?)?;
         stream.shutdown(Shutdown::Write)?;

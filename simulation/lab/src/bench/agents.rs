@@ -13,7 +13,7 @@ use super::process::{Controller, START_TIMEOUT, post};
 use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, anyhow, bail};
 use cvlan_proto::v1;
-use cvlan_testkit::namespaces::{create_private_config, with_private_config};
+use cvlan_testkit::namespaces::{create_lock_dir, with_private_lock};
 use cvlan_testkit::{Process, poll, program};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
@@ -152,7 +152,7 @@ pub(super) struct Launch<'a> {
     pub options: &'a [&'a str],
     /// Replaces `/etc/resolv.conf`, in a mount namespace of its own.
     pub resolv_conf: Option<&'a Path>,
-    /// Gives it an `/etc/cvlan` of its own instead, for [`Machine::write_lock`].
+    /// Gives it an `/etc/cvlan-lock` of its own instead, for [`Machine::write_lock`].
     pub is_lockable: bool,
 }
 
@@ -191,8 +191,8 @@ impl Machine {
         std::fs::copy(program("cvlan-machine")?, file(CVLAND))?;
         std::fs::hard_link(file(CVLAND), file(CTRL))?;
         let mut cvland = if launch.is_lockable {
-            create_private_config(&file("etc"))?;
-            with_private_config(&file("etc").canonicalize()?, &file(CVLAND))
+            create_lock_dir(&file("etc"))?;
+            with_private_lock(&file("etc").canonicalize()?, &file(CVLAND))
         } else {
             launch.command(&file(CVLAND))
         };
@@ -206,7 +206,7 @@ impl Machine {
     }
 
     pub(super) fn write_lock(&self, text: &str) -> anyhow::Result<()> {
-        let path = self.dir.path().join("etc/cvlan/lock");
+        let path = self.dir.path().join("etc/cvlan-lock/lock");
         let mut file = File::options().write(true).create_new(true).mode(0o644).open(path)?;
         Ok(file.write_all(text.as_bytes())?)
     }

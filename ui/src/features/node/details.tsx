@@ -103,7 +103,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
       : ["Configuration", <Settings key="s" {...{ tenant, cvlan, node, mayWrite }} />],
     ["SSH server", (node.tokenId || node.app) && node.ssh && sshServerText(node.ssh)],
     ["SSH source", !node.gateway && sshSourceText(node.ssh)],
-    ["Lock", node.locked && "Locked: admits only the peers in its /etc/cvlan/lock"],
+    ["Lock", node.locked && "Locked: admits only the peers in its /etc/cvlan-lock/lock"],
     ["Lifetime", node.ephemeral && "Ephemeral: removed when it leaves or stays offline"],
     ["Exit node", (node.exitId || (mayWrite && isDevice(node))) && <Exit key="x" {...{ node, mayWrite }} />],
     ["Paths", node.tokenId && !node.app && node.state === "online" && <Paths key="p" node={node} />],

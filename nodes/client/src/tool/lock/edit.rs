@@ -1,12 +1,12 @@
 //! Changes the lock file atomically and durably.
 
-use crate::lock::{self, FILE, PeerLine};
+use crate::lock::{self, DIRECTORY, FILE, PeerLine};
 use anyhow::{Context, Result, ensure};
 use cvlan_tunnel_state::files::dir_sync;
 use rustix::fs::{FlockOperation, flock};
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 /// Excludes other `cvlancli lock` commands while it exists. Otherwise one could restore a line that another has removed.
@@ -39,14 +39,11 @@ impl Editor {
         // The agent's user has to read the file.
         crate::update::set_umask();
         let path = Path::new(FILE);
-        let directory = path.parent().context(FILE)?;
-        fs::create_dir_all(directory).and_then(|()| dir_sync(directory)).context(FILE)?;
+        fs::create_dir_all(DIRECTORY)
+            .and_then(|()| dir_sync(Path::new(DIRECTORY)))
+            .context(FILE)?;
         lock::check_directory(path)?;
-        ensure!(
-            directory.metadata()?.mode() & 0o001 != 0,
-            "the agent could not read {FILE}; first run: chmod o+x {}",
-            directory.display()
-        );
+        let_agent_enter()?;
         replace(path, text).with_context(|| format!("cannot write {FILE}"))
     }
 
@@ -57,7 +54,19 @@ impl Editor {
                 fs::remove_file(FILE).or_else(|error| fs::remove_dir(FILE).or(Err(error)));
             removed.and_then(|()| dir_sync(Path::new(FILE))).context(FILE)?;
         }
-        Ok(())
+        let_agent_enter()
+    }
+}
+
+/// An agent that cannot enter the directory admits no peer, even if the file is absent.
+fn let_agent_enter() -> Result<()> {
+    const SEARCHABLE: u32 = 0o111;
+    match fs::metadata(DIRECTORY) {
+        Ok(found) if found.is_dir() && found.mode() & SEARCHABLE != SEARCHABLE => {
+            let mode = Permissions::from_mode(found.mode() | SEARCHABLE);
+            fs::set_permissions(DIRECTORY, mode).context(DIRECTORY)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -74,7 +74,6 @@ fn check_request(request: &HelperRequest, is_own_device: impl Fn(&str) -> bool) 
         }
         HelperRequest::RevertLink { ifname } => check_device(ifname)?,
         HelperRequest::FlushCaches
-        | HelperRequest::HasLock
         | HelperRequest::ReadToken
         | HelperRequest::DiscardToken { .. }
         | HelperRequest::RefreshAuthorities { .. } => {}
@@ -96,7 +95,6 @@ async fn perform(request: HelperRequest) -> Result<String> {
         }
         HelperRequest::RevertLink { ifname } => resolved::revert_link(&ifname).await?,
         HelperRequest::FlushCaches => resolved::flush_caches().await?,
-        HelperRequest::HasLock => return Ok(crate::lock::may_exist(crate::lock::FILE).to_string()),
         HelperRequest::ReadToken => return read_token(),
         HelperRequest::DiscardToken { token } => {
             // A refresh may have removed the token's CA while the machine still had its earlier node.

@@ -5,6 +5,7 @@
 use crate::ctrl::login::{store_web_url, stored_web_url};
 use crate::ctrl::status::SERVICE_STATE_DIR;
 use crate::ctrl::token_file::SERVICE_FILE;
+use crate::lock;
 use crate::update::DIRECTORY;
 use crate::update::authorities::AuthorityFile;
 use anyhow::{Context, Result, ensure};
@@ -85,6 +86,7 @@ pub(super) fn prepare() -> Result<()> {
         is_changed |= set_root_drop_in(unit, as_root)?;
         is_changed |=
             set_persistent_drop_in(unit, "10-rollback.conf", Some(rollback_drop_in(state_dir)));
+        is_changed |= set_persistent_drop_in(unit, "10-lock.conf", Some(lock_drop_in()));
     }
     if is_changed {
         run("systemctl", &["daemon-reload"])?;
@@ -199,6 +201,19 @@ fn rollback_drop_in(state_dir: &str) -> String {
 [Service]
 ExecStartPre=-+/bin/sh -c '[ -z "$${SOCKET_VARIABLE}" ] || exit 0; chown -hR 0:0 {state_dir}/ /run/cvlan; \
   nft list tables | grep -E " cvlan-(names|host|egress)-{port}$$" | sed "s/^/delete /" | nft -f -'
+"#
+    )
+}
+
+/// It outlives this version, because neither rpm nor an archive can refuse a downgrade.
+fn lock_drop_in() -> String {
+    let (file, directory) = (lock::FILE, lock::DIRECTORY);
+    format!(
+        r#"# Written by cvlan-user.service. A version that ignores the lock does not start on a locked machine.
+[Service]
+ExecStartPre=/bin/sh -c '[ -e {file} ] || [ -L {file} ] || [ -d {directory} -a ! -x {directory} ] || exit 0; \
+  cvlancli lock --help >/dev/null 2>&1 || {{ \
+  echo "this machine is locked, and the cvlancli in PATH has no locks; install CVLAN 0.5 or later, or delete {directory}"; exit 1; }}'
 "#
     )
 }

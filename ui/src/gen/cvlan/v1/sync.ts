@@ -487,7 +487,7 @@ export interface Health {
   lock?: LockReport | undefined;
 }
 
-/** LockReport is a machine's own report on /etc/cvlan/lock. */
+/** LockReport is a machine's own report on /etc/cvlan-lock/lock. */
 export interface LockReport {
   locked: boolean;
   /** Ids of the nodes in its network map whose key and IPv4 address the file lists. At most 64. */

@@ -39,7 +39,7 @@ impl LockCheck<'_> {
             None => format!("this controller does not know whether it admits {other}"),
         };
         unknown(format!("{name} is locked, and {doubt}"))
-            .with_remedy(format!("check /etc/cvlan/lock on {name}"))
+            .with_remedy(format!("check /etc/cvlan-lock/lock on {name}"))
     }
 
     fn admits(&self, report: &LockReport, peer: &Node) -> Option<bool> {
