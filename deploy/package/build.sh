@@ -85,7 +85,7 @@ build_deb() { # NAME SUMMARY RECOMMENDS
   local tree=$work/$1-deb
   cp -a "$work/$1" "$tree"
   mkdir "$tree/DEBIAN"
-  install -m 755 "$work/$1-scripts/"* "$tree/DEBIAN"
+  install -m 755 "$work/$1-scripts/"{pre,post}{inst,rm} "$tree/DEBIAN"
   (cd "$tree" && find etc -type f -printf '/%p\n' | sort) >"$tree/DEBIAN/conffiles"
   (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$tree/DEBIAN/md5sums"
   cat >"$tree/DEBIAN/control" <<END
@@ -126,6 +126,7 @@ END
     printf '%%post\n'; tail -n +2 "$work/$1-scripts/postinst"
     printf '%%preun\n'; tail -n +2 "$work/$1-scripts/prerm"
     printf '%%postun\n'; tail -n +2 "$work/$1-scripts/postrm"
+    [ "$1" != cvlan ] || { printf '%%triggerprein -- cvlan < 0.5\n'; tail -n +2 "$work/$1-scripts/downgrade-trigger"; }
   } >"$spec"
   # rpm's post-processing is off: the programs are already stripped, and the man pages compressed.
   rpmbuild --quiet -bb --target "$rpm_arch" "$spec" --define "_topdir $work/rpm" --define "_rpmdir $out" \

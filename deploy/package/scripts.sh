@@ -6,6 +6,8 @@ set -euo pipefail
 out=$1 units=$2 programs=$3 start=$4 purge=$5
 mkdir -p "$out"
 
+is_locked='is_locked() { [ -e /etc/cvlan-lock/lock ] || [ -L /etc/cvlan-lock/lock ]; }'
+
 # Debian Policy 9.3.3: an administrator's policy-rc.d decides whether a package may start or stop a service.
 policy_function() {
   cat <<'END'
@@ -112,9 +114,29 @@ END
 cat >"$out/prerm" <<END
 #!/bin/sh
 set -e
-case "$units \$1 \${2-}" in *cvlan-ctrl*" upgrade 0."[0-4].*)
-  [ ! -e /etc/cvlan-lock/lock ] || echo "cvlan: warning: version \$2 ignores /etc/cvlan-lock/lock, so this machine trusts the controller again" >&2
+END
+case $units in *cvlan-ctrl*)
+  echo "$is_locked" >>"$out/prerm"
+  cat >>"$out/prerm" <<'END'
+case "$1 ${2-}" in "upgrade 0."[0-4].*)
+  if is_locked; then
+    echo "cvlan: this machine is locked, and version $2 would ignore that; to downgrade, first run: cvlancli lock off" >&2
+    # After a failure dpkg asks the other package's prerm, which agrees. Without that script, dpkg keeps this version.
+    rm -f "${DPKG_ADMINDIR:-/var/lib/dpkg}/tmp.ci/prerm"
+    exit 1
+  fi
 esac
+END
+  # rpm lets no installed package refuse its replacement. The drop-in 10-lock.conf keeps the older daemons from starting.
+  cat >"$out/downgrade-trigger" <<END
+#!/bin/sh
+$is_locked
+# An upgrade from such a version also runs this trigger.
+is_locked && /usr/bin/cvlancli lock --help >/dev/null 2>&1 || exit 0
+echo "cvlan: this machine is locked, so a version before 0.5 will not start; install 0.5 or later, or delete /etc/cvlan-lock" >&2
+END
+esac
+cat >>"$out/prerm" <<END
 # An upgrade stops nothing.
 case "\$1" in remove | 0) ;; *) exit 0 ;; esac
 $(policy_function)
@@ -182,10 +204,13 @@ for unit in $units; do rm -f /etc/systemd/system/*.wants/"$unit"; done
 [ "$1" = purge ] || exit 0
 END
 case $units in *cvlan-ctrl*)
+  echo "$is_locked" >>"$out/postrm"
   cat >>"$out/postrm" <<'END'
 for unit in $units cvlan-helper.socket; do
   for directory in "/etc/systemd/system/$unit.d" "/run/systemd/system/$unit.d"; do
     rm -f "$directory/10-root.conf" "$directory/10-rollback.conf"
+    # The lock outlasts a purge, and the next installation may be an older version.
+    is_locked || rm -f "$directory/10-lock.conf"
     rmdir "$directory" 2>/dev/null || true
   done
 done

@@ -3,7 +3,7 @@
 # PACKAGES is the directory in which test.sh has built the .deb files of version 1.0.
 # Every suite begins with `setup`, the install command and a ping. SUITE selects what follows:
 #   install    nothing
-#   lifecycle  (default) one rollback, one update, DNS, a gateway, a restore and the controller's user.
+#   lifecycle  (default) one rollback, one update, a lock, DNS, a gateway, a restore and the controller's user.
 #   user       an upgrade from an agent that runs as root, and its rollbacks. `lifecycle` includes it.
 #   fleet      updates under faults, updates from and to the released updater, a rollout and a cluster.
 # RELEASED_MACHINE=FILE names a real released machine package, instead of today's programs with the released updater.
@@ -411,6 +411,36 @@ case_agent_user() {
   container_remove elder
   echo "the agent keeps its node from root to its own user, and back"
 }
+# Today's daemons, with a cvlancli that lacks the command `lock`.
+remove_lock_command() { replace_program cvlancli '[ "$1" != lock ] && exec /usr/lib/cvlan/cvlancli "$@"' && ln usr/bin/cvland usr/lib/cvlan/cvlancli; }
+case_lock() {
+  local unit is_reached='ping -c 1 -W 1 anchor.office.internal'
+  version=0.4.0 build_package before-locks remove_lock_command
+  container_add vault 10.99.0.96/24
+  # The agent cannot enter /etc/cvlan, which neither locks the machine nor hides its lock.
+  must vault "install -d -m 700 /etc/cvlan && $(on ctl 'cvlanctl token create --install 2>/dev/null')"
+  until_on vault "$is_reached"
+  must vault 'cvlancli lock on anchor --yes && systemctl restart cvland cvlan-ctrl'
+  until_on vault "cvlancli lock check && $is_reached && cvlan-ctrl status --check"
+
+  must vault '! cvlancli update /shared/before-locks.deb'
+  printed vault "cvlancli lock off"
+  must vault '! dpkg -i /shared/before-locks.deb'
+  printed vault "cvlancli lock off"
+  must vault "cvlancli lock check && $is_reached"
+
+  # As with rpm or an archive, nothing can refuse this installation.
+  must vault 'dpkg -P cvlan && dpkg -i /shared/before-locks.deb'
+  must vault "echo $(on ctl 'cvlanctl node delete vault --yes && cvlanctl token create --install' 2>/dev/null | grep -o 'cvj_[^ ]*') >/etc/cvlan/token"
+  for unit in cvland cvlan-ctrl; do
+    must vault "! systemctl restart $unit"
+    until_on vault "journalctl -u $unit | grep 'install CVLAN 0.5 or later, or delete /etc/cvlan-lock'"
+  done
+  must vault 'rm -r /etc/cvlan-lock'
+  until_on vault "$is_reached"
+  container_remove vault
+  echo "a locked machine refuses a version that ignores the lock, and does not start one"
+}
 # The drill of docs/backup.md. A new container replaces ctl, and has its name and address afterwards.
 case_restore() {
   local password=a-password-for-the-drill login
@@ -447,6 +477,7 @@ if [ "$suite" = lifecycle ]; then
   until_on good 'cvlan-ctrl status --check'
   case_good
   case_agent_user
+  case_lock
   case_dns
   case_phone
   case_gateway

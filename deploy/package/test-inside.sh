@@ -17,6 +17,18 @@ assert_update_cancelled() {
   for file in $update/{trial,state,new,reserve} /usr/lib/cvlan/updater; do lacks "$file"; done
   [ -s $update/lock ]
 }
+lock() { mkdir -p /etc/cvlan-lock && echo 'self 10.20.0.2' >/etc/cvlan-lock/lock; }
+# As in the releases before 0.5, the prerm of these packages accepts every upgrade.
+build_old_packages() {
+  mkdir -p old/DEBIAN
+  printf '%s\n' 'Package: cvlan' 'Version: 0.4.0' 'Architecture: all' 'Maintainer: CVLAN' 'Description: old' >old/DEBIAN/control
+  echo '#!/bin/sh' >old/DEBIAN/prerm
+  chmod -R 755 old
+  dpkg-deb -b old old.deb
+  printf '%s\n' 'Name: cvlan' 'Version: 0.4.0' 'Release: 1' 'Summary: old' 'License: none' %description old %files >old.spec
+  rpmbuild --quiet -bb old.spec --define '_topdir /tmp/rpm' --define '_rpmdir /tmp' --define '_rpmfilename old.rpm'
+}
+build_old_packages >/dev/null
 mkdir -p /var/lib/cvlan /var/lib/cvlan-api
 add_hosts_block
 
@@ -57,6 +69,16 @@ dpkg -P cvlan cvlan-controller cvlan-gateway >/dev/null 2>&1
 lacks /var/lib/cvlan
 has /var/lib/cvlan-api
 
+# dpkg: a locked machine refuses only the versions that ignore the lock.
+lock
+for package in old.deb cvlan_1.1_*.deb cvlan_1.0_*.deb; do dpkg -i "$package" >/dev/null 2>&1; done
+if dpkg -i old.deb >/dev/null 2>stderr.log; then echo "dpkg downgrades a locked machine" >&2; exit 1; fi
+grep -q 'first run: cvlancli lock off' stderr.log
+[ "$(dpkg-query -W -f '${Status} ${Version}' cvlan)" = 'install ok installed 1.0' ]
+cvlancli lock off 2>/dev/null
+dpkg -i old.deb >/dev/null 2>&1
+dpkg -P cvlan >/dev/null
+
 # rpm: the same scripts, called with numbers. The block has lost its last line, and an administrator's entry follows.
 add_hosts_block
 sed -i 's/^# END cvlan0$/192.0.2.7 ldap.example/' /etc/hosts
@@ -79,3 +101,10 @@ lacks /usr/bin/cvland
 [ "$(grep -c cvlan /etc/hosts)" = 0 ]
 [ "$(grep -c office.internal /etc/hosts)" = 0 ]
 grep -qx '192.0.2.7 ldap.example' /etc/hosts
+
+# rpm cannot refuse, so it warns of a downgrade, and of nothing else. test-fleet.sh shows that the older version does not start.
+lock
+for package in old.rpm cvlan-1.1.*.rpm cvlan-1.0.*.rpm; do $(rpm_of /tmp/linux.rs) --nodeps "$package"; done 2>stderr.log
+[ "$(grep -c locked stderr.log)" = 0 ]
+$(rpm_of /tmp/linux.rs) --nodeps old.rpm 2>stderr.log
+grep -q 'a version before 0.5 will not start' stderr.log
