@@ -163,7 +163,9 @@ impl AffectsAccess for OwnCommand {
             OwnAction::Join { .. } | OwnAction::Renew { .. } => Exempt,
             // A revocation is never refused.
             OwnAction::DeleteLost { .. } => Exempt,
-            OwnAction::ReplaceConfig { .. } | OwnAction::Verify { .. } => Unchanged,
+            OwnAction::ReplaceConfig { .. }
+            | OwnAction::ReplaceKey { .. }
+            | OwnAction::Verify { .. } => Unchanged,
         }
     }
 }

@@ -25,11 +25,12 @@ const NAMED_MAX: usize = 10;
 
 /// Such a command carries the user's revision. Otherwise it could pass the listener just before an administrator's reset,
 /// and add its key unrecorded after it.
-pub fn adds_own_node(command: &Command) -> bool {
+pub fn adds_own_key(command: &Command) -> bool {
     match innermost(command) {
-        Command::Node(NodeCommand::Own(own)) => {
-            matches!(own.action, OwnAction::Join { .. } | OwnAction::AddDevice { .. })
-        }
+        Command::Node(NodeCommand::Own(own)) => matches!(
+            own.action,
+            OwnAction::Join { .. } | OwnAction::AddDevice { .. } | OwnAction::ReplaceKey { .. }
+        ),
         command => matches!(command, Command::Node(NodeCommand::AppLogin(_))),
     }
 }
@@ -44,7 +45,7 @@ pub(crate) fn check_known_credentials(
     let actor = &command.meta.actor;
     if let Actor::User(id, _) = actor
         && let Some(user) = before.users.get(id).filter(|_| ctx.level >= LEVEL_11)
-        && adds_own_node(&command.command)
+        && adds_own_key(&command.command)
     {
         check_revision(&command.meta, user.revision)?;
     }
@@ -63,6 +64,7 @@ pub(crate) fn check_known_credentials(
         let mut after = before.clone();
         events.iter().for_each(|event| fold::apply(&mut after, event));
 
+        check_confirmations(before, &after, tenant, &command.command)?;
         check_state(before, &after, tenant, now_ms)?;
         for [rolled_back, _] in states_after_rollback([&after, &after], tenant, now_ms) {
             check_state(before, &rolled_back, tenant, now_ms).map_err(|it| Rejection {
@@ -78,6 +80,48 @@ fn known(tenant: &TenantState) -> impl Iterator<Item = &EntryKey> {
     tenant.ledger.of_subject(Role::Helpdesk.as_str().to_owned()).map(|it| &it.key)
 }
 
+/// An administrator confirms a machine by enabling it, so the command must be about that machine alone.
+fn check_confirmations(
+    before: &State,
+    after: &State,
+    id: TenantId,
+    command: &Command,
+) -> Result<(), Rejection> {
+    let Some((before, after)) = before.tenants.get(&id).zip(after.tenants.get(&id)) else {
+        return Ok(());
+    };
+    let named = match innermost(command) {
+        Command::Node(NodeCommand::Update { id, .. } | NodeCommand::Change { id, .. }) => Some(*id),
+        _ => None,
+    };
+    let is_enabled =
+        |id: NodeId| after.nodes.get(&id).is_some_and(|it| it.status != Status::Disabled);
+
+    let unnamed: Vec<String> = known(before)
+        .filter(|key| after.ledger.get(key).is_none())
+        .filter(|key| key.kind == EntryKind::KeyKnown)
+        .filter_map(|key| before.nodes.get(&NodeId::of(&key.detail)))
+        .filter(|it| it.status == Status::Disabled && is_enabled(it.id) && named != Some(it.id))
+        .map(|it| it.name.to_string())
+        .collect();
+    if unnamed.is_empty() {
+        return Ok(());
+    }
+    let detail = format!(
+        "the help desk may hold the keys of these machines since a password reset: {}. Leave them out of this change, and \
+         enable each by itself if its user confirms that it is theirs",
+        list(unnamed)
+    );
+    Err(Rejection::conflict("password_known", detail))
+}
+
+fn list(mut names: Vec<String>) -> String {
+    let omitted = names.len().saturating_sub(NAMED_MAX);
+    names.truncate(NAMED_MAX);
+    names.extend((omitted > 0).then(|| format!("and {omitted} more")));
+    names.join(", ")
+}
+
 fn check_state(before: &State, after: &State, id: TenantId, now_ms: u64) -> Result<(), Rejection> {
     let mut found = Vec::new();
     for key in after.tenants.get(&id).into_iter().flat_map(|it| known(it)) {
@@ -88,13 +132,10 @@ fn check_state(before: &State, after: &State, id: TenantId, now_ms: u64) -> Resu
         return Ok(());
     }
 
-    let omitted = found.len().saturating_sub(NAMED_MAX);
-    found.truncate(NAMED_MAX);
-    found.extend((omitted > 0).then(|| format!("and {omitted} more")));
     let detail = format!(
         "this change would give rights to credentials that the help desk may hold since a password reset: {}. As a tenantadmin, \
          first set each password, or disable its user. Disable each machine, and enable it again if it is the user's",
-        found.join(", ")
+        list(found)
     );
     Err(Rejection::conflict("password_known", detail))
 }

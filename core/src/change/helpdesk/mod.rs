@@ -8,7 +8,7 @@ mod limits;
 #[cfg(test)]
 mod tests;
 
-pub use known_credentials::adds_own_node;
+pub use known_credentials::adds_own_key;
 pub(crate) use known_credentials::check_known_credentials;
 pub use limits::{Limits, NodeAction, UserAction};
 

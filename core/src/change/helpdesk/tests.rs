@@ -26,6 +26,7 @@ const COLLEAGUE: u128 = 8;
 const MEMBER: u128 = 9;
 const ADMIN: u128 = 6;
 const SERVER: u128 = 1;
+const PHONE: u128 = 12;
 
 type Outcome = Result<(), &'static str>;
 const FORBIDDEN: Outcome = Err("forbidden");
@@ -42,6 +43,27 @@ fn given() -> World {
         w.ok(user_create(Some(1), n, &format!("u{n}"), role));
     }
     w
+}
+
+/// Ann also has a phone behind a gateway, and new machines need no approval.
+fn given_phone() -> World {
+    let mut w = given();
+    w.ok(set_cvlan(json!({"approval": "off"})));
+    add_gateway(&mut w);
+    add_phone(&mut w, PHONE, "phone").unwrap();
+    w
+}
+
+/// `session` is Ann's revision when the listener accepted her request.
+fn run_in_session(w: &mut World, session: u64, action: OwnAction) -> Outcome {
+    let own = OwnCommand { tenant: tenant(1), user: user(ANN), action };
+    let actor = Actor::User(user(ANN), String::new());
+    let meta = Meta { actor, if_revision: Some(session), ..Meta::default() };
+    w.when_meta(meta, Command::Node(NodeCommand::Own(own.into()))).map(drop).map_err(|it| it.code)
+}
+
+fn replace_key(if_revision: Option<u64>) -> OwnAction {
+    OwnAction::ReplaceKey { id: node(PHONE), wg_key: [77; 32], if_revision }
 }
 
 #[track_caller]
@@ -283,16 +305,11 @@ fn a_key_that_was_added_with_a_known_password_needs_a_confirmation() {
     let additions: [(u128, AddKey); 3] = [
         (11, |w| join(w, ANN, 11)),
         (11, |w| assert!(add_phone(w, 11, "tablet").is_ok())),
-        (12, |w| {
-            run_as(w, ANN, OwnAction::ReplaceConfig { id: node(12), wg_key: [77; 32] }).unwrap();
-        }),
+        (PHONE, |w| assert!(run_as(w, ANN, replace_key(None)).is_ok())),
     ];
     for (n, add) in additions {
-        let mut w = given();
-        w.ok(set_cvlan(json!({"approval": "off"})));
+        let mut w = given_phone();
         w.ok(create_in(tenant(1), 1, json!({})));
-        add_gateway(&mut w);
-        add_phone(&mut w, 12, "phone").unwrap();
         check(&mut w, DESK, password(ANN), Ok(()));
         add(&mut w);
         check(&mut w, ADMIN, password(ANN), Ok(()));
@@ -334,22 +351,53 @@ fn a_change_between_member_and_helpdesk_is_a_demotion_either_way() {
 }
 
 #[test]
-fn a_join_that_a_reset_overtakes_is_refused() {
+fn a_key_that_a_reset_overtakes_is_refused() {
+    let wg_public_key = format!("{}A=", "B".repeat(42));
+    let key_expires_ms = given().now_ms + DAY_MS;
+    let request = from_value(json!({"wgPublicKey": wg_public_key})).unwrap();
+    let join = OwnAction::Join { token: token(11), key: key(1), request, key_expires_ms };
+    let request = from_value(json!({"name": "tablet", "wgPublicKey": wg_public_key})).unwrap();
+    let add = OwnAction::AddDevice { id: node(11), request, no_dns: false, key_expires_ms };
+
+    for action in [join, add, replace_key(None)] {
+        let mut w = given_phone();
+        check(&mut w, DESK, password(ANN), Ok(()));
+        let session = w.state.users[&user(ANN)].revision.0;
+        check(&mut w, ADMIN, password(ANN), Ok(()));
+        assert_eq!(run_in_session(&mut w, session, action.clone()), Err("revision_mismatch"));
+
+        let session = w.state.users[&user(ANN)].revision.0;
+        assert_eq!(run_in_session(&mut w, session, action), Ok(()));
+        check(&mut w, ADMIN, set_role(ANN, "member"), Ok(()));
+    }
+}
+
+#[test]
+fn a_key_replacement_also_checks_the_revision_of_its_device() {
+    let mut w = given_phone();
+    let session = w.state.users[&user(ANN)].revision.0;
+    let device = w.stored_node(PHONE).revision.0;
+    for (seen, expected) in [(device - 1, Err("revision_mismatch")), (device, Ok(()))] {
+        assert_eq!(run_in_session(&mut w, session, replace_key(Some(seen))), expected);
+    }
+}
+
+#[test]
+fn a_bulk_change_confirms_no_machine() {
+    let enable = |nodes: &[u128]| bulk(nodes, json!({"status": "active"}));
     let mut w = given();
-    let if_revision = Some(w.state.users[&user(ANN)].revision.0);
+    check(&mut w, DESK, password(ANN), Ok(()));
+    join(&mut w, ANN, 11);
     check(&mut w, ADMIN, password(ANN), Ok(()));
 
-    let request = from_value(json!({"wgPublicKey": format!("{}A=", "B".repeat(42))})).unwrap();
-    let action = OwnAction::Join {
-        token: token(11),
-        key: key(1),
-        request,
-        key_expires_ms: w.now_ms + DAY_MS,
-    };
-    let own = OwnCommand { tenant: tenant(1), user: user(ANN), action };
-    let join = Command::Node(NodeCommand::Own(own.into()));
-    let meta =
-        Meta { actor: Actor::User(user(ANN), String::new()), if_revision, ..Meta::default() };
-    assert!(w.when_meta(meta, join.clone()).is_err());
-    check(&mut w, ANN, join, Ok(()));
+    check(&mut w, DESK, bulk(&[LAPTOP, 11], json!({"status": "disabled"})), Ok(()));
+    check(&mut w, DESK, enable(&[LAPTOP, 11]), Ok(()));
+    check(&mut w, ADMIN, set_role(ANN, "member"), KNOWN);
+
+    check(&mut w, ADMIN, bulk(&[LAPTOP, 11], json!({"status": "disabled"})), Ok(()));
+    check(&mut w, ADMIN, enable(&[LAPTOP, 11]), KNOWN);
+    check(&mut w, ADMIN, enable(&[11]), KNOWN);
+    check(&mut w, ADMIN, enable(&[LAPTOP]), Ok(()));
+    check(&mut w, ADMIN, update(11, json!({"status": "active"})), Ok(()));
+    check(&mut w, ADMIN, set_role(ANN, "member"), Ok(()));
 }

@@ -2,7 +2,7 @@
 //! a key is taken.
 
 use crate::auth::access::{Permission, permit};
-use crate::event::{Fact, LEVEL_8, LEVEL_9, Stamp, timestamp};
+use crate::event::{Fact, LEVEL_8, LEVEL_9, LEVEL_11, Stamp, timestamp};
 use crate::id::{KeyId, NodeId, TenantId, TokenId, UserId};
 use crate::machine::Context;
 use crate::meta::{Actor, Meta};
@@ -83,6 +83,13 @@ pub enum OwnAction {
         id: NodeId,
         /// When the user of the session proved their identity.
         logged_in_ms: u64,
+    },
+    /// Supersedes `ReplaceConfig` at feature level 11, where the command's own `if_revision` is that of the user.
+    ReplaceKey {
+        id: NodeId,
+        wg_key: WgKey,
+        /// The device's revision (`If-Match`).
+        if_revision: Option<u64>,
     },
 }
 
@@ -385,6 +392,11 @@ impl OwnCommand {
             OwnAction::ReplaceConfig { id, wg_key } => {
                 level_needed(ctx.level, LEVEL_9)?;
                 own_config::replace(state, tenant, meta, owner.editable_node(*id)?, *wg_key)?
+            }
+            OwnAction::ReplaceKey { id, wg_key, if_revision } => {
+                level_needed(ctx.level, LEVEL_11)?;
+                let meta = Meta { if_revision: *if_revision, ..meta.clone() };
+                own_config::replace(state, tenant, &meta, owner.editable_node(*id)?, *wg_key)?
             }
         };
         Ok(kinds.into_iter().map(|kind| fact(self.tenant, kind)).collect())

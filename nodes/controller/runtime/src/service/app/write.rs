@@ -16,7 +16,7 @@ use crate::service::policy::write_checks::{
 };
 use crate::service::{App, Caller};
 use cvlan_core::change::access_effect::{AccessEffect, AffectsAccess as _};
-use cvlan_core::change::helpdesk::adds_own_node;
+use cvlan_core::change::helpdesk::adds_own_key;
 use cvlan_core::change::{check_rollback_complete, needs_each_revocation};
 use cvlan_core::id::TenantId;
 use cvlan_core::id::{Checkpoint, CommandId};
@@ -179,7 +179,7 @@ async fn submit(
 ) -> Result<CommandResponse<Rules>, Problem> {
     let earlier = app.log.head();
     let mut meta = App::meta(caller)?;
-    if adds_own_node(&command) {
+    if adds_own_key(&command) {
         let local_user = caller.session.user().ok().filter(|it| it.identity.is_none());
         meta.if_revision = local_user.map(|it| it.revision.0);
     }

@@ -13,7 +13,7 @@ use cvlan_core::node::own::{OwnAction, OwnCommand, Owner, not_a_tenant_user, own
 use cvlan_core::node::own_config::check_replaceable;
 use cvlan_core::node::state::set_state;
 use cvlan_core::node::{Node, NodeCommand, wg_key_parse};
-use cvlan_core::rules::{LEVEL_8, LEVEL_9, LEVEL_10, timestamp};
+use cvlan_core::rules::{LEVEL_8, LEVEL_9, LEVEL_10, LEVEL_11, timestamp};
 use cvlan_core::state::{Approval, TenantState};
 use cvlan_core::token::token_unknown;
 use cvlan_core::{Command, Rules, State};
@@ -312,7 +312,13 @@ pub async fn replace_config(
     let id = own.find(&path.node)?.id;
     let wg_key = wg_key_parse(&request.wg_public_key)?;
 
-    let response = own.write(cx.caller()?, OwnAction::ReplaceConfig { id, wg_key }).await?;
+    let mut caller = cx.caller()?.clone();
+    let action = if own.head.feature_level >= LEVEL_11 {
+        OwnAction::ReplaceKey { id, wg_key, if_revision: caller.if_revision.take() }
+    } else {
+        OwnAction::ReplaceConfig { id, wg_key }
+    };
+    let response = own.write(&caller, action).await?;
     own.respond(&response, |after| after.device(id))
 }
 
