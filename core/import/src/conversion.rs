@@ -1,7 +1,7 @@
 //! Converts a policy file into a settings document of one tenant, so that its groups and rules are applied atomically.
 
 use crate::tailscale::users::{Identity, TenantUser};
-use crate::tailscale::{Converted, Rule, SshRule, convert_bounded};
+use crate::tailscale::{ConversionLimits, Converted, Rule, SshRule, convert_bounded};
 use cvlan_core::policy::subnet::Routers;
 use cvlan_core::state::{Group, TenantState, User};
 use cvlan_core::{Rejection, State};
@@ -15,10 +15,11 @@ pub fn convert_for_tenant(
     state: &State,
     tenant: &TenantState,
     request: &v1::PolicyConvertRequest,
+    limits: ConversionLimits,
 ) -> Result<v1::PolicyConversion, Rejection> {
     let users: Option<Vec<_>> =
         request.users.then(|| state.users_of(tenant.record.id).map(|it| tenant_user(it)).collect());
-    let mut converted = convert_bounded(&request.text, users.as_deref())
+    let mut converted = convert_bounded(&request.text, users.as_deref(), limits)
         .map_err(|detail| Rejection::invalid("policy_file_invalid", detail))?;
     converted.note_exit_nodes();
     // Without the section, the tenant would keep logins that the file does not allow.
@@ -161,7 +162,7 @@ mod tests {
     fn convert(file: &Value) -> Result<v1::PolicyConversion, Rejection> {
         let world = office("off");
         let request = v1::PolicyConvertRequest { text: file.to_string(), users: true };
-        convert_for_tenant(&world.state, world.first_tenant(), &request)
+        convert_for_tenant(&world.state, world.first_tenant(), &request, ConversionLimits::TENANT)
     }
 
     #[test]
@@ -182,7 +183,12 @@ mod tests {
         });
         let text = json!({"groups": {"group:dba": ["ann@"]}, "ssh": ssh}).to_string();
         let request = v1::PolicyConvertRequest { text, users: true };
-        let result = convert_for_tenant(&world.state, world.first_tenant(), &request);
+        let result = convert_for_tenant(
+            &world.state,
+            world.first_tenant(),
+            &request,
+            ConversionLimits::TENANT,
+        );
         assert!(result.unwrap_err().detail.starts_with("group dba lacks ann"));
     }
 
@@ -199,6 +205,7 @@ mod tests {
                 "expands",
             ),
             (json!({"acls": [{"src": vec!["*"; 20_000], "dst": []}]}), "20000 values"),
+            (json!({"#": vec!["a".repeat(1_024); 1_024]}), "larger than 1 MiB"),
             (json!({"acls": [{"src": ["a".repeat(1_025)], "dst": []}]}), "1024 bytes"),
         ] {
             let detail = convert(&file).unwrap_err().detail;

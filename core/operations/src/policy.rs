@@ -21,7 +21,8 @@ operations! {
     PolicyPreview { t }: POST "/tenants/{t}/policy/preview" Requires(NetworkRead, Tenant), PolicySetRequest => OK PolicyPreview
         [query: query::REPLAY, body_limit: BodyLimit::Large];
     /// Converts a Tailscale or Headscale policy file into a settings document.
-    PolicyConvert { t }: POST "/tenants/{t}/policy/convert" Requires(NetworkRead, Tenant), PolicyConvertRequest => OK PolicyConversion;
+    PolicyConvert { t }: POST "/tenants/{t}/policy/convert" Requires(NetworkRead, Tenant), PolicyConvertRequest => OK PolicyConversion
+        [body_limit: BodyLimit::Large];
     /// Reports which rules decide a connection.
     PolicyExplain { t }: GET(Past) "/tenants/{t}/policy/explain" Requires(NetworkRead, Tenant), () => OK PolicyExplanation [query: query::EXPLANATION];
     /// Checks each condition that a connection depends on.

@@ -24,6 +24,7 @@ use crate::tailscale::selectors::{KnownNetwork, NAMED_SECTIONS, SELF, Selectors,
 use crate::tailscale::users::{PERSONAL, TenantUser};
 use cvlan_core::policy::port::Ports;
 use cvlan_core::policy::rule::LIST_MAX;
+use cvlan_core::policy::size::REQUEST_BYTES_MAX;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,10 +36,40 @@ const TEST_FIELDS: &[&str] = &["proto", "src", "user", "accept", "allow", "deny"
 const EXIT_NOTE: &str = "the destination * becomes any, but exit nodes forward nothing to private, \
                          multicast or cloud metadata addresses; a private subnet needs a route";
 
-/// Limits of [`convert_bounded`]: the values of a file, the length of a string, and the selectors, ports and prefixes that it expands to.
-const VALUES_MAX: usize = 20_000;
-const STRING_BYTES_MAX: usize = 1_024;
-const EXPANDED_MAX: usize = 500_000;
+/// Bounds the time and memory of a conversion.
+#[derive(Clone, Copy)]
+pub struct ConversionLimits {
+    file_bytes: usize,
+    values: usize,
+    string_bytes: usize,
+    /// The selectors, ports and prefixes that the file expands to.
+    expanded: usize,
+    remedy: &'static str,
+}
+
+impl ConversionLimits {
+    /// Tenants share the controller.
+    pub const TENANT: Self = Self {
+        file_bytes: 1 << 20,
+        values: 20_000,
+        string_bytes: 1_024,
+        expanded: 500_000,
+        remedy: "ask a superadmin to import it, or convert it with `cvlanctl policy import`",
+    };
+
+    /// Leaves room for the largest policy that a tenant can store.
+    pub const SUPERADMIN: Self = Self {
+        file_bytes: REQUEST_BYTES_MAX,
+        values: 1_000_000,
+        string_bytes: 64 << 10,
+        expanded: 3_000_000,
+        remedy: "shorten it, because no policy can be that large",
+    };
+
+    fn exceeded(self, cause: &str) -> String {
+        format!("{cause}; {}", self.remedy)
+    }
+}
 
 /// An allow rule.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -166,20 +197,25 @@ impl Converted {
 /// Converts the text of a policy file. Errors include the position. Without `users`, each user becomes a group.
 pub fn convert(text: &str, users: Option<&[TenantUser]>) -> Result<Converted, String> {
     let root = SpannedValue::read(text)?;
-    Converter::new(&root, Selectors::new(&root, users)?, usize::MAX).all()
+    Converter::new(&root, Selectors::new(&root, users)?, None).all()
 }
 
-/// Like [`convert`], in bounded time and memory. A small file can expand to very many rules, and tenants share the controller.
-pub fn convert_bounded(text: &str, users: Option<&[TenantUser]>) -> Result<Converted, String> {
-    let root = SpannedValue::read(text)?;
-    if root.count_values(STRING_BYTES_MAX).map_err(|cause| too_large(&cause))? > VALUES_MAX {
-        return Err(too_large(&format!("the file has more than {VALUES_MAX} values")));
+/// Like [`convert`], in bounded time and memory. A small file can expand to very many rules.
+pub fn convert_bounded(
+    text: &str,
+    users: Option<&[TenantUser]>,
+    limits: ConversionLimits,
+) -> Result<Converted, String> {
+    if text.len() > limits.file_bytes {
+        let cause = format!("the file is larger than {} MiB", limits.file_bytes >> 20);
+        return Err(limits.exceeded(&cause));
     }
-    Converter::new(&root, Selectors::new(&root, users)?, EXPANDED_MAX).all()
-}
-
-fn too_large(cause: &str) -> String {
-    format!("{cause}; convert it with `cvlanctl policy import`")
+    let root = SpannedValue::read(text)?;
+    let values = root.count_values(limits.string_bytes).map_err(|cause| limits.exceeded(&cause))?;
+    if values > limits.values {
+        return Err(limits.exceeded(&format!("the file has more than {} values", limits.values)));
+    }
+    Converter::new(&root, Selectors::new(&root, users)?, Some(limits)).all()
 }
 
 /// Converts the policy of a network that is taken over with its users, tags and addresses.
@@ -187,7 +223,7 @@ pub fn convert_known(text: &str, known: &KnownNetwork) -> Result<Converted, Stri
     let root = SpannedValue::read(text)?;
     let mut selectors = Selectors::new(&root, Some(&[]))?;
     selectors.known = Some(known);
-    Converter::new(&root, selectors, usize::MAX).all()
+    Converter::new(&root, selectors, None).all()
 }
 
 /// A destination and its converted ports.
@@ -203,25 +239,28 @@ struct Converter<'p> {
     output: Converted,
     /// Number of selectors and ports that were produced.
     expanded: usize,
-    expanded_max: usize,
+    limits: Option<ConversionLimits>,
 }
 
 impl<'p> Converter<'p> {
-    fn new(root: &'p SpannedValue, selectors: Selectors<'p>, expanded_max: usize) -> Self {
-        Self { root, selectors, output: Converted::default(), expanded: 0, expanded_max }
+    fn new(
+        root: &'p SpannedValue,
+        selectors: Selectors<'p>,
+        limits: Option<ConversionLimits>,
+    ) -> Self {
+        Self { root, selectors, output: Converted::default(), expanded: 0, limits }
     }
 
     fn count_expanded(&mut self, items: usize) -> Result<(), String> {
         self.expanded += items;
-        if self.expanded + self.selectors.resolver.prefix_count <= self.expanded_max {
-            return Ok(());
-        }
+        let total = self.expanded + self.selectors.resolver.prefix_count;
+        let Some(limits) = self.limits.filter(|it| total > it.expanded) else { return Ok(()) };
 
         let cause = format!(
             "the file expands to more than {} selectors, ports and prefixes",
-            self.expanded_max
+            limits.expanded
         );
-        Err(too_large(&cause))
+        Err(limits.exceeded(&cause))
     }
 
     fn convert_selector(

@@ -1,7 +1,7 @@
 //! Tests requests that replace the whole policy: their size, their rollback, and clients of earlier
 //! versions.
 
-use crate::common::{Controller, Session, send, wg_key};
+use crate::common::{Controller, PASSWORD, Session, send, wg_key};
 use cvlan_testkit::wg_key_of;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -146,4 +146,26 @@ async fn a_conversion_shows_users_only_to_a_role_that_may_list_them() {
     member.post(&path, json!({"text": "{}"})).await.expect(200);
     member.post(&path, json!({"text": "{}", "users": true})).await.problem(403, "forbidden");
     member.post(&path, json!({"text": "{"})).await.problem(400, "policy_file_invalid");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_superadmin_converts_a_file_above_the_limits_of_tenants() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let user = json!({"name": "ann", "role": "tenantadmin", "password": PASSWORD});
+    admin.post("/tenants/acme/users", user).await.expect(201);
+    let ann = controller.session("acme", "ann", PASSWORD).await;
+
+    let acls = vec![json!({"src": ["tag:web"], "dst": ["tag:db:5432"]}); 5_000];
+    let many_values = json!({"acls": acls}).to_string();
+    let many_bytes = format!("{many_values}/*{}*/", " ".repeat(1 << 20));
+    let path = format!("{POLICY}/convert");
+    for text in [many_values, many_bytes] {
+        let body = json!({"text": text});
+        let refusal = ann.post(&path, body.clone()).await.problem(400, "policy_file_invalid");
+        assert!(refusal.text.contains("ask a superadmin"), "{}", refusal.text);
+        let conversion = admin.post(&path, body).await.expect(200).json();
+        assert_eq!(conversion["settings"]["policy"]["rules"].as_array().unwrap().len(), 5_000);
+    }
 }

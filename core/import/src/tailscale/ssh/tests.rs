@@ -1,7 +1,7 @@
 //! Compares converted SSH rules and tests with a model of Tailscale's and Headscale's evaluation.
 
 use crate::tailscale::users::{Identity, TenantUser};
-use crate::tailscale::{Converted, SshRule, convert, convert_bounded};
+use crate::tailscale::{ConversionLimits, Converted, SshRule, convert, convert_bounded};
 use cvlan_core::policy::ssh_account::{Account, OWN_NAME};
 use cvlan_core::policy::ssh_rule::check_text;
 use cvlan_core::rng::Rng;
@@ -287,5 +287,6 @@ fn localpart_gives_own_name_to_the_users_of_its_domain() {
 fn a_small_ssh_section_cannot_expand_without_bound() {
     let tags = vec!["tag:a"; 999];
     let file = json!({"ssh": [{"action": "accept", "src": tags, "dst": tags, "users": tags}]});
-    assert!(convert_bounded(&file.to_string(), None).unwrap_err().contains("expands"));
+    let error = convert_bounded(&file.to_string(), None, ConversionLimits::TENANT).unwrap_err();
+    assert!(error.contains("expands"));
 }
