@@ -292,6 +292,17 @@ step("a browser without X25519 asks for a public key; a large configuration has 
   await page.keyboard.press("Escape");
 });
 
+step("such a browser replaces a key with one that the user enters", async () => {
+  await page.goto(`${controller.url}#/${slug}/prod/router`);
+  await details("router").getByRole("button", { name: "New key" }).click();
+  const own = wgKey();
+  await dialog("Issue a new key for router?").getByLabel("Public key").fill(own);
+  await shot("device-own-key");
+  await page.keyboard.press("Enter");
+  await dialog("Configuration of router").getByText(`PrivateKey = (the private key for ${own})`).waitFor();
+  await page.keyboard.press("Escape");
+});
+
 step("nothing scrolls horizontally, in light mode or on a phone", async () => {
   // The reload restores key generation.
   await page.reload();

@@ -69,3 +69,58 @@ step("an overlap is refused with its cause, and another range needs a confirmed 
   await menu("Machines").click();
   await live(page.getByRole("cell", { name: before.replace("10.92.", "10.94."), exact: true }));
 });
+
+const form = () => page.getByRole("dialog");
+
+/** The request is refused with the names of the controls, until any range is allowed. */
+async function submitWithAnyRange(action) {
+  await button(action, form()).click();
+  await form().getByRole("alert").getByText("tick “Allow any range”").waitFor();
+  await form().getByLabel("Allow any range").check();
+  await shot(`any-range-${action}`);
+  await button(action, form()).click();
+}
+
+async function expectApps(name, range) {
+  await form().waitFor({ state: "detached" });
+  const { apps, ipv4Cidr } = await api("GET", `${tenant}/cvlans/${name}`);
+  assert.equal(apps, true);
+  assert.match(ipv4Cidr, range);
+}
+
+step("apps are accepted in another range only on request", async () => {
+  await page.goto(`${controller.url}#/${slug}/office`);
+  await button("Change self-service and approval", page).click();
+  await form().getByLabel("Tailscale apps (preview)").check();
+  await submitWithAnyRange("Save");
+  await expectApps("office", /^10\.94\./);
+
+  await menu("Networks").click();
+  await button("New network", page).click();
+  await form().getByLabel("Name").fill("guests");
+  await form().getByLabel("IPv4 range").fill("10.95.0.0/24");
+  await form().getByLabel("Tailscale apps (preview)").check();
+  await submitWithAnyRange("Create network");
+  await expectApps("guests", /^10\.95\./);
+});
+
+step("a network moves into the range of the apps, and out of it again", async () => {
+  const confirm = async () => {
+    await form().getByLabel("I have reviewed the plan").check();
+    await button("Renumber the machines", form()).click();
+  };
+  await api("POST", `${tenant}/nodes`, { cvlan: "lab", name: "bench", wgPublicKey: wgKey() });
+  await page.goto(`${controller.url}#/${slug}/lab`);
+  await page.getByText("10.92.1.0/24").first().waitFor();
+  await button("Change range", page).click();
+  await form().getByLabel("Choose ranges for Tailscale apps").check();
+  await button("Change range", form()).click();
+  await confirm();
+  await expectApps("lab", /^100\./);
+
+  await button("Change range", page).click();
+  await form().getByLabel("IPv4 range").fill("10.96.0.0/24");
+  await submitWithAnyRange("Change range");
+  await confirm();
+  await expectApps("lab", /^10\.96\./);
+});

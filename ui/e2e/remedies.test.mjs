@@ -1,4 +1,4 @@
-/** The controls for remedies about routes: inbound connections, a device's exit node, and automatic approval. */
+/** The controls for a tenant's remedies: routes, exit nodes, approvers, large imports and long changes. */
 import assert from "node:assert/strict";
 import { after } from "node:test";
 import { agentStart } from "./agent.mjs";
@@ -90,6 +90,32 @@ step("approvers are added, edited and deleted", async () => {
 
   await press("Delete the approvers of 10.0.0.0/8");
   assert.equal(await save("Delete approvers"), undefined);
+});
+
+step("a superadmin opens a policy file above the limit of tenants", async () => {
+  const text = `{"acls": [{"src": ["tag:web"], "dst": ["tag:db:22"]}]}\n/*${"\n".padEnd(1_024).repeat(1_024)}*/`;
+  await open("~access");
+  await press("Import…");
+  await page
+    .getByLabel("Open a file")
+    .setInputFiles({ name: "acl", mimeType: "text/plain", buffer: Buffer.from(text) });
+  await press("Preview");
+  await dialog().getByRole("checkbox", { name: "Roll back" }).uncheck();
+  await submit("Import");
+  assert.deepEqual((await api("GET", `${path}/policy`)).rules[0].to, ["tag:db"]);
+});
+
+step("every event of a long change can be shown", async () => {
+  const items = Array.from({ length: 45 }, (_, at) => ({ cvlan: "prod", name: `d${at}`, wgPublicKey: wgKey() }));
+  await api("POST", `${path}/nodes:bulk`, { items });
+  await open("~events");
+  await page
+    .getByRole("button", { name: /^Event JSON/ })
+    .first()
+    .click();
+  for (const left of [25, 5]) await press(`Show more events (${left} left)`);
+  await page.getByText('"d44"').waitFor();
+  assert.equal(await page.getByRole("button", { name: "Show more events" }).count(), 0);
 });
 
 step("the browser logged only the refused requests", () => {

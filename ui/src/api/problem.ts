@@ -59,12 +59,17 @@ const LOOKUP_ASIDE = new RegExp(` \\(${POINTER}[^()]*\\)`, "gi");
 /** The warning against a blind retry must survive without its command. */
 const LOOKUP_BEFORE = new RegExp(`check ${COMMAND}(?= before )`, "i");
 
+/** The options of cvlanctl for a range that Tailscale apps do not support. */
+const RANGE_OPTIONS = /add --ipv4 auto .* --any-range \(anyRange in a file\)/;
+const RANGE_CONTROLS = "move the network with “Change range”, omit the range of a new one, or tick “Allow any range”";
+
 /** The detail for a user of the web UI. Controllers of earlier versions include error numbers. */
 export const detailShown = (detail: string) =>
   detail
     .replace(LOOKUP_ASIDE, "")
     .replace(LOOKUP, "")
     .replace(LOOKUP_BEFORE, "check the current state")
+    .replace(RANGE_OPTIONS, RANGE_CONTROLS)
     .replace(/ \(os error \d+\)/g, "");
 
 export function problemOf(error: unknown): Problem {

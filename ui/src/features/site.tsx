@@ -13,7 +13,7 @@ import { Dot, Skeleton } from "../kit/panel";
 import { ProblemBox } from "../kit/problem";
 import { Section } from "../kit/section";
 import { timeFull } from "../lib/format";
-import { textSave } from "../lib/save";
+import { blobSave } from "../lib/save";
 import { type Fold, itemRemove } from "../live/fold";
 import { useList, useRefresh } from "../live/queries";
 import { useCvlans } from "./cvlan/model";
@@ -133,7 +133,7 @@ function SiteConfig({ site, secret, onClose }: ConfigProps) {
         <TextBlock text={config} label="Copy the configuration" tall />
       </div>
       <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
-        <Button icon="save" onClick={() => textSave(file, config)}>
+        <Button icon="save" onClick={() => blobSave(file, config)}>
           Download {file}
         </Button>
         <Button variant="solid" onClick={onClose}>

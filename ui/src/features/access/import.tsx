@@ -17,8 +17,8 @@ import { CONFIRM_TIMEOUT_S } from "./confirmation";
 import { RollbackChoice } from "./preview";
 import { Warnings } from "./warnings";
 
-/** The controller's limit for a request. */
-const FILE_BYTES_MAX = 1 << 20;
+/** The controller's limit for the request. */
+const FILE_BYTES_MAX = 8 << 20;
 
 interface ImportProps {
   tenantId: string;
@@ -72,7 +72,8 @@ function FileField({ onRead }: { onRead: (text: string) => void }) {
   const [error, setError] = useState("");
   const read = (file: File | undefined) => {
     if (!file) return;
-    if (file.size > FILE_BYTES_MAX) return setError(`${file.name} is larger than 1 MiB. Use cvlanctl policy import.`);
+    if (file.size > FILE_BYTES_MAX)
+      return setError(`${file.name} is larger than 8 MiB. Remove comments and unused entries.`);
 
     setError("");
     file.arrayBuffer().then(

@@ -16,7 +16,7 @@ import { ProblemBox } from "../../kit/problem";
 import { QrCode } from "../../kit/qr";
 import { plural } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
-import { textSave } from "../../lib/save";
+import { blobSave } from "../../lib/save";
 import { useStore } from "../../lib/store";
 import { useCall } from "../../live/queries";
 
@@ -150,7 +150,7 @@ function RecoveryCodes({ codes, onClose }: { codes: readonly string[]; onClose: 
         <Button
           icon="save"
           className="justify-self-start"
-          onClick={() => textSave("cvlan-recovery-codes.txt", `${text}\n`)}
+          onClick={() => blobSave("cvlan-recovery-codes.txt", `${text}\n`)}
         >
           Download
         </Button>

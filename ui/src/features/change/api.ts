@@ -32,9 +32,9 @@ export async function changesRead(params: ParamsOf<typeof api.changeList>, signa
   return { items: items.map((item) => ({ ...item, resources: item.resources.map(resourceFilled) })), nextCursor };
 }
 
-export function useChangeEvents({ firstSeq, lastSeq }: Change) {
-  const params = { from: firstSeq, to: lastSeq, limit: EVENTS_SHOWN_MAX };
-  return useCall(["change-events", firstSeq], api.eventList, params, PRESENT);
+export function useChangeEvents({ lastSeq }: Change, from: string) {
+  const params = { from, to: lastSeq, limit: EVENTS_SHOWN_MAX };
+  return useCall(["change-events", from], api.eventList, params, PRESENT);
 }
 
 export interface DiffScope {

@@ -112,20 +112,24 @@ function Subject({ change }: { change: Change }) {
   );
 }
 
-function Events({ change }: { change: Change }) {
-  const { data, error, refetch } = useChangeEvents(change);
+/** One page of a change's events, and on request the next. */
+function Events({ change, from = change.firstSeq }: { change: Change; from?: string }) {
+  const { data, error, refetch } = useChangeEvents(change, from);
+  const [showsMore, setShowsMore] = useState(false);
   if (error) return <ProblemBox error={error} onRetry={() => void refetch()} />;
   if (!data) return <Skeleton rows={1} />;
-  const hidden = Number(change.lastSeq) - Number(change.firstSeq) + 1 - data.items.length;
+  const lastShown = Number(data.items.at(-1)?.seq ?? change.lastSeq);
+  const hidden = Number(change.lastSeq) - lastShown;
   return (
     <>
       {data.items.map((event) => (
         <EventJson key={event.seq} event={event} />
       ))}
-      {hidden > 0 && (
-        <p className="mx-4 mb-2.5 text-xs text-muted">
-          And {count(hidden)} more. <code className="mono">cvlanctl events</code> lists all events.
-        </p>
+      {showsMore && <Events change={change} from={String(lastShown + 1)} />}
+      {!showsMore && hidden > 0 && (
+        <Button variant="quiet" className="mx-4 mb-2.5 text-xs" onClick={() => setShowsMore(true)}>
+          Show more events ({count(hidden)} left)
+        </Button>
       )}
     </>
   );

@@ -9,6 +9,7 @@ import { Checkbox, Choice, Field } from "../../kit/field";
 import { plural } from "../../lib/format";
 import { routeGo, routeHref } from "../../lib/route";
 import { Consequences } from "../consequences/list";
+import { AnyRangeChoice } from "./any-range";
 import { cvlanParams, useCvlans } from "./model";
 
 type Ipv6 = "none" | "auto" | "own";
@@ -19,6 +20,8 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
   const [ipv6, setIpv6] = useState<Ipv6>("auto");
   const [ipv6Cidr, setIpv6Cidr] = useState("");
   const [apps, setApps] = useState(false);
+  const [anyRange, setAnyRange] = useState(false);
+  const offersAnyRange = apps && (ipv4Cidr.trim() !== "" || ipv6 === "own");
   const [keys] = useState(keysCreate);
   const client = useQueryClient();
   return (
@@ -29,7 +32,13 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
       onClose={onClose}
       onSubmit={async () => {
         const range = { none: "", auto: "auto", own: ipv6Cidr.trim() }[ipv6];
-        const body = { name, ipv4Cidr: ipv4Cidr.trim(), ipv6Cidr: range, ...(apps && { apps }) };
+        const body = {
+          name,
+          ipv4Cidr: ipv4Cidr.trim(),
+          ipv6Cidr: range,
+          ...(apps && { apps }),
+          ...(offersAnyRange && anyRange && { anyRange }),
+        };
         const cvlan = await call(api.cvlanCreate, { tenant: tenant.id }, { body, keys });
         // Roles without the event stream would not see the new CVLAN yet.
         await client.invalidateQueries({ queryKey: ["cvlans", tenant.id] });
@@ -79,6 +88,7 @@ export function CvlanCreateDialog({ tenant, onClose }: { tenant: Tenant; onClose
         checked={apps}
         onChange={setApps}
       />
+      {offersAnyRange && <AnyRangeChoice checked={anyRange} onChange={setAnyRange} />}
     </FormDialog>
   );
 }

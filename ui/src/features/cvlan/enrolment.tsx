@@ -10,6 +10,7 @@ import { Checkbox, Choice } from "../../kit/field";
 import { dialogOpen } from "../../kit/open";
 import { joinCommand } from "../own/model";
 import { mayManageNetworks } from "../user/model";
+import { AnyRangeChoice } from "./any-range";
 import { cvlanParams, useCvlans } from "./model";
 
 const APPROVALS = [
@@ -57,12 +58,15 @@ function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => vo
   const [approval, setApproval] = useState(before.approval);
   const [apps, setApps] = useState(before.apps);
   const [taildrop, setTaildrop] = useState(before.taildrop);
+  const [anyRange, setAnyRange] = useState(false);
+  const turnsAppsOn = apps && !before.apps;
   const { refetch } = useCvlans(cvlan.tenantId);
   // A concurrent change of another setting stays.
   const body = {
     ...(selfService !== before.selfService && { selfService }),
     ...(approval !== before.approval && { approval }),
     ...(apps !== before.apps && { apps }),
+    ...(turnsAppsOn && anyRange && { anyRange }),
     ...(taildrop !== before.taildrop && { taildrop }),
   };
   return (
@@ -102,6 +106,7 @@ function EnrolmentDialog({ cvlan, tenant, onClose }: Props & { onClose: () => vo
         checked={apps}
         onChange={setApps}
       />
+      {turnsAppsOn && <AnyRangeChoice checked={anyRange} onChange={setAnyRange} />}
       {apps && (
         <Checkbox
           label="Taildrop"

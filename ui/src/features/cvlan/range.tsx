@@ -13,6 +13,7 @@ import { StateMark } from "../../kit/state";
 import { ipv4Widened } from "../../lib/address";
 import { Plan } from "../change/revert";
 import { mayManageNetworks } from "../user/model";
+import { AnyRangeChoice } from "./any-range";
 import { cvlanParams, isFull, rangeAlert, usageText, useCvlans } from "./model";
 
 export function RangeUsage({ cvlan }: { cvlan: Cvlan }) {
@@ -54,7 +55,11 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
   const wider = ipv4Widened(cvlan.ipv4Cidr);
   const [ranges, setRanges] = useState({ ipv4: cvlan.rangeWarning ? wider : cvlan.ipv4Cidr, ipv6: cvlan.ipv6Cidr });
   const [ipv4Cidr, ipv6Cidr] = [ranges.ipv4.trim(), ranges.ipv6.trim()];
-  const body = { ...(ipv4Cidr !== cvlan.ipv4Cidr && { ipv4Cidr }), ...(ipv6Cidr !== cvlan.ipv6Cidr && { ipv6Cidr }) };
+  const [movesForApps, setMovesForApps] = useState(false);
+  const [anyRange, setAnyRange] = useState(false);
+  const typed = { ...(ipv4Cidr !== cvlan.ipv4Cidr && { ipv4Cidr }), ...(ipv6Cidr !== cvlan.ipv6Cidr && { ipv6Cidr }) };
+  const body = movesForApps ? { ipv4Cidr: "auto", apps: true } : { ...typed, ...(anyRange && { anyRange }) };
+  const isChange = movesForApps || (ipv4Cidr !== "" && Object.keys(typed).length > 0);
   // A plan confirms only the request that it was made for.
   const request = JSON.stringify(body);
   const [planned, setPlanned] = useState<{ request: string; plan: ChangePlan }>();
@@ -82,7 +87,7 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
       title={`Address range of ${cvlan.name}`}
       action={plan?.notes.some(({ code }) => code === "renumbering") ? "Renumber the machines" : "Change range"}
       danger={plan !== undefined}
-      ready={ipv4Cidr !== "" && Object.keys(body).length > 0 && (!plan || isReviewed)}
+      ready={isChange && (!plan || isReviewed)}
       askReason
       onClose={onClose}
       onSubmit={submit}
@@ -94,6 +99,7 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
       <Field
         label="IPv4 range"
         className="mono"
+        disabled={movesForApps}
         value={ranges.ipv4}
         onChange={(ipv4) => setRanges({ ...ranges, ipv4 })}
         hint={`${wider} is four times as large as ${cvlan.ipv4Cidr}. Tailscale apps need a range in 100.64.0.0/10.`}
@@ -102,10 +108,19 @@ function RangeDialog({ cvlan, onClose }: { cvlan: Cvlan; onClose: () => void }) 
       <Field
         label="IPv6 range"
         className="mono"
+        disabled={movesForApps}
         value={ranges.ipv6}
         onChange={(ipv6) => setRanges({ ...ranges, ipv6 })}
         hint="Enter auto for a unique local /64, or nothing for no IPv6."
       />
+      {!cvlan.apps && (
+        <Checkbox
+          label="Choose ranges for Tailscale apps, and accept the apps"
+          checked={movesForApps}
+          onChange={setMovesForApps}
+        />
+      )}
+      {cvlan.apps && <AnyRangeChoice checked={anyRange} onChange={setAnyRange} />}
       {plan && (
         <p role="alert" className="rounded-lg border border-warn/40 bg-warn-wash px-3 py-2 text-warn">
           This can end open connections of machines. Review the plan, and confirm below it.

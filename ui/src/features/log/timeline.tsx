@@ -268,7 +268,7 @@ function Tail({ empty, asked, begun, hidden, full, onMore }: TailProps) {
           {busy ? "Loading…" : "Load older events"}
         </Button>
       ) : (
-        <p>{full && !begun ? "Use cvlanctl events to view older events." : !empty && "Start of the log"}</p>
+        <p>{full && !begun ? "Choose “Changes” to view older events." : !empty && "Start of the log"}</p>
       )}
     </div>
   );

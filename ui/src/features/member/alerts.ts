@@ -1,7 +1,7 @@
 /** Cluster alerts, by severity. Pure. */
 import type { ClusterStatus, Member } from "../../api/types";
 import { LAG_MAX, SKEW_ALARM_MS } from "../../gen/constants";
-import { millis, plural, remaining } from "../../lib/format";
+import { millis, plural, remaining, seconds } from "../../lib/format";
 import {
   leaderOf,
   memberBehind,
@@ -25,10 +25,14 @@ export interface Alert {
   /** The details and the remedy. */
   text: string;
   memberId?: string;
+  /** The dialog that applies the remedy. */
+  remedy?: Remedy;
 }
 
+export type Remedy = "backup" | "logTime";
+
 type Status = Pick<ClusterStatus, "members" | "memberId" | "role" | "divergedSeq"> &
-  Partial<Pick<ClusterStatus, "warnings" | "backupWarning">>;
+  Partial<Pick<ClusterStatus, "warnings" | "backupWarning" | "logAheadSeconds">>;
 
 const TONES: readonly AlertTone[] = ["bad", "warn", "note"];
 
@@ -41,7 +45,18 @@ export function alertsOf(status: Status, now: number): Alert[] {
   for (const member of members) alerts.push(...presence(member, own, now, about));
   if (status.backupWarning) {
     const text = `At present ${status.backupWarning}.`;
-    alerts.push({ key: "backup", tone: "note", title: "Back up this cluster", text });
+    alerts.push({ key: "backup", tone: "note", title: "Back up this cluster", text, remedy: "backup" });
+  }
+  const aheadSeconds = Number(status.logAheadSeconds ?? 0);
+  if (aheadSeconds > 0) {
+    const text = `It is ${seconds(aheadSeconds)} ahead. Either a clock was ahead when an event was written, or it is behind now. If the clock is correct, reset the log's time.`;
+    alerts.push({
+      key: "log-time",
+      tone: "warn",
+      title: "The log's time is ahead of the clock",
+      text,
+      remedy: "logTime",
+    });
   }
   return alerts.sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
 }
@@ -76,7 +91,9 @@ function servingMemberAlerts({ members, memberId, role, divergedSeq, warnings = 
       "It was removed from the cluster. Use another controller.",
     );
   }
-  for (const [at, text] of warnings.entries()) addAlert(`warning-${at}`, "warn", `${name} has a warning`, text);
+  // `logAheadSeconds` has an alert of its own.
+  const others = warnings.filter((text) => !text.includes("`cvlanctl log repair-time`"));
+  for (const [at, text] of others.entries()) addAlert(`warning-${at}`, "warn", `${name} has a warning`, text);
   const versions = [...new Set(members.map(({ version }) => version).filter(Boolean))].sort();
   if (versions.length > 1) {
     addAlert(

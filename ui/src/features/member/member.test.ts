@@ -204,6 +204,12 @@ describe("alerts", () => {
     );
   });
 
+  it("offer a remedy for a missing backup and for the log's time, which has one alert", () => {
+    const warnings = ["If the clock is correct, run `cvlanctl log repair-time` to reset the log's time"];
+    const status = { members: three, memberId: "1", role: "leader", logAheadSeconds: "7200", backupWarning: "none" };
+    expect(alertsOf({ ...status, warnings }, NOW).map(({ remedy }) => remedy)).toEqual(["logTime", "backup"]);
+  });
+
   it.each<[string, Member[], boolean, string]>([
     [
       "a lost voter",

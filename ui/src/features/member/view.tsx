@@ -11,10 +11,12 @@ import { clock, count } from "../../lib/format";
 import { useNow } from "../../lib/hooks";
 import { ROUTE_CLUSTER, routeHref } from "../../lib/route";
 import { CLUSTER_WATCH_MS, useCluster } from "../system/api";
+import { backupOpen } from "../system/backup";
 import { LogFacts } from "../system/log";
+import { timeRepairOpen } from "../system/log-time";
 import { NoPast } from "../time/unavailable";
 import { mayManageCluster, mayReadCluster } from "../user/model";
-import { type Alert, type AlertTone, alertsCount, alertsOf, worstOf } from "./alerts";
+import { type Alert, type AlertTone, alertsCount, alertsOf, type Remedy, worstOf } from "./alerts";
 import { MemberDiagram } from "./diagram";
 import { LeaderTransferDialog, MemberAddDialog, MemberPromoteDialog, MemberRemoveDialog } from "./dialogs";
 import { HighAvailabilityGuide } from "./high-availability";
@@ -112,10 +114,10 @@ function Members({ cluster, stale, mayWrite }: MembersProps) {
           </div>
         </div>
       </Rows>
-      <Alerts alerts={alerts} addresses={otherAddresses(cluster)} />
+      <Alerts alerts={alerts} addresses={otherAddresses(cluster)} mayWrite={mayWrite} />
       <HighAvailabilityGuide cluster={cluster} mayWrite={mayWrite} onAdd={add} />
       <Addresses cluster={cluster} now={now} />
-      <LogFacts cluster={cluster} />
+      <LogFacts cluster={cluster} mayWrite={mayWrite} />
     </PageBody>
   );
 }
@@ -163,12 +165,18 @@ const TITLES: Readonly<Record<AlertTone, string>> = { bad: "text-bad", warn: "te
 /** Alerts about the serving member, which link to the other members. */
 const SERVING_MEMBER_ALERTS = new Set(["stale", "diverged", "stopped", "removed"]);
 
+const REMEDIES: Readonly<Record<Remedy, { label: string; open: () => void }>> = {
+  backup: { label: "Download a backup…", open: backupOpen },
+  logTime: { label: "Reset the log's time…", open: timeRepairOpen },
+};
+
 interface AlertsProps {
+  mayWrite: boolean;
   alerts: readonly Alert[];
   addresses: readonly { name: string; url: string }[];
 }
 
-function Alerts({ alerts, addresses }: AlertsProps) {
+function Alerts({ alerts, addresses, mayWrite }: AlertsProps) {
   return (
     <section aria-label="Alerts">
       <p role="status" className="sr-only">
@@ -181,12 +189,17 @@ function Alerts({ alerts, addresses }: AlertsProps) {
         </p>
       )}
       <ul className="grid gap-2">
-        {alerts.map(({ key, tone, title, text }) => (
+        {alerts.map(({ key, tone, title, text, remedy }) => (
           <li key={key} className={`rounded-lg border px-3 py-2 ${BOXES[tone]}`}>
             <p className={`font-semibold ${TITLES[tone]}`}>{title}</p>
             <p className="mt-0.5">
               {text} {SERVING_MEMBER_ALERTS.has(key) && <Others addresses={addresses} />}
             </p>
+            {mayWrite && remedy && (
+              <Button className="mt-2 mb-1" onClick={REMEDIES[remedy].open}>
+                {REMEDIES[remedy].label}
+              </Button>
+            )}
           </li>
         ))}
       </ul>

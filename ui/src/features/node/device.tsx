@@ -14,7 +14,7 @@ import { ProblemBox } from "../../kit/problem";
 import { QrCode } from "../../kit/qr";
 import { count, personName, plural, words } from "../../lib/format";
 import { qrDraw } from "../../lib/qr";
-import { textSave } from "../../lib/save";
+import { blobSave } from "../../lib/save";
 import { isFull } from "../cvlan/model";
 import { useGateway } from "../gateway";
 import { nodeParams, useDeviceFile, useNodesRefresh } from "./api";
@@ -22,6 +22,8 @@ import { configBare, configText, WITHOUT_DNS, type Without } from "./config";
 import { NodeFields } from "./edit";
 import { type NodeDraft, nodeDraft, nodeTidy } from "./form";
 import { type KeyPair, keyPairMake, useKeyPair } from "./keys";
+
+const NO_KEYS_HINT = "This browser cannot generate WireGuard keys. Use the device's WireGuard app or wg genkey.";
 
 interface AddProps {
   tenant: Tenant;
@@ -104,11 +106,7 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
           className="mono"
           value={publicKey}
           onChange={setPublicKey}
-          hint={
-            pair === null
-              ? "This browser cannot generate WireGuard keys. Use the device's WireGuard app or wg genkey."
-              : "Copy it from the device's WireGuard app, or run wg pubkey."
-          }
+          hint={pair === null ? NO_KEYS_HINT : "Copy it from the device's WireGuard app, or run wg pubkey."}
           required
         />
       )}
@@ -120,23 +118,21 @@ export function DeviceAddDialog({ tenant, cvlans, onClose }: AddProps) {
 export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigProps, "privateKey" | "mayWrite">) {
   const pair = useKeyPair();
   const [rotated, setRotated] = useState<Node>();
-  if (rotated && pair) {
-    return <DeviceConfig {...{ tenant, cvlan, onClose }} node={rotated} privateKey={pair.privateKey} mayWrite />;
+  const [typedKey, setTypedKey] = useState("");
+  const wgPublicKey = pair?.publicKey ?? typedKey.trim();
+  if (rotated) {
+    return <DeviceConfig {...{ tenant, cvlan, onClose }} node={rotated} privateKey={pair?.privateKey} mayWrite />;
   }
   return (
     <FormDialog
       title={`Issue a new key for ${node.name}?`}
-      refusal={
-        pair === null && `This browser cannot generate WireGuard keys. Run cvlanctl node config ${node.name} --new-key.`
-      }
       action="Replace the key"
       danger
-      ready={pair !== undefined}
+      ready={wgPublicKey !== ""}
       askReason
       onClose={onClose}
       onSubmit={async (reason) => {
-        if (!pair) return;
-        const body = { wgPublicKey: pair.publicKey, noDns: false, ipv4Only: false };
+        const body = { wgPublicKey, noDns: false, ipv4Only: false };
         setRotated(await call(api.nodeConfigIssue, nodeParams(node), { body, reason }));
       }}
     >
@@ -149,8 +145,18 @@ export function DeviceKeyDialog({ tenant, cvlan, node, onClose }: Omit<ConfigPro
       )}
       <p>
         The old key is revoked immediately. {node.name} keeps its name and addresses, and is disconnected until it
-        imports the new configuration. The next step shows it, with a QR code.
+        imports the new configuration. The next step shows it{pair !== null && ", with a QR code"}.
       </p>
+      {pair === null && (
+        <Field
+          label="Public key"
+          className="mono"
+          value={typedKey}
+          onChange={setTypedKey}
+          hint={NO_KEYS_HINT}
+          required
+        />
+      )}
     </FormDialog>
   );
 }
@@ -225,7 +231,7 @@ export function DeviceConfig({ cvlan, node, privateKey, mayWrite, onClose }: Con
           </Button>
         )}
         {config && (
-          <Button icon="save" onClick={() => textSave(file, config)}>
+          <Button icon="save" onClick={() => blobSave(file, config)}>
             Download {file}
           </Button>
         )}

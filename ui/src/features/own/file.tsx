@@ -5,7 +5,7 @@ import type { OwnNode } from "../../gen/cvlan/v1/own_node";
 import { Button } from "../../kit/button";
 import { Dialog } from "../../kit/dialog";
 import { Select } from "../../kit/field";
-import { textSave } from "../../lib/save";
+import { blobSave } from "../../lib/save";
 import { configText } from "../node/config";
 import { Scan } from "../node/device";
 import { isPhoneSystem, ownSystem } from "./system";
@@ -68,7 +68,7 @@ export function OwnFileDialog({ node, file, privateKey, kind = "phone", isReplac
         {isScanned && <Scan config={config} name={node.name} peers={file.peerCount} />}
       </div>
       <footer className="sticky bottom-0 flex justify-end gap-2 border-t bg-ground px-5 py-3">
-        <Button icon="save" variant={isScanned ? "plain" : "solid"} onClick={() => textSave(file.fileName, config)}>
+        <Button icon="save" variant={isScanned ? "plain" : "solid"} onClick={() => blobSave(file.fileName, config)}>
           Download the file
         </Button>
         <Button variant={isScanned ? "solid" : "plain"} onClick={onClose}>

@@ -8,6 +8,7 @@ import { Icon } from "../../kit/icon";
 import { Fact } from "../../kit/panel";
 import { ProblemBox } from "../../kit/problem";
 import { count, plural, seconds, short } from "../../lib/format";
+import { backupOpen } from "./backup";
 
 function Hash({ text, what }: { text: string; what: string }) {
   if (!text) return <span className="text-muted">–</span>;
@@ -21,7 +22,7 @@ function Hash({ text, what }: { text: string; what: string }) {
   );
 }
 
-export function LogFacts({ cluster }: { cluster: ClusterStatus }) {
+export function LogFacts({ cluster, mayWrite }: { cluster: ClusterStatus; mayWrite: boolean }) {
   const lag = Number(cluster.checkpoint.split(".")[1] ?? 0) - Number(cluster.viewCheckpoint.split(".")[1] ?? 0);
   return (
     <section aria-labelledby="log" className="grid grid-cols-1 gap-3">
@@ -66,6 +67,14 @@ export function LogFacts({ cluster }: { cluster: ClusterStatus }) {
         </Fact>
       </dl>
       <Verify />
+      {mayWrite && (
+        <div className="flex flex-wrap items-center gap-3">
+          <Button icon="save" onClick={backupOpen}>
+            Download a backup…
+          </Button>
+          <span className="text-muted">Saves the state of the cluster, and all retained events.</span>
+        </div>
+      )}
     </section>
   );
 }
