@@ -22,6 +22,8 @@ for tool in "$@"; do
     musl-gcc) packages+=(musl-tools) ;;
     go) packages+=(golang-go) ;;
     mkfs.ext4) packages+=(e2fsprogs) ;;
+    vde_switch) packages+=(vde-switch) ;;
+    wirefilter) packages+=(vde-wirefilter) ;;
     wg) packages+=(wireguard-tools) ;;
     swanctl) packages+=(strongswan-{charon,swanctl} libcharon-extra-plugins libstrongswan-{standard,extra}-plugins) ;;
     rpmbuild) packages+=(rpm) ;;
@@ -54,6 +56,10 @@ if [[ " ${packages[*]} " = *" postgresql "* ]]; then
   trap '"${sudo[@]}" rm -f "$quiet"' EXIT
   "${sudo[@]}" mkdir -p "${quiet%/*}"
   "${sudo[@]}" tee "$quiet" <<<'create_main_cluster = false' >/dev/null
+fi
+if [[ " ${packages[*]} " = *" unbound "* ]] && [ -d /run/systemd/system ]; then
+  # Its service would take port 53, and could become this host's resolver. The tests start their own.
+  "${sudo[@]}" systemctl mask -q unbound.service unbound-resolvconf.service
 fi
 "${sudo[@]}" apt-get update -qq
 "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends "${packages[@]}" >/dev/null

@@ -24,7 +24,11 @@ pub fn event_level_min(body: &Body) -> u32 {
         {
             return LEVEL_11;
         }
-        Body::Webhook(v1::WebhookEvent { kind: Some(v1::webhook_event::Kind::KeyRecorded(_)) }) => {
+        Body::Webhook(v1::WebhookEvent { kind: Some(v1::webhook_event::Kind::KeyRecorded(_)) })
+        | Body::Name(v1::NameEvent { kind: Some(v1::name_event::Kind::Challenged(_)) })
+        | Body::Tenant(v1::TenantEvent {
+            kind: Some(v1::tenant_event::Kind::ZoneSet(_) | v1::tenant_event::Kind::ZoneRemoved(_)),
+        }) => {
             return LEVEL_11;
         }
         Body::User(v1::UserEvent { kind: Some(user_event::Kind::Disabled(e)) })

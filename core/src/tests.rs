@@ -150,6 +150,52 @@ impl Run {
         }
     }
 
+    /// The generator sets no zone, so that recorded seeds keep their histories.
+    fn publish_a_challenge(&mut self, keeps_zone: bool) {
+        let machine = self.state.nodes().find(|node| node.has_client()).cloned();
+        let Some(node) = machine else { return };
+        let (tenant, name) = (node.tenant, "wiki.tls.example.net");
+        let zone = v1::ZoneSetRequest {
+            name: "tls.example.net".into(),
+            name_servers: vec!["ns.example.org".into()],
+        };
+        let (cvlan, to) = (node.cvlan.text(), vec![node.id.text()]);
+        let request =
+            v1::DnsNameCreateRequest { cvlan, name: name.into(), to, ..Default::default() };
+        let commands = [
+            (
+                Actor::System,
+                Command::Tenant(crate::tenant::TenantCommand::SetZone {
+                    id: tenant,
+                    request: zone,
+                }),
+            ),
+            (
+                Actor::System,
+                Command::Name(crate::dns::NameCommand::CreateRecord {
+                    tenant,
+                    id: crate::testing::dns::name_id(1),
+                    request,
+                }),
+            ),
+            (
+                Actor::Node(node.id, String::new()),
+                crate::testing::dns::challenge(node.wg_key, name, 1),
+            ),
+            (
+                Actor::System,
+                Command::Tenant(crate::tenant::TenantCommand::RemoveZone { id: tenant }),
+            ),
+        ];
+        for (actor, command) in commands.into_iter().take(if keeps_zone { 3 } else { 4 }) {
+            // The node may be disabled.
+            let _ = self.execute(&crate::CommandEnvelope {
+                meta: Meta { actor, ..Meta::default() },
+                command,
+            });
+        }
+    }
+
     fn execute(&mut self, command: &crate::CommandEnvelope) -> Result<(), &'static str> {
         let (next_seq, level) = (Seq(self.seq + 1), Rules::LEVEL);
         let (time_ms, clock_ms) = (self.now_ms, self.now_ms);
@@ -205,6 +251,7 @@ fn replay_and_snapshot_match_the_live_state_and_invariants_hold_at_scale() {
         }
         run.fail_over_gateways();
         run.expire_a_key();
+        run.publish_a_challenge(seed % 2 == 0);
         check_invariants(&run.state).unwrap();
         let live = saved(&run.state);
         let mut replayed = State::default();
@@ -275,6 +322,7 @@ const ALL_EVENTS: &[&str] = &[
     "memberAdmitted",
     "memberJoined",
     "memberRemoved",
+    "nameChallenged",
     "nameDeleted",
     "nameSet",
     "nodeAddressChanged",
@@ -313,6 +361,8 @@ const ALL_EVENTS: &[&str] = &[
     "tenantCreated",
     "tenantDeleted",
     "tenantUpdated",
+    "tenantZoneRemoved",
+    "tenantZoneSet",
     "tokenCreated",
     "tokenDeleted",
     "totpDisabled",

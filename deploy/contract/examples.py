@@ -185,7 +185,7 @@ def delete_all(resources: Resources) -> None:
     api = resources.tenant
     api.call("policySet", {"rules": [], "routers": "separate"})
     resources.owner.call("ownNodeDelete")
-    for noun in ("name", "domain", "route", "node", "group", "token", "trust", "webhook", "gateway", "vrouter"):
+    for noun in ("zone", "name", "domain", "route", "node", "group", "token", "trust", "webhook", "gateway", "vrouter"):
         api.call(f"{noun}Delete")
     api.with_path(node=resources.machine).call("nodeDelete")
     api.call("cvlanDelete")

@@ -69,7 +69,7 @@ mod tests {
     const COMMON_VERBS: &str = "create add list get show delete remove";
 
     /// The nouns that are not plain collections, each with the common verbs that it has.
-    const EXCEPTIONS: [(&str, &str); 9] = [
+    const EXCEPTIONS: [(&str, &str); 10] = [
         // Other commands create these, and they end by themselves.
         ("change", "list get show"),
         ("rollout", "list get show"),
@@ -81,6 +81,7 @@ mod tests {
         // Each of these exists once.
         ("totp", "get show"),
         ("ca", "get show"),
+        ("zone", "get show delete remove"),
         ("key", ""),
         ("log", ""),
     ];

@@ -207,6 +207,7 @@ impl Command {
         match self {
             Self::Node(node::Verb::Config(config)) => config.only_prints(),
             Self::Tenant(tenant::Verb::List(_) | tenant::Verb::Get(_))
+            | Self::Tenant(tenant::Verb::Zone(commands::dns::zone::Verb::Get(_)))
             | Self::Cvlan(cvlan::Verb::List(_) | cvlan::Verb::Get(_))
             | Self::Node(node::Verb::List { .. } | node::Verb::Get(_))
             | Self::Rollout(rollout::Verb::List | rollout::Verb::Show(_))

@@ -8,6 +8,7 @@
 )]
 
 pub mod access_warning;
+pub mod certificate_notes;
 pub mod consequence;
 pub mod document;
 pub mod new_file;

@@ -1,6 +1,7 @@
 //! What the author of a command without a plan has to know: the revocations that it removed, the rules and roles that now allow more,
-//! and the routes that need their owner's consent.
+//! the certificates that nodes can now obtain, and the routes that need their owner's consent.
 
+use crate::certificate_notes::{GRANTS_CERTIFICATES, certificate_notes};
 use crate::role_warning::role_warnings;
 use cvlan_core::Rules;
 use cvlan_core::id::{CommandId, Key, RouteId};
@@ -26,6 +27,7 @@ pub fn may_have_notices(events: &[Event]) -> bool {
                 || changes_address(it)
                 || may_add_role_warning(it)
                 || assigned_route(it).is_some()
+                || changes_record(it)
         })
 }
 
@@ -36,6 +38,10 @@ fn may_undo_revocation(event: &Event) -> bool {
         }
         _ => matches!(kind_of(event), ("user", "enabled" | "role_changed")),
     }
+}
+
+fn changes_record(event: &Event) -> bool {
+    matches!(kind_of(event), ("name", "set" | "deleted"))
 }
 
 fn may_add_role_warning(event: &Event) -> bool {
@@ -84,6 +90,13 @@ pub fn notices(before: &State, events: &[Event], shows_authors: bool) -> Vec<Str
         let tenant = after.tenants.get(&tenant_of(event))?;
         tenant.routes.get(&assigned_route(event)?)?.offer_notice(tenant)
     }));
+    if let Some(event) = events.iter().find(|it| changes_record(it)) {
+        let notes = certificate_notes(before, &after, tenant_of(event)).into_iter();
+        notices.extend(notes.map(|note| match note.code.as_str() {
+            GRANTS_CERTIFICATES => format!("note: {}", note.detail),
+            _ => format!("warning: {}", note.detail),
+        }));
+    }
     notices.extend(removed_revocations(before, &after, events, shows_authors));
     notices
 }

@@ -1,4 +1,4 @@
-//! Custom DNS records and split DNS domains.
+//! Custom DNS records, split DNS domains, and a tenant's public zone.
 
 use crate::declaration::*;
 
@@ -26,4 +26,12 @@ operations! {
         [event: "name.set"];
     /// Deletes a split DNS domain.
     DomainDelete { t, domain }: DELETE "/tenants/{t}/domains/{domain}" Requires(DnsRedirect, Tenant), () => NO_CONTENT () [event: "name.deleted"];
+    /// Returns a tenant's public DNS zone, with the records whose targets can obtain certificates.
+    ZoneGet { t }: GET(Past) "/tenants/{t}/zone" Requires(NetworkRead, Tenant), () => OK Zone;
+    /// Sets a tenant's public DNS zone.
+    ZoneSet { t }: PUT "/tenants/{t}/zone" Requires(ClusterWrite, Tenant), ZoneSetRequest => NO_CONTENT () [event: "tenant.zone_set"];
+    /// Removes a tenant's public DNS zone, so that its nodes obtain no further certificates.
+    ZoneDelete { t }: DELETE "/tenants/{t}/zone" Requires(ClusterWrite, Tenant), () => NO_CONTENT () [event: "tenant.zone_removed"];
+    /// Queries the zone's name servers and its delegation, as a certificate authority would.
+    ZoneCheckGet { t }: GET(Live) "/tenants/{t}/zone/check" Requires(NetworkRead, Tenant), () => OK ZoneCheck [query: query::ZONE_CHECK];
 }

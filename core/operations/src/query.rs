@@ -323,3 +323,8 @@ pub(crate) const PROOF: &[Parameter] = &[
     seq("seq", "The event whose inclusion is proved."),
     seq("since", "The earlier tree size whose consistency is proved."),
 ];
+
+pub const ZONE_CHECK: &[Parameter] = &[text(
+    "resolver",
+    "The IP address of a recursive resolver to query instead of the controller's own. It needs the role superadmin.",
+)];

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  any cluster member  its own listener and peer addresses, presence and API key uses; its machines' endpoints
-//!  a voter             also: commands of users, API keys and vrouters; registration, join, rebuild; the address of a moved member
+//!  a voter             also: commands of users, API keys and vrouters; registration, challenges, join, rebuild; the address of a moved member
 //!  never forwarded     bootstrap, the log's own events, expiry of another member's sessions: the leader creates them
 //! ```
 //! A voter is trusted: it holds the session signing keys, so it could authenticate anyone. A
@@ -35,6 +35,8 @@ pub(crate) enum TrustedSender {
     Token,
     /// Any cluster member on behalf of a machine, or a voter on behalf of a user.
     MachineOrUser,
+    /// A voter, on behalf of a machine or an app.
+    Node,
     /// A voter, on behalf of a vrouter.
     VRouter,
 }
@@ -60,6 +62,7 @@ pub(crate) fn check(
             Actor::User(..) | Actor::ApiKey(..) => from.is_voter,
             Actor::System | Actor::Token(_) | Actor::VRouter(..) => false,
         },
+        TrustedSender::Node => from.is_voter && matches!(meta.actor, Actor::Node(..)),
         TrustedSender::VRouter => from.is_voter && matches!(meta.actor, Actor::VRouter(..)),
     };
     if is_allowed && (from.is_voter || is_minimal(meta)) { Ok(()) } else { Err(command) }
@@ -158,6 +161,10 @@ mod tests {
 
     fn endpoints() -> Command {
         Command::Node(NodeCommand::Endpoints { tenant: tenant(1), id: node(1), endpoints: vec![] })
+    }
+
+    fn challenge() -> Command {
+        crate::testing::dns::challenge([1; 32], "wiki.tls.example.net", 1)
     }
 
     fn offer() -> Command {
@@ -277,6 +284,8 @@ mod tests {
             crate::testing::dns::edit(1, "web", None),
             crate::testing::dns::domain(1, ".", "192.0.2.53"),
             crate::testing::dns::delete(1),
+            crate::testing::dns::set_zone(1, "tls.example.net"),
+            Command::Tenant(TenantCommand::RemoveZone { id: tenant }),
             Command::Rollout(RolloutCommand::Create {
                 tenant,
                 id: Default::default(),
@@ -371,7 +380,7 @@ mod tests {
         let [advertise, announce, report, used] = of(OWN + 1);
         // The commands, and their permitted actors from a non-voter and from a voter.
         type Row<'a> = (Vec<Command>, &'a [&'a Actor], &'a [&'a Actor]);
-        let table: [Row<'_>; 13] = [
+        let table: [Row<'_>; 14] = [
             (of(OWN).into(), &[&system], &[&system]),
             (vec![endpoints(), offer()], &[&machine], &[&machine, &user_actor, &script]),
             (vec![announce, login(1, "s", "ann", None)], &[], &[&system]),
@@ -379,6 +388,7 @@ mod tests {
             (vec![ca_learns(CaLearner::Node(node(1)))], &[], &[&system]),
             (joins().into(), &[], &[&system]),
             (vec![register()], &[], &[&token]),
+            (vec![challenge()], &[], &[&machine]),
             (user_commands(), &[], &[&user_actor, &script]),
             (vrouters().into(), &[], &[&vrouter]),
             (vec![advertise, report, used, expire(OWN), expire(OWN + 1), gateway_move()], &[], &[]),
@@ -421,6 +431,7 @@ mod tests {
             Rules::system(SystemFact::CheckpointOpened, [1; 16]).command,
             endpoints(),
             offer(),
+            challenge(),
             ca_learns(CaLearner::Node(node(1))),
             Command::Node(NodeCommand::Register(Box::new(machine(1)))),
             Command::Presence(PresenceCommand::Expire { member: MemberId(1) }),
@@ -465,6 +476,8 @@ mod tests {
         "1.0 tenant.create",
         "1.1 tenant.update",
         "1.2 tenant.delete",
+        "1.3 tenant.set_zone",
+        "1.4 tenant.remove_zone",
         "10.0 gateway.set",
         "10.1 gateway.key",
         "10.2 gateway.unset",
@@ -501,6 +514,7 @@ mod tests {
         "19.1 name.update_record",
         "19.2 name.create_domain",
         "19.4 name.delete",
+        "19.6 name.challenge",
         "2.0 cvlan.create",
         "2.1 cvlan.update",
         "2.2 cvlan.delete",

@@ -308,7 +308,11 @@ impl AffectsAccess for PresenceCommand {
 impl AffectsAccess for TenantCommand {
     fn access_effect(&self, _: &State) -> AccessEffect {
         match self {
-            Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => Unchanged,
+            Self::Create { .. }
+            | Self::Update { .. }
+            | Self::Delete { .. }
+            | Self::SetZone { .. }
+            | Self::RemoveZone { .. } => Unchanged,
         }
     }
 }
@@ -347,7 +351,8 @@ impl AffectsAccess for NameCommand {
             | Self::CreateDomain { .. }
             | Self::UpdateDomain { .. }
             | Self::Delete { .. }
-            | Self::Set { .. } => Unchanged,
+            | Self::Set { .. }
+            | Self::Challenge { .. } => Unchanged,
         }
     }
 }

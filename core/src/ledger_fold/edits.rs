@@ -300,7 +300,7 @@ impl Observer<'_> {
     /// Only the deletion of a name takes access away. Its entry counts only while the name does not exist.
     fn edit_name(&mut self, kind: &name_event::Kind) {
         let id = match kind {
-            name_event::Kind::Set(_) => return,
+            name_event::Kind::Set(_) | name_event::Kind::Challenged(_) => return,
             name_event::Kind::Deleted(e) => NameId::of(&e.name_id),
         };
         if let Some(name) = self.tenant.names.get(id) {

@@ -4,6 +4,7 @@ use crate::auth::access::{Permission, permit, tenant_unknown};
 use crate::auth::forward_policy::TrustedSender;
 use crate::crypto::cluster_key::{Secret, SecretOf, seal_check};
 use crate::crypto::seal::clear;
+use crate::dns::zone;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision, timestamp};
 use crate::id::{Key, KeyId, Seq, TenantId};
@@ -13,6 +14,7 @@ use crate::name::{name_check, plural, text_check};
 use crate::noun::Noun;
 use crate::rejection::Rejection;
 use crate::state::saved_row::{Rows, array, id, raw};
+use crate::state::zone::Zone;
 use crate::state::{State, TenantState};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -41,7 +43,18 @@ pub enum TenantCommand {
         name: Option<String>,
     },
     /// Deletes a tenant, with its flows and logins. Rejected while it has CVLANs or users.
-    Delete { id: TenantId },
+    Delete {
+        id: TenantId,
+    },
+    /// Sets the public DNS zone.
+    SetZone {
+        id: TenantId,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::ZoneSetRequest,
+    },
+    RemoveZone {
+        id: TenantId,
+    },
 }
 
 impl TenantState {
@@ -127,6 +140,19 @@ impl Noun for TenantCommand {
                 }
                 Ok(vec![fact(*id, Kind::Deleted(v1::TenantDeleted { tenant_id: id.to_string() }))])
             }
+            Self::SetZone { id, request } => {
+                let tenant = find(state, *id)?;
+                check_revision(meta, tenant.record.revision)?;
+                let set = zone::decide_set(state, tenant, request)?;
+                Ok(Vec::from_iter(set.map(|set| fact(*id, Kind::ZoneSet(set)))))
+            }
+            Self::RemoveZone { id } => {
+                let tenant = find(state, *id)?;
+                check_revision(meta, tenant.record.revision)?;
+                let name = tenant.zone.as_ref().ok_or_else(zone::zone_unknown)?.name.to_string();
+                let removed = v1::TenantZoneRemoved { tenant_id: id.to_string(), name };
+                Ok(vec![fact(*id, Kind::ZoneRemoved(removed))])
+            }
         }
     }
 
@@ -135,6 +161,8 @@ impl Noun for TenantCommand {
             Self::Create { .. } => (TrustedSender::User, "tenant.create"),
             Self::Update { .. } => (TrustedSender::User, "tenant.update"),
             Self::Delete { .. } => (TrustedSender::User, "tenant.delete"),
+            Self::SetZone { .. } => (TrustedSender::User, "tenant.set_zone"),
+            Self::RemoveZone { .. } => (TrustedSender::User, "tenant.remove_zone"),
         }
     }
 
@@ -166,15 +194,22 @@ impl Noun for TenantCommand {
                 state.slugs.insert(slug, id);
             }
             Some(Kind::Updated(e)) => {
-                if let Some(tenant) = state.tenant_mut(TenantId::of(&e.tenant_id)) {
-                    if let Some(name) = &e.name {
-                        tenant.record.name = name.as_str().into();
-                    }
-                    tenant.record.updated_ms = stamp.time_ms;
-                    tenant.record.revision = stamp.seq;
+                if let Some(record) = revise(state, stamp, &e.tenant_id)
+                    && let Some(name) = &e.name
+                {
+                    record.name = name.as_str().into();
                 }
             }
+            Some(Kind::ZoneSet(e)) => {
+                zone::apply_set(state, stamp, e);
+                revise(state, stamp, &e.tenant_id);
+            }
+            Some(Kind::ZoneRemoved(e)) => {
+                zone::replace(state, TenantId::of(&e.tenant_id), None);
+                revise(state, stamp, &e.tenant_id);
+            }
             Some(Kind::Deleted(e)) => {
+                zone::replace(state, TenantId::of(&e.tenant_id), None);
                 if let Some(tenant) = state.tenants.remove(&TenantId::of(&e.tenant_id)) {
                     state.slugs.remove(&tenant.record.slug);
                     state.erase_tenant(tenant.record.id);
@@ -189,6 +224,8 @@ impl Noun for TenantCommand {
             Some(Kind::Created(e)) => &e.tenant_id,
             Some(Kind::Updated(e)) => &e.tenant_id,
             Some(Kind::Deleted(e)) => &e.tenant_id,
+            Some(Kind::ZoneSet(e)) => &e.tenant_id,
+            Some(Kind::ZoneRemoved(e)) => &e.tenant_id,
             None => return Vec::new(),
         };
         vec![Key::Tenant(TenantId::of(id))]
@@ -199,6 +236,10 @@ impl Noun for TenantCommand {
             Some(Kind::Deleted(_)) => {
                 Effects::FINAL.without_rollback("a rollback cannot restore a deleted tenant")
             }
+            // Another zone takes away the certificates of the former one.
+            Some(Kind::ZoneSet(_) | Kind::ZoneRemoved(_)) => {
+                Effects::FINAL.without_rollback("a rollback does not change a tenant's zone")
+            }
             Some(Kind::Created(_) | Kind::Updated(_)) | None => Effects::NONE,
         }
     }
@@ -206,7 +247,10 @@ impl Noun for TenantCommand {
     fn updated_tenant(&self) -> Option<TenantId> {
         match self {
             Self::Update { id: tenant, .. } => Some(*tenant),
-            Self::Create { .. } | Self::Delete { .. } => None,
+            Self::Create { .. }
+            | Self::Delete { .. }
+            | Self::SetZone { .. }
+            | Self::RemoveZone { .. } => None,
         }
     }
 
@@ -239,7 +283,8 @@ impl Noun for TenantCommand {
                 clear(&mut c.signing_seed);
                 true
             }
-            Some(Kind::Updated(_) | Kind::Deleted(_)) | None => false,
+            Some(Kind::Updated(_) | Kind::Deleted(_) | Kind::ZoneSet(_) | Kind::ZoneRemoved(_))
+            | None => false,
         }
     }
 
@@ -269,6 +314,7 @@ impl Noun for TenantCommand {
         let mut tenant = TenantState::new(record);
         tenant.events = r.events;
         state.tenants.insert(id, Arc::new(tenant));
+        zone::replace(state, id, r.zone.map(Zone::from_row).transpose()?);
         Ok(())
     }
 }
@@ -289,7 +335,16 @@ fn tenant_row(t: &TenantState) -> v1::SavedTenant {
         updated_ms: r.updated_ms,
         revision: r.revision.0,
         events: t.events,
+        zone: t.zone.as_deref().map(Zone::to_row),
     }
+}
+
+/// Gives the tenant a new revision, and returns its record.
+fn revise<'s>(state: &'s mut State, stamp: Stamp, id: &str) -> Option<&'s mut Tenant> {
+    let record = &mut state.tenant_mut(TenantId::of(id))?.record;
+    record.updated_ms = stamp.time_ms;
+    record.revision = stamp.seq;
+    Some(record)
 }
 
 /// Validates the display name, which defaults to the slug. A whitespace-only name would look empty.

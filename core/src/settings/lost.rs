@@ -1,7 +1,7 @@
 //! Finds the events after a backup whose loss gives access. It compares states, so it needs no list of events.
 
 use crate::event::tenant_of;
-use crate::id::{Key, TenantId, TokenId};
+use crate::id::{Key, NameId, TenantId, TokenId};
 use crate::nouns;
 use crate::settings::diff::{diff, diff_events};
 use crate::settings::fields::ResourceKind;
@@ -30,7 +30,10 @@ impl LostRestrictions {
             let items = diff(newest, backup, id);
             let outlook = Outlook::new(lookup, &items);
             for item in &items {
-                let parts = outlook.grants_of(item).parts;
+                let mut parts = outlook.grants_of(item).parts;
+                if parts.is_empty() && entitles_again(newest, backup, id, item) {
+                    parts.extend([Part::Field("to".to_owned())]);
+                }
                 let Some(kind) = ResourceKind::parse(&item.kind).filter(|_| !parts.is_empty())
                 else {
                     continue;
@@ -82,6 +85,17 @@ impl LostRestrictions {
     pub fn events(&self) -> BTreeSet<u64> {
         self.writers.values().flat_map(|parts| parts.values().flatten().copied()).collect()
     }
+}
+
+/// Returns true if the backup's record gives certificates to a node that has lost them since. Files and reverts show that in
+/// their plans instead.
+fn entitles_again(newest: &State, backup: &State, tenant: TenantId, item: &ResourceChange) -> bool {
+    let records = [newest, backup].map(|state| {
+        let tenant = state.tenants.get(&tenant)?;
+        Some((tenant, tenant.names.get(NameId::of(&item.id))?))
+    });
+    let [Some((_, current)), Some((restored, record))] = records else { return false };
+    restored.entitled_nodes(record).any(|node| !current.data.nodes().contains(&node.id))
 }
 
 /// The backup's tokens that a lost or disabled node used after it. The restored token would admit that machine again.

@@ -10,6 +10,7 @@
 //!       │                        ├ routes ─► Route
 //!       │                        ├ sites ─► Site
 //!       │                        ├ names ─► NameEntry
+//!       │                        ├ zone ─► Zone
 //!       │                        └ policy ─► Policy
 //!       ├ users, providers, webhooks, erasures
 //!       ├ members
@@ -43,6 +44,7 @@ pub(crate) mod ssh;
 pub(crate) mod system;
 pub(crate) mod totp;
 pub(crate) mod webhook;
+pub mod zone;
 
 use crate::flows::FlowLogs;
 use crate::id::{
@@ -68,6 +70,7 @@ use crate::state::rollout::Rollout;
 use crate::state::shared_index::SharedIndex;
 use crate::state::site::Site;
 use crate::state::webhook::Webhook;
+use crate::state::zone::Zone;
 use cvlan_proto::v1::{TokenLifecycle, TokenOwner};
 use imbl::{OrdMap, OrdSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -110,6 +113,8 @@ pub struct State {
     pub used_keys: UsedKeys,
     /// slug → tenant.
     pub slugs: OrdMap<Arc<str>, TenantId>,
+    /// Public DNS zone → tenant.
+    pub zones: OrdMap<Arc<str>, TenantId>,
     /// (tenant or nil, login name) → user.
     pub user_names: OrdMap<(TenantId, Arc<str>), UserId>,
     /// WireGuard keys are unique in the whole cluster.
@@ -177,6 +182,8 @@ pub struct TenantState {
     pub sites: OrdMap<SiteId, Arc<Site>>,
     /// Custom DNS records and split DNS domains.
     pub names: NameTable,
+    /// The public DNS zone in which its records entitle their targets to certificates.
+    pub zone: Option<Arc<Zone>>,
     /// The current and former exit nodes whose agents answer DNS queries. Each has an entry in `presence`.
     pub dns_exits: OrdSet<NodeId>,
     /// What machines and apps have reported about SSH. Each has an entry in `presence`.
@@ -222,6 +229,7 @@ impl TenantState {
             routes_revision: Seq(0),
             sites: OrdMap::new(),
             names: NameTable::default(),
+            zone: None,
             dns_exits: OrdSet::new(),
             ssh_records: OrdMap::new(),
             policy: None,

@@ -106,8 +106,8 @@ impl NameEntry {
         (self.row_revision, self.cvlan, self.id)
     }
 
-    fn key(&self) -> (CvlanId, NameKind, DnsName) {
-        (self.cvlan, self.kind(), self.name.clone())
+    fn key(&self) -> (NameKind, DnsName, CvlanId) {
+        (self.kind(), self.name.clone(), self.cvlan)
     }
 }
 
@@ -117,7 +117,7 @@ pub(crate) type NameRow = (Seq, CvlanId, NameId);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NameTable {
     entries: OrdMap<NameId, Arc<NameEntry>>,
-    by_name: OrdMap<(CvlanId, NameKind, DnsName), NameId>,
+    by_name: OrdMap<(NameKind, DnsName, CvlanId), NameId>,
     by_target: OrdSet<(NodeId, NameId)>,
     changes: OrdSet<NameRow>,
     /// A restored entry keeps its tombstone.
@@ -155,7 +155,15 @@ impl NameTable {
     }
 
     pub fn find(&self, cvlan: CvlanId, kind: NameKind, name: &DnsName) -> Option<&Arc<NameEntry>> {
-        self.get(*self.by_name.get(&(cvlan, kind, name.clone()))?)
+        self.get(*self.by_name.get(&(kind, name.clone(), cvlan))?)
+    }
+
+    /// The records of this name in all CVLANs.
+    pub(crate) fn records_named(&self, name: DnsName) -> impl Iterator<Item = &Arc<NameEntry>> {
+        let rows = self.by_name.range((NameKind::Record, name.clone(), CvlanId::default())..);
+        let rows = rows
+            .take_while(move |((kind, found, _), _)| *kind == NameKind::Record && *found == name);
+        rows.filter_map(|(_, id)| self.get(*id))
     }
 
     /// The records that have this node as a target.

@@ -455,13 +455,16 @@ pub fn scopes(state: &State, event: &v1::Event) -> impl Iterator<Item = (TenantI
     scopes.map(move |cvlan| (tenant, cvlan))
 }
 
-/// The CVLANs in which this event changes a DNS record, a domain or an exit node's DNS service.
+/// The CVLANs in which this event changes a DNS record, a domain, an exit node's DNS service, or the apps' certificate names.
 fn scopes_with_names(tenant: &TenantState, event: &v1::Event) -> Vec<CvlanId> {
     if let Some(Body::Presence(v1::PresenceEvent {
         kind: Some(presence_event::Kind::DnsChanged(e)),
     })) = &event.body
     {
         return Vec::from_iter(tenant.nodes.get(&NodeId::of(&e.node_id)).map(|node| node.cvlan));
+    }
+    if matches!(nouns::kind_of(event), ("tenant", "zone_set" | "zone_removed")) {
+        return tenant.app_cvlans.iter().copied().collect();
     }
     tenant.names.changed_at(Seq(event.seq)).collect()
 }

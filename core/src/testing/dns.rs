@@ -4,9 +4,10 @@ use crate::Command;
 use crate::cvlan::CvlanCommand;
 use crate::dns::NameCommand;
 use crate::id::MemberId;
-use crate::id::NameId;
+use crate::id::{NameId, WgKey};
 use crate::node::NodeCommand;
 use crate::system::SystemCommand;
+use crate::tenant::TenantCommand;
 use crate::testing::{World, cvlan, cvlan_create, given, machine, node, node_create, tenant};
 use cvlan_proto::v1;
 use uuid::Uuid;
@@ -39,6 +40,23 @@ pub fn edit(n: u128, to: &str, description: Option<&str>) -> Command {
 
 pub fn delete(n: u128) -> Command {
     Command::Name(NameCommand::Delete { tenant: tenant(1), id: name_id(n) })
+}
+
+pub fn set_zone(t: u128, name: &str) -> Command {
+    let request =
+        v1::ZoneSetRequest { name: name.to_owned(), name_servers: words("ns.example.org") };
+    Command::Tenant(TenantCommand::SetZone { id: tenant(t), request })
+}
+
+/// A valid value of a challenge.
+pub fn digest(n: u64) -> String {
+    format!("{n:_>43}")
+}
+
+pub fn challenge(node_key: WgKey, name: &str, value: u64) -> Command {
+    let name = format!("_acme-challenge.{name}");
+    let request = v1::AcmeChallengeRequest { name, value: digest(value) };
+    Command::Name(NameCommand::Challenge { node_key, request })
 }
 
 pub fn rename_cvlan(name: &str) -> Command {

@@ -32,6 +32,7 @@ pub(crate) fn dns_config(
         domains: vec![zone(cvlan)],
         routes: zones.map(|zone| (zone, Vec::new())).into(),
         fallback_resolvers: exit_resolvers(view, exit_node),
+        cert_domains: view.tenant.app_certificate_names(&view.node),
         ..DnsConfig::default()
     };
 
@@ -39,9 +40,11 @@ pub(crate) fn dns_config(
     entries(NameKind::Domain).for_each(|domain| add_domain(&mut config, view, domain));
     entries(NameKind::Record).for_each(|record| add_record(&mut config, view, record));
 
-    for device in devices {
-        let record = |value| DnsRecord { name: dns_name(cvlan, device), value };
-        config.extra_records.extend(addresses(&view.tenant, device).map(record));
+    // An app derives no name for devices. It derives only the public name for itself, if it has one.
+    let renamed = view.tenant.app_public_name(&view.node).map(|_| &view.node);
+    for node in devices.iter().chain(renamed) {
+        let record = |value| DnsRecord { name: dns_name(cvlan, node), value };
+        config.extra_records.extend(addresses(&view.tenant, node).map(record));
     }
     config
 }

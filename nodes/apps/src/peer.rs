@@ -43,6 +43,8 @@ const ATTRIBUTES: [(&str, Option<&[bool]>); 5] = [
     ("disable-captive-portal-detection", None),
 ];
 const TAILDROP: &str = "https://tailscale.com/cap/file-sharing";
+/// Enables HTTPS in `tailscale serve`.
+const HTTPS: &str = "https";
 
 pub(crate) fn zone(cvlan: &Cvlan) -> String {
     format!("{}.{DOMAIN}", cvlan.name)
@@ -156,9 +158,12 @@ pub(crate) fn own_entry(
     let expires_ms =
         is_expired.then_some(EXPIRED_MS).or(node.details.authorization().key_expires_ms);
     let taildrop = (cvlan.taildrop && node.is_personal()).then_some((TAILDROP, None));
-    let attributes = ATTRIBUTES.into_iter().chain(taildrop);
+    let public_name = tenant.app_public_name(node);
+    let https = public_name.is_some().then_some((HTTPS, None));
+    let attributes = ATTRIBUTES.into_iter().chain(taildrop).chain(https);
 
     response::Node {
+        name: public_name.map_or_else(|| dns_name(cvlan, node), |name| format!("{name}.")),
         key_expiry: expires_ms.map(time_text),
         machine_authorized: is_expired || node.status == Status::Active,
         cap_map: attributes.collect(),

@@ -63,6 +63,25 @@ pub struct MapRequest {
     pub hostinfo: Option<Hostinfo>,
 }
 
+/// The body of `POST /machine/set-dns`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct SetDnsRequest {
+    pub node_key: NodeKey,
+    pub name: String,
+    pub r#type: String,
+    pub value: String,
+}
+
+/// The body of `POST /machine/feature/query`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct QueryFeatureRequest {
+    pub node_key: NodeKey,
+    /// `serve` or `funnel`.
+    pub feature: String,
+}
+
 /// What an app reports about its host.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

@@ -253,6 +253,9 @@ pub struct DnsConfig {
     pub proxied: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub extra_records: Vec<DnsRecord>,
+    /// The names for which the app may order certificates.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cert_domains: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]

@@ -302,7 +302,13 @@ impl MapSession {
         }
 
         let exit_node = sources.statuses.get(view.node.id).and_then(|status| status.exit_node);
-        if replace(&mut self.exit_node, exit_node) != exit_node || update.is_some() {
+        // The maps of agents have no public zone, so its change is no update.
+        let has_other_zone =
+            self.view.as_ref().is_some_and(|before| public_zone(before) != public_zone(&view));
+        if replace(&mut self.exit_node, exit_node) != exit_node
+            || update.is_some()
+            || has_other_zone
+        {
             response.dns_config = self.dns.if_changed(dns_config(&view, &self.devices, exit_node));
         }
 
@@ -453,6 +459,10 @@ impl MapSession {
         }
         encode_peer(&peer)
     }
+}
+
+fn public_zone(view: &NodeView) -> Option<&str> {
+    view.tenant.zone.as_ref().map(|zone| &*zone.name)
 }
 
 /// Apps see their peers' tags, which the maps of agents omit.

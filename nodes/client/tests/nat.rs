@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod apps;
+mod certificates;
 mod clones;
 mod connect_proxy;
 mod dns_capture;

@@ -6,6 +6,7 @@ use crate::api::path::{Query, WithParameter, segment};
 use crate::api::resource::{Resource, resource};
 use crate::api::target::{DeleteArgs, Target};
 use crate::commands::consequences::Consequences;
+use crate::commands::dns::zone;
 use crate::failure::Failure;
 use crate::output::noun::{Noun, columns};
 use crate::output::print::{is_interactive, print_message};
@@ -39,6 +40,9 @@ pub enum Verb {
     },
     /// Delete a tenant that has no CVLANs and no users; this erases its flows and logins
     Delete(DeleteArgs),
+    /// Manage the public DNS zone in which a tenant's nodes obtain HTTPS certificates
+    #[command(subcommand)]
+    Zone(zone::Verb),
 }
 
 /// Flags common to all list commands.
@@ -118,9 +122,12 @@ impl Client {
 impl Verb {
     pub async fn run(self, global: &Global) -> Result<(), Failure> {
         // Validate --columns before making any change.
-        NOUN.selected_columns(global)?;
+        if !matches!(self, Self::Zone(_)) {
+            NOUN.selected_columns(global)?;
+        }
         let client = &mut Client::open(global)?;
         match self {
+            Self::Zone(verb) => verb.run(client, global).await,
             Self::Create { slug, display_name } => {
                 let request = TenantCreateRequest { slug, name: display_name.unwrap_or_default() };
                 NOUN.row(global, &client.call(TenantCreate, &request).await?)

@@ -23,6 +23,18 @@ pub(super) fn tenant(kind: &tenant_event::Kind) -> Rendered {
             sentence!(Change, subject(&e.tenant_id), " ", clauses([name]))
         }
         Kind::Deleted(e) => sentence!(Remove, subject(&e.tenant_id), " deleted"),
+        Kind::ZoneSet(e) => {
+            let zone = format!(
+                " has the public DNS zone {}, served by {}",
+                e.name,
+                e.name_servers.join(", ")
+            );
+            sentence!(Change, subject(&e.tenant_id), zone)
+        }
+        Kind::ZoneRemoved(e) => {
+            let zone = format!(" no longer has the public DNS zone {}", e.name);
+            sentence!(Remove, subject(&e.tenant_id), zone)
+        }
     }
 }
 

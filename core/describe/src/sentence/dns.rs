@@ -30,5 +30,15 @@ pub(super) fn name(kind: &Kind) -> Rendered {
         Kind::Deleted(e) => {
             sentence!(Remove, subject(&e.name_id, &e.name, e.domain, &e.cvlan_id), " deleted")
         }
+        Kind::Challenged(e) => {
+            let record = named("name", &e.name_id, &e.name);
+            sentence!(
+                Quiet,
+                "node ",
+                resource("node", &e.node_id),
+                " published a certificate challenge for ",
+                record
+            )
+        }
     }
 }

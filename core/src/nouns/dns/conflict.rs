@@ -76,6 +76,11 @@ fn host_of(url: &str) -> Option<String> {
     Some(host.trim_end_matches('.').to_ascii_lowercase())
 }
 
+pub(super) fn controller_hosts(state: &State) -> Vec<String> {
+    let urls = [state.node_urls(), state.api_urls()].concat();
+    urls.iter().filter_map(|url| host_of(url)).collect()
+}
+
 /// Agents resolve these names locally, but a browser or `cvlanctl` behind a gateway would be redirected.
 fn check_no_controller(
     state: &State,
@@ -90,9 +95,10 @@ fn check_no_controller(
     let covers = |form: &String, host: &String| {
         form.strip_prefix('*').map_or(form == host, |parent| host.ends_with(parent))
     };
-    let urls = [state.node_urls(), state.api_urls()].concat();
-    let mut hosts = urls.iter().filter_map(|url| host_of(url));
-    match hosts.find(|host| forms.iter().any(|form| covers(form, host))) {
+    match controller_hosts(state)
+        .into_iter()
+        .find(|host| forms.iter().any(|form| covers(form, host)))
+    {
         Some(host) => Err(reserved(format!(
             "{:?} in CVLAN {cvlan} would redirect {host}, the name of a controller; choose another name",
             name.labels()

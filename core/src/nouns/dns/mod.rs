@@ -3,12 +3,17 @@
 //! ```text
 //! CreateRecord, UpdateRecord, CreateDomain, UpdateDomain, Set ─► Decision::set ─► NameSet
 //! Delete ─► NameDeleted
+//! Challenge ─► challenge::decide ─► NameChallenged
 //! ```
 //! The role `member` manages records in the CVLAN's own zone. Any other name redirects the internet traffic of every
 //! machine, so it needs `tenantadmin`. Deleting a CVLAN deletes its entries without separate events.
 
+pub mod challenge;
+#[cfg(test)]
+mod challenge_tests;
 mod conflict;
 mod data;
+mod entitlement;
 pub(crate) mod permission;
 #[cfg(feature = "test-support")]
 pub(crate) mod random;
@@ -17,6 +22,7 @@ mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
+pub mod zone;
 
 pub use crate::state::name_table::{DnsName, NameData, NameEntry, NameKind, NameTable};
 pub use data::{SERVERS_MAX, TARGETS_MAX, parse_servers};
@@ -29,7 +35,7 @@ use crate::crypto::cluster_key::Secret;
 use crate::cvlan::cvlan_unknown;
 use crate::effects::{Effects, EventOrigin};
 use crate::event::{Fact, Stamp, check_revision};
-use crate::id::{CvlanId, Key, NameId, NodeId, Seq, TenantId};
+use crate::id::{CvlanId, Key, NameId, NodeId, Seq, TenantId, WgKey};
 use crate::machine::{Context, Unreadable};
 use crate::meta::Meta;
 use crate::name::description_check;
@@ -85,6 +91,13 @@ pub enum NameCommand {
         name: DnsName,
         data: NameData,
         description: String,
+    },
+    /// Publishes an ACME challenge of the node that is the command's actor.
+    Challenge {
+        /// The node's key when a controller authenticated it. That controller may not yet know of a replacement.
+        node_key: WgKey,
+        #[serde(with = "crate::proto_serde")]
+        request: v1::AcmeChallengeRequest,
     },
 }
 
@@ -185,6 +198,22 @@ impl Decision<'_> {
         }))))
     }
 
+    fn create_record(&self, request: &v1::DnsNameCreateRequest) -> Result<Option<Kind>, Rejection> {
+        let cvlan = self.cvlan_for_new(&request.cvlan)?;
+        let name = DnsName::parse_record(&request.name, self.tenant, &cvlan.record)?;
+        let data = parse_targets(self.state, self.tenant, cvlan, &request.to)?;
+        self.set(cvlan, &name, &data, &request.description)
+    }
+
+    fn create_domain(
+        &self,
+        request: &v1::DnsDomainCreateRequest,
+    ) -> Result<Option<Kind>, Rejection> {
+        let cvlan = self.cvlan_for_new(&request.cvlan)?;
+        let name = DnsName::parse_domain(&request.name, self.tenant, &cvlan.record)?;
+        self.set(cvlan, &name, &parse_servers(&request.servers)?, &request.description)
+    }
+
     /// `texts` are the new targets or servers; empty = unchanged.
     fn update(
         &self,
@@ -214,6 +243,10 @@ impl Decision<'_> {
             domain: entry.kind() == NameKind::Domain,
         })))
     }
+}
+
+fn fact(tenant: TenantId, kind: Kind) -> Fact {
+    Fact { tenant, body: Body::Name(v1::NameEvent { kind: Some(kind) }) }
 }
 
 fn id_in_use() -> Rejection {
@@ -256,40 +289,47 @@ impl Noun for NameCommand {
     type Row = v1::SavedName;
 
     fn decide(&self, state: &State, ctx: &Context, meta: &Meta) -> Result<Vec<Fact>, Rejection> {
-        let (Self::CreateRecord { tenant: tenant_id, id, .. }
-        | Self::UpdateRecord { tenant: tenant_id, id, .. }
-        | Self::CreateDomain { tenant: tenant_id, id, .. }
-        | Self::UpdateDomain { tenant: tenant_id, id, .. }
-        | Self::Delete { tenant: tenant_id, id }
-        | Self::Set { tenant: tenant_id, id, .. }) = self;
-        permit(state, &meta.actor, Permission::NetworkWrite, *tenant_id)?;
-        let tenant = state.tenants.get(tenant_id).ok_or_else(tenant_unknown)?;
-        let decision = Decision { state, tenant, meta, now_ms: ctx.present_ms(), id: *id };
-        let kind = match self {
-            Self::CreateRecord { request, .. } => {
-                let cvlan = decision.cvlan_for_new(&request.cvlan)?;
-                let name = DnsName::parse_record(&request.name, tenant, &cvlan.record)?;
-                let data = parse_targets(state, tenant, cvlan, &request.to)?;
-                decision.set(cvlan, &name, &data, &request.description)
+        let decision = |tenant: &TenantId, id: &NameId| {
+            permit(state, &meta.actor, Permission::NetworkWrite, *tenant)?;
+            let tenant = state.tenants.get(tenant).ok_or_else(tenant_unknown)?;
+            Ok::<_, Rejection>(Decision { state, tenant, meta, now_ms: ctx.present_ms(), id: *id })
+        };
+        let (tenant, kind) = match self {
+            Self::CreateRecord { tenant, id, request } => {
+                (tenant, decision(tenant, id)?.create_record(request)?)
             }
-            Self::CreateDomain { request, .. } => {
-                let cvlan = decision.cvlan_for_new(&request.cvlan)?;
-                let name = DnsName::parse_domain(&request.name, tenant, &cvlan.record)?;
-                decision.set(cvlan, &name, &parse_servers(&request.servers)?, &request.description)
+            Self::CreateDomain { tenant, id, request } => {
+                (tenant, decision(tenant, id)?.create_domain(request)?)
             }
-            Self::UpdateRecord { request, .. } => {
-                decision.update(NameKind::Record, &request.to, request.description.as_deref())
+            Self::UpdateRecord { tenant, id, request } => {
+                let description = request.description.as_deref();
+                (tenant, decision(tenant, id)?.update(NameKind::Record, &request.to, description)?)
             }
-            Self::UpdateDomain { request, .. } => {
-                decision.update(NameKind::Domain, &request.servers, request.description.as_deref())
+            Self::UpdateDomain { tenant, id, request } => {
+                let description = request.description.as_deref();
+                (
+                    tenant,
+                    decision(tenant, id)?.update(
+                        NameKind::Domain,
+                        &request.servers,
+                        description,
+                    )?,
+                )
             }
-            Self::Delete { .. } => decision.delete(),
-            Self::Set { cvlan, name, data, description, .. } => {
-                decision.set(decision.cvlan(*cvlan)?, name, data, description)
+            Self::Delete { tenant, id } => (tenant, decision(tenant, id)?.delete()?),
+            Self::Set { tenant, id, cvlan, name, data, description } => {
+                let decision = decision(tenant, id)?;
+                (tenant, decision.set(decision.cvlan(*cvlan)?, name, data, description)?)
             }
-        }?;
-        let body = kind.map(|kind| Body::Name(v1::NameEvent { kind: Some(kind) }));
-        Ok(body.map(|body| Fact { tenant: *tenant_id, body }).into_iter().collect())
+            Self::Challenge { node_key, request } => {
+                let decided =
+                    challenge::decide(state, &meta.actor, node_key, ctx.time_ms, request)?;
+                return Ok(Vec::from_iter(
+                    decided.map(|(tenant, e)| fact(tenant, Kind::Challenged(e))),
+                ));
+            }
+        };
+        Ok(Vec::from_iter(kind.map(|kind| fact(*tenant, kind))))
     }
 
     fn forward_policy(&self) -> (TrustedSender, &'static str) {
@@ -300,6 +340,7 @@ impl Noun for NameCommand {
             Self::UpdateDomain { .. } => "name.update_domain",
             Self::Delete { .. } => "name.delete",
             Self::Set { .. } => "name.set",
+            Self::Challenge { .. } => return (TrustedSender::Node, "name.challenge"),
         };
         (TrustedSender::User, name)
     }
@@ -309,20 +350,24 @@ impl Noun for NameCommand {
         match &event.kind {
             Some(Kind::Set(e)) => apply_set(tenant, stamp, e),
             Some(Kind::Deleted(e)) => tenant.names.remove(NameId::of(&e.name_id), stamp.seq),
+            Some(Kind::Challenged(e)) => challenge::apply(tenant, stamp, e),
             None => {}
         }
     }
 
     fn follow(state: &mut State, tenant: TenantId, event: &Event) {
-        if let Some(tenant) = state.tenant_mut(tenant).filter(|tenant| !tenant.names.is_empty()) {
+        let Some(tenant) = state.tenant_mut(tenant) else { return };
+        if !tenant.names.is_empty() {
             targets::follow(tenant, event);
         }
+        challenge::follow(tenant, event);
     }
 
     fn touched(tenant: TenantId, event: &v1::NameEvent) -> Vec<Key> {
         let id = match &event.kind {
             Some(Kind::Set(e)) => &e.name_id,
             Some(Kind::Deleted(e)) => &e.name_id,
+            Some(Kind::Challenged(e)) => &e.name_id,
             None => return Vec::new(),
         };
         vec![Key::Name(tenant, NameId::of(id))]
@@ -330,7 +375,7 @@ impl Noun for NameCommand {
 
     fn effects(_: EventOrigin, event: &v1::NameEvent) -> Effects {
         match &event.kind {
-            Some(Kind::Set(_) | Kind::Deleted(_)) | None => Effects::NONE,
+            Some(Kind::Set(_) | Kind::Deleted(_) | Kind::Challenged(_)) | None => Effects::NONE,
         }
     }
 
@@ -340,7 +385,8 @@ impl Noun for NameCommand {
             Self::CreateRecord { .. }
             | Self::CreateDomain { .. }
             | Self::Set { .. }
-            | Self::Delete { .. } => None,
+            | Self::Delete { .. }
+            | Self::Challenge { .. } => None,
         }
     }
 

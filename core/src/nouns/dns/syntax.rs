@@ -109,6 +109,21 @@ fn absolute(text: &str, name: String, kind: NameKind) -> Result<DnsName, Rejecti
     }
 }
 
+/// Parses a fully qualified host name.
+pub(super) fn parse_host(text: &str) -> Result<String, Rejection> {
+    if text.parse::<std::net::IpAddr>().is_ok() {
+        return Err(invalid(text, "it is an IP address; use a host name"));
+    }
+    if text.contains('*') {
+        return Err(invalid(text, "it must not be a wildcard"));
+    }
+    if !text.trim_end_matches('.').contains('.') {
+        return Err(invalid(text, "it needs its domain, as in NAME.example.net"));
+    }
+    let name = absolute(text, normalize(text, NameKind::Record)?, NameKind::Record)?;
+    Ok(name.labels().to_owned())
+}
+
 impl DnsName {
     /// Parses a record's name. `label` and `*.label` are relative, unless they end with a dot.
     pub fn parse_record(

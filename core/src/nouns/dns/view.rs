@@ -110,6 +110,7 @@ impl NameEntry {
             updated_at: Some(timestamp(self.updated_ms)),
             revision: self.revision.0,
             warning: translated.or(warning),
+            certificates: self.certificates(tenant),
         }
     }
 
@@ -127,7 +128,8 @@ impl NameEntry {
             domains.map(|it| it.name.absolute(cvlan)).chain([format!("{}.{DOMAIN}", cvlan.name)]);
         let is_routed = routed
             .any(|domain| domain == "." || domain == name || name.ends_with(&format!(".{domain}")));
-        (!is_routed).then(|| {
+        // The public zone has no other names to hide.
+        (!is_routed && tenant.certificate_name(self).is_none()).then(|| {
             format!(
                 "on apps, this record hides all names below {name}, and its other record types; to keep them, run \
                  `cvlanctl domain add {name} --servers ADDRESS`"

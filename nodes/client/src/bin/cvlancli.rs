@@ -9,8 +9,8 @@ use cvlan_client::ctrl::{self, status::DaemonLocation};
 use cvlan_client::tool::service::{self, ServiceStep};
 use cvlan_client::tool::ssh::{self, SshCommand};
 use cvlan_client::tool::{
-    Format, confirm, debug, down, exit, join, lock, nc, netcheck, peers, ping, set, settings,
-    status, update, whois,
+    Format, acme_hook, confirm, debug, down, exit, join, lock, nc, netcheck, peers, ping, set,
+    settings, status, update, whois,
 };
 use std::io::Write;
 use std::path::PathBuf;
@@ -87,7 +87,7 @@ Exits with 1 if the machine's key has expired, its approval is pending, or its o
     #[command(after_help = "\
 PATH is
   direct     packets go straight to the machine
-  relayed    packets go through a controller, which cannot read them
+  relayed    packets go through the relay under ENDPOINT, which cannot read them
   unreached  the machine is online but does not respond
   away       the machine does not respond and is probably switched off")]
     Peers {
@@ -206,6 +206,8 @@ A locked machine takes no names and no packages from a controller. Access rules 
 The commands only edit /etc/cvlan-lock/lock. A damaged file admits no peer; correct or delete it from the console."
     )]
     Lock(lock::LockCommand),
+    /// Publish the DNS challenge of certbot or lego, for an HTTPS certificate
+    AcmeHook(acme_hook::AcmeHook),
     /// Show the settings that cvlan-ctrl and cvland run with
     Config,
     /// Install the version that the controller has, and roll back if the health check fails
@@ -311,6 +313,7 @@ async fn run(cli: Cli) -> Result<bool> {
         Command::Set(flags) => set::run(&daemon, flags, output).await?,
         Command::Ssh(command) => return ssh::run(&daemon, command, output).await,
         Command::Lock(command) => return lock::run(&daemon, command, output).await,
+        Command::AcmeHook(hook) => acme_hook::run(&daemon, &hook).await?,
         Command::Config => settings::show(&daemon, output).await?,
         Command::Update { asked: true, .. } => update::run_requested(&daemon).await?,
         Command::Update { package, .. } => return update::run(&daemon, package.as_deref()).await,

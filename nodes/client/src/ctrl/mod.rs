@@ -9,6 +9,7 @@
 //! borrowed across an await.
 
 mod abandoned_blocks;
+pub(crate) mod acme_challenge;
 pub(crate) mod controller_udp;
 mod controllers;
 mod cvland_client;
@@ -75,6 +76,8 @@ pub enum CtrlRequest {
     Host(HostRequest),
     /// Returns the resulting [`CtrlPreferences`].
     Set(CtrlChange),
+    /// Returns the outcome of one attempt.
+    AcmeChallenge(acme_challenge::ChallengeAttempt),
 }
 
 /// State shared between the daemon's tasks.

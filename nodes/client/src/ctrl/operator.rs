@@ -84,6 +84,8 @@ fn is_permitted(request: &Request) -> bool {
             change.trusted_interfaces.is_none() && change.offered_routes_only.is_none()
         }
         Ok(CtrlRequest::Set(change)) => change.operator.is_none(),
-        Ok(CtrlRequest::Settings | CtrlRequest::Leave) | Err(_) => false,
+        Ok(CtrlRequest::Settings | CtrlRequest::Leave | CtrlRequest::AcmeChallenge(_)) | Err(_) => {
+            false
+        }
     }
 }

@@ -663,6 +663,15 @@ async fn handle_request(
                 .unwrap_or_else(|error| Reply::error(error.code(), error)),
             None => not_enrolled(),
         },
+        Ok(CtrlRequest::AcmeChallenge(attempt)) => match sources {
+            Some(StatusSources { shared, controller }) => {
+                match super::acme_challenge::publish(shared, controller, attempt).await {
+                    Ok(outcome) => Reply::json_response(&outcome),
+                    Err(error) => Reply::error(error.code(), error),
+                }
+            }
+            None => not_enrolled(),
+        },
         Ok(CtrlRequest::Host(request)) => {
             match preferences::ask_cvland(&settings.cvland_socket, &request).await {
                 Ok(reply) => Reply::json_response(&reply),

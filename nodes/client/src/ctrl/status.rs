@@ -47,7 +47,7 @@ const SERVICE_SOCKET: &str = "/run/cvlan/ctrl.sock";
 #[error(
     "only root may do this; run the command with sudo. `sudo cvlancli set --operator USER` allows a user set, down, up and exit"
 )]
-struct NotPermitted;
+pub(crate) struct NotPermitted;
 
 fn is_denied(error: &StoreError) -> bool {
     matches!(error, StoreError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied)
@@ -540,6 +540,9 @@ impl DaemonLocation {
         };
         let limit = match question {
             CtrlRequest::Host(_) | CtrlRequest::Set(_) => RESPONSE_TIMEOUT + CHANGE_TIMEOUT,
+            CtrlRequest::AcmeChallenge(_) => {
+                RESPONSE_TIMEOUT + super::acme_challenge::ATTEMPT_TIMEOUT
+            }
             _ => RESPONSE_TIMEOUT,
         };
         match timeout(limit, request).await {

@@ -1,5 +1,6 @@
 //! The `cvlancli` commands, one per file. Data goes to stdout, everything else to stderr.
 
+pub mod acme_hook;
 pub mod debug;
 pub mod down;
 pub mod exit;

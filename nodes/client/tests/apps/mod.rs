@@ -30,7 +30,7 @@ impl<'a> Controller<'a> {
     }
 
     /// Creates a tenant with the CVLAN `office`, and returns a registration token for it.
-    fn create_app_tenant(&self, tenant: &str) -> String {
+    pub fn create_app_tenant(&self, tenant: &str) -> String {
         self.ctl(&format!("tenant create {tenant}"));
         self.ctl(&format!("-t {tenant} cvlan create office --apps --ipv4 100.64.0.0/24"));
         self.ctl(&format!(

@@ -7,7 +7,7 @@
 //! ```
 
 pub use crate::process::config_error::ConfigError;
-use crate::process::external_ca::{parse_acme, parse_step_ca};
+use crate::process::external_ca::{parse_acme, parse_dns_listen, parse_step_ca};
 use cvlan_admin::service::delivery::backup::Schedule;
 use cvlan_core::name::path_mistake;
 use cvlan_projections::PostgresUrl;
@@ -102,6 +102,9 @@ settings! {
     /// Address on which to serve ACME challenges, over plain HTTP [default with --acme-domain:
     /// [::]:80]
     acme_listen: SocketAddr, "CVLAN_ACME_LISTEN", "ADDRESS:PORT" [value_parser = trimmed::<SocketAddr>];
+    /// Answer the DNS challenges for nodes' HTTPS certificates at these addresses of this host, on UDP
+    /// and TCP; the default port is 53 (docs/https.md) [default: none]
+    dns_listen: Vec<String>, "CVLAN_DNS_LISTEN", "ADDRESS:PORT" [value_delimiter = ','] yaml "one_or_many";
     /// Have this step-ca sign the certificates of machines and gateways, instead of the cluster's
     /// own CA
     step_ca: String, "CVLAN_STEP_CA", "URL";
@@ -172,7 +175,7 @@ settings! {
     /// postgres://USER:PASSWORD@HOST:PORT/DATABASE[?sslmode=…] [default: sqlite]
     views: String, "CVLAN_VIEWS", "sqlite|URL" [hide_env_values = true];
     /// Mark a cluster member's machines offline once that member has been unreachable for this many
-    /// seconds [default: 60]
+    /// seconds. A member that is cut off redirects its machines after a tenth of that [default: 60]
     presence_expiry: NonZeroU64, "CVLAN_PRESENCE_EXPIRY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Remove an ephemeral node once it has been offline for this many seconds [default: 600]
     ephemeral_timeout: NonZeroU64, "CVLAN_EPHEMERAL_TIMEOUT", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
@@ -266,6 +269,8 @@ pub struct Options {
     pub certificate: Option<CertificateFiles>,
     /// The ACME settings, if the certificate for browsers comes from an ACME server.
     pub acme: Option<AcmeSettings>,
+    /// The addresses of the name server for the tenants' zones; empty turns it off.
+    pub dns_listen: Vec<SocketAddr>,
     /// The external CA for machines and gateways.
     pub step_ca: Option<StepCaSettings>,
     /// The agent listener.
@@ -378,6 +383,7 @@ impl Settings {
             acme_directory: text(self.acme_directory),
             acme_contact: text(self.acme_contact),
             acme_ca: path("--acme-ca", self.acme_ca, file)?,
+            dns_listen: list(self.dns_listen),
             step_ca: text(self.step_ca),
             step_ca_root: text(self.step_ca_root),
             step_ca_provisioner: text(self.step_ca_provisioner),
@@ -468,6 +474,7 @@ impl Settings {
             listen: listen(set.listen),
             certificate: pair(TLS_FILES, set.tls_cert, set.tls_key)?,
             acme,
+            dns_listen: parse_dns_listen(&set.dns_listen.unwrap_or_default())?,
             step_ca,
             node_listen: listen(set.node_listen),
             metrics_listen: listen(set.metrics_listen),

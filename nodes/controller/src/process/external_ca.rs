@@ -4,7 +4,8 @@ use crate::process::config::{Settings, URLS_MAX, parse_urls};
 use crate::process::config_error::ConfigError;
 use cvlan_runtime::security::acme::{AcmeSettings, INITIAL_RETRY_DELAY};
 use cvlan_runtime::service::maintenance::certificates::step_ca::StepCaSettings;
-use std::net::Ipv6Addr;
+use std::collections::BTreeSet;
+use std::net::{Ipv6Addr, SocketAddr};
 
 /// Parses the ACME settings. ACME is disabled unless a domain is set.
 pub fn parse_acme(set: &Settings) -> Result<Option<AcmeSettings>, ConfigError> {
@@ -93,4 +94,17 @@ pub fn parse_step_ca(set: &Settings) -> Result<Option<StepCaSettings>, ConfigErr
         return invalid("--step-ca-root", root, detail);
     }
     Ok(Some(StepCaSettings { url, root_sha256, provisioner: provisioner.clone() }))
+}
+
+/// Parses `--dns-listen`. An address without a port has port 53.
+pub(super) fn parse_dns_listen(given: &[String]) -> Result<Vec<SocketAddr>, ConfigError> {
+    let parse = |text: &String| {
+        let without_port = || text.parse().map(|address| SocketAddr::new(address, 53));
+        text.parse().or_else(|_| without_port()).map_err(|_| ConfigError::ExternalCa {
+            flag: "--dns-listen",
+            given: text.clone(),
+            detail: "expected an IP address of this host, such as 203.0.113.5 or [2001:db8::5]:53",
+        })
+    };
+    Ok(Vec::from_iter(given.iter().map(parse).collect::<Result<BTreeSet<_>, _>>()?))
 }

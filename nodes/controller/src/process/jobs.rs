@@ -3,6 +3,7 @@
 use crate::process::config::Options;
 use cvlan_admin::service::delivery::{archive, backup};
 use cvlan_admin::service::resources::user_details;
+use cvlan_runtime::base::agent_runtime;
 use cvlan_runtime::base::task::spawn;
 use cvlan_runtime::cluster::membership_reconciler::{self, Reconciler};
 use cvlan_runtime::cluster::tree_head_signer;
@@ -14,6 +15,7 @@ use cvlan_runtime::service::agents::ephemeral;
 use cvlan_runtime::service::agents::{partition, presence};
 use cvlan_runtime::service::maintenance::certificates::acme;
 use cvlan_runtime::service::sinks;
+use cvlan_runtime::service::zones::name_server;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -72,6 +74,12 @@ pub fn start(app: &Arc<App>, options: &Options, certs: Certificates) -> Vec<Join
     if let Some(page) = &app.security.web_cert {
         jobs.push(spawn(challenge::serve_challenges(app.clone(), page.clone())));
         jobs.push(spawn(acme::run_renewal(app.clone(), page.clone())));
+    }
+    if !options.dns_listen.is_empty() {
+        jobs.push(agent_runtime::spawn(name_server::serve(
+            app.clone(),
+            options.dns_listen.clone(),
+        )));
     }
     jobs
 }

@@ -57,6 +57,7 @@ use cvlan_runtime::service::maintenance::certificates::restored_ca;
 use cvlan_runtime::service::maintenance::certificates::step_ca::StepCa;
 use cvlan_runtime::service::observations::shared_store::SharedStore;
 use cvlan_runtime::service::sinks::Sink;
+use cvlan_runtime::service::zones::Zones;
 use futures_util::future::join_all;
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCert;
@@ -364,6 +365,7 @@ async fn application(
         policy_reach: Arc::default(),
         ledger_replay: Default::default(),
         analyses: Arc::default(),
+        zones: Zones::new(!options.dns_listen.is_empty()),
         security: Security {
             auth: Auth::new(cluster_keys.clone()).await?,
             issuers: Default::default(),
@@ -399,7 +401,8 @@ async fn application(
             started: Instant::now(),
             announced: false.into(),
             draining: watch::channel(false).0,
-            redirects: watch::channel(0).0,
+            redirects: watch::channel(None).0,
+            leader_without_quorum: Default::default(),
             disk_full: false.into(),
             disk_space: Default::default(),
         },

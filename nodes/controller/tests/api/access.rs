@@ -301,6 +301,9 @@ fn sample(method: &Method, path: &str) -> Value {
         ("PATCH", "/tenants/{t}/names/{name}" | "/tenants/{t}/domains/{domain}") => {
             json!({"description": "office"})
         }
+        ("PUT", "/tenants/{t}/zone") => {
+            json!({"name": "vpn.example.net", "nameServers": ["ctl.example.net"]})
+        }
         ("POST", "/tenants/{t}/sites") => crate::site::berlin("hub"),
         ("PATCH", "/tenants/{t}/users/{user}") => json!({"role": "readonly"}),
         ("PATCH", "/users/{user}") => json!({"role": "superadmin"}),

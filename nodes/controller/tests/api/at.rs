@@ -111,6 +111,8 @@ async fn every_route_shows_its_past_response_after_everything_has_changed() {
     create(&admin, &format!("{ACME}/names"), record).await;
     let domain = json!({"cvlan": "prod", "name": "corp.example", "servers": ["192.168.7.53"]});
     create(&admin, &format!("{ACME}/domains"), domain).await;
+    let zone = json!({"name": "vpn.example.net", "nameServers": ["ctl.example.net"]});
+    admin.put(&format!("{ACME}/zone"), zone).await.expect(204);
     let rollout = create(&admin, &format!("{ACME}/rollouts"), json!({"nodes": ["web"]})).await;
     let group = json!({"name": "dba", "nodes": ["db"], "users": ["ann"]});
     create(&admin, &format!("{ACME}/groups"), group).await;

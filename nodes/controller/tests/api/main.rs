@@ -64,3 +64,4 @@ mod totp;
 mod trust;
 mod warnings;
 mod webhook;
+mod zone;

@@ -35,7 +35,10 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("ca_replaced_already", &[409], "The former CA has to be retired before the next rotation."),
     ("certificate_invalid", &[401], "The client certificate was not accepted."),
     ("certificate_missing", &[401], "The request needs a client certificate."),
+    ("challenge_invalid", &[400], "The name or the value of a node's ACME challenge is malformed."),
+    ("challenge_limit", &[409], "The node has published 60 ACME challenges in the last hour."),
     ("challenge_not_found", &[404], "This controller has no such ACME challenge."),
+    ("challenge_refused", &[403], "The node is not an active target of a record with that name in its tenant's zone."),
     ("change_conflict", &[409], "A resource was changed after the plan was made. Plan again."),
     ("change_in_progress", &[503], "Another membership change is in progress. Retry."),
     ("change_invalid", &[400], "A bulk request names no valid change."),
@@ -357,4 +360,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("wg_key_in_use", &[409], "Another node has this WireGuard key."),
     ("wg_key_invalid", &[400], "The value is not a WireGuard public key."),
     ("wg_key_revoked", &[409], "The key was replaced, or its node was deleted as lost or while disabled."),
+    ("zone_conflict", &[409], "The zone overlaps another, or contains the name of a controller or of a name server."),
+    ("zone_invalid", &[400], "The zone or one of its name servers is not a public DNS name."),
+    ("zone_not_found", &[404], "The tenant has no public DNS zone."),
 ];

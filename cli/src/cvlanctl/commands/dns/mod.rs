@@ -2,6 +2,7 @@
 
 pub mod domain;
 pub mod name;
+pub mod zone;
 
 use crate::Global;
 use crate::api::client::{Client, LIST_MAX};

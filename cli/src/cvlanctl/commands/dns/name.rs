@@ -22,7 +22,8 @@ Examples for the CVLAN office:
   cvlanctl name add wiki.corp.example --to web   needs the role tenantadmin
 
 A name has the A and AAAA records of its targets. Offline nodes are left out while another one is \
-online. For other record types, forward a domain to your own server with `cvlanctl domain add`.")]
+online. For other record types, forward a domain to your own server with `cvlanctl domain add`.
+A name in the tenant's public zone lets its nodes obtain HTTPS certificates; see `cvlanctl tenant zone`.")]
 pub enum Verb {
     /// Add a DNS name that resolves to nodes or addresses
     Add {
@@ -79,6 +80,8 @@ pub const NOUN: Noun<DnsName> = Noun {
         "revision" wide: record.revision,
         "id" wide: record.id,
         "warning" wide: record.warning,
+        "certificates" wide: record.certificates.as_ref().map(|it| it.nodes.clone()),
+        "challenged" wide: record.certificates.as_ref().and_then(|it| it.last_challenge_at),
     },
 };
 
@@ -102,10 +105,10 @@ impl Entry for DnsName {
 fn note_if_outside_zone(record: &DnsName) {
     let name = &record.name;
     let zone = format!("{}.{DOMAIN}", record.cvlan);
-    if !name.ends_with(&format!(".{zone}")) {
+    if !name.ends_with(&format!(".{zone}")) && record.certificates.is_none() {
         print_message(&format!(
             "note: {name} is outside {zone}, and overrides that name in every other DNS server; \
-             a name in the zone must end with .{zone}, or have no dot"
+             a name inside it ends with .{zone}, or has no dot. For HTTPS certificates, see `cvlanctl tenant zone`"
         ));
     }
 }

@@ -51,6 +51,8 @@ pub enum NonApiRoute {
     SshCheck,
     /// POST /client/ssh/logins
     SshLogins,
+    /// POST /client/acme-challenge
+    AcmeChallenge,
     /// POST /client/leave
     Leave,
     /// GET /client/removal
@@ -67,6 +69,10 @@ pub enum NonApiRoute {
     AppMap,
     /// GET /machine/ssh/check
     AppSshCheck,
+    /// POST /machine/set-dns
+    AppSetDns,
+    /// POST /machine/feature/query
+    AppFeatureQuery,
     /// The web UI and its assets.
     Ui,
     /// An unknown path.
@@ -74,7 +80,7 @@ pub enum NonApiRoute {
 }
 
 /// The method and path of each kind.
-pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 22] = [
+pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 25] = [
     (NonApiRoute::Discover, "GET", "/client/discover"),
     (NonApiRoute::Register, "POST", "/client/register"),
     (NonApiRoute::Renew, "POST", "/client/renew"),
@@ -87,6 +93,7 @@ pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 22] = [
     (NonApiRoute::Flows, "POST", "/client/flows"),
     (NonApiRoute::SshCheck, "POST", "/client/ssh/check"),
     (NonApiRoute::SshLogins, "POST", "/client/ssh/logins"),
+    (NonApiRoute::AcmeChallenge, "POST", "/client/acme-challenge"),
     (NonApiRoute::Leave, "POST", "/client/leave"),
     (NonApiRoute::Removal, "GET", "/client/removal"),
     (NonApiRoute::Vrouter, "", "/vrouter"),
@@ -95,6 +102,8 @@ pub const NON_API_ROUTES: [(NonApiRoute, &str, &str); 22] = [
     (NonApiRoute::AppRegister, "POST", "/machine/register"),
     (NonApiRoute::AppMap, "POST", "/machine/map"),
     (NonApiRoute::AppSshCheck, "GET", "/machine/ssh/check"),
+    (NonApiRoute::AppSetDns, "POST", "/machine/set-dns"),
+    (NonApiRoute::AppFeatureQuery, "POST", "/machine/feature/query"),
     (NonApiRoute::Ui, "GET", "/"),
     (NonApiRoute::None, "", "none"),
 ];

@@ -10,5 +10,5 @@ pub mod identity;
 pub mod key_files;
 pub mod oidc;
 pub mod pin;
-mod public_address;
+pub mod public_address;
 pub mod tickets;

@@ -36,7 +36,7 @@ const SPECIAL_V6: [Ipv6Net; 4] =
 const NAT64: Ipv6Net = v6(0x64, 0xff9b, 96);
 
 /// An IPv4-mapped or NAT64 address counts as the IPv4 address that it contains.
-pub(super) fn is_public(address: IpAddr) -> bool {
+pub fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => !SPECIAL_V4.iter().any(|net| net.contains(&address)),
         IpAddr::V6(address) if NAT64.contains(&address) => {

@@ -12,6 +12,7 @@ pub mod maintenance;
 pub mod observations;
 pub mod policy;
 pub mod sinks;
+pub mod zones;
 
 use crate::Log;
 use crate::base::analysis_pool::AnalysisPool;
@@ -63,6 +64,7 @@ pub struct App {
     pub ledger_replay: app::ledger_replay::ReplayCache,
     /// Runs the policy analyses of all tenants.
     pub analyses: Arc<AnalysisPool>,
+    pub zones: zones::Zones,
     /// Authenticates users and machines.
     pub security: Security,
     pub peers: Peers,

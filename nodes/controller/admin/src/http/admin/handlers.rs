@@ -42,6 +42,7 @@ static HANDLERS: LazyLock<Vec<Handler>> = LazyLock::new(|| handlers![
     rollout::list, rollout::create, rollout::get, rollout::cancel,
     dns::list_records, dns::create_record, dns::update_record, get::<op::NameGet>, delete::<v1::DnsName>,
     dns::list_domains, dns::create_domain, dns::update_domain, dns::get_domain, delete::<v1::DnsDomain>,
+    zone::get, zone::set, zone::delete, zone::check,
     consequence::of_tenant, consequence::of_cvlan, consequence::of_gateway, consequence::of_route, consequence::of_nodes,
     consequence::of_group, consequence::of_user, consequence::of_api_key, consequence::of_vrouter,
 

@@ -217,7 +217,7 @@ pub(super) fn is_routine(event: &Event) -> bool {
         event.actor.as_ref().is_some_and(|it| matches!(&*it.kind, "node" | "vrouter"));
     match kind_of(event) {
         ("node", "updated" | "endpoints_changed") => is_by_machine,
-        ("user", "logged_in") | ("webhook", "key_recorded") => true,
+        ("user", "logged_in") | ("webhook", "key_recorded") | ("name", "challenged") => true,
         (_, verb) => matches!(verb, "session_ended" | "ca_learned"),
     }
 }

@@ -66,6 +66,16 @@ fn detected(app: &App) -> Vec<(&'static str, String)> {
             ),
         ));
     }
+    // In a cluster, other controllers may be the name servers.
+    let head = app.log.head();
+    if !head.state.zones.is_empty()
+        && head.members.addresses.len() == 1
+        && !app.zones.has_name_server
+    {
+        let message = "a tenant has a public DNS zone, but this controller has no --dns-listen, so certificate orders fail; set \
+             CVLAN_DNS_LISTEN to an address of this host";
+        detected.push(("name server", message.to_owned()));
+    }
     let browsers = app.security.certificates.get().into_iter().flatten();
     let is_missing = |one: &InUse| one.purpose == "browsers" && one.validity().is_none();
     if app.security.web_cert.is_none() && browsers.into_iter().any(is_missing) {
@@ -96,7 +106,8 @@ pub fn warnings(app: &App) -> Vec<String> {
     let acme_faults =
         app.security.web_cert.iter().flat_map(|web_certificate| web_certificate.faults());
     let step_ca = app.security.step_ca.iter().flat_map(|step_ca| step_ca.faults());
-    let logged = acme_faults.chain(step_ca).chain(app.observations.failure());
+    let logged =
+        acme_faults.chain(step_ca).chain(app.observations.failure()).chain(app.zones.faults());
     detected.chain(logged).map(|message| errno_strip(&message)).collect()
 }
 

@@ -28,3 +28,4 @@ pub mod user;
 pub mod user_details;
 pub mod vrouter;
 pub mod webhook;
+pub mod zone;

@@ -14,6 +14,7 @@
 //!  POST /client/flows                  a node's certificate, 4 at once per node: its conversations
 //!  POST /client/ssh/check              a node's certificate, 50/s per address: the rules in check mode that a source passes
 //!  POST /client/ssh/logins             a node's certificate, 50/s per address: its SSH logins and refusals
+//!  POST /client/acme-challenge         a node's certificate, 50/s per address: a TXT record for its certificate order
 //!  POST /client/leave                  a node's certificate, 50/s per address: removes the node if it is ephemeral
 //!  GET  /client/removal                a former node's certificate, 50/s per address: why the node is gone
 //!  GET  /client/sync                   a node's certificate, Upgrade: cvlan-sync/1 ─► 101 ─► sync: a bare framed stream
@@ -44,6 +45,7 @@ use crate::service::App;
 use crate::service::agents::register;
 use crate::service::agents::route;
 use crate::service::maintenance::certificates::node;
+use crate::service::zones;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -109,6 +111,7 @@ pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
         .route(cvlan_core::flows::PATH, allow_only("POST, OPTIONS").post(flows::receive))
         .route("/client/ssh/check", allow_only("POST, OPTIONS").post(ssh::check))
         .route("/client/ssh/logins", allow_only("POST, OPTIONS").post(ssh::receive_logins))
+        .route("/client/acme-challenge", allow_only("POST, OPTIONS").post(acme_challenge))
         .route("/client/leave", allow_only("POST, OPTIONS").post(removal::leave))
         .route("/client/removal", allow_only("GET, HEAD, OPTIONS").get(removal::cause))
         .route("/client/sync", allow_only("GET, HEAD, OPTIONS").get(stream::upgrade))
@@ -143,6 +146,7 @@ async fn record_metrics(State(app): State<Arc<App>>, request: Request, next: Nex
         cvlan_core::flows::PATH => NonApiRoute::Flows,
         "/client/ssh/check" => NonApiRoute::SshCheck,
         "/client/ssh/logins" => NonApiRoute::SshLogins,
+        "/client/acme-challenge" => NonApiRoute::AcmeChallenge,
         "/client/leave" => NonApiRoute::Leave,
         "/client/removal" => NonApiRoute::Removal,
         "/client/sync" => NonApiRoute::Sync,
@@ -260,6 +264,19 @@ async fn offers(
     require_json(request.headers())?;
     let offers = parse_json(&read_body(request.into_body(), BODY_UNAUTHENTICATED_MAX).await?)?;
     json(&route::offer(&app, &machine, client.address, offers).await?)
+}
+
+async fn acme_challenge(
+    State(app): State<Arc<App>>,
+    Extension(client): Extension<Arc<Client>>,
+    request: Request,
+) -> Result<Response, Problem> {
+    app.quotas.rate.poll.check(client.address, &app.metrics)?;
+    let view = stream::authenticate_node(&app, &client, request.uri(), request.headers()).await?;
+    require_json(request.headers())?;
+    let challenge = parse_json(&read_body(request.into_body(), BODY_UNAUTHENTICATED_MAX).await?)?;
+    zones::publish_challenge(&app, &view.node, client.address, challenge).await?;
+    Ok(json_body("{}".into()))
 }
 
 /// A request that requires the cluster's keys.

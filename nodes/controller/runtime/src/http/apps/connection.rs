@@ -2,7 +2,7 @@
 
 use super::noise_stream::NoiseStream;
 use super::request::AppCaller;
-use super::{map, register, ssh};
+use super::{certificates, map, register, ssh};
 use crate::base::agent_runtime;
 use crate::base::clock::now_ms;
 use crate::base::counters::NonApiRoute;
@@ -173,36 +173,42 @@ async fn respond(caller: Arc<AppCaller>, request: Request<Incoming>) -> Response
     let body = read_body(Body::new(body), BODY_MAX);
     let app = &caller.app;
 
-    let (route, result) = match head
-        .uri
-        .path()
-        .rsplit_once("/machine/")
-        .filter(|_| head.method == Method::POST)
-    {
-        Some((path_hint, "register")) => {
-            let handler = async {
-                app.quotas.rate.register.check(caller.source, &app.metrics)?;
-                register::register(&caller, path_hint, parse_json(&body.await?)?).await
-            };
-            (NonApiRoute::AppRegister, handler.await)
-        }
-        Some((_, "map")) => {
-            let login_server = head.uri.authority().map_or("", |authority| authority.as_str());
-            let handler = async {
-                app.quotas.rate.poll.check(caller.source, &app.metrics)?;
-                map::map(&caller, login_server, parse_json(&body.await?)?).await
-            };
-            (NonApiRoute::AppMap, handler.await)
-        }
-        None if head.method == Method::GET && head.uri.path() == "/machine/ssh/check" => {
-            let query = head.uri.query().unwrap_or_default();
-            (NonApiRoute::AppSshCheck, ssh::check(&caller, query).await)
-        }
-        _ => {
-            let detail = "this server supports only POST /machine/register, POST /machine/map and GET /machine/ssh/check";
-            (NonApiRoute::None, Err(Problem::not_found("route_not_found", detail)))
-        }
-    };
+    let (route, result) =
+        match head.uri.path().rsplit_once("/machine/").filter(|_| head.method == Method::POST) {
+            Some((path_hint, "register")) => {
+                let handler = async {
+                    app.quotas.rate.register.check(caller.source, &app.metrics)?;
+                    register::register(&caller, path_hint, parse_json(&body.await?)?).await
+                };
+                (NonApiRoute::AppRegister, handler.await)
+            }
+            Some((_, "map")) => {
+                let login_server = head.uri.authority().map_or("", |authority| authority.as_str());
+                let handler = async {
+                    app.quotas.rate.poll.check(caller.source, &app.metrics)?;
+                    map::map(&caller, login_server, parse_json(&body.await?)?).await
+                };
+                (NonApiRoute::AppMap, handler.await)
+            }
+            Some((_, "set-dns")) => {
+                let handler =
+                    async { certificates::set_dns(&caller, parse_json(&body.await?)?).await };
+                (NonApiRoute::AppSetDns, handler.await)
+            }
+            Some((_, "feature/query")) => {
+                let handler =
+                    async { certificates::query_feature(&caller, parse_json(&body.await?)?).await };
+                (NonApiRoute::AppFeatureQuery, handler.await)
+            }
+            None if head.method == Method::GET && head.uri.path() == "/machine/ssh/check" => {
+                let query = head.uri.query().unwrap_or_default();
+                (NonApiRoute::AppSshCheck, ssh::check(&caller, query).await)
+            }
+            _ => {
+                let detail = "this server does not support that request of the Tailscale app";
+                (NonApiRoute::None, Err(Problem::not_found("route_not_found", detail)))
+            }
+        };
 
     if has_node(app, &caller.machine_key.0) {
         caller.stranger_slots.lock().clear();

@@ -6,9 +6,11 @@
 //!         POST …/machine/register    10/s per address
 //!         POST …/machine/map         50/s per address, for a node of that machine key
 //!         GET  /machine/ssh/check    the same
+//!         POST …/machine/set-dns, …/machine/feature/query    the same
 //! ```
 //! While no CVLAN accepts apps, a listener treats these paths like any other that it does not know.
 
+mod certificates;
 #[cfg(feature = "test-support")]
 pub mod client;
 mod connection;

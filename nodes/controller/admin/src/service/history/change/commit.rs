@@ -15,6 +15,7 @@ use cvlan_core::rules::LEVEL_8;
 use cvlan_core::settings::{Action, Plan, ResourceKind, SettingNames, diff};
 use cvlan_core::state::ledger::EntryKind;
 use cvlan_core::{Actor, Command, CommandEnvelope, Meta, Rejection, Rules, State};
+use cvlan_describe::certificate_notes::certificate_notes;
 use cvlan_describe::range_notes::range_notes;
 use cvlan_proto::{Message, v1};
 use cvlan_raft::{Head, Limits};
@@ -218,7 +219,7 @@ struct Rehearsal {
 }
 
 impl Rehearsal {
-    /// Returns the command without its timer, the state after it, and the response with its notes about ranges.
+    /// Returns the command without its timer, the state after it, and the response with its notes about ranges and certificates.
     fn run(self, set: v1::ChangeSet) -> Result<(Command, State, v1::ChangePlan), Problem> {
         let Self { head, base, context, meta, timer, tenant, origin, dry_run, shows_users } = self;
 
@@ -242,8 +243,10 @@ impl Rehearsal {
             true => None,
             false => Some(compare((&head.state, now_ms), (&after, now_ms), tenant, shows_users)?),
         };
+        let mut notes = range_notes(&head.state, &after, tenant, now_ms);
+        notes.extend(certificate_notes(&head.state, &after, tenant));
         let body = v1::ChangePlan {
-            notes: range_notes(&head.state, &after, tenant, now_ms),
+            notes,
             planned_at: base.checkpoint().to_string(),
             changes: set.items.iter().map(|item| names.display(item)).collect(),
             access,

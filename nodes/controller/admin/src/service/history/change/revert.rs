@@ -12,7 +12,7 @@ use cvlan_core::change::Origin;
 use cvlan_core::id::{Seq, TenantId};
 use cvlan_core::machine::StateMachine;
 use cvlan_core::moment::Moment;
-use cvlan_core::rules::{tenant_of, timestamp};
+use cvlan_core::rules::{kind_of, tenant_of, timestamp};
 use cvlan_core::settings::{Action, Intent, Plan, RevertScope, diff, diff_events, plan_revert};
 use cvlan_core::{Rules, State};
 use cvlan_operations as op;
@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 /// Number of events per read.
 const BATCH: usize = 512;
+const ZONE_STAYS: &str = "a revert does not change the tenant's public DNS zone; a superadmin runs `cvlanctl tenant zone set` or `unset`";
 
 /// The changes that a request asks for, before conflicts with the current state are considered.
 struct Requested {
@@ -44,6 +45,8 @@ struct Requested {
     time_ms: u64,
     reverts: Option<v1::ChangeOrigin>,
     to: Option<v1::Moment>,
+    /// What the changes omit.
+    notes: Vec<v1::ChangeNote>,
 }
 
 /// Plans the revert, and applies it unless the request is a dry run.
@@ -59,7 +62,7 @@ pub async fn revert(
     check_request(&request).map_err(|detail| Problem::invalid("revert_invalid", detail))?;
     let intent = Intent::parse(request.undo_revocations.clone(), request.keep_restrictions())
         .map_err(|detail| Problem::invalid("revert_invalid", detail))?;
-    let Requested { base, changes, since, named, scope, origin, time_ms, reverts, to } =
+    let Requested { base, changes, since, named, scope, origin, time_ms, reverts, to, notes } =
         match request.event {
             0 => changes_to_moment(app, caller, tenant, &request).await?,
             _ => changes_of_command(app, caller, tenant, &request).await?,
@@ -72,6 +75,7 @@ pub async fn revert(
     let planned =
         spawn_blocking(move || plan_revert(&now, &context, tenant, changes, scope, &intent));
     let mut plan = planned.await.map_err(Problem::internal)??;
+    plan.notes.extend(notes);
 
     if context.time_ms.saturating_sub(time_ms) > NODE_LIFETIME_MS {
         note_expired_certificates(&mut plan);
@@ -135,6 +139,9 @@ async fn changes_of_command(
             format!("event {seq} created the tenant; use `cvlanctl tenant delete` instead");
         Problem::new(StatusCode::CONFLICT, "nothing_to_revert", detail)
     })?;
+    if matches!(kind_of(&event), ("tenant", "zone_set" | "zone_removed")) {
+        return Err(Problem::new(StatusCode::CONFLICT, "nothing_to_revert", ZONE_STAYS));
+    }
     if changes.is_empty() {
         let detail = format!(
             "event {seq} changed no setting, so there is nothing to revert; `cvlanctl history` \
@@ -153,6 +160,7 @@ async fn changes_of_command(
         time_ms: Rules::time_ms(&event),
         reverts: Some(v1::ChangeOrigin { seq: first.0, ..origin_of(&event) }),
         to: None,
+        notes: Vec::new(),
     })
 }
 
@@ -208,6 +216,8 @@ async fn changes_to_moment(
         Some(_) => RevertScope::Resource { prune },
         None => RevertScope::Tenant { prune },
     };
+    let notes =
+        Vec::from_iter(zone_note(&then.state, &base.state, tenant).filter(|_| target.is_none()));
     let compared = spawn_blocking(move || {
         let all = diff(&now.state, &then.state, tenant);
         match target {
@@ -227,6 +237,22 @@ async fn changes_to_moment(
         time_ms,
         reverts: None,
         to: Some(v1::Moment { seq: seq.0, time: Some(timestamp(time_ms)) }),
+        notes,
+    })
+}
+
+fn zone_note(then: &State, now: &State, tenant: TenantId) -> Option<v1::ChangeNote> {
+    let [then, now] = [then, now].map(|state| {
+        let zone = state.tenants.get(&tenant)?.zone.as_ref()?;
+        Some((&zone.name, &zone.name_servers))
+    });
+    let (name, _) = now.or(then).filter(|_| then != now)?;
+    Some(v1::ChangeNote {
+        kind: "zone".to_owned(),
+        name: name.to_string(),
+        code: "not_restorable".to_owned(),
+        detail: ZONE_STAYS.to_owned(),
+        ..Default::default()
     })
 }
 

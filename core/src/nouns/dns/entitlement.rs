@@ -1,0 +1,143 @@
+//! Which nodes may obtain which certificates. A record in the tenant's zone entitles the machines and apps among its targets.
+//!
+//! ACME validates `NAME` and `*.NAME` with the same TXT record (RFC 8555 §7.1.3), so either record entitles its targets to both.
+
+use crate::event::timestamp;
+use crate::name::DOMAIN;
+use crate::state::name_table::{DnsName, NameEntry, NameKind};
+use crate::state::zone::is_within;
+use crate::state::{Node, TenantState};
+use cvlan_proto::v1;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Maximum number of covered records that a warning names.
+const NAMED_MAX: usize = 5;
+
+impl TenantState {
+    /// The record's name without `*.`, if that is in the tenant's zone.
+    pub fn certificate_name<'e>(&self, record: &'e NameEntry) -> Option<&'e str> {
+        let zone = self.zone.as_ref()?;
+        let DnsName::Absolute(name) = &record.name else { return None };
+        let name = name.strip_prefix("*.").unwrap_or(name);
+        (record.kind() == NameKind::Record && zone.contains(name)).then_some(name)
+    }
+
+    /// The nodes that the record entitles while they are active.
+    pub fn entitled_nodes<'t>(
+        &'t self,
+        record: &'t NameEntry,
+    ) -> impl Iterator<Item = &'t Arc<Node>> {
+        let targets = self.certificate_name(record).map(|_| record.data.nodes());
+        let nodes = targets.into_iter().flatten().filter_map(|id| self.nodes.get(id));
+        nodes.filter(|node| node.cvlan == record.cvlan && node.has_client())
+    }
+
+    /// The records `name` and `*.name` of all CVLANs.
+    pub(super) fn records_of_name(&self, name: &str) -> impl Iterator<Item = &Arc<NameEntry>> {
+        let forms = [name.to_owned(), format!("*.{name}")].map(DnsName::Absolute);
+        forms.into_iter().flat_map(|form| self.names.records_named(form))
+    }
+
+    /// The records of this certificate name that entitle the node.
+    pub(super) fn entitling_records<'t>(
+        &'t self,
+        node: &'t Node,
+        name: &str,
+    ) -> impl Iterator<Item = &'t Arc<NameEntry>> {
+        let records = self.records_of_name(name);
+        records.filter(|record| self.entitled_nodes(record).any(|it| it.id == node.id))
+    }
+
+    /// The names for which an app can order certificates. It cannot order a wildcard.
+    ///
+    /// Its own name is first, because Tailscale's container image serves the first one.
+    pub fn app_certificate_names(&self, app: &Node) -> Vec<String> {
+        let records = self.names.targeting(app.id).filter(|record| record.cvlan == app.cvlan);
+        let exact = records
+            .filter_map(|it| self.certificate_name(it).filter(|name| *name == it.name.labels()));
+        let mut names = Vec::from_iter(exact.map(str::to_owned));
+        let own = self.app_public_name(app);
+        names.sort_by_cached_key(|name| (Some(name) != own.as_ref(), name.clone()));
+        names
+    }
+
+    /// `NODE.ZONE`, if that record has the app as a target. `tailscale serve` supports HTTPS only under the app's own name.
+    pub fn app_public_name(&self, app: &Node) -> Option<String> {
+        let name = format!("{}.{}", app.name, self.zone.as_ref()?.name);
+        let is_entitled = self.entitling_records(app, &name).any(|it| it.name.labels() == name);
+        (app.is_app() && is_entitled).then_some(name)
+    }
+}
+
+impl NameEntry {
+    pub fn certificates(&self, tenant: &TenantState) -> Option<v1::DnsCertificates> {
+        let name = tenant.certificate_name(self)?;
+        let mut nodes = Vec::from_iter(tenant.entitled_nodes(self).map(|it| it.name.to_string()));
+        nodes.sort();
+        let last = tenant.zone.as_ref()?.last_challenges.get(&self.id);
+        let last_node = last.and_then(|last| tenant.nodes.get(&last.node));
+        let warnings = [
+            self.coverage_warning(tenant, name),
+            self.own_name_warning(tenant),
+            self.address_warning(tenant),
+        ];
+        Some(v1::DnsCertificates {
+            names: vec![name.to_owned(), format!("*.{name}")],
+            nodes,
+            warnings: warnings.into_iter().flatten().collect(),
+            last_challenge_at: last.map(|last| timestamp(last.time_ms)),
+            last_challenge_node: last_node.map(|node| node.name.to_string()).unwrap_or_default(),
+        })
+    }
+
+    /// Names the other records for which this record's nodes get valid certificates, although they are not their targets.
+    fn coverage_warning(&self, tenant: &TenantState, name: &str) -> Option<String> {
+        // A CA may issue for every name below a validated one.
+        let is_covered = |other: &str| is_within(other, name);
+        let covered = tenant
+            .names
+            .records()
+            .filter(|it| !it.name.is_relative() && is_covered(it.name.labels()));
+        let foreign = covered.filter(|other| {
+            tenant.entitled_nodes(self).any(|node| !other.data.nodes().contains(&node.id))
+        });
+        let mut names = Vec::from_iter(foreign.map(|other| other.name.labels()));
+        names.sort_unstable();
+        names.dedup();
+
+        let mut list = names.get(..names.len().min(NAMED_MAX))?.join(", ");
+        if names.len() > NAMED_MAX {
+            list += &format!(" and {} more", names.len() - NAMED_MAX);
+        }
+        (!names.is_empty()).then(|| {
+            format!(
+                "the targets of {} can obtain certificates that also cover the records of other nodes: {list}",
+                self.name.labels()
+            )
+        })
+    }
+
+    fn address_warning(&self, tenant: &TenantState) -> Option<String> {
+        let ranges = &tenant.cvlans.get(&self.cvlan)?.record;
+        let address = self.data.addresses().iter().find(|address| match address {
+            IpAddr::V4(address) => ranges.ipv4.contains(address),
+            IpAddr::V6(address) => ranges.ipv6.is_some_and(|range| range.contains(address)),
+        })?;
+        Some(format!(
+            "the target {address} of {} obtains no certificate, because it is an address; specify the node by its name",
+            self.name.labels()
+        ))
+    }
+
+    fn own_name_warning(&self, tenant: &TenantState) -> Option<String> {
+        let name = self.name.labels();
+        let mut apps = tenant.entitled_nodes(self);
+        let app = apps.find(|node| tenant.app_public_name(node).is_some_and(|it| it == name))?;
+        let cvlan = &tenant.cvlans.get(&self.cvlan)?.record.name;
+        Some(format!(
+            "the app {} takes {name} as its own name for `tailscale serve`; that app then needs full names such as NODE.{cvlan}.{DOMAIN} in `--exit-node` and in userspace mode",
+            app.name
+        ))
+    }
+}
