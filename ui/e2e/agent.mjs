@@ -1,12 +1,13 @@
 /** A machine's agent for a test: in userspace mode, on loopback and in a temporary directory. */
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { get } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
+import { promisify } from "node:util";
 import { freePort, programPath } from "./controller.mjs";
 import { until } from "./wait.mjs";
 
@@ -42,6 +43,8 @@ export async function agentStart(hostname, token, settings = {}) {
   return {
     stopProgram,
     stateFile: join(env.CVLAN_STATE_DIR, "state.db"),
+    /** Runs `cvlancli`, which has to succeed. */
+    cli: (...args) => promisify(execFile)(programPath("cvlancli"), args, { env }),
     /** Runs `cvlancli join`. `inBrowser` gets the link that it prints, and has to complete the login. */
     join: async (url, tenant, inBrowser) => {
       await until(() => assert(existsSync(env.CVLAN_CVLAND_SOCKET)));

@@ -36,6 +36,11 @@ describe("tenants", () => {
       event(11, { tenant: { updated: { tenantId: TENANT_ID, name: "Acme" } } }),
       [{ ...tenant, name: "Acme", updatedAt: TIME, revision: "11" }],
     ],
+    [
+      "its zone is removed",
+      event(11, { tenant: { zoneRemoved: { tenantId: TENANT_ID, name: "vpn.example.net" } } }),
+      [{ ...tenant, updatedAt: TIME, revision: "11" }],
+    ],
     ["deleted", event(11, { tenant: { deleted: { tenantId: TENANT_ID } } }), []],
     ["a CVLAN more", cvlanCreated(11, "c2"), [{ ...tenant, cvlanCount: 2 }]],
     ["a CVLAN less", event(11, { cvlan: { deleted: { cvlanId: CVLAN_ID } } }), [{ ...tenant, cvlanCount: 0 }]],

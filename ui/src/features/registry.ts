@@ -25,6 +25,7 @@ import { cvlanFold } from "./cvlan/model";
 import { CvlanSection } from "./cvlan/section";
 import { domainFold, recordFold } from "./dns/model";
 import { DnsView } from "./dns/view";
+import { zoneFold } from "./dns/zone/model";
 import { gatewayFold, gatewaysFold } from "./gateway";
 import { GROUP_NOUN } from "./group";
 import { EventsView } from "./log/view";
@@ -64,7 +65,7 @@ import { WebhooksView } from "./webhook/view";
 /** The Networks page shows their sections in this order. */
 const NOUNS = {
   system: {},
-  tenant: { folds: { tenants: tenantFold } },
+  tenant: { folds: { tenants: tenantFold, zone: zoneFold } },
   cvlan: { folds: { cvlans: cvlanFold }, section: CvlanSection },
   node: {
     folds: { nodes: nodeFold, "node-groups": nodeGroupsFold },

@@ -23,6 +23,7 @@ import type { CvlanCreateRequest } from "./cvlan/v1/cvlan";
 import type { CvlanUpdateRequest } from "./cvlan/v1/cvlan";
 import type { CvlanList } from "./cvlan/v1/cvlan";
 import type { DnsName } from "./cvlan/v1/dns";
+import type { DnsCertificates } from "./cvlan/v1/dns";
 import type { DnsNameCreateRequest } from "./cvlan/v1/dns";
 import type { DnsNameUpdateRequest } from "./cvlan/v1/dns";
 import type { DnsNameList } from "./cvlan/v1/dns";
@@ -244,6 +245,10 @@ import type { Webhook } from "./cvlan/v1/webhook";
 import type { WebhookDelivery } from "./cvlan/v1/webhook";
 import type { WebhookRequest } from "./cvlan/v1/webhook";
 import type { WebhookList } from "./cvlan/v1/webhook";
+import type { Zone } from "./cvlan/v1/zone";
+import type { ZoneSetRequest } from "./cvlan/v1/zone";
+import type { ZoneCheck } from "./cvlan/v1/zone";
+import type { ZoneCheckStep } from "./cvlan/v1/zone";
 
 export interface Operation<Params, Body, Reply> {
   method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
@@ -288,6 +293,7 @@ export const DEVICE_CONFIG_SUMMARY: DeviceConfigSummary = { outdated: [], outdat
 export const DEVICE_FILE: DeviceFile = { beforeKey: "", afterKey: "", keyPlaceholder: "", fileName: "", peerCount: 0 };
 export const DIFF: Diff = { items: [], omitted: 0 };
 export const DIFF_ITEM: DiffItem = { origins: [] };
+export const DNS_CERTIFICATES: DnsCertificates = { names: [], nodes: [], warnings: [], lastChallengeNode: "" };
 export const DNS_DOMAIN: DnsDomain = { id: "", tenantId: "", cvlanId: "", cvlan: "", name: "", servers: [], description: "", warnings: [], revision: "0" };
 export const DNS_DOMAIN_LIST: DnsDomainList = { items: [], nextCursor: "" };
 export const DNS_NAME: DnsName = { id: "", tenantId: "", cvlanId: "", cvlan: "", name: "", nodeIds: [], nodes: [], addresses: [], description: "", state: "", revision: "0" };
@@ -439,6 +445,9 @@ export const VROUTER_LIST: VRouterList = { items: [] };
 export const WEBHOOK: Webhook = { id: "", tenantId: "", name: "", origin: "", types: [], tags: [], offlineAfterSeconds: 120, caCertificate: "", allowsPrivateAddresses: false, urlSetBy: "", state: "", revision: "0" };
 export const WEBHOOK_DELIVERY: WebhookDelivery = { messageId: "", messageType: "", result: "", status: 0, error: "", durationMs: 0 };
 export const WEBHOOK_LIST: WebhookList = { items: [] };
+export const ZONE: Zone = { name: "", nameServers: [], records: [], revision: "0" };
+export const ZONE_CHECK: ZoneCheck = { state: "", steps: [] };
+export const ZONE_CHECK_STEP: ZoneCheckStep = { kind: "", server: "", result: "", detail: "", remedy: "" };
 
 /** Receives a browser that returns from an identity provider. */
 export const authCallback: Operation<{ tenant: string; provider: string; code?: string; state: string; iss?: string; error?: string; error_description?: string }, never, unknown> =
@@ -1187,6 +1196,22 @@ export const webhookUpdate: Operation<{ tenant: string; webhook: string; confirm
 /** Sends a test message from the leader, and returns the result of that attempt. */
 export const webhookTest: Operation<{ tenant: string; webhook: string }, never, WebhookDelivery> =
   { method: "POST", path: "/tenants/{tenant}/webhooks/{webhook}/test", defaults: WEBHOOK_DELIVERY };
+
+/** Removes a tenant's public DNS zone, so that its nodes obtain no further certificates. */
+export const zoneDelete: Operation<{ tenant: string; confirmWithin?: number | string }, never, unknown> =
+  { method: "DELETE", path: "/tenants/{tenant}/zone" };
+
+/** Returns a tenant's public DNS zone, with the records whose targets can obtain certificates. */
+export const zoneGet: Operation<{ tenant: string }, never, Zone> =
+  { method: "GET", path: "/tenants/{tenant}/zone", defaults: ZONE };
+
+/** Sets a tenant's public DNS zone. */
+export const zoneSet: Operation<{ tenant: string; confirmWithin?: number | string }, ZoneSetRequest, unknown> =
+  { method: "PUT", path: "/tenants/{tenant}/zone" };
+
+/** Queries the zone's name servers and its delegation, as a certificate authority would. */
+export const zoneCheckGet: Operation<{ tenant: string; resolver?: string }, never, ZoneCheck> =
+  { method: "GET", path: "/tenants/{tenant}/zone/check", defaults: ZONE_CHECK };
 
 /** Lists the vrouters. */
 export const vrouterList: Operation<{ limit?: number | string; q?: string }, never, VRouterList> =

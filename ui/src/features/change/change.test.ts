@@ -1,8 +1,9 @@
 import { describe, expect, it } from "vitest";
+import { CHANGE_NOTE } from "../../gen/api";
 import type { Change } from "../../gen/cvlan/v1/history";
 import { event, TENANT_ID } from "../fixtures";
 import { CHANGES_MAX, changeAfter, feedCreate, PAGES_MAX, type Read } from "./feed";
-import { fieldsShown, pendingFold, resourceFilled, searchParse, undoOf } from "./model";
+import { fieldsShown, notesSplit, pendingFold, resourceFilled, searchParse, undoOf } from "./model";
 
 /** A log whose matching commands are `seqs`. One request scans at most `reach` events, as a search does. */
 function logOf(seqs: number[], head: number, reach = Number.POSITIVE_INFINITY) {
@@ -132,6 +133,11 @@ it.each([
   ["api_key", "create", "Revert"],
 ])("a %s after %s offers %s", (kind, action, verb) => {
   expect(undoOf(resourceFilled({ kind, action }))).toBe(verb);
+});
+
+it("notes about certificates are not left out", () => {
+  const notes = ["grants_certificates", "certificate_warning", "kept"].map((code) => ({ ...CHANGE_NOTE, code }));
+  expect(notesSplit(notes)).toEqual({ certificates: notes.slice(0, 2), leftOut: [notes[2]], undone: [], caveats: [] });
 });
 
 it("only an update shows keys and default values", () => {

@@ -114,7 +114,7 @@ export function Notes({ title, notes }: { title: string; notes: readonly ChangeN
       <h3 className="label text-warn">{title}</h3>
       <ul>
         {notes.slice(0, NOTES_MAX).map((note) => (
-          <li key={`${note.kind} ${note.id} ${note.field} ${note.code}`} className="py-0.5 wrap-anywhere">
+          <li key={`${note.kind} ${note.id} ${note.field} ${note.detail}`} className="py-0.5 wrap-anywhere">
             <bdi className="font-medium">{resourceTitle({ kind: note.kind, name: note.name ?? "" })}</bdi>
             {note.field && !note.detail.startsWith(`${note.field} `) && `, ${fieldWord(note.field)}`}: {note.detail}
           </li>

@@ -93,10 +93,15 @@ const CAVEATS = [
 
 const UNDONE = ["revocation_undone", "restriction_undone"];
 
+const CERTIFICATES = ["grants_certificates", "certificate_warning"];
+
+const APPLIED = [...CAVEATS, ...UNDONE, ...CERTIFICATES];
+
 /** `caveats` are about changes that are applied, but not exactly or not without further work. */
 export const notesSplit = (notes: readonly ChangeNote[]) => ({
-  leftOut: notes.filter(({ code }) => !CAVEATS.includes(code) && !UNDONE.includes(code)),
+  leftOut: notes.filter(({ code }) => !APPLIED.includes(code)),
   undone: notes.filter(({ code }) => UNDONE.includes(code)),
+  certificates: notes.filter(({ code }) => CERTIFICATES.includes(code)),
   caveats: notes.filter(({ code }) => CAVEATS.includes(code)),
 });
 

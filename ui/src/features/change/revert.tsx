@@ -143,7 +143,7 @@ function RevocationChoices({ notes, undone, onChange }: RevocationProps) {
 }
 
 export function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangePlan; verb: string }) {
-  const { leftOut, undone, caveats } = notesSplit(notes);
+  const { leftOut, undone, certificates, caveats } = notesSplit(notes);
   return (
     <>
       <section aria-label="Planned changes" className="min-w-0">
@@ -154,6 +154,7 @@ export function Plan({ plan: { changes, notes, access }, verb }: { plan: ChangeP
         )}
       </section>
       <Notes title="Gives access back" notes={undone} />
+      <Notes title="Certificates" notes={certificates} />
       <Notes title={verb === "Import" ? "Left out" : "Not restored"} notes={leftOut} />
       <Notes title="Needs attention" notes={caveats} />
       {access && changes.length > 0 && (

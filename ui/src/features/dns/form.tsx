@@ -48,7 +48,7 @@ export function DescriptionField(props: { value: string; onChange: (value: strin
 }
 
 interface DeleteProps {
-  collection: Collection;
+  collection: Exclude<Collection, "zone">;
   entry: DnsName | DnsDomain;
   /** The effect of the deletion. */
   children: ReactNode;

@@ -13,6 +13,7 @@ import { DomainEditDialog } from "./domain-dialogs";
 import { DeleteDialog } from "./form";
 import { mayChangeRecord, zoneOf } from "./model";
 import { RecordEditDialog } from "./record-dialogs";
+import { CertificateFacts } from "./zone/certificates";
 
 const ROOT = ".";
 
@@ -81,10 +82,12 @@ export function RecordLine({ user, tenant, record, machines }: RecordProps) {
     dialogOpen((close) => (
       <DeleteDialog collection="names" entry={record} onClose={close}>
         Machines in {record.cvlan} will stop resolving {record.name} to its targets.
+        {record.certificates && " Its certificates stay valid until they expire."}
       </DeleteDialog>
     ));
   const warnings = record.state === "no_targets" ? ["No targets. This name does not resolve."] : [];
   if (record.warning) warnings.push(detailShown(record.warning));
+  warnings.push(...(record.certificates?.warnings ?? []));
   return (
     <Line
       entry={record}
@@ -107,6 +110,7 @@ export function RecordLine({ user, tenant, record, machines }: RecordProps) {
         );
       })}
       <Addresses all={record.addresses} />
+      {record.certificates && <CertificateFacts {...{ record, machines }} />}
     </Line>
   );
 }

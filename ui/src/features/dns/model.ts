@@ -11,7 +11,7 @@ import { mayManageNetworks, mayRedirectDns } from "../user/model";
 const ENTRIES_MAX = 1_000;
 
 /** The first word of a list's query key. */
-export type Collection = "names" | "domains";
+export type Collection = "names" | "domains" | "zone";
 
 export const useRecords = (tenant: string) =>
   useList(["names", tenant], api.nameList, { tenant }, { max: ENTRIES_MAX });
@@ -29,21 +29,30 @@ export function mayChangeRecord(user: User, { name, cvlan }: DnsName): boolean {
   return isOrdinary ? mayManageNetworks(user) : mayRedirectDns(user);
 }
 
+/** The node of the last challenge is no longer a target, so the record has only its name. */
+const hasFormerChallenger = ({ nodes, certificates }: DnsName) =>
+  certificates?.lastChallengeNode && !nodes.includes(certificates.lastChallengeNode);
+
 /** Scope: [tenant id]. Events have ids and the list has names, so it is read again. */
-export const recordFold: Fold<DnsName> = (items, { tenantId, name, cvlan, node }, { args: [own] }) => {
+export const recordFold: Fold<DnsName> = (items, { tenantId, tenant, name, cvlan, node }, { args: [own] }) => {
   if (tenantId !== own) return items;
+  // A challenge names one record, but also counts for its twin with or without `*.`.
   if (name) return undefined;
   if (items.length === 0) return items;
   const changed = (node?.updated ?? node?.deleted)?.nodeId;
   const isTarget = changed !== undefined && items.some(({ nodeIds }) => nodeIds.includes(changed));
-  return cvlan || isTarget || node?.created?.restored ? undefined : items;
+  const mayRenameChallenger = (node?.updated?.name || node?.deleted) && items.some(hasFormerChallenger);
+  const changesZone = tenant?.zoneSet || tenant?.zoneRemoved;
+  return cvlan || isTarget || mayRenameChallenger || changesZone || node?.created?.restored ? undefined : items;
 };
 
 /** Scope: [tenant id]. The warnings depend on routes and nodes. */
 export const domainFold: Fold<DnsDomain> = (items, event, { args: [own] }) => {
   const { tenantId, name, cvlan, route, site, node } = event;
   const mayChangeWarnings = event.policy || cvlan || route || site || node?.created || node?.deleted;
-  return tenantId === own && (name || (items.length > 0 && mayChangeWarnings)) ? undefined : items;
+  return tenantId === own && (name?.set || name?.deleted || (items.length > 0 && mayChangeWarnings))
+    ? undefined
+    : items;
 };
 
 /** The targets of a record, or the servers of a domain. */

@@ -14,6 +14,7 @@ import { nodeHint, nodesFind } from "../node/api";
 import { mayRedirectDns } from "../user/model";
 import { DescriptionField, type ErrorAt, NetworkSelect, useSave } from "./form";
 import { zoneOf } from "./model";
+import { useGrantNotice } from "./zone/certificates";
 
 /** Maximum number of suggested machines. */
 const SUGGESTIONS_MAX = 50;
@@ -98,12 +99,13 @@ export function RecordAddDialog({ user, tenantId, cvlans, onClose }: AddProps) {
   const zone = zoneOf(cvlans.find(({ id }) => id === cvlanId)?.name ?? "");
   const to = targetsOf(draft, ids);
   const body = { cvlan: cvlanId, name: name.trim(), to, description: draft.description.trim() };
+  const grant = useGrantNotice(tenantId, name);
   const outside = mayRedirectDns(user) ? " A full name such as wiki.example.com overrides public DNS." : "";
   return (
     <FormDialog
       title="New DNS record"
       action="Add record"
-      ready={body.name !== "" && to.length > 0}
+      ready={body.name !== "" && to.length > 0 && grant.isKnown}
       onClose={onClose}
       onSubmit={() => save(() => call(api.nameCreate, { tenant: tenantId }, { body, keys }))}
     >
@@ -125,6 +127,7 @@ export function RecordAddDialog({ user, tenantId, cvlans, onClose }: AddProps) {
         error={errorAt("name")}
         required
       />
+      {grant.notice}
       <RecordFields key={cvlanId} {...{ tenantId, cvlanId, ids, draft, set, errorAt }} />
     </FormDialog>
   );
@@ -134,6 +137,7 @@ export function RecordEditDialog({ record, onClose }: { record: DnsName; onClose
   const { tenantId, cvlanId, nodes, nodeIds } = record;
   const [ids] = useState<MachineIds>(() => new Map(nodes.map((name, at) => [name, nodeIds[at] ?? name])));
   const { save, errorAt } = useSave("names", tenantId, ["to", "description"], onClose);
+  const grant = useGrantNotice(tenantId, record.name);
   const params = { tenant: record.tenantId, name: record.id };
   const { draft, set, submit } = useDraft(record, record.name, LABELS, {
     draftOf: recordDraft,
@@ -150,11 +154,12 @@ export function RecordEditDialog({ record, onClose }: { record: DnsName; onClose
     <FormDialog
       title="Edit DNS record"
       action="Save"
-      ready={targetsOf(draft, ids).length > 0 || record.state === "no_targets"}
+      ready={(targetsOf(draft, ids).length > 0 || record.state === "no_targets") && grant.isKnown}
       onClose={onClose}
       onSubmit={() => save(submit)}
     >
       <p className="mono font-medium wrap-anywhere">{record.name}</p>
+      {grant.notice}
       <RecordFields {...{ tenantId, cvlanId, ids, draft, set, errorAt }} />
     </FormDialog>
   );

@@ -1,4 +1,4 @@
-/** The DNS page: custom records and split DNS domains. Its search is stored in the URL. */
+/** The DNS page: the public zone, custom records and split DNS domains. Its search is stored in the URL. */
 import { type ReactNode, useMemo, useRef } from "react";
 import type { Tenant, User } from "../../api/types";
 import type { DnsDomain, DnsName } from "../../gen/cvlan/v1/dns";
@@ -17,6 +17,7 @@ import { DomainAddDialog } from "./domain-dialogs";
 import { DomainLine, RecordLine } from "./lines";
 import { entryMatches, useDomains, useRecords, zoneOf } from "./model";
 import { RecordAddDialog } from "./record-dialogs";
+import { ZoneSection } from "./zone/section";
 
 /** A page with more entries has a search field. */
 const SEARCH_ABOVE = 10;
@@ -56,6 +57,9 @@ export function DnsView({ user, tenant, route }: { user: User; tenant: Tenant; r
             onChange={(event) => setText(event.target.value)}
           />
         )}
+        <div hidden={text !== ""} className="empty:hidden">
+          <ZoneSection {...{ user, tenant }} />
+        </div>
         <EntryList
           title="Records"
           query={records}

@@ -12,7 +12,7 @@ const counted = (items: Tenant[], event: LogEvent, field: "cvlanCount" | "nodeCo
   itemChange(items, event.tenantId ?? "", (item) => ({ ...item, [field]: Math.max(0, item[field] + by) }));
 
 export const tenantFold: Fold<Tenant> = (items, event) => {
-  const { created, updated, deleted } = event.tenant ?? {};
+  const { created, updated, deleted, zoneSet, zoneRemoved } = event.tenant ?? {};
   if (created) {
     const { tenantId, slug, name, signingKey } = created;
     const signingKeys = signingKey ? [signingKey] : [];
@@ -26,10 +26,11 @@ export const tenantFold: Fold<Tenant> = (items, event) => {
       ...stamp(event),
     });
   }
-  if (updated) {
-    return itemChange(items, updated.tenantId, (item) => ({
+  const revised = updated ?? zoneSet ?? zoneRemoved;
+  if (revised) {
+    return itemChange(items, revised.tenantId, (item) => ({
       ...item,
-      name: updated.name ?? item.name,
+      name: updated?.name ?? item.name,
       ...stamp(event),
     }));
   }

@@ -76,7 +76,8 @@ export interface ChangeNote {
   /**
    * Left out: changed_since, not_restorable, kept (a newer resource), revocation_kept, restriction_kept, author_deleted, or the
    * error code of the noun that refused.
-   * Applied: address_changed, restart_agent, certificate_expired, revocation_undone, restriction_undone.
+   * Applied: address_changed, restart_agent, certificate_expired, revocation_undone, restriction_undone, grants_certificates,
+   * certificate_warning.
    */
   code: string;
   /** One sentence. */

@@ -32,7 +32,27 @@ export interface DnsName {
   updatedAt?: string | undefined;
   revision: string;
   /** Why some nodes cannot resolve the name. Absent if all can. */
-  warning?: string | undefined;
+  warning?:
+    | string
+    | undefined;
+  /** Present if the name is in the tenant's public zone. */
+  certificates?: DnsCertificates | undefined;
+}
+
+/** DnsCertificates is what a record in the tenant's public zone grants to its target nodes. */
+export interface DnsCertificates {
+  /** The names for which they can obtain certificates: NAME and *.NAME. */
+  names: string[];
+  /** The machines and apps among the targets. Devices, gateways and addresses obtain no certificate. */
+  nodes: string[];
+  /** One sentence for each side effect, such as another record that these certificates also cover. */
+  warnings: string[];
+  /** Absent until a node has published a challenge for the record. */
+  lastChallengeAt?:
+    | string
+    | undefined;
+  /** That node's name. Empty if it was deleted. */
+  lastChallengeNode: string;
 }
 
 /** DnsNameCreateRequest is the body of POST tenants/{t}/names. */
@@ -106,7 +126,11 @@ export interface DnsDomainList {
 /** NameEvent is an event about a custom record or a split DNS domain. Added in feature level 8. */
 export interface NameEvent {
   set?: NameSet | undefined;
-  deleted?: NameDeleted | undefined;
+  deleted?:
+    | NameDeleted
+    | undefined;
+  /** Added in feature level 11. */
+  challenged?: NameChallenged | undefined;
 }
 
 /** NameSet has all settings of a new or changed record or domain. Its CVLAN, name and kind never change. */
@@ -134,4 +158,13 @@ export interface NameDeleted {
   name: string;
   /** It was a split DNS domain. */
   domain: boolean;
+}
+
+/** NameChallenged: a target of a record has published an ACME challenge for it. No revision changes, and no agent is notified. */
+export interface NameChallenged {
+  nameId: string;
+  nodeId: string;
+  /** The record's name without "*.". The TXT record is at "_acme-challenge." and this name. */
+  name: string;
+  value: string;
 }

@@ -131,6 +131,28 @@ export interface SavedTenant {
   updatedMs: string;
   revision: string;
   events: string;
+  /** Added in feature level 11. */
+  zone?: SavedZone | undefined;
+}
+
+/** SavedZone is a tenant's public zone. */
+export interface SavedZone {
+  name: string;
+  nameServers: string[];
+  updatedMs: string;
+  /** Sorted by node, and then oldest first. */
+  challenges: SavedChallenge[];
+  /** The last challenge of each record, sorted by record, without its value. */
+  lastChallenges: SavedChallenge[];
+}
+
+/** SavedChallenge is as in NameChallenged. */
+export interface SavedChallenge {
+  nameId: Uint8Array;
+  nodeId: Uint8Array;
+  /** Empty if the challenge was withdrawn. */
+  value: string;
+  timeMs: string;
 }
 
 export interface SavedResting {

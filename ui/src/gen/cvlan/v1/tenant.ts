@@ -58,7 +58,12 @@ export interface TenantList {
 export interface TenantEvent {
   created?: TenantCreated | undefined;
   updated?: TenantUpdated | undefined;
-  deleted?: TenantDeleted | undefined;
+  deleted?:
+    | TenantDeleted
+    | undefined;
+  /** Both were added in feature level 11. */
+  zoneSet?: TenantZoneSet | undefined;
+  zoneRemoved?: TenantZoneRemoved | undefined;
 }
 
 export interface TenantCreated {
@@ -79,4 +84,16 @@ export interface TenantUpdated {
 
 export interface TenantDeleted {
   tenantId: string;
+}
+
+/** TenantZoneSet has the tenant's new public zone, as in Zone. */
+export interface TenantZoneSet {
+  tenantId: string;
+  name: string;
+  nameServers: string[];
+}
+
+export interface TenantZoneRemoved {
+  tenantId: string;
+  name: string;
 }
