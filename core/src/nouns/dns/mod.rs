@@ -23,6 +23,7 @@ mod targets;
 pub(crate) mod tests;
 mod view;
 pub mod zone;
+mod zone_row;
 
 pub use crate::state::name_table::{DnsName, NameData, NameEntry, NameKind, NameTable};
 pub use data::{SERVERS_MAX, TARGETS_MAX, parse_servers};

@@ -135,6 +135,15 @@ pub(crate) fn replace(state: &mut State, id: TenantId, zone: Option<Zone>) {
     state.zones.extend(name.map(|name| (name, id)));
 }
 
+impl State {
+    /// Finds the zone that contains a name in lower case, and its tenant.
+    pub fn zone_containing(&self, name: &str) -> Option<(&TenantState, &Zone)> {
+        let mut domains = std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1));
+        let tenant = self.tenants.get(domains.find_map(|domain| self.zones.get(domain))?)?;
+        Some((tenant, tenant.zone.as_deref()?))
+    }
+}
+
 impl Zone {
     pub fn to_proto(&self, tenant: &TenantState) -> v1::Zone {
         let records = tenant.names.records().filter(|it| tenant.certificate_name(it).is_some());
