@@ -9,7 +9,7 @@ kubernetes() { kubernetes-validate --strict "$@" >"$out" 2>&1 || { cat "$out" >&
 out=$(mktemp)
 trap 'rm -f "$out"' EXIT
 
-check-jsonschema --builtin-schema vendor.compose-spec compose.yaml >"$out" 2>&1 || { cat "$out" >&2; exit 1; }
+check-jsonschema --builtin-schema vendor.compose-spec compose.yaml compose.dns.yaml >"$out" 2>&1 || { cat "$out" >&2; exit 1; }
 kubernetes sidecar.yaml
 
 values=(--set people.url=https://vpn.example:8443 --set 'machines.urls={https://k1.example:30444}')
@@ -45,3 +45,25 @@ check_acme() { # VALUES PORT
 check_acme ipFamilyPolicy=PreferDualStack 8080
 check_acme settings.CVLAN_ACME_LISTEN=0.0.0.0:8081 8081
 if helm template cvlan helm "${values[@]}" | grep -i acme; then echo "the chart opens port 80 without ACME" >&2; exit 1; fi
+
+# Port 53 of the Service must target the name server on UDP and TCP, also with the proxy. It is closed by default.
+check_dns() { # VALUES
+  local chart part
+  chart=$(helm template cvlan helm "${values[@]}" --set "dns.enabled=true,$1")
+  kubernetes - <<<"$chart"
+  for part in '{name: dns, port: 53, targetPort: dns}' '{name: dns-udp, port: 53, targetPort: dns-udp, protocol: UDP}' \
+    '{name: dns, containerPort: 8053}' '{name: dns-udp, containerPort: 8053, protocol: UDP}' 'name: CVLAN_DNS_LISTEN' '"[::]:8053"'; do
+    [ "$(grep -cF "$part" <<<"$chart")" = 1 ] || { echo "with $1 the chart must contain this once: $part" >&2; exit 1; }
+  done
+  helm template cvlan helm "${values[@]}" --set "dns.enabled=true,$1" --show-only templates/dns.yaml >"$out"
+  if grep cvlan-proxy "$out"; then echo "with $1 port 53 leads to the proxy" >&2; exit 1; fi
+}
+check_dns ipFamilyPolicy=PreferDualStack,dns.annotations.a=b
+check_dns 'proxy.enabled=true,trustedProxies={10.244.0.0/16}'
+# `helm upgrade --reuse-values` has no section `dns`.
+for more in replicas=3 dns=null; do
+  helm template cvlan helm "${values[@]}" --set "$more" >"$out"
+  if grep -E 'DNS_LISTEN|[Pp]ort: (80)?53' "$out" compose.yaml; then echo "port 53 is open by default" >&2; exit 1; fi
+done
+helm template cvlan helm "${values[@]}" --set dns.enabled=true,settings.CVLAN_DNS_LISTEN=:: >"$out" 2>&1 || true
+grep -q 'remove it from settings' "$out" || { echo "the chart accepts two values of CVLAN_DNS_LISTEN" >&2; exit 1; }

@@ -39,7 +39,14 @@ machines:
   nodePort: 30444
   annotations: {}
 
-# PreferDualStack gives the Services for administrators and machines IPv4 and IPv6 addresses. Empty: the cluster's default.
+# A Service with port 53 on UDP and TCP, for the HTTPS certificates of nodes (docs/https.md).
+dns:
+  enabled: false
+  # ClusterIP, NodePort or LoadBalancer. A certificate authority queries only port 53.
+  serviceType: LoadBalancer
+  annotations: {}
+
+# PreferDualStack gives the public Services IPv4 and IPv6 addresses. Empty: the cluster's default.
 ipFamilyPolicy: ""
 
 storage:

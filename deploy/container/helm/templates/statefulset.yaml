@@ -83,6 +83,11 @@ spec:
             - name: CVLAN_ACME_LISTEN
               value: {{ . | quote }}
             {{- end }}
+            {{- if (.Values.dns).enabled }}
+            # The pod has no capability to bind port 53.
+            - name: CVLAN_DNS_LISTEN
+              value: "[::]:8053"
+            {{- end }}
             {{- range $name, $value := omit .Values.settings "CVLAN_ACME_LISTEN" }}
             - name: {{ $name }}
               value: {{ $value | quote }}
@@ -95,6 +100,10 @@ spec:
             - {name: metrics, containerPort: 9443}
             {{- with include "cvlan.acmeListen" . }}
             - {name: acme, containerPort: {{ splitList ":" . | last }}}
+            {{- end }}
+            {{- if (.Values.dns).enabled }}
+            - {name: dns, containerPort: 8053}
+            - {name: dns-udp, containerPort: 8053, protocol: UDP}
             {{- end }}
           # Gives every Kubernetes node time to stop sending new connections to this pod.
           lifecycle: {preStop: {sleep: {seconds: 5}}}

@@ -76,10 +76,22 @@ fn every_setting_that_a_container_has_exists() {
         "nodes/vrouter/src",
     ];
     let known = named_in_sources("CVLAN_", &sources);
-    // These belong to the compose file itself.
-    let own = ["CVLAN_IMAGE", "CVLAN_HOST", "CVLAN_M1_TOKEN", "CVLAN_M2_TOKEN", "CVLAN_M3_TOKEN"];
-    for file in ["Containerfile", "compose.yaml", "sidecar.yaml", "helm/templates/statefulset.yaml"]
-    {
+    // These belong to the compose files themselves.
+    let own = [
+        "CVLAN_IMAGE",
+        "CVLAN_HOST",
+        "CVLAN_DNS_ADDRESS",
+        "CVLAN_M1_TOKEN",
+        "CVLAN_M2_TOKEN",
+        "CVLAN_M3_TOKEN",
+    ];
+    for file in [
+        "Containerfile",
+        "compose.yaml",
+        "compose.dns.yaml",
+        "sidecar.yaml",
+        "helm/templates/statefulset.yaml",
+    ] {
         let text = read(&format!("deploy/container/{file}"));
         let named = words(&text, "CVLAN_", None);
         assert!(!named.is_empty(), "{file}");
