@@ -7,6 +7,6 @@ cd "$(dirname "$0")/../.."
 . deploy/package/story/company.sh
 . deploy/package/story/getting-started.sh
 
-start_company "Getting started"
+start_company "Getting started" debian
 chapter_getting_started
 echo "Getting started: $steps_run commands ran as printed in $SECONDS s"

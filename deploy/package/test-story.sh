@@ -6,7 +6,9 @@ packages=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 . deploy/package/story/company.sh
 . deploy/package/story/services.sh
+. deploy/package/story/public-dns.sh
 . deploy/package/story/getting-started.sh
+. deploy/package/story/https.sh
 
 printer=192.168.1.40
 # The nodes that must reach db, and the further conditions that must hold.
@@ -38,6 +40,8 @@ chapter_dns() {
 }
 
 chapter_certificate() {
+  start_services_host
+  start_public_dns
   start_acme_server
   add_host laptop
   trust_public_cas ctl
@@ -137,12 +141,15 @@ chapter_restore() {
   container_remove ctl
   add_host ctl
   trust_public_cas ctl
+  use_systemd_resolved ctl
   type_command ctl 'sudo dpkg -i cvlan-controller_*.deb cvlan-gateway_*.deb' || fail "the packages on the new host"
   run_through ' setup '
   pin=$(grep -oPm 1 '^cvlanctl login .* \Ksha256:\w+' "$output") || fail "setup printed no login command"
   replace sha256:… "$pin"
   replace 'cvlanctl login' "CVLAN_PASSWORD=$password cvlanctl login"
   run_rest
+  await zone_is_healthy
+  check_unattended_renewal web db "$wiki"
 }
 
 chapter_offboarding() {
@@ -150,14 +157,14 @@ chapter_offboarding() {
   await bob_is_cut_off
   ! log_in_bob || fail "bob can log in"
   clients=(web phone)
-  conditions=(clients_reach_wiki clients_reach_printer)
+  conditions=(clients_reach_wiki clients_reach_printer zone_is_healthy db_trusts_wiki)
 }
 bob_is_cut_off() { ! pings laptop "$db_address" && ! pings bobs-phone "$db_address"; }
 
-start_company "The story of the manual"
-deploy/tools.sh pebble openssl curl jq
-deploy/test/install.sh tailscale
-for chapter in getting_started dns certificate single_sign_on apps own_phone route wider_range restore offboarding; do
+start_company "The story of the manual" debian-story
+deploy/tools.sh pebble unbound openssl curl jq
+deploy/test/install.sh tailscale-full
+for chapter in getting_started dns certificate single_sign_on apps https own_phone route wider_range restore offboarding; do
   "chapter_$chapter"
   check_company $chapter
 done

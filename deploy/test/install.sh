@@ -99,15 +99,29 @@ install_resolved() {
   done
 }
 
+container_packages=systemd,systemd-sysv,dbus,iproute2,iputils-ping,procps,curl,nftables,openssh-server
+
 # The root file system of the containers in which the packages run under systemd.
 install_debian() {
   deploy/tools.sh mmdebstrap
   rm -rf --one-file-system "$TOOLS/debian.part"
-  mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io \
-    --include=systemd,systemd-sysv,dbus,iproute2,iputils-ping,procps,curl,nftables,openssh-server bookworm "$TOOLS/debian.part"
+  mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io --include=$container_packages bookworm "$TOOLS/debian.part"
   # The tests of SSH start it.
   find "$TOOLS/debian.part/etc/systemd/system" -name 'ssh*' -delete
   mv "$TOOLS/debian.part" "$TOOLS/debian"
+}
+
+# The same with the programs that the guides name, for the story of the manual. Its hosts cannot download them.
+install_debian_story() {
+  local root=$TOOLS/debian-story.part
+  deploy/tools.sh mmdebstrap
+  rm -rf --one-file-system "$root"
+  mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io --dpkgopt=path-exclude=/usr/share/{doc,man,locale}/'*' \
+    --include=$container_packages,systemd-resolved,certbot,lego,nginx,caddy bookworm "$root"
+  # Each chapter starts the services that it needs.
+  find "$root/etc/systemd/system" -regextype egrep -regex '.*/[^/]*(ssh|resolve|certbot|nginx|caddy)[^/]*' -delete
+  rm -f "$root/etc/resolv.conf" && : >"$root/etc/resolv.conf"
+  mv "$root" "$TOOLS/debian-story"
 }
 
 # The root file system of the real hosts in nodes/testkit.
@@ -207,6 +221,7 @@ for program in "$@"; do
     # `go install` cannot build OpenTofu, whose go.mod has replace directives.
     tofu) from_conda "$program" opentofu=1.11 || command -v tofu >/dev/null || { echo "Install OpenTofu, or micromamba" >&2; exit 77; } ;;
     debian) install_debian ;;
+    debian-story) install_debian_story ;;
     debian-host) install_debian_host ;;
     debian-kernel) (install_debian_kernel) ;;
     builder) (install_builder) ;;

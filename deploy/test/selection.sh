@@ -35,7 +35,7 @@ select_for_manual() { # PATH
   case $1 in
     docs/automation.md) echo 'stage recipes' ;;
     docs/getting-started.md) echo 'stage packages' ;;
-    docs/apps.md | docs/certificates.md | docs/ranges.md | docs/routes.md | docs/sso.md) echo 'campaign story' ;;
+    docs/apps.md | docs/certificates.md | docs/https.md | docs/ranges.md | docs/routes.md | docs/sso.md) echo 'campaign story' ;;
     docs/openapi.json) echo 'stage contract' ;;
     docs/terraform.md | docs/reference/terraform-resources.md) echo 'campaign terraform' ;;
   esac

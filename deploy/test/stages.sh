@@ -95,7 +95,8 @@ stage_tools() {
   deploy/test/install.sh cargo-nextest kubernetes-validate helm promtool step-ca
   [ "$(id -u)" != 0 ] || deploy/test/install.sh debian tailscale
   if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/test/install.sh debian-host tailscale ${CVLAN_SOAK:+tailscale-full tailscale-oldest headscale}; fi
-  if [ "$(id -u)" = 0 ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then deploy/tools.sh haproxy nginx; fi
+  if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/tools.sh unbound; fi
+  if [ "$(id -u)" = 0 ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then deploy/tools.sh haproxy nginx pebble certbot lego; fi
   if [ "$(id -u) $(uname -m)" = "0 x86_64" ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then
     deploy/tools.sh qemu-system-x86_64
     deploy/test/install.sh debian-kernel
@@ -109,7 +110,7 @@ stage_tools() {
     deploy/test/install.sh builder
   fi
   if is_selected upgrade; then deploy/tools.sh zstd; fi
-  if is_selected story; then deploy/tools.sh pebble openssl; fi
+  if [ "$(id -u)" = 0 ] && is_selected story; then deploy/tools.sh pebble unbound openssl; deploy/test/install.sh debian-story tailscale-full; fi
   if is_selected contract; then deploy/test/install.sh schemathesis; fi
   if is_selected recipes; then deploy/test/install.sh ansible; fi
   if is_selected resolvers; then deploy/tools.sh musl-gcc dbus-daemon; fi

@@ -12,7 +12,7 @@ work=$(mktemp -d)
 . deploy/package/story/runner.sh
 
 declare -A lan_addresses=([ctl]=10.99.0.1 [web]=10.99.0.2 [db]=10.99.0.3 [nas]=10.99.0.4 [laptop]=10.99.0.5
-  [services]=10.99.0.6 [phone]=10.99.0.8 [bobs-phone]=10.99.0.9)
+  [services]=10.99.0.6 [dns_provider]=10.99.0.7 [phone]=10.99.0.8 [bobs-phone]=10.99.0.9)
 cat >"$work/hosts" <<END
 ${lan_addresses[ctl]} ctl.example.net
 ${lan_addresses[services]} acme.example.net id.example.net
@@ -39,10 +39,11 @@ END
 add_host() { container_add "$1" "${lan_addresses[$1]}/24"; prepare_host "$1"; } # NAME
 
 # Starts the hosts that Getting started asks for. Exits if this machine cannot run them.
-start_company() { # SUBJECT
+start_company() { # SUBJECT IMAGE
   [ "$(id -u)" = 0 ] || { skip "$1 was not tested: only root can start containers"; exit 0; }
   deploy/tools.sh ip systemd-nspawn wg wireguard-go dig ping
-  deploy/test/install.sh debian
+  deploy/test/install.sh "$2"
+  debian=$TOOLS/$2
   container_add ctl "${lan_addresses[ctl]}/24" || { skip "$1 was not tested: systemd does not start in a container here"; exit 0; }
   prepare_host ctl
   add_host web

@@ -55,7 +55,7 @@ open_guide() { # PAGE [HEADING]
 
 # Replaces a value that differs for each reader, in the remaining steps of the open guide.
 replace() { # PRINTED ACTUAL
-  [[ "${commands[*]}" = *"$1"* ]] || fail "$guide lacks $1"
+  [[ "${commands[*]} ${outputs[*]}" = *"$1"* ]] || fail "$guide lacks $1"
   placeholders+=("$1" "$2")
 }
 fill_placeholders() {
@@ -94,8 +94,8 @@ check_output() { has_output "$expected" || fail "$guide prints:"$'\n'"$expected"
 run_step() {
   take_step
   case $command in
-    # A reader takes longer to type these than a node takes to connect.
-    *' node list'* | 'ping '*) await prints "$host" "$command" "$expected" ;;
+    # A reader takes longer to type these than a node takes to connect, or a web server to reload.
+    *' node list'* | 'ping '* | 'curl '*) await prints "$host" "$command" "$expected" ;;
     *) type_command "$host" "$command" || fail "$command"; check_output ;;
   esac
 }

@@ -10,6 +10,11 @@ client_secret=the-secret-of-the-story
 pkce_verifier=dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk
 pkce_challenge=E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM
 
+start_services_host() {
+  lan_join services "${lan_addresses[services]:?}/24"
+  ip -n "$lan-services" link set lo up
+}
+
 # Starts a program on the host `services`, with the LAN's names. `ip netns exec` has unshared the mounts.
 # shellcheck disable=SC2016 # the inner shell expands it
 start_service() { # NAME COMMAND…
@@ -17,11 +22,9 @@ start_service() { # NAME COMMAND…
     >"$work/$1.log" 2>&1 &
 }
 
-# Pebble is Let's Encrypt's test server. It validates the challenge on port 80, as the real one does.
+# Pebble is Let's Encrypt's test server. It validates challenges through public DNS, as the real one does.
 start_acme_server() {
   local address=${lan_addresses[services]:?}
-  lan_join services "$address/24"
-  ip -n "$lan-services" link set lo up
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=acme.example.net -days 2 \
     -addext "subjectAltName=DNS:acme.example.net,IP:$address" -addext basicConstraints=CA:FALSE \
     -keyout "$work/acme.key" -out "$work/acme.pem" 2>"$output" || fail "openssl"
@@ -29,7 +32,9 @@ start_acme_server() {
 {"pebble": {"listenAddress": "$address:14000", "managementListenAddress": "$address:15000", "httpPort": 80, "tlsPort": 443,
   "certificate": "$work/acme.pem", "privateKey": "$work/acme.key"}}
 END
-  start_service pebble PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config "$work/pebble.json"
+  # A renewal with a reused authorisation would need no challenge.
+  start_service pebble PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0 \
+    pebble -config "$work/pebble.json" -dnsserver "${resolver_address:?}:53"
   await in_namespace services curl -fs --noproxy '*' --cacert "$work/acme.pem" -o "$work/root.pem" "https://$address:15000/roots/0"
 }
 
@@ -77,10 +82,10 @@ issue_bobs_file() { # METHOD PATH [FIELDS]
   import_file bobs-phone "$work/issued.conf"
 }
 
-# This build of the stock client cannot upload logs, and the LAN has no outside route.
+# This build of the stock client cannot upload logs, and the LAN has no outside route. It orders certificates from Pebble.
 start_tailscale() {
-  on laptop 'install /dev/stdin /usr/local/bin/tailscaled && ln -s tailscaled /usr/local/bin/tailscale' <"$TOOLS/tailscale/tailscaled"
-  on laptop 'systemd-run --quiet --unit tailscaled -E TS_DISABLE_PORTMAPPER=1 -E TS_DEBUG_FIREWALL_MODE=nftables \
-    tailscaled --no-logs-no-support --statedir /var/lib/tailscale'
+  on laptop 'install /dev/stdin /usr/local/bin/tailscaled && ln -s tailscaled /usr/local/bin/tailscale' <"$TOOLS/tailscale-full/tailscaled"
+  on laptop "systemd-run --quiet --unit tailscaled -E TS_DISABLE_PORTMAPPER=1 -E TS_DEBUG_FIREWALL_MODE=nftables \
+    -E TS_DEBUG_ACME_DIRECTORY_URL=$acme_directory tailscaled --no-logs-no-support --statedir /var/lib/tailscale"
   await type_command laptop 'sudo tailscale status --json'
 }
