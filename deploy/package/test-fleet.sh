@@ -275,8 +275,8 @@ case_busy() {
   assert_rolled_back busy "another package manager runs, and the machine reboots during the rollback"
 }
 case_full() {
-  # As after a manual installation, no rollback package is stored.
-  must full 'mount -t tmpfs -o size=200M tmpfs /var/lib/cvlan-update'
+  # As after a manual installation, no rollback package is stored. The updater's files grow with the uncompressed package.
+  must full 'mount -t tmpfs -o size=$((8 * $(stat -c %s /shared/no-ctrl.deb))) tmpfs /var/lib/cvlan-update'
   start_update full no-ctrl &
   await_phase full installed
   on full 'cat /dev/zero >/var/lib/cvlan-update/filling' 2>/dev/null || true
