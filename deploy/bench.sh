@@ -16,6 +16,11 @@ case $name in
     measured=(cvlan-machine)
     supporting=(cvlan-lab cvlan-api)
     ;;
+  # Timers decide its result.
+  partition)
+    measured=(cvlan-api)
+    supporting=(cvlan-lab cvlan-machine)
+    ;;
   floor_* | seq_write_* | store_* | bulk_* | replay_* | disk_* | filter_* | first_map) measured=(cvlan-lab) ;;
   export_* | snapshot_p99 | backup_p99 | etcd_* | tailscale_*) measured=(cvlan-lab) ;;
   tunnel_small | dns | dns_flood | pairs | rss_agent | userspace) measured+=(cvlan-machine) ;;

@@ -555,7 +555,9 @@ async fn long_poll_is_redirected_by_an_isolated_or_stopping_controller() {
     let a = Machine::new("a");
     let given = a.register(&controller, &token).await;
     let app = controller.running.app();
-    let cut_off = || app.lifecycle.redirects.send_modify(|times| *times += 1);
+    let cut_off = || {
+        app.lifecycle.redirects.send_replace(Some(Default::default()));
+    };
     let stops = || {
         app.lifecycle.draining.send_replace(true);
     };
@@ -571,5 +573,25 @@ async fn long_poll_is_redirected_by_an_isolated_or_stopping_controller() {
             tokio::join!(poll(&controller, &a, &given.certificate, &body), happens);
         assert_eq!((status, &response["checkpoint"]), (200, &json!(given.checkpoint)), "{what}");
         assert_eq!(response["redirect"]["urls"], json!(["https://127.0.0.1:8444"]), "{what}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_between_two_polls_is_redirected_once_in_each_round() {
+    let controller = Controller::new().await;
+    let admin = controller.admin().await;
+    admin.acme().await;
+    let a = Machine::new("a");
+    let given = a.register(&controller, &admin.token(1).await).await;
+    let is_redirected = async |wait: u32| {
+        let body = json!({"checkpoint": given.checkpoint, "wait": wait});
+        let (status, response) = poll(&controller, &a, &given.certificate, &body).await;
+        assert_eq!(status, 200, "{response}");
+        response["redirect"].is_object()
+    };
+    for _ in 0..2 {
+        controller.running.app().lifecycle.redirects.send_replace(Some(Default::default()));
+        assert!(is_redirected(WAIT_MAX_S).await);
+        assert!(!is_redirected(1).await);
     }
 }

@@ -16,6 +16,7 @@ mod keys;
 mod life;
 mod lifecycle;
 mod logins;
+mod partition;
 mod pending_change;
 mod policy;
 mod postgres;

@@ -1,12 +1,10 @@
 //! Tests the presence reported by every member while agents move and members are lost.
 
 use crate::common::Cluster;
-use cvlan_proto::v1::sync_frame::Frame;
 use cvlan_testkit::{AgentListener, Machine, Sync, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 /// A machine that is a node of `acme/prod`.
 pub struct Agent {
@@ -171,38 +169,4 @@ async fn a_restart_and_a_removal_end_sessions_at_once() {
     cluster.remove(leader, name).await;
     assert!(cluster.members[removed].wait_for_exit().await.success());
     cluster.until_online(&["one"], &["two"]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn agent_of_an_isolated_member_is_redirected_once() {
-    let mut cluster = Cluster::three_with(&["--presence-expiry", "2"]).await;
-    let [stays] = agents(&mut cluster, ["stays"]).await;
-    let leader = cluster.leader().await;
-    let left = (leader + 1) % 3;
-    let mut before = stays.connect(&cluster, left).await;
-    cluster.members[leader].kill();
-    cluster.members[(leader + 2) % 3].kill();
-    let redirect = loop {
-        match before.next().await {
-            Some(Frame::Redirect(redirect)) => break redirect,
-            Some(Frame::Bye(_)) | None => panic!("it was not sent elsewhere"),
-            Some(_) => {}
-        }
-    };
-    assert_eq!(redirect.urls.len(), 2, "the others: {redirect:?}");
-
-    // The agent finds no other controller, reconnects, and is not redirected again.
-    let mut back = stays.connect(&cluster, left).await;
-    let sent_away = async {
-        loop {
-            if let Some(Frame::Redirect(_) | Frame::Bye(_)) | None = back.next().await {
-                return;
-            }
-        }
-    };
-    // Real time: nothing may arrive, and a pause cannot cause a frame.
-    assert!(
-        tokio::time::timeout(Duration::from_secs(6), sent_away).await.is_err(),
-        "an agent that connects later is not redirected"
-    );
 }

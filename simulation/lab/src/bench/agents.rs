@@ -24,6 +24,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// A machine's binaries, relative to its directory.
 const CVLAND: &str = "bin/cvland";
@@ -226,6 +227,15 @@ impl Machine {
         what: &str,
         holds: impl Fn(&Value) -> bool,
     ) -> anyhow::Result<Value> {
+        self.until_within(what, START_TIMEOUT, holds)
+    }
+
+    pub(super) fn until_within(
+        &self,
+        what: &str,
+        limit: Duration,
+        holds: impl Fn(&Value) -> bool,
+    ) -> anyhow::Result<Value> {
         let check = async || {
             let mut status = Self::ctrl(self.dir.path(), &["status", "-o", "json"]);
             let output = status.output().map_err(|error| error.to_string())?;
@@ -237,14 +247,13 @@ impl Machine {
                 Err(format!("{reported} {}", error.trim()))
             }
         };
-        on_one_thread(poll(what, START_TIMEOUT, check))
+        on_one_thread(poll(what, limit, check))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn two_namespaces_reach_only_each_other() {

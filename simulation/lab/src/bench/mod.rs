@@ -25,6 +25,7 @@ mod maps;
 mod offboarding;
 mod page;
 mod pairs;
+mod partition;
 mod past;
 mod policy;
 mod process;
@@ -225,6 +226,7 @@ pub const FIGURES: &[Figure] = &[
     beside("apps_2000", "KiB/app", None, None, apps::idle::<2_000>),
     beside("apps_cluster", "ms", None, None, apps::cluster),
     beside("offboarding", "ms", None, None, offboarding::offboarding),
+    beside("partition", "s", None, None, partition::revocation),
     in_process("snapshot_p99", "us", None, None, ready::snapshot_p99),
     in_process("backup_p99", "us", None, None, ready::backup_p99),
     beside("start_ready", "s", None, None, ready::start_ready),

@@ -47,7 +47,7 @@ pub(super) struct Controller {
 
 impl Controller {
     /// Bootstraps a cluster in an empty directory, or resumes the existing one. `node_listen` is
-    /// the host that agents connect to.
+    /// the host that agents and other controllers connect to.
     pub(super) fn start(dir: &Path, node_listen: &str) -> anyhow::Result<Self> {
         Self::start_with_env(dir, node_listen, &[])
     }
@@ -70,7 +70,8 @@ impl Controller {
         std::fs::create_dir_all(dir)?;
         let mut command = command(&Self::data(dir))?;
         for (flag, port) in LISTEN_FLAGS.iter().zip(ports) {
-            let host = if *flag == "--node-listen" { node_listen } else { "127.0.0.1" };
+            let is_public = ["--node-listen", "--cluster-listen"].contains(flag);
+            let host = if is_public { node_listen } else { "127.0.0.1" };
             command.arg(flag).arg(format!("{host}:{port}"));
         }
         command.env("RUST_LOG", "error").envs(flags.iter().copied());
@@ -92,6 +93,11 @@ impl Controller {
     pub(super) fn node_address(&self) -> SocketAddr {
         let [_, nodes, ..] = self.ports;
         SocketAddr::from(([127, 0, 0, 1], nodes))
+    }
+
+    pub(super) fn cluster_port(&self) -> u16 {
+        let [.., cluster] = self.ports;
+        cluster
     }
 
     /// Path of the CA certificate, in PEM.
@@ -246,21 +252,29 @@ impl Cluster {
             let token = [("CVLAN_JOIN_TOKEN", OsStr::new(&created.join_token))];
             self.members.push(Controller::start_with_env(&dir, "127.0.0.1", &token)?);
         }
-        let all_are_voters = async || {
-            let list = target.once("GET", "/api/v1/cluster/members", &headers(&bearer), b"").await;
-            let list = list.map_err(|error| format!("{error:#}"))?;
-            let list: serde_json::Value = serde_json::from_slice(&list).unwrap_or_default();
-            let members = list.get("items").and_then(|items| items.as_array());
-            let is_voter =
-                |member: &&serde_json::Value| member.get("voter").is_some_and(|v| v == true);
-            let count = members.map_or(0, |members| members.iter().filter(is_voter).count());
-            if count == voters.min(VOTERS_MAX) { Ok(()) } else { Err(list.to_string()) }
-        };
-        poll("all cluster members are voters", START_TIMEOUT, all_are_voters).await
+        until_voters(&target, &bearer, voters.min(VOTERS_MAX)).await
     }
 
     /// The bootstrap member, which accepts the writes.
     pub(super) fn first(&self) -> anyhow::Result<&Controller> {
         self.members.first().context("the cluster has no members")
     }
+}
+
+/// Waits until the cluster has this number of voters.
+pub(super) async fn until_voters(
+    target: &Target,
+    bearer: &str,
+    voters: usize,
+) -> anyhow::Result<()> {
+    let all_are_voters = async || {
+        let list = target.once("GET", "/api/v1/cluster/members", &headers(bearer), b"").await;
+        let list = list.map_err(|error| format!("{error:#}"))?;
+        let list: serde_json::Value = serde_json::from_slice(&list).unwrap_or_default();
+        let members = list.get("items").and_then(|items| items.as_array());
+        let is_voter = |member: &&serde_json::Value| member.get("voter").is_some_and(|v| v == true);
+        let count = members.map_or(0, |members| members.iter().filter(is_voter).count());
+        if count == voters { Ok(()) } else { Err(list.to_string()) }
+    };
+    poll("all cluster members are voters", START_TIMEOUT, all_are_voters).await
 }

@@ -13,6 +13,7 @@ pub mod join;
 pub mod log_files;
 pub mod membership_reconciler;
 pub mod rebuild;
+pub mod redirect_round;
 pub mod restore;
 pub mod runtime;
 pub mod runtime_error;

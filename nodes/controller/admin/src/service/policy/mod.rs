@@ -36,7 +36,7 @@ use cvlan_raft::Head;
 use cvlan_runtime::base::analysis_pool::{Edit, Lane};
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::base::problem::Problem;
-use cvlan_runtime::service::agents::app_maps::probe::unreached_apps;
+use cvlan_runtime::service::agents::probe::unreached_apps;
 use cvlan_runtime::service::app::write::RUNS_MAX;
 use cvlan_runtime::service::policy::findings::{Findings, changed_policy};
 use cvlan_runtime::service::policy::write_checks::{begin_edit, check_against_rollbacks};

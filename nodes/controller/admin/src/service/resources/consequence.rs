@@ -12,7 +12,7 @@ use cvlan_describe::consequence::Consequences;
 use cvlan_operations as op;
 use cvlan_proto::v1;
 use cvlan_runtime::base::problem::Problem;
-use cvlan_runtime::service::agents::app_maps::probe::unreached_apps;
+use cvlan_runtime::service::agents::probe::unreached_apps;
 use std::collections::BTreeSet;
 
 type Listed = Reply<v1::ConsequenceList>;

@@ -30,6 +30,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
+use cvlan_core::id::NodeId;
 use cvlan_core::policy::access::merge_self_entries;
 use cvlan_core::sync::network_map::Refusal;
 use cvlan_core::sync::{FEATURES, Output, Session, View};
@@ -209,15 +210,15 @@ impl Poll {
                     Signal::Changed => self.session.wake(),
                     // A poll acknowledges nothing.
                     Signal::Probed => {}
-                    Signal::Redirect => return Ok(self.redirect_response(app)),
+                    Signal::Redirect => return Ok(self.redirect_response(app, connection.node())),
                 },
             }
         }
     }
 
-    fn redirect_response(&self, app: &App) -> PollResponse {
+    fn redirect_response(&self, app: &App, node: NodeId) -> PollResponse {
         let checkpoint = self.checkpoint.clone();
-        let redirect = match redirect(app).frame {
+        let redirect = match redirect(app, node).frame {
             Some(Frame::Redirect(redirect)) => Some(redirect),
             _ => None,
         };

@@ -20,6 +20,7 @@ use crate::security::ca::{peer_read, vrouter_read};
 use crate::service::App;
 use crate::service::agents::agent_connection::{AgentConnection, Signal, view_of};
 use crate::service::agents::duplicate_identity::{self, Admission};
+use crate::service::agents::partition::redirect_urls;
 use crate::service::maintenance::certificates::node::{certificate_holder, enrolled_key};
 use axum::Extension;
 use axum::body::Body;
@@ -324,7 +325,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
                 },
             }
         }
-        self.send(redirect(&self.app)).await
+        self.send(redirect(&self.app, self.connection.node())).await
     }
 
     fn needs_turn(&self, session: &Session, head: &Head<cvlan_core::State>) -> bool {
@@ -588,9 +589,9 @@ fn malformed(what: String) -> io::Error {
 
 /// Builds a redirect with a jittered delay, for when this member is stopping or is cut off from the
 /// cluster.
-pub(super) fn redirect(app: &App) -> SyncFrame {
+pub(super) fn redirect(app: &App, node: NodeId) -> SyncFrame {
     let [jitter] = crate::base::random::bytes::<1>();
-    let urls = app.node_urls_elsewhere();
+    let urls = redirect_urls(app, node);
     let after_ms = RECONNECT_AFTER_MS + RECONNECT_AFTER_MS * u32::from(jitter) / 255;
     SyncFrame { frame: Some(Frame::Redirect(v1::Redirect { urls, after_ms })) }
 }

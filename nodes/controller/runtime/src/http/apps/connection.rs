@@ -15,6 +15,7 @@ use crate::http::server::{Client, HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, serve_http2
 use crate::service::App;
 use crate::service::agents::app_maps::quota::AppQuota;
 use crate::service::agents::apps;
+use crate::service::agents::probe::stall_reason;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
@@ -24,7 +25,6 @@ use cvlan_apps::noise::{self, Accepted, HANDSHAKE_HEADER, NoiseError, PROTOCOL};
 use cvlan_apps::request::BODY_MAX;
 use cvlan_core::rules::timestamp;
 use cvlan_proto::v1;
-use cvlan_raft::liveness::stall_reason;
 use futures_util::FutureExt;
 use http::Method;
 use hyper::body::Incoming;
@@ -143,7 +143,7 @@ async fn finish_handshake(
         }
     };
 
-    if stall_reason(&app.log.status(), &app.log.head().members).is_some() {
+    if stall_reason(&app).is_some() {
         sleep(STALLED_DELAY).await;
     }
     io.write_all(&accepted.response).await?;

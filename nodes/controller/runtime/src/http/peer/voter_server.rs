@@ -10,7 +10,7 @@
 //!  VRouterAlive           from a voter? ─► this member leads? ─► its VRouterMemory
 //!  IdentityProbe          from any member ─► is the node's stream here alive?
 //!  AppStatuses            from any member ─► waits for a change of the soft state of apps
-//!  AppProbe               from any member ─► has this member a change, or a client that waits for a login?
+//!  AppProbe               from any member ─► has this member a change, a client that waits for a login, or a stalled log?
 //!  ObservationsAfter      from a voter? ─► waits for a change of the flows and logins
 //!  BackupDeadline         from any member ─► until when the known backups count as recent
 //!  WebhookPosition        read by any member; written by a voter of the current term
@@ -36,8 +36,9 @@ use crate::security::ca::{ANY_MEMBER, Csr, Host, MemberPeer};
 use crate::security::cluster_keys::{cluster_key_of, keys_missing};
 use crate::security::identity::certified;
 use crate::service::App;
-use crate::service::agents::app_maps::{probe, sharing};
+use crate::service::agents::app_maps::sharing;
 use crate::service::agents::duplicate_identity::{Holder, probe_here};
+use crate::service::agents::probe;
 use crate::service::observations::replication;
 use crate::service::sinks::webhook;
 use axum::Router;

@@ -11,6 +11,7 @@ use crate::cluster::agent_streams::StreamGuard;
 use crate::cluster::fanout::Turn;
 use crate::service::App;
 use crate::service::agents::duplicate_identity::{self, Admission, Newcomer};
+use crate::service::agents::partition::until_redirected;
 use crate::service::maintenance::certificates::node::enrolled_key;
 use cvlan_core::State;
 use cvlan_core::gateway::may_act_for;
@@ -53,13 +54,19 @@ pub struct AgentConnection {
 
 type Signals = Pin<Box<dyn Stream<Item = Signal> + Send + Sync>>;
 
-fn rare_signals(app: &App, liveness: Arc<Liveness>) -> Signals {
+fn rare_signals(
+    app: &App,
+    node: &Node,
+    vrouter: Option<VRouterId>,
+    liveness: Arc<Liveness>,
+) -> Signals {
     let mut draining = app.lifecycle.draining.subscribe();
-    let mut redirects = app.lifecycle.redirects.subscribe();
+    let rounds = app.lifecycle.redirects.subscribe();
+    let (agent, is_app) = ((node.id, vrouter), node.is_app());
     let redirect = stream::once(async move {
         tokio::select! {
             _ = draining.wait_for(|is_draining| *is_draining) => Signal::Redirect,
-            Ok(()) = redirects.changed() => Signal::Redirect,
+            () = until_redirected(rounds, agent, is_app) => Signal::Redirect,
         }
     });
     let probes = stream::unfold(liveness, |liveness| async move {
@@ -89,7 +96,7 @@ impl AgentConnection {
 
         Self {
             app: app.clone(),
-            rare_signals: rare_signals(app, stream.liveness.clone()),
+            rare_signals: rare_signals(app, node, vrouter, stream.liveness.clone()),
             stream,
             vrouter,
             key: enrolled_key(node),

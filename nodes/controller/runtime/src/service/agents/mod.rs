@@ -9,6 +9,7 @@ pub mod failover;
 pub mod gateway;
 pub mod partition;
 pub mod presence;
+pub mod probe;
 pub mod refusals;
 pub mod register;
 pub mod route;

@@ -6,6 +6,7 @@ use crate::base::quota::{FairQueue, Polls, Slots};
 use crate::base::rate_limits::Limits;
 use crate::cluster::backup_file::LastBackup;
 use crate::cluster::membership_reconciler::BlockedPromotions;
+use crate::cluster::redirect_round::RedirectRound;
 use crate::cluster::transport::TlsTransport;
 use crate::cluster::tree_head_signer::TreeHeadSigner;
 use crate::cluster::voter_client::VoterClient;
@@ -94,8 +95,10 @@ pub struct Lifecycle {
     pub announced: AtomicBool,
     /// True once shutdown has begun; streams then close.
     pub draining: watch::Sender<bool>,
-    /// Number of times that machines were redirected because the log had stalled.
-    pub redirects: watch::Sender<u64>,
+    /// The current round of redirects, while the log is stalled. Only a new round notifies the receivers.
+    pub redirects: watch::Sender<Option<Arc<RedirectRound>>>,
+    /// The leader that last reported to this member that it has no quorum, and when.
+    pub leader_without_quorum: Mutex<Option<(u64, Instant)>>,
     /// True if the data directory's disk was full at the last check.
     pub disk_full: AtomicBool,
     /// Space on the data directory's file system at the last check.

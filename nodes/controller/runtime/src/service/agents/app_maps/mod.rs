@@ -8,7 +8,6 @@
 
 pub mod controllers;
 pub mod host_report;
-pub mod probe;
 pub mod quota;
 pub mod sharing;
 pub mod soft_state;

@@ -66,7 +66,7 @@ pub async fn respond(app: &App, request: &[u8]) -> Result<Vec<u8>, Problem> {
 }
 
 /// Empty unless this member votes.
-pub(super) fn other_voters(app: &App) -> BTreeSet<MemberId> {
+pub fn other_voters(app: &App) -> BTreeSet<MemberId> {
     let mut voters: BTreeSet<_> =
         app.log.head().members.voters.iter().flatten().map(|id| MemberId(*id)).collect();
     if voters.remove(&app.member) { voters } else { BTreeSet::new() }

@@ -26,7 +26,7 @@ impl WaitingLogins {
         }
     }
 
-    pub(super) fn contains(&self, node_key: &WgKey) -> bool {
+    pub(in crate::service::agents) fn contains(&self, node_key: &WgKey) -> bool {
         self.0.lock().get(node_key).is_some_and(|seen| seen.elapsed() < PAUSE_MAX)
     }
 }

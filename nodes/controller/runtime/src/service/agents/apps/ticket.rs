@@ -6,7 +6,7 @@ use crate::base::random::bytes;
 use crate::base::urls::host_of;
 use crate::security::cluster_keys::purpose;
 use crate::service::App;
-use crate::service::agents::app_maps::probe::is_waiting;
+use crate::service::agents::probe::is_waiting;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cvlan_core::State;

@@ -1,4 +1,4 @@
-//! Asks the other voters about their apps: whether they have a change, and whether a client waits for a login.
+//! Asks other members whether they have a change, whether an app waits there for a login, and whether their log is stalled.
 
 use crate::base::problem::Problem;
 use crate::service::App;
@@ -7,20 +7,31 @@ use cvlan_core::id::{MemberId, WgKey};
 use cvlan_core::rules::LEVEL_10;
 use cvlan_core::state::{Node, Status, TenantState};
 use cvlan_proto::v1::voter_question::Kind;
+use cvlan_raft::liveness;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// A silent voter delays the response to an administrator by this much.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A member's report of its stall counts for this long, so a single lost probe changes nothing.
+pub(super) const STALL_REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The response is a boolean.
 #[derive(Serialize, Deserialize)]
 enum Probe {
-    HasApplied { checkpoint: String },
-    IsWaiting { node_key: WgKey },
+    HasApplied {
+        checkpoint: String,
+    },
+    IsWaiting {
+        node_key: WgKey,
+    },
+    /// `without_quorum` is the sender's id, unless it has a working leader or is one.
+    IsStalled {
+        without_quorum: Option<u64>,
+    },
 }
 
 /// Responds to another member's probe.
@@ -37,6 +48,12 @@ async fn evaluate(app: &App, probe: &Probe) -> bool {
             Err(_) => false,
         },
         Probe::IsWaiting { node_key } => app.app_maps.waiting.contains(node_key),
+        Probe::IsStalled { without_quorum } => {
+            if let Some(leader) = without_quorum.filter(|id| app.log.status().leader == Some(*id)) {
+                *app.lifecycle.leader_without_quorum.lock() = Some((leader, Instant::now()));
+            }
+            stall_reason(app).is_some()
+        }
     }
 }
 
@@ -60,6 +77,28 @@ async fn confirming(
 pub async fn is_waiting(app: &App, node_key: WgKey) -> bool {
     let voters = other_voters(app).into_iter().chain([app.member]).collect();
     !confirming(app, voters, &Probe::IsWaiting { node_key }).await.is_empty()
+}
+
+/// Why this member's log makes no progress. A leader without a quorum still sends heartbeats, so the members that are cut
+/// off with it learn of the stall only from its probes.
+pub fn stall_reason(app: &App) -> Option<&'static str> {
+    let status = app.log.status();
+    let reported = *app.lifecycle.leader_without_quorum.lock();
+    let is_leader_stalled = reported.is_some_and(|(leader, at)| {
+        status.leader == Some(leader) && at.elapsed() < STALL_REPORT_LIFETIME
+    });
+    liveness::stall_reason(&status, &app.log.head().members)
+        .or(is_leader_stalled.then_some("the leader has no quorum"))
+}
+
+/// The other members that confirm that their log is stalled. A member of an older version never does.
+pub async fn stalled_members(app: &App) -> BTreeSet<MemberId> {
+    let mut others: BTreeSet<MemberId> =
+        app.log.head().members.addresses.keys().copied().map(MemberId).collect();
+    others.remove(&app.member);
+    let leaderless = liveness::leaderless_reason(&app.log.status(), &app.log.head().members);
+    let without_quorum = leaderless.map(|_| app.member.0);
+    confirming(app, others, &Probe::IsStalled { without_quorum }).await
 }
 
 /// The active apps that no controller with the newest state serves. An app acknowledges nothing, so a connected one counts
