@@ -96,7 +96,7 @@ stage_tools() {
   [ "$(id -u)" != 0 ] || deploy/test/install.sh debian tailscale
   if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/test/install.sh debian-host tailscale ${CVLAN_SOAK:+tailscale-full tailscale-oldest headscale}; fi
   if [ "$(id -u)" = 0 ] && is_selected rust; then deploy/tools.sh unbound; fi
-  if [ "$(id -u)" = 0 ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then deploy/tools.sh haproxy nginx pebble certbot lego; fi
+  if [ "$(id -u)" = 0 ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then deploy/tools.sh haproxy nginx pebble certbot lego vde_switch wirefilter; fi
   if [ "$(id -u) $(uname -m)" = "0 x86_64" ] && is_selected rust && [ -n "${CVLAN_SOAK-}" ]; then
     deploy/tools.sh qemu-system-x86_64
     deploy/test/install.sh debian-kernel

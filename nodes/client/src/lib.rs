@@ -24,6 +24,7 @@
     allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
+mod controller_udp;
 pub mod ctrl;
 pub mod cvland;
 pub mod lock;

@@ -20,6 +20,7 @@ mod flows;
 mod ipv6_off;
 mod join;
 mod lifecycle;
+mod locations;
 mod lock;
 mod pairs;
 mod ranges;

@@ -131,6 +131,8 @@ pub struct Lab {
     pub path_mtu: usize,
     /// The relay is up.
     pub relay: bool,
+    /// One-way latency between the relays of the two machines.
+    pub mesh: Duration,
     pub interval: Option<Duration>,
     due: Instant,
     /// Packets that the second machine has replied to. WireGuard drops duplicates.
@@ -179,6 +181,7 @@ impl Lab {
             drops_wireguard: false,
             path_mtu: usize::MAX,
             relay: true,
+            mesh: Duration::ZERO,
             interval: Some(100 * MS),
             due: now,
             arrived: BTreeSet::new(),
@@ -310,7 +313,7 @@ impl Lab {
 
     fn relay_send(&mut self, n: usize, packet: Vec<u8>) {
         if self.relay {
-            self.event(ONE_WAY * 2, Event::Relay { to: 1 - n, packet });
+            self.event(ONE_WAY * 2 + self.mesh, Event::Relay { to: 1 - n, packet });
         }
     }
 

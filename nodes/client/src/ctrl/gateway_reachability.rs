@@ -9,7 +9,8 @@
 //! Controllers detect a dead gateway within half a minute. Until then, only a controller that stops
 //! responding over UDP proves that the fault is local.
 
-use super::{Shared, controller_udp, online};
+use super::{Shared, online};
+use crate::controller_udp;
 use cvlan_base::fault::gateway_unreached;
 use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use cvlan_link::local::{AWAY, PeerState, Status, UNREACHED};

@@ -10,7 +10,6 @@
 
 mod abandoned_blocks;
 pub(crate) mod acme_challenge;
-pub(crate) mod controller_udp;
 mod controllers;
 mod cvland_client;
 mod exit;

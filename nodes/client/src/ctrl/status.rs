@@ -111,6 +111,9 @@ pub struct Status {
     /// The relay that the data plane is connected to; empty if none.
     #[serde(default)]
     pub relay: String,
+    /// The relays that responded to the data daemon's last measurement. Absent with a single relay.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relay_round_trips: Vec<local::RelayRoundTrip>,
     /// Address of the local SOCKS5 and HTTP proxy into the CVLAN; empty if the kernel routes the
     /// traffic.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -393,6 +396,7 @@ impl Status {
         (self.data_plane, self.relay) = (Some(plane.checkpoint), plane.relay);
         (self.dropped, self.rules, self.proxy) = (plane.dropped, plane.rules, plane.proxy);
         (self.drop_counters, self.connections) = (plane.drop_counters, plane.connections);
+        self.relay_round_trips = plane.relay_round_trips;
         self.dns = plane.dns;
         self.down = plane.down;
         self.ignores_routes = plane.ignores_routes;

@@ -106,6 +106,7 @@ pub struct Daemon<T> {
     active_relays: watch::Sender<Option<Relays>>,
     /// The connected relay; empty if there is none.
     relay: watch::Receiver<String>,
+    relay_round_trips: watch::Receiver<Vec<local::RelayRoundTrip>>,
     /// Subnet routes and the exit node.
     routes: Routes,
     /// The prefixes that `cvlan-ctrl` offers to the controller.
@@ -221,6 +222,7 @@ impl<T: Tunnel> Daemon<T> {
             relays: None,
             active_relays: watch::channel(None).0,
             relay: watch::channel(String::new()).1,
+            relay_round_trips: watch::channel(Vec::new()).1,
             offers: routes.consent.offers.clone().unwrap_or_default(),
             lock_watch: None,
             admission: None,
@@ -258,7 +260,10 @@ impl<T: Tunnel> Daemon<T> {
     pub fn connector(&mut self, port: tunnel::RelayPort) -> Connector {
         let (connected, relay) = watch::channel(String::new());
         self.relay = relay;
-        Connector { port, key: self.key.clone(), relays: self.active_relays.subscribe(), connected }
+        let round_trips = watch::Sender::new(Vec::new());
+        self.relay_round_trips = round_trips.subscribe();
+        let relays = self.active_relays.subscribe();
+        Connector { port, key: self.key.clone(), relays, connected, round_trips }
     }
 
     /// Returns the task that forwards packets to this machine's subnets. It exits after the daemon

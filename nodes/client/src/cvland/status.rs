@@ -34,6 +34,7 @@ impl<T: Tunnel> Daemon<T> {
             ifname: self.ifname.clone(),
             checkpoint,
             relay: self.relay.borrow().clone(),
+            relay_round_trips: self.relay_round_trips.borrow().clone(),
             peers,
             warnings: conflicts
                 .iter()

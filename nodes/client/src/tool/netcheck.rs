@@ -3,11 +3,12 @@
 //! ```text
 //!  one UDP socket ─► STUN of each controller ─► the address that each one saw ─► kind of NAT
 //!  TCP ─► each controller ─► latency of the relay
+//!  cvland ─► the round trips by which it chose its relay
 //! ```
 
 use super::{Format, print, print_json, table};
+use crate::controller_udp::{self, ATTEMPTS};
 use crate::ctrl::CtrlRequest;
-use crate::ctrl::controller_udp::{self, ATTEMPTS};
 use crate::ctrl::status::DaemonLocation;
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::store::Store;
@@ -38,6 +39,8 @@ struct Relay {
     url: String,
     /// This machine currently uses this relay.
     in_use: bool,
+    /// The round trip that `cvland` measured last, through its proxy if it has one.
+    round_trip_ms: Option<f64>,
     /// TCP connect time; `None` if it is unreachable.
     tcp_ms: Option<u64>,
     /// UDP round-trip time; `None` if UDP is blocked or the controller's port is closed.
@@ -52,11 +55,16 @@ pub async fn run(daemon: &DaemonLocation, format: Format) -> anyhow::Result<()> 
     let store = Store::open_read_only(&daemon.state_dir)?;
     let urls = store.as_ref().map(Store::urls).transpose()?.unwrap_or_default();
     anyhow::ensure!(!urls.is_empty(), "no controller is known: this machine is not enrolled");
-    let in_use = daemon.status().await?.relay;
+    let status = daemon.status().await?;
     let socket = controller_udp::socket().await?;
     let mut relays = Vec::new();
     for url in urls {
-        let mut relay = Relay { in_use: url == in_use, ..Relay::default() };
+        // The daemon's URLs always have a port.
+        let full_url = url.parse::<ControllerUrl>().map_or(url.clone(), |url| url.to_string());
+        let measured = status.relay_round_trips.iter().find(|relay| relay.url == full_url);
+        let round_trip_ms = measured.map(|relay| relay.round_trip_us as f64 / 1_000.0);
+        let in_use = full_url == status.relay;
+        let mut relay = Relay { in_use, round_trip_ms, ..Relay::default() };
         if let Some(address) = resolve(&url).await {
             relay.probe(&socket, address).await;
         }
@@ -132,19 +140,27 @@ fn ms(since: Instant) -> u64 {
 
 impl Report {
     fn text(&self) -> String {
-        let head = ["RELAY", "TCP", "UDP", "SEES THIS MACHINE AS", "IN USE"];
+        let head = ["RELAY", "ROUND TRIP", "TCP", "UDP", "SEES THIS MACHINE AS", "IN USE"];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
         for relay in &self.relays {
             let ms = |ms: Option<u64>| ms.map_or("closed".to_owned(), |ms| format!("{ms} ms"));
             let seen = relay.seen.map_or("-".to_owned(), |seen| seen.to_string());
             let in_use = if relay.in_use { "yes" } else { "" };
             let url = relay.url.clone();
-            rows.push(vec![url, ms(relay.tcp_ms), ms(relay.udp_ms), seen, in_use.to_owned()]);
+            let round_trip = relay.round_trip_ms.map_or("-".to_owned(), |ms| format!("{ms:.1} ms"));
+            rows.push(vec![
+                url,
+                round_trip,
+                ms(relay.tcp_ms),
+                ms(relay.udp_ms),
+                seen,
+                in_use.to_owned(),
+            ]);
         }
         let proxy = match self.proxy.as_str() {
             "none" => String::new(),
             proxy => {
-                format!("Proxy: {proxy}; the table shows direct connections, without the proxy\n")
+                format!("Proxy: {proxy}; TCP and UDP are direct connections, without the proxy\n")
             }
         };
         format!("NAT: {}\n{proxy}\n{}", self.nat, table(&rows))

@@ -2,6 +2,7 @@
 
 use super::{Format, format_bytes, format_duration, print, print_json, table};
 use crate::ctrl::status::{GATEWAY, PeerStatus, Status};
+use cvlan_link::local::RELAYED;
 use std::net::IpAddr;
 
 /// Prints all peers, or the named one.
@@ -13,7 +14,7 @@ pub fn show(status: &Status, name: Option<&str>, format: Format) -> anyhow::Resu
     match format {
         Format::Json => print_json(&peers),
         Format::Table => {
-            print(&text(&peers));
+            print(&text(&peers, &status.relay));
             Ok(())
         }
     }
@@ -50,12 +51,14 @@ pub(crate) fn find<'a>(status: &'a Status, name: &str) -> anyhow::Result<&'a Pee
     })
 }
 
-fn text(peers: &[&PeerStatus]) -> String {
+/// The endpoint of a relayed peer is this machine's relay.
+fn text(peers: &[&PeerStatus], relay: &str) -> String {
     let head = ["NAME", "ADDRESS", "PATH", "SINCE", "ENDPOINT", "RECEIVED", "SENT", "WHY"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for peer in peers {
         let address = if peer.ipv4.is_empty() { &peer.ipv6 } else { &peer.ipv4 };
         let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+        let endpoint = if peer.path == RELAYED { Some(relay) } else { peer.endpoint.as_deref() };
         rows.push(vec![
             peer.name.clone(),
             address.clone(),
@@ -65,7 +68,7 @@ fn text(peers: &[&PeerStatus]) -> String {
             } else {
                 format_duration(peer.path_for_ms)
             },
-            or_dash(peer.endpoint.as_deref().unwrap_or_default()),
+            or_dash(endpoint.unwrap_or_default()),
             format_bytes(peer.rx_bytes),
             format_bytes(peer.tx_bytes),
             peer.reason.clone(),
@@ -77,6 +80,18 @@ fn text(peers: &[&PeerStatus]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_relayed_peer_names_the_relay() {
+        for (path, names_relay) in [(RELAYED, true), ("direct", false), ("away", false)] {
+            let peer = PeerStatus { path: path.into(), ..PeerStatus::default() };
+            assert_eq!(
+                text(&[&peer], "https://c:1").contains("https://c:1"),
+                names_relay,
+                "{path}"
+            );
+        }
+    }
 
     #[test]
     fn peer_is_found_by_name_address_or_id() {

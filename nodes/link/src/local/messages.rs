@@ -225,7 +225,7 @@ pub struct Relays {
     /// SHA-256 of the key of the CA that issues the relays' certificates.
     #[prost(bytes = "vec", tag = "2")]
     pub ca_pin: Vec<u8>,
-    /// URLs of the agent listeners. The first that responds is used.
+    /// URLs of the agent listeners. Of equally near relays, the first is used.
     #[prost(string, repeated, tag = "3")]
     pub urls: Vec<String>,
     /// Offloads to disable, as configured on the controller.
@@ -309,6 +309,20 @@ pub struct Status {
     /// The first routes that this machine forwards. Omitted with the peers.
     #[prost(message, repeated, tag = "38")]
     pub forwards: Vec<ForwardedRoute>,
+    /// The relays that responded to the last measurement, the preferred one first.
+    #[prost(message, repeated, tag = "39")]
+    pub relay_round_trips: Vec<RelayRoundTrip>,
+}
+
+/// The round trip by which the data daemon ranks a relay. Tools print it as JSON.
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct RelayRoundTrip {
+    /// The relay's agent listener.
+    #[prost(string, tag = "1")]
+    pub url: String,
+    /// In microseconds.
+    #[prost(uint64, tag = "2")]
+    pub round_trip_us: u64,
 }
 
 /// The lock that the data daemon enforces. Tools print it as JSON.

@@ -76,7 +76,11 @@ impl PeerPath {
                 }
             }
             Message::InviteReply(remote) => {
-                if self.invited.take_if(|(id, _)| *id == remote.id).is_some() {
+                if let Some((_, invited_at)) = self.invited.take_if(|(id, _)| *id == remote.id) {
+                    // The peer's own leg counts twice, because it queried STUN before it responded.
+                    let peer_share = 2 * Duration::from_millis(remote.relay_ms.into());
+                    self.peer_relay_round_trip =
+                        now.saturating_duration_since(invited_at).saturating_sub(peer_share);
                     self.begin_round(remote.public_addresses, now);
                 }
             }
@@ -151,7 +155,15 @@ impl PeerPath {
                 return;
             }
         }
-        let round_trip = context.public_address.round_trip();
+        let mut round_trip = context.public_address.round_trip();
+        // A peer at another relay starts too early, unless it is told of the hop between the relays.
+        // A slow STUN lookup inflates that estimate, so only every second round uses it.
+        if matches!(message, PendingMessage::Invite)
+            && self.rounds > 0
+            && self.rounds.is_multiple_of(2)
+        {
+            round_trip = round_trip.max(self.peer_relay_round_trip);
+        }
         let relay_ms = u16::try_from(round_trip.as_millis()).unwrap_or(u16::MAX);
         let (public_endpoints, to) =
             (context.public_address.endpoints(), MessageTarget::Relay(self.key));

@@ -123,6 +123,8 @@ pub(crate) struct PeerPath {
     /// This machine's outstanding invitation, and when it last responded to one.
     invited: Option<(u64, Instant)>,
     last_invite_response: Option<Instant>,
+    /// The round trip to the peer's relay, estimated from the last invitation's response.
+    peer_relay_round_trip: Duration,
     pings: Vec<Ping>,
     /// The source of the last pong, and when it arrived.
     last_pong: Option<(SocketAddr, Instant)>,
@@ -157,6 +159,7 @@ impl PeerPath {
             pending: None,
             invited: None,
             last_invite_response: None,
+            peer_relay_round_trip: Duration::ZERO,
             pings: Vec::new(),
             last_pong: None,
             is_active: false,

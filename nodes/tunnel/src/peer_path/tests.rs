@@ -66,6 +66,17 @@ fn nats_that_remap_on_early_pings_are_traversed() {
 }
 
 #[test]
+fn nats_that_remap_on_early_pings_are_traversed_between_distant_relays() {
+    for (mesh, within) in [(ONE_WAY / 2, S), (ONE_WAY * 3, 37 * S)] {
+        let mut lab = Lab::new([PortRestricted; 2]);
+        lab.mesh = mesh;
+        lab.machines.iter_mut().for_each(|machine| machine.tracks_unsolicited = true);
+        lab.run(within);
+        assert!(lab.is_direct() && lab.lost() == 0, "{mesh:?}");
+    }
+}
+
+#[test]
 fn one_of_two_crossing_invitations_wins() {
     let mut lab = Lab::new([PortRestricted; 2]);
     let now = lab.now;

@@ -1,13 +1,17 @@
 //! The data daemon's connection to a relay.
 //!
 //! ```text
-//!  assigned relays ─► first that replies ─► prove the WireGuard key ─► packets both ways
-//!                          ▲                                            │ broken, shutting down, network change
-//!                          └────────── wait ◄───────────────────────────┘
+//!  ranked relays ─► first that replies ─► prove the WireGuard key ─► packets both ways
+//!                          ▲                                          │ broken, shutting down, network change
+//!                          └────────── wait ◄─────────────────────────┘
 //! ```
-//! All machines of a CVLAN have the same ordered relay list and meet at the first relay that
-//! responds. While on a later relay, this machine periodically tries to fail back to an earlier
-//! one.
+//! `selector.rs` ranks the relays by their round trips. While a better relay than the one in use
+//! exists, this machine periodically dials it, and leaves the old one only after it is admitted.
+//! The controllers forward packets between machines at different relays.
+
+mod probe;
+mod ranking;
+mod selector;
 
 use bytes::{Bytes, BytesMut};
 use cvlan_base::id::NodeId;
@@ -15,12 +19,15 @@ use cvlan_base::net::relay::{
     DISCO_QUERY, Frame, KEEPALIVE_INTERVAL_MS, PACKET_MAX, PATH, PROTOCOL, compute_proof,
 };
 use cvlan_link::controller::{ConnectionAddrs, ControllerClient, ControllerUrl, Stream};
+use cvlan_link::local::RelayRoundTrip;
 use cvlan_link::tls;
 use cvlan_system::interfaces::Interfaces;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_tunnel::{PublicKey as WgKey, RelayInbox, RelayPort};
+use selector::Selector;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
@@ -38,8 +45,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_INITIAL: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const RESTART_GRACE: Duration = Duration::from_secs(10);
-/// Interval between attempts to fail back to an earlier relay.
-const FAILBACK_INTERVAL: Duration = Duration::from_secs(30);
+/// During a move, the time for which the old connection still delivers packets, and for which the
+/// new one may lag behind the end of the old one.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of a write batch and of the read buffer, in bytes.
 const BATCH_BYTES: usize = 32 << 10;
 
@@ -50,7 +58,7 @@ pub struct Relays {
     pub node_id: Uuid,
     /// SHA-256 of the key of the CA that issued the relays' certificates.
     pub ca_pin: [u8; 32],
-    /// URLs of agent listeners, in order of preference.
+    /// URLs of agent listeners, in the hashed order that all machines of the CVLAN share.
     pub urls: Vec<String>,
 }
 
@@ -64,11 +72,12 @@ pub struct Connector {
     pub relays: watch::Receiver<Option<Relays>>,
     /// Publishes the URL of the connected relay; empty if there is none.
     pub connected: watch::Sender<String>,
+    /// Publishes the last measured round trips.
+    pub round_trips: watch::Sender<Vec<RelayRoundTrip>>,
 }
 
 struct Connection {
-    /// Index of its URL in the relay list.
-    index: usize,
+    url: ControllerUrl,
     stream: Stream,
     ends: ConnectionAddrs,
     buffer: BytesMut,
@@ -78,8 +87,8 @@ struct Connection {
 enum Disconnect {
     /// The connection broke, or the relay asked to reconnect after a delay.
     Broken { why: String, after: Duration },
-    /// An earlier relay is reachable again.
-    FailBack(Connection),
+    /// A better relay has admitted this machine.
+    Moved(Connection),
     /// The relay list changed.
     RelaysChanged,
 }
@@ -88,6 +97,7 @@ impl Connector {
     /// Keeps a connection open for as long as any relay is configured.
     pub async fn run(mut self) -> Infallible {
         let (mut wait, mut disconnected_at) = (BACKOFF_INITIAL, Instant::now());
+        let mut selector = Selector::new(self.round_trips.clone());
         loop {
             let current = self.relays.borrow_and_update().clone();
             let Some(relays) = current else {
@@ -101,12 +111,15 @@ impl Connector {
                 let _ = self.relays.changed().await;
                 continue;
             };
-            let mut next = dialler.connect_first(dialler.urls.len()).await;
+            let mut next = dialler.connect_first(&selector.dial_order(&dialler.urls)).await;
+            if let Some(connection) = &next {
+                selector.record_reconnection(connection.ends.own);
+            }
             while let Some(connection) = next.take() {
-                let disconnect = self.forward(connection, &dialler).await;
+                let disconnect = self.forward(connection, &dialler, &mut selector).await;
                 (wait, disconnected_at) = (BACKOFF_INITIAL, Instant::now());
                 match disconnect {
-                    Disconnect::FailBack(connection) => next = Some(connection),
+                    Disconnect::Moved(connection) => next = Some(connection),
                     Disconnect::RelaysChanged => {}
                     Disconnect::Broken { why, after } => {
                         tracing::info!("relay: {why}");
@@ -122,27 +135,38 @@ impl Connector {
     }
 
     /// Forwards packets until the connection ends.
-    async fn forward(&mut self, connection: Connection, dialler: &Dialler) -> Disconnect {
-        let Connection { index, stream, ends, buffer } = connection;
-        let url = dialler.urls.get(index).map(ToString::to_string).unwrap_or_default();
+    async fn forward(
+        &mut self,
+        connection: Connection,
+        dialler: &Dialler,
+        selector: &mut Selector,
+    ) -> Disconnect {
+        let Connection { url, stream, ends, mut buffer } = connection;
         tracing::info!(%url, "relay: connected");
-        self.connected.send_replace(url);
+        self.connected.send_replace(url.to_string());
         self.port.connected_set(true);
-        let (reader, writer) = tokio::io::split(stream);
+        let (mut reader, writer) = tokio::io::split(stream);
         let (inbox, outgoing) = self.port.split();
         inbox.servers_set(ends.controller.as_slice());
-        let disconnect = tokio::select! {
-            disconnect = read(reader, buffer, inbox) => disconnect,
-            why = write(writer, outgoing) => Disconnect::Broken { why, after: Duration::ZERO },
-            fail_back = dialler.fail_back(index) => Disconnect::FailBack(fail_back),
-            () = address_lost(ends.own) => {
-                let why = "this machine moved to another network".to_owned();
-                Disconnect::Broken { why, after: Duration::ZERO }
+
+        let relays = &mut self.relays;
+        let traffic = async {
+            tokio::select! {
+                disconnect = read(&mut reader, &mut buffer, inbox) => disconnect,
+                why = write(writer, outgoing) => Disconnect::Broken { why, after: Duration::ZERO },
+                () = address_lost(ends.own) => {
+                    let why = "this machine moved to another network".to_owned();
+                    Disconnect::Broken { why, after: Duration::ZERO }
+                }
+                never = update_stun_servers(inbox, dialler, ends.controller) => match never {},
+                _ = relays.changed() => Disconnect::RelaysChanged,
             }
-            never = update_stun_servers(inbox, dialler, ends.controller) => match never {},
-            _ = self.relays.changed() => Disconnect::RelaysChanged,
         };
-        if !matches!(disconnect, Disconnect::FailBack(_)) {
+        let disconnect = forward_until_moved(traffic, &url, dialler, selector).await;
+
+        if matches!(disconnect, Disconnect::Moved(_)) {
+            tokio::spawn(timeout(HANDOVER_TIMEOUT, drain(reader, buffer, inbox.clone())));
+        } else {
             self.port.connected_set(false);
             self.connected.send_replace(String::new());
         }
@@ -150,9 +174,42 @@ impl Connector {
     }
 }
 
+/// Runs `traffic` until it ends, or until a better relay has admitted this machine.
+async fn forward_until_moved(
+    traffic: impl Future<Output = Disconnect>,
+    in_use: &ControllerUrl,
+    dialler: &Dialler,
+    selector: &mut Selector,
+) -> Disconnect {
+    let mut traffic = pin!(traffic);
+    loop {
+        let better = tokio::select! {
+            disconnect = &mut traffic => return disconnect,
+            better = selector.wait_for_better(dialler, in_use) => better,
+        };
+        let mut dialling = pin!(dialler.connect_first(&better));
+        let disconnect = tokio::select! {
+            disconnect = &mut traffic => disconnect,
+            connection = &mut dialling => match connection {
+                Some(connection) => return Disconnect::Moved(connection),
+                None => continue,
+            },
+        };
+        // The old relay closes its connection when it learns of the new one, which can be before
+        // the new relay's welcome arrives.
+        if matches!(disconnect, Disconnect::Broken { .. })
+            && let Ok(Some(connection)) = timeout(HANDOVER_TIMEOUT, dialling).await
+        {
+            return Disconnect::Moved(connection);
+        }
+        return disconnect;
+    }
+}
+
 /// Connects to the relays of one list.
 struct Dialler {
     client: ControllerClient,
+    ca_pin: [u8; 32],
     urls: Vec<ControllerUrl>,
     node: NodeId,
     key: StaticSecret,
@@ -167,13 +224,14 @@ impl Dialler {
             .inspect_err(|error| tracing::error!("relay: {error}"));
         let client = ControllerClient::quiet(&*tls.ok().filter(|_| !urls.is_empty())?)
             .inspect_err(|error| tracing::error!("relay: {error}"));
-        Some(Self { client: client.ok()?, urls, node: NodeId(relays.node_id), key })
+        let node = NodeId(relays.node_id);
+        Some(Self { client: client.ok()?, ca_pin: relays.ca_pin, urls, node, key })
     }
 
-    /// Connects to the first of the first `count` relays that admits this machine.
-    async fn connect_first(&self, count: usize) -> Option<Connection> {
-        for (index, url) in self.urls.iter().enumerate().take(count) {
-            match self.connect(index, url).await {
+    /// Connects to the first of these relays that admits this machine.
+    async fn connect_first(&self, urls: &[ControllerUrl]) -> Option<Connection> {
+        for url in urls {
+            match self.connect(url).await {
                 Ok(connection) => return Some(connection),
                 Err(why) => tracing::debug!(%url, "relay: {why}"),
             }
@@ -181,21 +239,11 @@ impl Dialler {
         None
     }
 
-    /// Returns a connection once a relay before index `index` is reachable again.
-    async fn fail_back(&self, index: usize) -> Connection {
-        loop {
-            sleep(jitter(FAILBACK_INTERVAL)).await;
-            if let Some(connection) = self.connect_first(index).await {
-                return connection;
-            }
-        }
-    }
-
-    async fn connect(&self, index: usize, url: &ControllerUrl) -> Result<Connection, String> {
+    async fn connect(&self, url: &ControllerUrl) -> Result<Connection, String> {
         let path = format!("{PATH}?{DISCO_QUERY}");
         let upgraded = self.client.upgrade_at(url, &path, PROTOCOL).await;
         let (stream, ends) = upgraded.map_err(|error| error.to_string())?;
-        let mut connection = Connection { index, stream, ends, buffer: BytesMut::new() };
+        let mut connection = Connection { url: url.clone(), stream, ends, buffer: BytesMut::new() };
         let welcomed = timeout(HANDSHAKE_TIMEOUT, self.prove(&mut connection)).await;
         welcomed.map_err(|_| "the handshake timed out".to_owned())??;
         Ok(connection)
@@ -240,14 +288,14 @@ async fn read_frame(connection: &mut Connection) -> Result<Frame, String> {
 }
 
 async fn read(
-    mut reader: ReadHalf<Stream>,
-    mut buffer: BytesMut,
+    reader: &mut ReadHalf<Stream>,
+    buffer: &mut BytesMut,
     inbox: &RelayInbox,
 ) -> Disconnect {
     let broken = |why: String| Disconnect::Broken { why, after: Duration::ZERO };
     loop {
         loop {
-            match Frame::decode(&mut buffer) {
+            match Frame::decode(buffer) {
                 // An empty packet means that a previously absent peer has connected to the relay.
                 Ok(Some(Frame::Recv { from, packet })) if packet.is_empty() => {
                     inbox.mark_present(&from)
@@ -268,10 +316,25 @@ async fn read(
             }
         }
         buffer.reserve(BATCH_BYTES);
-        match reader.read_buf(&mut buffer).await {
+        match reader.read_buf(buffer).await {
             Ok(0) => return broken("it closed the connection".to_owned()),
             Ok(_) => {}
             Err(error) => return broken(error.to_string()),
+        }
+    }
+}
+
+/// Delivers the packets that were in flight from the old relay. Its other frames are outdated.
+async fn drain(mut reader: ReadHalf<Stream>, mut buffer: BytesMut, inbox: RelayInbox) {
+    buffer.reserve(BATCH_BYTES);
+    while let Ok(frame) = Frame::decode(&mut buffer) {
+        match frame {
+            Some(Frame::Recv { from, packet }) if !packet.is_empty() => {
+                inbox.receive_packet(from, packet);
+            }
+            Some(_) => {}
+            None if reader.read_buf(&mut buffer).await.unwrap_or(0) == 0 => return,
+            None => {}
         }
     }
 }

@@ -14,7 +14,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(600);
 pub(crate) const ATTEMPTS: usize = 3;
 
 /// Returns true if the controller responds at one of its addresses.
-pub(super) async fn is_reachable(controller: &ControllerClient, url: &ControllerUrl) -> bool {
+pub(crate) async fn is_reachable(controller: &ControllerClient, url: &ControllerUrl) -> bool {
     let Ok(socket) = socket().await else { return false };
     let addresses = controller.addresses(url).await;
     for _ in 0..ATTEMPTS {

@@ -1,0 +1,108 @@
+//! Measures the round trip to a relay.
+//!
+//! A probe is a STUN request. Without UDP, or behind a proxy, it is an `OPTIONS` request on a
+//! connection of its own. Neither counts against a controller's rate limits, and neither
+//! authenticates, which would replace the machine's relay connection.
+
+use super::has_route;
+use super::ranking::{PROBES_PER_ROUND, Survey};
+use crate::controller_udp::{self, ATTEMPTS};
+use cvlan_base::net::relay::PATH;
+use cvlan_link::controller::{ControllerClient, ControllerUrl};
+use cvlan_link::https::{HttpsClient, HttpsOptions};
+use cvlan_link::proxy::process_proxy;
+use cvlan_link::tls;
+use reqwest::{Method, StatusCode};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// Timeout for a request, including the connection that it may have to open.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Controllers gained this route in the same release as the mesh; 0.1.0 has neither.
+const MESH_RELEASE_PATH: &str = "/install/mesh";
+
+const OPTIONS: HttpsOptions = HttpsOptions {
+    user_agent: concat!("cvlan/", env!("CARGO_PKG_VERSION")),
+    connect_timeout: REQUEST_TIMEOUT,
+    idle_connections_max: 1,
+};
+
+/// The probes of one survey. Dropping it closes their connections.
+#[derive(Clone)]
+pub(super) struct Prober {
+    resolver: ControllerClient,
+    https: HttpsClient,
+}
+
+impl Prober {
+    pub fn new(resolver: &ControllerClient, ca_pin: [u8; 32]) -> anyhow::Result<Self> {
+        let tls = tls::client_config(ca_pin, None)?;
+        let https = HttpsClient::new(&tls, OPTIONS, process_proxy().cloned())?;
+        Ok(Self { resolver: resolver.clone(), https })
+    }
+
+    /// Probes all relays at once, so that a busy uplink delays them alike.
+    pub async fn round(&self, urls: Vec<ControllerUrl>) -> Survey {
+        let mut probes = JoinSet::new();
+        for url in urls {
+            let prober = self.clone();
+            probes.spawn(async move { prober.round_trip(&url).await.map(|time| (url, time)) });
+        }
+        Survey(probes.join_all().await.into_iter().flatten().collect())
+    }
+
+    /// Returns true if one of these relays cannot forward packets to the others.
+    pub async fn any_lacks_mesh(&self, urls: &[ControllerUrl]) -> bool {
+        for url in urls {
+            if self.options(url, MESH_RELEASE_PATH).await == Some(StatusCode::NOT_FOUND) {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn round_trip(&self, url: &ControllerUrl) -> Option<Duration> {
+        // UDP would bypass the proxy, and measure another path than the relay connection takes.
+        if process_proxy().is_none()
+            && let Some(at) =
+                self.resolver.addresses(url).await.into_iter().find(|at| has_route(*at))
+            && let Some(time) = stun_round_trip(at).await
+        {
+            return Some(time);
+        }
+        self.https_round_trip(url).await
+    }
+
+    /// The first request of a survey includes the handshakes, so it is never the minimum.
+    async fn https_round_trip(&self, url: &ControllerUrl) -> Option<Duration> {
+        let mut times = Vec::new();
+        for _ in 0..PROBES_PER_ROUND {
+            let started = Instant::now();
+            // A controller with `--relay off` responds with 404.
+            self.options(url, PATH).await.filter(StatusCode::is_success)?;
+            times.push(started.elapsed());
+        }
+        times.into_iter().min()
+    }
+
+    async fn options(&self, url: &ControllerUrl, path: &str) -> Option<StatusCode> {
+        let request = self.https.request(Method::OPTIONS, format!("{url}{path}"));
+        Some(self.https.send(request, REQUEST_TIMEOUT).await.ok()?.status())
+    }
+}
+
+async fn stun_round_trip(at: SocketAddr) -> Option<Duration> {
+    let socket = controller_udp::socket().await.ok()?;
+    let mut times = Vec::new();
+    for sent in 1..=PROBES_PER_ROUND {
+        let started = Instant::now();
+        if controller_udp::binding_request(&socket, at).await.is_some() {
+            times.push(started.elapsed());
+        } else if times.is_empty() && sent >= ATTEMPTS {
+            break;
+        }
+    }
+    times.into_iter().min()
+}
