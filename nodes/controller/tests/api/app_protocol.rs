@@ -281,7 +281,7 @@ async fn bad_requests_are_refused_with_their_cause() {
     let client = connect(&controller).await.unwrap();
 
     for (path, body, cause) in [
-        ("/machine/tka/init/begin", json!({}), "404: this server supports only"),
+        ("/machine/tka/init/begin", json!({}), "404: this server does not support"),
         (
             "/machine/map",
             json!({"Later": "x".repeat(256 << 10)}),
