@@ -176,10 +176,6 @@ impl fmt::Display for Status {
             for dropped in Dropped::recent(&gateway.dropped) {
                 writeln!(f, "dropped     in {}: {dropped}", gateway.cvlan)?;
             }
-            if !gateway.drop_counters.is_empty() {
-                let summary = DropCounter::summary(&gateway.drop_counters);
-                writeln!(f, "discarded   in {}: {summary}", gateway.cvlan)?;
-            }
         }
         Ok(())
     }

@@ -7,12 +7,10 @@ use cvlan_base::flows::FlowLogs;
 use cvlan_link::local::{DnsStatus, DropCounter, Dropped};
 use std::fmt::Write;
 
-pub(super) const UNBLOCK_REMEDY: &str =
-    "if private traffic is still blocked, `sudo cvlancli down` leaves it to the local network";
-const PORTAL_REMEDY: &str =
-    "if this network has a login page, or the tunnel is in the way, run `cvlancli down --for 5m`";
+pub(super) const UNBLOCK_REMEDY: &str = "if traffic to the CVLAN's subnets is still blocked, `sudo cvlancli down` sends it to the local network";
+const PORTAL_REMEDY: &str = "if this network has a login page (captive portal), or the tunnel blocks the connection, run `cvlancli down --for 5m`";
 
-/// Prints it. `verbose` adds the sync state, and a line for each peer.
+/// Prints it. `verbose` adds the sync state, packet counters, and a line for each peer.
 pub fn show(status: &Status, verbose: bool, format: Format) -> anyhow::Result<()> {
     match format {
         Format::Json => print_json(status),
@@ -114,9 +112,13 @@ fn text(status: &Status, verbose: bool) -> String {
     if let Some(dns) = &status.dns {
         let has_failed = status.warnings.iter().any(|warning| warning.code.starts_with("dns_"));
         let is_off = dns.method == DnsStatus::HOSTS && !has_failed && status.lock.is_none();
-        let remedy = if is_off { "; `cvlancli set --accept-dns` lets cvland answer" } else { "" };
+        let remedy = if is_off {
+            "; `cvlancli set --accept-dns` adds short names, wildcards and split DNS"
+        } else {
+            ""
+        };
         line("names", &(names_summary(dns) + remedy));
-        if verbose || dns.dropped > 0 {
+        if verbose {
             line("dns packets", &format!("{} received, {} dropped", dns.queries, dns.dropped));
         }
     }
@@ -124,7 +126,8 @@ fn text(status: &Status, verbose: bool) -> String {
         line(
             "blocked",
             &format!(
-                "{blocked}; `cvlancli set --accept-routes=false` leaves all subnets to the local network"
+                "{blocked}; `cvlancli set --accept-routes=false` sends the packets for all \
+                 subnets to the local network instead"
             ),
         );
     }
@@ -158,9 +161,12 @@ fn text(status: &Status, verbose: bool) -> String {
     for dropped in Dropped::recent(&status.dropped) {
         line("dropped", &with_names(dropped).to_string());
     }
-    if !status.drop_counters.is_empty() {
+    if verbose && !status.drop_counters.is_empty() {
         let summary = DropCounter::summary(&status.drop_counters);
         line("discarded", &format!("{summary}; `cvlancli debug` explains them"));
+    } else if !status.drop_counters.is_empty() {
+        // Released versions print this row, so it stays without its counters.
+        line("discarded", "some packets, which is normal if connections work; see --verbose");
     }
     if verbose {
         let _ = status.write_peers(&mut text);
@@ -270,7 +276,10 @@ mod tests {
             ],
             ..Status::default()
         };
+        let counters = "3 invalid_mac1, 1 replayed";
+        assert!(text(&status, true).contains(counters));
         let text = text(&status, false);
+        assert!(!text.contains(counters), "{text}");
         for line in [
             "machine      web in office of acme",
             "controller   connected to https://c:1",
@@ -279,7 +288,6 @@ mod tests {
             "unreachable  db: it does not answer",
             "dropped      12 packets from a to web, tcp/22, 3 s ago: denied by rule no-ssh",
             "dropped      1 packet from 9.9.9.9 to web, tcp/22, 3 s ago: no rule allows this traffic",
-            "discarded    3 invalid_mac1, 1 replayed; `cvlancli debug` explains them",
         ] {
             assert!(text.lines().any(|shown| shown == line), "{line:?} is missing in\n{text}");
         }
