@@ -52,8 +52,7 @@ pub fn translation_fault_of_agent(features: &[String]) -> Option<v1::Fault> {
 
 /// The fault of an agent that lets forwarded packets use its identity.
 pub fn ssh_fault_of_agent(features: &[String]) -> Option<v1::Fault> {
-    let detail = "its agent is too old to log in by identity, because it would share that with its \
-         containers; upgrade CVLAN there";
+    let detail = "its agent is too old to log in by identity, because its containers could then log in as this machine; upgrade CVLAN there";
     features.iter().all(|it| it != SSH).then(|| new_fault(SSH_IDENTITY_SHARED, detail))
 }
 
@@ -224,13 +223,11 @@ fn offline_detail(node: &Node) -> String {
     match node.reached {
         // The compatibility check compares these two sentences with the released ones.
         Reached::AsGateway => {
-            "its vrouter is not connected to a controller; see that it is switched on and \
-             runs vrouterd"
+            "its vrouter is not connected to a controller; check that it is switched on and runs vrouterd"
                 .to_owned()
         }
         Reached::Directly | Reached::ThroughGateway => format!(
-            "{name} is not connected to a controller; see that it is switched on and runs \
-             cvlan-ctrl"
+            "{name} is not connected to a controller; check that it is switched on and runs cvlan-ctrl"
         ),
     }
 }

@@ -141,9 +141,10 @@ impl Failure {
                 "tenant users must log in with -t TENANT, and users of an identity provider with --sso"
             }
             "role_place" => "use -t TENANT for a tenant, or --global for the whole cluster",
-            "policy_loses_access" => "--dry-run lists all losses, and --force accepts them",
+            "policy_loses_access" => "--dry-run lists the access that would be lost, and --force accepts that loss",
             "policy_on_trial" => {
-                "`cvlanctl policy confirm`, `cvlanctl policy rollback`, or add --confirm-within 5m"
+                "first run `cvlanctl policy confirm` or `cvlanctl policy rollback`; or add \
+                 --confirm-within 5m to make this edit part of the pending change"
             }
             "gateway_not_found" => "cvlanctl gateway set --cvlan CVLAN VROUTER",
             "gateway_exists" => "cvlanctl gateway set --cvlan CVLAN OLD NEW",

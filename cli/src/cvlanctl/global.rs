@@ -28,7 +28,7 @@ pub struct Global {
     /// Tenant, by name or id [default: CVLAN_TENANT, the context's, or the only one]
     #[arg(short, long, global = true, value_name = "TENANT", add = tenants())]
     pub tenant: Option<String>,
-    /// Use this context instead of the current one
+    /// Use this context (a saved login) instead of the current one
     #[arg(long, global = true, env = "CVLAN_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
     /// Connect to the controller through this HTTP proxy: http://HOST:PORT or
@@ -52,10 +52,10 @@ pub struct Global {
     /// Reason for the change, recorded in the event log
     #[arg(long, global = true, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Apply the change only if the resource's revision is still N
+    /// Fail if the resource was changed since you read it; N is its `revision`, as `get -o json` shows it
     #[arg(long, global = true, value_name = "N")]
     pub if_revision: Option<u64>,
-    /// Roll the change back after this time, unless it is confirmed with `change confirm`: 5m
+    /// Roll the change back after this time, such as 5m, unless you run `cvlanctl change confirm`
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_seconds)]
     pub confirm_within: Option<u64>,
 }

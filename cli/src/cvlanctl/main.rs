@@ -127,7 +127,7 @@ enum Command {
     /// Manage API keys for scripts and automation
     #[command(subcommand)]
     ApiKey(commands::api_key::Verb),
-    /// Manage trusts, which let CI jobs in without a stored secret
+    /// Let CI jobs log in with OIDC tokens, without a stored secret
     #[command(subcommand)]
     Trust(commands::trust::Verb),
     /// Manage groups, named sets of nodes and users
@@ -143,11 +143,11 @@ enum Command {
     Change(commands::pending_change::Verb),
     /// Print a tenant's settings as YAML, for version control
     Export(commands::settings::export::Export),
-    /// Preview the changes and the access that YAML files would cause
+    /// Show what `apply` would change, and who gains or loses access
     Plan(commands::settings::plan::Plan),
     /// Apply YAML files or a saved plan to a tenant, atomically
     Apply(commands::settings::plan::Apply),
-    /// Take over a Headscale server, with its logins and addresses
+    /// Import a Headscale server; clients keep logins and addresses
     Takeover(commands::takeover::Takeover),
     /// Diagnose a connection step by step, and suggest a fix
     Why(commands::why::Why),
@@ -173,7 +173,7 @@ enum Command {
     Events(commands::event::Events),
     /// List logins, failed attempts and lockouts
     Logins(commands::logins::Logins),
-    /// Search the changes of a tenant or a resource, even if deleted
+    /// Search past changes, including those of deleted resources
     History(commands::history::History),
     /// Undo a change, or restore the settings of an earlier moment
     Revert(commands::revert::Revert),

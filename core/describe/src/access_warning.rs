@@ -43,7 +43,8 @@ pub fn access_warnings(state: &State, tenant: &TenantState, now_ms: u64) -> Vec<
             .filter(|it| !it.disabled && has_logged_in(it) && !is_known(it))
         {
             let detail = format!(
-                "the directory of {} does not know user {}, and cannot offboard that user; add the user there, or link or disable the user",
+                "the directory of {} does not know user {}, so offboarding there will not disable \
+                 that user here; add the user there, or link or disable the user",
                 provider.name, user.name
             );
             warnings.push(warning("not_in_directory", "user", user.id.text(), &user.name, detail));
@@ -101,7 +102,8 @@ fn of_key(state: &State, key: &ApiKey) -> Option<v1::AccessWarning> {
         (
             "creator_offboarded",
             format!(
-                "outlives the access of its creator {}; it cannot manage users, but keeps its other rights, so replace it",
+                "is still valid, although its creator {} has lost access; it keeps all its rights \
+                 except managing users, so replace it",
                 key.creator_name
             ),
         )
@@ -186,7 +188,9 @@ pub fn of_deleted_url_key(webhook: &Webhook) -> Option<v1::AccessWarning> {
     let v1::WebhookSettings { name, origin, url_set_with, .. } = &webhook.settings;
     let key = url_set_with.as_ref().filter(|_| webhook.url_key().is_none())?;
     let detail = format!(
-        "webhook {name} to {origin} outlives API key {key}, which set its URL; give it a new URL with `cvlanctl webhook update {name} --url-file FILE`, or delete it"
+        "webhook {name} to {origin} still uses a URL that was set by API key {key}, which is no \
+         longer valid; give it a new URL with `cvlanctl webhook update {name} --url-file FILE`, \
+         or delete it"
     );
     Some(warning("creator_offboarded", "webhook", webhook.id.text(), name, detail))
 }
@@ -201,7 +205,7 @@ pub fn of_token(state: &State, token: &Token, creator: &v1::Maker) -> Option<v1:
     );
     let id = token.id.text();
     let detail = format!(
-        "token {id} outlives the access of its creator {}, and admits {}; run `cvlanctl token delete {id}`",
+        "token {id} is still valid, although its creator {} has lost access, and admits {}; run `cvlanctl token delete {id}`",
         creator.name,
         plural(token.max_uses.saturating_sub(token.uses) as usize, "more machine")
     );
@@ -217,7 +221,9 @@ fn of_unconfirmed_users(state: &State, group: &Group) -> Option<v1::AccessWarnin
     let more = names.drain(names.len().min(NAMED_MAX)..).count();
     names.extend((more > 0).then(|| format!("{more} more")));
     let detail = format!(
-        "the provider has not confirmed that group {0} has {1}, so only its denies and exceptions apply; if a user has left, run `cvlanctl group remove {0} --user {first}`",
+        "the provider has not confirmed that group {0} has {1}, so the group gives them no \
+         access, while its deny rules and exceptions still apply; if a user has left, run \
+         `cvlanctl group remove {0} --user {first}`",
         group.name,
         names.join(", ")
     );
@@ -235,7 +241,8 @@ fn of_group(tenant: &TenantState, group: &Group) -> Option<v1::AccessWarning> {
         .values()
         .find(|rule| rule.pairs.terms().any(|it| *it == Term::Group(group.id)))?;
     let detail = format!(
-        "rule {} names group {1}, which has lost its source and its users; run `cvlanctl group update {1} --from PROVIDER:GROUP`",
+        "rule {} names group {1}, which has no users because it is no longer linked to an \
+         identity provider's group; run `cvlanctl group update {1} --from PROVIDER:GROUP`",
         rule.name, group.name
     );
     Some(warning("source_lost", "group", group.id.text(), &group.name, detail))

@@ -112,9 +112,9 @@ impl RangeChange<'_> {
     fn renumbering(&self) -> Option<ChangeNote> {
         let nodes = BTreeSet::from_iter(self.moved.values().map(|node| node.id));
         let detail = match nodes.len() {
-            0 => "the CVLAN gives up addresses, which no node has".to_owned(),
+            0 => "the CVLAN loses only unused addresses, so no node is renumbered".to_owned(),
             count => format!(
-                "this renumbers {}; open connections to the old addresses end, and names follow",
+                "this renumbers {}; open connections to the old addresses end, and DNS names resolve to the new ones",
                 plural(count, "node")
             ),
         };
@@ -241,7 +241,7 @@ impl RangeChange<'_> {
         if self.new.contains(self.old) {
             let count = devices.count();
             let detail = format!(
-                "existing files keep working, but {} will need a new one to reach the added addresses",
+                "existing WireGuard files keep working, but {} will need a new one to reach the added addresses",
                 plural(count, "device")
             );
             return Vec::from_iter((count > 0).then(|| self.about_cvlan(FILE_OUTDATED, detail)));
@@ -259,10 +259,10 @@ impl RangeChange<'_> {
                     let has_own = issued.config.addresses.iter().all(|it| it.parse().is_ok_and(is_own));
                     let remedy = advice(&device.name, owner_can_replace(state, device, LEVEL_10));
                     let is_wrong = !has_own || issued.config.dns.iter().any(is_stale);
-                    is_wrong.then(|| format!("its file has an old address; {remedy}"))
+                    is_wrong.then(|| format!("its WireGuard file has an old address; {remedy}"))
                 }
                 None => moved.contains(&device.id).then(|| {
-                    format!("its file has an old address; `cvlanctl node config {}` prints the new settings", device.name)
+                    format!("its WireGuard file has an old address; `cvlanctl node config {}` prints the new settings", device.name)
                 }),
             };
             Some(note(ResourceKind::Node, device.id.text(), &device.name, FILE_OUTDATED, detail?))

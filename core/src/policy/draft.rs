@@ -147,8 +147,8 @@ impl Draft {
             return Ok(());
         }
         let detail = "the policy has `routers: separate`, but these rules specify no mode and use neither \
-             subnet: nor internet. If they predate the switch, their denies would not cover \
-             subnets. Add `routers: separate` or `routers: include-subnets`";
+         subnet: nor internet. If they were written before that setting, their deny rules would \
+         not cover subnets. Add `routers: separate` or `routers: include-subnets`";
         Err(Rejection::conflict("policy_routers_missing", detail))
     }
 

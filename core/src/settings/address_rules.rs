@@ -84,7 +84,7 @@ pub(crate) fn escaping_nodes(
     for gain in Search::new(&moves).gains(&rules).iter().filter(|it| it.restricts) {
         for (id, moved) in gain.moves.iter().filter_map(|it| Some((it.node?, it))) {
             let detail = format!(
-                "the rules have changed since, and rule {} restricts its address",
+                "the node keeps its current address, because the rules have changed since, and rule {} restricts that address",
                 gain.rule
             );
             let note = rule_note(ResourceKind::Node, moved.name, OPENS_ACCESS, detail);
@@ -112,8 +112,10 @@ pub(crate) fn adapt_to_kept_addresses(
         let stays = !pairs.from.any_of.is_empty() && !pairs.to.any_of.is_empty();
         if *pairs != restored {
             let outcome = if stays { "was made stricter" } else { "was left out" };
-            let detail =
-                format!("it would allow more with the addresses that stay, so it {outcome}");
+            let detail = format!(
+                "some nodes keep their current addresses, with which the restored rule would \
+                 allow more than before, so it {outcome}"
+            );
             notes.push(rule_note(kind, name, "rule_adapted", detail));
         }
         stays

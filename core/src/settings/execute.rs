@@ -119,7 +119,7 @@ fn resolve_all<'a>(
         steps.extend(step);
     }
     if is_policy_blocked {
-        let detail = "another part of the policy was changed since, and the rules are reverted only together";
+        let detail = "a later change edited another part of these rules, and one command's rules are reverted only together";
         let blocked = steps.extract_if(.., |step: &mut Step<'_>| step.kind.is_policy());
         notes.extend(blocked.map(|step| note(step.item, "", "changed_since", detail)));
     }

@@ -98,7 +98,12 @@ pub(super) fn rule_of(name: &str, fields: &Fields) -> Rule {
 }
 
 fn expiry_note(step: &Step<'_>) -> ChangeNote {
-    note(step.item, "until", "rule_expired", "the rule has expired since")
+    note(
+        step.item,
+        "until",
+        "rule_expired",
+        "the rule has expired since, so it has no effect; add it again if it is still needed",
+    )
 }
 
 fn edit_ssh_rules(

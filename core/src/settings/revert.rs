@@ -112,7 +112,7 @@ fn judge(change: &ResourceChange, scope: RevertScope, deletes_cvlan: bool) -> In
             if deletes_cvlan && classify(change) == Some((K::User, Action::Delete)) =>
         {
             return Inclusion::Keep(
-                "a deleted user cannot be restored; use `cvlanctl user delete`",
+                "the user stays, because a deletion could not be undone; to delete the user, run `cvlanctl user delete`",
             );
         }
         RevertScope::Command { .. } => return Inclusion::Include,
@@ -141,11 +141,13 @@ fn judge(change: &ResourceChange, scope: RevertScope, deletes_cvlan: bool) -> In
         // Machines advertise and withdraw these routes themselves.
         Some((K::Route, _)) if is_tenant && awaits_approval => Inclusion::Ignore,
         Some((K::Node, Action::Delete)) if is_tenant && field(change, "key").is_none() => {
-            Inclusion::Keep("this machine enrolled since, and a tenant's revert never deletes one")
+            Inclusion::Keep(
+                "this machine enrolled later, but reverting a whole tenant never deletes a machine; use `cvlanctl node delete`",
+            )
         }
-        Some((_, Action::Delete)) if !prune => {
-            Inclusion::Keep("it was created since, and only pruning deletes it")
-        }
+        Some((_, Action::Delete)) if !prune => Inclusion::Keep(
+            "it was created later, so it stays unless you choose to delete newer resources (--prune)",
+        ),
         _ => Inclusion::Include,
     }
 }
@@ -204,7 +206,7 @@ pub fn plan_revert(
                 }
             }
             Some((ResourceKind::Gateway, Action::Create)) => {
-                let detail = "the gateway gets a new key, so its devices need new files";
+                let detail = "the gateway gets a new key, so its devices need new WireGuard files";
                 notes.push(note(item, "", "new_key", detail));
             }
             _ => {}

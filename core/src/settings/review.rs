@@ -355,29 +355,41 @@ pub(super) fn describe(
 ) -> ChangeNote {
     let is_absent = item.action == Action::Create.as_str() && item.fields.is_empty();
     let (kept, undone) = match entry.key.kind {
-        EntryKind::Disabled if is_absent => ("it was disabled, so it stays deleted", ""),
-        EntryKind::KeyReplaced if is_absent => ("this key was replaced, so it stays deleted", ""),
+        EntryKind::Disabled if is_absent => {
+            ("the node was disabled before its deletion, so it stays deleted", "")
+        }
+        EntryKind::KeyReplaced if is_absent => {
+            ("the device's key was replaced before its deletion, so it stays deleted", "")
+        }
         EntryKind::UserDisabled if entry.is_from_provider() => (
-            "the identity provider has disabled it, so it stays disabled",
-            "the identity provider has disabled it, and it is enabled again",
+            "the identity provider has disabled this user, so the user stays disabled",
+            "the user is enabled again, although the identity provider has disabled the user",
         ),
         EntryKind::Disabled | EntryKind::UserDisabled => {
             ("it stays disabled", "it was disabled, and is enabled again")
         }
-        EntryKind::KeyReplaced => ("it keeps its new key", "its replaced key works again"),
-        EntryKind::Lost => {
-            ("it was lost or stolen, so it stays deleted", "it was lost or stolen, and is restored")
+        EntryKind::KeyReplaced => {
+            ("it keeps its new key", "its old key, which had been replaced, works again")
         }
+        EntryKind::Lost => (
+            "it was lost or stolen, so it stays deleted",
+            "the node is restored, although it was reported lost or stolen",
+        ),
         EntryKind::Owned => {
             ("it belonged to a user, so it stays deleted", "it is created without its last owner")
         }
-        EntryKind::Demoted => ("it keeps its lower role", "its lowered role is raised again"),
+        EntryKind::Demoted => {
+            ("it keeps its lower role", "the user was demoted, and gets the higher role back")
+        }
         EntryKind::Edited
             if *part == Part::Whole
                 && item.action == Action::Create.as_str()
                 && !entry.key.detail.is_empty() =>
         {
-            ("it stays deleted", "it is created without a command's edit, which gives access")
+            (
+                "it stays deleted",
+                "it is created again without a restriction that a command had added, which may give access",
+            )
         }
         _ => describe_edit(item, part),
     };
@@ -408,21 +420,26 @@ fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static 
     let is_added = |member| item.fields.iter().any(|it| it.is_set && it.after.contains(member));
     match (part, Action::parse(&item.action)) {
         (Part::Member { member, .. }, _) if is_added(member) => {
-            ("removed MEMBERS stay out", "removed MEMBERS are added again")
+            ("removed MEMBERS stay out", "MEMBERS that a command removed are added again")
         }
         (Part::Member { .. }, _) => (
-            "added MEMBERS stay, because removing them would give access",
-            "added MEMBERS are removed, which gives access",
+            "MEMBERS that a command added stay, because removing them could give access",
+            "MEMBERS that a command added are removed, which may give access",
         ),
-        (Part::Field(_), _) => ("stays as a command set it", "is overwritten, which gives access"),
+        (Part::Field(_), _) => (
+            "keeps the value that an earlier command set",
+            "was set by an earlier command, and this change overwrites it",
+        ),
         (Part::Whole, Some(Action::Create)) => {
-            ("it stays deleted", "it was deleted, and is created again")
+            ("it stays deleted", "an earlier command deleted it, and this change creates it again")
         }
-        (Part::Whole, Some(Action::Delete)) => {
-            ("it stays, because deleting it would give access", "it is deleted, which gives access")
-        }
-        (Part::Whole, _) => {
-            ("it stays as a command left it", "a command's edit is overwritten, which gives access")
-        }
+        (Part::Whole, Some(Action::Delete)) => (
+            "it is not deleted, because an earlier command used it to restrict access",
+            "an earlier command used it to restrict access, and this change deletes it",
+        ),
+        (Part::Whole, _) => (
+            "it is not changed, because that would undo a restriction from an earlier command",
+            "an earlier command edited it, and this change overwrites that edit, which may give access",
+        ),
     }
 }

@@ -75,7 +75,9 @@ impl Surplus {
 
     pub fn refusal(&self) -> Rejection {
         let detail = format!(
-            "{}: a command has restricted it ({}), and this change restricts it differently; nothing was applied, so write a version that has both edits, or omit --keep-restrictions",
+            "{}: a command has restricted it ({}), and this change restricts it differently; \
+             nothing was applied, so copy that command's edit into your version, or omit \
+             --keep-restrictions",
             label(&self.item),
             self.origin
         );

@@ -13,12 +13,13 @@ use uuid::Uuid;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum OverlapMode {
-    /// The routed subnet, except on a known network
+    /// Through the tunnel, unless the subnet router was found on the local network, or you ran `cvlancli set
+    /// --trust-network` there
     #[default]
     Auto,
-    /// The local network
+    /// Always to the local network
     Local,
-    /// The routed subnet
+    /// Always through the tunnel
     Cvlan,
 }
 

@@ -127,7 +127,7 @@ settings, and adds only what is missing. After a restore it starts the controlle
         #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
         from: Vec<String>,
     },
-    /// Manage the SQL views while the controller is stopped
+    /// Manage the SQL views, a database derived from the log, while the controller is stopped
     Views {
         #[command(subcommand)]
         what: ViewsSub,
@@ -149,12 +149,12 @@ procedure.")]
         /// A copy of a voter's keys/ directory
         #[arg(long, value_name = "DIR")]
         keys: PathBuf,
-        /// The voters' keys (`cvlanctl log keys -o name`); a majority of them must have signed the
-        /// backup
+        /// File with the voters' public keys, from `cvlanctl log keys -o name`. The backup must be signed by a
+        /// majority of them
         #[arg(long, value_name = "FILE")]
         voters: Option<PathBuf>,
-        /// List the revocations that the backup lacks. FILE is a newer `cvlanctl log export`, a file sink, or the output of
-        /// `cvlan-api log events`
+        /// List the revocations made after the backup, such as disabled nodes, so that you can repeat them. FILE is
+        /// a newer `cvlanctl log export`, a file sink, or the output of `cvlan-api log events`
         #[arg(long, value_name = "FILE")]
         newer: Option<PathBuf>,
     },
@@ -183,15 +183,17 @@ enum LogSub {
 Run it on the data directory of a stopped controller:
   cvlan-api log verify --data-dir /var/lib/cvlan-api \\
     --keys voters.keys --held held.note
---keys: the newest note in DATA/notes signed by a majority of the voters must match this log.
---held: so must each note that you saved (`cvlanctl log note`).
+A note is the log's length and root hash, with the voters' signatures.
+With --keys, the log must match the newest note in DATA/notes that a majority has signed.
+With --held, it must also match each note that you saved (`cvlanctl log note`).
 Truncation and a rewritten history are reported as \
 different errors.")]
     Verify {
-        /// The voters' keys (`cvlanctl log keys -o name`)
+        /// File with the voters' public keys, from `cvlanctl log keys -o name`
         #[arg(long, value_name = "FILE")]
         keys: Option<PathBuf>,
-        /// A signed tree head that you saved earlier; may be repeated
+        /// File that you saved earlier from `cvlanctl log note`; verifies that the events up to then are unchanged.
+        /// May be repeated
         #[arg(long, value_name = "FILE")]
         held: Vec<PathBuf>,
     },

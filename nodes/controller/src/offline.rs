@@ -367,7 +367,7 @@ pub async fn restore(
     }
     println!("flows       a backup has no flow logs and no login records, so both start empty");
     println!(
-        "            rules without new traffic are `unknown`, and `policy suggest` keeps them"
+        "            rules without new traffic have the usage `unknown`, and `policy suggest` keeps them"
     );
     println!("            to use only the new records, pass --since with a time after the start");
     println!(

@@ -33,20 +33,20 @@ pub struct RawSettings {
     /// Socket for vrouterctl [default: /run/cvlan-vrouter/vrouterd.sock]
     #[arg(long, env = "CVLAN_VROUTER_SOCKET", value_name = "FILE")]
     pub socket: Option<PathBuf>,
-    /// Command to run when a gateway becomes active here, to move the address that phones send to
-    /// onto this machine
+    /// Command to run when a gateway becomes active on this vrouter. Use it to claim the floating IP address that
+    /// phones connect to
     #[arg(long, env = "CVLAN_ON_ACTIVE", value_name = "COMMAND")]
     pub on_active: Option<String>,
-    /// Command to run when a gateway becomes active on the other vrouter, to remove that address
-    /// from this machine
+    /// Command to run when a gateway becomes active on the other vrouter. Use it to release the floating IP address
     #[arg(long, env = "CVLAN_ON_STANDBY", value_name = "COMMAND")]
     pub on_standby: Option<String>,
     /// Upstream resolver for devices' DNS queries outside the CVLAN [default: from
     /// /etc/resolv.conf]
     #[arg(long, env = "CVLAN_DNS", value_name = "ADDRESS")]
     pub dns: Option<String>,
-    /// UDP endpoint of the first CVLAN's backup DNS server, or `none`. Each further CVLAN uses the
-    /// next port [default: --endpoint with its port plus 10000; with --vpp, none]
+    /// UDP endpoint at which this vrouter answers devices' DNS queries while the other vrouter is down, or `none`.
+    /// The first CVLAN uses this port, and each further one the next [default: --endpoint with its port plus 10000;
+    /// with --vpp, none]
     #[arg(long, env = "CVLAN_BACKUP_DNS_ENDPOINT", value_name = "HOST:PORT")]
     pub backup_dns_endpoint: Option<String>,
     /// API socket of a VPP 24.10 to use as the data plane, such as /run/vpp/api.sock. Without it,

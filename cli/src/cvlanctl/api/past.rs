@@ -31,7 +31,12 @@ impl Moment {
 
     /// Pins the moment that a response's `Cvlan-Checkpoint` and `Cvlan-Time` name, and reports it.
     pub fn pin(checkpoint: &str, time: &str) -> Result<&'static Self, Failure> {
-        let broken = || Failure::new("answer_broken", "the response does not name its moment");
+        let broken = || {
+            Failure::new(
+                "answer_broken",
+                "the controller did not confirm that its response shows the requested moment",
+            )
+        };
         let seq = checkpoint.parse::<Checkpoint>().map_err(|_| broken())?.seq.0;
         let parsed: Timestamp = serde_json::from_value(time.into()).map_err(|_| broken())?;
         let time_s = u64::try_from(parsed.seconds).unwrap_or_default();

@@ -41,7 +41,7 @@ pub async fn status_fields(client: &mut Client, global: &Global) -> Vec<(&'stati
         texts.extend(alike.iter().take(SHOWN_MAX).map(|it| it.detail.clone()));
         if alike.len() > SHOWN_MAX {
             texts.push(format!(
-                "and {} more of these; GET {BASE}{} lists all",
+                "and {} more warnings of this kind; the API lists all at GET {BASE}{}",
                 alike.len() - SHOWN_MAX,
                 path_of(&AccessWarningList { t }).unwrap_or_default()
             ));

@@ -44,20 +44,22 @@ pub struct Login {
     /// Read the password from the first line of stdin
     #[arg(long)]
     password_stdin: bool,
-    /// Log in at an identity provider, with a browser [default if the context has done so]
+    /// Log in at an identity provider, with a browser [default if the context's last login used one]
     #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
     sso: bool,
     /// The identity provider, if there are several; implies --sso
     #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
     provider: Option<String>,
-    /// Print a link to open on any device, and read its code from stdin; implies --sso [default over SSH]
+    /// Print a login link to open on any device, then read the code that the browser shows from stdin; implies
+    /// --sso [default over SSH]
     #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
     no_browser: bool,
-    /// In a CI job: log in for 15 minutes through this trust of the tenant
+    /// In a CI job: exchange the job's OIDC token for a session of 15 minutes. Takes the name from `cvlanctl trust
+    /// create`
     #[arg(long, requires = "oidc_token_file")]
     #[arg(conflicts_with_all = ["name", "password_stdin", "sso", "provider", "no_browser"])]
     trust: Option<String>,
-    /// The job's OIDC token; - for stdin
+    /// File with the CI job's OIDC token; - for stdin
     #[arg(long, value_name = "FILE", requires = "trust")]
     oidc_token_file: Option<PathBuf>,
     #[command(flatten)]

@@ -84,7 +84,8 @@ pub struct Create {
 /// The scopes of a new key or trust.
 #[derive(Args)]
 pub struct Scopes {
-    /// Limit the role: network, users, flows, or provision:PROVIDER for SCIM and `user sync`; repeatable [default: the whole role]
+    /// Allow only one area of the role's permissions: network, users, flows, or provision:PROVIDER for SCIM and
+    /// `user sync`; repeatable [default: all permissions of the role]
     #[arg(long, value_name = "SCOPE", value_delimiter = ',', requires = "role")]
     scope: Vec<String>,
 }
@@ -94,7 +95,9 @@ impl Scopes {
     pub fn for_role(&self, role: &str) -> Option<StringList> {
         if self.scope.is_empty() && role == "tenantadmin" {
             print_message(
-                "warning: without --scope, its holder can create administrators who outlive it; most scripts need only --scope network",
+                "warning: without --scope, the role tenantadmin can create administrators, who \
+                 keep their access after this credential is deleted; most scripts need only \
+                 --scope network",
             );
         }
         (!self.scope.is_empty()).then(|| self.scope.clone().into())

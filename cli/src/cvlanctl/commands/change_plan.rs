@@ -30,10 +30,12 @@ const HEADINGS: [(&str, &str); 4] = [
 /// What a change may give back.
 #[derive(Args, Clone, Copy)]
 pub struct Safeguards {
-    /// Also enable disabled nodes, restore lost nodes and replaced keys, and raise lowered roles
+    /// Also undo revocations, which otherwise stay: enable disabled nodes, restore lost nodes and replaced keys,
+    /// and give demoted users their former roles
     #[arg(long)]
     undo_revocations: bool,
-    /// Leave a setting alone if a command changed it, and writing it would give access
+    /// Do not give back access that was taken away by command or in the web UI. For example, keep a deny rule that
+    /// this change would delete. A changed flow log setting is kept too
     #[arg(long)]
     keep_restrictions: bool,
     /// Fail if more than N pairs of nodes gain access
@@ -65,7 +67,7 @@ pub fn ask_to_keep_restrictions(plan: &v1::ChangePlan, may_ask: bool) -> Result<
     if undone.is_empty() || !may_ask || !is_interactive() {
         return Ok(false);
     }
-    print_message("This would undo changes that took access away:");
+    print_message("This would undo earlier changes that restricted access or switched flow logs:");
     undone.iter().for_each(|note| print_message(&note_line(note)));
     Ok(!ask_yes_no("undo them too")?)
 }
@@ -92,13 +94,14 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
     let count = |code| plan.notes.iter().filter(|note| note.code == code).count();
     if let count @ 1.. = count(RESTRICTION_UNDONE) {
         print_message(&format!(
-            "warning: this undoes {}; --keep-restrictions prevents that",
+            "warning: this undoes {} set by an earlier command; add --keep-restrictions to prevent that",
             plural(count, "restriction")
         ));
     }
     if let count @ 1.. = count(RESTRICTION_KEPT) {
         print_message(&format!(
-            "warning: {} kept; to overwrite on purpose, run once without --keep-restrictions",
+            "warning: {} kept, so part of this change is left out; to apply that part too, run \
+             once without --keep-restrictions",
             plural(count, "restriction")
         ));
     }
@@ -107,7 +110,8 @@ pub fn print_plan(global: &Global, plan: &v1::ChangePlan) -> Result<(), Failure>
     }
     if let count @ 1.. = count(REVOCATION_KEPT) {
         print_message(&format!(
-            "warning: {} kept; undo one with `cvlanctl revert EVENT`, or all with --undo-revocations",
+            "warning: {} kept, so that access is not restored; undo one with `cvlanctl revert \
+             EVENT`, or all with --undo-revocations",
             plural(count, "revocation")
         ));
     }

@@ -17,7 +17,7 @@ use serde_json::json;
 /// Context subcommands.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// List the contexts; * marks the current one
+    /// List the contexts, which are your saved logins; * marks the current one
     List,
     /// Switch to a context
     Use {

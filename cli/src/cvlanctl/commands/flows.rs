@@ -29,19 +29,19 @@ Examples:
   cvlanctl flows --by tag --since 7d               which tags talk to which
 
 An END is a node, an address, a prefix, internet, or a name after node:, user:, tag:, group:, cvlan: or subnet:.
-A row sums the connections from one initiator to one port of one responder, with the names and owners of that time. \
+A row sums the connections from one source to one port of one destination. It shows the names and owners that the nodes had then. \
 Machines report once a minute. Warnings name the nodes and times that were not observed.")]
 pub struct Flows {
-    /// Only conversations with this initiator or responder
+    /// Only connections from or to this node, user, tag or address; see END below
     #[arg(value_name = "END", add = crate::complete::nodes())]
     involving: Option<String>,
-    /// Only this initiator
+    /// Only connections from this source
     #[arg(long, value_name = "END", add = crate::complete::nodes())]
     from: Option<String>,
-    /// Only this responder
+    /// Only connections to this destination
     #[arg(long, value_name = "END", add = crate::complete::nodes())]
     to: Option<String>,
-    /// Only this service or these ports of the responder: tcp/443, udp/5000-5100, icmp
+    /// Only this service or these destination ports: tcp/443, udp/5000-5100, icmp
     #[arg(long)]
     port: Option<String>,
     /// Only denied connections
@@ -50,7 +50,7 @@ pub struct Flows {
     /// Only allowed connections
     #[arg(long, conflicts_with = "denied")]
     allowed: bool,
-    /// Only the connections that this rule decided
+    /// Only the connections that this rule allowed or denied
     #[arg(long, value_name = "NAME")]
     rule: Option<String>,
     /// The start: an age (2h, 7d) or a time in UTC (tuesday, "2026-01-31 09:15") [default: 24h]
@@ -65,7 +65,8 @@ pub struct Flows {
     /// Maximum number of rows
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = RangedU64ValueParser::<usize>::new().range(1..=LIST_MAX as u64))]
     limit: usize,
-    /// Sum the traffic between sets of nodes, with the most connections first
+    /// Show totals instead of single nodes, such as one row for each pair of tags; the row with the most
+    /// connections comes first
     #[arg(long, value_name = "SET", value_parser = ["tag", "group", "user", "node"], conflicts_with = "sort")]
     by: Option<String>,
 }

@@ -168,17 +168,20 @@ impl Verb {
                     existing => existing.map(|_| false)?,
                 };
                 if !is_new && !may_replace {
-                    return Err(Failure::usage(format!("{name} already has a gateway"))
-                        .hint("name all its vrouters in `cvlanctl gateway set`"));
+                    return Err(Failure::usage(format!("{name} already has a gateway")).hint(
+                        "to change its vrouters, run `cvlanctl gateway set` with the complete list",
+                    ));
                 }
 
                 let request = GatewaySetRequest { vrouters };
                 let gateway = client.call(GatewaySet { t, cvlan }, &request).await?;
-                print_message(&format!(
-                    "new plain WireGuard devices in {name} will use this gateway as their only \
-                     peer. To move an existing device behind it, run `cvlanctl node update NAME \
-                     --through-gateway`; it then needs a new file"
-                ));
+                if is_new {
+                    print_message(&format!(
+                        "new plain WireGuard devices in {name} will use this gateway as their only \
+                         peer. To move an existing device behind it, run `cvlanctl node update NAME \
+                         --through-gateway`; it then needs a new file"
+                    ));
+                }
                 let existing = if is_new {
                     devices(&*client.fetch(GatewayGet { t, cvlan }).await?)
                 } else {

@@ -35,7 +35,7 @@ pub enum Verb {
     List(Filter),
     /// Show a group with its members
     Get(Target),
-    /// Change the name, the description or the source of a group
+    /// Change a group's name or description, or take its users from an identity provider
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Update {
         #[command(flatten)]
@@ -46,8 +46,8 @@ pub enum Verb {
         /// New description; "" removes it
         #[arg(long, value_name = "TEXT", group = "change")]
         description: Option<String>,
-        /// Let an identity provider decide the group's users, such as corp:/it; all other users
-        /// leave the group. "" returns it to administrators
+        /// Take the users from a group at an identity provider, written PROVIDER:GROUP, such as corp:/it. All other
+        /// users are removed. With "", administrators manage the users again
         #[arg(long, value_name = "PROVIDER:GROUP", group = "change")]
         from: Option<String>,
     },

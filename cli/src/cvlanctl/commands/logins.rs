@@ -72,12 +72,12 @@ Examples:
   cvlanctl logins --server db --account root
 
 The oldest is shown first. Equal attempts within an hour may share a row, which has their COUNT. USER is empty for a name that \
-does not exist, because that text could be a password. ADDRESS is empty in the sum of a flood.
+does not exist, because that text could be a password. During a flood of attempts, one row counts many clients, and its ADDRESS is empty.
 
 An SSH login goes from the node VIA, which USER owns, to ACCOUNT on SERVER. A server that is a Tailscale app reports only \
-the attempts under rules in check mode.")]
+the attempts under SSH rules that have --check.")]
 pub struct Logins {
-    /// Only this user or trust, by name or id
+    /// Only the logins of this user, or of the CI jobs of this trust; a name or an id
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Only refusals and lockouts
@@ -89,7 +89,7 @@ pub struct Logins {
     /// Only this login method
     #[arg(long, value_parser = ["password", "sso", "trust", "app", "ssh"])]
     method: Option<String>,
-    /// Only this identity provider, app, or source node of SSH logins
+    /// Only logins through this identity provider or app, or SSH logins from this node
     #[arg(long, value_name = "NAME")]
     via: Option<String>,
     /// Only SSH logins to this node

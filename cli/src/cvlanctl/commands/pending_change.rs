@@ -29,15 +29,17 @@ A command with --confirm-within is rolled back unless you confirm it in time:
   cvlanctl change show
   cvlanctl change confirm
 
-The cluster runs the timer, so the rollback happens even if you lose access.")]
+The cluster runs the timer, so the rollback happens even if you lose access.
+docs/undo.md explains which undo command to use when.")]
 pub enum Verb {
     /// List the changes that await confirmation, oldest first
     List,
-    /// Show what a pending change did, and when it is rolled back
+    /// Show what an unconfirmed change did, and when it will be rolled back
     Show(ChangeArg),
-    /// Make a pending change permanent
+    /// Keep a change made with --confirm-within, and stop its rollback timer
     Confirm(ChangeArg),
-    /// Roll a pending change back, without waiting for its timer
+    /// Undo a change made with --confirm-within now, without waiting for its timer
+    #[command(after_help = "docs/undo.md explains which undo command to use when.")]
     Rollback(ChangeArg),
 }
 

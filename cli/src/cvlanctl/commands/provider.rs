@@ -53,7 +53,8 @@ pub enum Verb {
         #[command(flatten)]
         whose: UserScope,
     },
-    /// Change a provider's settings; users who no longer qualify lose their role or sessions at once
+    /// Change a provider's settings; users lose their role or their sessions at once if the new settings do not
+    /// grant them
     Update {
         #[command(flatten)]
         target: Target,
@@ -62,7 +63,7 @@ pub enum Verb {
         #[command(flatten)]
         whose: UserScope,
     },
-    /// Delete a provider that has no users and is the source of no group
+    /// Delete a provider; refused while it has users, or a group takes its users from it
     Delete {
         #[command(flatten)]
         delete: DeleteArgs,
@@ -80,10 +81,10 @@ pub struct ProviderFlags {
     /// Client ID of the application that is registered at the provider
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
-    /// File with the client secret, or - for stdin; without it, a new issuer prompts for the secret
+    /// File with the client secret, or - for stdin [default: prompt for the secret if you set an issuer]
     #[arg(long, value_name = "FILE")]
     client_secret_file: Option<PathBuf>,
-    /// Origin at which users open the web UI [default: the URL of this context]
+    /// URL at which users open the web UI, without a path [default: the URL of this context]
     #[arg(long, value_name = "URL")]
     web_url: Option<String>,
     /// PEM file of the CA that issued the provider's certificate; /dev/null restores the public CAs
@@ -98,7 +99,8 @@ pub struct ProviderFlags {
     /// Claim with the user's name [default: preferred_username, or else email]
     #[arg(long, value_name = "CLAIM")]
     name_claim: Option<String>,
-    /// Claim with the user's groups; with "", only provisioning changes groups [default: groups]
+    /// Claim with the user's groups; with "", logins leave groups unchanged, and only SCIM or `user sync` sets them
+    /// [default: groups]
     #[arg(long, value_name = "CLAIM")]
     groups_claim: Option<String>,
     /// Refuse ID tokens without this claim and value; repeatable
@@ -110,8 +112,8 @@ pub struct ProviderFlags {
     /// Give a role to the users of a group at the provider; repeatable, and the highest role wins
     #[arg(long = "role", value_name = "ROLE=GROUP")]
     roles: Vec<String>,
-    /// Role of all other users; none admits only provisioned and linked users [default: basic; if
-    /// global, none]
+    /// Role of users whom no --role matches. With `none`, they can log in only if SCIM or an administrator has
+    /// added them [default: basic; for a global provider, none]
     #[arg(long, value_name = "ROLE")]
     default_role: Option<String>,
     /// Lifetime of sessions and node keys, 1d to 180d [default: 30d]
@@ -257,7 +259,9 @@ impl Verb {
         if has_new_uri {
             let uri = &provider.redirect_uri;
             print_message(&format!("Register this redirect URI at the provider: {uri}"));
-            print_message("Then log in to the web UI: only a login checks these settings.");
+            print_message(
+                "Then log in to the web UI through this provider, to test these settings.",
+            );
             let host = uri.trim_start_matches("https://");
             if ["127.", "localhost:", "localhost/", "[::1]"].iter().any(|it| host.starts_with(it)) {
                 print_message(&format!(

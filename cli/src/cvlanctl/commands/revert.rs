@@ -36,23 +36,26 @@ Examples:
 
 The command prints its plan, and then asks. Without a terminal it only prints, unless you add --yes.
 A revert is a new change, which can be reverted too. Lines that start with ! name what is not restored \
-exactly. Tokens, API keys, passwords, deleted users and the secrets of sites are never restored."
+exactly. Tokens, API keys, passwords, deleted users and the secrets of sites are never restored.
+
+docs/undo.md explains which undo command to use when."
 )]
 pub struct Revert {
-    /// Any event number of the change; or policy; or node, cvlan, group, route, gateway, site, name,
-    /// domain, user, rule, ssh-rule, service or subnet
+    /// What to revert: an event number from `cvlanctl history`, the word policy, or a type of resource: node,
+    /// cvlan, group, route, gateway, site, name, domain, user, rule, ssh-rule, service or subnet
     #[arg(value_name = "EVENT|NOUN")]
     subject: Option<String>,
-    /// Name or id of the resource, at that moment or today
+    /// Id or name of the resource; if it was renamed, its name at the moment of --to also works
     #[arg(add = crate::complete::targets())]
     name: Option<String>,
     /// Restore the settings of this moment: an event number, a time, or an age such as 2h
     #[arg(long, value_name = "MOMENT", value_parser = moment)]
     to: Option<String>,
-    /// With EVENT: also overwrite fields that were changed again since
+    /// With EVENT: also revert fields that a later change has edited, which discards that edit
     #[arg(long, conflicts_with = "to")]
     force: bool,
-    /// With --to: also delete resources that were created since, except enrolled machines. Newer rules are always deleted
+    /// With --to: also delete resources that were created after that moment, except enrolled machines. Newer rules
+    /// are always deleted
     #[arg(long, requires = "to")]
     prune: bool,
     #[command(flatten)]
@@ -60,7 +63,7 @@ pub struct Revert {
     /// Refuse the revert if more than N pairs of nodes lose access
     #[arg(long, value_name = "N")]
     max_lost: Option<u64>,
-    /// Only print the plan
+    /// Show what would change, and change nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Apply the plan without asking
@@ -164,7 +167,9 @@ impl Revert {
         }
         let failure = Failure::new("nothing_reverted", "no part of this revert can be applied");
         Err(match left_out.any(|note| note.code == "changed_since") {
-            true => failure.hint("--force overwrites fields that were changed again"),
+            true => {
+                failure.hint("add --force to also revert fields that a later change has edited")
+            }
             false => failure,
         })
     }

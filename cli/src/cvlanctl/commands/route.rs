@@ -90,7 +90,8 @@ the subnet. To reject an advertised route, delete it.")]
         /// The machine that advertises it
         #[arg(long, value_name = "NODE", add = nodes())]
         via: String,
-        /// Publish the subnet under this prefix of the same size, if another site uses the same range
+        /// Let nodes reach the subnet under this other prefix of the same size (1:1 NAT); use it if two subnets
+        /// have the same range
         #[arg(long = "as", value_name = "PREFIX")]
         published: Option<String>,
     },
@@ -118,8 +119,8 @@ pub struct RouteSelector {
 /// Forwarding options of a route.
 #[derive(Args)]
 pub struct RouteOptions {
-    /// Publish the subnet under this prefix of the same size, translated 1:1 by its router. The
-    /// subnet's own prefix ends the translation
+    /// Let nodes reach the subnet under this other prefix of the same size (1:1 NAT on its router). To turn that
+    /// off, give the subnet's real prefix
     #[arg(long = "as", value_name = "PREFIX", group = "change")]
     published: Option<String>,
     /// Masquerade (SNAT) packets with the machine's address in the subnet. If false, the subnet

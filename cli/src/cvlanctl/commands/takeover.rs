@@ -51,10 +51,11 @@ pub struct Takeover {
     /// Allow all traffic if Headscale has no policy
     #[arg(long)]
     allow_all: bool,
-    /// Private Noise key [default: from the configuration]
+    /// File with Headscale's private Noise key, by which clients recognise their server [default: from the
+    /// configuration]
     #[arg(long, value_name = "FILE")]
     noise_key: Option<PathBuf>,
-    /// Add no Noise key; each client then reconnects only after its restart
+    /// Do not import Headscale's Noise key; each client must then be restarted to reconnect
     #[arg(long, conflicts_with = "noise_key")]
     without_noise_key: bool,
     /// Print the report, and change nothing
@@ -238,7 +239,9 @@ fn warn_of_custom_ranges(network: &v1::TakeoverNetwork) {
 
 fn advise(report: &v1::TakeoverReport) {
     if report.items.iter().any(|it| it.action == WIDER) {
-        print_message("warning: the rules marked `wider` can allow more than in Headscale");
+        print_message(
+            "warning: the rules marked `wider` can allow more than in Headscale; review them before clients move",
+        );
     }
     if report.items.iter().any(|it| it.kind == SSH) {
         print_message(

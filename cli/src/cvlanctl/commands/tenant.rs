@@ -38,7 +38,7 @@ pub enum Verb {
         /// New display name of the tenant
         display_name: String,
     },
-    /// Delete a tenant that has no CVLANs and no users; this erases its flows and logins
+    /// Delete a tenant that has no CVLANs and no users; this erases its flow logs and login records
     Delete(DeleteArgs),
     /// Manage the public DNS zone in which a tenant's nodes obtain HTTPS certificates
     #[command(subcommand)]
@@ -145,7 +145,9 @@ impl Verb {
                 let tenant = Tenant::find_for_delete(client, None, &args).await?;
                 Consequences::of(client, TenantConsequenceList { t: &tenant.id }).await?.warn();
                 if !args.yes && is_interactive() {
-                    print_message("warning: the deletion erases the tenant's flows and logins");
+                    print_message(
+                        "warning: the deletion erases the tenant's flow logs and login records",
+                    );
                 }
                 let subject = format!("tenant {}", tenant.slug);
                 tenant.delete::<TenantDelete>(client, None, &subject, args.yes).await

@@ -62,12 +62,12 @@ Examples:
   cvlanctl totp require --global superadmin
   cvlanctl -t acme totp require --none
 
-Until such users have enrolled, they can do nothing but enrol.")]
+Users with these roles can do nothing else until they set up TOTP, with `cvlanctl totp enable` or in the web UI.")]
     Require {
         /// The complete list of roles
         #[arg(value_enum, value_delimiter = ',')]
         roles: Vec<Role>,
-        /// End the requirement
+        /// Require a second factor for no role
         #[arg(long, conflicts_with = "roles")]
         none: bool,
         #[command(flatten)]
@@ -158,8 +158,9 @@ impl Verb {
                         .hint("for new codes, run `cvlanctl totp disable` and enable it again"));
                 }
                 print_message(
-                    "TOTP is enabled, and your other sessions have ended. Each recovery code \
-                     replaces a code once.\nStore them safely; they are shown only once.",
+                    "TOTP is enabled, and your other sessions have ended. If you lose the \
+                     authenticator, each recovery code allows one login.\nStore them safely; they \
+                     are shown only once.",
                 );
                 match is_document {
                     true => document(global.output, &enabled.json),

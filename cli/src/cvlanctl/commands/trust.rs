@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 /// Trust subcommands.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Trust the jobs whose OIDC tokens have certain claims
+    /// Create a trust, which admits the CI jobs whose OIDC tokens have the given issuer and claims
     Create(Box<Create>),
     /// List the trusts of a tenant, with their last use
     List,
@@ -46,7 +46,7 @@ For a session in cvlanctl, use `cvlanctl login --trust` instead.")]
     Exchange {
         /// Name of the trust
         name: String,
-        /// The job's OIDC token; - for stdin
+        /// File with the CI job's OIDC token; - for stdin
         #[arg(long, value_name = "FILE")]
         oidc_token_file: PathBuf,
         /// https://HOST:PORT of the controller [default: from the context]
@@ -68,11 +68,11 @@ Examples:
   cvlanctl -t acme trust create runners --join office --tag ci --ephemeral \\
     --issuer https://gitlab.com --claim project_id=456
 
-Prefer IDs to names in claims: another account can take over a released name.")]
+Prefer IDs to names in claims: after a repository is renamed or deleted, another account can take its name.")]
 pub struct Create {
     /// Name of the trust, unique among the tenant's trusts and API keys: a-z, 0-9 and -
     name: String,
-    /// The iss claim of the jobs' tokens
+    /// URL of the CI system's OIDC issuer, exactly as in the `iss` claim of its tokens
     #[arg(long, value_name = "URL")]
     issuer: String,
     /// A claim that each token must have, with exactly this value; repeatable
@@ -83,7 +83,7 @@ pub struct Create {
     role: Option<Role>,
     #[command(flatten)]
     scopes: Scopes,
-    /// Give jobs a single-use registration token for this CVLAN instead
+    /// Give jobs a single-use registration token for this CVLAN instead of a session
     #[arg(long, value_name = "CVLAN")]
     join: Option<String>,
     /// A tag of the machines that join; repeatable
@@ -154,7 +154,7 @@ impl Create {
         }
         for (name, _) in claims.iter().filter(|(_, value)| value.contains('*')) {
             print_message(&format!(
-                "warning: * is no wildcard; the claim {name} must match exactly"
+                "warning: * is not a wildcard here; the claim {name} must match exactly"
             ));
         }
         Ok(TrustCreateRequest {

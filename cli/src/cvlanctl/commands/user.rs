@@ -99,10 +99,11 @@ The first login whose name claim or verified address is ada@example.com becomes 
         /// Name of the provider
         #[arg(long, value_name = "PROVIDER")]
         provider: String,
-        /// Value of the user's subject claim
+        /// The user's permanent ID at the provider: the value of the subject claim, usually `sub`
         #[arg(long, value_name = "SUBJECT", group = "identity")]
         subject: Option<String>,
-        /// Name claim or e-mail address of the user; without --subject, the first login with it sets the subject
+        /// The user's name or e-mail address at the provider. Without --subject, the first account that logs in
+        /// with it becomes this user
         #[arg(long, value_name = "NAME", group = "identity")]
         external_name: Option<String>,
         #[command(flatten)]
@@ -125,14 +126,15 @@ The first login whose name claim or verified address is ada@example.com becomes 
         #[command(flatten)]
         target: Target,
     },
-    /// Enable a disabled user again, with the user's nodes; this removes all revocations, and prints each
+    /// Enable a disabled user and the user's nodes. If the user was disabled several times, this undoes all of
+    /// them, and prints each reason
     Enable {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         whose: UserScope,
     },
-    /// Create, disable and group a provider's users to match a CSV export of its directory
+    /// Sync users from an identity provider's CSV export: create new users, disable missing ones, and update groups
     Sync {
         #[command(flatten)]
         whose: UserScope,
@@ -150,7 +152,7 @@ The user's flows and logins stay until they expire. `cvlanctl user erase` erases
         #[command(flatten)]
         whose: UserScope,
     },
-    /// Erase the flows and logins of a deleted user on all controllers; this cannot be undone
+    /// Erase the flow logs and login records of a deleted user on all controllers; this cannot be undone
     #[command(after_help = "\
 Delete the user first:
   cvlanctl -t acme user delete ada

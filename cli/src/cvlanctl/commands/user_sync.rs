@@ -38,10 +38,10 @@ pub struct UserSync {
     /// Identity provider whose users the file lists
     #[arg(long, value_name = "PROVIDER")]
     provider: String,
-    /// Header of the column that has the values of the provider's name claim
+    /// Header of the column with the user names, as the provider sends them at login
     #[arg(long, value_name = "HEADER")]
     name_column: Option<String>,
-    /// Maximum number of users to disable [default: a fifth of the enabled users]
+    /// Refuse the sync if it would disable more users than this [default: a fifth of the enabled users]
     #[arg(long, value_name = "N")]
     max_disabled: Option<u32>,
     /// Print the plan, and change nothing
@@ -100,8 +100,9 @@ impl UserSync {
         }
         if let Some(change) = replaced_user(&plan) {
             print_message(&sanitize(&format!(
-                "warning: {:?} matches no user, so {} replaces a user of a similar name; the file \
-                 needs the names that the provider sends at login, usually with their domain",
+                "warning: {:?} matches no user, so the sync creates {} and disables a user of a \
+                 similar name; the file needs the names that the provider sends at login, usually \
+                 with their domain",
                 change.external_name, change.user
             )));
         }
@@ -152,7 +153,8 @@ fn warn_of_unlisted_roles(provider: &Provider, file: &user_file::Users) {
     for (role, group) in provider.roles.iter().filter_map(|it| it.split_once('=')) {
         if !listed.contains(&group.to_ascii_lowercase()) {
             print_message(&sanitize(&format!(
-                "warning: the file has no user in group {group:?}, so only a login gives the role {role} by that group"
+                "warning: the file has no user in group {group:?}, so its users get the role \
+                 {role} only when they log in; check how the file spells that group"
             )));
         }
     }
@@ -203,7 +205,8 @@ fn print_plan(global: &Global, plan: &UserSyncPlan) -> Result<(), Failure> {
         ),
         (
             &plan.ignored_groups,
-            "ignoring these groups, which no group has as its source (`group update --from`)",
+            "ignoring these groups of the file, because no group here takes its users from them \
+             (see `cvlanctl group update --from`)",
         ),
     ] {
         if !names.is_empty() {

@@ -78,7 +78,7 @@ pub struct WebhookFlags {
     /// Only messages about nodes with one of these tags
     #[arg(long = "tag", value_name = "TAG", value_delimiter = ',')]
     tags: Vec<String>,
-    /// Delay of node.offline, 1s to 7d [default: 2m]
+    /// How long a machine must be offline before node.offline is sent, 1s to 7d [default: 2m]
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     offline_after: Option<u64>,
     /// File with 1 to 4 signing secrets, one per line [default: a generated secret]

@@ -27,7 +27,7 @@ Each row is one step of the connection, and is ok, broken or unknown:
   receiver_config  the WireGuard file of a destination device
   network          the route to the destination subnet or the internet
   program          the service, host firewall and app settings (not checked)
-Rows that do not apply are omitted. A node's row includes its lock.
+Rows that do not apply are omitted. A node's row also shows if `cvlancli lock` blocks the connection there.
 
 Examples:
   cvlanctl why web-1 db

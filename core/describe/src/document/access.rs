@@ -34,7 +34,8 @@ fn check_subject(user: &User, entry: &v1::UserSettings) -> Result<(), String> {
     let subject = user.identity.as_ref().map(|identity| &*identity.subject);
     match (entry.subject.as_deref(), required_subject(user)) {
         (Some(given), _) if Some(given) != subject => Err(format!(
-            "user {} does not have this subject, and may be someone else; check with `cvlanctl user show`",
+            "user {} does not have the subject (ID at the identity provider) that the file gives, \
+             and may be someone else; check with `cvlanctl user show`",
             user.name
         )),
         (None, Some(subject)) => Err(format!(

@@ -61,7 +61,7 @@ impl Existing {
             return Ok((current.cvlan, current.name.clone()));
         }
         let (cvlan, name) = path.name.split_once('/').ok_or_else(|| {
-            path.invalid("the key has no CVLAN; write CVLAN/NAME, such as office/wiki.example.com")
+            path.invalid("this entry does not name its CVLAN; write CVLAN/NAME, such as office/wiki.example.com")
         })?;
         let cvlan = &planner.require_cvlan_state(*path, cvlan)?.record;
         let name = match kind {

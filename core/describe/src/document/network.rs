@@ -267,7 +267,9 @@ fn plan_route(
             RouteCommand::Update { tenant, id, request }
         }
         None if approved == Some(false) => {
-            let detail = format!("it is not approved, and {via} does not advertise it");
+            let detail = format!(
+                "the route is skipped, because it is not approved and {via} does not advertise it"
+            );
             planner.note(path, "route_not_found", detail);
             return Ok(());
         }

@@ -330,7 +330,8 @@ fn move_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Reje
     planner.scratch.record(facts);
     for (path, address) in outdated {
         let detail = format!(
-            "{address} belongs to a former range, so the node follows the renumbering; export again"
+            "{address} is in a former range of the CVLAN, so the node has an address in the new \
+             range instead; export again to update the file"
         );
         planner.note(path, "address_unavailable", detail);
     }

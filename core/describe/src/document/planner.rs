@@ -130,7 +130,8 @@ impl Planner {
     pub fn mismatch(&self, node: &Node) -> Option<String> {
         if node.is_ephemeral() {
             return Some(format!(
-                "{} is an ephemeral node, which no file matches by name; give it tags with its token",
+                "{} is an ephemeral node, and a file cannot refer to one by name; set its tags \
+                 with `cvlanctl token create --tag`",
                 node_name(self.tenant(), node)
             ));
         }
@@ -140,7 +141,9 @@ impl Planner {
             .is_some_and(|it| !self.accepts_machines && !self.has_seen(it))
         {
             return Some(format!(
-                "a machine enrolled as {} by its own host name; if it is the one that you mean, run `cvlanctl node approve {}`, or apply with --accept-machines",
+                "a machine enrolled as {} by its own host name, which any host could claim, so it \
+                 is skipped; if it is the one that you mean, run `cvlanctl node approve {}`, or \
+                 apply with --accept-machines",
                 node_name(self.tenant(), node),
                 node.id
             ));

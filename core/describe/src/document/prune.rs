@@ -76,9 +76,9 @@ fn prune_routes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Re
         let prefix = route.prefix.to_string();
         let path = Section::Routes.entry(&prefix);
         if route.awaits_approval {
-            planner.note(path, KEPT, format!("{via} advertises it, and it is not approved"));
+            planner.note(path, KEPT, format!("the route stays, because {via} advertises it; it is not approved, so it carries no traffic"));
         } else if tenant.approved_router(route).is_some() {
-            planner.note(path, KEPT, format!("{via} advertises it, and autoApprovers covers it"));
+            planner.note(path, KEPT, format!("the route stays, because {via} advertises it and the policy's autoApprovers would approve it again"));
         } else {
             let delete = RouteCommand::Delete { tenant: route.tenant, id: route.id };
             planner.run(path, Command::Route(delete))?;
@@ -96,9 +96,17 @@ fn prune_nodes(planner: &mut Planner, settings: &v1::Settings) -> Result<(), Rej
         }
         let path = Section::Nodes.entry(&name);
         if node.has_client() {
-            planner.note(path, KEPT, "an enrolled machine is never pruned");
+            planner.note(
+                path,
+                KEPT,
+                "an enrolled machine is never pruned; to delete it, run `cvlanctl node delete`",
+            );
         } else if node.owner.is_some() {
-            planner.note(path, KEPT, "a user's device is never pruned");
+            planner.note(
+                path,
+                KEPT,
+                "a user's device is never pruned; to delete it, run `cvlanctl node delete`",
+            );
         } else {
             let delete = NodeCommand::Delete { tenant: node.tenant, id: node.id };
             planner.run(path, Command::Node(delete))?;

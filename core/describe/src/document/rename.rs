@@ -100,7 +100,8 @@ fn check_unambiguous(section: Section, renames: &Renames<'_>) -> Result<(), Reje
     let mut new_names = BTreeMap::new();
     for (new, old) in renames {
         if let Some(other) = new_names.insert(old.as_str(), *new) {
-            let detail = format!("{other} also was {old}; remove `was` from one of them");
+            let detail =
+                format!("{other} also has `was` set to {old}; remove `was` from one of them");
             return Err(section.entry(new).field("was").invalid(detail));
         }
     }

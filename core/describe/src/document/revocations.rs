@@ -148,7 +148,8 @@ fn check_moves(
         let lost = edits.find_map(|key| original.ledger.edit(&key));
         if let Some(edit) = lost.or_else(|| rule_edits.find(|it| kept.contains(&&***it))) {
             let detail = format!(
-                "{} would lose a command's edit by its move ({}); export the settings again, or omit --keep-restrictions",
+                "moving {} to another CVLAN would undo a restriction that a command set ({}); \
+                 export the settings again, or omit --keep-restrictions",
                 node_name(original, old),
                 edit.origin(planner.shows_users)
             );
@@ -292,7 +293,10 @@ fn addition_note(planner: &Planner, (key, seq): &(EntryKey, Seq)) -> Option<Chan
         name,
         field: field.to_owned(),
         code: "revocation_added".to_owned(),
-        detail: format!("it is {state} already, and this file adds a revocation of its own"),
+        detail: format!(
+            "it is {state} already; this file counts as a second revocation, so undoing the first one \
+         alone will not restore access"
+        ),
     })
 }
 

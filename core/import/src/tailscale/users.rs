@@ -64,7 +64,12 @@ impl<'u> Users<'u> {
             ([], Some(user)) => {
                 let name = &user.name;
                 self.guessed.insert(login.clone());
-                (user, Some(format!("{login} becomes user {name}, by name alone; check that")))
+                (
+                    user,
+                    Some(format!(
+                        "{login} becomes user {name}, by name alone; check that both are the same person"
+                    )),
+                )
             }
             ([], None) => {
                 let remedy = "add the user with `cvlanctl user sync` for single sign-on, or else with `user create`, and repeat the import";

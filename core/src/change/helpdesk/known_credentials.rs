@@ -108,8 +108,9 @@ fn check_confirmations(
         return Ok(());
     }
     let detail = format!(
-        "the help desk may hold the keys of these machines since a password reset: {}. Leave them out of this change, and \
-         enable each by itself if its user confirms that it is theirs",
+        "the help desk reset a user's password, and could have added these machines in that \
+         user's name: {}. Leave them out of this change, and enable each separately once its user \
+         confirms owning it",
         list(unnamed)
     );
     Err(Rejection::conflict("password_known", detail))
@@ -133,8 +134,10 @@ fn check_state(before: &State, after: &State, id: TenantId, now_ms: u64) -> Resu
     }
 
     let detail = format!(
-        "this change would give rights to credentials that the help desk may hold since a password reset: {}. As a tenantadmin, \
-         first set each password, or disable its user. Disable each machine, and enable it again if it is the user's",
+        "this change would give more rights to accounts or machines that the help desk could \
+         control, because it has reset a password: {}. As a tenantadmin, first set a new password \
+         for each user, or disable the user. Disable each machine, and enable it again if it is \
+         the user's",
         list(found)
     );
     Err(Rejection::conflict("password_known", detail))

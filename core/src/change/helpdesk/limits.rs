@@ -99,7 +99,7 @@ impl Limits<'_> {
 fn check_own_revocations(name: &str, in_force: &[Arc<Entry>]) -> Result<(), Rejection> {
     match in_force.iter().find(|it| it.author_role() != Some(Role::Helpdesk)) {
         Some(other) => refuse(format!(
-            "enable {name}, because it undoes only its own revocations, and not {}",
+            "enable {name}, because it may enable only what the help desk has disabled, and cannot undo {}",
             other.origin(true)
         )),
         None => Ok(()),

@@ -373,7 +373,8 @@ fn check_no_node_gains_account(state: &State, user: &User) -> Result<(), Rejecti
     let mut nodes = tenant.into_iter().flat_map(|it| it.nodes_owned_by(user.id));
     let Some(node) = nodes.find(|node| node.status != Status::Disabled) else { return Ok(()) };
     let detail = format!(
-        "node {} may belong to the former subject, and would log in as {} by own-name; disable or delete it first",
+        "node {} may belong to the person who was linked to this user before, and SSH rules with \
+         own-name would let it log in as {}; disable or delete it first",
         node.name, user.name
     );
     Err(Rejection::invalid("link_invalid", detail))

@@ -76,7 +76,8 @@ fn check_filter(types: &[String], tags: &[String]) -> Result<(), Rejection> {
 
     let has_node_type = types.is_empty() || types.iter().any(|it| it.starts_with("node."));
     if !tags.is_empty() && !has_node_type {
-        let detail = "tags pass only node.* messages, but the types include none of them";
+        let detail = "a tag filter lets only node.* messages through, but the webhook's types include none; \
+         add such a type, or remove the tags";
         return Err(invalid("tags", detail));
     }
     tags_check(tags)

@@ -69,8 +69,9 @@ pub fn open_connections(
     let are_peers = !forward.is_empty() || !back.is_empty();
     (are_peers && !forward.covers(&Ports::all())).then(|| {
         format!(
-            "between the apps {} and {}, rules stop only new connections; an open one ends when no port is allowed in \
-             either direction, or when one app is disabled; until then the client's PeerAPI port is open too",
+            "between the apps {} and {}, rules stop only new connections; open connections \
+             continue, and Tailscale's own PeerAPI port stays reachable; to end both, allow no \
+             port in either direction, or disable one app",
             (&one.name).min(&other.name),
             (&one.name).max(&other.name)
         )
@@ -165,7 +166,8 @@ fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<v1::PolicyWarni
 fn unfiltered_device(node: &Node) -> Option<v1::PolicyWarning> {
     (node.is_device() && node.reached == Reached::Directly).then(|| {
         let detail = format!(
-            "device {} uses no gateway, so an app that is its peer reaches all its ports",
+            "device {} uses no gateway, so no rule filters its traffic: an app that is its peer \
+             reaches all its ports; move the device behind a gateway",
             node.name
         );
         node_warning(node.id, detail)
@@ -177,8 +179,9 @@ fn unfiltered_subnets(tenant: &TenantState, app: &Node) -> Vec<v1::PolicyWarning
         tenant.routes_via(app.id).filter(|(route, _)| route.is_network() && !route.inbound);
     let warnings = routes.map(|(route, _)| {
         format!(
-            "app {} does not stop hosts in {prefix} from connecting to machines and devices, as far as the rules allow; \
-             deny subnet:{prefix} if needed, then set --inbound on the route",
+            "app {} does not stop hosts in {prefix} from connecting to machines and devices where \
+             the rules allow it, although the route lacks --inbound; deny subnet:{prefix} if \
+             needed, then set --inbound on the route to end this warning",
             app.name,
             prefix = route.prefix
         )

@@ -100,7 +100,8 @@ impl Finding<'_> {
             return format!("{owner} needs an open port: {}", causes.join("; "));
         }
         if let Some(rule) = self.expiring {
-            causes.insert(0, "add a deny without `until`, or narrow the allow".to_owned());
+            causes
+                .insert(0, "add a deny rule without `until`, or narrow the allow rule".to_owned());
             return format!(
                 "{owner} passes only until deny rule {rule} expires; {}",
                 causes.join("; ")

@@ -23,7 +23,9 @@ pub(super) const RESOURCE: Resource = Resource {
     permission: Permission::UsersWrite,
     is_read_only: false,
     has_secret: true,
-    tenant_revert: TenantRevert::NoteUpdates("a tenant's revert changes no API key"),
+    tenant_revert: TenantRevert::NoteUpdates(
+        "reverting a whole tenant leaves API keys unchanged; use `cvlanctl api-key`",
+    ),
     find: None,
     key: |tenant, id| Key::ApiKey(tenant, ApiKeyId::of(id)),
     candidates: |sides| {

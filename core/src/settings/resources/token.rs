@@ -27,7 +27,9 @@ pub(super) const RESOURCE: Resource = Resource {
     permission: Permission::NetworkWrite,
     is_read_only: false,
     has_secret: true,
-    tenant_revert: TenantRevert::NoteUpdates("a tenant's revert changes no token"),
+    tenant_revert: TenantRevert::NoteUpdates(
+        "reverting a whole tenant leaves tokens unchanged; use `cvlanctl token`",
+    ),
     find: None,
     key: |tenant, id| Key::Token(tenant, TokenId::of(id)),
     candidates: |sides| sides.differing(|tenant| &tenant.tokens, |_, _| true),

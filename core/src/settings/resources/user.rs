@@ -29,7 +29,9 @@ pub(super) const RESOURCE: Resource = Resource {
     permission: Permission::UsersWrite,
     is_read_only: false,
     has_secret: true,
-    tenant_revert: TenantRevert::NoteUpdates("a tenant's revert changes no user"),
+    tenant_revert: TenantRevert::NoteUpdates(
+        "reverting a whole tenant leaves users unchanged; use `cvlanctl revert user NAME --to MOMENT`",
+    ),
     find: Some(|lookup, name| {
         Ok(lookup.state.user_named(lookup.tenant.record.id, name)?.map(|it| it.id.text()))
     }),
@@ -87,7 +89,8 @@ fn write(writer: &mut Writer, step: &Step<'_>) -> Result<(), Rejection> {
 fn delete(tenant: &TenantState, step: &Step<'_>) -> Result<Command, Rejection> {
     // The next login would create the user again, even one that is disabled now.
     if !step.current.text("provider").is_empty() {
-        let detail = "a user of an identity provider stays; use `cvlanctl user disable`";
+        let detail =
+            "a revert never deletes a user of an identity provider; use `cvlanctl user disable`";
         return Err(Rejection::conflict("not_restorable", detail));
     }
     Ok(Command::User(UserCommand::Delete {

@@ -20,7 +20,8 @@ type Doubt = (fn(&Exchange) -> bool, &'static str);
 const DOUBTS: [Doubt; 2] = [
     (
         is_unanswered,
-        "some ports never answered; remove them unless they never do, like syslog, or their service was down",
+        "some ports never answered; remove them, unless their protocol sends no replies, like \
+         syslog, or their service was down",
     ),
     (
         is_negotiated,

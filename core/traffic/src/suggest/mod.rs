@@ -55,7 +55,7 @@ pub fn suggest(names: &Names<'_>, recording: &Recording, now_ms: u64) -> v1::Pol
     if recording.is_lost(names.tenant) {
         let cause = "the records of a part of this time are missing, so the policy is unchanged";
         return suggester.unchanged(vec![format!(
-            "{cause}; a period after the gap (--since) ignores the earlier traffic"
+            "{cause}; use --since to start after the gap, which ignores the earlier traffic"
         )]);
     }
     if evidence.connections.is_empty() && evidence.pings.is_empty() {

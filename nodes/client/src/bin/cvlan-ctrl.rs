@@ -99,8 +99,8 @@ struct Run {
     /// no names [default: /etc/hosts, in a network namespace /etc/netns/NAME/hosts]
     #[arg(long, env = "CVLAN_HOSTS_FILE", value_name = "FILE")]
     hosts_file: Option<HostsFile>,
-    /// How programs resolve names. With `auto`, a CVLAN of more than 1,000 machines has no block in
-    /// /etc/hosts while cvland receives all DNS queries. Give cvland the same value
+    /// How programs resolve names. With `auto`, the names are also written to /etc/hosts, unless the CVLAN has more
+    /// than 1,000 machines and cvland receives all DNS queries. Give cvland the same value
     #[arg(long, env = "CVLAN_NAMES", value_name = "MODE", value_enum, default_value_t)]
     names: NamesMode,
     /// Advertise this machine as a subnet router for these comma-separated prefixes, such as

@@ -32,8 +32,7 @@ To troubleshoot, run these in order:
   cvlancli netcheck         what do the local NAT and firewall allow?
   cvlancli support-bundle   all of the above in one file, without keys
 
-Any user may run status, peers, whois and nc. Commands that change this machine require root, or for set, down, up and exit the user \
-of `cvlancli set --operator`.
+Any user may run status, peers, whois and nc. Commands that change this machine require root. `cvlancli set --operator USER` lets one user run set, down, up and exit.
 Machines have names: db.office.internal is the machine db in the CVLAN office.
 Exit: 0 success, 1 failure or no reply, 2 usage."
 )]
@@ -73,7 +72,7 @@ An administrator must first allow users to join the CVLAN. Over SSH and without 
     #[command(after_help = "\
 Exits with 1 if the machine's key has expired, its approval is pending, or its owner is disabled.")]
     Status {
-        /// Also show the sync state, and each peer with its path and last handshake
+        /// Also show the sync state, packet counters, and each peer with its path and last handshake
         #[arg(short, long)]
         verbose: bool,
         /// Exit with 1 unless the controller is connected and the tunnel forwards packets: for health checks
@@ -144,22 +143,21 @@ An administrator makes gw an exit node with:
 
 If gw is unreachable or no longer an exit node, internet traffic is blocked until you run \
 `exit off`. IPv6 is also blocked if gw is an exit node for IPv4 only.
-Local networks stay reachable, unless you run `cvlancli set --exit-lan-access=false`. Clients on other networks lose SSH, servers and published \
-ports of this machine; connect through the CVLAN instead.")]
+Local networks stay reachable, unless you run `cvlancli set --exit-lan-access=false`. Replies to clients on other networks go to the exit node, so those clients cannot reach this machine, even by SSH; connect through the CVLAN instead.")]
     Exit {
         /// Name or address of the exit node; off disables it
         name: Option<String>,
     },
-    /// Take the tunnel down, and give the network back to the host
+    /// Take the tunnel down, so that all traffic uses the local network
     #[command(after_help = "\
 Examples:
   cvlancli down --for 5m   to open the login page of a hotel's network
   cvlancli down            until `cvlancli up`, also after a reboot
 
-This ends every block: packets for the CVLAN's subnets and for the internet use the local network, \
+While the tunnel is down, nothing is blocked: packets for the CVLAN's subnets and for the internet use the local network, \
 unencrypted. The machine stays enrolled, and the controller shows it as down.")]
     Down {
-        /// Come up again after this time, such as 90s or 10m, or when cvland restarts
+        /// Bring the tunnel up again after this time, such as 90s or 10m, or when cvland restarts
         #[arg(long = "for", value_name = "DURATION", value_parser = down::parse_duration)]
         duration: Option<Duration>,
     },
@@ -168,16 +166,15 @@ unencrypted. The machine stays enrolled, and the controller shows it as down.")]
     /// Change a setting at once, without a restart; without a flag, show the settings
     #[command(after_help = "\
 Examples:
-  cvlancli set                              show the settings and the known networks
-  cvlancli set --accept-routes=false        leave the CVLAN's subnets to the local network
-  cvlancli set --trust-network wlan0        prefer this LAN to a routed subnet with its range
-  cvlancli set --offer-routes 10.1.0.0/24   become a subnet router
-  sudo cvlancli set --operator ann          ann needs no sudo for set, down, up and exit
+  cvlancli set                             show settings and known networks
+  cvlancli set --accept-routes=false       do not use the CVLAN's subnet routes
+  cvlancli set --trust-network wlan0       prefer this LAN to a routed subnet
+  cvlancli set --offer-routes 10.1.0.0/24  become a subnet router
+  sudo cvlancli set --operator ann         let ann change settings without sudo
 
-Settings survive a reboot. A setting that also has a variable in /etc/cvlan/machine.env holds \
-until that variable changes.")]
+Settings survive a reboot. A setting overrides its variable in /etc/cvlan/machine.env, until you edit that variable.")]
     Set(set::Set),
-    /// Let peers log in to this machine with ssh by their identity, without keys
+    /// Let peers log in with ssh without SSH keys, as the tenant's SSH rules allow
     #[command(
         subcommand,
         after_help = "\
@@ -192,7 +189,7 @@ Other accounts keep their keys and passwords. It needs systemd, nftables, and Op
 `on` adds three steps to /etc/pam.d/sshd, and `off` removes them."
     )]
     Ssh(SshCommand),
-    /// Admit only the keys and addresses that root lists, whatever the controller sends
+    /// Accept only the peers listed in a local file, so that even a compromised controller cannot add one
     #[command(
         subcommand,
         after_help = "\
@@ -202,7 +199,7 @@ Examples:
   sudo cvlancli lock add laptop KEY 10.64.0.7
   sudo cvlancli lock off
 
-A locked machine takes no names and no packages from a controller. Access rules and revocations still apply.
+A locked machine accepts neither DNS names nor software updates from a controller. Access rules and revocations still apply.
 The commands only edit /etc/cvlan-lock/lock. A damaged file admits no peer; correct or delete it from the console."
     )]
     Lock(lock::LockCommand),
@@ -240,7 +237,7 @@ To join a CVLAN again, run `cvlancli join`, or start cvlan-ctrl with a new token
         #[arg(long)]
         yes: bool,
     },
-    /// Steps of the systemd units
+    /// Internal commands that CVLAN's systemd units run
     #[command(subcommand, hide = true)]
     Service(ServiceStep),
     /// Print diagnostics for a bug report; the output contains no keys

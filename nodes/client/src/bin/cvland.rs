@@ -95,23 +95,23 @@ struct Args {
     /// forwards the rest. /etc/resolv.conf is never changed. Give cvlan-ctrl the same value
     #[arg(long, env = "CVLAN_NAMES", value_name = "MODE", value_enum, default_value_t)]
     names: NamesMode,
-    /// Whether systemd-resolved gets the CVLAN's zone as a search domain. It resolves short names
-    /// such as `db` only with one
+    /// Whether to add the CVLAN's DNS zone to the search domains of systemd-resolved, so that short names such as
+    /// `db` resolve
     #[arg(long, env = "CVLAN_SEARCH", value_name = "WHEN", value_enum, default_value_t)]
     search: SearchMode,
-    /// Comma-separated interfaces that may carry the CVLAN's packets outside the tunnel, without
-    /// access rules. A name may end in `*`
+    /// Comma-separated interfaces, such as a container bridge, from which this machine's CVLAN addresses may be
+    /// reached outside the tunnel. Access rules do not apply there. A name may end in `*`
     #[arg(long, env = "CVLAN_TRUSTED_INTERFACES", value_name = "NAMES")]
     trusted_interfaces: Vec<List<InterfacePattern>>,
-    /// Which network gets the packets if a local network contains a routed subnet
+    /// Where to send packets if a subnet routed through the CVLAN lies inside the range of the local network
     #[arg(long, env = "CVLAN_OVERLAP", value_name = "WINNER", value_enum, default_value_t)]
     overlap: OverlapMode,
-    /// Resolve short names also for containers on Docker's user-defined networks. A node then
-    /// answers for a stopped container of the same name
+    /// Resolve short names also for containers on Docker's user-defined networks. While a container is stopped, its
+    /// name may then resolve to a node of the same name
     #[arg(long, env = "CVLAN_DOCKER_SHORT_NAMES", value_name = "BOOL", value_parser = FalseyValueParser::new(), num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     docker_short_names: Option<bool>,
-    /// Remove the routing rules that a killed cvland with this --ifname and --listen-port has
-    /// left, and exit
+    /// Remove the routing rules that a killed cvland has left behind, and exit. Pass the --ifname and --listen-port
+    /// that it ran with
     #[arg(long)]
     clean_up: bool,
     /// Run in userspace mode, unprivileged and without a TUN device. Local programs reach the CVLAN

@@ -45,7 +45,8 @@ const SERVICE_SOCKET: &str = "/run/cvlan/ctrl.sock";
 /// The user may not connect to the control socket.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "only root may do this; run the command with sudo. `sudo cvlancli set --operator USER` allows a user set, down, up and exit"
+    "only root may do this; run the command with sudo. `sudo cvlancli set --operator USER` lets a \
+     user run set, down, up and exit"
 )]
 pub(crate) struct NotPermitted;
 

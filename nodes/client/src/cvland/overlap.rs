@@ -264,9 +264,10 @@ impl<T: Tunnel> Daemon<T> {
         }));
         if let Some(subnet) = hidden.iter().find(|subnet| is_remote(subnet)) {
             let detail = format!(
-                "a local network hides the routed subnet {subnet}, and gets its packets unencrypted; \
-                 publish it under another prefix with `cvlanctl route update --as`, or choose a side \
-                 on the machine with `cvlancli set --overlap cvlan` or `local`"
+                "a local network hides the routed subnet {subnet}, and gets its packets \
+                 unencrypted; publish it under another prefix with `cvlanctl route update --as`, \
+                 or choose which of the two the machine uses with `cvlancli set --overlap cvlan` \
+                 or `local`"
             );
             let shadowed_prefix = Some(subnet.to_string());
             return Some(Warning {

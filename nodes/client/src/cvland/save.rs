@@ -34,8 +34,9 @@ impl<T: Tunnel> Daemon<T> {
 
     pub(super) fn save_warning(&self) -> Option<Warning> {
         let detail = format!(
-            "cvland cannot save its state ({}), so the next boot may lack the latest settings, and \
-             the block of private traffic; it retries until the disk is writable",
+            "cvland cannot save its state ({}), so the next boot may lack the latest settings, \
+             and may not keep the CVLAN's traffic off the local network; it retries until the \
+             disk is writable",
             self.save_error.as_ref()?
         );
         Some(Warning { code: "state_unsaved".to_owned(), detail, ..Warning::default() })

@@ -23,7 +23,7 @@ An administrator first adds a record in the tenant's public zone, with this mach
   cvlanctl name add wiki.vpn.example.net --to web
 It needs root, and prints nothing on success. A challenge expires after 10 minutes, so cleanup does nothing.")]
 pub struct AcmeHook {
-    /// present NAME VALUE, or cleanup
+    /// As lego passes them: `present NAME VALUE` or `cleanup`. certbot needs no arguments
     // A value may begin with a hyphen.
     #[arg(value_name = "ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,

@@ -23,7 +23,9 @@ pub async fn down(daemon: &DaemonLocation, duration: Option<Duration>) -> Result
         (Some(_), Some(seconds)) => format!("for {}", format_duration(seconds * 1_000)),
         (Some(_), None) => "until `cvlancli up`".to_owned(),
         (None, Some(_)) => {
-            bail!("cvland does not respond, so it cannot come up by itself; omit --for")
+            bail!(
+                "cvland does not respond, so it could not bring the tunnel up again later; omit --for"
+            )
         }
         (None, None) => {
             stop_failed_service(daemon).await?;
@@ -57,7 +59,8 @@ pub async fn up(daemon: &DaemonLocation) -> Result<()> {
 async fn stop_failed_service(daemon: &DaemonLocation) -> Result<()> {
     ensure!(
         daemon.can_manage_service(),
-        "the agent does not respond; run this command with sudo. Without systemd, `cvland --clean-up` ends the block of a dead cvland"
+        "the agent does not respond; run this command with sudo. Without systemd, `cvland \
+         --clean-up` unblocks the traffic that a stopped cvland has left blocked"
     );
     systemctl("stop")?;
     release_service_block().await

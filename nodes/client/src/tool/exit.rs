@@ -13,8 +13,9 @@ use uuid::Uuid;
 /// The argument that disables the exit node.
 const OFF: &str = "off";
 
-const INBOUND_WARNING: &str = "With an exit node, this machine's servers, SSH and published container ports \
-     reply only to its local networks and the CVLAN. To undo that, run: cvlancli exit off";
+const INBOUND_WARNING: &str = "With an exit node, this machine's replies reach only its local networks and the CVLAN. Other \
+ clients lose access to it, including SSH and published container ports. To undo that, run: \
+ cvlancli exit off";
 
 /// An available exit node.
 #[derive(Debug, PartialEq, Eq, Serialize)]

@@ -28,13 +28,15 @@ pub struct Set {
     /// Allow connections to the local networks while an exit node is in use
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true, alias = "exit-node-allow-lan-access")]
     exit_lan_access: Option<bool>,
-    /// Which network gets the packets if a local network contains a routed subnet
+    /// Where to send packets if a subnet routed through the CVLAN lies inside the range of the local network
     #[arg(long, value_name = "WINNER", value_enum)]
     overlap: Option<OverlapMode>,
-    /// Remember the network on this interface by its gateway, and prefer it to every routed subnet inside it
+    /// Trust the LAN that this interface is connected to now: if a routed subnet lies in its range, reach the local
+    /// hosts instead. The LAN is recognised by its default gateway
     #[arg(long, value_name = "INTERFACE")]
     trust_network: Option<String>,
-    /// Remove the known networks with this gateway or MAC address
+    /// Stop trusting the LAN whose default gateway has this IP or MAC address; `cvlancli set` lists the known
+    /// networks
     #[arg(long, value_name = "ADDRESS")]
     forget_network: Option<String>,
     /// Offer these comma-separated prefixes as a subnet router, in place of the previous ones; '' offers none.
@@ -48,11 +50,12 @@ pub struct Set {
     /// Resolve short names also for containers on Docker's user-defined networks
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     docker_short_names: Option<bool>,
-    /// Comma-separated interfaces that may carry the CVLAN's packets without access rules, in place of the previous
-    /// ones. A name may end in `*`. Needs root
+    /// Comma-separated interfaces, such as a container bridge, from which this machine's CVLAN addresses may be
+    /// reached without access rules. Replaces the current list. A name may end in `*`. Needs root
     #[arg(long, value_name = "NAMES")]
     trusted_interfaces: Option<List<InterfacePattern>>,
-    /// Let this local user run set, down, up and exit; '' allows only root. Needs root
+    /// Let this local user run the commands `set`, `down`, `up` and `exit` without sudo; '' allows only root. Needs
+    /// root
     #[arg(long, value_name = "USER")]
     operator: Option<String>,
 }
@@ -145,8 +148,11 @@ fn text(Preferences { host, ctrl }: &Preferences) -> String {
         rows.push(("operator", list(ctrl.operator.iter().map(|it| it.name.clone()).collect())));
     }
     for known in &host.known_networks {
-        let source =
-            if known.is_trusted { "trusted by a user" } else { "proven by its subnet router" };
+        let source = if known.is_trusted {
+            "trusted by a user"
+        } else {
+            "recognised because its subnet router is on it"
+        };
         rows.push(("known network", format!("{}, {source}", known.id)));
     }
     table(&Vec::from_iter(rows.into_iter().map(|(name, value)| vec![name.to_owned(), value])))

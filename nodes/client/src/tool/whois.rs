@@ -12,7 +12,8 @@ Examples:
   cvlancli whois '[fd00::3]:51234' --json
 
 A reverse proxy gets the same over HTTP, as JSON and in headers such as Cvlan-Owner:
-  curl -i --unix-socket /run/cvlan/ctrl.whois 'http://localhost/whois?addr=10.20.0.3'
+  curl -i --unix-socket /run/cvlan/ctrl.whois \\
+    'http://localhost/whois?addr=10.20.0.3'
 An address proves an identity only on a connection to this machine's CVLAN address.
 
 Exits with 1 for a host in a subnet, for an unknown address, and if no controller responds.")]

@@ -124,7 +124,7 @@ settings! {
     /// --cluster-listen]
     advertise_cluster: String, "CVLAN_ADVERTISE_CLUSTER", "HOST:PORT";
     /// Join an existing cluster through these members [default: those in the token]. Existing
-    /// members also try these addresses, so a cluster that has moved as a whole can reconnect
+    /// members also try these addresses, so they can find each other after all addresses have changed
     join: Vec<String>, "CVLAN_JOIN", "HOST:PORT" [value_delimiter = ','] yaml "one_or_many";
     /// Join token from `cvlanctl cluster add NAME`; not needed once the controller has joined
     join_token: String, "CVLAN_JOIN_TOKEN", "cvm_…" [hide_env_values = true];
@@ -147,7 +147,7 @@ settings! {
     backup_every: NonZeroU64, "CVLAN_BACKUP_EVERY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Number of backups to keep in --backup-dir [default: 7]
     backup_keep: NonZeroU64, "CVLAN_BACKUP_KEEP", "N" [value_parser = trimmed::<NonZeroU64>];
-    /// Prune history older than this many days; the resulting state is kept as a snapshot. 0 keeps
+    /// Delete events older than this many days; the current settings are not affected. 0 keeps
     /// all history [default: 90]
     history_days: u32, "CVLAN_HISTORY_DAYS", "DAYS" [value_parser = trimmed::<u32>];
     /// Before pruning history, write it to this directory as a verifiable export
@@ -175,7 +175,8 @@ settings! {
     /// postgres://USER:PASSWORD@HOST:PORT/DATABASE[?sslmode=…] [default: sqlite]
     views: String, "CVLAN_VIEWS", "sqlite|URL" [hide_env_values = true];
     /// Mark a cluster member's machines offline once that member has been unreachable for this many
-    /// seconds. A member that is cut off redirects its machines after a tenth of that [default: 60]
+    /// seconds. An isolated member sends its machines to other controllers after a tenth of this
+    /// time [default: 60]
     presence_expiry: NonZeroU64, "CVLAN_PRESENCE_EXPIRY", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Remove an ephemeral node once it has been offline for this many seconds [default: 600]
     ephemeral_timeout: NonZeroU64, "CVLAN_EPHEMERAL_TIMEOUT", "SECONDS" [value_parser = trimmed::<NonZeroU64>];

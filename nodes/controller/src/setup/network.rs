@@ -28,7 +28,8 @@ pub struct NetworkOptions {
     /// IPv4 range of the network [default: a /24; on a terminal, a /22 that avoids this host's networks]
     #[arg(long, value_name = "CIDR", value_parser = ipv4_parse)]
     ipv4: Option<Ipv4Net>,
-    /// Let the stock Tailscale apps join the network (preview), whose range then comes from 100.64.0.0/10 [default: ask if setup asks about a gateway]
+    /// Let the stock Tailscale apps join the network (preview), whose range then comes from 100.64.0.0/10 [default:
+    /// ask, together with the question about a gateway]
     #[arg(long, conflicts_with = "no_apps")]
     apps: bool,
     /// Do not ask about Tailscale apps
@@ -314,7 +315,7 @@ fn print_choices(network: &Network, host: &str, created: &ListedCvlan) {
     }
     if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
         report!(
-            "Machines and phones will store the address {host}. With a DNS name in its place, the controller could move."
+            "Machines and phones will store the address {host}. Use a DNS name instead if the controller's address may change."
         );
     }
 }

@@ -53,7 +53,7 @@ pub const FILE: &str = "state.db";
 /// The status message after [`Store::leave`].
 pub fn has_left_message() -> String {
     format!(
-        "this machine {HAS_LEFT}: to join one, start cvlan-ctrl with a token that it has not had"
+        "this machine {HAS_LEFT}: to join one, start cvlan-ctrl with a token that this machine has not used before"
     )
 }
 const LOCK: &str = "lock";

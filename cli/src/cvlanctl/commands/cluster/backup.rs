@@ -46,10 +46,11 @@ pub struct Backup {
     /// File to write the backup to
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
-    /// The voters' keys (`log keys -o name`); a majority of them must have signed
+    /// File with the voters' public keys, from `cvlanctl log keys -o name`. The backup must be signed by a majority
+    /// of them
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// Discard a FILE.part that belongs to another log, and start over
+    /// Start over if FILE.part, an interrupted download, does not match this cluster's log
     #[arg(long)]
     force: bool,
 }

@@ -54,7 +54,7 @@ pub enum Verb {
     /// Switch to a new certificate authority, and wait until machines, gateways and controllers
     /// trust it
     Replace(Replace),
-    /// Stop trusting the previous certificate authority; rejected while a machine needs it
+    /// Stop trusting the previous certificate authority; refused while a machine has not switched to the new one
     #[command(after_help = "\
 To recover a machine that is locked out, replace its registration token with a new one and \
 restart cvlan-ctrl on it. It remains the same node.")]

@@ -44,7 +44,7 @@ To replace a failed cluster member:
   cvlanctl cluster add m2  and start it with an empty --data-dir
 A removed member that is still running shuts down. Its id is never reused.")]
     Remove(DeleteArgs),
-    /// Promote a learner to voter now; this is automatic if it results in 1, 3 or 5 voters
+    /// Promote a learner to voter now. The cluster does this by itself whenever it can reach 3 or 5 voters
     Promote(Target),
     /// Rotate the certificate authority, whose key every voter holds
     #[command(subcommand)]

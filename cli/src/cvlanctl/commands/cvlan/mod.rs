@@ -46,7 +46,8 @@ pub enum Verb {
         /// Let the stock Tailscale apps join (preview); the default range then comes from 100.64.0.0/10
         #[arg(long)]
         apps: bool,
-        /// Accept ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which Tailscale apps do not fully support
+        /// Allow Tailscale apps even if a range is outside 100.64.0.0/10 or fd7a:115c:a1e0::/48; the apps fully
+        /// support only those two
         #[arg(long, requires = "apps")]
         any_range: bool,
     },

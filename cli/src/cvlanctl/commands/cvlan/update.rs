@@ -41,25 +41,29 @@ pub struct Update {
     /// Whether users may add their own nodes, with `cvlancli join` or in the web UI
     #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     self_service: Option<bool>,
-    /// New nodes that need `cvlanctl node approve`: those of users, or also all that enrol with a token
+    /// Which new nodes must wait for `cvlanctl node approve`: none (off), the nodes that users add (users), or also
+    /// those that enrol with a token (all)
     #[arg(long, value_name = "WHICH", group = "change", value_parser = ["off", "users", "all"])]
     approval: Option<String>,
-    /// Whether the stock Tailscale apps may join (preview); off cuts off those that have joined
+    /// Whether the stock Tailscale apps may join (preview); `off` also disconnects the apps that have joined
     #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     apps: Option<bool>,
-    /// Accept ranges outside 100.64.0.0/10 and fd7a:115c:a1e0::/48, which Tailscale apps do not fully support
+    /// Allow Tailscale apps even if a range is outside 100.64.0.0/10 or fd7a:115c:a1e0::/48; the apps fully support
+    /// only those two
     #[arg(long)]
     any_range: bool,
-    /// Whether the Tailscale apps of one user may send each other files; no access rule stops a file
+    /// Whether the Tailscale apps of one user may send each other files; access rules do not apply to these
+    /// transfers
     #[arg(long, value_name = "on|off", group = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     taildrop: Option<bool>,
-    /// Record who connects to whom, for `cvlanctl flows`; internet also records the destinations behind exit nodes
+    /// Record who connects to whom, for `cvlanctl flows`; the value `internet` also records the destinations behind
+    /// exit nodes
     #[arg(long, value_name = "off|on|internet", group = "change", value_parser = ["off", "on", "internet"], hide_possible_values = true)]
     flow_logs: Option<String>,
-    /// Only print the plan
+    /// Show what would change, and change nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Do not ask, even if nodes are renumbered
+    /// Do not ask for confirmation, even if nodes get new addresses
     #[arg(short, long)]
     yes: bool,
 }

@@ -24,7 +24,7 @@ need the role tenantadmin.")]
 pub enum Verb {
     /// Forward the queries for a domain to your own DNS servers
     Add {
-        /// The domain, such as corp.example or 1.10.in-addr.arpa; . covers every name
+        /// The domain, such as corp.example or 1.10.in-addr.arpa; a single dot forwards every name
         #[arg(value_name = "DOMAIN")]
         name: String,
         /// Up to 3 IP addresses, separated by commas, in the order in which they are queried
@@ -46,7 +46,7 @@ pub enum Verb {
     Update {
         #[command(flatten)]
         selector: Selector,
-        /// Replaces all servers
+        /// New list of DNS servers, separated by commas; it replaces the current list
         #[arg(long, value_name = "ADDRESS", value_delimiter = ',', group = "change")]
         servers: Vec<String>,
         /// Description of the domain; "" removes it

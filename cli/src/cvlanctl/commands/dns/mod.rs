@@ -20,10 +20,10 @@ use std::marker::PhantomData;
 /// Identifies one record or domain.
 #[derive(Args)]
 pub struct Selector {
-    /// The name, as it was added or in full, or the id
+    /// The DNS name, in its short or fully qualified form, or its id
     #[arg(value_name = "NAME", add = targets())]
     target: String,
-    /// Its CVLAN, if several have this name
+    /// The CVLAN to look in; needed only if the name exists in several
     #[arg(long, value_name = "CVLAN", add = cvlans())]
     cvlan: Option<String>,
 }

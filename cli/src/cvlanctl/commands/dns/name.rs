@@ -27,7 +27,8 @@ A name in the tenant's public zone lets its nodes obtain HTTPS certificates; see
 pub enum Verb {
     /// Add a DNS name that resolves to nodes or addresses
     Add {
-        /// wiki and '*.apps' are relative to CVLAN.internal; any other name with a dot is absolute
+        /// The DNS name. A single label (wiki) or a wildcard below one ('*.apps') gets the suffix .CVLAN.internal;
+        /// any other name is used as it is
         name: String,
         /// Up to 8 nodes or IP addresses, separated by commas
         #[arg(long, value_name = "TARGET", value_delimiter = ',', required = true, add = nodes())]
@@ -48,7 +49,7 @@ pub enum Verb {
     Update {
         #[command(flatten)]
         selector: Selector,
-        /// Replaces all targets
+        /// New list of nodes or IP addresses, separated by commas; it replaces the current list
         #[arg(long, value_name = "TARGET", value_delimiter = ',', group = "change", add = nodes())]
         to: Vec<String>,
         /// Description of the name; "" removes it
@@ -107,8 +108,9 @@ fn note_if_outside_zone(record: &DnsName) {
     let zone = format!("{}.{DOMAIN}", record.cvlan);
     if !name.ends_with(&format!(".{zone}")) && record.certificates.is_none() {
         print_message(&format!(
-            "note: {name} is outside {zone}, and overrides that name in every other DNS server; \
-             a name inside it ends with .{zone}, or has no dot. For HTTPS certificates, see `cvlanctl tenant zone`"
+            "note: {name} is outside {zone}, so for this CVLAN's nodes it hides any public record \
+             of that name. If you meant an internal name, end it with .{zone}, or use no dot. For \
+             HTTPS certificates, see `cvlanctl tenant zone`"
         ));
     }
 }

@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Create a checkpoint: a digest of the state at one event, computed by every replica
+    /// Create a checkpoint: a digest of the state at one event, computed by every controller
     Checkpoint,
     /// List the latest checkpoints, newest first
     Checkpoints,
@@ -48,15 +48,16 @@ list` to find tokens from that period that expire too late.")]
     },
     /// Export the log to a self-verifying file
     Export(proof::Export),
-    /// List the keys that cluster members sign tree heads with; -o name prints only the voters'
-    /// keys, in the format of --keys
+    /// List the public keys with which controllers sign the log; -o name prints the voters' keys as a file for
+    /// --keys
     Keys,
-    /// Print a signed tree head; save it to detect a truncated or rewritten log later
+    /// Print a note: the log's length and root hash, signed by the voters. Save it, so that `log verify --held` can
+    /// detect a truncated or rewritten log later
     Note {
-        /// Tree size, in events [default: all]
+        /// Cover only this many events, counted from the start of the log [default: all]
         size: Option<u64>,
     },
-    /// Fetch and verify an inclusion proof for an event
+    /// Prove that an event is in the signed log: fetch its inclusion proof, and verify it
     Proof(proof::Prove),
 }
 

@@ -68,7 +68,8 @@ pub struct Export {
     /// Last event to include [default: the newest]
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
-    /// Also include the tree head at this event, to compare with a note saved at that point
+    /// Also include the log's root hash at this event, so that `log verify --held` can compare the export with a
+    /// note that you saved then
     #[arg(long, value_name = "SEQ", value_delimiter = ',', value_parser = trimmed::<u64>)]
     since: Vec<u64>,
     /// Export the events of all tenants, ignoring the context's default tenant
@@ -79,10 +80,12 @@ pub struct Export {
 /// Trusted signing keys and previously saved notes.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Trust {
-    /// The voters' keys, one NAME+HASH+KEY per line; a majority of them must have signed
+    /// File with the voters' public keys, from `cvlanctl log keys -o name`. The log must be signed by a majority of
+    /// them
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// A note saved earlier with `cvlanctl log note`; may be repeated
+    /// File that you saved earlier from `cvlanctl log note`; verifies that the events up to then are unchanged. May
+    /// be repeated
     #[arg(long, value_name = "FILE")]
     held: Vec<PathBuf>,
 }
@@ -115,7 +118,7 @@ pub struct Verify {
 pub struct Prove {
     /// Sequence number of the event
     seq: u64,
-    /// Size of the tree, in events [default: all]
+    /// Prove against the log as it was when it had this many events [default: all]
     #[arg(long, value_name = "SEQ")]
     size: Option<u64>,
     #[command(flatten)]
@@ -457,9 +460,13 @@ fn print(global: &Global, report: &ExportReport) -> Result<(), Failure> {
     let redacted = match report.redacted.len() {
         0 => String::new(),
         n if n > REDACTED_LISTED_MAX => {
-            format!("{n} ({named}, …): their existence is proven, their displayed content is not")
+            format!(
+                "{n} ({named}, …): these events are in the log, but the content shown for them cannot be verified"
+            )
         }
-        _ => format!("{named}: their existence is proven, their displayed content is not"),
+        _ => format!(
+            "{named}: these events are in the log, but the content shown for them cannot be verified"
+        ),
     };
     let from = match report.from.0 {
         1 => String::new(),

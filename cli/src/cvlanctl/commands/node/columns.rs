@@ -82,12 +82,15 @@ fn ssh_server(node: &Node) -> String {
 fn ssh_source(node: &Node) -> &str {
     match node.ssh.as_ref().map_or("", |ssh| &ssh.source) {
         "shared" if node.gateway || node.through_gateway => {
-            "shared: a device shares its identity until the vrouter is upgraded and serves DNS"
+            "shared: any later holder of this device's address could log in as this device, until \
+             the vrouter is upgraded and serves DNS"
         }
         "shared" if node.app() || node.agent_version.is_empty() => {
-            "shared: it shares its identity with the hosts behind its NAT"
+            "shared: hosts behind this node's NAT can log in as this node"
         }
-        "shared" => "shared: it shares its identity until it is upgraded",
+        "shared" => {
+            "shared: this machine's containers can log in as this machine until it is upgraded"
+        }
         "refused" => "refused: upgrade CVLAN and restart cvland there",
         other => other,
     }

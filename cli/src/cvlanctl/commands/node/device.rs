@@ -346,7 +346,7 @@ pub struct Reissue {
     /// Write the configuration, including the new private key, to this new file
     #[arg(long, value_name = "FILE", requires = "new_key", conflicts_with_all = ["private_key", "mark_current"])]
     config_file: Option<PathBuf>,
-    /// Record this configuration as issued to the device; use it if you insert the private key
+    /// Stop listing the device's configuration as outdated; use this if you add the private key to the printed file
     /// yourself
     #[arg(long, conflicts_with = "key")]
     mark_current: bool,
@@ -391,7 +391,8 @@ impl Reissue {
             node = form.record(client, t, node).await;
         } else if node.config_state == "outdated" {
             print_message(&format!(
-                "{name} has an outdated file. For a complete one, {}. Add --mark-current if you insert the key yourself",
+                "{name} has an outdated file, and this output lacks its private key. For a \
+                 complete file, {}. Add --mark-current if you insert the key yourself",
                 new_file_advice(&node)
             ));
         }

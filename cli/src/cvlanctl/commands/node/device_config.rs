@@ -68,7 +68,7 @@ pub async fn warn_after_route_change(client: &mut Client, t: &str, route: &Route
     }
     if !unknown.is_empty() {
         print_message(&format!(
-            "warning: these devices have no WireGuard file on record, and may lack this route: {unknown}"
+            "warning: these devices have no WireGuard file on record, so their AllowedIPs may lack this route: {unknown}"
         ));
     }
     for line in summary_advice(&summary) {

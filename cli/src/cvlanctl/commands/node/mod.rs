@@ -206,16 +206,16 @@ confirmation.")]
         /// The user who owns the node; "" removes the owner, and with it the key expiry
         #[arg(long, value_name = "USER", group = "change")]
         owner: Option<String>,
-        /// New IPv4 or IPv6 address, unused and in the node's CVLAN. A machine follows without a
-        /// restart, but loses its open connections. A device needs a new WireGuard file
+        /// New IPv4 or IPv6 address, unused and in the node's CVLAN. A machine switches to it without a restart,
+        /// but loses its open connections. A device needs a new WireGuard file
         #[arg(long, value_name = "IP", group = "change")]
         address: Option<IpAddr>,
-        /// now: expire the key, until its owner renews it or its app logs in again. off: the key never expires.
-        /// renew: as `node renew`
+        /// `now` expires the key, which disconnects the node until its owner renews the key or logs in again in the
+        /// app. `off` lets the key never expire. `renew` extends it, like `node renew`
         #[arg(long, value_name = "WHEN", group = "change", value_parser = ["now", "off", "renew"])]
         key_expiry: Option<String>,
     },
-    /// Admit nodes that await approval, so that they get their peers
+    /// Approve new nodes, so that they can reach their peers
     #[command(after_help = "\
 Examples:
   cvlanctl node list --status pending_approval
@@ -225,9 +225,10 @@ Examples:
 
 `cvlanctl cvlan update --approval` selects the nodes that need approval.")]
     Approve(approve::Approve),
-    /// Renew the key of a user's node, without a login of that user
-    #[command(after_help = "\
-The key lasts as long as after a login: 30 days, or the lifetime that the user's provider has.")]
+    /// Extend the key expiry of a user's node; the user does not have to log in
+    #[command(
+        after_help = "The key is then valid for as long as after a login: 30 days, or the --lifetime of the user's identity provider."
+    )]
     Renew(Target),
     /// Rename a node
     Rename {
@@ -265,7 +266,7 @@ Example:
         #[command(flatten)]
         sessions: OwnerSessions,
     },
-    /// Enable disabled nodes; this removes all their revocations, and prints each
+    /// Enable disabled nodes. If a node was disabled several times, this undoes all of them, and prints each reason
     Enable(Selection),
     /// Upgrade machines to the controller's version in a staged rollout
     #[command(after_help = "\
@@ -290,7 +291,8 @@ Examples:
     Delete {
         #[command(flatten)]
         nodes: Selection,
-        /// The nodes were lost or stolen: revoke their keys, so that no settings file and no revert of the tenant brings them back
+        /// Mark the nodes as lost or stolen. Their keys are revoked, so applying an older file or reverting the
+        /// whole tenant does not restore them
         #[arg(long, visible_alias = "stolen")]
         lost: bool,
         #[command(flatten)]

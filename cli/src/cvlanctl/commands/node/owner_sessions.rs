@@ -15,7 +15,8 @@ const NAMED_MAX: usize = 10;
 
 #[derive(Args, Clone, Copy)]
 pub struct OwnerSessions {
-    /// Also end the sessions of the nodes' owners, who can log in again
+    /// Also log the nodes' owners out everywhere, because a stolen machine may hold a session; they can log in
+    /// again
     #[arg(long)]
     end_sessions: bool,
 }
@@ -43,7 +44,9 @@ impl OwnerSessions {
         let names = names.join(", ");
         if !self.end_sessions {
             print_message(&format!(
-                "warning: a session of {names} on a lost or stolen machine can add devices; `cvlanctl user logout NAME` or --end-sessions ends it"
+                "warning: a session of {names} may still be open on the machine, and a thief \
+                 could add devices with it; if the machine is lost or stolen, run `cvlanctl user \
+                 logout NAME`, or pass --end-sessions"
             ));
             if !(may_ask && is_interactive() && ask_yes_no("end those sessions now")?) {
                 return Ok(());

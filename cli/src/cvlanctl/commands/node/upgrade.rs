@@ -46,7 +46,8 @@ pub struct Upgrade {
     /// Retry machines that failed to install this version before
     #[arg(long)]
     again: bool,
-    /// Machines per step after the canary [default: 5 %, then 25 %]
+    /// Number of machines to upgrade in each step, after a first machine (the canary) has succeeded [default: 5 %,
+    /// then 25 %]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     step_size: Option<u32>,
     /// Stop the rollout after more than this many failures
@@ -175,7 +176,10 @@ impl Upgrade {
         if self.no_wait {
             return Err(obstacle.hint("without --no-wait, cvlanctl runs the rollout itself"));
         }
-        print_message(&format!("{}; cvlanctl runs this one, and Ctrl-C stops it", obstacle.detail));
+        print_message(&format!(
+            "{}; cvlanctl runs this rollout itself, so leave it running: Ctrl-C stops the rollout",
+            obstacle.detail
+        ));
         Ok(None)
     }
 }

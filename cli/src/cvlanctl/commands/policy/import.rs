@@ -36,9 +36,7 @@ would are omitted, and the report on stderr gives the reason. Node addresses bec
 which you add the nodes. Other addresses become subnets. The sections ssh and sshTests \
 become SSH rules and tests. An entry's comment becomes the description of its rules.
 
-With --users, ann@example.com becomes the user with that external name, or else the user ann, \
-which --yes refuses. \
-Without it, users become empty groups, and the import needs no controller.
+With --users, ann@example.com becomes the user with that address at the identity provider. Otherwise it becomes the user ann, who may be another person, so --yes refuses that match. Without --users, users become empty groups, and the import needs no controller.
 
 Examples:
   cvlanctl policy import acl.hujson > policy.yaml
@@ -46,7 +44,8 @@ Examples:
 pub struct Import {
     /// Path of the file; - reads standard input
     file: String,
-    /// Convert users, their groups, autogroup:self and tagOwners, for the users that the tenant has now
+    /// Match the file's users to the tenant's existing users, and also convert their groups, autogroup:self and
+    /// tagOwners
     #[arg(long)]
     pub users: bool,
     /// Create the groups and apply the rules, after a preview and confirmation
@@ -69,8 +68,10 @@ impl Import {
         let Some(login) = converted.guessed_users.first().filter(|_| self.yes) else {
             return Ok(());
         };
-        Err(Failure::usage(sanitize(&format!("{login} matches a user by name alone")))
-            .hint("check the report, then omit --yes, or omit --apply and apply the printed file"))
+        Err(Failure::usage(sanitize(&format!(
+            "{login} matches a user by name alone, who may be another person"
+        )))
+        .hint("check the report, then omit --yes, or omit --apply and apply the printed file"))
     }
 
     /// Compares an existing group with its `users` in the file. The import does not change the group.
@@ -96,8 +97,9 @@ impl Import {
         }
         if let Some(add) = command("add", users.difference(&current).collect()) {
             if converted.excepts_from_ssh(name) {
-                let fault =
-                    format!("group {name} lacks users of the file, who would skip an SSH check");
+                let fault = format!(
+                    "group {name} lacks users that the file lists in it, so they would skip an SSH check (re-authentication)"
+                );
                 return Err(Failure::usage(fault).hint(format!("run `{add}`")));
             }
             print_message(&format!("group {name} lacks users of the file; to add them: {add}"));

@@ -151,13 +151,14 @@ Example file:
     Apply {
         #[command(flatten)]
         from: FromFile,
-        /// Apply the file even if the policy has changed since its revision
+        /// Apply the file even if that overwrites edits made since the file was exported
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         confirmation: ChangeOptions,
     },
-    /// Confirm a change made with --confirm-within, before its timer rolls it back
+    /// Keep a change of the rules made with --confirm-within, and stop its rollback timer
+    #[command(after_help = "docs/undo.md explains which undo command to use when.")]
     Confirm {
         /// Roll the change back instead, as `policy rollback` does
         #[arg(long = "rollback", visible_alias = "take-back")]
@@ -166,7 +167,8 @@ Example file:
         #[arg(short = 'y', long = "yes")]
         _yes: bool,
     },
-    /// Roll back a change made with --confirm-within, without waiting for its timer
+    /// Undo a change of the rules made with --confirm-within now, without waiting for its timer
+    #[command(after_help = "docs/undo.md explains which undo command to use when.")]
     Rollback {
         /// Accepted for scripts; this command has no prompt
         #[arg(short = 'y', long = "yes")]
@@ -178,7 +180,8 @@ Example file:
     /// Manage named subnets, which rules refer to as subnet:NAME
     #[command(subcommand)]
     Subnet(SubnetVerb),
-    /// Make rules for a router cover only the router, and add rules for its subnets
+    /// Control access to subnet routers separately from the subnets behind them, and add rules that keep today's
+    /// access
     SeparateRouters(SeparateRouters),
     /// Show the access that a policy file would add and remove, without applying it
     #[command(after_help = "\
@@ -201,8 +204,8 @@ Examples:
   cvlanctl policy preview -f policy.yaml
   cvlanctl policy apply -f policy.yaml --confirm-within 10m
 
-The file narrows each allow to the tags, groups, users and ports that used it, and allows nothing new. \
-Denies, tests and expiring rules stay. So does access that flow logs cannot observe. This command changes nothing.")]
+The file narrows each allow rule to the tags, groups, users and ports that used it, and allows nothing new. \
+It keeps deny rules, tests, expiring rules, and access that flow logs cannot observe. This command changes nothing.")]
     Suggest(Period),
     /// Convert a Tailscale or Headscale policy into rules, and print or apply them
     Import(Import),
@@ -548,7 +551,7 @@ impl PolicyClient<'_> {
                     "group {name} already exists, and its description is not {description}"
                 );
                 return Err(Failure::usage(fault)
-                    .hint("review its nodes, then set that description or omit --yes"));
+                    .hint("check that group's nodes; then give it that description, or omit --yes to confirm at the prompt"));
             }
             print_message(&format!(
                 "group {name} already exists; the rules use its members for {description}"
@@ -565,7 +568,7 @@ impl PolicyClient<'_> {
         }
         if self.global.confirm_within.is_some() && !new.is_empty() {
             return Err(several_writes("this import also creates groups")
-                .hint("create the groups that the import without --apply names, then repeat it"));
+                .hint("run the import without --apply, create the groups that it lists, then repeat this command"));
         }
         let new_names: Vec<&str> = new.iter().map(|(name, _)| name.as_str()).collect();
         let draft = import.policy(&converted, &new_names);

@@ -228,8 +228,9 @@ pub fn advise_on_routers(policy: &Policy) {
         count => format!("rules {names} and {} more name", count - RULES_NAMED_MAX),
     };
     print_message(&format!(
-        "hint: {rules} a router, which includes its subnets and, for an exit node, the internet. \
-         `cvlanctl policy separate-routers --dry-run` shows separate rules for them."
+        "hint: {rules} a router, which also allows the subnets behind it and, for an exit node, \
+         the internet. `cvlanctl policy separate-routers --dry-run` shows how to control them \
+         separately."
     ));
 }
 

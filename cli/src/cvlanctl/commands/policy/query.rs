@@ -286,7 +286,9 @@ fn format_verdict(found: &v1::PolicyExplanation) -> String {
         "deny" if found.asked == "all" => format!("{from} may not reach {to} on any port"),
         "deny" => format!("{from} may not reach {to} on {asked}"),
         _ if ends.iter().any(|end| end.external.is_some()) => {
-            format!("{from} may reach {to} in part; open for at least one address: {open}")
+            format!(
+                "{from} may reach {to} in part; ports that are open for at least one address: {open}"
+            )
         }
         _ => format!("{from} may reach {to} on some of these ports; open: {open}"),
     }

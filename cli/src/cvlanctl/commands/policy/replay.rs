@@ -23,10 +23,11 @@ const LISTS: [&str; 2] = ["blocked", "unblocked"];
 
 #[derive(Args, Default)]
 pub struct ReplayOption {
-    /// Replay the flow logs since this time against the change: 30d, tuesday, or off [default: 7d, if you may read them]
+    /// Check which connections in the flow logs the change would block or allow, starting at this time: 30d,
+    /// tuesday, or off [default: 7d, if you may read flow logs]
     #[arg(long, value_name = "TIME", value_parser = time_or_off)]
     replay: Option<String>,
-    /// List every conversation that the change affects, including each probe of a scan
+    /// List all recorded traffic that the change would block or allow, without summarising port scans
     #[arg(long)]
     replay_all: bool,
 }

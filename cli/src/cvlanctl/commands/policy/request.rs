@@ -21,7 +21,7 @@ use std::borrow::Cow;
 /// Options of every command that changes the policy.
 #[derive(Args, Default)]
 pub struct ChangeOptions {
-    /// Roll the change back after this time, unless it is confirmed with `policy confirm`: 5m
+    /// Roll the change back after this time, such as 5m, unless you run `cvlanctl policy confirm`
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     confirm_within: Option<u64>,
     /// Do not prompt; only deletions have a prompt

@@ -21,7 +21,7 @@ pub struct RuleDetails {
 #[derive(Args)]
 #[command(mut_arg("yes", |arg| arg.help("Accepted for scripts; this command has no prompt")))]
 pub struct EditedRules {
-    /// Names of the rules, which change together
+    /// Names of the rules; either all of them change, or none
     #[arg(value_name = "RULE", required = true)]
     rules: Vec<String>,
     #[command(flatten)]
@@ -31,9 +31,10 @@ pub struct EditedRules {
 #[derive(Subcommand)]
 pub enum EditVerb {
     /// Turn a rule off without deleting it
-    #[command(after_help = "\
-The effect on traffic is that of a deletion, and the policy's tests must still pass. The rule stays disabled until you \
-run `enable`, or apply a file in which it has `disabled: false`.")]
+    #[command(
+        after_help = "A disabled rule matches no traffic, and the policy's tests must still pass. The rule stays \
+     disabled until you run `enable`, or apply a file in which it has `disabled: false`."
+    )]
     Disable(EditedRules),
     /// Turn a disabled rule on again
     Enable(EditedRules),

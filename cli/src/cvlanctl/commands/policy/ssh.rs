@@ -60,7 +60,8 @@ pub struct NewSshRule {
     from: String,
     /// Servers: tag:server,node:db
     to: String,
-    /// Accounts on the servers: root,deploy; own-name is the user name of the source's owner; non-root means all but root and, on machines, system accounts
+    /// Accounts on the servers, such as root,deploy. `own-name` is the account named like the user who owns the
+    /// connecting node. `non-root` is any account except root; on a machine it also excludes system accounts
     accounts: String,
     /// Sources to exclude from FROM
     #[arg(long, value_name = "SELECTOR")]
@@ -68,7 +69,8 @@ pub struct NewSshRule {
     /// Servers to exclude from TO
     #[arg(long, value_name = "SELECTOR")]
     to_except: Option<String>,
-    /// Require that the source's owner has confirmed it with a login within this time: 1m to 7d. A node without an owner never passes
+    /// Allow SSH only if the connecting node's owner has re-authenticated within this time: 1m to 7d. Nodes without
+    /// an owner are refused
     #[arg(long, value_name = "TIME", value_parser = parse_check)]
     check: Option<u64>,
     /// Name of the rule; replaces an existing SSH rule with this name [default: ssh-NUMBER]

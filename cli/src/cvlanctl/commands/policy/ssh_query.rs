@@ -10,8 +10,7 @@ use cvlan_proto::v1;
 /// The controller knows no uids, so its verdicts cannot reflect this.
 pub const NON_ROOT_HINT: &str =
     "hint: on a machine, non-root omits system accounts such as postgres; name those in a rule";
-pub const OWN_NAME_HINT: &str =
-    "hint: own-name needs an ordinary account of that name on the server";
+pub const OWN_NAME_HINT: &str = "hint: own-name works only if the server has an account with the user's name that is not a system account";
 
 /// The ports or the login that a query is about.
 #[derive(Args)]

@@ -74,7 +74,7 @@ pub struct SeparateRouters {
     /// Show the new rules and their effect, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Switch even if some access is lost
+    /// Proceed even if the new rules cannot keep all of today's access
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -92,8 +92,9 @@ impl SubnetVerb {
         if let Self::Create(Definition { name, .. }) = &self
             && find_subnet(&api.fetch().await?, name).is_some()
         {
-            return Err(Failure::usage(format!("subnet {name} already exists"))
-                .hint("name all its prefixes in `cvlanctl policy subnet set`"));
+            return Err(Failure::usage(format!("subnet {name} already exists")).hint(
+                "to change it, run `cvlanctl policy subnet set` with the complete list of prefixes",
+            ));
         }
 
         match self {

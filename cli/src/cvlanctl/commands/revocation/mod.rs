@@ -31,11 +31,11 @@ const DISABLE: UserUpdateRequest =
 /// Flags that revoke access without a separate prompt.
 #[derive(Args, Clone, Copy)]
 pub struct Revoke {
-    /// Also delete the API keys and tokens that it created, which otherwise stay valid
+    /// Also delete the API keys and tokens that were created with this identity; they otherwise stay valid
     #[arg(long)]
     with_tokens: bool,
-    /// Like --with-tokens; also delete the users that it created with their keys and tokens, and
-    /// disable the nodes that any of them added or rekeyed
+    /// Revoke all that was created with this identity: delete its API keys, tokens and users, with those users'
+    /// keys and tokens. Also disable the nodes that any of them added or gave a new key
     #[arg(long)]
     pub cascade: bool,
     /// The administrator has seen the list of `--cascade` and confirmed it.

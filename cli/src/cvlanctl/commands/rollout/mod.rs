@@ -35,7 +35,7 @@ pub enum Verb {
     Show(RolloutArg),
     /// Print the progress of a rollout until it ends; exit status 1 if it is cancelled or a machine fails
     Watch(RolloutArg),
-    /// Stop a rollout and withdraw its requests; an installation that has begun continues
+    /// Stop a rollout, so that no further machine is upgraded; an installation that has begun continues
     Cancel(RolloutArg),
 }
 

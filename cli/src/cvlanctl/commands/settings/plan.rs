@@ -37,14 +37,16 @@ Examples:
   cvlanctl apply acme/ --prune --keep-restrictions --yes --reason 'ticket 4711'
   cvlanctl apply plan.json --yes            saved by `cvlanctl plan --out`
 
-Resources and fields that the files lack stay unchanged. So do revocations that the files do not know.";
+Resources and fields that the files do not list stay unchanged. Revocations stay too: a node that was disabled after the export is not enabled again.
+To undo a change, see docs/undo.md.";
 
 #[derive(Args)]
 struct Input {
     /// YAML files, directories of them, - for standard input, or one saved plan
     #[arg(required = true, value_name = "FILE", value_hint = clap::ValueHint::AnyPath)]
     files: Vec<String>,
-    /// Delete the resources that the files' sections lack, except enrolled machines
+    /// Also delete resources that the files do not list. This applies only to sections that the files contain, and
+    /// never to enrolled machines
     #[arg(long)]
     prune: bool,
     /// Fail if more than N pairs of machines lose access
@@ -52,10 +54,12 @@ struct Input {
     max_lost: Option<u64>,
     #[command(flatten)]
     safeguards: Safeguards,
-    /// Let entries match machines that enrolled under a listed name by their own host name
+    /// Apply a file's node entry even to a machine that got the name from its own host name. Such machines are
+    /// otherwise skipped, because any host can claim a name
     #[arg(long)]
     accept_machines: bool,
-    /// Accept a range that does not contain the CVLAN's current one; its nodes get new addresses
+    /// Allow the files to move a CVLAN to another range, which gives its nodes new addresses. Widening a range does
+    /// not need this
     #[arg(long)]
     renumber: bool,
     #[command(flatten)]

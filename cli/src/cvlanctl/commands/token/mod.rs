@@ -83,10 +83,11 @@ pub struct Create {
     /// --ephemeral-timeout)
     #[arg(long)]
     ephemeral: bool,
-    /// Name of the machine's node; an existing node of this name is replaced. For a single use
+    /// Give the enrolling machine this node name, replacing any existing node of that name. Only for single-use
+    /// tokens
     #[arg(long, value_name = "NAME", add = nodes())]
     node: Option<String>,
-    /// An unused IPv4 or IPv6 address in the CVLAN, reserved for the machine. For a single use
+    /// Give the enrolling machine this unused IPv4 or IPv6 address of the CVLAN. Only for single-use tokens
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
     /// Print a command that installs CVLAN on a machine and enrols it

@@ -29,7 +29,7 @@ use std::sync::Arc;
 const STEPS_MAX: usize = 1_000_000_000;
 /// Maximum product of the accounts and the check periods of the SSH rules.
 const LOGINS_MAX: usize = 10_000;
-const REMEDY: &str = "nothing was applied, so write a version that has both edits, or omit --keep-restrictions once to allow it";
+const REMEDY: &str = "nothing was applied, so copy that command's edit into your version, or omit --keep-restrictions once to overwrite it";
 
 pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
     let unknown = merge.finish();
@@ -49,7 +49,8 @@ pub fn check_merge(mut merge: Box<Merge>) -> Result<(), Rejection> {
 }
 
 fn too_complex() -> Rejection {
-    let detail = "the rules are too complex to compare this change with the edits of commands; first apply an unedited export, or omit --keep-restrictions";
+    let detail = "the rules are too complex to check whether this change gives back access that a command took \
+     away; first apply an unedited export, or omit --keep-restrictions";
     Rejection::conflict("policy_too_complex", detail)
 }
 
@@ -212,7 +213,9 @@ impl MergeCheck<'_> {
             }
             if let Some(origin) = self.unknown.as_ref().filter(|_| !gained.is_empty()) {
                 let reason = format!(
-                    "and the edit of a command ({origin}) is too old to compare with that; nothing was applied, so first apply a version without the new access, or omit --keep-restrictions once"
+                    "and an earlier command ({origin}) is too old to check whether it took that \
+                     access away; nothing was applied, so first apply a version without the new \
+                     access, or omit --keep-restrictions once"
                 );
                 return Some((gained, reason));
             }
@@ -229,7 +232,7 @@ impl MergeCheck<'_> {
         (!unwanted.is_empty()).then(|| {
             (
                 unwanted,
-                format!("which this change forbids, because it keeps a command's edit; {REMEDY}"),
+                format!("which this change forbids, but which a setting kept by --keep-restrictions allows; {REMEDY}"),
             )
         })
     }

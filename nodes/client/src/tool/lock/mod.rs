@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Subcommand)]
 pub enum LockCommand {
-    /// Lock this machine, with the keys and addresses that these peers have now
+    /// Lock this machine: accept traffic only from the named peers, with their current keys and addresses
     On {
         /// Names of the peers to admit
         #[arg(value_name = "PEER")]
@@ -33,28 +33,28 @@ pub enum LockCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Print the line with which a locked peer admits this machine
+    /// Print this machine's name, key and addresses, for `cvlancli lock add` on a locked peer
     Line,
-    /// Admit a peer, or replace its line
+    /// Add a peer to the lock file, or replace its key and addresses
     Add {
         /// NAME KEY ADDRESS..., as `cvlancli lock line` prints them on the peer. Append the subnets that it routes
         #[arg(required = true)]
         line: Vec<String>,
-        /// Do not ask before a connection is cut off
+        /// Do not ask for confirmation, even if this ends a connection
         #[arg(short, long)]
         yes: bool,
     },
-    /// Stop admitting a peer
+    /// Remove a peer from the lock file, which blocks its traffic
     Remove {
-        /// Its name in the file
+        /// Name of the peer in the lock file
         name: String,
-        /// Do not ask before a connection is cut off
+        /// Do not ask for confirmation, even if this ends a connection
         #[arg(short, long)]
         yes: bool,
     },
-    /// Delete the file, and trust the controller again
+    /// Delete the lock file, and accept all peers that the controller sends
     Off,
-    /// Exit with 1 unless cvland enforces the file as it is now
+    /// Check that cvland enforces the current lock file; exit with 1 if it does not
     #[command(visible_alias = "status")]
     Check {
         /// Only check the syntax of this file

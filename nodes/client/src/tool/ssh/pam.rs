@@ -23,7 +23,8 @@ pub enum PamStep {
     Identity,
     /// Succeed if the host's own authentication decides about the account
     Host,
-    /// Succeed if it must not. Unlike `host`, this step lets the host decide if the program is missing
+    /// Succeed if the host's own authentication must not decide about the account. Unlike `host`, this step lets
+    /// the host decide if cvlancli is missing
     Veto,
     /// Report that the session begins
     Session,

@@ -25,9 +25,10 @@ const NAMED_MAX: usize = 5;
 pub enum SshCommand {
     /// Check OpenSSH and PAM, and let the tenant's SSH rules grant logins on this machine
     On,
-    /// End all sessions by identity, and leave port 22 to the ordinary sshd
+    /// Stop granting logins by SSH rules, and end those sessions. Keys and passwords keep working
     Off,
-    /// Show the switch, the rules for this machine, and any problem; exit with 1 if there is a problem
+    /// Show whether SSH rules can grant logins here, which rules apply, and any problem; exit with 1 if there is a
+    /// problem
     Status,
 }
 
@@ -168,7 +169,8 @@ impl SshStatus {
             line(
                 "sharing",
                 &format!(
-                    "{names}: an app shares its identity with the hosts behind it, as does a machine or gateway of 0.4 until it is upgraded"
+                    "{names}: hosts and containers behind these nodes can log in as them; this \
+                     affects apps, and machines or gateways that still run 0.4"
                 ),
             );
         }

@@ -129,8 +129,7 @@ pub async fn checkpoint(app: &App, opened: Seq) -> Result<Output<v1::CheckpointR
     if opened_ms.is_some_and(|opened_ms| opened_ms + ATTESTATION_TIMEOUT_MS < now_ms()) {
         return Err(response_unavailable(opened));
     }
-    let detail =
-        "the checkpoint is not attested yet; repeat the request with the same Idempotency-Key";
+    let detail = "the controllers have not confirmed the checkpoint yet; repeat the request with the same Idempotency-Key";
     Err(Problem::retry_later(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown", detail, 1))
 }
 

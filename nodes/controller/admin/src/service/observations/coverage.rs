@@ -201,7 +201,7 @@ fn warnings(coverage: &v1::FlowCoverage, queried: Queried) -> Vec<String> {
             _ => "agents and vrouters before version 0.4",
         };
         let names = list(nodes.iter().map(|node| &node.name));
-        format!("{kind} do not report, so only their reporting peers record them: {names}")
+        format!("{kind} do not report flows, so their connections appear only if the other end reports them: {names}")
     }));
     warnings
 }
@@ -219,7 +219,7 @@ fn gap_warning(cause: &str, gaps: &[&v1::FlowGap], queried: Queried) -> String {
         GAP_OFFLINE => format!("offline nodes may have flows that they have not sent: {names}"),
         GAP_RETENTION => format!("flows before {until} have expired"),
         GAP_STORE_LOST => format!(
-            "the flows of {names} before {until} were lost with their store, as in a restore"
+            "the flows of {names} before {until} were lost with the controller's flow database, for example in a restore"
         ),
         GAP_ERASED => format!("the flows of deleted users before {until} were erased"),
         GAP_SIZE_LIMIT if gaps.iter().all(|gap| !gap.name.is_empty()) => {
@@ -229,7 +229,7 @@ fn gap_warning(cause: &str, gaps: &[&v1::FlowGap], queried: Queried) -> String {
         GAP_CATCHING_UP if queried.has_refused => {
             "agents may hold flows that this controller could not store; check its disk".to_owned()
         }
-        GAP_CATCHING_UP => "this controller has not fetched all flows of the others".to_owned(),
+        GAP_CATCHING_UP => "this controller has not fetched all flows of the other controllers, so some may be missing".to_owned(),
         GAP_REFUSED => incomplete("the controller refused some records"),
         GAP_UNSENT => incomplete("reporting ended, possibly before the last records were sent"),
         GAP_CLOCK => format!(

@@ -44,7 +44,7 @@ pub async fn list(Call { cx, .. }: Call<op::LoginList>) -> Reply<LoginRecordList
         && until_ms > query.window.since_ms
     {
         warnings.push(format!(
-            "Logins before {} may have been lost with their store, as in a restore.",
+            "Logins before {} may have been lost with the controller's login database, for example in a restore.",
             rfc3339(until_ms)
         ));
     }

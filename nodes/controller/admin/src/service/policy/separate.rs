@@ -131,8 +131,7 @@ fn plan(
             _ => format!("the routers of {prefix}"),
         };
         format!(
-            "rule {rule} matches only some of {nodes}; separate cannot express that, so the \
-             stricter result applies"
+            "rule {rule} matches only some of {nodes}; `routers: separate` cannot express that, so the new rules allow less"
         )
     });
     let preview = Some(preview_proto(view, &after, &found, warnings.collect()));

@@ -33,13 +33,15 @@ fn source_warning(names: &Names<'_>, node: &Node, trusting: Option<&Node>) -> Op
         ),
         SshSource::Vouches => return None,
         SshSource::Refused => {
-            "cannot log in by identity, because its containers would share it; upgrade CVLAN and restart cvland there"
+            "cannot log in by identity, because its containers could then log in as this machine; \
+             upgrade CVLAN and restart cvland there"
         }
         SshSource::Shared if node.runs_agent() => {
-            "shares its identity until it is upgraded, because an agent of 0.4 cannot vouch for its connections"
+            "shares its identity until it is upgraded: with an agent of 0.4, its containers can log in as this machine"
         }
         SshSource::Shared if node.reached == Reached::Directly => {
-            "shares its identity with the hosts behind its NAT, because it has no agent that vouches for its connections"
+            "shares its identity with the hosts behind its NAT: they can log in as this node, \
+             because it has no agent to tell their connections from its own"
         }
         SshSource::Shared => {
             "shares its identity with any later holder of its address, until its gateway's vrouter is upgraded"

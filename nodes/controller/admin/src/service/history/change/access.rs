@@ -152,7 +152,8 @@ fn check_known(access: &v1::PolicyPreview) -> Result<(), Problem> {
     if access.enforced {
         return Ok(());
     }
-    let detail = "this change exceeds the analysis budget, so its gains and losses cannot be counted; split it, or omit the limit";
+    let detail = "this change exceeds the analysis budget, so the access that nodes gain or lose cannot be \
+     counted; split it, or omit --max-gained and --max-lost";
     Err(Problem::new(StatusCode::CONFLICT, "policy_too_complex", detail))
 }
 

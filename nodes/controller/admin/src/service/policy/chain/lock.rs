@@ -30,7 +30,7 @@ impl LockCheck<'_> {
                 return broken(
                     format!("{name} is locked, and does not admit {other}"),
                     format!(
-                        "root can list {other} with `cvlancli lock add` on {name}; `cvlancli lock check` finds other mistakes"
+                        "root can admit {other} with `cvlancli lock add` on {name}; `cvlancli lock check` finds other mistakes"
                     ),
                 );
             }
