@@ -1,4 +1,14 @@
 //! Chooses the selectors that describe a set of nodes or addresses.
+//!
+//! A node gets the first selector that applies:
+//!
+//! 1. A tag or group, if the set has more than half of it.
+//! 2. For a personal node, `user:`, or `same-user` as the destination of its owner's nodes.
+//! 3. For an ephemeral, deleted or retagged node, its narrowest tag.
+//! 4. `node:`, by id if the node has an owner.
+//!
+//! The finished rule adds `+cvlan:` if the tenant has several CVLANs. An address that is allowed through its router's
+//! selector keeps that selector.
 
 use crate::identity::groups_of;
 use crate::recording::{Former, Host, Recording};

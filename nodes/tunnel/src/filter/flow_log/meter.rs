@@ -1,4 +1,7 @@
 //! Moves the packets of one filter into the ledger: at once from the slow path, and later from the verdict cache.
+//!
+//! Each segment of a GSO or GRO packet counts, and each fragment. A segment that the tunnel splits for a low path MTU counts
+//! once at its sender.
 
 use super::row::{Account, Conversation};
 use super::sighting::{Evaluated, Sighting};

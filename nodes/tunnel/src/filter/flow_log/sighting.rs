@@ -1,4 +1,6 @@
 //! Decides which end initiated the flow of a packet, and whether the packet starts a connection.
+//!
+//! A flow from before a crash starts no connection. The machine's sockets give its direction, or else the rules, or else the ports.
 
 use super::directory::Host;
 use super::recent::{Attempt, Recent};
