@@ -24,5 +24,3 @@ pub mod status;
 
 /// The oldest supported capability version, that of Tailscale 1.80.
 pub const CAPABILITY_MIN: u16 = 113;
-/// The only DERP region. Its nodes are the controllers.
-pub const DERP_REGION: u16 = 1;

@@ -6,7 +6,6 @@
 //! | a gateway, or a device with its own endpoints | a plain WireGuard peer |
 //! | a device behind the gateway | an address of the gateway, and a DNS record |
 
-use crate::DERP_REGION;
 use crate::key::{DiscoKey, MachineKey, NodeKey};
 use crate::response::{self, EncodedPeer, PeerHostinfo, UserProfile, time_text};
 use crate::status::AppStatus;
@@ -130,7 +129,6 @@ fn common_entry(
         allowed_ips: addresses.iter().chain(&routes).copied().collect(),
         addresses,
         primary_routes: routes.iter().filter(|prefix| prefix.prefix_len() > 0).copied().collect(),
-        home_derp: node.has_client().then_some(DERP_REGION),
         hostinfo: PeerHostinfo {
             hostname: node.name.to_string(),
             os: if node.runs_agent() { "linux" } else { os }.to_owned(),
@@ -147,7 +145,7 @@ fn common_entry(
     }
 }
 
-/// The app's own entry, except for its user.
+/// The app's own entry, except for its user and its region.
 pub(crate) fn own_entry(
     tenant: &TenantState,
     cvlan: &Cvlan,
@@ -172,10 +170,14 @@ pub(crate) fn own_entry(
 }
 
 /// A peer has no expiry: the controller removes it in time.
+///
+/// An app sends to a peer through that peer's home region. The relays forward among themselves, so
+/// every peer gets the `home_region` of the app that reads the entry.
 pub(crate) fn peer_entry(
     view: &NodeView,
     node: &Node,
     status: Option<&AppStatus>,
+    home_region: Option<u16>,
 ) -> response::Node {
     let mut peer = common_entry(&view.tenant, &view.cvlan.record, node, status);
     peer.endpoints = match status {
@@ -194,6 +196,7 @@ pub(crate) fn peer_entry(
 
     peer.is_wire_guard_only = !node.has_client();
     if node.has_client() {
+        peer.home_derp = home_region;
         // The client ignores a peer without a disco key, so this also stands in for an app that has not reported one.
         peer.disco_key.get_or_insert_with(|| DiscoKey(agent_key(&node.wg_key)));
     }
@@ -218,9 +221,18 @@ struct Revisions {
     status: Option<Arc<AppStatus>>,
 }
 
-/// The peers of one CVLAN, each encoded once for all its streams.
+/// Maximum number of home regions for which one peer is cached. An app may report any region.
+const CACHED_REGIONS_MAX: usize = 8;
+
+struct CachedPeer {
+    revisions: Revisions,
+    /// The newest first.
+    by_region: Vec<(Option<u16>, EncodedPeer)>,
+}
+
+/// The peers of one CVLAN, each encoded once for all streams with the same home region.
 #[derive(Default)]
-pub struct PeerCache(Mutex<HashMap<NodeId, (Revisions, EncodedPeer)>>);
+pub struct PeerCache(Mutex<HashMap<NodeId, CachedPeer>>);
 
 impl PeerCache {
     pub(crate) fn get(
@@ -228,6 +240,7 @@ impl PeerCache {
         view: &NodeView,
         node: &Node,
         status: Option<&Arc<AppStatus>>,
+        home_region: Option<u16>,
     ) -> EncodedPeer {
         let revisions = Revisions {
             cvlan: view.cvlan.record.revision,
@@ -235,14 +248,20 @@ impl PeerCache {
             presence: view.tenant.presence.get(&node.id).copied(),
             status: status.cloned(),
         };
-        if let Some((cached, peer)) = self.0.lock().get(&node.id)
-            && *cached == revisions
+        if let Some(cached) = self.0.lock().get(&node.id)
+            && cached.revisions == revisions
+            && let Some((_, peer)) = cached.by_region.iter().find(|(id, _)| *id == home_region)
         {
             return peer.clone();
         }
 
-        let peer = encode_peer(&peer_entry(view, node, status.map(Arc::as_ref)));
-        self.0.lock().insert(node.id, (revisions, peer.clone()));
+        let peer = encode_peer(&peer_entry(view, node, status.map(Arc::as_ref), home_region));
+        let mut peers = self.0.lock();
+        let current = peers.remove(&node.id).filter(|cached| cached.revisions == revisions);
+        let others = current.into_iter().flat_map(|cached| cached.by_region);
+        let mut by_region = vec![(home_region, peer.clone())];
+        by_region.extend(others.filter(|(id, _)| *id != home_region).take(CACHED_REGIONS_MAX - 1));
+        peers.insert(node.id, CachedPeer { revisions, by_region });
         peer
     }
 

@@ -102,6 +102,14 @@ pub struct Hostinfo {
     request_tags: Option<Vec<String>>,
     #[serde(rename = "sshHostKeys")]
     ssh_host_keys: Option<Vec<String>>,
+    net_info: Option<NetInfo>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NetInfo {
+    #[serde(rename = "PreferredDERP")]
+    preferred_derp: i64,
 }
 
 /// A port on which an app listens.
@@ -113,6 +121,11 @@ pub struct Service {
 }
 
 impl Hostinfo {
+    /// The DERP region that the app has chosen; `None` until it has measured.
+    pub fn home_region(&self) -> Option<u16> {
+        u16::try_from(self.net_info.as_ref()?.preferred_derp).ok().filter(|id| *id != 0)
+    }
+
     /// The tags of `--advertise-tags`, in our spelling. A name that is too long stays invalid.
     pub fn advertised_tags(&self) -> Vec<String> {
         let name = |word: &String| {

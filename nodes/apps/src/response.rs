@@ -277,6 +277,8 @@ pub struct DnsRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct DerpMap {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home_params: Option<DerpHomeParams>,
     pub regions: BTreeMap<u16, DerpRegion>,
     #[serde(rename = "omitDefaultRegions")]
     pub omit_default_regions: bool,
@@ -284,11 +286,18 @@ pub struct DerpMap {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "PascalCase")]
+pub struct DerpHomeParams {
+    /// A factor for the round trip to each region.
+    pub region_score: BTreeMap<u16, u8>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "PascalCase")]
 pub struct DerpRegion {
     #[serde(rename = "RegionID")]
     pub region_id: u16,
-    pub region_code: &'static str,
-    pub region_name: &'static str,
+    pub region_code: String,
+    pub region_name: String,
     /// The app connects to the first node that responds.
     pub nodes: Vec<DerpNode>,
 }

@@ -12,7 +12,7 @@ use crate::peer::{
     peer_entry, routes, user_of,
 };
 use crate::response::{
-    self, DebugSettings, DnsConfig, EncodedPeer, MapResponse, UserProfile, time_text,
+    self, DebugSettings, DerpMap, DnsConfig, EncodedPeer, MapResponse, UserProfile, time_text,
 };
 use crate::ssh::{SentSsh, SshServer, SshSourceCache};
 use crate::status::{AppStatus, StatusTable};
@@ -78,6 +78,7 @@ pub struct MapSession {
     /// The subnets that the app routes or offers. A route to another router would cut it off from its own LAN.
     own_subnets: Vec<IpNet>,
     exit_node: Option<u64>,
+    home_region: Option<u16>,
     own: Option<response::Node>,
     allow_list: Option<AllowList>,
     ssh: SentSsh,
@@ -118,6 +119,7 @@ impl Default for MapSession {
             devices: Vec::new(),
             own_subnets: Vec::new(),
             exit_node: None,
+            home_region: None,
             own: None,
             allow_list: None,
             ssh: SentSsh::default(),
@@ -130,6 +132,12 @@ impl Default for MapSession {
 }
 
 impl MapSession {
+    /// Sets the region through which the app sends: the `reported` one, or else the first. Call it before the first poll.
+    pub fn set_home_region(&mut self, relays: &DerpMap, reported: Option<u16>) {
+        let known = reported.filter(|id| relays.regions.contains_key(id));
+        self.home_region = known.or_else(|| relays.regions.keys().next().copied());
+    }
+
     /// Returns what has changed for `node`, which the caller has authenticated in this state. The response may be empty.
     pub fn poll(
         &mut self,
@@ -245,8 +253,11 @@ impl MapSession {
 
         let profile = own_profile(sources.log.state, tenant, node);
         let status = sources.statuses.get(node.id).map(Arc::as_ref);
-        let own =
-            Some(response::Node { user: profile.id, ..own_entry(tenant, cvlan, node, status) });
+        let own = Some(response::Node {
+            user: profile.id,
+            home_derp: self.home_region,
+            ..own_entry(tenant, cvlan, node, status)
+        });
         // The client's status reads a new profile only when it rebuilds its map, as it does for its own entry.
         if own == self.own && response.user_profiles.is_empty() {
             return;
@@ -286,7 +297,8 @@ impl MapSession {
 
         let prefixes = view.tenant.routes_via(view.node.id).map(|(route, _)| route.prefix);
         let own_subnets: Vec<IpNet> = prefixes.filter(|prefix| prefix.prefix_len() > 0).collect();
-        let has_same_peers = has_same_zone && own_subnets == self.own_subnets;
+        let has_same_home = self.own.as_ref().is_some_and(|own| own.home_derp == self.home_region);
+        let has_same_peers = has_same_zone && has_same_home && own_subnets == self.own_subnets;
         self.own_subnets = own_subnets;
 
         match &update {
@@ -438,7 +450,7 @@ impl MapSession {
         peers.into_iter().map(|peer| self.encode_for_app(sources, view, peer)).collect()
     }
 
-    /// Only the gateway and the other routers of the app's own subnets differ between apps.
+    /// Only the gateway and the other routers of the app's own subnets differ between the apps of a region.
     fn encode_for_app(&self, sources: &Sources<'_>, view: &NodeView, node: &Node) -> EncodedPeer {
         let status = sources.statuses.get(node.id);
         let is_gateway = node.reached == Reached::AsGateway;
@@ -446,10 +458,10 @@ impl MapSession {
         let shares_subnet =
             !self.own_subnets.is_empty() && routes(&view.tenant, node).iter().any(is_own);
         if !is_gateway && !shares_subnet {
-            return sources.peers.get(view, node, status);
+            return sources.peers.get(view, node, status, self.home_region);
         }
 
-        let mut peer = peer_entry(view, node, status.map(Arc::as_ref));
+        let mut peer = peer_entry(view, node, status.map(Arc::as_ref), self.home_region);
         peer.allowed_ips.retain(|prefix| !is_own(prefix));
         peer.primary_routes.retain(|prefix| !is_own(prefix));
         if is_gateway {

@@ -31,6 +31,7 @@ pub struct AppStatus {
     pub ssh_checks_uid: bool,
     pub ssh_host_keys: Vec<String>,
     pub advertised_tags: Vec<String>,
+    pub home_region: Option<u16>,
 }
 
 impl AppStatus {
@@ -52,6 +53,7 @@ impl AppStatus {
             ssh_checks_uid: hostinfo.is_some_and(Hostinfo::ssh_checks_uid),
             ssh_host_keys: hostinfo.map(Hostinfo::ssh_host_keys).unwrap_or_default(),
             advertised_tags: hostinfo.map(Hostinfo::advertised_tags).unwrap_or_default(),
+            home_region: hostinfo.and_then(Hostinfo::home_region),
         }
     }
 }

@@ -13,6 +13,8 @@ pub enum ClientMessage {
         packet: Bytes,
     },
     Ping([u8; 8]),
+    /// The client wants its packets on this connection.
+    Home,
     /// A valid frame that needs no action.
     Ignored,
 }
@@ -53,4 +55,9 @@ pub trait Framing: Send + Sync {
     fn encode(&self, message: RelayMessage, out: &mut BytesMut);
 
     fn liveness(&self) -> Liveness;
+
+    /// Returns true if the client may have several connections, and sends [`ClientMessage::Home`] on one.
+    fn declares_home(&self) -> bool {
+        false
+    }
 }

@@ -31,7 +31,9 @@ mod router;
 pub mod stun;
 #[cfg(test)]
 mod tests;
+mod topology;
 
 pub use connection::serve;
 pub use framing::{ClientMessage, Framing, Liveness, RelayMessage};
 pub use router::{Controller, Counters, Identity, Relay};
+pub use topology::{OwnMember, RelayLocation, RelayLocations};

@@ -2,6 +2,7 @@
 //! both current.
 
 use crate::mailbox::Queue;
+use crate::topology::{OwnMember, Topology};
 use bytes::Bytes;
 use cvlan_base::id::CvlanId;
 use cvlan_base::net::relay::{Key, MeshFrame};
@@ -9,6 +10,7 @@ use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use tokio::time::Instant;
 
 /// Maximum bytes queued for another cluster member; further packets are dropped.
 const PACKETS_MAX: usize = 1 << 20;
@@ -20,13 +22,14 @@ pub(crate) const ANNOUNCEMENTS_MAX: usize = 8 << 20;
 pub(crate) type RelayAddress = (CvlanId, Key);
 
 /// Links to the relays of the other cluster members.
-#[derive(Default)]
 pub(crate) struct Links {
     /// The member that each remote client is connected to.
     pub remote_clients: RwLock<HashMap<RelayAddress, Source>>,
     /// The outgoing queue of each connected member.
     pub queues: RwLock<BTreeMap<u64, Arc<Queue>>>,
     pub connections: AtomicU64,
+    pub topology: RwLock<Topology>,
+    started: Instant,
 }
 
 /// The member and connection that announced a remote client.
@@ -37,6 +40,35 @@ pub(crate) struct Source {
 }
 
 impl Links {
+    pub fn new(own: OwnMember) -> Self {
+        Self {
+            remote_clients: RwLock::default(),
+            queues: RwLock::default(),
+            connections: AtomicU64::default(),
+            topology: RwLock::new(Topology::new(own)),
+            started: Instant::now(),
+        }
+    }
+
+    /// The clock of probes.
+    pub fn now_us(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    pub fn new_probe(&self) -> MeshFrame {
+        let sent_us = self.now_us();
+        MeshFrame::Probe { sent_us, state: self.topology.read().own_state(sent_us) }
+    }
+
+    /// Sends a probe or a reply, which a queue that is full of packets still takes.
+    pub fn send_control(&self, member: u64, frame: &MeshFrame) {
+        self.send(member, ANNOUNCEMENTS_MAX, frame);
+    }
+
+    fn send(&self, member: u64, limit: usize, frame: &MeshFrame) -> Option<bool> {
+        Some(self.queues.read().get(&member)?.push(limit, |out| frame.encode(out)))
+    }
+
     /// Sends a frame to all other relays.
     pub fn broadcast(&self, frame: &MeshFrame) {
         for queue in self.queues.read().values() {
@@ -48,16 +80,34 @@ impl Links {
     /// Forwards a packet to another relay. Returns whether it fitted, or `None` if no other relay
     /// is known to have the receiver.
     pub fn forward(&self, (cvlan, to): RelayAddress, from: Key, packet: &Bytes) -> Option<bool> {
-        let remote_clients = self.remote_clients.read();
-        let member = remote_clients.get(&(cvlan, to))?.member;
-        drop(remote_clients);
-        let queues = self.queues.read();
+        let member = self.member_of(&(cvlan, to))?;
+        let via = self.topology.read().detour(member);
+        let detoured = via.and_then(|via| {
+            self.send(
+                via,
+                PACKETS_MAX,
+                &MeshFrame::Detour { cvlan, from, to, packet: packet.clone() },
+            )
+        });
+        detoured.or_else(|| self.forward_directly((cvlan, to), from, packet))
+    }
+
+    /// Like [`Self::forward`], but never through a third relay.
+    pub fn forward_directly(
+        &self,
+        (cvlan, to): RelayAddress,
+        from: Key,
+        packet: &Bytes,
+    ) -> Option<bool> {
         let forward = MeshFrame::Forward { cvlan, from, to, packet: packet.clone() };
-        Some(queues.get(&member)?.push(PACKETS_MAX, |out| forward.encode(out)))
+        self.send(self.member_of(&(cvlan, to))?, PACKETS_MAX, &forward)
+    }
+
+    pub fn member_of(&self, address: &RelayAddress) -> Option<u64> {
+        self.remote_clients.read().get(address).map(|from| from.member)
     }
 
     pub fn has(&self, address: &RelayAddress, member: u64) -> bool {
-        let remote_clients = self.remote_clients.read();
-        remote_clients.get(address).is_some_and(|from| from.member == member)
+        self.member_of(address) == Some(member)
     }
 }

@@ -9,10 +9,14 @@
 //! Each relay has one connection to every other. On it, it announces its own clients and forwards
 //! packets for the other's. Knowledge of a member's clients is discarded when its connection
 //! closes.
+//!
+//! Each connection also carries probes, whose replies return on the opposite connection. From those,
+//! `topology.rs` selects a detour where the direct link is slower.
 
 use crate::links::{ANNOUNCEMENTS_MAX, Links, Source};
 use crate::mailbox::Queue;
 use crate::router::Relay;
+use crate::topology::PROBE_INTERVAL_US;
 use bytes::BytesMut;
 use cvlan_base::net::relay::MeshFrame;
 use std::io;
@@ -20,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// A member whose write blocks for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,8 +39,8 @@ struct Outgoing<'a> {
 
 impl Drop for Outgoing<'_> {
     fn drop(&mut self) {
-        let mut queues = self.links.queues.write();
-        queues.remove(&self.member);
+        self.links.queues.write().remove(&self.member);
+        self.links.topology.write().record_disconnection(self.member, self.links.now_us());
     }
 }
 
@@ -52,6 +56,7 @@ pub async fn run_outgoing(
     let outgoing = Outgoing { links: &relay.links, member, queue };
     // From here on, announcements go into the queue, so no client is missed.
     let mut out = BytesMut::new();
+    relay.links.new_probe().encode(&mut out);
     for (cvlan, key) in relay.client_addresses() {
         MeshFrame::PeerPresent { cvlan, key, new: false }.encode(&mut out);
     }
@@ -80,6 +85,15 @@ pub async fn run_outgoing(
         result = write => result,
         // The other side sends nothing on this connection.
         result = reader.read_u8() => result.map(drop),
+        () = send_probes(&relay.links, member) => Ok(()),
+    }
+}
+
+/// Never returns.
+async fn send_probes(links: &Links, member: u64) {
+    loop {
+        sleep(Duration::from_micros(PROBE_INTERVAL_US)).await;
+        links.send_control(member, &links.new_probe());
     }
 }
 
@@ -105,8 +119,12 @@ pub async fn run_incoming(
     let from = Source { member, connection: relay.links.connections.fetch_add(1, Relaxed) };
     let _incoming = Incoming { links: &relay.links, from };
     let mut buffer = BytesMut::new();
+    let mut is_first = true;
     loop {
         while let Some(frame) = MeshFrame::decode(&mut buffer).map_err(io::Error::other)? {
+            if std::mem::take(&mut is_first) && !matches!(frame, MeshFrame::Probe { .. }) {
+                relay.links.topology.write().record_older(member);
+            }
             handle_frame(relay, from, frame);
         }
         buffer.reserve(READ_BYTES);
@@ -128,7 +146,13 @@ fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
             relay.announce(cvlan, key);
         }
         MeshFrame::PeerPresent { cvlan, key, new: false } => {
-            remote_clients().entry((cvlan, key)).or_insert(from);
+            // The member's previous connection may still be open, and removes its clients when it closes.
+            let take_over = |known: &mut Source| {
+                if known.member == from.member {
+                    known.connection = known.connection.max(from.connection);
+                }
+            };
+            remote_clients().entry((cvlan, key)).and_modify(take_over).or_insert(from);
             relay.announce(cvlan, key);
         }
         MeshFrame::PeerGone { cvlan, key } => {
@@ -142,6 +166,20 @@ fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
             if let Some(is_queued) = relay.deliver((cvlan, to), from, &packet) {
                 relay.count_packet(is_queued, &packet);
             }
+        }
+        MeshFrame::Detour { cvlan, from, to, packet } => {
+            let local = relay.deliver((cvlan, to), from, &packet);
+            let onward = || relay.links.forward_directly((cvlan, to), from, &packet);
+            if let Some(is_queued) = local.or_else(onward) {
+                relay.count_packet(is_queued, &packet);
+            }
+        }
+        MeshFrame::Probe { sent_us, state } => {
+            relay.links.send_control(from.member, &MeshFrame::ProbeReply { sent_us });
+            relay.links.topology.write().record_state(from.member, state, relay.links.now_us());
+        }
+        MeshFrame::ProbeReply { sent_us } => {
+            relay.links.topology.write().record_reply(from.member, sent_us, relay.links.now_us());
         }
         MeshFrame::ConnectionLost(node) => relay.controller.record_connection_loss(node),
     }

@@ -1,15 +1,20 @@
 //! The connected clients, and the forwarding of packets between them.
+//!
+//! One connection in the cluster receives a node's packets. For a machine, that is its newest. An app
+//! keeps a connection to each region that it has used in the last minute, and reopens a closed one.
+//! So an app's further connection only sends, until the app declares it as its home.
 
 use crate::framing::{Framing, RelayMessage};
 use crate::links::{Links, RelayAddress};
 use crate::mailbox::{Mailbox, Queue};
+use crate::topology::{OwnMember, RelayLocations};
 use bytes::Bytes;
 use cvlan_base::id::{CvlanId, NodeId};
 use cvlan_base::net::relay::{Key, MeshFrame};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 
 /// Maximum number of absent receivers whose arrival one client is notified of.
@@ -50,6 +55,8 @@ pub struct Counters {
 /// The relay and its connected clients.
 pub struct Relay {
     clients: RwLock<HashMap<RelayAddress, Arc<Mailbox>>>,
+    /// The connections that receive no packets, at most one for each app.
+    send_only: Mutex<HashMap<RelayAddress, Arc<Mailbox>>>,
     /// Links to the relays of the other cluster members.
     pub(crate) links: Links,
     /// The senders of packets to each absent client. A client is in at most [`MISSED_MAX`] of these
@@ -65,11 +72,51 @@ pub(crate) struct ClientGuard {
     cvlan: CvlanId,
     key: Key,
     pub mailbox: Arc<Mailbox>,
+    is_receiver: AtomicBool,
     /// The absent receivers that it has sent to, oldest first.
     missed: Mutex<Vec<Key>>,
 }
 
 impl ClientGuard {
+    /// Directs the node's packets to this connection, and closes the one that has received them.
+    pub fn start_receiving(&self) {
+        if self.is_receiver.swap(true, Relaxed) {
+            return;
+        }
+        let relay = &self.relay;
+        let address = (self.cvlan, self.key);
+        self.leave_send_only();
+
+        let mut clients = relay.clients.write();
+        let before = clients.insert(address, self.mailbox.clone());
+        relay.links.broadcast(&MeshFrame::PeerPresent {
+            cvlan: self.cvlan,
+            key: self.key,
+            new: true,
+        });
+        drop(clients);
+        self.finish_registration(before);
+
+        relay.controller.record_connection(self.mailbox.node);
+        relay.announce(self.cvlan, self.key);
+    }
+
+    fn finish_registration(&self, replaced: Option<Arc<Mailbox>>) {
+        if let Some(replaced) = replaced {
+            replaced.disconnect.notify_one();
+        }
+        // The log may have changed since the handshake, and the last eviction did not see this client.
+        self.relay.evict_if_unauthorized((self.cvlan, self.key), &self.mailbox);
+    }
+
+    fn leave_send_only(&self) {
+        let address = (self.cvlan, self.key);
+        let mut send_only = self.relay.send_only.lock();
+        if send_only.get(&address).is_some_and(|mailbox| Arc::ptr_eq(mailbox, &self.mailbox)) {
+            send_only.remove(&address);
+        }
+    }
+
     /// Cancels this client's notification about the arrival of `to`.
     fn remove_miss(&self, missed: &mut Missed, to: Key) {
         if let Some(senders) = missed.get_mut(&(self.cvlan, to)) {
@@ -84,6 +131,7 @@ impl ClientGuard {
 impl Drop for ClientGuard {
     fn drop(&mut self) {
         self.relay.counters.clients.fetch_sub(1, Relaxed);
+        self.leave_send_only();
         let own = std::mem::take(self.missed.get_mut());
         let mut missed = self.relay.missed();
         own.into_iter().for_each(|to| self.remove_miss(&mut missed, to));
@@ -100,17 +148,37 @@ impl Drop for ClientGuard {
 }
 
 impl Relay {
-    pub fn new(controller: Arc<dyn Controller>, counters: Arc<Counters>) -> Arc<Self> {
+    pub fn new(
+        own: OwnMember,
+        controller: Arc<dyn Controller>,
+        counters: Arc<Counters>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             clients: RwLock::default(),
-            links: Links::default(),
+            send_only: Mutex::default(),
+            links: Links::new(own),
             missed: Mutex::default(),
             counters,
             controller,
         })
     }
 
-    /// Registers a client, disconnecting any older connection of the same machine.
+    /// Returns the cluster member whose relay delivers this node's packets.
+    pub fn member_of(&self, cvlan: CvlanId, key: Key) -> Option<u64> {
+        let own = self.find(cvlan, key).map(|_| self.links.topology.read().own.id);
+        own.or_else(|| self.links.member_of(&(cvlan, key)))
+    }
+
+    /// Returns the locations of the relays that have reported since this one started.
+    pub fn locations(&self) -> RelayLocations {
+        self.links.topology.read().locations(self.links.now_us())
+    }
+
+    /// Forgets the relays of removed cluster members.
+    pub fn retain_members(&self, is_member: impl Fn(u64) -> bool) {
+        self.links.topology.write().retain(is_member);
+    }
+
     pub(crate) fn register(
         self: &Arc<Self>,
         identity: Identity,
@@ -122,21 +190,22 @@ impl Relay {
         // Queue this before others can find the client, because it must be the first frame.
         mailbox.push(RelayMessage::Welcome);
 
-        let mut clients = self.clients.write();
-        let before = clients.insert((cvlan, key), mailbox.clone());
-        self.links.broadcast(&MeshFrame::PeerPresent { cvlan, key, new: true });
-        drop(clients);
-        if let Some(before) = before {
-            before.disconnect.notify_one();
-        }
-
-        // The log may have changed since the handshake, and the last eviction did not see this client.
-        self.evict_if_unauthorized((cvlan, key), &mailbox);
-
         self.counters.clients.fetch_add(1, Relaxed);
-        self.controller.record_connection(node);
-        self.announce(cvlan, key);
-        ClientGuard { relay: self.clone(), cvlan, key, mailbox, missed: Mutex::default() }
+        let guard = ClientGuard {
+            relay: self.clone(),
+            cvlan,
+            key,
+            mailbox,
+            is_receiver: AtomicBool::new(false),
+            missed: Mutex::default(),
+        };
+        if guard.mailbox.framing.declares_home() && self.member_of(cvlan, key).is_some() {
+            let before = self.send_only.lock().insert((cvlan, key), guard.mailbox.clone());
+            guard.finish_registration(before);
+        } else {
+            guard.start_receiving();
+        }
+        guard
     }
 
     /// Returns the addresses of all clients.
@@ -205,6 +274,9 @@ impl Relay {
 
     /// Disconnects the clients that are no longer authorised. Call it after the log has changed.
     pub fn evict_unauthorized(&self) {
+        for (address, mailbox) in self.send_only.lock().iter() {
+            self.evict_if_unauthorized(*address, mailbox);
+        }
         for (address, mailbox) in self.clients.read().iter() {
             self.evict_if_unauthorized(*address, mailbox);
         }
@@ -221,6 +293,11 @@ impl Relay {
 
 pub(crate) fn forward(guard: &ClientGuard, to: Key, packet: &Bytes) {
     let relay = &guard.relay;
+    // An app that has lost its home connection still needs the replies.
+    if !guard.is_receiver.load(Relaxed) && relay.member_of(guard.cvlan, guard.key).is_none() {
+        guard.start_receiving();
+    }
+
     let address = (guard.cvlan, to);
     let try_deliver = || {
         let local = relay.deliver(address, guard.key, packet);

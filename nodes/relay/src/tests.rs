@@ -2,20 +2,25 @@
 
 use crate::derp::{Derp, frame};
 use crate::mesh::{run_incoming, run_outgoing};
-use crate::{ClientMessage, Controller, Framing, Identity, Liveness, Relay, RelayMessage, serve};
+use crate::{
+    ClientMessage, Controller, Counters, Framing, Identity, Liveness, OwnMember, Relay,
+    RelayMessage, serve,
+};
 use bytes::{Bytes, BytesMut};
 use crypto_box::aead::Aead;
 use crypto_box::{SalsaBox, SecretKey};
 use cvlan_base::id::{CvlanId, NodeId};
-use cvlan_base::net::relay::{Key, PACKET_MAX};
+use cvlan_base::net::relay::{Key, LinkState, MeshFrame, PACKET_MAX};
 use cvlan_testkit::{TEST_TIMEOUT, until_true};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{advance, timeout};
 use uuid::Uuid;
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -44,10 +49,11 @@ impl Controller for Nodes {
     fn record_connection_loss(&self, _: NodeId) {}
 }
 
-/// Two relays, each connected to the other.
+/// Three relays, each connected to the others.
 struct Cluster {
     nodes: Arc<Nodes>,
-    relays: [Arc<Relay>; 2],
+    counters: [Arc<Counters>; 3],
+    relays: [Arc<Relay>; 3],
     mesh: JoinSet<io::Result<()>>,
     draining: watch::Sender<bool>,
 }
@@ -55,21 +61,37 @@ struct Cluster {
 impl Cluster {
     fn new() -> Self {
         let nodes = Arc::new(Nodes(Mutex::new((1..=STRANGER).map(identity).collect())));
-        let relays = [(); 2].map(|()| Relay::new(nodes.clone(), Arc::default()));
+        let counters: [Arc<Counters>; 3] = Default::default();
+        let own = |id: u64| OwnMember { id, process: id, location: format!("l{id}") };
+        let relays =
+            [0, 1, 2].map(|id| Relay::new(own(id), nodes.clone(), counters[id as usize].clone()));
 
         let mut mesh = JoinSet::new();
-        for from in [0, 1] {
+        for (from, to) in [(0_usize, 1_usize), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
             let (near, far) = duplex(BUFFER_BYTES);
             let speaker = relays[from].clone();
-            let listener = relays[1 - from].clone();
-            mesh.spawn(async move { run_outgoing(&speaker, 1 - from as u64, near).await });
+            let listener = relays[to].clone();
+            mesh.spawn(async move { run_outgoing(&speaker, to as u64, near).await });
             mesh.spawn(async move { run_incoming(&listener, from as u64, far).await });
         }
-        Self { nodes, relays, mesh, draining: watch::Sender::new(false) }
+        Self { nodes, counters, relays, mesh, draining: watch::Sender::new(false) }
     }
 
-    /// Connects a node, and waits until the other relay knows of it.
+    /// Connects a node to its home, and waits until all relays know of it.
     async fn connect(&self, member: usize, node: u8) -> Client {
+        let mut client = self.open(member, node).await;
+        client.send(frame::NOTE_PREFERRED, &[&[1]]).await;
+        self.wait_for_member(node, Some(member as u64)).await;
+        client
+    }
+
+    async fn wait_for_member(&self, node: u8, member: Option<u64>) {
+        let Identity { cvlan, key, .. } = identity(node);
+        let agree = || self.relays.iter().all(|relay| relay.member_of(cvlan, key) == member);
+        until_true("all relays know where the client is", agree).await;
+    }
+
+    async fn open(&self, member: usize, node: u8) -> Client {
         let (io, mut server_io) = duplex(BUFFER_BYTES);
         let relay = self.relays[member].clone();
         let draining = self.draining.subscribe();
@@ -84,10 +106,6 @@ impl Cluster {
         let server_key = *client.receive(frame::SERVER_KEY).await.last_chunk().unwrap();
         client.send(frame::CLIENT_INFO, &[&client_info(key(node), node, server_key)]).await;
         client.receive(frame::SERVER_INFO).await;
-
-        let address = (identity(node).cvlan, key(node));
-        let links = &self.relays[1 - member].links;
-        until_true("the mesh has the client", || links.has(&address, member as u64)).await;
         client
     }
 }
@@ -168,6 +186,105 @@ async fn packets_are_relayed_across_controllers() {
 
     cluster.draining.send_replace(true);
     c.wait_for_close().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_app_sends_on_any_connection_and_receives_at_its_home() {
+    for member in [0, 1] {
+        let cluster = Cluster::new();
+        let mut peer = cluster.connect(2, 1).await;
+        let mut home = cluster.connect(0, 2).await;
+        let replaced = cluster.open(member, 2).await;
+        let mut other = cluster.open(member, 2).await;
+        replaced.wait_for_close().await.unwrap();
+
+        other.send_packet(1, b"request").await;
+        peer.expect_packet(2, b"request").await;
+        peer.send_packet(2, b"reply").await;
+        home.expect_packet(1, b"reply").await;
+
+        drop(home);
+        cluster.wait_for_member(2, None).await;
+        other.send_packet(1, b"request").await;
+        peer.expect_packet(2, b"request").await;
+        peer.send_packet(2, b"reply").await;
+        other.expect_packet(1, b"reply").await;
+
+        let revoked = cluster.open(member, 2).await;
+        cluster.nodes.0.lock().truncate(1);
+        cluster.relays[member].evict_unauthorized();
+        revoked.wait_for_close().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_measure_every_link_and_spread_the_locations() {
+    let cluster = Cluster::new();
+    for relay in &cluster.relays {
+        let state = || relay.links.topology.read().own_state(relay.links.now_us());
+        until_true("both links are measured", || state().round_trips_us.len() == 2).await;
+        assert_eq!(Vec::from_iter(relay.locations().into_keys()), ["l0", "l1", "l2"]);
+    }
+}
+
+/// Replaces a relay's measurements, so that it reaches member 2 through `via`.
+fn force_detour(relay: &Relay, via: u64) {
+    let now_us = relay.links.now_us();
+    let mut topology = relay.links.topology.write();
+    for (member, round_trip_us) in [(via, 1_000), (2, 80_000)] {
+        topology.record_disconnection(member, now_us);
+        (0..10).for_each(|_| topology.record_reply(member, now_us - round_trip_us, now_us));
+    }
+    let state = LinkState { round_trips_us: vec![(2, 1_000)], ..LinkState::default() };
+    topology.record_state(via, state, now_us);
+    assert_eq!(topology.detour(2), Some(via));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_detour_has_one_hop_and_ends_with_its_link() {
+    let cluster = Cluster::new();
+    advance(Duration::from_millis(100)).await;
+    let mut a = cluster.connect(0, 1).await;
+    let mut b = cluster.connect(2, 2).await;
+    let relayed = || cluster.counters.each_ref().map(|it| it.bytes.load(Relaxed));
+
+    // Each of the two takes the other for the shorter path.
+    force_detour(&cluster.relays[0], 1);
+    force_detour(&cluster.relays[1], 0);
+    a.send_packet(2, b"1").await;
+    b.expect_packet(1, b"1").await;
+    assert_eq!(relayed(), [1, 1, 1]);
+
+    cluster.relays[0].links.queues.write().remove(&1);
+    a.send_packet(2, b"2").await;
+    b.expect_packet(1, b"2").await;
+    assert_eq!(relayed(), [2, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_relay_keeps_its_clients_across_overlapping_connections() {
+    let cluster = Cluster::new();
+    let relay = &cluster.relays[0];
+    let cvlan = identity(1).cvlan;
+    let mut connections = Vec::new();
+    for last in [1, 2] {
+        let mut frames = BytesMut::new();
+        for node in 1..=last {
+            MeshFrame::PeerPresent { cvlan, key: key(node), new: false }.encode(&mut frames);
+        }
+        let (mut near, far) = duplex(BUFFER_BYTES);
+        near.write_all(&frames).await.unwrap();
+        let listener = relay.clone();
+        connections
+            .push((near, tokio::spawn(async move { run_incoming(&listener, 9, far).await })));
+        until_true("the list has arrived", || relay.member_of(cvlan, key(last)).is_some()).await;
+    }
+
+    let (first, task) = connections.remove(0);
+    drop(first);
+    task.await.unwrap().unwrap();
+    assert_eq!(relay.member_of(cvlan, key(1)), Some(9));
+    assert!(relay.locations().is_empty());
 }
 
 /// Encodes only the keys of arriving peers, which DERP omits.

@@ -122,7 +122,7 @@ impl Frame {
         let frame = match kind {
             1 => Frame::Challenge(read_array(&mut body)?),
             2 => {
-                let node = NodeId(uuid::Uuid::from_bytes(read_array::<ID_BYTES>(&mut body)?));
+                let node = NodeId(read_id(&mut body)?);
                 Frame::Proof { node, mac: read_array(&mut body)? }
             }
             3 => Frame::Welcome,
@@ -162,6 +162,52 @@ pub enum MeshFrame {
     },
     /// The connection of this node broke, and the node may not have noticed.
     ConnectionLost(NodeId),
+    /// The first frame of a connection, which then repeats. Relays before 0.5 send none.
+    Probe { sent_us: u64, state: LinkState },
+    /// Returns the time of a probe, which only the probe's sender can interpret.
+    ProbeReply { sent_us: u64 },
+    /// A packet for a machine at a third relay. The receiver passes it on as `Forward`, so it cannot loop.
+    Detour { cvlan: CvlanId, from: Key, to: Key, packet: Bytes },
+}
+
+/// What a relay reports about itself to the others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkState {
+    /// Differs after a restart.
+    pub process: u64,
+    /// The controller's `--location`, or empty.
+    pub location: String,
+    /// The cluster members that respond to its probes, each with the round trip.
+    pub round_trips_us: Vec<(u64, u64)>,
+}
+
+impl LinkState {
+    /// `process u64 ‖ length u8 ‖ location ‖ (member u64 ‖ round trip u64)*`
+    fn to_bytes(&self) -> BytesMut {
+        let length = u8::try_from(self.location.len()).unwrap_or(u8::MAX);
+        let mut out = BytesMut::new();
+        out.put_u64(self.process);
+        out.put_u8(length);
+        out.extend(self.location.bytes().take(length.into()));
+        for (member, round_trip_us) in &self.round_trips_us {
+            out.put_u64(*member);
+            out.put_u64(*round_trip_us);
+        }
+        out
+    }
+
+    fn read(body: &mut Bytes) -> Option<Self> {
+        let process = read_u64(body)?;
+        let [length] = read_array::<1>(body)?;
+        let location = String::from_utf8(body.get(..usize::from(length))?.to_vec()).ok()?;
+        body.advance(location.len());
+
+        let mut round_trips_us = Vec::new();
+        while !body.is_empty() {
+            round_trips_us.push((read_u64(body)?, read_u64(body)?));
+        }
+        Some(Self { process, location, round_trips_us })
+    }
 }
 
 impl MeshFrame {
@@ -177,13 +223,22 @@ impl MeshFrame {
                 put_frame(out, MESH_BODY_MAX, 3, &[cvlan.0.as_bytes(), from, to, packet]);
             }
             Self::ConnectionLost(node) => put_frame(out, MESH_BODY_MAX, 4, &[node.0.as_bytes()]),
+            Self::Probe { sent_us, state } => {
+                put_frame(out, MESH_BODY_MAX, 5, &[&sent_us.to_be_bytes(), &state.to_bytes()]);
+            }
+            Self::ProbeReply { sent_us } => {
+                put_frame(out, MESH_BODY_MAX, 6, &[&sent_us.to_be_bytes()]);
+            }
+            Self::Detour { cvlan, from, to, packet } => {
+                put_frame(out, MESH_BODY_MAX, 7, &[cvlan.0.as_bytes(), from, to, packet]);
+            }
         }
     }
 
     /// Consumes the next complete frame from `buffer`. Kinds from a newer version are skipped.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Self>, Malformed> {
         while let Some((malformed, body)) = next_body(buffer, MESH_BODY_MAX)? {
-            if (1..=4).contains(&malformed.kind) {
+            if (1..=7).contains(&malformed.kind) {
                 return Self::of(malformed.kind, body).map(Some).ok_or(malformed);
             }
         }
@@ -191,19 +246,29 @@ impl MeshFrame {
     }
 
     fn of(kind: u8, mut body: Bytes) -> Option<Self> {
-        let id = uuid::Uuid::from_bytes(read_array::<ID_BYTES>(&mut body)?);
-        let cvlan = CvlanId(id);
+        let body = &mut body;
         let frame = match kind {
-            1 => {
-                let (key, [new]) = (read_array(&mut body)?, read_array(&mut body)?);
-                Self::PeerPresent { cvlan, key, new: new != 0 }
-            }
-            2 => Self::PeerGone { cvlan, key: read_array(&mut body)? },
-            3 => {
-                let (from, to) = (read_array(&mut body)?, read_array(&mut body)?);
-                return Some(Self::Forward { cvlan, from, to, packet: body });
-            }
-            4 => Self::ConnectionLost(NodeId(id)),
+            1 => Self::PeerPresent {
+                cvlan: CvlanId(read_id(body)?),
+                key: read_array(body)?,
+                new: read_array::<1>(body)? != [0],
+            },
+            2 => Self::PeerGone { cvlan: CvlanId(read_id(body)?), key: read_array(body)? },
+            3 => Self::Forward {
+                cvlan: CvlanId(read_id(body)?),
+                from: read_array(body)?,
+                to: read_array(body)?,
+                packet: std::mem::take(body),
+            },
+            4 => Self::ConnectionLost(NodeId(read_id(body)?)),
+            5 => Self::Probe { sent_us: read_u64(body)?, state: LinkState::read(body)? },
+            6 => Self::ProbeReply { sent_us: read_u64(body)? },
+            7 => Self::Detour {
+                cvlan: CvlanId(read_id(body)?),
+                from: read_array(body)?,
+                to: read_array(body)?,
+                packet: std::mem::take(body),
+            },
             _ => return None,
         };
         body.is_empty().then_some(frame)
@@ -239,6 +304,14 @@ fn put_frame(out: &mut BytesMut, body_max: usize, kind: u8, parts: &[&[u8]]) {
     for part in parts {
         out.put_slice(part);
     }
+}
+
+fn read_u64(body: &mut Bytes) -> Option<u64> {
+    read_array(body).map(u64::from_be_bytes)
+}
+
+fn read_id(body: &mut Bytes) -> Option<uuid::Uuid> {
+    read_array::<ID_BYTES>(body).map(uuid::Uuid::from_bytes)
 }
 
 fn read_array<const N: usize>(body: &mut Bytes) -> Option<[u8; N]> {
@@ -330,6 +403,22 @@ mod tests {
             MeshFrame::PeerGone { cvlan, key: [2; 32] },
             MeshFrame::Forward { cvlan, from: [2; 32], to: [3; 32], packet },
             MeshFrame::ConnectionLost(NodeId(Uuid::from_bytes([4; 16]))),
+            MeshFrame::Probe { sent_us: 5, state: LinkState::default() },
+            MeshFrame::Probe {
+                sent_us: 5,
+                state: LinkState {
+                    process: 6,
+                    location: "sgp".to_owned(),
+                    round_trips_us: vec![(1, 80_000), (2, 300)],
+                },
+            },
+            MeshFrame::ProbeReply { sent_us: 5 },
+            MeshFrame::Detour {
+                cvlan,
+                from: [2; 32],
+                to: [3; 32],
+                packet: vec![7; PACKET_MAX].into(),
+            },
         ];
         let mut bytes = BytesMut::new();
         for frame in &frames {

@@ -9,7 +9,7 @@
 pub use crate::process::config_error::ConfigError;
 use crate::process::external_ca::{parse_acme, parse_dns_listen, parse_step_ca};
 use cvlan_admin::service::delivery::backup::Schedule;
-use cvlan_core::name::path_mistake;
+use cvlan_core::name::{name_check, path_mistake};
 use cvlan_projections::PostgresUrl;
 use cvlan_raft::LogStore;
 use cvlan_runtime::base::clock::now_ms;
@@ -191,6 +191,9 @@ settings! {
     hsts_max_age: NonZeroU64, "CVLAN_HSTS_MAX_AGE", "SECONDS" [value_parser = trimmed::<NonZeroU64>];
     /// Relay encrypted packets between machines that have no direct path [default: on]
     relay: Switch, "CVLAN_RELAY", "on|off" [value_parser = trimmed::<Switch>];
+    /// Name of this controller's location, such as sgp. Apps use a relay of the nearest location;
+    /// the controllers without a name count as one location
+    location: String, "CVLAN_LOCATION", "NAME";
 }
 
 /// On or off.
@@ -322,6 +325,8 @@ pub struct Options {
     pub hsts_max_age: Option<Duration>,
     /// Whether to relay packets between machines that have no direct path.
     pub relay: bool,
+    /// The DERP region of this controller; empty for the default one.
+    pub location: String,
     /// Whether to rate-limit unauthenticated requests. Only tests and benchmarks disable this.
     pub rate_limits: bool,
 }
@@ -404,6 +409,7 @@ impl Settings {
             sink: split(self.sink, ' '),
             views: text(self.views),
             login_tenant: text(self.login_tenant),
+            location: text(self.location),
             trusted_proxies: list(self.trusted_proxies),
             ..self
         };
@@ -430,6 +436,10 @@ impl Settings {
         let set = self.effective()?;
         let effective = set.clone();
         let (acme, step_ca) = (parse_acme(&set)?, parse_step_ca(&set)?);
+        if let Some(location) = &set.location {
+            name_check("--location", location)
+                .map_err(|_| ConfigError::Location(location.clone()))?;
+        }
         let join = set.join.unwrap_or_default();
         for address in &join {
             check_address("--join", address)?;
@@ -508,6 +518,7 @@ impl Settings {
             trusted_proxies: parse_proxies(&set.trusted_proxies.unwrap_or_default())?,
             hsts_max_age: seconds(set.hsts_max_age),
             relay: set.relay != Some(Switch::Off),
+            location: set.location.unwrap_or_default(),
             rate_limits: true,
         })
     }
@@ -887,6 +898,12 @@ mod tests {
                 .options()
                 .err(),
                 "--trusted-proxies \"10.0.0.0/33\"",
+            ),
+            (
+                Settings { location: Some("New York".into()), ..Settings::default() }
+                    .options()
+                    .err(),
+                "--location \"New York\"",
             ),
             (sinks(["file:/a", "nonsense"]), "syslog+tls://HOST:PORT"),
             (

@@ -74,6 +74,11 @@ pub enum ConfigError {
     /// An invalid path.
     #[error("{flag} {path:?}: {fault}")]
     Path { flag: &'static str, path: PathBuf, fault: &'static str },
+    /// The value of `--location` is not a DNS label.
+    #[error(
+        "--location {0:?} is not a valid name: use 1 to 63 characters from a-z, 0-9 and -, with no - at either end"
+    )]
+    Location(String),
     /// A value of `--trusted-proxies` is not a valid network.
     #[error("--trusted-proxies {0:?} is not a valid address or network, such as 10.0.0.0/8")]
     Proxy(String),

@@ -21,7 +21,7 @@ use cvlan_core::member::MemberCommand;
 use cvlan_core::system::SystemCommand;
 use cvlan_core::{Command, Meta, version};
 use cvlan_raft::{Disk, LogStore, Role};
-use cvlan_relay::{Relay, stun};
+use cvlan_relay::stun;
 use cvlan_runtime::base::agent_runtime;
 use cvlan_runtime::base::clock::now_ms;
 use cvlan_runtime::base::counters::Metrics;
@@ -356,6 +356,7 @@ async fn application(
         streams,
         observations: SharedStore::start(&options.data_dir, options.observations),
         app_maps: Default::default(),
+        relay: Default::default(),
         applied,
         metrics: Arc::new(Metrics::new(cvlan_operations::routes().count())),
         request_ids: RequestIds::default(),
@@ -452,7 +453,7 @@ fn serve_all(
     let admin_router = cvlan_admin::http::admin::router(app.clone())
         .map_err(|e| StartError::Setup(e.detail.into()))?;
     let pages = cvlan_admin::http::admin::fallback(app.clone(), options.hsts_max_age);
-    let relay = options.relay.then(|| Relay::new(app.clone(), app.metrics.relay.clone()));
+    let relay = options.relay.then(|| relay::create(app, &options.location));
     let agent_router = http::agent::router(app.clone(), relay.clone());
     let listen = |port: Port, tls, connections_max, write_timeout, address_share| {
         let (trusted_proxies, metrics) = (options.trusted_proxies.clone(), app.metrics.clone());

@@ -206,6 +206,29 @@ async fn tenants_with_one_range_learn_nothing_of_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_app_reaches_its_peers_through_its_own_region() {
+    let controller = Controller::new().await;
+    let token = create_network(&controller.admin().await, "acme").await;
+    let _server = JoinedApp::new(&controller, &token, "server").await;
+    let mut laptop = JoinedApp::new(&controller, &token, "laptop").await;
+    assert_eq!(laptop.first["DERPMap"]["Regions"]["1"]["RegionCode"], "cvlan");
+    assert!(laptop.first["DERPMap"].get("HomeParams").is_none());
+    assert_eq!(laptop.first["Peers"][0]["HomeDERP"], 1);
+
+    // The region of a location that this controller does not know.
+    let host = json!({"Hostname": "laptop", "OS": "linux", "NetInfo": {"PreferredDERP": 1234}});
+    laptop.client.post("/machine/map", json!({"OmitPeers": true, "Hostinfo": host})).await.unwrap();
+    let moved = next_with(&mut laptop.map, r#""RegionID":1234"#).await;
+    assert_eq!(moved["Node"]["HomeDERP"], 1234);
+    assert_eq!(moved["Peers"][0]["HomeDERP"], 1234);
+
+    let phone = JoinedApp::new(&controller, &token, "phone").await;
+    for index in 0..2_usize {
+        assert_eq!(phone.first["Peers"][index]["HomeDERP"], 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn names_follow_records_renames_and_rules() {
     let controller = Controller::new().await;
     let admin = controller.admin().await;

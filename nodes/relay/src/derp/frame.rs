@@ -11,6 +11,7 @@ pub const SERVER_INFO: u8 = 0x03;
 pub const SEND_PACKET: u8 = 0x04;
 pub const RECV_PACKET: u8 = 0x05;
 pub const KEEP_ALIVE: u8 = 0x06;
+pub const NOTE_PREFERRED: u8 = 0x07;
 pub const PEER_GONE: u8 = 0x08;
 pub const FORWARD_PACKET: u8 = 0x0a;
 pub const WATCH_CONNS: u8 = 0x10;
@@ -70,7 +71,8 @@ pub fn decode_message(buffer: &mut BytesMut) -> io::Result<Option<ClientMessage>
         FORWARD_PACKET | WATCH_CONNS | CLOSE_PEER => {
             return Err(invalid("is only for a mesh of DERP servers"));
         }
-        // NotePreferred, Pong, and the frames of later versions.
+        NOTE_PREFERRED if body.first() == Some(&1) => ClientMessage::Home,
+        // Pong, and the frames of later versions.
         _ => ClientMessage::Ignored,
     }))
 }

@@ -10,8 +10,10 @@
 //! be replayed.
 
 pub(crate) mod frame;
+mod map;
 mod region;
 
+pub use map::{LocatedUrls, Region, regions};
 pub use region::{RegionNode, region};
 
 use crate::framing::{ClientMessage, Framing, Liveness, RelayMessage};
@@ -113,6 +115,10 @@ impl Framing for Derp {
 
     fn liveness(&self) -> Liveness {
         Liveness::RelaySends { interval: KEEPALIVE_INTERVAL }
+    }
+
+    fn declares_home(&self) -> bool {
+        true
     }
 }
 

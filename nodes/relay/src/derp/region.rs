@@ -12,7 +12,7 @@ use url::Url;
 /// One entry of the region. An app tries them in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegionNode {
-    /// Unique in the region.
+    /// Unique among all regions.
     pub name: String,
     /// The DNS name or IP address that the certificate must have.
     pub host: String,
@@ -20,6 +20,14 @@ pub struct RegionNode {
     pub ip: Option<IpAddr>,
     pub derp_port: Option<u16>,
     pub stun_port: Option<u16>,
+}
+
+impl RegionNode {
+    /// Returns true if an app reaches this entry at the host of the URL.
+    pub(super) fn is_at(&self, url: &str) -> bool {
+        Listener::parse(url)
+            .is_some_and(|it| it.ip == self.ip && (it.ip.is_some() || it.host == self.host))
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]

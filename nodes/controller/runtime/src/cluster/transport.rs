@@ -300,6 +300,12 @@ impl TlsTransport {
     pub async fn relay(&self, to: u64, address: &str) -> io::Result<client::TlsStream<TcpStream>> {
         let connected = Self::connect_verified(&self.tls()?.relay_connector, to, address);
         let (_, stream) = timeout(HANDSHAKE_TIMEOUT, connected).await??;
+        // The relay's probes keep data in flight, so TCP sends no keepalives.
+        let dead_after = KEEPALIVE_IDLE + KEEPALIVE_INTERVAL * KEEPALIVE_PROBES;
+        rustix::net::sockopt::set_tcp_user_timeout(
+            stream.get_ref().0,
+            dead_after.as_millis() as u32,
+        )?;
         match stream.get_ref().1.alpn_protocol() {
             Some(RELAY) => Ok(stream),
             _ => Err(denied(format!("member {to} does not support cvlan-relay/1"))),

@@ -50,6 +50,7 @@ pub struct App {
     pub streams: Arc<Streams>,
     /// The soft state of apps.
     pub app_maps: agents::app_maps::soft_state::AppMaps,
+    pub relay: agents::relay_view::RelayView,
     /// The last applied event. Tasks that follow the log wait on it.
     pub applied: watch::Sender<u64>,
     pub metrics: Arc<Metrics>,

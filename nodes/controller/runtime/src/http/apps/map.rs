@@ -71,6 +71,7 @@ pub(super) async fn map(
         sender,
         last_sent: Instant::now(),
         session: MapSession::default(),
+        reported_home: None,
         has_controllers: false,
         derp_map: SentSection::default(),
         dial_plan: SentSection::default(),
@@ -103,6 +104,8 @@ struct MapStream {
     sender: BodySender,
     last_sent: Instant,
     session: MapSession,
+    /// The DERP region that the app has chosen.
+    reported_home: Option<u16>,
     /// The next two sections are current.
     has_controllers: bool,
     derp_map: SentSection,
@@ -255,9 +258,18 @@ impl MapStream {
             ssh_sources: &feed.ssh_sources,
             now_ms: now_ms(),
         };
+        let home = statuses.get(node.id).and_then(|status| status.home_region);
+        let is_current = self.has_controllers && self.reported_home == home;
+        self.has_controllers = true;
+        self.reported_home = home;
+        let relays =
+            (!is_current).then(|| derp_map(app, &head.state, node.cvlan, &self.login_server, home));
+        if let Some(relays) = &relays {
+            self.session.set_home_region(relays, home);
+        }
+
         let mut response = self.session.poll(&sources, tenant, node);
-        if !std::mem::replace(&mut self.has_controllers, true) {
-            let relays = derp_map(&head.state, node.cvlan, &self.login_server);
+        if let Some(relays) = relays {
             response.derp_map = self.derp_map.if_changed(mark_silent_voters(app, relays));
             // With a plan, the app would bypass the proxy and its health checks.
             let plan = (!self.caller.is_proxied)
@@ -286,8 +298,13 @@ impl MapStream {
         let message = {
             let mut response = std::mem::take(&mut self.session).sign_out(self.key, now_ms());
             // After a map without a relay, the next login would not connect to one. This one names only the login server.
-            response.derp_map =
-                Some(derp_map(&State::default(), CvlanId::default(), &self.login_server));
+            response.derp_map = Some(derp_map(
+                &self.caller.app,
+                &State::default(),
+                CvlanId::default(),
+                &self.login_server,
+                self.reported_home,
+            ));
             frame::encode(&response, self.is_compressed)?
         };
         self.send(message).await?;

@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-/// Initial and maximum reconnect delay. It doubles after each attempt.
+/// Initial and maximum reconnect delay. It doubles after each attempt. The maximum is short, because
+/// the clients that return to a restarted relay get no packets from this one until it has reconnected.
 const RECONNECT_MIN: Duration = Duration::from_millis(500);
-const RECONNECT_MAX: Duration = Duration::from_secs(30);
+const RECONNECT_MAX: Duration = Duration::from_secs(2);
 
 /// The tasks that maintain the connections to other members.
 #[derive(Default)]
@@ -25,6 +26,7 @@ impl LinkTasks {
     pub fn reconcile(&mut self, app: &Arc<App>, relay: &Arc<Relay>) {
         let head = app.log.head();
         let addresses = &head.members.addresses;
+        relay.retain_members(|member| addresses.contains_key(&member));
         self.members.retain(|member, task| {
             let is_member = addresses.contains_key(member);
             if !is_member {

@@ -14,7 +14,7 @@ use cvlan_core::id::NodeId;
 use cvlan_core::net::relay::Key;
 use cvlan_core::state::State;
 use cvlan_core::sync::network_map::node_view;
-use cvlan_relay::{Controller, Identity, Relay};
+use cvlan_relay::{Controller, Identity, OwnMember, Relay};
 use links::LinkTasks;
 use std::io;
 use std::sync::Arc;
@@ -38,6 +38,18 @@ impl Controller for App {
     fn record_connection_loss(&self, node: NodeId) {
         self.streams.relay_lost(node);
     }
+}
+
+/// `location` is the controller's `--location`, or empty.
+pub fn create(app: &Arc<App>, location: &str) -> Arc<Relay> {
+    let own = OwnMember {
+        id: app.member.0,
+        process: app.streams.process_id(),
+        location: location.to_owned(),
+    };
+    let relay = Relay::new(own, app.clone(), app.metrics.relay.clone());
+    app.relay.attach(&relay);
+    relay
 }
 
 /// Returns the node's identity, or the reason why it may not use the relay.

@@ -12,6 +12,7 @@ pub mod presence;
 pub mod probe;
 pub mod refusals;
 pub mod register;
+pub mod relay_view;
 pub mod route;
 pub mod ssh_check;
 pub mod vrouter;

@@ -2,11 +2,12 @@
 
 use crate::base::urls::{host_of, is_local};
 use crate::service::App;
-use cvlan_apps::DERP_REGION;
-use cvlan_apps::response::{ControlDialPlan, ControlIpCandidate, DerpMap, DerpNode, DerpRegion};
+use cvlan_apps::response::{
+    ControlDialPlan, ControlIpCandidate, DerpHomeParams, DerpMap, DerpNode, DerpRegion,
+};
 use cvlan_core::State;
 use cvlan_core::id::{CvlanId, MemberId};
-use cvlan_relay::derp::{RegionNode, region};
+use cvlan_relay::derp::{LocatedUrls, Region, RegionNode, region, regions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,17 +22,47 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT_S: u32 = 5;
 /// Maximum number of addresses in a dial plan.
 const CANDIDATES_MAX: usize = 16;
+/// An app multiplies its round trips by this, and changes its home only for a gain of 10 ms. That
+/// becomes 2.5 ms. The gain must also be a third, which prevents flapping.
+const REGION_SCORE: u8 = 4;
 
 /// `login_server` is the `HOST[:PORT]` by which the app knows the cluster.
-pub fn derp_map(state: &State, cvlan: CvlanId, login_server: &str) -> DerpMap {
+/// `home` is the region that it has last reported.
+pub fn derp_map(
+    app: &App,
+    state: &State,
+    cvlan: CvlanId,
+    login_server: &str,
+    home: Option<u16>,
+) -> DerpMap {
     let nodes = region(cvlan, login_server, state.node_urls(), state.api_urls());
-    let region = DerpRegion {
-        region_id: DERP_REGION,
-        region_code: "cvlan",
-        region_name: "CVLAN controllers",
-        nodes: nodes.into_iter().map(derp_node).collect(),
-    };
-    DerpMap { regions: [(DERP_REGION, region)].into(), omit_default_regions: true }
+    let regions = regions(nodes, &located_urls(app, state), home);
+    let region_score = regions.keys().map(|id| (*id, REGION_SCORE)).collect();
+    DerpMap {
+        home_params: (regions.len() > 1).then_some(DerpHomeParams { region_score }),
+        regions: regions.into_iter().map(|(id, region)| (id, derp_region(id, region))).collect(),
+        omit_default_regions: true,
+    }
+}
+
+fn located_urls(app: &App, state: &State) -> Vec<LocatedUrls> {
+    let located = app.relay.locations().into_iter().map(|(name, location)| {
+        let members = location.members.iter().filter_map(|id| state.members.get(&MemberId(*id)));
+        let urls = members.flat_map(|member| member.api_urls.iter().chain(member.node_urls.iter()));
+        LocatedUrls { name, generation: location.generation, urls: urls.cloned().collect() }
+    });
+    located.collect()
+}
+
+fn derp_region(region_id: u16, Region { location, nodes }: Region) -> DerpRegion {
+    let name_or =
+        |default: &str| if location.is_empty() { default.to_owned() } else { location.clone() };
+    DerpRegion {
+        region_id,
+        region_code: name_or("cvlan"),
+        region_name: name_or("CVLAN controllers"),
+        nodes: nodes.into_iter().map(|node| derp_node(region_id, node)).collect(),
+    }
 }
 
 /// Renames the relays while voters are silent. An app reconnects when its region changes; by itself, it
@@ -46,13 +77,13 @@ pub fn mark_silent_voters(app: &App, mut map: DerpMap) -> DerpMap {
     map
 }
 
-fn derp_node(node: RegionNode) -> DerpNode {
+fn derp_node(region_id: u16, node: RegionNode) -> DerpNode {
     let address = |is_family: fn(&IpAddr) -> bool| {
         node.ip.map(|ip| if is_family(&ip) { ip.to_string() } else { "none".to_owned() })
     };
 
     DerpNode {
-        region_id: DERP_REGION,
+        region_id,
         ipv4: address(IpAddr::is_ipv4),
         ipv6: address(IpAddr::is_ipv6),
         derp_port: node.derp_port,

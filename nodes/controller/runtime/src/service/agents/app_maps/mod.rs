@@ -14,6 +14,8 @@ pub mod soft_state;
 pub mod waiting;
 
 use crate::service::App;
+use cvlan_core::name::plural;
+use cvlan_relay::RelayLocations;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -34,10 +36,21 @@ pub async fn run(app: Arc<App>) {
 
     let publish = async {
         let mut pruned = Instant::now();
+        let mut locations = RelayLocations::new();
         loop {
             let head = app.log.head();
             app.app_maps.publish_due(&before.state, &head.state);
             before = head;
+
+            let earlier = std::mem::replace(&mut locations, app.relay.locations());
+            let has_regions = earlier.len() > 1 || locations.len() > 1;
+            if has_regions && earlier != locations {
+                tracing::info!(
+                    "apps have relays in {}",
+                    plural(locations.len().max(1), "location")
+                );
+                app.app_maps.controllers.send_modify(|_| ());
+            }
 
             if pruned.elapsed() >= PRUNE_INTERVAL {
                 app.app_maps.prune(&app.log.head().state);

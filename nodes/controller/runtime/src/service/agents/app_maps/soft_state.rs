@@ -48,7 +48,7 @@ struct Throttled {
 #[derive(Default)]
 pub struct AppMaps {
     pub allow_lists: AllowListCache,
-    /// The addresses of the controllers, by the hosts in their URLs. It is also notified when the members change.
+    /// The addresses of the controllers, by the hosts in their URLs. It is also notified when the members or their locations change.
     pub controllers: watch::Sender<BTreeMap<String, Vec<IpAddr>>>,
     /// The voters that do not respond to polls. A change notifies `controllers`.
     pub(super) silent_voters: Mutex<BTreeSet<MemberId>>,

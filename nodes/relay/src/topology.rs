@@ -1,0 +1,263 @@
+//! What the probes of the mesh reveal: each relay's location, and the shortest path to it. No I/O,
+//! no clock.
+//!
+//! A path is direct, or a detour through one other relay. Queues only add delay, so a link's round
+//! trip is the minimum of its last samples, and load does not move a path.
+
+use cvlan_base::net::relay::LinkState;
+use std::collections::{BTreeMap, VecDeque};
+
+pub(crate) const PROBE_INTERVAL_US: u64 = 1_000_000;
+/// A link carries no detour after this time without a reply.
+const REPLY_TIMEOUT_US: u64 = 3 * PROBE_INTERVAL_US;
+/// A relay counts as stopped after this time without a probe.
+const SILENCE_TIMEOUT_US: u64 = 10 * PROBE_INTERVAL_US;
+/// A link's round trip is unknown with fewer samples.
+const SAMPLES_MIN: usize = 8;
+const SAMPLES_MAX: usize = 60;
+/// A detour replaces the path in use only if it gains both of these.
+const GAIN_MIN_US: u64 = 3_000;
+const GAIN_MIN_PERCENT: u64 = 8;
+
+/// The controller that runs a relay.
+#[derive(Clone, Debug, Default)]
+pub struct OwnMember {
+    pub id: u64,
+    /// Differs after a restart.
+    pub process: u64,
+    /// Its `--location`, or empty.
+    pub location: String,
+}
+
+/// The relays that have the same `--location`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RelayLocation {
+    pub members: Vec<u64>,
+    /// Changes when one of them restarts, falls silent or returns.
+    pub generation: u64,
+}
+
+/// Locations by their names.
+pub type RelayLocations = BTreeMap<String, RelayLocation>;
+
+#[derive(Default)]
+struct Neighbour {
+    /// Its last report, which outlasts the connection; `None` for a relay before 0.5.
+    state: Option<LinkState>,
+    reported_us: u64,
+    samples_us: VecDeque<u64>,
+    replied_us: u64,
+    /// The member through which packets to this one travel.
+    detour: Option<u64>,
+}
+
+impl Neighbour {
+    fn round_trip_us(&self, now_us: u64) -> Option<u64> {
+        let is_known = self.samples_us.len() >= SAMPLES_MIN
+            && now_us.saturating_sub(self.replied_us) < REPLY_TIMEOUT_US;
+        self.samples_us.iter().min().copied().filter(|_| is_known)
+    }
+}
+
+pub(crate) struct Topology {
+    pub own: OwnMember,
+    /// The cluster members from which a frame has arrived.
+    neighbours: BTreeMap<u64, Neighbour>,
+}
+
+impl Topology {
+    pub fn new(own: OwnMember) -> Self {
+        Self { own, neighbours: BTreeMap::new() }
+    }
+
+    pub fn record_state(&mut self, member: u64, state: LinkState, now_us: u64) {
+        let neighbour = self.neighbours.entry(member).or_default();
+        neighbour.state = Some(state);
+        neighbour.reported_us = now_us;
+        self.select_paths(now_us);
+    }
+
+    /// Records that a member runs a release without probes.
+    pub fn record_older(&mut self, member: u64) {
+        self.neighbours.insert(member, Neighbour::default());
+    }
+
+    pub fn record_reply(&mut self, member: u64, sent_us: u64, now_us: u64) {
+        let Some(neighbour) = self.neighbours.get_mut(&member) else { return };
+        let Some(sample_us) = now_us.checked_sub(sent_us) else { return };
+        neighbour.samples_us.push_front(sample_us);
+        neighbour.samples_us.truncate(SAMPLES_MAX);
+        neighbour.replied_us = now_us;
+    }
+
+    /// Ends the detours through a member, until its link has been measured again.
+    pub fn record_disconnection(&mut self, member: u64, now_us: u64) {
+        if let Some(neighbour) = self.neighbours.get_mut(&member) {
+            neighbour.samples_us.clear();
+        }
+        self.select_paths(now_us);
+    }
+
+    pub fn retain(&mut self, is_member: impl Fn(u64) -> bool) {
+        self.neighbours.retain(|member, _| is_member(*member));
+    }
+
+    pub fn own_state(&self, now_us: u64) -> LinkState {
+        let neighbours = self.neighbours.iter();
+        let measured = neighbours.filter_map(|(id, it)| Some((*id, it.round_trip_us(now_us)?)));
+        LinkState {
+            process: self.own.process,
+            location: self.own.location.clone(),
+            round_trips_us: measured.collect(),
+        }
+    }
+
+    /// Returns the intermediate member on the path to a member.
+    pub fn detour(&self, to: u64) -> Option<u64> {
+        self.neighbours.get(&to)?.detour
+    }
+
+    /// Empty while a relay is older than 0.5. There, an app's connections to two regions would
+    /// keep displacing each other.
+    pub fn locations(&self, now_us: u64) -> RelayLocations {
+        let own = RelayLocation { members: vec![self.own.id], generation: self.own.process };
+        let mut locations = RelayLocations::from([(self.own.location.clone(), own)]);
+        for (member, neighbour) in &self.neighbours {
+            let Some(state) = &neighbour.state else { return RelayLocations::new() };
+            let location = locations.entry(state.location.clone()).or_default();
+            location.members.push(*member);
+            if now_us.saturating_sub(neighbour.reported_us) < SILENCE_TIMEOUT_US {
+                location.generation ^= state.process;
+            }
+        }
+        locations
+    }
+
+    fn select_paths(&mut self, now_us: u64) {
+        let detours: Vec<_> =
+            self.neighbours.keys().map(|to| self.select_detour(*to, now_us)).collect();
+        for (neighbour, detour) in self.neighbours.values_mut().zip(detours) {
+            neighbour.detour = detour;
+        }
+    }
+
+    fn select_detour(&self, to: u64, now_us: u64) -> Option<u64> {
+        let target = self.neighbours.get(&to)?;
+        let direct_us = target.round_trip_us(now_us)?;
+        let through = |via: u64| Some((self.detour_us(via, to, now_us)?, via));
+
+        let kept = target.detour.and_then(through).filter(|(time_us, _)| *time_us < direct_us);
+        let current_us = kept.map_or(direct_us, |(time_us, _)| time_us);
+        let margin_us = GAIN_MIN_US.max(current_us / 100 * GAIN_MIN_PERCENT);
+        let best = self.neighbours.keys().copied().filter_map(through).min();
+        let better = best.filter(|(time_us, _)| *time_us < current_us.saturating_sub(margin_us));
+        better.or(kept).map(|(_, via)| via)
+    }
+
+    fn detour_us(&self, via: u64, to: u64, now_us: u64) -> Option<u64> {
+        let neighbour = self.neighbours.get(&via)?;
+        let links = &neighbour.state.as_ref()?.round_trips_us;
+        let (_, onward_us) = links.iter().find(|(member, _)| *member == to)?;
+        neighbour.round_trip_us(now_us)?.checked_add(*onward_us)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cvlan_base::rng::Rng;
+
+    const VIA: u64 = 1;
+    const TO: u64 = 2;
+
+    struct Triangle {
+        topology: Topology,
+        now_us: u64,
+    }
+
+    impl Triangle {
+        fn new() -> Self {
+            Self { topology: Topology::new(OwnMember::default()), now_us: 0 }
+        }
+
+        /// Takes round trips in milliseconds, or 0 for a silent link. Returns true for a detour.
+        fn probe(&mut self, rounds: usize, [first, onward, direct]: [u64; 3]) -> bool {
+            for _ in 0..rounds {
+                self.now_us += PROBE_INTERVAL_US;
+                self.respond(
+                    VIA,
+                    first,
+                    Vec::from_iter((onward > 0).then_some((TO, onward * 1_000))),
+                );
+                self.respond(TO, direct, Vec::new());
+            }
+            self.topology.detour(TO) == Some(VIA)
+        }
+
+        fn respond(&mut self, member: u64, time_ms: u64, round_trips_us: Vec<(u64, u64)>) {
+            if time_ms > 0 {
+                let state = LinkState { process: member, location: "far".into(), round_trips_us };
+                self.topology.record_reply(member, self.now_us - time_ms * 1_000, self.now_us);
+                self.topology.record_state(member, state, self.now_us);
+            }
+        }
+
+        fn locations(&self) -> RelayLocations {
+            self.topology.locations(self.now_us)
+        }
+    }
+
+    #[test]
+    fn a_detour_needs_a_clear_and_lasting_gain() {
+        for (rounds, times, expected) in [
+            (10, [10, 40, 80], true),
+            (10, [10, 40, 55], true),
+            (10, [10, 40, 53], false),
+            (10, [1, 1, 4], false),
+            (5, [10, 40, 80], false),
+        ] {
+            assert_eq!(Triangle::new().probe(rounds, times), expected, "{rounds} {times:?}");
+        }
+    }
+
+    #[test]
+    fn a_detour_lasts_while_it_works_and_is_shorter() {
+        for (rounds, times, expected) in [
+            (100, [10, 40, 51], true),
+            (30, [500, 40, 80], true),
+            (1, [10, 40, 50], false),
+            (1, [10, 0, 80], false),
+            (3, [0, 40, 80], false),
+        ] {
+            let mut triangle = Triangle::new();
+            assert!(triangle.probe(10, [10, 40, 80]));
+            assert_eq!(triangle.probe(rounds, times), expected, "{rounds} {times:?}");
+        }
+    }
+
+    #[test]
+    fn jitter_does_not_end_a_detour() {
+        let mut rng = Rng(1);
+        let mut triangle = Triangle::new();
+        triangle.probe(10, [10, 40, 80]);
+        for _ in 0..600 {
+            let [first, direct] = [10, 80].map(|time: u64| time * (70 + rng.below(61)) / 100);
+            assert!(triangle.probe(1, [first, 40, direct]));
+        }
+    }
+
+    #[test]
+    fn a_silent_relay_keeps_its_location_and_an_older_one_hides_all() {
+        let mut triangle = Triangle::new();
+        let far = |generation| RelayLocation { members: vec![VIA, TO], generation };
+        triangle.probe(1, [10, 40, 80]);
+        assert_eq!(triangle.locations()["far"], far(VIA ^ TO));
+        triangle.probe(10, [0, 40, 80]);
+        assert_eq!(triangle.locations()["far"], far(TO));
+
+        triangle.topology.record_older(VIA);
+        assert!(triangle.locations().is_empty());
+        triangle.topology.retain(|member| member != VIA);
+        assert_eq!(triangle.locations().len(), 2);
+    }
+}
