@@ -137,6 +137,7 @@ pub(crate) fn read(r: &mut Reader<'_>, _now_ms: u64) -> Result<v1::Node, Error> 
         logged_out: None,
         config_replaceable: None,
         locked: None,
+        relay: None,
         ssh: None,
     })
 }

@@ -91,6 +91,10 @@ async fn packets_are_relayed_only_within_one_network() {
     let packet = Bytes::from(random::<PACKET_MAX>().to_vec());
     at_a.send(Frame::Send { to: key(&b), packet: packet.clone() }).await;
     assert_eq!(at_a.next().await, Some(Frame::PeerGone(key(&b))));
+    let connected = admin.get("/tenants/acme/nodes/a").await.expect(200).json();
+    assert_eq!(connected["relay"], controller.running.app().log.head().state.node_urls()[0]);
+    assert!(admin.get("/tenants/acme/nodes/b").await.expect(200).json()["relay"].is_null());
+
     let mut at_b = RelayClient::connect_as(&controller, &node_b, &b).await;
     let here = Frame::Recv { from: key(&b), packet: Bytes::new() };
     assert_eq!(at_a.next().await, Some(here), "it had a packet for b");

@@ -67,6 +67,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
     .filter(Boolean)
     .join(" · ");
   const records = useRecords(tenant.id).data?.items.filter(({ nodeIds }) => nodeIds.includes(node.id)) ?? [];
+  const relay = useNode(node.tenantId, node.online && (node.tokenId || node.app) ? node.id : "").data?.relay;
   const copyable = (text: string, what: string) => text && <Copyable key={what} {...{ text, what }} />;
   const facts: [string, ReactNode][] = [
     ...NODE_TEXTS.map(({ key, label }): [string, ReactNode] => [
@@ -107,6 +108,7 @@ export function NodeFacts({ user, tenant, cvlan, node, mayWrite }: FactsProps & 
     ["Lifetime", node.ephemeral && "Ephemeral: removed when it leaves or stays offline"],
     ["Exit node", (node.exitId || (mayWrite && isDevice(node))) && <Exit key="x" {...{ node, mayWrite }} />],
     ["Paths", node.tokenId && !node.app && node.state === "online" && <Paths key="p" node={node} />],
+    ["Relay", node.online && relay && <Text key="l" text={relay} />],
     ["Public key", copyable(node.wgPublicKey, "the WireGuard public key")],
     ["ID", copyable(node.id, "the ID")],
     ["Joined", <Joined key="j" node={node} now={now} />],

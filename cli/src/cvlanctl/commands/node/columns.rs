@@ -46,6 +46,7 @@ pub const NOUN: Noun<Node> = Noun {
         "ssh-server" wide: ssh_server(node),
         "ssh-source" wide: ssh_source(node),
         "locked" wide: node.locked,
+        "relay" wide: node.relay(),
     },
 };
 

@@ -76,7 +76,7 @@ pub async fn list(Call { cx, .. }: Call<op::NodeList>) -> Reply<v1::NodeList> {
     Ok(page.map(|p| v1::NodeList { items: p.items, next_cursor: p.next_cursor }))
 }
 
-/// Adds the node's presence, faults and exit node name. Only the present has health.
+/// Adds the node's presence, faults and exit node name. Only the present has health and a relay.
 fn add_live_state(app: &App, state: &State, time: ReadTime, node: &mut v1::Node) {
     let id = NodeId::of(&node.id);
     let last = state.presence(id);
@@ -88,6 +88,8 @@ fn add_live_state(app: &App, state: &State, time: ReadTime, node: &mut v1::Node)
     node.presence_known = !node.token_id.is_empty() || node.gateway || node.app();
     node.health = time.is_present().then(|| app.streams.health(id)).flatten();
     let found = state.node_find(id);
+    node.relay =
+        found.filter(|_| time.is_present()).and_then(|(_, it)| app.relay.url_of(state, it));
     let tenant = found.map(|(tenant, _)| tenant);
     if let Some((tenant, device)) = found.filter(|_| !node.presence_known) {
         let presence = state.device_presence(tenant, device);
