@@ -8,19 +8,24 @@ use std::time::Instant;
 const HOSTS: [&str; 3] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"];
 const NO_UDP: &str = "table inet no_udp { chain pass { type filter hook forward priority 0; meta l4proto udp drop; }; }\n";
 
-fn start_member(controller: &mut Controller, flags: &[&str]) {
+pub(crate) fn start_member(controller: &mut Controller, flags: &[&str]) {
     let address = format!("{}:8445", controller.host);
     controller.start_with(&[&["--cluster-listen", &address], flags].concat());
 }
 
 /// Makes a cluster of three controllers, each with these flags.
 pub(crate) fn start_cluster(members: &mut [Controller<'_>; 3], flags: &[&str]) {
-    start_member(&mut members[0], flags);
+    start_cluster_with(members, [flags; 3]);
+}
+
+/// Makes a cluster of three controllers, each with its own flags.
+pub(crate) fn start_cluster_with(members: &mut [Controller<'_>; 3], flags: [&[&str]; 3]) {
+    start_member(&mut members[0], flags[0]);
     members[0].login();
     for n in [1, 2] {
         let printed = members[0].ctl(&format!("cluster add m{}", n + 1));
         let token = printed.split([' ', '\n', '=']).find(|word| word.starts_with("cvm_")).unwrap();
-        start_member(&mut members[n], &[flags, &["--join-token", token]].concat());
+        start_member(&mut members[n], &[flags[n], &["--join-token", token]].concat());
     }
     wait_for_three_voters(&members[0]);
 }

@@ -56,7 +56,7 @@ impl<'a> Controller<'a> {
         }
     }
 
-    fn join_app<'n>(
+    pub fn join_app<'n>(
         &self,
         release: &TailscaleRelease,
         netns: &'n Netns,

@@ -1,4 +1,4 @@
-//! Machines choose a near relay among controllers in three locations. The tests assert the choice,
+//! Nodes choose a near relay among controllers in three locations. The tests assert the choice,
 //! and print the round trips that `docs/benchmarks.md` states.
 //!
 //! ```text
@@ -6,9 +6,10 @@
 //!       └─────────────────── 80 ms ──────────────────┘
 //! ```
 
+mod apps;
 mod wan;
 
-use crate::apps::failover::start_cluster;
+use crate::apps::failover::start_cluster_with;
 use crate::namespaces::Netns;
 use crate::{Controller, Machine, connect_proxy, filter, net};
 use cvlan_testkit::{TEST_TIMEOUT, skip, until_blocking};
@@ -25,6 +26,7 @@ use wan::{Link, Wan};
 
 /// Each controller runs on the router of its location.
 const CONTROLLERS: [&str; 3] = ["10.1.0.1", "10.1.1.1", "10.1.2.1"];
+const FLAGS: [&[&str]; 3] = [&[], &["--location", "near"], &["--location", "far"]];
 const LINKS: [Link; 3] = [(0, 1, 10), (1, 2, 40), (0, 2, 80)];
 
 /// Matches the UDP packets that a machine may not send.
@@ -37,6 +39,11 @@ fn can_run() -> bool {
         return false;
     }
     net().is_some()
+}
+
+/// Location 3 has no controller, and two at a similar distance.
+fn wan_with_jitter() -> Wan {
+    Wan::new(4, &[LINKS, [(0, 3, 40), (1, 3, 46), (2, 3, 80)]].concat(), 30)
 }
 
 fn url(location: usize) -> String {
@@ -52,11 +59,8 @@ fn cluster<'a>(wan: &'a Wan, dirs: &'a [TempDir; 3]) -> ([Controller<'a>; 3], St
         port: 443,
         process: None,
     });
-    start_cluster(&mut members, &[]);
-    members[0].ctl("tenant create acme");
-    members[0].ctl("-t acme cvlan create office --ipv4 10.20.0.0/24");
-    let token =
-        members[0].ctl("-t acme token create --cvlan office --expires 24h --max-uses 9 -o name");
+    start_cluster_with(&mut members, FLAGS);
+    let token = members[0].create_app_tenant("acme");
     (members, token)
 }
 
@@ -230,9 +234,7 @@ fn jitter_moves_a_machine_at_most_once_in_ten_minutes_in_soak() {
     if !can_run() {
         return;
     }
-    // Location 3 has no controller, and two at a similar distance.
-    let links = [LINKS, [(0, 3, 40), (1, 3, 46), (2, 3, 80)]].concat();
-    let wan = Wan::new(4, &links, 30);
+    let wan = wan_with_jitter();
     let dirs = CONTROLLERS.map(|_| tempfile::tempdir().unwrap());
     let (_members, token) = cluster(&wan, &dirs);
 
