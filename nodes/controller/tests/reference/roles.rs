@@ -7,10 +7,11 @@ use cvlan_core::auth::role_description::describe_role;
 const INTRODUCTION: &str = "\
 # Roles
 
-Each user and API key has one role. A global role applies to all tenants. Every user of a tenant can add machines of their own.
+What may each role do? Each user and API key has one role. A global role applies to all tenants. Every user of a tenant can add machines of their own.
 
-The roles of a tenant are listed from lowest to highest. That order decides between a provider's role mappings, and defines a demotion.
-A higher role can lack a permission of a lower one. An administrator's change between `member` and `helpdesk` is a demotion in both directions.
+The table lists a tenant's roles from lowest to highest. If an identity provider maps a user to several roles, the highest applies.
+A change to a lower role is a demotion. `member` and `helpdesk` each have a permission that the other lacks.
+An administrator's change between those two is therefore a demotion in either direction.
 ";
 
 const PERMISSIONS: &str = "\
