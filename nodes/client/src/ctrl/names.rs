@@ -1,5 +1,7 @@
 //! Keeps the CVLAN's machine names and records in the hosts file, based on the local store. They
 //! resolve while no controller is reachable, and are removed with the node.
+//!
+//! Any block in `/etc/hosts` is removed once its interface has been gone for a minute.
 
 use super::abandoned_blocks::AbandonedBlocks;
 use super::cvland_client::CvlandInfo;

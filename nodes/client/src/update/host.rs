@@ -1,4 +1,7 @@
 //! Performs the steps of an update, and owns the updater's files.
+//!
+//! The updater inspects and installs its own copy of the package, which only root can read. If the running version's .deb is
+//! missing, it builds one from the installed files for the rollback.
 
 use super::failure::{Failure, FailureCode};
 use super::plan::{Candidate, Observation, Preparation, Record, Rollback, Step, rolled_back};

@@ -5,6 +5,8 @@
 //! - The rules apply only while the set `lease` has elements. The kernel expires them, so the rules cover a restart of
 //!   `cvland`, but stop blocking after a crash, a purge or a rollback.
 //! - UDP queries for the control plane's names always pass, also without `cvland`.
+//!
+//! Loopback, tunnels, container bridges and sockets with `cvland`'s mark are exempt.
 
 use crate::cvland::forward::remove_table;
 use crate::cvland::name_guard::qname_match;

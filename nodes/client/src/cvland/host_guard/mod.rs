@@ -2,6 +2,9 @@
 //! (RFC 1122, section 3.3.4.2), whereas access rules apply only inside the tunnel.
 //!
 //! The rules never match the machine's own addresses on a physical network, so they cannot lock an administrator out.
+//!
+//! A ruleset saved with `nft list ruleset` must load without the agent's devices, and `cvland` must then replace its tables.
+//! They therefore lack the flag `owner`.
 
 mod dropped;
 mod rules;

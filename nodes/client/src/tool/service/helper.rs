@@ -1,4 +1,6 @@
 //! The root helper. It treats each request as untrusted input.
+//!
+//! It accepts only the agent's own TUN device. Host names must be valid, and be neither short nor names of the loopback address.
 
 use crate::ctrl::token_file::{self, SERVICE_FILE};
 use crate::preferences::parse_ifname;
