@@ -15,8 +15,8 @@ nodes. In the API, each has a `code`, a `severity`, a `title`, and a `detail` wi
 | `major` | The node cannot forward to the listed `networks`. Routes to those fail over. |
 | `warning` | The node forwards packets and keeps its routes. |
 
-A newer agent may report a code that is not listed here. It is shown with its severity and detail. In events, a
-warning `upgrade_CAUSE` may accompany `upgrade_failed`.
+A newer agent may report a code that is not listed here. It is shown with its severity and detail. In events,
+`upgrade_failed` may come with a second code that names the cause, such as `upgrade_rolled_back`.
 ";
 
 #[test]

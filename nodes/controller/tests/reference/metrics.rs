@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 const INTRODUCTION: &str = "\
 # Metrics
 
-Each controller serves these at `/metrics` on `--metrics-listen`. A metric of an unused feature is absent.
+Each controller serves these Prometheus metrics at `/metrics` on `--metrics-listen`. A metric of an unused feature is absent.
 [Monitoring](../monitoring.md) has the alerts.
 ";
 

@@ -12,8 +12,8 @@ const INTRODUCTION: &str = "\
 # Routes
 
 These are the operations of the [API](../api.md), below `/api/v1`. A superadmin may send all of them, except those
-for a user's own nodes. The last column is the event in the audit log. The [OpenAPI document](../openapi.json) describes
-their parameters and messages.
+with which users manage their own nodes. The last column names the event that the operation writes to the audit log.
+The [OpenAPI document](../openapi.json) describes the parameters and messages.
 ";
 
 /// Every operation that has been published, with its area, method and path.
