@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Its last table explains each difference.
-const MANUAL: &str = "../../docs/reference/headscale.md";
+const MANUAL: &str = "../../nodes/client/tests/apps/headscale/differences.md";
 
 /// The response to a client's registration, and its first full map.
 pub struct Responses {
