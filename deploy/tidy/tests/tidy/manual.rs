@@ -1,11 +1,11 @@
-//! The manual: the length of its reference, its links, and the distance from the README to common tasks.
+//! The manual: its tables, its links, and the distance from the README to common tasks.
 
 use crate::source::{files, root};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Counts paragraphs and lists, but no headings, tables or examples.
-const REFERENCE_PROSE_WORDS_MAX: usize = 26_500;
+/// A cell holds a value or one short fact. An explanation is a paragraph.
+const CELL_WORDS_MAX: usize = 20;
 /// Maximum number of words before a guide's first example or numbered step.
 const INTRODUCTION_WORDS_MAX: usize = 150;
 
@@ -21,12 +21,6 @@ fn read(page: &Path) -> String {
 
 fn without_examples(text: &str) -> String {
     text.split("```").step_by(2).collect()
-}
-
-fn count_prose_words(page: &Path) -> usize {
-    let text = without_examples(&read(page));
-    let prose = text.lines().filter(|line| !line.trim_start().starts_with(['#', '|']));
-    prose.flat_map(str::split_whitespace).count()
 }
 
 /// The relative links in a part of `page`.
@@ -65,11 +59,23 @@ fn guides() -> BTreeSet<PathBuf> {
 }
 
 #[test]
-fn the_reference_is_short() {
-    let mut pages = files(&root().join("docs/reference"), &["md"]);
-    pages.push(root().join("docs/reference.md"));
-    let words: usize = pages.iter().map(|page| count_prose_words(page)).sum();
-    assert!(words <= REFERENCE_PROSE_WORDS_MAX, "{words} words; state each fact on one page");
+fn written_table_cells_are_short() {
+    let mut pages = guides();
+    pages.extend(files(&root().join("docs/reference"), &["md"]));
+    pages.insert(root().join("docs/reference.md"));
+
+    let mut problems = Vec::new();
+    for page in pages {
+        let text = without_examples(&read(&page));
+        if text.starts_with("<!-- `make docs`") {
+            continue;
+        }
+        let rows = text.lines().filter(|line| line.starts_with('|'));
+        let cells = rows.flat_map(|row| row.split('|'));
+        let long = cells.filter(|cell| cell.split_whitespace().count() > CELL_WORDS_MAX);
+        problems.extend(long.map(|cell| format!("{}:{cell}", page.display())));
+    }
+    assert!(problems.is_empty(), "write these as paragraphs: {problems:#?}");
 }
 
 #[test]

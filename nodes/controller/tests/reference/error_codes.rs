@@ -204,7 +204,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("password_wrong", &[403], "The current password is wrong."),
     ("patch_path_invalid", &[400], "A SCIM PATCH operation has an unsupported path."),
     ("patch_path_missing", &[400], "A SCIM PATCH operation removes without a path."),
-    ("pending_change_blocked", &[409], "A later pending change builds on this one. Roll that back, or confirm it."),
+    ("pending_change_blocked", &[409], "A pending change builds on this one, or has made the same edit. Confirm the pending change, or roll it back."),
     ("pending_change_not_found", &[404], "No such change awaits confirmation. It may have been confirmed or rolled back."),
     ("pending_changes_full", &[409], "The tenant has the maximum number of pending changes."),
     ("policy_edited", &[409], "Rules, groups or tags changed while the policy tests ran. Nothing was done; retry."),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Its last table explains each difference.
-const MANUAL: &str = "../../nodes/client/tests/apps/headscale/differences.md";
+const DIFFERENCES: &str = "../../nodes/client/tests/apps/headscale/differences.md";
 
 /// The response to a client's registration, and its first full map.
 pub struct Responses {
@@ -125,7 +125,7 @@ fn sorted(list: &[Value]) -> Vec<&Value> {
     sorted
 }
 
-/// The manual explains each kind separately, so a field that may differ must still be present.
+/// The table explains each kind separately, so a field that may differ must still be present.
 fn kind_of_difference(theirs: &Value, ours: &Value) -> &'static str {
     let is_superset = ours.as_array().is_some_and(|ours| items(theirs).all(|it| ours.contains(it)));
     if is_zero(ours) {
@@ -169,11 +169,11 @@ impl Differences {
         }
     }
 
-    /// A row of the manual covers the fields in its first column, with the fields inside them.
+    /// A row of the table covers the fields in its first column, with the fields inside them.
     pub fn assert_explained(&self) {
-        let manual = std::fs::read_to_string(MANUAL).unwrap();
+        let table = std::fs::read_to_string(DIFFERENCES).unwrap();
         let mut explained = Vec::new();
-        for row in manual.rsplit("\n## ").next().unwrap().lines() {
+        for row in table.rsplit("\n## ").next().unwrap().lines() {
             let ["", fields, kinds, ..] = row.split('|').map(str::trim).collect::<Vec<_>>()[..]
             else {
                 continue;
@@ -194,7 +194,7 @@ impl Differences {
         let others: Vec<&str> = others.map(|(_, example)| example.as_str()).collect();
         assert!(
             others.is_empty(),
-            "fix these, or explain them in {MANUAL} and check an omission in full_client.rs:\n{}",
+            "fix these, or explain them in {DIFFERENCES} and check an omission in full_client.rs:\n{}",
             others.join("\n")
         );
     }
