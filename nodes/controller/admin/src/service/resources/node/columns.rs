@@ -229,17 +229,19 @@ impl DeltaEncoder {
 /// A dictionary-encoded string column: each distinct string is sent once.
 #[derive(Default)]
 struct DictionaryColumn {
+    /// `places` stays empty while all nodes have the same value.
     column: v1::SharedTexts,
     indices: HashMap<String, u32>,
+    node_count: usize,
 }
 
 impl DictionaryColumn {
     fn add(&mut self, text: &str) {
-        let Self { column: v1::SharedTexts { texts, places }, indices } = self;
+        let Self { column: v1::SharedTexts { texts, places }, indices, node_count } = self;
         // Most nodes have the same value as the previous one.
-        let last = places.last().copied();
-        let is_last = last.and_then(|at| texts.get(at as usize)).is_some_and(|last| last == text);
-        let index = match last.filter(|_| is_last).or_else(|| indices.get(text).copied()) {
+        let last = places.last().copied().unwrap_or(0);
+        let is_last = texts.get(last as usize).is_some_and(|last| is_same_text(last, text));
+        let index = match is_last.then_some(last).or_else(|| indices.get(text).copied()) {
             Some(index) => index,
             None => {
                 let next = texts.len() as u32;
@@ -248,16 +250,26 @@ impl DictionaryColumn {
                 next
             }
         };
-        places.push(index);
+        if texts.len() > 1 {
+            places.resize(*node_count, 0);
+            places.push(index);
+        }
+        *node_count += 1;
     }
 
     fn finish(self) -> Option<v1::SharedTexts> {
         let mut column = self.column;
-        if column.texts.len() == 1 || column.texts.len() == column.places.len() {
+        if column.texts.len() == self.node_count {
             column.places = Vec::new();
         }
         Some(column)
     }
+}
+
+/// `==` passes the dangling pointer of an empty string to `memcmp`. With AVX-512, glibc does a
+/// masked load from it, which is very slow for an unmapped address. Most cells are empty.
+fn is_same_text(left: &str, right: &str) -> bool {
+    if left.is_empty() { right.is_empty() } else { left == right }
 }
 
 #[cfg(test)]
@@ -270,6 +282,7 @@ mod tests {
             (&["a", "a", "a"][..], &["a"][..], &[][..]),
             (&["a", "b", "c"], &["a", "b", "c"], &[]),
             (&["a", "b", "a"], &["a", "b"], &[0, 1, 0]),
+            (&["", "", "a", "a", ""], &["", "a"], &[0, 0, 1, 1, 0]),
             (&[], &[], &[]),
         ] {
             let mut shared = DictionaryColumn::default();
