@@ -70,7 +70,7 @@ function useTenantStatuses(user: User, tenant: Tenant | undefined): Statuses {
     }),
   ];
   const rollout = useRollouts(tenant?.id ?? "").data?.items[0];
-  const needs = machines.filter(({ facts }) => facts.trouble);
+  const needs = machines.filter(({ needsAttention }) => needsAttention);
   const isBad = needs.some(({ condition }) => condition.tone === "bad");
   return {
     machines: {

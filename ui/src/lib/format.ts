@@ -92,7 +92,10 @@ export function moment(time: string, now: number): string {
 }
 
 /** Shortens 0.9.2+c0ffee12 to 0.9.2. */
-export const versionShort = (version: string) => version.split("+")[0] ?? "";
+export function versionShort(version: string): string {
+  const end = version.indexOf("+");
+  return end < 0 ? version : version.slice(0, end);
+}
 
 /**
  * Writes the login name ann.lee as Ann Lee; the controller stores no other name. Any other form stays as it is, so two

@@ -51,6 +51,7 @@ export function snapshotFold<T>(
 
 /** Looks up items by id. It builds an index only when lookups deviate from the list's order. */
 export function inOrder<T extends { id: string }>(items: readonly T[]): (id: string) => T | undefined {
+  if (items.length === 0) return () => undefined;
   let next = 0;
   let indexes: Map<string, number> | undefined;
   return (id) => {

@@ -9,7 +9,7 @@ import { nodeTextsLine } from "../node/fields";
 import { type Condition, isDevice, type Loss, nodeCondition, nodePaths } from "../node/state";
 import { type NodeSystem, systemNamed, systemOf } from "../node/system";
 import { refusalsOf } from "../token/model";
-import { type Facts, versionCompare } from "./filter";
+import { type Facts, type Filter, filterHolds, versionCompare } from "./filter";
 
 export interface Machine {
   id: string;
@@ -27,6 +27,7 @@ export interface Machine {
   condition: Condition;
   /** What is unreachable while it is offline. */
   losses: readonly Loss[] | undefined;
+  needsAttention: boolean;
   facts: Facts;
 }
 
@@ -62,44 +63,69 @@ function timeMs(time: string): number {
   return lastParsed.ms;
 }
 
-function machineOf(node: Node, network: string, losses: readonly Loss[] | undefined): Machine {
-  const { id, name, ipv4, ipv6, endpoints, hostname, os, tags, agentVersion, online, lastSeenAt, createdAt } = node;
-  const condition = nodeCondition(node, losses);
-  const { state, owner = "" } = node;
+function factsOf(node: Node, network: string): Facts {
+  const { id, name, ipv4, ipv6, endpoints, hostname, os, tags, state, owner = "" } = node;
   const written = `${hostname} ${nodeTextsLine(node)}`.toLowerCase();
-  const text = `${name} ${ipv4} ${written}`;
-  const since = state === "offline" ? (lastSeenAt ?? createdAt) : undefined;
+  const since = state === "offline" ? (node.lastSeenAt ?? node.createdAt) : undefined;
   // An object spread here would dominate the run time.
   return {
+    text: `${name} ${ipv4} ${written}`,
     id,
-    name,
-    node,
+    addresses: `${ipv6} ${endpoints.join(" ")}`,
+    tags,
     network,
     owner,
-    condition,
-    losses,
-    address: ipv4 || ipv6,
-    system: systemOf(node),
-    version: versionShort(agentVersion),
-    seenAt: online ? undefined : lastSeenAt,
-    facts: {
-      text,
-      id,
-      addresses: `${ipv6} ${endpoints.join(" ")}`,
-      tags,
-      network,
-      owner,
-      state,
-      // The versions of apps are not comparable with those of the agent.
-      version: node.app ? "" : agentVersion,
-      ways: nodePaths(node),
-      sshServer: node.ssh?.server,
-      locked: node.locked,
-      system: os.toLowerCase(),
-      trouble: node.attention !== "",
-      offSinceMs: since ? timeMs(since) : undefined,
-    },
+    state,
+    // The versions of apps are not comparable with those of the agent.
+    version: node.app ? "" : node.agentVersion,
+    ways: nodePaths(node),
+    sshServer: node.ssh?.server,
+    locked: node.locked,
+    system: os.toLowerCase(),
+    trouble: node.attention !== "",
+    offSinceMs: since ? timeMs(since) : undefined,
   };
+}
+
+/** Derives its costly fields on first use, because a long list shows only a few of its rows. */
+class JoinedMachine implements Machine {
+  readonly id: string;
+  readonly name: string;
+  readonly owner: string;
+  readonly address: string;
+  readonly version: string;
+  readonly seenAt: string | undefined;
+  readonly needsAttention: boolean;
+  #condition: Condition | undefined;
+  #facts: Facts | undefined;
+
+  constructor(
+    readonly node: Node,
+    readonly network: string,
+    readonly losses: readonly Loss[] | undefined,
+  ) {
+    this.id = node.id;
+    this.name = node.name;
+    this.owner = node.owner ?? "";
+    this.address = node.ipv4 || node.ipv6;
+    this.version = versionShort(node.agentVersion);
+    this.seenAt = node.online ? undefined : node.lastSeenAt;
+    this.needsAttention = node.attention !== "";
+  }
+
+  get system(): NodeSystem {
+    return systemOf(this.node);
+  }
+
+  get condition(): Condition {
+    this.#condition ??= nodeCondition(this.node, this.losses);
+    return this.#condition;
+  }
+
+  get facts(): Facts {
+    this.#facts ??= factsOf(this.node, this.network);
+    return this.#facts;
+  }
 }
 
 function refusedOf(refusal: Refusal, network: string): Machine {
@@ -110,6 +136,7 @@ function refusedOf(refusal: Refusal, network: string): Machine {
     ...{ system: systemNamed(os), version: versionShort(agentVersion), seenAt: time },
     condition: { tone: "warn", text: "Refused", remedies: [detail] },
     losses: undefined,
+    needsAttention: true,
     facts: {
       ...{ network, owner: "", tags: [], ways: [], state: "refused", version: agentVersion, trouble: true },
       text: `${name} ${source} ${detail}`.toLowerCase(),
@@ -145,9 +172,9 @@ export function machinesOf(sources: Sources, nowMs: number, before: readonly Mac
     const losses = lossesBy.get(node.id);
     const known = old(node.id);
     const isSame = known?.node === node && known.network === network && known.losses === losses;
-    return isSame ? known : machineOf(node, network, losses);
+    return isSame ? known : new JoinedMachine(node, network, losses);
   });
-  return [...refused, ...joined];
+  return refused.concat(joined);
 }
 
 export const SORT_KEYS = ["name", "state", "owner", "network", "address", "version", "seen"] as const;
@@ -200,10 +227,14 @@ export function machinesSort(
   return inLastOrder(machines, last).sort((a, b) => sign * compare(a, b) || naturalCompare(a.name, b.name));
 }
 
+/** An empty filter reads no facts, so the first rows do not wait for them. */
+export const machinesFilter = (machines: readonly Machine[], filter: Filter, nowMs: number): readonly Machine[] =>
+  filter.terms.length === 0 ? machines : machines.filter(({ facts }) => filterHolds(filter, facts, nowMs));
+
 /** Separates the machines that need attention, and sorts them by severity. */
 export function machinesSplit(machines: readonly Machine[]): { needs: Machine[]; others: Machine[] } {
   const [needs, others]: [Machine[], Machine[]] = [[], []];
-  for (const machine of machines) (machine.facts.trouble ? needs : others).push(machine);
+  for (const machine of machines) (machine.needsAttention ? needs : others).push(machine);
   return { needs: needs.sort((a, b) => toneCompare(a.condition.tone, b.condition.tone)), others };
 }
 
@@ -225,6 +256,10 @@ export function machinesCount(machines: readonly Machine[]): number {
   for (const { node } of machines) if (node) total += 1;
   return total;
 }
+
+/** As `machinesCount`, for a split list. A refused machine always needs attention. */
+export const rowsCount = ({ needs, others }: Record<"needs" | "others", readonly Machine[]>): number =>
+  machinesCount(needs) + others.length;
 
 /** Counts the enabled machines and apps, and those of them that pass traffic. */
 export function machinesWorking(machines: readonly Machine[]): { connected: number; working: number } {

@@ -15,17 +15,15 @@ import type { Machine } from "./model";
 export type ColumnName = "name" | "state" | "owner" | "network" | "address" | "system" | "seen";
 
 /** Columns that are hidden if no machine has a value, or all have the same network. */
-const VALUES: Readonly<Partial<Record<ColumnName, (machine: Machine, first: Machine) => unknown>>> = {
-  owner: ({ owner }) => owner,
-  network: ({ network }, first) => network !== first.network,
-  seen: ({ seenAt, node }) => seenAt ?? node?.online,
+const IS_SHOWN: Readonly<Partial<Record<ColumnName, (machines: readonly Machine[]) => boolean>>> = {
+  owner: (machines) => machines.some(({ owner }) => owner),
+  network: (machines) => machines.some(({ network }) => network !== machines[0]?.network),
+  seen: (machines) => machines.some(({ seenAt, node }) => seenAt ?? node?.online),
 };
 
 /** Returns the columns to hide. */
 export const columnsEmpty = (machines: readonly Machine[]): ColumnName[] =>
-  (Object.keys(VALUES) as ColumnName[]).filter(
-    (name) => !machines.some((machine) => VALUES[name]?.(machine, machines[0] ?? machine)),
-  );
+  (Object.keys(IS_SHOWN) as ColumnName[]).filter((name) => !IS_SHOWN[name]?.(machines));
 
 /** Maximum number of tags in a row. */
 const TAGS_SHOWN = 3;

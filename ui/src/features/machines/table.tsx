@@ -6,7 +6,7 @@ import { count } from "../../lib/format";
 import { useMinute, useShortcut, useSize, useVisibleRange } from "../../lib/hooks";
 import { NodeDeleteDialog } from "../node/delete";
 import { type Group, groupsOf, type Heights, NARROW, rowBounds, rowsWithin, WIDE } from "./layout";
-import { type Machine, machinesCount, type Sort, type SortKey, sortParse } from "./model";
+import { type Machine, rowsCount, type Sort, type SortKey, sortParse } from "./model";
 import { type ColumnName, columnCount, MachineRow, type RowContext } from "./row";
 
 const NARROW_BELOW = 640;
@@ -267,7 +267,7 @@ const HEAD = "sticky top-0 z-10 border-b bg-panel px-2.5 text-left font-normal";
 
 function Head(props: TableProps & { columns: readonly ColumnName[] }) {
   const { needs, others, onSort, selected, onSelect, columns } = props;
-  const total = useMemo(() => machinesCount(needs) + machinesCount(others), [needs, others]);
+  const total = useMemo(() => rowsCount({ needs, others }), [needs, others]);
   const ids = () => [...needs, ...others].filter(({ node }) => node).map(({ id }) => id);
   const isAll = total > 0 && selected !== undefined && selected.size >= total && ids().every((id) => selected.has(id));
   const sort = sortParse(props.sort);

@@ -8,8 +8,8 @@ import { StateMark, type Tone } from "../../kit/state";
 import { count } from "../../lib/format";
 import { useVersionNewest } from "./api";
 import { PENDING_FILTER } from "./approvals";
-import { filterHolds, filterParse } from "./filter";
-import { type Machine, machinesCount } from "./model";
+import { filterParse } from "./filter";
+import { type Machine, machinesCount, machinesFilter } from "./model";
 import { type Shown, shownHref, shownOf, useViews, VIEW_NAME_MAX, type View, viewDelete, viewSave } from "./views";
 
 interface TabsProps {
@@ -56,8 +56,7 @@ export const ViewTabs = memo(function ViewTabs({ tenant, shown, nowMs, ...props 
   const counts = useMemo(
     () =>
       filters.split("\n").map((text) => {
-        const filter = filterParse(text);
-        const found = machines.filter(({ facts }) => filterHolds(filter, facts, nowMs));
+        const found = machinesFilter(machines, filterParse(text), nowMs);
         return text === "" ? machinesCount(found) : found.length;
       }),
     [filters, machines, nowMs],

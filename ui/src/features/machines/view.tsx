@@ -20,15 +20,17 @@ import { mayManageNetworks, maySupportNodes } from "../user/model";
 import { type ServerFilter, useMachines, useVersionNewest } from "./api";
 import { ApprovalBanner } from "./approvals";
 import { BulkBar } from "./bulk";
-import { type Filter, filterHolds, filterParse } from "./filter";
+import { type Filter, filterParse } from "./filter";
 import { FirstMachine } from "./first";
 import {
   kindsText,
   type Machine,
   machinesCount,
+  machinesFilter,
   machinesSort,
   machinesSplit,
   machinesWorking,
+  rowsCount,
   type Sort,
   sortParse,
   sortText,
@@ -79,10 +81,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
   const nowMs = useMinute();
   const { machines } = found;
   const sorted = cachedSorted({ machines, sort: shown.sort });
-  const rows = useMemo(
-    () => machinesSplit(sorted.filter(({ facts }) => filterHolds(filter, facts, nowMs))),
-    [sorted, filter, nowMs],
-  );
+  const rows = useMemo(() => machinesSplit(machinesFilter(sorted, filter, nowMs)), [sorted, filter, nowMs]);
   const [selected, setSelected] = useState<ReadonlySet<string>>(new Set());
   const newest = useVersionNewest(all.machines ?? NONE);
   const empty = useMemo(() => columnsEmpty(all.machines ?? []), [all.machines]);
@@ -116,11 +115,7 @@ export function MachinesView({ user, tenant, route }: MachinesProps) {
           )}
           {maySupportNodes(user) && <ApprovalBanner tenant={tenant} machines={all.machines} />}
           <ViewTabs {...{ tenant, nowMs }} shown={address} machines={all.machines} />
-          <FilterField
-            {...{ shown, filter, total }}
-            found={machinesCount(rows.needs) + machinesCount(rows.others)}
-            onType={setTyped}
-          />
+          <FilterField {...{ shown, filter, total }} found={rowsCount(rows)} onType={setTyped} />
           {isPartial && (
             <p className="gutter pb-2 text-xs text-warn">
               The list shows at most {count(NODES_MAX)} machines at a time. Text and network filters search all

@@ -78,7 +78,7 @@ function Actions({ tenant, cvlan }: ViewProps) {
 function Facts({ user, tenant, cvlan }: ViewProps) {
   const machines = useMachines(tenant).machines?.filter(({ network }) => network === cvlan.name) ?? [];
   // Refused machines are listed with the tokens instead.
-  const needs = machines.filter(({ node, facts }) => node && facts.trouble).length;
+  const needs = machines.filter(({ node, needsAttention }) => node && needsAttention).length;
   const facts: (readonly [string, ReactNode])[] = [
     [
       "Machines",

@@ -49,3 +49,11 @@ it.each([
   const after = nodesOfColumns("t1", wire, before);
   expect(after.filter((node) => before.includes(node)).map(({ id }) => id)).toEqual(same.split(" "));
 });
+
+it("a node takes neither subnet nor SSH state from its neighbour", () => {
+  const ipv4Steps = [String(0xc0a800ff), "1", "-2"];
+  const sshDetails = { texts: ["a", "b"], places: [0, 0, 1] };
+  const nodes = nodesOfColumns("t1", { ...WIRE, ipv4Steps, sshServers: { texts: ["off"], places: [] }, sshDetails });
+  expect(nodes.map(({ ipv4 }) => ipv4)).toEqual(["192.168.0.255", "192.168.1.0", "192.168.0.254"]);
+  expect(nodes.map(({ ssh }) => ssh?.detail)).toEqual(["a", "a", "b"]);
+});

@@ -45,16 +45,29 @@ function sums(steps: readonly string[] = []): number[] {
   });
 }
 
-const ipv4Text = (address = 0) =>
-  `${address >>> 24}.${(address >>> 16) & 255}.${(address >>> 8) & 255}.${address & 255}`;
+/** Adjacent nodes often share the first three octets. */
+function addresses(steps: readonly string[] | undefined): Column<string> {
+  const column = sums(steps);
+  let subnet = -1;
+  let prefix = "";
+  return (index) => {
+    const address = column[index] ?? 0;
+    if (address >>> 8 !== subnet) {
+      subnet = address >>> 8;
+      prefix = `${subnet >>> 16}.${(subnet >>> 8) & 255}.${subnet & 255}.`;
+    }
+    return prefix + (address & 255);
+  };
+}
 
 const yes =
   (column = ""): Column<boolean> =>
   (index) =>
     column[index] === "1";
 
+/** A lookup hashes the id, so an empty list has no map. */
 const byNode = <T extends { nodeId: string }>(list: readonly T[] = []) =>
-  new Map(list.map((each) => [each.nodeId, each]));
+  list.length > 0 ? new Map(list.map((each) => [each.nodeId, each])) : undefined;
 
 /** The revision covers all fields that users edit. */
 const isSame = (old: Node, now: Node) =>
@@ -82,16 +95,24 @@ const isSame = (old: Node, now: Node) =>
   (old.faults === now.faults || JSON.stringify(old.faults) === JSON.stringify(now.faults)) &&
   (old.health === now.health || JSON.stringify(old.health) === JSON.stringify(now.health));
 
+/** Adjacent nodes with the same state share its object. */
 function sshStates(wire: Wire<NodeColumns>): Column<Node["ssh"]> {
   const server = shared(wire.sshServers, text);
   const detail = shared(wire.sshDetails, text);
   const source = shared(wire.sshSources, text);
-  return (index) => wire.sshServers && { server: server(index), detail: detail(index), source: source(index) };
+  if (!wire.sshServers) return () => undefined;
+  let last: Node["ssh"];
+  return (index) => {
+    if (last?.server !== server(index) || last.detail !== detail(index) || last.source !== source(index))
+      last = { server: server(index), detail: detail(index), source: source(index) };
+    return last;
+  };
 }
 
 function columnReaders(wire: Wire<NodeColumns>) {
   return {
     cvlanId: shared(wire.cvlanIds, text),
+    ipv4: addresses(wire.ipv4Steps),
     tags: shared(wire.tags, words),
     endpoints: shared(wire.endpoints, words),
     ownerId: shared(wire.ownerIds, text),
@@ -126,7 +147,7 @@ function columnReaders(wire: Wire<NodeColumns>) {
 /** `before` is the cached list. The response has no public keys. */
 export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before: readonly Node[] = []): Node[] {
   const { ids = [], names = [], ipv6 = [] } = wire;
-  const [ipv4, revisions] = [sums(wire.ipv4Steps), sums(wire.revisionSteps)];
+  const revisions = sums(wire.revisionSteps);
   const of = columnReaders(wire);
   const [faults, health] = [byNode(wire.faults), byNode(wire.health)];
   const exits = new Map((wire.exitIds?.texts ?? []).map((id) => [id, names[ids.indexOf(id)] ?? ""]));
@@ -140,7 +161,7 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       cvlanId: of.cvlanId(index),
       name: names[index] ?? "",
       wgPublicKey: "",
-      ipv4: ipv4Text(ipv4[index]),
+      ipv4: of.ipv4(index),
       ipv6: ipv6[index] ?? "",
       endpoints: of.endpoints(index),
       tags: of.tags(index),
@@ -161,14 +182,14 @@ export function nodesOfColumns(tenantId: string, wire: Wire<NodeColumns>, before
       lastSeenAt: of.lastSeenAt(index),
       tokenId: of.tokenId(index),
       description: of.description(index),
-      health: health.get(id)?.health,
+      health: health?.get(id)?.health,
       throughGateway: of.throughGateway(index),
       gateway: of.gateway(index),
       ephemeral: of.ephemeral(index) || undefined,
       app: of.app(index) || undefined,
       locked: of.locked(index) || undefined,
       loggedOut: of.loggedOut(index) || undefined,
-      faults: faults.get(id)?.faults ?? NODE.faults,
+      faults: faults?.get(id)?.faults ?? NODE.faults,
       exitId,
       exit: exits.get(exitId) ?? "",
       upgradeTo: of.upgradeTo(index),
