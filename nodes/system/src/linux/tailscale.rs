@@ -6,7 +6,7 @@ use super::nft::{self, FilterError};
 use crate::interfaces::{InterfaceKind, Interfaces};
 use crate::routing::RouteTarget;
 use crate::tailscale::{IPV4_RANGE, Tailnet, is_in_ranges};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
@@ -41,8 +41,8 @@ pub fn read_tailnet(interfaces: &Interfaces) -> io::Result<Tailnet> {
 #[derive(Debug, Default)]
 pub struct InputChain {
     listing: String,
-    /// Another chain leads here. With `--netfilter-mode=nodivert`, that is the administrator's choice.
-    is_referenced: bool,
+    /// The listing of its whole table, without handles.
+    table: String,
 }
 
 impl InputChain {
@@ -59,18 +59,36 @@ impl InputChain {
             listed => listed?,
         };
         let table = nft::run(&["-s", "-t", "list", "table", "ip", Self::TABLE], "").await?;
-        let is_referenced =
-            ["jump", "goto"].iter().any(|verb| table.contains(&format!("{verb} {}", Self::NAME)));
-        Ok(Self { listing, is_referenced })
+        Ok(Self { listing, table })
     }
 
     /// The handle of Tailscale's anti-spoofing rule, if it is in force.
     pub fn drop_rule(&self) -> Option<u64> {
-        let source = format!("ip saddr {IPV4_RANGE} ");
-        let found = self.rules().find(|(rule, _)| {
-            rule.contains("iifname != ") && rule.contains(&source) && rule.ends_with(" drop")
-        });
-        found.filter(|_| self.is_referenced).map(|(_, handle)| handle)
+        // With `--netfilter-mode=nodivert`, the administrator decides whether another chain leads here.
+        let is_referenced = ["jump", "goto"]
+            .iter()
+            .any(|verb| self.table.contains(&format!("{verb} {}", Self::NAME)));
+        let found = self.rules().find(|(rule, _)| is_anti_spoofing(rule));
+        found.filter(|_| is_referenced).map(|(_, handle)| handle)
+    }
+
+    /// Returns true if a rule names this interface, and accepts packets before they reach Tailscale's anti-spoofing rule.
+    pub fn is_bypassed_for(&self, ifname: &str) -> bool {
+        let interface = format!("iifname \"{ifname}\" ");
+        let chains = self.table.split("\tchain ").filter_map(|it| it.split_once(" {"));
+        let mut unvisited = BTreeMap::from_iter(chains);
+        let mut stack = vec!["jump INPUT"];
+        let mut is_accepted = false;
+        while let Some(rule) = stack.pop() {
+            if is_anti_spoofing(rule) {
+                return is_accepted;
+            }
+            is_accepted |= rule.contains(&interface) && rule.split(' ').any(|it| it == "accept");
+            if let Some(chain) = jump_target(rule).and_then(|name| unvisited.remove(name)) {
+                stack.extend(chain.lines().rev());
+            }
+        }
+        false
     }
 
     /// The handles of the rules with this comment.
@@ -96,6 +114,16 @@ impl InputChain {
     }
 }
 
+fn is_anti_spoofing(rule: &str) -> bool {
+    rule.contains("iifname != ")
+        && rule.contains(&format!("ip saddr {IPV4_RANGE} "))
+        && rule.ends_with(" drop")
+}
+
+fn jump_target(rule: &str) -> Option<&str> {
+    rule.split_whitespace().skip_while(|word| !matches!(*word, "jump" | "goto")).nth(1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,11 +145,37 @@ mod tests {
                 iifname "cvlan0" counter return # handle 24
                 iifname != "{device}" ip saddr 100.64.0.0/10 counter {verdict} # handle 17"#
             );
-            let chain = InputChain { listing, is_referenced: true };
+            let chain = InputChain { listing, table: "counter jump ts-input".to_owned() };
             assert_eq!(chain.drop_rule(), expected);
             assert_eq!(chain.rules_with("own-1"), [20]);
             assert_eq!(chain.restored_returns(&["iifname \"cvlan0\"".to_owned()]), [22, 23]);
-            assert_eq!(InputChain { is_referenced: false, ..chain }.drop_rule(), None);
+            assert_eq!(InputChain { table: String::new(), ..chain }.drop_rule(), None);
+        }
+    }
+
+    #[test]
+    fn only_an_earlier_accept_for_the_interface_is_a_bypass() {
+        for (input, first_rule, expected) in [
+            ("jump ts-input", "", false),
+            ("jump ts-input", r#"iifname "cvlan0" counter accept"#, true),
+            ("jump ts-input", r#"iifname "cvlan0" return comment "own-1""#, false),
+            (r#"iifname "cvlan0" tcp dport 22 accept;jump ts-input"#, "", true),
+            (r#"iifname "cvlan01" accept;jump ts-input"#, "", false),
+            ("jump ufw;jump ts-input", "", true),
+            ("jump ts-input;jump ufw", "", false),
+            ("jump ufw", "", false),
+        ] {
+            let own =
+                format!(r#"{first_rule};iifname != "tailscale0" ip saddr 100.64.0.0/10 drop"#);
+            let chains = [
+                ("ufw", r#"iifname "cvlan0" accept"#),
+                ("ts-input", own.as_str()),
+                ("INPUT", input),
+            ];
+            let chains = chains.map(|(name, rules)| format!("\tchain {name} {{;{rules}\n\t}}\n"));
+            let table = chains.concat().replace(';', "\n\t\t");
+            let chain = InputChain { listing: String::new(), table };
+            assert_eq!(chain.is_bypassed_for("cvlan0"), expected, "{}", chain.table);
         }
     }
 }

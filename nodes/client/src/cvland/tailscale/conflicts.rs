@@ -14,7 +14,7 @@ const MOVE_RANGE: &str = "move the CVLAN with `cvlanctl cvlan update NAME --ipv4
 /// What Tailscale's firewall does with the tunnel's packets.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Firewall {
-    /// It has no anti-spoofing rule.
+    /// It has no anti-spoofing rule, or the administrator has exempted the tunnel's device.
     Open,
     Exempted,
     /// It drops them. The text has the cause and the remedy.

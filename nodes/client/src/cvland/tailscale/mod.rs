@@ -3,6 +3,9 @@
 //!
 //! This task exempts the tunnel's device, and reports the conflicts that remain. The tunnel's address plan keeps the
 //! tailnet's addresses out of the tunnel.
+//!
+//! If the administrator has exempted the device already, this task adds no rules. Its checks would drop packets that the
+//! administrator accepts, and its exemption would open ports that the administrator has left closed.
 
 mod conflicts;
 mod rules;
@@ -115,6 +118,7 @@ impl Coexistence {
         let cause = match InputChain::read().await {
             Ok(chain) => match self.apply(&chain, networks).await {
                 Ok(()) if self.applied.is_some() => return Firewall::Exempted,
+                Ok(()) if chain.is_bypassed_for(&self.ifname) => return Firewall::Open,
                 Err(error) if chain.drop_rule().is_some() => {
                     return Firewall::Closed(error.to_string());
                 }
@@ -129,15 +133,17 @@ impl Coexistence {
         let name = self.table.name();
         let mut old_rules = chain.rules_with(name);
         let listing = self.table.rules().await.ok();
-        let Some(drop_rule) = chain.drop_rule().filter(|_| !networks.addresses.is_empty()) else {
+        let desired = Exemption::new(&self.ifname, networks);
+        let is_needed = !networks.addresses.is_empty() && !chain.is_bypassed_for(&self.ifname);
+        let Some(drop_rule) = chain.drop_rule().filter(|_| is_needed) else {
             if listing.is_some() || !old_rules.is_empty() {
+                old_rules.extend(chain.restored_returns(&desired.matches));
                 self.table.apply(&removal_script(name, &old_rules)).await?;
             }
             self.applied = None;
             return Ok(());
         };
 
-        let desired = Exemption::new(&self.ifname, networks);
         let is_intact =
             old_rules.len() == desired.matches.len() && listing.as_ref() == Some(&self.listing);
         if !is_intact || self.applied.as_ref() != Some(&desired) {

@@ -1,0 +1,23 @@
+# shellcheck shell=bash
+# A server's own rule accepts the tunnel before Tailscale's. It keeps deciding, also for a peer with an address of the tailnet.
+# From: 0.4.0
+# Entry: 0.5.0 Machines that also run Tailscale
+create_network --apps
+start_machine laptop
+start_machine web
+web=$(address_of web)
+on web nft 'add table ip filter; add chain ip filter ts-input; add chain ip filter INPUT { type filter hook input priority 0; }
+  add rule ip filter INPUT iifname "cvlan0" ip protocol icmp accept
+  add rule ip filter INPUT jump ts-input; add rule ip filter ts-input iifname != "tailscale0" ip saddr 100.64.0.0/10 drop'
+on web ip tuntap add tailscale0 mode tun
+on web ip address add 100.101.0.2/32 dev tailscale0
+on web ip link set tailscale0 up
+on web ip route add "$(address_of laptop)" dev tailscale0 table 52
+rules=$(on web nft list table ip filter)
+eventually reaches laptop "$web"
+
+upgrade
+start_machine web
+eventually prints 'Tailscale node' cvlanctl node get web
+eventually reaches laptop "$web"
+[ "$(on web nft list table ip filter)" = "$rules" ]
