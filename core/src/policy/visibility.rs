@@ -14,6 +14,7 @@ mod peer_set;
 mod update;
 
 pub(crate) use cache::{Inputs, Key, VisibilityCache};
+pub(crate) use difference::PeerChanges;
 pub(crate) use peer_set::{MachineList, PeerSet};
 
 use crate::id::{GroupId, NodeId, UserId};

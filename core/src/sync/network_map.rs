@@ -17,7 +17,9 @@ use crate::policy::own_name::renamed_scopes;
 use crate::policy::rule::Policy;
 use crate::policy::same_user::compared_owners;
 use crate::policy::tenant::scopes_affected_by_rules;
-use crate::policy::visibility::{Inputs, PeerSet, PeerVisibility, Viewer, VisibilityCache};
+use crate::policy::visibility::{
+    Inputs, PeerChanges, PeerSet, PeerVisibility, Viewer, VisibilityCache,
+};
 use crate::route;
 use crate::ssh_state::SshSource;
 use crate::state::change_index::{ChangedResource, Row};
@@ -285,10 +287,13 @@ impl NodeView {
 
     /// Returns the node if it is visible to the machine.
     pub fn peer_node(&self, id: NodeId) -> Option<&Arc<Node>> {
-        let node = self.tenant.nodes.get(&id)?;
+        self.tenant.nodes.get(&id).filter(|node| self.may_peer_with(node) && self.sees(node))
+    }
+
+    /// Returns true if only the rules can hide the node.
+    fn may_peer_with(&self, node: &Node) -> bool {
         let is_active_in_cvlan = node.cvlan == self.node.cvlan && node.status == Status::Active;
-        (id != self.node.id && is_active_in_cvlan && !self.is_cut_off() && self.sees(node))
-            .then_some(node)
+        node.id != self.node.id && is_active_in_cvlan && !self.is_cut_off()
     }
 
     /// The gateway forwards the packets of devices, so it and all machines see each other.
@@ -381,8 +386,8 @@ impl NodeView {
         self.visibility.get().filter(|_| self.rules().is_some()).cloned()
     }
 
-    /// The machines that have become visible (true) or hidden since `before`.
-    pub(super) fn visibility_changes(&self, before: &PeerVisibility) -> Vec<(NodeId, bool)> {
+    /// The machines that have become visible or hidden since `before`.
+    pub(super) fn visibility_changes(&self, before: &PeerVisibility) -> PeerChanges {
         // A gateway always sees every node.
         let visibility = self.visibility().filter(|_| !self.is_gateway());
         visibility.map(|it| it.difference(before, self.node.id)).unwrap_or_default()
@@ -391,19 +396,19 @@ impl NodeView {
     /// Adds the result of [`Self::visibility_changes`]. `changes` already has the peers that changed after `from`.
     pub(super) fn add_visibility_changes(
         &self,
-        difference: Vec<(NodeId, bool)>,
+        difference: PeerChanges,
         from: Seq,
         changes: &mut Changes,
     ) {
-        for (id, sees) in difference {
-            if self.tenant.nodes.get(&id).is_some_and(|node| node.peer_revision > from) {
+        for (id, sees) in difference.iter() {
+            let node = self.tenant.nodes.get(&id);
+            if node.is_some_and(|node| node.peer_revision > from) {
                 continue;
             }
-            match self.peer_node(id) {
+            match node.filter(|node| self.may_peer_with(node)) {
                 Some(node) if sees => changes.upserts.push(node.clone()),
-                // It is the gateway.
-                Some(_) => {}
-                None => changes.removed.push(id),
+                Some(node) if node.reached == Reached::AsGateway => {}
+                Some(_) | None => changes.removed.push(id),
             }
         }
     }

@@ -94,6 +94,8 @@ pub(super) struct Block {
     peers: Vec<EncodedPeer>,
     /// The ids of `peers`.
     machines: MachineList,
+    /// Positions in `peers`. Every machine sees a gateway.
+    gateways: Vec<usize>,
     /// The peers, encoded as in a map.
     bytes: Vec<u8>,
     /// False for the last block of a CVLAN, which later rows extend.
@@ -108,8 +110,6 @@ struct EncodedPeer {
     id: NodeId,
     /// Its position in [`Block::bytes`].
     range: Range<usize>,
-    /// Every machine sees a gateway.
-    is_gateway: bool,
 }
 
 /// What encoded peers depend on beside their rows: the log, and the revisions of the CVLAN and of the rules.
@@ -180,11 +180,10 @@ impl Block {
                 let map = v1::Map { peers, ..v1::Map::default() };
                 block.bytes.extend(map.encode_to_vec());
                 block.machines.push(node.id);
-                block.peers.push(EncodedPeer {
-                    id: node.id,
-                    range: start..block.bytes.len(),
-                    is_gateway: node.reached == Reached::AsGateway,
-                });
+                if node.reached == Reached::AsGateway {
+                    block.gateways.push(block.peers.len());
+                }
+                block.peers.push(EncodedPeer { id: node.id, range: start..block.bytes.len() });
             }
             block.rows.push(row);
             let is_last =
@@ -204,9 +203,11 @@ impl Block {
         peers: Option<&PeerSet>,
     ) -> Vec<Range<usize>> {
         if let Some(peers) = peers {
-            let mut ranges = Vec::<Range<usize>>::with_capacity(self.peers.len());
-            for (peer, is_visible) in self.peers.iter().zip(peers.contains_each(&self.machines)) {
-                if peer.id == view.node.id || !is_visible && !peer.is_gateway {
+            let mut visible = peers.positions_in(&self.machines);
+            self.gateways.iter().for_each(|at| visible.insert(*at));
+            let mut ranges = Vec::<Range<usize>>::with_capacity(visible.count());
+            for peer in visible.iter().filter_map(|at| self.peers.get(at)) {
+                if peer.id == view.node.id {
                     continue;
                 }
                 match ranges.last_mut() {

@@ -7,9 +7,9 @@
 use super::capabilities::Capabilities;
 use super::network_map::{Changes, NodeView};
 use super::shared_peers::SharedPeers;
-use crate::id::{Checkpoint, Epoch, NodeId, Seq, UserId};
+use crate::id::{Checkpoint, Epoch, Seq, UserId};
 use crate::node::Node;
-use crate::policy::visibility::{Key, PeerVisibility, Viewer};
+use crate::policy::visibility::{Key, PeerChanges, PeerVisibility, Viewer};
 use cvlan_base::sync::agent_feature::{LEARNS, LEARNS_VOUCH};
 use cvlan_proto::v1;
 use std::mem::{replace, take};
@@ -126,7 +126,7 @@ impl MapTracker {
 
         let peers_follow_routes = is_rerouted
             && rules.is_some_and(|rules| !self.capabilities.policy || rules.matches_addresses());
-        let mut difference = Vec::new();
+        let mut difference = PeerChanges::default();
         if peers_follow_routes || current.rules_revision() > sent.seq {
             if previous.is_none() {
                 self.past = shared.past_visibility(current, sent, self.viewer());
@@ -189,7 +189,7 @@ impl MapTracker {
         current: &NodeView,
         from: Seq,
         previous: Option<&PeerVisibility>,
-        difference: Vec<(NodeId, bool)>,
+        difference: PeerChanges,
         is_rerouted: bool,
     ) -> MapUpdate {
         let mut changes = current.node_changes(from, self.capabilities.gateways);
@@ -255,7 +255,7 @@ impl MapTracker {
 }
 
 /// Returns true if at least half of many peers are new. A full map is then cheaper, because streams share its encoding.
-fn is_mostly_new(current: &NodeView, difference: &[(NodeId, bool)]) -> bool {
-    let gained = difference.iter().filter(|(_, is_visible)| *is_visible).count();
+fn is_mostly_new(current: &NodeView, difference: &PeerChanges) -> bool {
+    let gained = difference.gained_count();
     gained >= LARGE_DELTA_PEERS && current.peer_set().is_some_and(|all| 2 * gained >= all.count())
 }

@@ -16,6 +16,22 @@ impl Bits {
         }
     }
 
+    pub fn set(&mut self, at: usize, is_member: bool) {
+        if let Some(word) = self.0.get_mut(at / 64) {
+            *word = (*word & !(1 << (at % 64))) | (u64::from(is_member) << (at % 64));
+        }
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// The positions in `indexes` whose index is in this set. No branch depends on a bit, so none is mispredicted.
+    pub fn gather(&self, indexes: &[usize]) -> Self {
+        let shift_in = |word: u64, at: &usize| (word << 1) | u64::from(self.contains(*at));
+        Self(indexes.chunks(64).map(|chunk| chunk.iter().rfold(0, shift_in)).collect())
+    }
+
     pub fn contains(&self, at: usize) -> bool {
         self.0.get(at / 64).is_some_and(|word| (word >> (at % 64)) & 1 == 1)
     }
@@ -30,6 +46,10 @@ impl Bits {
 
     pub fn and(&self, other: &Self) -> Self {
         Self(self.0.iter().zip(&other.0).map(|(one, other)| one & other).collect())
+    }
+
+    pub fn xor(&self, other: &Self) -> Self {
+        Self(self.0.iter().zip(&other.0).map(|(one, other)| one ^ other).collect())
     }
 
     /// Returns true if the three sets intersect.

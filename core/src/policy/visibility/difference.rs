@@ -6,18 +6,52 @@
 
 use super::Member;
 use super::PeerVisibility;
+use super::peer_set::Candidates;
 use crate::id::{NodeId, UserId};
 use crate::policy::classes::Bits;
 use foldhash::HashMap;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 /// Beyond this number of affected parts, one pass over the rule index is faster than evaluating each pair.
 const PAIRWISE_PARTS_MAX: usize = if cfg!(test) { 3 } else { 64 };
 
-/// Machines with their later and their earlier index in `members`.
-type Parts = Vec<((usize, usize), Vec<NodeId>)>;
+/// A part has the machines with the same member in each visibility. All lists are indexed by part.
+#[derive(Debug, Default)]
+struct Parts {
+    later_members: Vec<usize>,
+    earlier_members: Vec<usize>,
+    /// Positions in [`Partition::machines`].
+    machines: Vec<Vec<usize>>,
+}
+
+/// The peers that a machine gains and loses. It counts them without listing them, because a full map needs no list.
+#[derive(Default)]
+pub(crate) struct PeerChanges {
+    partition: Option<Arc<Partition>>,
+    /// Positions in [`Partition::machines`].
+    changed: Bits,
+    gained: Bits,
+}
+
+impl PeerChanges {
+    pub(crate) fn gained_count(&self) -> usize {
+        self.gained.count()
+    }
+
+    /// Sorted by id; true for a gained peer.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, bool)> {
+        self.changed.iter().filter_map(move |at| {
+            Some((*self.partition.as_ref()?.machines.get(at)?, self.gained.contains(at)))
+        })
+    }
+
+    fn set(&mut self, position: usize, was_visible: bool, is_visible: bool) {
+        self.changed.set(position, was_visible != is_visible);
+        self.gained.set(position, is_visible && !was_visible);
+    }
+}
 
 /// How a change bears on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,10 +150,47 @@ impl RuleChanges {
 #[derive(Debug, Default)]
 struct Partition {
     rules: RuleChanges,
+    /// Sorted.
+    machines: Vec<NodeId>,
     parts: BTreeMap<Exposure, Parts>,
-    /// By their owner in either.
-    by_owner: HashMap<UserId, Vec<NodeId>>,
+    /// With their positions, by their owner in either.
+    by_owner: HashMap<UserId, Vec<(usize, NodeId)>>,
     has_same_addresses: bool,
+}
+
+impl Partition {
+    fn between(later: &PeerVisibility, earlier: &PeerVisibility) -> Self {
+        let mut partition = Self {
+            rules: RuleChanges::between([later, earlier]),
+            has_same_addresses: later.compiled.has_same_addresses(&earlier.compiled),
+            ..Self::default()
+        };
+        let mut common = Vec::from_iter(
+            later
+                .nodes
+                .iter()
+                .filter_map(|(id, now)| Some((*id, (now.index, earlier.nodes.get(id)?.index)))),
+        );
+        common.sort_unstable();
+
+        let mut by_members = BTreeMap::<(usize, usize), Vec<usize>>::new();
+        for (position, (id, members)) in common.into_iter().enumerate() {
+            partition.machines.push(id);
+            by_members.entry(members).or_default().push(position);
+            for owner in owners([later, earlier], id) {
+                partition.by_owner.entry(owner).or_default().push((position, id));
+            }
+        }
+        for ((now, before), machines) in by_members {
+            let exposure =
+                partition.rules.exposure([later.members.get(now), earlier.members.get(before)]);
+            let parts = partition.parts.entry(exposure).or_default();
+            parts.later_members.push(now);
+            parts.earlier_members.push(before);
+            parts.machines.push(machines);
+        }
+        partition
+    }
 }
 
 /// The partition for the visibility that this one was last compared with.
@@ -127,24 +198,9 @@ struct Partition {
 pub(super) struct PartitionCache(Mutex<(Weak<PeerVisibility>, Arc<Partition>)>);
 
 impl PeerVisibility {
-    /// The machines that are visible to `node` in only one of the two, by id; true if that is
-    /// `self`. Skips machines that exist in only one.
-    pub(crate) fn difference(
-        self: &Arc<Self>,
-        previous: &Self,
-        node: NodeId,
-    ) -> Vec<(NodeId, bool)> {
+    /// The machines that are visible to `node` in only one of the two. Skips machines that exist in only one.
+    pub(crate) fn difference(self: &Arc<Self>, previous: &Self, node: NodeId) -> PeerChanges {
         let partition = previous.partition(self);
-        let same_owner: BTreeSet<NodeId> = owners([self, previous], node)
-            .filter_map(|owner| partition.by_owner.get(&owner))
-            .flatten()
-            .copied()
-            .collect();
-        let mut differs: Vec<(NodeId, bool)> = same_owner
-            .iter()
-            .map(|id| (*id, self.sees(node, *id)))
-            .filter(|(id, is_visible)| *is_visible != previous.sees(node, *id))
-            .collect();
         let own = [self.member(node), previous.member(node)];
         let exposure = if self.viewer == previous.viewer {
             partition.rules.exposure(own)
@@ -154,19 +210,34 @@ impl PeerVisibility {
         let affected =
             partition.parts.iter().filter(|(other, _)| exposure.may_change_with(**other));
         let affected = affected.map(|(_, parts)| parts);
-        let is_large = affected.clone().map(Vec::len).sum::<usize>() > PAIRWISE_PARTS_MAX;
-        let sees_now = self.member_filter(own[0], is_large);
-        let saw_before = previous.member_filter(own[1], is_large);
-        for ((now, before), nodes) in affected.flatten() {
-            let is_visible = sees_now(*now);
-            if is_visible != saw_before(*before) {
-                let others = nodes.iter().filter(|id| !same_owner.contains(id));
-                differs.extend(others.map(|id| (*id, is_visible)));
+        let part_count: usize = affected.clone().map(|parts| parts.machines.len()).sum();
+        let is_large = part_count > PAIRWISE_PARTS_MAX;
+        let later = own[0].filter(|_| is_large).map(|own| self.candidates(own));
+        let earlier = own[1].filter(|_| is_large).map(|own| previous.candidates(own));
+
+        let none = Bits::with_capacity(partition.machines.len());
+        let mut changes =
+            PeerChanges { partition: Some(partition.clone()), changed: none.clone(), gained: none };
+        for parts in affected {
+            let now = self.visible_among(own[0], later.as_ref(), &parts.later_members);
+            let before = previous.visible_among(own[1], earlier.as_ref(), &parts.earlier_members);
+            for part in now.xor(&before).iter() {
+                let is_visible = now.contains(part);
+                for position in parts.machines.get(part).into_iter().flatten() {
+                    changes.set(*position, !is_visible, is_visible);
+                }
             }
         }
-        differs.retain(|(id, _)| *id != node);
-        differs.sort_unstable();
-        differs
+
+        for owner in owners([self, previous], node) {
+            for (position, id) in partition.by_owner.get(&owner).into_iter().flatten() {
+                changes.set(*position, previous.sees(node, *id), self.sees(node, *id));
+            }
+        }
+        if let Ok(position) = partition.machines.binary_search(&node) {
+            changes.set(position, false, false);
+        }
+        changes
     }
 
     /// Does the work that all calls of [`Self::difference`] share, if the rules or routes differ.
@@ -178,14 +249,27 @@ impl PeerVisibility {
         }
     }
 
-    /// Returns a test of whether `own` sees the member at an index.
-    fn member_filter(&self, own: Option<&Arc<Member>>, uses_index: bool) -> impl Fn(usize) -> bool {
-        let candidates = own.filter(|_| uses_index).map(|own| self.candidates(own));
-        move |index| {
-            candidates.as_ref().and_then(|it| it.is_visible(index)).unwrap_or_else(|| {
-                own.zip(self.members.get(index)).is_some_and(|(own, other)| own.sees(other, self))
-            })
+    /// The positions in `members` of those that `own` sees. Without its candidates, each pair is evaluated.
+    fn visible_among(
+        &self,
+        own: Option<&Arc<Member>>,
+        candidates: Option<&Candidates>,
+        members: &[usize],
+    ) -> Bits {
+        let mut visible = match candidates {
+            Some(candidates) => candidates.visible.gather(members),
+            None => Bits::with_capacity(members.len()),
+        };
+        let evaluate = |position: usize| {
+            let other = members.get(position).and_then(|index| self.members.get(*index));
+            visible.set(position, own.zip(other).is_some_and(|(own, other)| own.sees(other, self)));
+        };
+        match candidates {
+            Some(candidates) if candidates.undecided.count() == 0 => {}
+            Some(candidates) => candidates.undecided.gather(members).iter().for_each(evaluate),
+            None => (0..members.len()).for_each(evaluate),
         }
+        visible
     }
 
     /// Returns true if no changed rule matches the machine or an address behind it. Both visibilities must have the same routes.
@@ -211,26 +295,7 @@ impl PeerVisibility {
         // The lock is held while computing, so that concurrent callers share the result.
         let mut cache = self.partition.0.lock();
         if cache.0.as_ptr() != Arc::as_ptr(later) {
-            let mut partition = Partition {
-                rules: RuleChanges::between([later, self]),
-                has_same_addresses: later.compiled.has_same_addresses(&self.compiled),
-                ..Partition::default()
-            };
-            let mut parts = HashMap::<_, Vec<NodeId>>::default();
-            for (id, now) in &later.nodes {
-                if let Some(before) = self.nodes.get(id) {
-                    parts.entry((now.index, before.index)).or_default().push(*id);
-                    for owner in owners([later, self], *id) {
-                        partition.by_owner.entry(owner).or_default().push(*id);
-                    }
-                }
-            }
-            for ((now, before), nodes) in parts {
-                let exposure =
-                    partition.rules.exposure([later.members.get(now), self.members.get(before)]);
-                partition.parts.entry(exposure).or_default().push(((now, before), nodes));
-            }
-            *cache = (Arc::downgrade(later), Arc::new(partition));
+            *cache = (Arc::downgrade(later), Arc::new(Partition::between(later, self)));
         }
         cache.1.clone()
     }
@@ -282,7 +347,8 @@ mod tests {
                         .map(|other| (other, now.sees(own, other)))
                         .filter(|(other, sees)| *sees != before.sees(own, *other))
                         .collect();
-                    assert_eq!(now.difference(&before, own), expected, "round {round}");
+                    let found = Vec::from_iter(now.difference(&before, own).iter());
+                    assert_eq!(found, expected, "round {round}");
                     changed += expected.len();
                     by_owner += expected
                         .iter()

@@ -3,8 +3,8 @@
 //! Evaluating the rules for each pair would take minutes for the maps of 10,000 distinct machines. An index from each rule to the
 //! members at its ends reduces most pairs to one bit of a union.
 
-use super::{Member, Membership, PeerVisibility, Viewer};
-use crate::id::NodeId;
+use super::{Member, PeerVisibility, Viewer};
+use crate::id::{NodeId, UserId};
 use crate::policy::access::Sides;
 use crate::policy::classes::Bits;
 use cvlan_base::policy::port::Ports;
@@ -12,37 +12,63 @@ use cvlan_proto::v1::AccessRule;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
+/// What a rule means for the visibility between its sources and its destinations.
+#[derive(Clone, Copy, Debug)]
+enum Bearing {
+    /// An allow that opens a port which no rule denies.
+    Decisive,
+    /// Any other allow.
+    Contested,
+    /// A deny that shares a port with a contested allow.
+    Contesting,
+}
+
 #[derive(Debug)]
-struct IndexedAllow {
+struct IndexedRule {
     sources: Bits,
     destinations: Bits,
-    /// It opens a port that no rule denies, so its sources and destinations see each other.
-    is_decisive: bool,
+    bearing: Bearing,
+}
+
+/// The members that share a rule with one member, by the rule's [`Bearing`].
+#[derive(Clone, Debug)]
+struct OtherEnds {
+    decisive: Bits,
+    contested: Bits,
+    contesting: Bits,
+}
+
+impl OtherEnds {
+    fn add(&mut self, rules: &[Option<IndexedRule>], matching: &Sides) {
+        let rule = |at: usize| rules.get(at)?.as_ref();
+        let outbound = matching.from.iter().filter_map(rule).map(|it| (it, &it.destinations));
+        let inbound = matching.to.iter().filter_map(rule).map(|it| (it, &it.sources));
+        for (rule, others) in outbound.chain(inbound) {
+            match rule.bearing {
+                Bearing::Decisive => self.decisive.add(others),
+                Bearing::Contested => self.contested.add(others),
+                Bearing::Contesting => self.contesting.add(others),
+            }
+        }
+    }
 }
 
 /// The members that share an allow rule with one member. It sees no others.
-#[derive(Clone, Debug)]
 pub(super) struct Candidates {
-    visible: Bits,
-    /// The denies may close every port that the shared rules open.
-    undecided: Bits,
-}
-
-impl Candidates {
-    /// Whether the member at `index` is visible; `None` if the rules have to be evaluated for that pair.
-    pub(super) fn is_visible(&self, index: usize) -> Option<bool> {
-        let is_visible = self.visible.contains(index);
-        (is_visible || !self.undecided.contains(index)).then_some(is_visible)
-    }
+    pub(super) visible: Bits,
+    /// The rules have to be evaluated for each of these pairs.
+    pub(super) undecided: Bits,
 }
 
 #[derive(Debug)]
 pub(super) struct RuleIndex {
-    /// By the rule's index; `None` for a deny.
-    allows: Vec<Option<IndexedAllow>>,
+    /// By the rule's index; `None` if it has no bearing.
+    rules: Vec<Option<IndexedRule>>,
     /// The rules that match every member. They are most of a typical member's rules.
     universal: Sides,
-    universal_candidates: Candidates,
+    universal_ends: OtherEnds,
+    /// Those of all machines.
+    memberships: Memberships,
 }
 
 /// Fails closed, as `Access` does.
@@ -55,39 +81,60 @@ fn ports_of<'r>(rules: impl IntoIterator<Item = &'r AccessRule>) -> Ports {
     ports
 }
 
+fn bearings(rules: &[AccessRule]) -> Vec<Option<Bearing>> {
+    let denied = ports_of(rules.iter().filter(|rule| rule.deny));
+    let is_contested = |rule: &&AccessRule| !rule.deny && denied.covers(&ports_of([*rule]));
+    let contested = ports_of(rules.iter().filter(is_contested));
+
+    let bearing = |rule: &AccessRule| {
+        let ports = ports_of([rule]);
+        match rule.deny {
+            true => ports.overlaps(&contested).then_some(Bearing::Contesting),
+            false if ports.is_empty() => None,
+            false if denied.covers(&ports) => Some(Bearing::Contested),
+            false => Some(Bearing::Decisive),
+        }
+    };
+    rules.iter().map(bearing).collect()
+}
+
 impl RuleIndex {
     fn of(visibility: &PeerVisibility) -> Self {
-        let rules = &visibility.compiled.exact().rules;
-        let denied = ports_of(rules.iter().filter(|rule| rule.deny));
-        let mut allows = Vec::from_iter(rules.iter().map(|rule| {
-            (!rule.deny).then(|| IndexedAllow {
-                sources: Bits::with_capacity(visibility.members.len()),
-                destinations: Bits::with_capacity(visibility.members.len()),
-                is_decisive: visibility.viewer == Viewer::Filtering
-                    && !denied.covers(&ports_of([rule])),
+        let members = &visibility.members;
+        let none = Bits::with_capacity(members.len());
+        let mut all = none.clone();
+        (0..members.len()).for_each(|index| all.insert(index));
+
+        let universal = universal_rules(members);
+        let bearings = bearings(&visibility.compiled.exact().rules).into_iter().enumerate();
+        let mut rules = Vec::from_iter(bearings.map(|(at, bearing)| {
+            let end = |rules: &Bits| if rules.contains(at) { all.clone() } else { none.clone() };
+            bearing.map(|bearing| IndexedRule {
+                sources: end(&universal.from),
+                destinations: end(&universal.to),
+                bearing,
             })
         }));
 
-        for (index, member) in visibility.members.iter().enumerate() {
-            for sides in member.endpoints() {
-                for rule in sides.from.iter() {
-                    if let Some(Some(allow)) = allows.get_mut(rule) {
-                        allow.sources.insert(index);
-                    }
+        for (index, member) in members.iter().enumerate() {
+            let specific = specific_rules(member, &universal);
+            for at in specific.from.iter() {
+                if let Some(Some(rule)) = rules.get_mut(at) {
+                    rule.sources.insert(index);
                 }
-                for rule in sides.to.iter() {
-                    if let Some(Some(allow)) = allows.get_mut(rule) {
-                        allow.destinations.insert(index);
-                    }
+            }
+            for at in specific.to.iter() {
+                if let Some(Some(rule)) = rules.get_mut(at) {
+                    rule.destinations.insert(index);
                 }
             }
         }
 
-        let none = Bits::with_capacity(visibility.members.len());
-        let mut candidates = Candidates { visible: none.clone(), undecided: none };
-        let universal = universal_rules(&visibility.members);
-        add_candidates(&allows, &universal, &mut candidates);
-        Self { allows, universal, universal_candidates: candidates }
+        let mut universal_ends =
+            OtherEnds { decisive: none.clone(), contested: none.clone(), contesting: none };
+        universal_ends.add(&rules, &universal);
+        let memberships = Memberships::of(visibility, visibility.nodes.keys());
+        Self { rules, universal, universal_ends, memberships }
     }
 }
 
@@ -96,17 +143,16 @@ fn universal_rules(members: &[Arc<Member>]) -> Sides {
     all.reduce(|a, b| Sides { from: a.from.and(&b.from), to: a.to.and(&b.to) }).unwrap_or_default()
 }
 
-/// Adds the members at the other ends of these rules.
-fn add_candidates(allows: &[Option<IndexedAllow>], rules: &Sides, candidates: &mut Candidates) {
-    let allow = |rule: usize| allows.get(rule)?.as_ref();
-    let outbound = rules.from.iter().filter_map(allow).map(|it| (it, &it.destinations));
-    let inbound = rules.to.iter().filter_map(allow).map(|it| (it, &it.sources));
-    for (allow, others) in outbound.chain(inbound) {
-        match allow.is_decisive {
-            true => candidates.visible.add(others),
-            false => candidates.undecided.add(others),
-        }
+/// The rules that match a member or an address behind it, without the universal ones.
+fn specific_rules(member: &Member, universal: &Sides) -> Sides {
+    let mut rules = member.own.clone();
+    for sides in member.carried.iter() {
+        rules.from.add(&sides.from);
+        rules.to.add(&sides.to);
     }
+    rules.from.remove(&universal.from);
+    rules.to.remove(&universal.to);
+    rules
 }
 
 impl PeerVisibility {
@@ -122,23 +168,25 @@ impl PeerVisibility {
     /// `own` must be one of the members.
     pub(super) fn candidates(&self, own: &Member) -> Candidates {
         let index = self.rule_index();
-        let mut rules = own.own.clone();
-        for sides in own.carried.iter() {
-            rules.from.add(&sides.from);
-            rules.to.add(&sides.to);
-        }
-        rules.from.remove(&index.universal.from);
-        rules.to.remove(&index.universal.to);
+        let mut ends = index.universal_ends.clone();
+        ends.add(&index.rules, &specific_rules(own, &index.universal));
 
-        let mut candidates = index.universal_candidates.clone();
-        add_candidates(&index.allows, &rules, &mut candidates);
-        candidates
+        let mut allowed = ends.contested;
+        allowed.add(&ends.decisive);
+        let undecided = match self.viewer {
+            Viewer::Filtering => {
+                ends.contesting.remove(&ends.decisive);
+                allowed.and(&ends.contesting)
+            }
+            Viewer::Unfiltered => allowed.clone(),
+        };
+        allowed.remove(&undecided);
+        Candidates { visible: allowed, undecided }
     }
 
     /// The indexes of the members that `own` sees.
     fn visible_members(&self, own: &Member) -> Bits {
-        let Candidates { mut visible, mut undecided } = self.candidates(own);
-        undecided.remove(&visible);
+        let Candidates { mut visible, undecided } = self.candidates(own);
         for other in undecided.iter() {
             if self.members.get(other).is_some_and(|other| own.sees(other, self)) {
                 visible.insert(other);
@@ -150,7 +198,7 @@ impl PeerVisibility {
     pub(crate) fn peer_set(self: &Arc<Self>, node: NodeId) -> PeerSet {
         PeerSet {
             visibility: self.clone(),
-            own: self.nodes.get(&node).copied(),
+            owned: self.nodes.get(&node).and_then(|it| it.owned),
             members: self.member(node).map(|own| self.visible_members(own)).unwrap_or_default(),
         }
     }
@@ -159,19 +207,41 @@ impl PeerVisibility {
 /// The machines that one machine sees. It may include that machine.
 pub(crate) struct PeerSet {
     visibility: Arc<PeerVisibility>,
-    own: Option<Membership>,
+    /// Its owner, and its member towards that owner's machines.
+    owned: Option<(UserId, usize)>,
     members: Bits,
 }
 
-/// `None` for a machine that the visibility lacks.
-type Memberships = Arc<[Option<Membership>]>;
+/// The members of a list of machines.
+#[derive(Debug, Default)]
+struct Memberships {
+    /// By position in the list. A machine that the visibility lacks has an index that is in no set.
+    indexes: Vec<usize>,
+    /// Sorted: an owner, the position of a machine, and its member towards that owner's machines.
+    owned: Vec<(UserId, usize, usize)>,
+}
+
+impl Memberships {
+    fn of<'n>(visibility: &PeerVisibility, nodes: impl Iterator<Item = &'n NodeId>) -> Self {
+        let mut all = Self::default();
+        for (position, node) in nodes.enumerate() {
+            let membership = visibility.nodes.get(node);
+            all.indexes.push(membership.map_or(usize::MAX, |it| it.index));
+            if let Some((owner, index)) = membership.and_then(|it| it.owned) {
+                all.owned.push((owner, position, index));
+            }
+        }
+        all.owned.sort_unstable();
+        all
+    }
+}
 
 /// A list of machines that many [`PeerSet`]s are asked about. It saves each of them a random memory access for every machine.
 #[derive(Debug, Default)]
 pub(crate) struct MachineList {
     nodes: Vec<NodeId>,
     /// Their memberships in the visibility that was last asked.
-    memberships: Mutex<(Weak<PeerVisibility>, Memberships)>,
+    memberships: Mutex<(Weak<PeerVisibility>, Arc<Memberships>)>,
 }
 
 impl MachineList {
@@ -180,31 +250,34 @@ impl MachineList {
         self.memberships.get_mut().0 = Weak::new();
     }
 
-    fn memberships(&self, visibility: &Arc<PeerVisibility>) -> Memberships {
+    fn memberships(&self, visibility: &Arc<PeerVisibility>) -> Arc<Memberships> {
         let mut cached = self.memberships.lock();
         if cached.0.as_ptr() != Arc::as_ptr(visibility) {
-            let memberships = self.nodes.iter().map(|node| visibility.nodes.get(node).copied());
-            *cached = (Arc::downgrade(visibility), memberships.collect());
+            let memberships = Memberships::of(visibility, self.nodes.iter());
+            *cached = (Arc::downgrade(visibility), Arc::new(memberships));
         }
         cached.1.clone()
     }
 }
 
 impl PeerSet {
-    /// For each machine of the list, the result of [`PeerVisibility::sees`].
-    pub(crate) fn contains_each(&self, list: &MachineList) -> Vec<bool> {
-        let memberships = list.memberships(&self.visibility);
-        memberships.iter().map(|it| it.as_ref().is_some_and(|it| self.includes(it))).collect()
+    /// The positions in the list for which [`PeerVisibility::sees`] holds.
+    pub(crate) fn positions_in(&self, list: &MachineList) -> Bits {
+        self.select(&list.memberships(&self.visibility))
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.visibility.nodes.values().filter(|other| self.includes(other)).count()
+        self.select(&self.visibility.rule_index().memberships).count()
     }
 
-    fn includes(&self, other: &Membership) -> bool {
-        match self.own.and_then(|own| own.with_common_owner(other)) {
-            Some(pair) => self.visibility.members_see(pair),
-            None => self.members.contains(other.index),
+    fn select(&self, list: &Memberships) -> Bits {
+        let mut visible = self.members.gather(&list.indexes);
+        if let Some((owner, own)) = self.owned {
+            let from_owner = list.owned.iter().skip(list.owned.partition_point(|it| it.0 < owner));
+            for (_, position, other) in from_owner.take_while(|it| it.0 == owner) {
+                visible.set(*position, self.visibility.members_see((own, *other)));
+            }
         }
+        visible
     }
 }

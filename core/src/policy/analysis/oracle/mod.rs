@@ -4,7 +4,7 @@ mod check;
 mod compare;
 mod ssh;
 
-use crate::id::{GroupId, NodeId};
+use crate::id::{GroupId, NodeId, Seq};
 use crate::policy::Failover;
 use crate::policy::analysis::check::{PolicySnapshot, check, check_change};
 use crate::policy::analysis::compare::compare_states;
@@ -19,9 +19,11 @@ use crate::policy::rule::{Effect, Policy, Rule, Test};
 use crate::policy::selector::{End, Pairs, Selector};
 use crate::policy::visibility::{MachineList, PeerVisibility, Viewer};
 use crate::rng::Rng;
-use crate::state::{Node, Status, TenantState};
+use crate::state::change_index::ChangedResource;
+use crate::state::{CvlanState, Node, Status, TenantState};
 use crate::testing::policy::{DBA, tenant_state as with_group};
 use crate::testing::{World, node, tenant, user};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -341,7 +343,12 @@ fn incremental_peer_visibility_equals_a_fresh_one_at_scale() {
             assert!(others().all(|it| updated.sees(one, it) == fresh.sees(one, it)), "seed {seed}");
             for visibility in [&old, &new, &new] {
                 let expected = Vec::from_iter((1..=5).map(|it| visibility.sees(one, node(it))));
-                assert_eq!(visibility.peer_set(one).contains_each(&list), expected, "seed {seed}");
+                let found = visibility.peer_set(one).positions_in(&list);
+                assert_eq!(
+                    Vec::from_iter((0..5).map(|at| found.contains(at))),
+                    expected,
+                    "seed {seed}"
+                );
             }
             if reruled.has_same_rules(&old, one) {
                 let tenant = scopes[0].0;
@@ -354,9 +361,51 @@ fn incremental_peer_visibility_equals_a_fresh_one_at_scale() {
             let visible = others().map(|other| (other, new.sees(one, other)));
             let expected: Vec<_> =
                 visible.filter(|(other, now)| *now != old.sees(one, *other)).collect();
-            assert_eq!(new.difference(&old, one), expected, "seed {seed}");
+            assert_eq!(Vec::from_iter(new.difference(&old, one).iter()), expected, "seed {seed}");
             changes += expected.len();
         }
     }
     assert!(changes > 50, "hardly tried: {changes}");
+}
+
+#[test]
+fn peer_sets_of_several_words_equal_a_visit_of_all_pairs() {
+    let base = base_with_group();
+    let mut changes = 0;
+    for seed in 0..8 {
+        let mut generator = Generator { rng: Rng(seed), size: 120 };
+        let viewer = if seed == 0 { Viewer::Unfiltered } else { Viewer::Filtering };
+        let [old, new] = [(); 2].map(|()| {
+            let w = generator.world(&base);
+            let tenant = tenant_state(&w);
+            let mut cvlan = CvlanState::clone(&tenant.cvlans[&tenant.nodes[&node(1)].cvlan]);
+            for n in FIRST_ADDED..FIRST_ADDED + generator.size {
+                cvlan.scope.change(None, Seq(n), ChangedResource::Node(node(n.into())));
+            }
+            let compiled = Arc::new(Compiled::of(tenant, &cvlan, &tenant.policy()));
+            let visibility = Arc::new(PeerVisibility::of((tenant, &cvlan), compiled, viewer));
+            (visibility, BTreeSet::from_iter(cvlan.scope.nodes()))
+        });
+        let (old, old_ids) = old;
+        let (new, ids) = new;
+        let mut list = MachineList::default();
+        ids.iter().for_each(|id| list.push(*id));
+
+        for one in ids.intersection(&old_ids).copied().step_by(7) {
+            let peers = new.peer_set(one);
+            let visible = ids.iter().enumerate().filter(|(_, id)| new.sees(one, **id));
+            let visible = Vec::from_iter(visible.map(|(at, _)| at));
+            assert_eq!(Vec::from_iter(peers.positions_in(&list).iter()), visible, "seed {seed}");
+            assert_eq!(peers.count(), visible.len(), "seed {seed}");
+
+            let all = ids.intersection(&old_ids).map(|id| (*id, new.sees(one, *id)));
+            let expected =
+                Vec::from_iter(all.filter(|(id, now)| *id != one && *now != old.sees(one, *id)));
+            let found = new.difference(&old, one);
+            assert_eq!(Vec::from_iter(found.iter()), expected, "seed {seed}");
+            assert_eq!(found.gained_count(), expected.iter().filter(|it| it.1).count());
+            changes += expected.len();
+        }
+    }
+    assert!(changes > 100, "hardly tried: {changes}");
 }
