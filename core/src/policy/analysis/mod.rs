@@ -5,6 +5,7 @@
 
 mod affected;
 pub mod app_limits;
+mod background;
 pub mod budget;
 pub mod check;
 mod class_set;
@@ -14,6 +15,7 @@ pub mod dns_server;
 pub mod enforcement;
 pub mod explain;
 pub mod graph;
+mod layers;
 mod matrix;
 mod memo;
 pub mod merge;

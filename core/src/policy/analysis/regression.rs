@@ -7,9 +7,9 @@
 use crate::id::NodeId;
 use crate::policy::analysis::affected::Affected;
 use crate::policy::analysis::class_set::ClassSet;
+use crate::policy::analysis::layers::Layer;
 use crate::policy::analysis::matrix::{Area, Matrix, Partners};
 use crate::policy::analysis::memo::Memo;
-use crate::policy::analysis::row::Layer;
 use crate::policy::analysis::sweep::{Shape, Sweep, relevant};
 use crate::policy::analysis::test_run::{Failures, TestRun};
 use crate::policy::classes::{Class, Classes, first_pair};

@@ -2,43 +2,15 @@
 //!
 //! A *probe* asks about some destinations and ports. It *hits* a destination if the answer is yes for one of the ports.
 
+use crate::policy::analysis::background::{Background, Band, LINE_ENDS};
 use crate::policy::analysis::class_set::{ClassSet, SparseSet, WORD_BITS, Word};
+use crate::policy::analysis::layers::{Layer, Layers, Stripe, edges_of};
 use crate::policy::interrupt::yield_point;
 use std::ops::Range;
 use std::rc::Rc;
 
 /// The work of moving one group across an edge, in operations on words.
 const GROUP_STEPS: usize = 4;
-
-/// The role of a rule or a probe. The *other* state is the one that the evaluated state is compared with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Layer {
-    Allow,
-    Deny,
-    OtherAllow,
-    OtherDeny,
-    /// A probe for open ports.
-    Open,
-    /// A probe for closed ports.
-    Closed,
-    /// A probe for open ports that are closed in the other state.
-    NewlyOpen,
-    /// A probe for closed ports that are open in the other state.
-    NewlyClosed,
-}
-
-impl Layer {
-    pub(super) fn is_probe(self) -> bool {
-        matches!(self, Self::Open | Self::Closed | Self::NewlyOpen | Self::NewlyClosed)
-    }
-}
-
-/// One port range of a rule or a probe that matches the source.
-pub(super) struct Stripe {
-    pub(super) layer: Layer,
-    pub(super) ports: Range<u32>,
-    pub(super) destinations: Rc<ClassSet>,
-}
 
 /// Destinations that are hit on the same ports.
 pub(super) struct Cell {
@@ -56,13 +28,18 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn evaluate(stripes: &[Stripe], class_count: usize, has_cells: bool) -> Self {
-        let mut edges: Vec<u32> =
-            stripes.iter().flat_map(|it| [it.ports.start, it.ports.end]).collect();
-        edges.sort_unstable();
-        edges.dedup();
+    /// A row with cells must have no background.
+    pub(super) fn evaluate(
+        stripes: &[Stripe],
+        background: Option<&Background>,
+        class_count: usize,
+        has_cells: bool,
+    ) -> Self {
+        let ends: &[u32] = if background.is_some() { &LINE_ENDS } else { &[] };
+        let edges = edges_of(stripes.iter(), ends);
 
         let mut evaluation = Evaluation {
+            background,
             none: ClassSet::empty(class_count),
             hits: ClassSet::empty(class_count),
             partition: has_cells.then(|| Partition::new(class_count)),
@@ -79,87 +56,92 @@ impl Row {
     }
 }
 
-/// For each [`Layer`], the destinations of the stripes that span a whole port range.
-#[derive(Clone, Default)]
-struct Layers([Option<Rc<ClassSet>>; 8]);
-
-impl Layers {
-    fn add(&mut self, stripe: &Stripe) {
-        match self.0.get_mut(stripe.layer as usize) {
-            Some(Some(set)) => Rc::make_mut(set).add(&stripe.destinations),
-            Some(unset) => *unset = Some(stripe.destinations.clone()),
-            None => {}
-        }
-    }
-
-    fn get(&self, layer: Layer) -> Option<&ClassSet> {
-        self.0.get(layer as usize)?.as_deref()
-    }
-
-    fn probes(&self) -> impl Iterator<Item = &Rc<ClassSet>> {
-        self.0.iter().skip(Layer::Open as usize).flatten()
-    }
-
-    fn hits(&self, none: &ClassSet) -> ClassSet {
-        let set = |layer| self.get(layer).unwrap_or(none);
-        let open = set(Layer::Allow).without(set(Layer::Deny));
-        let other_open = || set(Layer::OtherAllow).without(set(Layer::OtherDeny));
-
-        let mut hits = set(Layer::Open).and(&open);
-        if let Some(probed) = self.get(Layer::Closed) {
-            hits.add(&probed.without(&open));
-        }
-        if let Some(probed) = self.get(Layer::NewlyOpen) {
-            hits.add(&probed.and(&open).without(&other_open()));
-        }
-        if let Some(probed) = self.get(Layer::NewlyClosed) {
-            hits.add(&probed.without(&open).and(&other_open()));
-        }
-        hits
-    }
-}
-
-struct Evaluation {
+struct Evaluation<'b> {
+    background: Option<&'b Background>,
     none: ClassSet,
     hits: ClassSet,
     partition: Option<Partition>,
 }
 
-impl Evaluation {
-    /// Evaluates the ports between the first and the last edge, in ascending order.
+impl Evaluation<'_> {
+    /// Without cells, a destination's first hit is enough.
+    fn is_done(&self, probed: &ClassSet) -> bool {
+        self.partition.is_none() && probed.is_subset(&self.hits)
+    }
+
+    fn has_pending_probe(&self, layers: &Layers) -> bool {
+        layers.probes().any(|probed| !self.is_done(probed))
+    }
+
+    /// Evaluates the ports between the first and the last edge. Cells need them in ascending order.
     fn descend(&mut self, edges: &[u32], stripes: &[&Stripe], mut layers: Layers) {
         let &[start, .., end] = edges else { return };
         let inside = || stripes.iter().filter(|it| it.ports.start < end && start < it.ports.end);
-        let probes = inside().filter(|it| it.layer.is_probe()).map(|it| &it.destinations);
-        // Without cells, a destination's first hit is enough.
-        let is_done =
-            |probed: &Rc<ClassSet>| self.partition.is_none() && probed.is_subset(&self.hits);
-        if layers.probes().chain(probes).all(is_done) {
+        let bands = self.background.map(|it| it.overlapping(start..end)).unwrap_or_default();
+        let has_cause = layers.has_cause()
+            || inside().any(|it| Layer::CAUSES.contains(&it.layer))
+            || bands.iter().any(|band| band.has_cause);
+        let has_probe = self.has_pending_probe(&layers)
+            || inside().any(|it| it.layer.is_probe() && !self.is_done(&it.destinations))
+            || bands.iter().any(|band| band.has_probe && self.has_pending_probe(&band.layers));
+        if !has_cause || !has_probe {
             return;
         }
 
-        let mut partial = Vec::new();
-        for stripe in inside() {
-            match stripe.ports.start <= start && end <= stripe.ports.end {
-                true => layers.add(stripe),
-                false => partial.push(*stripe),
-            }
-        }
-        if self.partition.is_none() && partial.iter().all(|it| it.layer.is_probe()) {
+        let partial = layers.add_spanning(stripes, start..end);
+        let has_same_rules = partial.iter().all(|it| it.layer.is_probe())
+            && bands.first().zip(bands.last()).is_none_or(|(a, b)| a.has_same_rules(b));
+        if self.partition.is_none() && has_same_rules {
             // The rules treat all of these ports alike, so one evaluation serves every probe.
             partial.iter().for_each(|probe| layers.add(probe));
         } else if !partial.is_empty() {
             let middle = edges.len() / 2;
-            self.descend(edges.get(..=middle).unwrap_or_default(), &partial, layers.clone());
-            self.descend(edges.get(middle..).unwrap_or_default(), &partial, layers);
+            let mut halves = [edges.get(..=middle), edges.get(middle..)];
+            // The wider half is the likelier to have a port that no deny closes.
+            if self.partition.is_none() && edges.get(middle).is_some_and(|at| end - at > at - start)
+            {
+                halves.reverse();
+            }
+            for half in halves.into_iter().flatten() {
+                self.descend(half, &partial, layers.clone());
+            }
             return;
         }
 
+        if !bands.is_empty() {
+            self.evaluate_bands(bands, &layers);
+            return;
+        }
         yield_point();
         let hits = layers.hits(&self.none);
         self.hits.add(&hits);
         if let Some(partition) = &mut self.partition {
             partition.add(start..end, hits);
+        }
+    }
+
+    /// Evaluates `own` on each band. The least denied band goes first, because it often settles every probe.
+    fn evaluate_bands(&mut self, bands: &[Band], own: &Layers) {
+        let least_denied = bands.iter().min_by_key(|band| band.denied_count);
+        let first = least_denied.filter(|_| bands.len() > 1).map(std::slice::from_ref);
+        let has_own_cause = own.has_cause();
+        let mut has_own_probe = self.has_pending_probe(own);
+        for run in first.into_iter().chain(bands.chunk_by(Band::has_same_rules)) {
+            let has_probe = |band: &Band| band.has_probe && self.has_pending_probe(&band.layers);
+            let may_hit = (has_own_cause || run.iter().any(|band| band.has_cause))
+                && (has_own_probe || run.iter().any(has_probe));
+            if !may_hit {
+                continue;
+            }
+
+            yield_point();
+            let mut layers = own.clone();
+            for (at, band) in run.iter().enumerate() {
+                // Later bands of a run add only probes.
+                layers.add_from(if at == 0 { Layer::Allow } else { Layer::Open }, &band.layers);
+            }
+            self.hits.add(&layers.hits(&self.none));
+            has_own_probe = self.has_pending_probe(own);
         }
     }
 }
@@ -277,5 +259,59 @@ impl Partition {
                 destinations: prefix.destinations.clone(),
             });
         cells.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    const CLASS_COUNT: usize = 70;
+    const PORT_COUNT: u32 = 12;
+
+    fn random_stripe(rng: &mut Rng) -> Stripe {
+        let rules = [Layer::Allow, Layer::Deny, Layer::OtherAllow, Layer::OtherDeny];
+        let probes = [Layer::Open, Layer::Closed, Layer::NewlyOpen, Layer::NewlyClosed];
+        let layers = if rng.one_in(3) { probes } else { rules };
+        let [one, other] = [(); 2].map(|()| rng.below(PORT_COUNT.into()) as u32);
+        let destinations = ClassSet::of(CLASS_COUNT, (0..CLASS_COUNT).filter(|_| rng.one_in(2)));
+        Stripe {
+            layer: layers[rng.below(4) as usize],
+            ports: one.min(other)..one.max(other) + 1,
+            destinations: Rc::new(destinations),
+        }
+    }
+
+    fn is_hit(stripes: &[Stripe], class: usize, port: u32) -> bool {
+        let has = |layer: Layer| {
+            let mut own = stripes.iter().filter(|it| it.layer == layer);
+            own.any(|it| it.ports.contains(&port) && it.destinations.contains(class))
+        };
+        let was_open = has(Layer::OtherAllow) && !has(Layer::OtherDeny);
+        match has(Layer::Allow) && !has(Layer::Deny) {
+            true => has(Layer::Open) || has(Layer::NewlyOpen) && !was_open,
+            false => has(Layer::Closed) || has(Layer::NewlyClosed) && was_open,
+        }
+    }
+
+    #[test]
+    fn a_row_equals_a_visit_of_every_port_with_any_background() {
+        for seed in 0..200 {
+            let mut rng = Rng(seed);
+            let stripes = Vec::from_iter((0..seed % 14).map(|_| random_stripe(&mut rng)));
+            let is_hit = |class: &usize| (0..PORT_COUNT).any(|port| is_hit(&stripes, *class, port));
+            let expected = ClassSet::of(CLASS_COUNT, (0..CLASS_COUNT).filter(is_hit));
+
+            for has_cells in [false, true] {
+                let row = Row::evaluate(&stripes, None, CLASS_COUNT, has_cells);
+                assert_eq!(row.hits, expected, "seed {seed}");
+            }
+            for count in 0..=stripes.len() {
+                let (shared, own) = stripes.split_at(count);
+                let row = Row::evaluate(own, Some(&Background::of(shared)), CLASS_COUNT, false);
+                assert_eq!(row.hits, expected, "seed {seed}, {count} stripes in the background");
+            }
+        }
     }
 }

@@ -7,8 +7,8 @@ use crate::policy::analysis::class_set::{ClassSet, SparseSet};
 use crate::policy::analysis::differences::{
     Compared, Destinations, Difference, DifferenceCollector, Summary,
 };
+use crate::policy::analysis::layers::Layer;
 use crate::policy::analysis::matrix::{Matrix, Partners, SAME_CVLAN};
-use crate::policy::analysis::row::Layer;
 use crate::policy::analysis::sweep::{Shape, Sweep, relevant};
 use crate::policy::rule::Effect;
 use cvlan_base::policy::port::Ports;

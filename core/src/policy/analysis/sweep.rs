@@ -5,16 +5,19 @@
 //!                                                                    └─ sources that match the same ones share a row
 //! ```
 
-use crate::policy::analysis::class_set::{ClassSet, Word};
+use crate::policy::analysis::background::Background;
+use crate::policy::analysis::class_set::{ClassSet, WORD_BITS, Word};
+use crate::policy::analysis::layers::{Layer, Stripe};
 use crate::policy::analysis::matrix::{
     Area, CASES, Case, Column, Matrix, Profile, SAME_CVLAN, SAME_OWNER,
 };
 use crate::policy::analysis::port_line::PortLine;
-use crate::policy::analysis::row::{Cell, Layer, Row, Stripe};
+use crate::policy::analysis::row::{Cell, Row};
 use crate::policy::interrupt::yield_point;
 use crate::policy::rule::Effect;
 use cvlan_base::policy::port::Ports;
 use foldhash::HashMap;
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 /// Maximum size of one sweep's cached rows. The cache is cleared when it is full.
@@ -22,7 +25,11 @@ const CACHE_BYTES_MAX: usize = 32 << 20;
 /// Maximum product of probes and rules for which a search for irrelevant rules pays off.
 const INTERSECTIONS_MAX: usize = 4_000_000;
 /// Maximum number of destinations for which a row omits the shapes that match none of them.
-const FEW_DESTINATIONS_MAX: usize = 8;
+const FEW_DESTINATIONS_MAX: usize = if cfg!(test) { 3 } else { 8 };
+/// Maximum product of a background's port ranges and the words of a set. Each row evaluates any further shapes itself.
+const BACKGROUND_WORDS_MAX: usize = 200_000;
+/// A port range has a fixed size too, so a set counts as at least this many words.
+const WORDS_COUNTED_MIN: usize = 32;
 
 /// A rule or a probe: sources × destinations × ports.
 #[derive(Clone)]
@@ -110,6 +117,8 @@ type Zones = Vec<(Cases, ClassSet)>;
 #[derive(PartialEq, Eq, Hash)]
 struct Signature {
     cases: Cases,
+    /// True if all universal shapes apply. `shapes` then omits them.
+    has_background: bool,
     /// The shapes that match the source.
     shapes: Vec<u32>,
     /// Those whose exception matches it too.
@@ -123,6 +132,16 @@ struct NearbyShape {
     excepted: [u64; CASES],
 }
 
+/// The shapes that match every probed source in every case.
+struct UniversalShapes {
+    sources: ClassSet,
+    /// Sorted.
+    shapes: Vec<u32>,
+    has_probe: bool,
+    /// By word, filled on demand: those with a destination in it.
+    by_destination: Vec<OnceCell<Vec<u32>>>,
+}
+
 pub(super) struct Sweep<'m> {
     /// The evaluated state, and optionally the other one. Both number their classes alike.
     states: Vec<&'m Matrix>,
@@ -134,8 +153,10 @@ pub(super) struct Sweep<'m> {
     is_reversed: bool,
     /// The zones of the last source's profiles. Classes are sorted by CVLAN and owner.
     zones: Option<(Vec<Option<Profile>>, Rc<Zones>)>,
-    /// The word of the last source, and the shapes with a source in that word.
+    /// The word of the last source, and the shapes with a source in that word, except for universal ones.
     nearby: Option<(usize, Vec<NearbyShape>)>,
+    universal: OnceCell<UniversalShapes>,
+    backgrounds: HashMap<Cases, Rc<Background>>,
     rows: HashMap<Signature, Rc<Row>>,
     cached_bytes: usize,
     /// The work of all rows so far.
@@ -155,6 +176,8 @@ impl<'m> Sweep<'m> {
             is_reversed: false,
             zones: None,
             nearby: None,
+            universal: OnceCell::new(),
+            backgrounds: HashMap::default(),
             rows: HashMap::default(),
             cached_bytes: 0,
             steps: 0,
@@ -184,6 +207,7 @@ impl<'m> Sweep<'m> {
     pub(super) fn retain_probes(&mut self, is_wanted: impl Fn(usize) -> bool) {
         self.shapes.retain(|shape| !shape.layer.is_probe() || is_wanted(shape.id));
         self.nearby = None;
+        self.universal = OnceCell::new();
         self.clear_rows();
     }
 
@@ -202,6 +226,9 @@ impl<'m> Sweep<'m> {
         mut visit: impl FnMut(&Row, &ClassSet),
     ) {
         yield_point();
+        if !self.universal().sources.contains(source) {
+            return;
+        }
         for (cases, zone) in self.zones(source).iter().filter(|it| it.1.intersects(candidates)) {
             let valid = zone.and(candidates);
             if let Some(signature) = self.signature(source, *cases, &valid) {
@@ -265,12 +292,62 @@ impl<'m> Sweep<'m> {
         parts
     }
 
+    /// A sweep with cells has none, because its rows cross every edge anyway.
+    fn universal(&self) -> &UniversalShapes {
+        self.universal.get_or_init(|| {
+            let words = self.class_count().div_ceil(WORD_BITS);
+            let mut universal = UniversalShapes {
+                sources: self.sources(),
+                shapes: Vec::new(),
+                has_probe: false,
+                by_destination: vec![OnceCell::new(); words],
+            };
+            let mut free_ranges = BACKGROUND_WORDS_MAX / words.max(WORDS_COUNTED_MIN);
+            for (shape, at) in self.shapes.iter().zip(0..) {
+                let from = self.ends(shape.area).0;
+                let is_universal = !self.has_cells
+                    && shape.except.is_none()
+                    && (0..CASES).all(|case| universal.sources.is_subset(from.in_case(case)));
+                if is_universal && shape.ports.0.len() <= free_ranges {
+                    free_ranges -= shape.ports.0.len();
+                    universal.shapes.push(at);
+                    universal.has_probe |= shape.layer.is_probe();
+                }
+            }
+            universal
+        })
+    }
+
+    /// The universal shapes with a destination in the word of `class`.
+    fn universal_near(&self, class: usize) -> &[u32] {
+        let universal = self.universal();
+        let Some(cached) = universal.by_destination.get(class / WORD_BITS) else { return &[] };
+        let is_near = |at: &u32| {
+            let shape = self.shapes.get(*at as usize);
+            shape.is_some_and(|it| self.ends(it.area).1.sometimes.word_of(class) != 0)
+        };
+        cached.get_or_init(|| universal.shapes.iter().copied().filter(is_near).collect()).as_slice()
+    }
+
+    fn background(&mut self, cases: Cases) -> Rc<Background> {
+        if let Some(background) = self.backgrounds.get(&cases) {
+            return background.clone();
+        }
+        let shapes = self.universal().shapes.clone();
+        let signature = Signature { cases, has_background: false, shapes, excepted: Vec::new() };
+        let background = Rc::new(Background::of(&self.stripes(&signature)));
+        self.cached_bytes += background.size_bytes(self.class_count());
+        self.backgrounds.insert(cases, background.clone());
+        background
+    }
+
     fn nearby_shapes(&self, source: usize) -> Vec<NearbyShape> {
         let words = |area: &'m Area| -> [u64; CASES] {
             std::array::from_fn(|case| self.ends(area).0.in_case(case).word_of(source))
         };
-        let shapes = self.shapes.iter().zip(0..);
+        let shapes = self.shapes.iter().zip(0_u32..);
         let nearby = shapes.filter(|(it, _)| self.ends(it.area).0.sometimes.word_of(source) != 0);
+        let nearby = nearby.filter(|(_, at)| self.universal().shapes.binary_search(at).is_err());
         let copies = nearby.map(|(shape, at)| NearbyShape {
             at,
             sources: words(shape.area),
@@ -294,13 +371,28 @@ impl<'m> Sweep<'m> {
             words.get(case).is_some_and(|bits| bits & word.bits != 0)
         };
         let first = Vec::from_iter(destinations.iter().take(FEW_DESTINATIONS_MAX + 1));
+        let has_many = first.len() > FEW_DESTINATIONS_MAX;
         let may_have_destination = |area: &'m Area, case: Case| {
-            first.len() > FEW_DESTINATIONS_MAX
-                || first.iter().any(|to| self.ends(area).1.in_case(case).contains(*to))
+            has_many || first.iter().any(|to| self.ends(area).1.in_case(case).contains(*to))
         };
 
-        let mut signature = Signature { cases, shapes: Vec::new(), excepted: Vec::new() };
-        let mut has_probe = false;
+        let has_background = has_many && !self.universal().shapes.is_empty();
+        let mut signature =
+            Signature { cases, has_background, shapes: Vec::new(), excepted: Vec::new() };
+        let mut has_probe = has_background && self.universal().has_probe;
+        if !has_many {
+            let words = first.chunk_by(|one, other| one / WORD_BITS == other / WORD_BITS);
+            for at in words.filter_map(<[usize]>::first).flat_map(|to| self.universal_near(*to)) {
+                let shape = self.shapes.get(*at as usize)?;
+                let [case, _] = shape.cases(cases);
+                if case.is_some_and(|case| may_have_destination(shape.area, case)) {
+                    has_probe |= shape.layer.is_probe();
+                    signature.shapes.push(*at);
+                }
+            }
+            signature.shapes.sort_unstable();
+            signature.shapes.dedup();
+        }
         for nearby in &self.nearby.as_ref()?.1 {
             let shape = self.shapes.get(nearby.at as usize)?;
             let [Some(case), except_case] = shape.cases(cases) else { continue };
@@ -339,8 +431,14 @@ impl<'m> Sweep<'m> {
         if let Some(row) = self.rows.get(&signature) {
             return row.clone();
         }
-        let row =
-            Rc::new(Row::evaluate(&self.stripes(&signature), self.class_count(), self.has_cells));
+        let background = signature.has_background.then(|| self.background(signature.cases));
+        let stripes = self.stripes(&signature);
+        let row = Rc::new(Row::evaluate(
+            &stripes,
+            background.as_deref(),
+            self.class_count(),
+            self.has_cells,
+        ));
         self.steps += row.steps;
 
         if self.cached_bytes > CACHE_BYTES_MAX {
@@ -359,6 +457,7 @@ impl<'m> Sweep<'m> {
 
     fn clear_rows(&mut self) {
         self.rows.clear();
+        self.backgrounds.clear();
         self.cached_bytes = 0;
     }
 }

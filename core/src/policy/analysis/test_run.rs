@@ -3,9 +3,9 @@
 //! Single rules prove most tests. A sweep finds the failing pairs of the others, and only the first such pair is evaluated.
 
 use crate::policy::analysis::explain::open_ports;
+use crate::policy::analysis::layers::Layer;
 use crate::policy::analysis::matrix::{Matrix, Partners};
 use crate::policy::analysis::memo::Memo;
-use crate::policy::analysis::row::Layer;
 use crate::policy::analysis::sweep::{Shape, Sweep, relevant};
 use crate::policy::classes::{Bits, Classes, Failover, Member, Scope, first_pair};
 use crate::policy::conditions::Entry;
