@@ -192,14 +192,16 @@ fn union(one: &[Range], other: &[Range]) -> Vec<Range> {
 }
 
 fn difference(from: &[Range], less: &[Range]) -> Vec<Range> {
-    let mut left = from.to_vec();
-    for (first, last) in less.iter().copied() {
-        let rest = |(from, to): Range| {
-            let below = (from < first).then(|| (from, to.min(first - 1)));
-            let above = (to > last).then(|| (from.max(last + 1), to));
-            below.into_iter().chain(above)
-        };
-        left = left.into_iter().flat_map(rest).collect();
+    let mut left = Vec::new();
+    for &(first, last) in from {
+        let later = less.iter().skip(less.partition_point(|cut| cut.1 < first));
+        // The first port that no cut has reached; `None` beyond the highest port.
+        let mut next = Some(first);
+        for cut in later.take_while(|cut| cut.0 <= last) {
+            left.extend(next.filter(|next| *next < cut.0).map(|next| (next, cut.0 - 1)));
+            next = cut.1.checked_add(1);
+        }
+        left.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
     }
     left
 }
