@@ -37,7 +37,11 @@ pub(crate) fn labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
 
 /// The labels in a machine's peer entry.
 pub(crate) fn peer_labels(tenant: &TenantState, node: &Node) -> Vec<u8> {
-    let mut all = labels(tenant, node);
+    with_ssh_labels(tenant, node, labels(tenant, node))
+}
+
+/// Like [`peer_labels`], for a caller that has the machine's [`labels`].
+pub(crate) fn with_ssh_labels(tenant: &TenantState, node: &Node, mut all: Vec<u8>) -> Vec<u8> {
     if tenant.has_ssh_identity_fault(node.id) {
         all.extend(shared_identity_label().to_be_bytes());
     } else if tenant.lacks_ssh_rule(node.id) {

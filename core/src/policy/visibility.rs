@@ -22,7 +22,7 @@ use crate::policy::access::{Access, Class, Sides};
 use crate::policy::classes::Bits;
 use crate::policy::compiled::{Compiled, RuleSet};
 use crate::state::{CvlanState, Group, Node, TenantState};
-use classifier::Classifier;
+use classifier::{Classifier, KnownLabels};
 use difference::PartitionCache;
 use foldhash::{HashMap, HashMapExt};
 use imbl::OrdMap;
@@ -168,6 +168,7 @@ impl Membership {
 #[derive(Debug)]
 pub struct PeerVisibility {
     pub(crate) compiled: Arc<Compiled>,
+    pub(crate) labels: Arc<KnownLabels>,
     viewer: Viewer,
     nodes: HashMap<NodeId, Membership>,
     /// After an update, some may have no machine.
@@ -194,7 +195,14 @@ impl PeerVisibility {
             nodes.insert(node.id, members.add_machine(node, classifier.class(node), &compiled));
         }
 
-        Self::from_members(tenant, compiled.clone(), viewer, nodes, members)
+        Self::from_members(
+            tenant,
+            compiled.clone(),
+            viewer,
+            nodes,
+            members,
+            Arc::new(classifier.known),
+        )
     }
 
     fn from_members(
@@ -203,9 +211,11 @@ impl PeerVisibility {
         viewer: Viewer,
         nodes: HashMap<NodeId, Membership>,
         members: Members,
+        labels: Arc<KnownLabels>,
     ) -> Self {
         Self {
             compiled,
+            labels,
             viewer,
             nodes,
             members: members.list,

@@ -11,7 +11,7 @@ use crate::id::{Checkpoint, CvlanId, Epoch, NodeId, Seq, TenantId, UserId};
 use crate::node::authorization::switched_scopes;
 use crate::node::{Node, Reached, Status};
 use crate::nouns;
-use crate::policy::access::peer_labels;
+use crate::policy::access::{labels, with_ssh_labels};
 use crate::policy::compiled::Compiled;
 use crate::policy::own_name::renamed_scopes;
 use crate::policy::rule::Policy;
@@ -280,7 +280,10 @@ impl NodeView {
             Reached::ThroughGateway => true,
         });
         if policy && self.rules().is_some() {
-            peer.labels = Some(peer_labels(&self.tenant, node)).filter(|labels| !labels.is_empty());
+            let known = self.visibility.get().and_then(|it| it.labels.get(&self.tenant, node));
+            let own = known.unwrap_or_else(|| labels(&self.tenant, node));
+            peer.labels =
+                Some(with_ssh_labels(&self.tenant, node, own)).filter(|all| !all.is_empty());
         }
         peer
     }

@@ -46,7 +46,14 @@ impl PeerVisibility {
                 );
             }
         }
-        Self::from_members(tenant, self.compiled.clone(), viewer, nodes, members)
+        Self::from_members(
+            tenant,
+            self.compiled.clone(),
+            viewer,
+            nodes,
+            members,
+            self.labels.clone(),
+        )
     }
 }
 
