@@ -138,6 +138,21 @@ fn only_a_target_of_the_record_publishes_its_challenge() {
 }
 
 #[test]
+fn a_machine_that_took_a_servers_name_gets_no_certificates_by_that_name() {
+    let mut w = with_zone();
+    w.ok(delete_node(1));
+    w.admit(7, json!({"maxUses": 5}));
+    for command in [edit(1, "web", None), record(2, "*.apps.tls.example.net", "web")] {
+        assert_eq!(w.code(command), "node_id_required");
+    }
+
+    w.ok(record(3, "wiki.example.org", "web"));
+    w.ok(record(4, "git.tls.example.net", &node(7).text()));
+    w.ok(Command::Node(NodeCommand::Approve { tenant: tenant(1), id: node(7) }));
+    w.ok(edit(1, "web", None));
+}
+
+#[test]
 fn a_challenge_changes_no_revision_and_wakes_no_agent() {
     let mut w = with_zone();
     let before = w.first_tenant().clone();

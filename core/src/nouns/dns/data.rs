@@ -3,7 +3,7 @@
 use crate::id::NodeId;
 use crate::name::NAME_MAX;
 use crate::rejection::Rejection;
-use crate::state::name_table::NameData;
+use crate::state::name_table::{DnsName, NameData};
 use crate::state::{CvlanState, State, TenantState};
 use std::net::IpAddr;
 
@@ -49,6 +49,7 @@ pub(super) fn parse_targets(
     state: &State,
     tenant: &TenantState,
     cvlan: &CvlanState,
+    record: &DnsName,
     to: &[String],
 ) -> Result<NameData, Rejection> {
     check_target_count(to.len(), 1)?;
@@ -64,6 +65,9 @@ pub(super) fn parse_targets(
         let node = node.filter(|node| node.cvlan == cvlan.record.id);
         let node = node.ok_or_else(|| target_unknown(text, cvlan))?;
         node.check_grant_target(state, text).map_err(|error| error.at_field("to"))?;
+        if by_id.is_none() {
+            tenant.check_named_target(record, node)?;
+        }
         nodes.push(node.id);
     }
     Ok(canonical(&NameData::Record { nodes, addresses }))

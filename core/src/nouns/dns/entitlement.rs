@@ -4,6 +4,7 @@
 
 use crate::event::timestamp;
 use crate::name::DOMAIN;
+use crate::rejection::Rejection;
 use crate::state::name_table::{DnsName, NameEntry, NameKind};
 use crate::state::zone::is_within;
 use crate::state::{Node, TenantState};
@@ -17,10 +18,29 @@ const NAMED_MAX: usize = 5;
 impl TenantState {
     /// The record's name without `*.`, if that is in the tenant's zone.
     pub fn certificate_name<'e>(&self, record: &'e NameEntry) -> Option<&'e str> {
-        let zone = self.zone.as_ref()?;
-        let DnsName::Absolute(name) = &record.name else { return None };
+        self.name_in_zone(&record.name).filter(|_| record.kind() == NameKind::Record)
+    }
+
+    fn name_in_zone<'n>(&self, name: &'n DnsName) -> Option<&'n str> {
+        let DnsName::Absolute(name) = name else { return None };
         let name = name.strip_prefix("*.").unwrap_or(name);
-        (record.kind() == NameKind::Record && zone.contains(name)).then_some(name)
+        self.zone.as_ref()?.contains(name).then_some(name)
+    }
+
+    /// Checks a target that a request specifies by name. A machine must not get a server's certificates by taking its name.
+    pub(super) fn check_named_target(
+        &self,
+        record: &DnsName,
+        node: &Node,
+    ) -> Result<(), Rejection> {
+        if self.name_in_zone(record).is_none() || self.unaccepted_name(node).is_none() {
+            return Ok(());
+        }
+        let Node { name, id, .. } = node;
+        let detail = format!(
+            "a machine enrolled as {name} by its own host name, and this record grants certificates; if you mean that machine, specify it by its id, {id}"
+        );
+        Err(Rejection::conflict("node_id_required", detail).at_field("to"))
     }
 
     /// The nodes that the record entitles while they are active.

@@ -202,7 +202,7 @@ impl Decision<'_> {
     fn create_record(&self, request: &v1::DnsNameCreateRequest) -> Result<Option<Kind>, Rejection> {
         let cvlan = self.cvlan_for_new(&request.cvlan)?;
         let name = DnsName::parse_record(&request.name, self.tenant, &cvlan.record)?;
-        let data = parse_targets(self.state, self.tenant, cvlan, &request.to)?;
+        let data = parse_targets(self.state, self.tenant, cvlan, &name, &request.to)?;
         self.set(cvlan, &name, &data, &request.description)
     }
 
@@ -227,7 +227,9 @@ impl Decision<'_> {
         let cvlan = self.cvlan(current.cvlan)?;
         let data = match kind {
             _ if texts.is_empty() => current.data.clone(),
-            NameKind::Record => parse_targets(self.state, self.tenant, cvlan, texts)?,
+            NameKind::Record => {
+                parse_targets(self.state, self.tenant, cvlan, &current.name, texts)?
+            }
             NameKind::Domain => parse_servers(texts)?,
         };
         self.set(cvlan, &current.name, &data, description.unwrap_or(&current.description))

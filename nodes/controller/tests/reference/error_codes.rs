@@ -177,7 +177,7 @@ pub const ERROR_CODES: &[(&str, &[u16], &str)] = &[
     ("node_disabled", &[403], "The calling node is disabled, or its owner tried to change or delete a disabled node."),
     ("node_elsewhere", &[409], "The node is not in the route's CVLAN."),
     ("node_exists", &[409], "The CVLAN has a node with this name."),
-    ("node_id_required", &[409], "The node has an owner, who can choose its name. Specify it by id to grant it something."),
+    ("node_id_required", &[409], "The node or its owner can choose its name. Specify it by id to grant it something."),
     ("node_inactive", &[409], "Only an active node can be confirmed for SSH."),
     ("node_is_ephemeral", &[409], "An ephemeral node cannot be a subnet router."),
     ("node_is_gateway", &[409], "The operation does not apply to a gateway."),
