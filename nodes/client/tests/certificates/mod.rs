@@ -150,7 +150,15 @@ fn the_check_names_a_wrong_delegation_and_a_resolver_sees_a_machines_challenge()
     let [address, ns] = <[String; 2]>::try_from(delegation(&[CONTROLLER])).unwrap();
     let elsewhere = "vpn.example.net. 60 NS root.test.".to_owned();
     let no_ca = r#"example.net. 60 CAA 0 issue ";""#.to_owned();
+    let critical = r#"example.net. 60 CAA 128 isue "ca.example""#.to_owned();
+    let signed = format!("vpn.example.net. 60 DS 1 13 2 {}", "ab".repeat(32));
     for (records, remedy) in [
+        (vec![address.clone(), ns.clone(), critical], "set its flags to 0"),
+        (vec![address.clone(), ns.clone(), signed], "delete the DS records"),
+        (
+            vec!["ctl0.example.net. 60 A 127.0.1.1".to_owned(), ns.clone()],
+            "ctl0.example.net: a superadmin can repeat",
+        ),
         (vec![address.clone(), ns.clone(), no_ca], "example.net. CAA 0 issue"),
         (vec![address.clone()], "add `vpn.example.net. NS ctl0.example.net.`"),
         (vec![ns.clone()], "give ctl0.example.net an A record"),

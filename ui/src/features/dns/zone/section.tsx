@@ -78,6 +78,9 @@ const STEP_KINDS: Readonly<Record<string, string>> = {
   name_server: "Name server",
   delegation: "Delegation",
   resolver: "Resolver",
+  caa: "CAA",
+  dnssec: "DNSSEC",
+  controllers: "Controllers",
 };
 
 const Result = ({ verdict: [tone, word] = UNKNOWN }: { verdict: Verdict | undefined }) => (

@@ -3,13 +3,15 @@
 //! | step | query | passes if |
 //! |---|---|---|
 //! | `name_server` | the SOA, at each address of each name server, over UDP and TCP | it is this cluster's |
-//! | `delegation` | the NS records, at a server of the parent zone | they name exactly those servers |
+//! | `delegation` | the NS records, at up to three servers of the parent zone | all name exactly those servers |
 //! | `resolver` | the SOA, at a recursive resolver | it is this cluster's |
-//! | `caa` | the closest CAA records above the zone; listed only if there are any | they allow a CA |
+//! | `caa` | the closest CAA records above the zone; listed only if there are any | they allow a CA to use DNS-01 |
+//! | `dnssec` | the DS records of the zone; listed only if there are any | never |
 //! | `controllers` | none; listed only if a controller's name has come to be in the zone | never |
 //!
 //! A step that this controller cannot perform is `unknown`, and the zone is healthy only if every step has passed.
 
+use super::caa::{Issuance, Property, evaluate_issuance};
 use super::dns_client::{Question, Resolver, Response, Transport, describe, query};
 use cvlan_core::State;
 use cvlan_core::dns::zone::check_no_controller;
@@ -67,16 +69,18 @@ impl Finding {
 }
 
 pub(super) async fn check(state: &State, zone: &Zone, resolver: &Resolver) -> ZoneCheck {
-    let (servers, delegation, caa, resolved) = tokio::join!(
+    let (servers, delegation, caa, dnssec, resolved) = tokio::join!(
         join_all(zone.name_servers.iter().map(|name| check_name_server(zone, resolver, name))),
         check_delegation(zone, resolver),
         check_caa(zone, resolver),
+        check_unsigned(zone, resolver),
         resolver.query(&zone.name, Rtype::SOA),
     );
     let mut steps = servers.concat();
     steps.push(delegation);
     steps.push(evaluate_resolver(zone, resolved).into_step("resolver", resolver.label.clone()));
     steps.extend(caa);
+    steps.extend(dnssec);
     if let Err(conflict) = check_no_controller(state, &zone.name) {
         let finding = Finding::failed(
             conflict.detail,
@@ -126,6 +130,11 @@ async fn resolve_addresses(resolver: &Resolver, name: &str) -> Result<Vec<IpAddr
     let addresses = BTreeSet::from_iter(ipv4.addresses.into_iter().chain(ipv6.addresses));
     if addresses.is_empty() {
         return Err(Finding::failed("the name has no address", remedy));
+    }
+    if addresses.iter().any(IpAddr::is_loopback) {
+        let detail =
+            format!("{} returns a loopback address, probably from a hosts file", resolver.label);
+        return Err(Finding::unknown(detail, OTHER_RESOLVER));
     }
     Ok(addresses.into_iter().take(ADDRESSES_MAX).collect())
 }
@@ -199,13 +208,9 @@ fn server_problem(
 async fn check_delegation(zone: &Zone, resolver: &Resolver) -> ZoneCheckStep {
     let late =
         || Finding::unknown("the parent zone's servers were not found in time", OTHER_RESOLVER);
-    let referral = timeout(DELEGATION_TIMEOUT, query_parent(zone, resolver)).await;
-    match referral.unwrap_or_else(|_| Err(late())) {
-        Ok((server, delegated)) => {
-            evaluate_delegation(zone, &delegated).into_step("delegation", server)
-        }
-        Err(finding) => finding.into_step("delegation", "the parent zone".to_owned()),
-    }
+    let step = timeout(DELEGATION_TIMEOUT, query_parent(zone, resolver)).await;
+    step.unwrap_or_else(|_| Err(late()))
+        .unwrap_or_else(|finding| finding.into_step("delegation", "the parent zone".to_owned()))
 }
 
 /// The name servers of the closest zone above this one.
@@ -223,8 +228,8 @@ async fn find_parent_servers(zone: &Zone, resolver: &Resolver) -> Result<Vec<Str
     Err(Finding::unknown(format!("{} knows no parent zone", resolver.label), OTHER_RESOLVER))
 }
 
-/// Returns a server of the parent zone, and the NS records in its referral. A resolver would return the zone's own instead.
-async fn query_parent(zone: &Zone, resolver: &Resolver) -> Result<(String, Vec<String>), Finding> {
+/// Evaluates the NS records in the referrals of the parent zone. A resolver would return the zone's own instead.
+async fn query_parent(zone: &Zone, resolver: &Resolver) -> Result<ZoneCheckStep, Finding> {
     let question = Question { name: &zone.name, qtype: Rtype::NS, is_recursive: false };
     let servers = find_parent_servers(zone, resolver).await?;
     let responses = join_all(servers.iter().map(|server| async move {
@@ -234,7 +239,7 @@ async fn query_parent(zone: &Zone, resolver: &Resolver) -> Result<(String, Vec<S
             && (response.is_authoritative || !response.name_servers.is_empty());
         is_usable.then(|| (server.clone(), response.name_servers))
     }));
-    responses.await.into_iter().flatten().next().ok_or_else(|| {
+    evaluate_referrals(zone, responses.await.into_iter().flatten()).ok_or_else(|| {
         Finding::unknown(
             format!("this controller gets no answer from {}", servers.join(" or ")),
             format!(
@@ -243,6 +248,17 @@ async fn query_parent(zone: &Zone, resolver: &Resolver) -> Result<(String, Vec<S
             ),
         )
     })
+}
+
+/// Takes each server with its NS records. A CA may query any of them, so a wrong one decides.
+fn evaluate_referrals(
+    zone: &Zone,
+    referrals: impl IntoIterator<Item = (String, Vec<String>)>,
+) -> Option<ZoneCheckStep> {
+    let steps = referrals.into_iter().map(|(server, delegated)| {
+        evaluate_delegation(zone, &delegated).into_step("delegation", server)
+    });
+    steps.min_by_key(|step| step.result == PASSED)
 }
 
 fn evaluate_delegation(zone: &Zone, delegated: &[String]) -> Finding {
@@ -272,47 +288,50 @@ async fn check_caa(zone: &Zone, resolver: &Resolver) -> Option<ZoneCheckStep> {
     let responses = join_all(parents.iter().map(|name| resolve(resolver, name, Rtype::CAA))).await;
     parents.into_iter().zip(responses).find_map(|(name, response)| {
         let finding = match response {
-            Ok(response) if response.has_caa => evaluate_caa(name, &response.issuers),
-            Ok(_) => return None,
+            Ok(response) if response.caa.is_empty() => return None,
+            Ok(response) => evaluate_caa(name, &response.caa),
             Err(finding) => finding,
         };
         Some(finding.into_step("caa", name.to_owned()))
     })
 }
 
-fn evaluate_caa(name: &str, issuers: &[(String, String)]) -> Finding {
-    let allowed = |wanted: &str| {
-        let domains = Vec::from_iter(
-            issuers.iter().filter(|(tag, _)| tag == wanted).map(|(_, it)| it.as_str()),
-        );
-        let named = Vec::from_iter(domains.iter().copied().filter(|it| !it.is_empty()));
-        (!domains.is_empty()).then(|| named.join(", "))
-    };
-    let wildcards = match allowed("issuewild").as_deref() {
-        None => String::new(),
-        Some("") => ", and no wildcards".to_owned(),
-        Some(domains) => format!(", and for wildcards only {domains}"),
-    };
-    match allowed("issue").as_deref() {
-        None => Finding::passed(format!("allows every CA{wildcards}")),
-        Some("") => Finding::failed(
-            "allows no CA",
+fn evaluate_caa(name: &str, properties: &[Property]) -> Finding {
+    match evaluate_issuance(properties) {
+        Issuance::Allowed(issuers) => Finding::passed(format!("allows {issuers}")),
+        Issuance::NoIssuer => Finding::failed(
+            "allows no CA to use DNS-01",
             format!(
                 "at your DNS provider, add a record such as `{name}. CAA 0 issue \"letsencrypt.org\"`"
             ),
         ),
-        Some(domains) => Finding::passed(format!("allows only {domains}{wildcards}")),
+        Issuance::UnknownTag(tag) => Finding::failed(
+            format!("has the unknown critical tag {tag}, which forbids every certificate"),
+            "at your DNS provider, correct that CAA record's tag, or set its flags to 0",
+        ),
     }
+}
+
+/// A CA validates DNSSEC, even if this resolver does not.
+async fn check_unsigned(zone: &Zone, resolver: &Resolver) -> Option<ZoneCheckStep> {
+    let finding = match resolve(resolver, &zone.name, Rtype::DS).await {
+        Ok(response) if response.has_ds => Finding::failed(
+            "has a DS record for the zone, which is unsigned",
+            format!("at your DNS provider, delete the DS records of {}", zone.name),
+        ),
+        // The step `resolver` reports a resolver that fails.
+        Ok(_) | Err(_) => return None,
+    };
+    Some(finding.into_step("dnssec", "the parent zone".to_owned()))
 }
 
 fn evaluate_resolver(zone: &Zone, response: io::Result<Response>) -> Finding {
     let remedy = "correct the other steps first; a resolver may then keep the earlier delegation until its TTL ends";
     match response {
         Ok(response) if has_own_soa(zone, &response) => Finding::passed("reaches this cluster"),
-        Ok(response) if response.rcode == Rcode::SERVFAIL => Finding::failed(
-            "answers SERVFAIL",
-            format!("{remedy}. The zone is unsigned, so delete any DS record for it"),
-        ),
+        Ok(response) if response.rcode == Rcode::SERVFAIL => {
+            Finding::failed("answers SERVFAIL", remedy)
+        }
         Ok(response) if response.is_conclusive() => Finding::failed(
             format!("answers {} without this cluster's SOA", response.rcode),
             remedy,
@@ -341,7 +360,9 @@ mod tests {
                 "delete `z.example. NS old.example.`, and add `z.example. NS ns.example.org.`",
             ),
         ] {
-            let finding = evaluate_delegation(&zone, &words(delegated));
+            // Only the parent's second server has these records.
+            let referrals = ["ns.example.org", delegated].map(|it| (String::new(), words(it)));
+            let finding = evaluate_referrals(&zone, referrals).unwrap();
             assert_eq!(finding.remedy.trim_start_matches("at your DNS provider, "), edits);
             assert_eq!(finding.result == PASSED, edits.is_empty(), "{finding:?}");
         }

@@ -1,5 +1,6 @@
 //! Sends single DNS queries for the check of a delegation.
 
+use super::caa::Property;
 use cvlan_core::fault::errno_strip;
 use cvlan_runtime::base::random::bytes;
 use cvlan_runtime::service::zones::reply::{OwnedName, name_text};
@@ -17,6 +18,9 @@ use tokio::time::timeout;
 
 const PORT: u16 = 53;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The stub of systemd-resolved, and the file that lists its upstream servers.
+const RESOLVED_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
+const RESOLVED_UPSTREAM: &str = "/run/systemd/resolve/resolv.conf";
 /// Maximum number of the host's resolvers that are tried, as in resolv.conf(5).
 const RESOLVERS_MAX: usize = 3;
 /// A query over UDP is sent again after half of this.
@@ -54,10 +58,9 @@ pub(super) struct Response {
     pub has_cname: bool,
     /// The NS records of the queried name, from the answer or from a referral.
     pub name_servers: Vec<String>,
-    /// The CAA properties `issue` and `issuewild`, each with its CA's domain, which is empty to forbid issuance.
-    pub issuers: Vec<(String, String)>,
-    /// The answer has CAA records of any kind.
-    pub has_caa: bool,
+    pub caa: Vec<Property>,
+    /// The answer has a DS record of the queried name.
+    pub has_ds: bool,
     /// The primary server and the serial, if the answer has the SOA of the queried name.
     pub soa: Option<(String, Serial)>,
 }
@@ -72,18 +75,19 @@ impl Response {
         let ns = ns.filter(|it| name_text(it.owner()) == name);
         let mut soa = answer.limit_to::<Soa<ParsedName<_>>>().flatten();
         let soa = soa.find(|it| name_text(it.owner()) == name);
-        let properties = answer.limit_to::<Caa<&[u8]>>().flatten().map(|it| {
-            let value = String::from_utf8_lossy(it.data().value());
-            let domain = value.split(';').next().unwrap_or_default().trim().to_owned();
-            (it.data().tag().to_string().to_ascii_lowercase(), domain)
+        let caa = answer.limit_to::<Caa<&[u8]>>().flatten().map(|it| Property {
+            flags: it.data().flags().bits(),
+            tag: it.data().tag().to_string().to_ascii_lowercase(),
+            value: String::from_utf8_lossy(it.data().value()).to_ascii_lowercase(),
         });
+        let has_cname = answer.flatten().any(|it| it.rtype() == Rtype::CNAME);
         Some(Self {
-            issuers: properties.filter(|(tag, _)| tag == "issue" || tag == "issuewild").collect(),
-            has_caa: answer.flatten().any(|it| it.rtype() == Rtype::CAA),
+            caa: caa.collect(),
+            has_ds: !has_cname && answer.flatten().any(|it| it.rtype() == Rtype::DS),
             rcode: message.header().rcode(),
             is_authoritative: message.header().aa(),
             addresses: ipv4.chain(ipv6).collect(),
-            has_cname: answer.flatten().any(|it| it.rtype() == Rtype::CNAME),
+            has_cname,
             name_servers: ns.map(|it| name_text(it.data().nsdname())).collect(),
             soa: soa.map(|it| (name_text(it.data().mname()), it.data().serial())),
         })
@@ -180,12 +184,10 @@ impl Resolver {
     }
 
     pub fn of_host() -> Self {
-        let text = std::fs::read_to_string(RESOLV_CONF).unwrap_or_default();
-        let lines = text.lines().filter_map(|line| line.strip_prefix("nameserver"));
-        let addresses = lines.filter_map(|rest| rest.split_whitespace().next()?.parse().ok());
+        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         Self {
             label: "the controller's resolver".to_owned(),
-            addresses: addresses.take(RESOLVERS_MAX).collect(),
+            addresses: select_resolvers(&read(RESOLV_CONF), &read(RESOLVED_UPSTREAM)),
         }
     }
 
@@ -198,5 +200,35 @@ impl Resolver {
         let queries =
             self.addresses.iter().map(|it| Box::pin(query(*it, question, Transport::Udp)));
         Ok(futures_util::future::select_ok(queries).await?.0)
+    }
+}
+
+/// Bypasses systemd-resolved, which answers for this host's own name from `/etc/hosts` or with its interfaces' addresses.
+fn select_resolvers(resolv_conf: &str, resolved_upstream: &str) -> Vec<IpAddr> {
+    let configured = parse_resolv_conf(resolv_conf);
+    let upstream = parse_resolv_conf(resolved_upstream);
+    if configured.contains(&RESOLVED_STUB) && !upstream.is_empty() { upstream } else { configured }
+}
+
+fn parse_resolv_conf(text: &str) -> Vec<IpAddr> {
+    let lines = text.lines().filter_map(|line| line.strip_prefix("nameserver"));
+    let addresses = lines.filter_map(|rest| rest.split_whitespace().next()?.parse().ok());
+    addresses.take(RESOLVERS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_upstream_servers_replace_the_stub_of_systemd_resolved() {
+        for (resolv_conf, upstream, expected) in [
+            ("nameserver 127.0.0.53\noptions edns0", "nameserver 192.0.2.1", "192.0.2.1"),
+            ("nameserver 127.0.0.53", "# No DNS servers known.", "127.0.0.53"),
+            ("nameserver 192.0.2.2", "nameserver 192.0.2.1", "192.0.2.2"),
+        ] {
+            let expected: IpAddr = expected.parse().unwrap();
+            assert_eq!(select_resolvers(resolv_conf, upstream), [expected]);
+        }
     }
 }

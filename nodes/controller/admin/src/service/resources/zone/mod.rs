@@ -1,5 +1,6 @@
 //! A tenant's public DNS zone, and the check of its delegation.
 
+mod caa;
 mod delegation;
 mod dns_client;
 
