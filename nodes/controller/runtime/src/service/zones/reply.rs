@@ -63,6 +63,8 @@ pub fn respond(
     size_max: usize,
 ) -> Option<Vec<u8>> {
     let query = Message::from_slice(message).ok().filter(|query| !query.header().qr())?;
+    // Another UDP service may answer each error with text. One datagram with a forged source would then start an endless loop.
+    query.answer().ok()?;
     let error = |rcode| finish(start(query)?.additional(), query, rcode);
     let (name, qtype) = match parse(query) {
         Ok(question) => question,

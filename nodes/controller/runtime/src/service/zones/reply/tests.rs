@@ -113,6 +113,16 @@ fn an_unconfirmed_state_and_a_later_edns_version_get_errors() {
 }
 
 #[test]
+fn the_text_of_another_protocol_gets_no_response() {
+    let w = with_challenges(0);
+    for text in ["Sat Jan  2 04:00:00 2027", "\0\x05\0\x04Illegal TFTP operation\0"] {
+        assert!(ask(&w, text.as_bytes(), UDP_RESPONSE_MAX).is_none(), "{text:?}");
+    }
+    let without_question = ask(&w, &[0; 12], UDP_RESPONSE_MAX).unwrap();
+    assert_eq!(without_question.header().rcode(), Rcode::FORMERR);
+}
+
+#[test]
 fn garbage_gets_at_most_a_short_response_that_causes_no_other() {
     let w = with_challenges(8);
     let mut rng = Rng(1);
@@ -134,5 +144,5 @@ fn garbage_gets_at_most_a_short_response_that_causes_no_other() {
         assert!(response.header().rcode() != Rcode::NXDOMAIN, "round {round}");
         assert!(ask(&w, response.as_slice(), UDP_RESPONSE_MAX).is_none(), "round {round}");
     }
-    assert!(answered > 10_000, "{answered}");
+    assert!(answered > 5_000, "{answered}");
 }
