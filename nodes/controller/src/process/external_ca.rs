@@ -99,12 +99,42 @@ pub fn parse_step_ca(set: &Settings) -> Result<Option<StepCaSettings>, ConfigErr
 /// Parses `--dns-listen`. An address without a port has port 53.
 pub(super) fn parse_dns_listen(given: &[String]) -> Result<Vec<SocketAddr>, ConfigError> {
     let parse = |text: &String| {
-        let without_port = || text.parse().map(|address| SocketAddr::new(address, 53));
+        let without_port =
+            || text.trim_matches(['[', ']']).parse().map(|address| SocketAddr::new(address, 53));
         text.parse().or_else(|_| without_port()).map_err(|_| ConfigError::ExternalCa {
             flag: "--dns-listen",
             given: text.clone(),
             detail: "expected an IP address of this host, such as 203.0.113.5 or [2001:db8::5]:53",
         })
     };
-    Ok(Vec::from_iter(given.iter().map(parse).collect::<Result<BTreeSet<_>, _>>()?))
+    let addresses = given.iter().map(parse).collect::<Result<BTreeSet<SocketAddr>, _>>()?;
+    let is_needed = |address: &SocketAddr| !addresses.iter().any(|it| covers(*it, *address));
+    Ok(addresses.iter().copied().filter(is_needed).collect())
+}
+
+/// Returns true if the wildcard's socket also serves another address, which then cannot be bound. `[::]` has both families.
+fn covers(wildcard: SocketAddr, address: SocketAddr) -> bool {
+    wildcard != address
+        && wildcard.ip().is_unspecified()
+        && wildcard.port() == address.port()
+        && (wildcard.is_ipv6() || address.is_ipv4())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_servers_addresses_do_not_conflict_with_each_other() {
+        for (given, expected) in [
+            ("192.0.2.1,192.0.2.1:53,[2001:db8::5]", "192.0.2.1:53,[2001:db8::5]:53"),
+            ("0.0.0.0,::", "[::]:53"),
+            ("0.0.0.0,192.0.2.1,192.0.2.1:54,::1", "0.0.0.0:53,192.0.2.1:54,[::1]:53"),
+        ] {
+            let texts = Vec::from_iter(given.split(',').map(str::to_owned));
+            let addresses = parse_dns_listen(&texts).unwrap();
+            let found = Vec::from_iter(addresses.iter().map(SocketAddr::to_string));
+            assert_eq!(found.join(","), expected);
+        }
+    }
 }
