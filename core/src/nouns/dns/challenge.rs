@@ -7,7 +7,7 @@ use crate::id::{NameId, NodeId, TenantId, WgKey};
 use crate::meta::Actor;
 use crate::rejection::Rejection;
 use crate::state::zone::{Challenge, LastChallenge, Zone};
-use crate::state::{State, Status, TenantState};
+use crate::state::{Node, State, Status, TenantState};
 use cvlan_proto::v1::{self, Event, cvlan_event, event::Body, name_event, node_event};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -69,12 +69,8 @@ pub(super) fn decide(
     if !zone.contains(&name) {
         return Err(refused(format!("{name} is outside this tenant's zone, {}", zone.name)));
     }
-    let record = tenant.entitling_records(node, &name).next().ok_or_else(|| {
-        refused(format!(
-            "no record {name} has {} as its target; order it on a target, or see `cvlanctl tenant zone get`",
-            node.name
-        ))
-    })?;
+    let record = tenant.entitling_records(node, &name).next();
+    let record = record.ok_or_else(|| refused(explain_missing_record(tenant, node, &name)))?;
     // A controller may have joined under such a name since the zone was set.
     check_no_controller(state, &zone.name)?;
 
@@ -96,6 +92,18 @@ pub(super) fn decide(
         value: request.value.clone(),
     };
     Ok(Some((tenant.record.id, challenged)))
+}
+
+/// A name below the node's wildcard resolves to the node, but has a challenge of its own.
+fn explain_missing_record(tenant: &TenantState, node: &Node, name: &str) -> String {
+    let parent = name.split_once('.').map_or("", |(_, parent)| parent);
+    let wildcard = format!("*.{parent}");
+    let remedy = if tenant.entitling_records(node, parent).any(|it| it.name.labels() == wildcard) {
+        format!("order {wildcard} instead, or add that record")
+    } else {
+        "order it on a target, or see `cvlanctl tenant zone get`".to_owned()
+    };
+    format!("no record {name} has {} as its target; {remedy}", node.name)
 }
 
 fn check_rate(earlier: &[Challenge], now_ms: u64, node: &str) -> Result<(), Rejection> {

@@ -117,6 +117,11 @@ fn only_a_target_of_the_record_publishes_its_challenge() {
         assert_eq!(publish(&mut w, n, name, 1).map_err(|it| it.code), expected, "{n} {name}");
     }
 
+    for (n, has_wildcard) in [(4, true), (1, false)] {
+        let refusal = publish(&mut w, n, "a.apps.tls.example.net", 1).unwrap_err();
+        assert_eq!(refusal.detail.contains("order *.apps."), has_wildcard, "{refusal}");
+    }
+
     let web = Actor::Node(node(1), String::new());
     for (name, value) in
         [(WIKI, digest(2)), ("_acme-challenge.wiki.tls.example.net", "v=spf1 -all".into())]
