@@ -14,12 +14,10 @@ failures=0
 
 report_failure() { echo "FAILED: $1"; failures=$((failures + 1)); }
 
-# Prints "VERSION BOLD TEXT" for each numbered item after "Before you upgrade", and for each bullet directly under it.
+# Prints "VERSION BOLD TEXT" for each numbered item. Only upgrade notes are numbered.
 changelog_entries() {
-  awk '/^## / { version = $2; sub(/[,:]$/, "", version); is_after = is_under = 0 }
-    /^[^ 0-9-].*:$/ { is_under = 0 }
-    /^Before you upgrade/ { is_after = is_under = 1 }
-    (is_after && /^[0-9]+\. /) || (is_under && /^- /) { print version, (split($0, parts, /\*\*/) > 2 ? parts[2] : $0) }' CHANGELOG.md | sort -u
+  awk '/^## / { version = $2; sub(/[,:]$/, "", version) }
+    /^[0-9]+\. / { print version, (split($0, parts, /\*\*/) > 2 ? parts[2] : $0) }' CHANGELOG.md | sort -u
 }
 covered_entries() { sed -n 's/^# Entry: //p' "$here"/cases/*.sh | sort -u; }
 

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # cvlanctl 0.2 refuses a new export with approval. Its own export keeps the approval, and an older controller refuses that file.
 # From: 0.2.0
-# Entry: 0.5.0 Jobs with `cvlanctl` 0.2
+# Entry: 0.5.0 Exports
 create_network
 cvlanctl cvlan update office --approval all
 upgrade

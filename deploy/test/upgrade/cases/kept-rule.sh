@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # An unchanged file still passes beside a rule that a command has rewritten. A commit that restricts the rule too fails.
-# Entry: 0.5.0 Jobs that hid lost restrictions
+# Entry: 0.5.0 `apply --keep-restrictions`
 # From: 0.3.0 0.4.0
 pipeline() { released cvlanctl apply policy.yaml --keep-restrictions --yes; }
 

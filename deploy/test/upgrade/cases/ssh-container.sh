@@ -1,4 +1,5 @@
 # shellcheck shell=bash
+# Entry: 0.5.0 SSH by identity
 # From: 0.4.0
 # A server of 0.4 asks no source to vouch, so an upgraded source keeps its containers from that server's port 22.
 create_network
