@@ -21,3 +21,6 @@ start_machine web
 eventually prints 'Tailscale node' cvlanctl node get web
 eventually reaches laptop "$web"
 [ "$(on web nft list table ip filter)" = "$rules" ]
+
+on web ip route del "$(address_of laptop)" table 52
+eventually prints 'drops the others' cvlanctl node get web

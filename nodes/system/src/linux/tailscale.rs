@@ -72,23 +72,28 @@ impl InputChain {
         found.filter(|_| is_referenced).map(|(_, handle)| handle)
     }
 
-    /// Returns true if a rule names this interface, and accepts packets before they reach Tailscale's anti-spoofing rule.
-    pub fn is_bypassed_for(&self, ifname: &str) -> bool {
+    /// Finds the rules that name this interface, and accept packets before they reach Tailscale's anti-spoofing rule.
+    pub fn bypass(&self, ifname: &str) -> Option<Bypass> {
         let interface = format!("iifname \"{ifname}\" ");
         let chains = self.table.split("\tchain ").filter_map(|it| it.split_once(" {"));
         let mut unvisited = BTreeMap::from_iter(chains);
         let mut stack = vec!["jump INPUT"];
-        let mut is_accepted = false;
+        let mut bypass = None;
         while let Some(rule) = stack.pop() {
             if is_anti_spoofing(rule) {
-                return is_accepted;
+                return bypass;
             }
-            is_accepted |= rule.contains(&interface) && rule.split(' ').any(|it| it == "accept");
+            if let Some((matches, _)) = rule.split_once(" accept")
+                && rule.contains(&interface)
+            {
+                let is_whole = matches.trim().trim_end_matches(" counter") == interface.trim_end();
+                bypass = bypass.max(Some(if is_whole { Bypass::Whole } else { Bypass::Partial }));
+            }
             if let Some(chain) = jump_target(rule).and_then(|name| unvisited.remove(name)) {
                 stack.extend(chain.lines().rev());
             }
         }
-        false
+        None
     }
 
     /// The handles of the rules with this comment.
@@ -112,6 +117,13 @@ impl InputChain {
         let rules = self.listing.lines().filter_map(|line| line.rsplit_once(" # handle "));
         rules.filter_map(|(rule, handle)| Some((rule, handle.parse().ok()?)))
     }
+}
+
+/// How much of an interface's traffic the host's own rules accept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Bypass {
+    Partial,
+    Whole,
 }
 
 fn is_anti_spoofing(rule: &str) -> bool {
@@ -156,14 +168,14 @@ mod tests {
     #[test]
     fn only_an_earlier_accept_for_the_interface_is_a_bypass() {
         for (input, first_rule, expected) in [
-            ("jump ts-input", "", false),
-            ("jump ts-input", r#"iifname "cvlan0" counter accept"#, true),
-            ("jump ts-input", r#"iifname "cvlan0" return comment "own-1""#, false),
-            (r#"iifname "cvlan0" tcp dport 22 accept;jump ts-input"#, "", true),
-            (r#"iifname "cvlan01" accept;jump ts-input"#, "", false),
-            ("jump ufw;jump ts-input", "", true),
-            ("jump ts-input;jump ufw", "", false),
-            ("jump ufw", "", false),
+            ("jump ts-input", "", None),
+            ("jump ts-input", r#"iifname "cvlan0" counter accept"#, Some(Bypass::Whole)),
+            ("jump ts-input", r#"iifname "cvlan0" return comment "own-1""#, None),
+            (r#"iifname "cvlan0" tcp dport 22 accept;jump ts-input"#, "", Some(Bypass::Partial)),
+            (r#"iifname "cvlan01" accept;jump ts-input"#, "", None),
+            ("jump ufw;jump ts-input", "", Some(Bypass::Whole)),
+            ("jump ts-input;jump ufw", "", None),
+            ("jump ufw", "", None),
         ] {
             let own =
                 format!(r#"{first_rule};iifname != "tailscale0" ip saddr 100.64.0.0/10 drop"#);
@@ -175,7 +187,7 @@ mod tests {
             let chains = chains.map(|(name, rules)| format!("\tchain {name} {{;{rules}\n\t}}\n"));
             let table = chains.concat().replace(';', "\n\t\t");
             let chain = InputChain { listing: String::new(), table };
-            assert_eq!(chain.is_bypassed_for("cvlan0"), expected, "{}", chain.table);
+            assert_eq!(chain.bypass("cvlan0"), expected, "{}", chain.table);
         }
     }
 }

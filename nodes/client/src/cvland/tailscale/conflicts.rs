@@ -17,6 +17,8 @@ pub(super) enum Firewall {
     /// It has no anti-spoofing rule, or the administrator has exempted the tunnel's device.
     Open,
     Exempted,
+    /// The administrator has exempted only some packets, so it drops the others.
+    PartlyOpen,
     /// It drops them. The text has the cause and the remedy.
     Closed(String),
 }
@@ -51,6 +53,11 @@ pub(super) fn warnings(networks: &Networks, firewall: &Firewall) -> Vec<Warning>
              are unreachable from this machine; {MOVE_RANGE}"
         );
         warnings.push(warning(detail, None));
+    }
+    if *firewall == Firewall::PartlyOpen && networks.filtered_address().is_some() {
+        let detail = "this host's firewall accepts some of the CVLAN's IPv4 packets before Tailscale's \
+            chain, which drops the others; move those rules behind the jump to ts-input";
+        warnings.push(warning(detail.to_owned(), None));
     }
     warnings
 }

@@ -16,7 +16,7 @@ use conflicts::Firewall;
 use cvlan_link::local::Warning;
 use cvlan_system::network_watch::{NetworkWatch, Watch};
 use cvlan_system::packet_filter::{FilterError, FilterTable, PacketFilter, TableWatch};
-use cvlan_system::tailscale::{IPV4_RANGE, InputChain};
+use cvlan_system::tailscale::{Bypass, IPV4_RANGE, InputChain};
 use cvlan_tunnel::{Conflict, Tunnel};
 use rules::{Exemption, removal_script};
 use state::{Networks, overlaps};
@@ -118,11 +118,15 @@ impl Coexistence {
         let cause = match InputChain::read().await {
             Ok(chain) => match self.apply(&chain, networks).await {
                 Ok(()) if self.applied.is_some() => return Firewall::Exempted,
-                Ok(()) if chain.is_bypassed_for(&self.ifname) => return Firewall::Open,
+                Ok(()) => match chain.bypass(&self.ifname) {
+                    Some(Bypass::Whole) => return Firewall::Open,
+                    Some(Bypass::Partial) => return Firewall::PartlyOpen,
+                    None => LEGACY_CAUSE.to_owned(),
+                },
                 Err(error) if chain.drop_rule().is_some() => {
                     return Firewall::Closed(error.to_string());
                 }
-                _ => LEGACY_CAUSE.to_owned(),
+                Err(_) => LEGACY_CAUSE.to_owned(),
             },
             Err(error) => error.to_string(),
         };
@@ -134,7 +138,7 @@ impl Coexistence {
         let mut old_rules = chain.rules_with(name);
         let listing = self.table.rules().await.ok();
         let desired = Exemption::new(&self.ifname, networks);
-        let is_needed = !networks.addresses.is_empty() && !chain.is_bypassed_for(&self.ifname);
+        let is_needed = !networks.addresses.is_empty() && chain.bypass(&self.ifname).is_none();
         let Some(drop_rule) = chain.drop_rule().filter(|_| is_needed) else {
             if listing.is_some() || !old_rules.is_empty() {
                 old_rules.extend(chain.restored_returns(&desired.matches));
