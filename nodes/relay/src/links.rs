@@ -23,8 +23,9 @@ pub(crate) type RelayAddress = (CvlanId, Key);
 
 /// Links to the relays of the other cluster members.
 pub(crate) struct Links {
-    /// The member that each remote client is connected to.
-    pub remote_clients: RwLock<HashMap<RelayAddress, Source>>,
+    /// The open connections that have announced each remote client; the last one gets its packets.
+    /// The frames of two members arrive in any order, so an earlier one may prove to be the right one.
+    remote_clients: RwLock<HashMap<RelayAddress, Vec<Source>>>,
     /// The outgoing queue of each connected member.
     pub queues: RwLock<BTreeMap<u64, Arc<Queue>>>,
     pub connections: AtomicU64,
@@ -103,8 +104,34 @@ impl Links {
         self.send(self.member_of(&(cvlan, to))?, PACKETS_MAX, &forward)
     }
 
+    /// A client that has just connected takes precedence over other announcements.
+    pub fn add_client(&self, address: RelayAddress, from: Source, is_new: bool) {
+        let mut clients = self.remote_clients.write();
+        let sources = clients.entry(address).or_insert_with(|| Vec::with_capacity(1));
+        sources.retain(|known| *known != from);
+        let position = if is_new { sources.len() } else { 0 };
+        sources.insert(position, from);
+    }
+
+    /// Also withdraws what the member has announced on its earlier connections.
+    pub fn remove_client(&self, address: RelayAddress, from: Source) {
+        let mut clients = self.remote_clients.write();
+        let Some(sources) = clients.get_mut(&address) else { return };
+        sources.retain(|known| known.member != from.member || known.connection > from.connection);
+        if sources.is_empty() {
+            clients.remove(&address);
+        }
+    }
+
+    pub fn remove_source(&self, from: Source) {
+        self.remote_clients.write().retain(|_, sources| {
+            sources.retain(|known| *known != from);
+            !sources.is_empty()
+        });
+    }
+
     pub fn member_of(&self, address: &RelayAddress) -> Option<u64> {
-        self.remote_clients.read().get(address).map(|from| from.member)
+        self.remote_clients.read().get(address)?.last().map(|from| from.member)
     }
 
     pub fn has(&self, address: &RelayAddress, member: u64) -> bool {

@@ -105,8 +105,7 @@ struct Incoming<'a> {
 
 impl Drop for Incoming<'_> {
     fn drop(&mut self) {
-        let mut remote_clients = self.links.remote_clients.write();
-        remote_clients.retain(|_, from| *from != self.from);
+        self.links.remove_source(self.from);
     }
 }
 
@@ -135,33 +134,16 @@ pub async fn run_incoming(
 }
 
 fn handle_frame(relay: &Relay, from: Source, frame: MeshFrame) {
-    let remote_clients = || relay.links.remote_clients.write();
     match frame {
-        MeshFrame::PeerPresent { cvlan, key, new: true } => {
-            remote_clients().insert((cvlan, key), from);
+        MeshFrame::PeerPresent { cvlan, key, new } => {
+            relay.links.add_client((cvlan, key), from, new);
             // Any connection of the same machine to this relay is older, and may be dead.
-            if let Some(mailbox) = relay.find(cvlan, key) {
+            if new && let Some(mailbox) = relay.find(cvlan, key) {
                 mailbox.disconnect.notify_one();
             }
             relay.announce(cvlan, key);
         }
-        MeshFrame::PeerPresent { cvlan, key, new: false } => {
-            // The member's previous connection may still be open, and removes its clients when it closes.
-            let take_over = |known: &mut Source| {
-                if known.member == from.member {
-                    known.connection = known.connection.max(from.connection);
-                }
-            };
-            remote_clients().entry((cvlan, key)).and_modify(take_over).or_insert(from);
-            relay.announce(cvlan, key);
-        }
-        MeshFrame::PeerGone { cvlan, key } => {
-            let mut remote_clients = remote_clients();
-            // It may be connected to a third member by now.
-            if remote_clients.get(&(cvlan, key)) == Some(&from) {
-                remote_clients.remove(&(cvlan, key));
-            }
-        }
+        MeshFrame::PeerGone { cvlan, key } => relay.links.remove_client((cvlan, key), from),
         MeshFrame::Forward { cvlan, from, to, packet } => {
             if let Some(is_queued) = relay.deliver((cvlan, to), from, &packet) {
                 relay.count_packet(is_queued, &packet);

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{advance, timeout};
+use tokio::time::{advance, sleep, timeout};
 use uuid::Uuid;
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -285,6 +285,38 @@ async fn an_older_relay_keeps_its_clients_across_overlapping_connections() {
     task.await.unwrap().unwrap();
     assert_eq!(relay.member_of(cvlan, key(1)), Some(9));
     assert!(relay.locations().is_empty());
+}
+
+/// Opens a mesh connection to the relay, as that member.
+fn mesh_connection(relay: &Arc<Relay>, member: u64) -> DuplexStream {
+    let (near, far) = duplex(BUFFER_BYTES);
+    let listener = relay.clone();
+    tokio::spawn(async move { run_incoming(&listener, member, far).await });
+    near
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_client_stays_known_in_any_order_of_announcements() {
+    let Identity { cvlan, key, .. } = identity(1);
+    let present = |new| MeshFrame::PeerPresent { cvlan, key, new };
+    let gone = || MeshFrame::PeerGone { cvlan, key };
+    for (case, frames, expected) in [
+        ("a late link", [(0_usize, present(true)), (1, present(false)), (0, gone())], Some(9)),
+        ("a slow link", [(1, present(true)), (0, present(true)), (0, gone())], Some(9)),
+        ("a second link", [(1, present(true)), (2, present(false)), (2, gone())], None),
+    ] {
+        let cluster = Cluster::new();
+        let relay = &cluster.relays[0];
+        let mut connections = [8, 9, 9].map(|member| mesh_connection(relay, member));
+        for (index, frame) in frames {
+            let mut bytes = BytesMut::new();
+            frame.encode(&mut bytes);
+            connections[index].write_all(&bytes).await.unwrap();
+            // The paused clock advances only after the relay has read the frame.
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(relay.member_of(cvlan, key), expected, "{case}");
+    }
 }
 
 /// Encodes only the keys of arriving peers, which DERP omits.
