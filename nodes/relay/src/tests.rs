@@ -319,6 +319,15 @@ async fn a_moved_client_stays_known_in_any_order_of_announcements() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_older_relay_without_clients_hides_the_locations() {
+    let cluster = Cluster::new();
+    let relay = &cluster.relays[0];
+    until_true("all locations are known", || relay.locations().len() == 3).await;
+    let _silent = mesh_connection(relay, 9);
+    until_true("the locations are hidden", || relay.locations().is_empty()).await;
+}
+
 /// Encodes only the keys of arriving peers, which DERP omits.
 struct Arrivals;
 

@@ -61,7 +61,7 @@ impl Neighbour {
 
 pub(crate) struct Topology {
     pub own: OwnMember,
-    /// The cluster members from which a frame has arrived.
+    /// The cluster members that have connected.
     neighbours: BTreeMap<u64, Neighbour>,
 }
 
@@ -75,6 +75,11 @@ impl Topology {
         neighbour.state = Some(state);
         neighbour.reported_us = now_us;
         self.select_paths(now_us);
+    }
+
+    /// A member counts as older until its first probe, because an older one without clients sends nothing.
+    pub fn record_connection(&mut self, member: u64) {
+        self.neighbours.entry(member).or_default();
     }
 
     /// Records that a member runs a release without probes.
