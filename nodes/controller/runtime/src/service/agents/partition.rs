@@ -10,6 +10,7 @@ use crate::cluster::redirect_round::{Agent, RedirectRound};
 use crate::service::App;
 use crate::service::agents::probe::{STALL_REPORT_LIFETIME, stall_reason, stalled_members};
 use cvlan_core::id::{MemberId, NodeId};
+use cvlan_core::rules::LEVEL_11;
 use cvlan_raft::Members;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +31,9 @@ const NEWCOMER_DELAY: Duration = Duration::from_millis(500);
 pub async fn watch(app: Arc<App>, presence_expiry: Duration) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        redirect_while_stalled(&app, presence_expiry / EXPIRY_PER_DELAY).await;
+        // An older member confirms no stall, so an election would look like a partition.
+        let divisor = if app.log.head().feature_level >= LEVEL_11 { EXPIRY_PER_DELAY } else { 1 };
+        redirect_while_stalled(&app, presence_expiry / divisor).await;
     }
 }
 
