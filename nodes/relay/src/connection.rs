@@ -75,7 +75,7 @@ async fn read(
             match message {
                 ClientMessage::Send { to, packet } => forward(guard, to, &packet),
                 ClientMessage::Ping(data) => _ = guard.mailbox.push(RelayMessage::Pong(data)),
-                ClientMessage::Home => guard.start_receiving(),
+                ClientMessage::Home => guard.declare_home(),
                 ClientMessage::Ignored => {}
             }
         }

@@ -73,16 +73,23 @@ pub(crate) struct ClientGuard {
     key: Key,
     pub mailbox: Arc<Mailbox>,
     is_receiver: AtomicBool,
+    is_home: AtomicBool,
     /// The absent receivers that it has sent to, oldest first.
     missed: Mutex<Vec<Key>>,
 }
 
 impl ClientGuard {
     /// Directs the node's packets to this connection, and closes the one that has received them.
-    pub fn start_receiving(&self) {
-        if self.is_receiver.swap(true, Relaxed) {
-            return;
+    pub fn declare_home(&self) {
+        if !self.is_home.swap(true, Relaxed) {
+            self.start_receiving();
         }
+    }
+
+    /// Only a home displaces a connection at another relay. Otherwise, two connections that an app
+    /// opens at once would close each other.
+    fn start_receiving(&self) {
+        self.is_receiver.store(true, Relaxed);
         let relay = &self.relay;
         let address = (self.cvlan, self.key);
         self.leave_send_only();
@@ -92,10 +99,10 @@ impl ClientGuard {
         relay.links.broadcast(&MeshFrame::PeerPresent {
             cvlan: self.cvlan,
             key: self.key,
-            new: true,
+            new: self.is_home.load(Relaxed),
         });
         drop(clients);
-        self.finish_registration(before);
+        self.finish_registration(before.filter(|it| !Arc::ptr_eq(it, &self.mailbox)));
 
         relay.controller.record_connection(self.mailbox.node);
         relay.announce(self.cvlan, self.key);
@@ -197,9 +204,12 @@ impl Relay {
             key,
             mailbox,
             is_receiver: AtomicBool::new(false),
+            is_home: AtomicBool::new(false),
             missed: Mutex::default(),
         };
-        if guard.mailbox.framing.declares_home() && self.member_of(cvlan, key).is_some() {
+        if !guard.mailbox.framing.declares_home() {
+            guard.declare_home();
+        } else if self.member_of(cvlan, key).is_some() {
             let before = self.send_only.lock().insert((cvlan, key), guard.mailbox.clone());
             guard.finish_registration(before);
         } else {

@@ -218,6 +218,19 @@ async fn an_app_sends_on_any_connection_and_receives_at_its_home() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_app_that_opens_two_regions_at_once_keeps_its_home() {
+    let cluster = Cluster::new();
+    sleep(Duration::from_millis(1)).await;
+    let [home, other] = [0, 1].map(|member: usize| {
+        let derp = Derp::verify(&[9; 32].into(), &client_info(key(1), 1, key(9)), [0; 24]);
+        cluster.relays[member].register(identity(1), Box::new(derp.unwrap()))
+    });
+    home.declare_home();
+    timeout(TEST_TIMEOUT, other.mailbox.disconnect.notified()).await.unwrap();
+    timeout(TEST_TIMEOUT, home.mailbox.disconnect.notified()).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
 async fn probes_measure_every_link_and_spread_the_locations() {
     let cluster = Cluster::new();
     for relay in &cluster.relays {
