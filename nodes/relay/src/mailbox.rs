@@ -45,6 +45,12 @@ pub(crate) struct Mailbox {
 }
 
 impl Mailbox {
+    /// A mailbox that is full of packets still takes this.
+    pub fn push_keepalive(&self) {
+        self.queue
+            .push(QUEUE_MAX + BODY_MAX, |out| self.framing.encode(RelayMessage::KeepAlive, out));
+    }
+
     /// Returns false if the mailbox is full.
     pub fn push(&self, message: RelayMessage) -> bool {
         self.queue.push(QUEUE_MAX - BODY_MAX, |out| self.framing.encode(message, out))

@@ -89,6 +89,20 @@ pub async fn run_outgoing(
     }
 }
 
+/// Sends the clients a keepalive when the links change; an agent then asks which are missing. Never returns.
+pub async fn watch_links(relay: &Relay) {
+    let mut known = relay.linked_members();
+    loop {
+        sleep(Duration::from_micros(PROBE_INTERVAL_US)).await;
+        relay.links.topology.write().check_split(relay.links.now_us());
+        let linked = relay.linked_members();
+        if linked != known {
+            known = linked;
+            relay.notify_clients();
+        }
+    }
+}
+
 /// Never returns.
 async fn send_probes(links: &Links, member: u64) {
     loop {

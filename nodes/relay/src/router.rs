@@ -181,6 +181,22 @@ impl Relay {
         self.links.topology.read().locations(self.links.now_us())
     }
 
+    /// Returns this cluster member, and those with which its relay can exchange packets.
+    pub fn linked_members(&self) -> Vec<u64> {
+        let mut members: Vec<u64> = self.links.queues.read().keys().copied().collect();
+        let topology = self.links.topology.read();
+        members.retain(|member| topology.is_confirmed(*member, self.links.now_us()));
+        members.push(topology.own.id);
+        members
+    }
+
+    /// Sends every client a keepalive, even if its mailbox is full.
+    pub(crate) fn notify_clients(&self) {
+        for mailbox in self.clients.read().values() {
+            mailbox.push_keepalive();
+        }
+    }
+
     /// Forgets the relays of removed cluster members.
     pub fn retain_members(&self, is_member: impl Fn(u64) -> bool) {
         self.links.topology.write().retain(is_member);

@@ -12,6 +12,12 @@ pub(crate) const PROBE_INTERVAL_US: u64 = 1_000_000;
 const REPLY_TIMEOUT_US: u64 = 3 * PROBE_INTERVAL_US;
 /// A relay counts as stopped after this time without a probe.
 const SILENCE_TIMEOUT_US: u64 = 10 * PROBE_INTERVAL_US;
+/// A link that has returned counts as broken for this long, so an unsteady link moves a node once.
+const HOLD_DOWN_US: u64 = 60 * PROBE_INTERVAL_US;
+/// Apps keep their regions while a link is missing for less than this, as during a restart.
+const SPLIT_DELAY_US: u64 = 30 * PROBE_INTERVAL_US;
+/// A relay that no other reaches may be cut off or dead. It counts as dead after this time.
+const DEAD_AFTER_US: u64 = 600 * PROBE_INTERVAL_US;
 /// A link's round trip is unknown with fewer samples.
 const SAMPLES_MIN: usize = 8;
 const SAMPLES_MAX: usize = 60;
@@ -47,11 +53,18 @@ struct Neighbour {
     reported_us: u64,
     samples_us: VecDeque<u64>,
     replied_us: u64,
+    /// The last reply of its current process.
+    confirmed_us: Option<u64>,
+    held_until_us: u64,
     /// The member through which packets to this one travel.
     detour: Option<u64>,
 }
 
 impl Neighbour {
+    fn reaches(&self, member: u64) -> bool {
+        self.state.iter().flat_map(|it| &it.round_trips_us).any(|(id, _)| *id == member)
+    }
+
     fn round_trip_us(&self, now_us: u64) -> Option<u64> {
         let is_known = self.samples_us.len() >= SAMPLES_MIN
             && now_us.saturating_sub(self.replied_us) < REPLY_TIMEOUT_US;
@@ -63,15 +76,24 @@ pub(crate) struct Topology {
     pub own: OwnMember,
     /// The cluster members that have connected.
     neighbours: BTreeMap<u64, Neighbour>,
+    /// The last time at which no link was missing, or a relay restarted.
+    complete_us: u64,
+    /// Apps have a single region until this time.
+    split_until_us: u64,
 }
 
 impl Topology {
     pub fn new(own: OwnMember) -> Self {
-        Self { own, neighbours: BTreeMap::new() }
+        Self { own, neighbours: BTreeMap::new(), complete_us: 0, split_until_us: 0 }
     }
 
     pub fn record_state(&mut self, member: u64, state: LinkState, now_us: u64) {
         let neighbour = self.neighbours.entry(member).or_default();
+        if neighbour.state.as_ref().is_some_and(|known| known.process != state.process) {
+            neighbour.confirmed_us = None;
+            neighbour.held_until_us = 0;
+            self.complete_us = now_us;
+        }
         neighbour.state = Some(state);
         neighbour.reported_us = now_us;
         self.select_paths(now_us);
@@ -93,6 +115,43 @@ impl Topology {
         neighbour.samples_us.push_front(sample_us);
         neighbour.samples_us.truncate(SAMPLES_MAX);
         neighbour.replied_us = now_us;
+        let previous_us = neighbour.confirmed_us.replace(now_us);
+        if previous_us.is_some_and(|at_us| now_us >= at_us + SILENCE_TIMEOUT_US) {
+            neighbour.held_until_us = now_us + HOLD_DOWN_US;
+        }
+    }
+
+    /// A reply confirms both directions of a link. An older relay sends none, and needs only a connection.
+    pub fn is_confirmed(&self, member: u64, now_us: u64) -> bool {
+        self.neighbours.get(&member).is_some_and(|it| {
+            let replies = it.confirmed_us.is_some_and(|at_us| now_us < at_us + SILENCE_TIMEOUT_US);
+            it.state.is_none() || (replies && now_us >= it.held_until_us)
+        })
+    }
+
+    /// Hides the locations once a link has been missing for long enough.
+    pub fn check_split(&mut self, now_us: u64) {
+        if !self.lacks_link(now_us) {
+            self.complete_us = now_us;
+        } else if now_us >= self.complete_us + SPLIT_DELAY_US || now_us < self.split_until_us {
+            self.split_until_us = now_us + HOLD_DOWN_US;
+        }
+    }
+
+    /// Returns true if this relay or a neighbour does not reach a relay that may be alive.
+    fn lacks_link(&self, now_us: u64) -> bool {
+        self.neighbours.iter().filter(|(_, it)| it.state.is_some()).any(|(member, target)| {
+            let mut others = self
+                .neighbours
+                .iter()
+                .filter(|(id, it)| *id != member && it.round_trip_us(now_us).is_some());
+            if target.round_trip_us(now_us).is_some() {
+                others.any(|(_, it)| !it.reaches(*member))
+            } else {
+                now_us < target.reported_us + DEAD_AFTER_US
+                    || others.any(|(_, it)| it.reaches(*member))
+            }
+        })
     }
 
     /// Ends the detours through a member, until its link has been measured again.
@@ -123,8 +182,11 @@ impl Topology {
     }
 
     /// Empty while a relay is older than 0.5. There, an app's connections to two regions would
-    /// keep displacing each other.
+    /// keep displacing each other. Also empty while a link is missing, so that apps meet at one relay.
     pub fn locations(&self, now_us: u64) -> RelayLocations {
+        if now_us < self.split_until_us {
+            return RelayLocations::new();
+        }
         let own = RelayLocation { members: vec![self.own.id], generation: self.own.process };
         let mut locations = RelayLocations::from([(self.own.location.clone(), own)]);
         for (member, neighbour) in &self.neighbours {
@@ -194,7 +256,12 @@ mod tests {
                     first,
                     Vec::from_iter((onward > 0).then_some((TO, onward * 1_000))),
                 );
-                self.respond(TO, direct, Vec::new());
+                self.respond(
+                    TO,
+                    direct,
+                    Vec::from_iter((onward > 0).then_some((VIA, onward * 1_000))),
+                );
+                self.topology.check_split(self.now_us);
             }
             self.topology.detour(TO) == Some(VIA)
         }
@@ -238,6 +305,50 @@ mod tests {
             assert!(triangle.probe(10, [10, 40, 80]));
             assert_eq!(triangle.probe(rounds, times), expected, "{rounds} {times:?}");
         }
+    }
+
+    #[test]
+    fn a_missing_link_hides_the_locations_unless_its_relay_is_dead() {
+        for (case, rounds, times, is_hidden) in [
+            ("a restart", 15, [10, 0, 0], false),
+            ("its own link", 700, [10, 40, 0], true),
+            ("the link between the others", 700, [10, 0, 80], true),
+            ("cut off or dead", 40, [10, 0, 0], true),
+            ("dead", 700, [10, 0, 0], false),
+        ] {
+            let mut triangle = Triangle::new();
+            triangle.probe(10, [10, 40, 80]);
+            triangle.probe(rounds, times);
+            assert_eq!(triangle.locations().is_empty(), is_hidden, "{case}");
+            triangle.probe(30, [10, 40, 80]);
+            assert_eq!(triangle.locations().is_empty(), is_hidden, "{case}");
+            triangle.probe(40, [10, 40, 80]);
+            assert_eq!(triangle.locations().len(), 2, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_returned_link_is_held_down_unless_its_relay_has_restarted() {
+        let mut triangle = Triangle::new();
+        for (rounds, direct, expected) in [
+            (1, 0, false),
+            (2, 80, true),
+            (9, 0, true),
+            (1, 0, false),
+            (60, 80, false),
+            (1, 80, true),
+            (20, 0, false),
+        ] {
+            triangle.probe(rounds, [10, 40, direct]);
+            assert_eq!(
+                triangle.topology.is_confirmed(TO, triangle.now_us),
+                expected,
+                "{rounds} {direct}"
+            );
+        }
+        triangle.topology.record_state(TO, LinkState::default(), triangle.now_us);
+        triangle.probe(2, [10, 40, 80]);
+        assert!(triangle.topology.is_confirmed(TO, triangle.now_us));
     }
 
     #[test]

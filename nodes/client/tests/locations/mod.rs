@@ -208,6 +208,39 @@ fn machines_use_the_relay_of_their_location_in_soak() {
 }
 
 #[test]
+fn machines_reach_each_other_while_controllers_do_not_in_soak() {
+    if !can_run() {
+        return;
+    }
+    let wan = Wan::new(3, &LINKS, 0);
+    let dirs = CONTROLLERS.map(|_| tempfile::tempdir().unwrap());
+    let (members, token) = cluster(&wan, &dirs);
+    let hosts = [0, 1, 2].map(|n| relayed_host(&wan, n, 10 + n, ALL_BUT_STUN));
+    let machines = [0, 1, 2].map(|n| Machine::start(&hosts[n], &format!("m{n}"), &token));
+    members[0].wait_for_nodes(3);
+    let addresses = [0, 1, 2].map(|n| members[0].address(&format!("m{n}")));
+    let wait_for_near_relays = || (0..3).for_each(|n| wait_for_relay(&machines[n], n));
+    machines.iter().for_each(wait_for_survey);
+    wait_for_near_relays();
+
+    // Controller 2 loses one link, and then both.
+    for other in &CONTROLLERS[..2] {
+        let chain = format!("type filter hook input priority 0; ip saddr {other} drop;");
+        filter(&wan.routers[2], &format!("table ip cut {{ chain input {{ {chain} }}; }}\n"));
+        // Real time: the relays notice the silence, and the machines ask them.
+        std::thread::sleep(Duration::from_secs(60));
+        for (from, to) in [(0, 1), (1, 2), (2, 0)] {
+            hosts[from].wait_until_reachable(&addresses[to]);
+        }
+    }
+
+    filter(&wan.routers[2], "delete table ip cut\n");
+    // The links are held down for a minute.
+    std::thread::sleep(Duration::from_secs(70));
+    wait_for_near_relays();
+}
+
+#[test]
 fn a_machine_behind_a_proxy_uses_the_relay_near_the_proxy_in_soak() {
     if !can_run() {
         return;

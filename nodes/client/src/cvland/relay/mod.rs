@@ -28,6 +28,7 @@ use selector::Selector;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
@@ -152,7 +153,7 @@ impl Connector {
         let relays = &mut self.relays;
         let traffic = async {
             tokio::select! {
-                disconnect = read(&mut reader, &mut buffer, inbox) => disconnect,
+                disconnect = read(&mut reader, &mut buffer, inbox, &dialler.links_changed) => disconnect,
                 why = write(writer, outgoing) => Disconnect::Broken { why, after: Duration::ZERO },
                 () = address_lost(ends.own) => {
                     let why = "this machine moved to another network".to_owned();
@@ -213,6 +214,8 @@ struct Dialler {
     urls: Vec<ControllerUrl>,
     node: NodeId,
     key: StaticSecret,
+    /// The relay in use has sent a keepalive, which means that its links to the others have changed.
+    links_changed: AtomicBool,
 }
 
 impl Dialler {
@@ -225,7 +228,14 @@ impl Dialler {
         let client = ControllerClient::quiet(&*tls.ok().filter(|_| !urls.is_empty())?)
             .inspect_err(|error| tracing::error!("relay: {error}"));
         let node = NodeId(relays.node_id);
-        Some(Self { client: client.ok()?, ca_pin: relays.ca_pin, urls, node, key })
+        Some(Self {
+            client: client.ok()?,
+            ca_pin: relays.ca_pin,
+            urls,
+            node,
+            key,
+            links_changed: AtomicBool::new(false),
+        })
     }
 
     /// Connects to the first of these relays that admits this machine.
@@ -291,6 +301,7 @@ async fn read(
     reader: &mut ReadHalf<Stream>,
     buffer: &mut BytesMut,
     inbox: &RelayInbox,
+    links_changed: &AtomicBool,
 ) -> Disconnect {
     let broken = |why: String| Disconnect::Broken { why, after: Duration::ZERO };
     loop {
@@ -309,7 +320,7 @@ async fn read(
                         after,
                     };
                 }
-                Ok(Some(Frame::KeepAlive)) => {}
+                Ok(Some(Frame::KeepAlive)) => links_changed.store(true, Relaxed),
                 Ok(Some(_)) => return broken("received an unexpected frame".to_owned()),
                 Ok(None) => break,
                 Err(error) => return broken(error.to_string()),

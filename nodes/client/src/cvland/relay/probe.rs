@@ -22,6 +22,8 @@ use tokio::time::Instant;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Controllers gained this route in the same release as the mesh; 0.1.0 has neither.
 const MESH_RELEASE_PATH: &str = "/install/mesh";
+/// Lists the URLs of the controllers to which a relay has no link.
+const UNLINKED_HEADER: &str = "cvlan-unlinked";
 
 const OPTIONS: HttpsOptions = HttpsOptions {
     user_agent: concat!("cvlan/", env!("CARGO_PKG_VERSION")),
@@ -61,6 +63,36 @@ impl Prober {
             }
         }
         false
+    }
+
+    /// Returns those of `all` to which a relay has no link, or `None` if it is silent.
+    pub async fn unlinked(
+        &self,
+        url: &ControllerUrl,
+        all: &[ControllerUrl],
+    ) -> Option<Vec<ControllerUrl>> {
+        let request = self.https.request(Method::OPTIONS, format!("{url}{PATH}"));
+        let response = self.https.send(request, REQUEST_TIMEOUT).await.ok()?;
+        let header = response.headers().get(UNLINKED_HEADER).and_then(|it| it.to_str().ok());
+        let listed = header.unwrap_or_default().split_whitespace();
+        let urls = listed.filter_map(|it| it.parse::<ControllerUrl>().ok());
+        Some(urls.filter(|it| all.contains(it)).collect())
+    }
+
+    /// Returns true if one of these controllers is alive and has a relay.
+    pub async fn any_relays(&self, urls: &[ControllerUrl]) -> bool {
+        for url in urls {
+            if self.options(url, PATH).await.is_some_and(|status| status.is_success()) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns whether a relay lacks a link to a live one, or `None` if it is silent.
+    pub async fn is_split(&self, url: &ControllerUrl, all: &[ControllerUrl]) -> Option<bool> {
+        let unlinked = self.unlinked(url, all).await?;
+        Some(self.any_relays(&unlinked).await)
     }
 
     async fn round_trip(&self, url: &ControllerUrl) -> Option<Duration> {

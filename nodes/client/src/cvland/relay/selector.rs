@@ -5,6 +5,10 @@
 //!                                  └─ yes ──────────────────────────────────┘
 //! ```
 //! A broken connection starts no survey, so a restarting controller gets no burst of probes.
+//!
+//! A relay is split if it has no link to another relay that this machine reaches. A machine leaves a
+//! split relay for the hashed order, and never moves to one for its round trip. Two machines thus
+//! share a relay, or one of their relays has all its links.
 
 use super::probe::Prober;
 use super::ranking::{ROUND_INTERVAL, ROUNDS, Ranking};
@@ -12,6 +16,7 @@ use super::{Dialler, jitter};
 use cvlan_link::controller::ControllerUrl;
 use cvlan_link::local::RelayRoundTrip;
 use std::net::IpAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -63,17 +68,62 @@ impl Selector {
         if self.ranking.survey_interval().is_none() {
             self.next_survey = Instant::now() + jitter(SURVEY_DELAY);
         }
+        let mut unlinked = None;
         loop {
             sleep_until(self.next_survey.min(Instant::now() + jitter(FAILBACK_INTERVAL))).await;
             if let Err(error) = self.survey_if_needed(dialler, in_use).await {
                 tracing::error!("relay: cannot measure round trips: {error:#}");
                 sleep(FAILBACK_INTERVAL).await;
             }
-            let better = self.ranking.responding_above(in_use);
-            if !better.is_empty() {
+            if dialler.links_changed.swap(false, Relaxed) {
+                unlinked = None;
+            }
+            let better = self.find_better(dialler, in_use, &mut unlinked).await;
+            if let Some(better) = better.filter(|urls| !urls.is_empty()) {
                 return better;
             }
         }
+    }
+
+    /// `unlinked` caches the report of the relay in use, so a dead controller causes no load on the others.
+    async fn find_better(
+        &self,
+        dialler: &Dialler,
+        in_use: &ControllerUrl,
+        unlinked: &mut Option<Vec<ControllerUrl>>,
+    ) -> Option<Vec<ControllerUrl>> {
+        let all = &dialler.urls;
+        let nearer = self.ranking.responding_above(in_use);
+        let hashed: Vec<_> = all.iter().take_while(|url| *url != in_use).cloned().collect();
+        let may_stay = hashed.is_empty() || unlinked.as_ref().is_some_and(Vec::is_empty);
+        if may_stay && nearer.is_empty() {
+            return None;
+        }
+
+        let prober = Prober::new(&dialler.client, dialler.ca_pin).ok()?;
+        let mut better = Vec::new();
+        for url in nearer {
+            if prober.is_split(&url, all).await == Some(false) {
+                better.push(url);
+            }
+        }
+        if may_stay {
+            return Some(better);
+        }
+
+        if unlinked.is_none() {
+            *unlinked = prober.unlinked(in_use, all).await;
+        }
+        if prober.any_relays(unlinked.as_deref().unwrap_or_default()).await {
+            // A restarted controller responds shortly before its links are up.
+            sleep(ROUND_INTERVAL).await;
+            *unlinked = None;
+            if prober.is_split(in_use, all).await == Some(true) {
+                tracing::info!(%in_use, "relay: it has no link to another running controller");
+                better.extend(hashed);
+            }
+        }
+        Some(better)
     }
 
     /// A preferred relay that was silent is measured before the machine moves there.

@@ -97,7 +97,10 @@ fn check_log_reverted(app: &Arc<App>, node: NodeId, have: Checkpoint) {
 /// Builds the agent listener's router. Without `relay`, this port serves no relay.
 pub fn router(app: Arc<App>, relay: Option<Arc<Relay>>) -> Router {
     let relaying = relay.map_or_else(Router::new, |relay| {
-        let upgrade = allow_only("GET, HEAD, OPTIONS").get(relay::upgrade).layer(Extension(relay));
+        let upgrade = allow_only("GET, HEAD, OPTIONS")
+            .get(relay::upgrade)
+            .options(relay::options)
+            .layer(Extension(relay));
         Router::new().route(cvlan_core::net::relay::PATH, upgrade)
     });
     relaying

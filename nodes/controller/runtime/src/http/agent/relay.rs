@@ -19,7 +19,8 @@ use crate::http::server::Client;
 use crate::service::App;
 use axum::Extension;
 use axum::extract::{Request, State};
-use axum::response::Response;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use cvlan_core::net::disco;
 use cvlan_core::net::relay::{DISCO_QUERY, Frame, IDLE_TIMEOUT_MS, PROTOCOL, verify_proof};
@@ -77,7 +78,8 @@ impl Framing for AgentFraming {
                     RECONNECT_AFTER_MS + RECONNECT_AFTER_MS * u32::from(jitter) / 255,
                 )
             }
-            RelayMessage::Pong(_) | RelayMessage::KeepAlive => return,
+            RelayMessage::KeepAlive => Frame::KeepAlive,
+            RelayMessage::Pong(_) => return,
         };
         frame.encode(out);
     }
@@ -85,6 +87,21 @@ impl Framing for AgentFraming {
     fn liveness(&self) -> Liveness {
         Liveness::ClientSends { timeout: Duration::from_millis(IDLE_TIMEOUT_MS) }
     }
+}
+
+/// Lists the URLs of the members to which this relay has no link. A URL that a linked member shares is omitted.
+pub async fn options(
+    State(app): State<Arc<App>>,
+    Extension(relay): Extension<Arc<Relay>>,
+) -> Response {
+    let head = app.log.head();
+    let linked = relay.linked_members();
+    let mut urls = head.state.node_urls();
+    for (_, member) in head.state.members.iter().filter(|(id, _)| linked.contains(&id.0)) {
+        urls.retain(|url| !member.node_urls.contains(url));
+    }
+    let headers = [("allow", "GET, HEAD, OPTIONS".to_owned()), ("cvlan-unlinked", urls.join(" "))];
+    (StatusCode::NO_CONTENT, headers).into_response()
 }
 
 /// Responds with 101. The client then authenticates in a separate task.

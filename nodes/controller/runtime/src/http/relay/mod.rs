@@ -67,10 +67,12 @@ pub async fn run_maintenance(app: Arc<App>, relay: Arc<Relay>) {
     let mut applied = app.applied.subscribe();
     let mut draining = app.lifecycle.draining.subscribe();
     let mut links = LinkTasks::default();
+    let mut watching = std::pin::pin!(cvlan_relay::mesh::watch_links(&relay));
     loop {
         links.reconcile(&app, &relay);
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
+            () = &mut watching => return,
             () = drained(&mut draining) => return,
         }
         sleep(RECHECK_DELAY).await;
