@@ -9,12 +9,19 @@ target=${CARGO_TARGET_DIR:-target}
 
 measured=(cvlan-lab cvlan-api)
 supporting=()
+only=(${name:+"--only=$name"})
 case $name in
   '') measured+=(cvlan-machine vrouterd cvlanctl) ;;
   # The kernel or OpenSSH generates their load.
   tunnel | tunnel_singly | tunnel_narrow | tunnel_rules | tunnel_flows | tunnel_lock | ssh_login)
     measured=(cvlan-machine)
     supporting=(cvlan-lab cvlan-api)
+    ;;
+  # Their packets are encrypted before the measurement.
+  gateways | gateway_*)
+    measured=(vrouterd)
+    supporting=(cvlan-lab cvlan-api)
+    [ "$name" != gateways ] || only=(--only=gateway_{wireguard_go,software,vpp})
     ;;
   # Timers decide its result.
   partition)
@@ -24,7 +31,7 @@ case $name in
   floor_* | seq_write_* | store_* | bulk_* | replay_* | disk_* | filter_* | first_map) measured=(cvlan-lab) ;;
   export_* | snapshot_p99 | backup_p99 | etcd_* | tailscale_*) measured=(cvlan-lab) ;;
   tunnel_small | dns | dns_flood | pairs | rss_agent | userspace) measured+=(cvlan-machine) ;;
-  hub | vpp_*) measured+=(vrouterd) ;;
+  hub | vpp_rules) measured+=(vrouterd) ;;
   growth | fleet | flows_store) measured+=(cvlanctl) ;;
   page) measured=(cvlan-api) ;;
 esac
@@ -39,4 +46,4 @@ if [[ $name = '' || $name = page ]]; then (cd ui && PROFILE=$profile node e2e/fi
 programs=$(mktemp -d "$target/bench.XXXXXX")
 trap 'rm -r "$programs"' EXIT
 ln -t "$programs" "${measured[@]/#/"$target/$profile/"}" "${supporting[@]/#/"$target/debug/"}"
-"$programs/cvlan-lab" bench ${name:+--only "$name"}
+"$programs/cvlan-lab" bench "${only[@]}"

@@ -15,8 +15,9 @@ use super::{Bench, Sample, Skipped, on_one_thread};
 use anyhow::{Context, ensure};
 use cvlan_testkit::{Process, poll, program};
 use serde_json::{Value, json};
+use std::fmt::Display;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub(super) const HUB: &str = "198.18.0.1";
-const PORT: &str = "51820";
+pub(super) const PORT: u16 = 51_820;
+const NODES_PER_REQUEST: usize = 200;
 const RANGE: &str = "10.0.0.0/8";
 const BUFFER: usize = 256 << 10;
 
@@ -32,36 +34,24 @@ const BUFFER: usize = 256 << 10;
 pub(super) fn hub(bench: &Bench) -> anyhow::Result<Sample> {
     let dir = bench.dir()?;
     let hub = Arc::new(bridge()?);
-    let controller = hub.run_inside(|| Controller::start(dir.path(), HUB))?;
-    let keys = [generate_key()?, generate_key()?];
-    let network =
-        hub.run_inside(|| Network::bootstrap(&controller, dir.path(), &keys, HUB, None))?;
-    let phones = [
-        Phone::start(&hub, dir.path(), 2, &keys[0], &network.addresses[0])?,
-        Phone::start(&hub, dir.path(), 3, &keys[1], &network.addresses[1])?,
-    ];
+    let network = hub.run_inside(|| Network::start(dir.path(), &hub, HUB, None))?;
+    let phone = |n| Phone::start(&hub, dir.path(), n, &network);
+    let phones = [phone(2)?, phone(3)?];
     let measure = |hub_key: &str| {
-        phones.iter().try_for_each(|phone| phone.set_hub(HUB, hub_key))?;
+        phones.iter().try_for_each(|phone| phone.set_hub(hub_key))?;
         let [from, to] = &phones;
         transfer([&from.device.at, &to.device.at], &to.address, bench.length())
     };
     let own = measure(&network.gateway_key)?;
     drop(network.vrouterd);
 
-    let (key, other) = (generate_key()?, WireGuard::start(hub.clone(), dir.path(), 1)?);
-    let peer = |phone: &Phone| {
-        format!("[Peer]\nPublicKey = {}\nAllowedIPs = {}/32\n", phone.key.public, phone.address)
-    };
-    let peers = phones.each_ref().map(peer).concat();
-    other.set(&key, &format!("ListenPort = {PORT}\n{peers}"))?;
-    hub.ip(&format!("address add 10.0.0.1/8 dev {}", other.name))?;
-    // This sysctl applies to the network namespace of the writing thread.
-    hub.run_inside(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
-    Ok(Sample::new(own, Vec::new()).with_peer("wireguard-go", measure(&key.public)?))
+    let other = WireGuard::start(hub.clone(), dir.path(), 1)?;
+    let key = other.serve(phones.iter().map(|phone| (&phone.key.public, &phone.address)))?;
+    Ok(Sample::new(own, Vec::new()).with_peer("wireguard-go", measure(&key)?))
 }
 
 /// Creates a namespace whose bridge `br0` has the address [`HUB`].
-pub(super) fn bridge() -> anyhow::Result<Namespace> {
+fn bridge() -> anyhow::Result<Namespace> {
     let hub = Namespace::new()?;
     for command in ["link set lo up", "link add br0 type bridge", "link set br0 up"] {
         hub.ip(command)?;
@@ -95,22 +85,25 @@ pub(super) fn generate_key() -> anyhow::Result<Key> {
     Ok(Key { private: text(private.stdout)?, public: text(public.stdout)? })
 }
 
-/// A CVLAN with a gateway and two phones.
+/// A controller, and a CVLAN with a gateway.
 pub(super) struct Network {
     pub(super) vrouterd: Process,
     pub(super) gateway_key: String,
-    pub(super) addresses: [String; 2],
+    target: Target,
+    bearer: String,
+    _controller: Controller,
 }
 
 impl Network {
-    /// The phones reach the gateway at `host`. `vpp` is the API socket of its data plane, if that is VPP.
-    pub(super) fn bootstrap(
-        controller: &Controller,
+    /// The controller runs in the caller's namespace, and `vrouterd` in `at`. Devices reach the gateway at `host`.
+    /// `vpp` is the API socket of its data plane, if that is VPP.
+    pub(super) fn start(
         dir: &Path,
-        keys: &[Key; 2],
+        at: &Namespace,
         host: &str,
         vpp: Option<&Path>,
     ) -> anyhow::Result<Self> {
+        let controller = Controller::start(dir, HUB)?;
         on_one_thread(async {
             let target = controller.target()?;
             let bearer = controller.bootstrap(&target).await?;
@@ -123,24 +116,40 @@ impl Network {
             vrouterd.arg("--state-dir").arg(dir.join("vrouter"));
             vrouterd.arg("--socket").arg(dir.join("vrouterd.sock"));
             vrouterd.envs(vpp.map(|socket| ("CVLAN_VPP", socket)));
-            let vrouterd = Process::start(&mut vrouterd)?;
+            let vrouterd = at.run_inside(|| Process::start(&mut vrouterd))?;
             poll_field(&target, &bearer, "/vrouters/edge", "endpoint").await?;
             let gateway = "/tenants/acme/cvlans/net/gateway";
             let path = format!("/api/v1{gateway}");
             target.once("PUT", &path, &headers(&bearer), br#"{"vrouters":["edge"]}"#).await?;
             let gateway_key = poll_field(&target, &bearer, gateway, "wgPublicKey").await?;
-            let mut addresses = [String::new(), String::new()];
-            for (n, (key, own)) in keys.iter().zip(&mut addresses).enumerate() {
-                let phone =
-                    json!({"cvlan": "net", "name": format!("p{n}"), "wgPublicKey": key.public});
-                let created =
-                    post(&target, "/tenants/acme/nodes", &bearer, &phone.to_string()).await?;
-                let created: Value = serde_json::from_slice(&created)?;
-                let address = created.get("ipv4").and_then(Value::as_str).context("no address")?;
-                *own = address.to_owned();
-            }
-            Ok(Self { vrouterd, gateway_key, addresses })
+            Ok(Self { vrouterd, gateway_key, target, bearer, _controller: controller })
         })
+    }
+
+    /// Sends a request to a route of the tenant.
+    pub(super) fn request(
+        &self,
+        method: &str,
+        route: &str,
+        body: &Value,
+    ) -> anyhow::Result<Vec<u8>> {
+        let path = format!("/api/v1/tenants/acme/{route}");
+        let body = body.to_string();
+        on_one_thread(self.target.once(method, &path, &headers(&self.bearer), body.as_bytes()))
+    }
+
+    /// Creates nodes, and returns their addresses.
+    pub(super) fn add_nodes(&self, nodes: &[Value]) -> anyhow::Result<Vec<Ipv4Addr>> {
+        let mut addresses = Vec::new();
+        for batch in nodes.chunks(NODES_PER_REQUEST) {
+            let created = self.request("POST", "nodes:bulk", &json!({"items": batch}))?;
+            let created: Value = serde_json::from_slice(&created)?;
+            for node in created.get("items").and_then(Value::as_array).context("no items")? {
+                addresses
+                    .push(node.get("ipv4").and_then(Value::as_str).context("no address")?.parse()?);
+            }
+        }
+        Ok(addresses)
     }
 }
 
@@ -190,6 +199,27 @@ impl WireGuard {
         Ok(device)
     }
 
+    /// Makes it a hub for these public keys and addresses, with kernel forwarding. Returns its public key.
+    pub(super) fn serve(
+        &self,
+        peers: impl Iterator<Item = (impl Display, impl Display)>,
+    ) -> anyhow::Result<String> {
+        let key = generate_key()?;
+        let section =
+            |(key, address)| format!("[Peer]\nPublicKey = {key}\nAllowedIPs = {address}/32\n");
+        let peers: String = peers.map(section).collect();
+        self.set(&key, &format!("ListenPort = {PORT}\n{peers}"))?;
+        self.at.ip(&format!("address add 10.0.0.1/8 dev {}", self.name))?;
+        // A sysctl applies to the network namespace of the writing thread.
+        self.at.run_inside(|| {
+            for device in ["all", &self.name] {
+                std::fs::write(format!("/proc/sys/net/ipv4/conf/{device}/send_redirects"), "0")?;
+            }
+            Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?)
+        })?;
+        Ok(key.public)
+    }
+
     /// `more` holds the rest of the `Interface` section, followed by the peers.
     pub(super) fn set(&self, key: &Key, more: &str) -> anyhow::Result<()> {
         let settings = format!("[Interface]\nPrivateKey = {}\n{more}", key.private);
@@ -209,24 +239,18 @@ impl Drop for WireGuard {
 }
 
 /// A device whose only peer is the hub.
-pub(super) struct Phone {
+struct Phone {
     device: WireGuard,
     key: Key,
-    pub(super) address: String,
+    address: String,
 }
 
 impl Phone {
-    pub(super) fn namespace(&self) -> &Namespace {
-        &self.device.at
-    }
+    fn start(hub: &Namespace, dir: &Path, n: u8, network: &Network) -> anyhow::Result<Self> {
+        let key = generate_key()?;
+        let node = json!({"cvlan": "net", "name": format!("p{n}"), "wgPublicKey": key.public});
+        let address = hub.run_inside(|| network.add_nodes(&[node]))?.pop().context("no node")?;
 
-    pub(super) fn start(
-        hub: &Namespace,
-        dir: &Path,
-        n: u8,
-        key: &Key,
-        address: &str,
-    ) -> anyhow::Result<Self> {
         let at = Arc::new(Namespace::new()?);
         let hub_pid = hub.holder.0.id();
         at.ip(&format!("link add up0 type veth peer name to{n} netns {hub_pid}"))?;
@@ -235,11 +259,11 @@ impl Phone {
         at.ip("link set up0 up")?;
         let device = WireGuard::start(at, dir, n)?;
         device.at.ip(&format!("address add {address}/8 dev {}", device.name))?;
-        Ok(Self { device, key: key.clone(), address: address.to_owned() })
+        Ok(Self { device, key, address: address.to_string() })
     }
 
-    pub(super) fn set_hub(&self, host: &str, key: &str) -> anyhow::Result<()> {
-        let peer = format!("PublicKey = {key}\nAllowedIPs = {RANGE}\nEndpoint = {host}:{PORT}\n");
+    fn set_hub(&self, key: &str) -> anyhow::Result<()> {
+        let peer = format!("PublicKey = {key}\nAllowedIPs = {RANGE}\nEndpoint = {HUB}:{PORT}\n");
         // The other phone cannot connect until the hub has learned this phone's endpoint.
         self.device.set(&self.key, &format!("[Peer]\n{peer}PersistentKeepalive = 1\n"))
     }

@@ -15,6 +15,7 @@ mod dns;
 mod dns_flood;
 mod etcd;
 mod fleet;
+mod gateways;
 mod growth;
 mod https;
 mod hub;
@@ -37,7 +38,6 @@ mod store;
 mod tailscale;
 mod tunnel;
 mod userspace;
-mod vpp;
 mod wire;
 mod write;
 
@@ -252,9 +252,16 @@ pub const FIGURES: &[Figure] = &[
     beside("rss_agent", "MiB", None, None, agents::rss_agent),
     beside("pairs", "ms", None, None, pairs::pairs),
     beside("hub", "Mbit/s", None, None, hub::hub),
-    beside("vpp_hub", "Mbit/s", None, None, vpp::throughput),
-    beside("vpp_hub_cpu", "ns/byte", None, None, vpp::cpu_per_byte),
-    beside("vpp_rules", "ms", None, None, vpp::rule_change),
+    beside("gateway_wireguard_go", "packets/cpu-s", None, None, gateways::wireguard_go),
+    beside(
+        "gateway_software",
+        "packets/cpu-s",
+        Some("gateway_wireguard_go"),
+        None,
+        gateways::software,
+    ),
+    beside("gateway_vpp", "packets/cpu-s", Some("gateway_software"), None, gateways::vpp),
+    beside("vpp_rules", "ms", None, None, gateways::rule_change),
     beside("tunnel", "Mbit/s", None, None, tunnel::one_stream),
     beside("tunnel_singly", "Mbit/s", None, None, tunnel::without_gso),
     beside("tunnel_narrow", "Mbit/s", None, None, tunnel::low_mtu),

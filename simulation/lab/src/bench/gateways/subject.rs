@@ -1,0 +1,127 @@
+//! Starts the gateway under test, and reads its CPU time.
+
+use super::device::Device;
+use super::generator::TrafficGenerator;
+use super::socket::{PacketSocket, WINDOW};
+use super::uplink::{GATEWAY_ADDRESS, GATEWAY_CORE, Uplink};
+use super::workload::{DEVICES, node, policy};
+use crate::bench::hub::{Network, WireGuard};
+use anyhow::Context;
+use cvlan_testkit::RealVpp;
+use rustix::thread::{CpuSet, sched_setaffinity};
+use std::path::Path;
+use std::time::Duration;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Forwarder {
+    /// With kernel forwarding, and without rules.
+    WireGuardGo,
+    Software,
+    Vpp,
+}
+
+/// The processes of a gateway.
+#[derive(Default)]
+pub(super) struct Subject {
+    network: Option<Network>,
+    vpp: Option<RealVpp>,
+    wireguard: Option<WireGuard>,
+    napi_thread: Option<u32>,
+}
+
+impl Subject {
+    /// The calling thread must be in the uplink's outside namespace.
+    pub fn start(
+        forwarder: Forwarder,
+        uplink: &Uplink,
+        dir: &Path,
+    ) -> anyhow::Result<(Self, TrafficGenerator)> {
+        let mut subject = Self::default();
+        match forwarder {
+            Forwarder::Vpp => subject.vpp = Some(uplink.attach_vpp(dir)?),
+            Forwarder::Software | Forwarder::WireGuardGo => uplink.attach_kernel()?,
+        }
+        let mut devices = (0..DEVICES).map(Device::new).collect::<anyhow::Result<Vec<_>>>()?;
+        let gateway_key = match forwarder {
+            Forwarder::WireGuardGo => subject.start_wireguard(uplink, dir, &devices)?,
+            Forwarder::Software | Forwarder::Vpp => {
+                subject.start_vrouter(uplink, dir, &mut devices)?
+            }
+        };
+        Ok((
+            subject,
+            TrafficGenerator { socket: PacketSocket::bind(&uplink.name)?, devices, gateway_key },
+        ))
+    }
+
+    fn start_wireguard(
+        &mut self,
+        uplink: &Uplink,
+        dir: &Path,
+        devices: &[Device],
+    ) -> anyhow::Result<String> {
+        // Go counts its cores at the start.
+        pin_thread(GATEWAY_CORE)?;
+        let wireguard = self.wireguard.insert(WireGuard::start(uplink.host.clone(), dir, 1)?);
+        uplink.host.ip(&format!("link set {} txqueuelen {WINDOW}", wireguard.name))?;
+        wireguard.serve(devices.iter().map(|device| (device.public_key(), device.address)))
+    }
+
+    fn start_vrouter(
+        &mut self,
+        uplink: &Uplink,
+        dir: &Path,
+        devices: &mut [Device],
+    ) -> anyhow::Result<String> {
+        let socket = self.vpp.as_ref().map(|_| dir.join("api.sock"));
+        // VPP has taken the host's only interface.
+        let at = if self.vpp.is_some() { &uplink.outside } else { &*uplink.host };
+        let network = Network::start(dir, at, &GATEWAY_ADDRESS.to_string(), socket.as_deref())?;
+        let nodes: Vec<_> =
+            devices.iter().enumerate().map(|(n, it)| node(n, &it.public_key())).collect();
+        for (device, address) in devices.iter_mut().zip(network.add_nodes(&nodes)?) {
+            device.address = address;
+        }
+        Ok(self.network.insert(network).gateway_key.clone())
+    }
+
+    /// Replaces the policy with one that opens this port for probes.
+    pub fn open_port(&self, port: u16) -> anyhow::Result<()> {
+        let network = self.network.as_ref().context("wireguard-go has no rules")?;
+        network.request("PUT", "policy", &policy(port)).map(drop)
+    }
+
+    /// Moves all packet processing to the gateway's core. VPP and wireguard-go are there already.
+    pub fn confine(&mut self, uplink: &Uplink) -> anyhow::Result<()> {
+        self.napi_thread = Some(uplink.start_napi_thread()?);
+        self.network.iter().try_for_each(|network| uplink.pin(network.vrouterd.0.id()))
+    }
+
+    /// The user and system time of all its threads so far, including polling.
+    pub fn cpu(&self) -> anyhow::Result<Duration> {
+        let processes = [
+            self.network.as_ref().map(|network| network.vrouterd.0.id()),
+            self.vpp.as_ref().map(RealVpp::process_id),
+            self.wireguard.as_ref().map(|wireguard| wireguard.process.0.id()),
+            self.napi_thread,
+        ];
+        processes.into_iter().flatten().map(process_cpu).sum()
+    }
+}
+
+fn process_cpu(id: u32) -> anyhow::Result<Duration> {
+    // A thread may have just ended.
+    let nanoseconds =
+        std::fs::read_dir(format!("/proc/{id}/task"))?.flatten().filter_map(|thread| {
+            let counters = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            counters.split(' ').next()?.parse::<u64>().ok()
+        });
+    Ok(Duration::from_nanos(nanoseconds.sum()))
+}
+
+/// Confines the calling thread, and the processes that it starts, to one core.
+pub(super) fn pin_thread(core: usize) -> anyhow::Result<()> {
+    let mut cores = CpuSet::new();
+    cores.set(core);
+    sched_setaffinity(None, &cores).with_context(|| format!("core {core} is not available"))
+}
