@@ -19,7 +19,7 @@ pub enum OverlapMode {
     Auto,
     /// Always to the local network
     Local,
-    /// Always through the tunnel
+    /// Through the tunnel, even on a known network
     Cvlan,
 }
 

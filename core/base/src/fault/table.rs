@@ -301,7 +301,7 @@ pub const FAULT_KINDS: &[FaultKind] = &[
         severity: Severity::Warning,
         listed: Listed::Never,
         title: "SSH without vouching",
-        meaning: "The machine was upgraded, but still runs `cvland` 0.4, which cannot stop its containers from using the machine's SSH access.",
+        meaning: "The machine was upgraded, but still runs `cvland` 0.4, so its containers can use a new SSH rule until the machine has received that rule.",
         remedy: "Restart `cvland` on the machine.",
     },
     FaultKind {

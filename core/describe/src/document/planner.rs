@@ -141,8 +141,8 @@ impl Planner {
             .is_some_and(|it| !self.accepts_machines && !self.has_seen(it))
         {
             return Some(format!(
-                "a machine enrolled as {} by its own host name, which any host could claim, so it \
-                 is skipped; if it is the one that you mean, run `cvlanctl node approve {}`, or \
+                "a machine enrolled as {} by its own host name, which any host could claim; \
+                 if it is the one that you mean, run `cvlanctl node approve {}`, or \
                  apply with --accept-machines",
                 node_name(self.tenant(), node),
                 node.id

@@ -166,7 +166,7 @@ fn exposed_exit_node(tenant: &TenantState, app: &Node) -> Option<v1::PolicyWarni
 fn unfiltered_device(node: &Node) -> Option<v1::PolicyWarning> {
     (node.is_device() && node.reached == Reached::Directly).then(|| {
         let detail = format!(
-            "device {} uses no gateway, so no rule filters its traffic: an app that is its peer \
+            "device {} uses no gateway, so it enforces no rules: an app that is its peer \
              reaches all its ports; move the device behind a gateway",
             node.name
         );

@@ -90,7 +90,7 @@ fn ssh_source(node: &Node) -> &str {
             "shared: hosts behind this node's NAT can log in as this node"
         }
         "shared" => {
-            "shared: this machine's containers can log in as this machine until it is upgraded"
+            "shared: containers can use a new SSH rule until this machine receives it; upgrade CVLAN"
         }
         "refused" => "refused: upgrade CVLAN and restart cvland there",
         other => other,

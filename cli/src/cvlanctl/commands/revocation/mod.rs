@@ -34,8 +34,8 @@ pub struct Revoke {
     /// Also delete the API keys and tokens that were created with this identity; they otherwise stay valid
     #[arg(long)]
     with_tokens: bool,
-    /// Revoke all that was created with this identity: delete its API keys, tokens and users, with those users'
-    /// keys and tokens. Also disable the nodes that any of them added or gave a new key
+    /// Also delete the API keys, tokens and users that were created with this identity, and those users' keys and
+    /// tokens. Disable the nodes that any of them added or gave a new key
     #[arg(long)]
     pub cascade: bool,
     /// The administrator has seen the list of `--cascade` and confirmed it.

@@ -37,7 +37,7 @@ fn source_warning(names: &Names<'_>, node: &Node, trusting: Option<&Node>) -> Op
              upgrade CVLAN and restart cvland there"
         }
         SshSource::Shared if node.runs_agent() => {
-            "shares its identity until it is upgraded: with an agent of 0.4, its containers can log in as this machine"
+            "shares its identity until it is upgraded: with an agent of 0.4, its containers can use a new SSH rule until the machine has received that rule"
         }
         SshSource::Shared if node.reached == Reached::Directly => {
             "shares its identity with the hosts behind its NAT: they can log in as this node, \
