@@ -109,14 +109,11 @@ impl Subject {
     }
 }
 
+/// Fields 14 and 15 of proc(5), in hundredths of a second. Unlike `schedstat`, they include threads that have ended.
 fn process_cpu(id: u32) -> anyhow::Result<Duration> {
-    // A thread may have just ended.
-    let nanoseconds =
-        std::fs::read_dir(format!("/proc/{id}/task"))?.flatten().filter_map(|thread| {
-            let counters = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
-            counters.split(' ').next()?.parse::<u64>().ok()
-        });
-    Ok(Duration::from_nanos(nanoseconds.sum()))
+    let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
+    let fields = stat.rsplit_once(')').context("no name")?.1.split_whitespace();
+    fields.skip(11).take(2).map(|ticks| Ok(Duration::from_millis(10) * ticks.parse()?)).sum()
 }
 
 /// Confines the calling thread, and the processes that it starts, to one core.
