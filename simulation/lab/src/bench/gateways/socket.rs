@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// Maximum number of frames in flight. It fills VPP's vectors of 256, and overflows no queue.
+/// Maximum number of frames in flight. It keeps the vectors of VPP nearly full.
 pub(super) const WINDOW: usize = 768;
 /// Frames for each system call.
 const BURST: usize = 128;
