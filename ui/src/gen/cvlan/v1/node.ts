@@ -125,7 +125,11 @@ export interface Node {
     | SshState
     | undefined;
   /** True or absent. The machine was locked by its root at its last report. */
-  locked?: boolean | undefined;
+  locked?:
+    | boolean
+    | undefined;
+  /** The URL of the controller whose relay the node is connected to. Absent if none is known, and for a past moment. */
+  relay?: string | undefined;
 }
 
 /** NodeStateUpdate is the message "state" of GET log/events?follow=true&display=true. */
