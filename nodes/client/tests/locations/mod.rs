@@ -235,7 +235,7 @@ fn machines_reach_each_other_while_controllers_do_not_in_soak() {
     }
 
     filter(&wan.routers[2], "delete table ip cut\n");
-    // The links are held down for a minute.
+    // Real time: the links are held down for a minute.
     std::thread::sleep(Duration::from_secs(70));
     wait_for_near_relays();
 }
