@@ -22,7 +22,7 @@ fn the_lan_wins_on_a_proven_or_trusted_network_and_nowhere_else() {
     site.reconnect(50, at_office);
     let mut office = site.start();
     office.controller.ctl(&format!("-t acme route add {NEIGHBOUR}/32 --via gw"));
-    wait_for_text(&format!("gateway {ROUTER} at {at_office}, proven"), || {
+    wait_for_text(&format!("gateway {ROUTER} at {at_office}, recognised"), || {
         office.laptop.cli(&["set"])
     });
     wait_for_text("192.0.2.60", || office.laptop.cli(&["set", "-o", "json"]));
