@@ -42,6 +42,13 @@ struct Series {
     admitted: Option<[IpAddr; 2]>,
 }
 
+/// Adjacent encrypted datagrams that a hub forwards to one peer. Only the last may be shorter than `segment_size`.
+struct Run {
+    peer: Arc<PeerState>,
+    datagrams: Range<usize>,
+    segment_size: usize,
+}
+
 /// The flow key shared by a connection's packets.
 type Connection = (IpAddr, IpAddr, Content);
 
@@ -350,7 +357,7 @@ impl Plane {
         let now_ms = self.now_ms();
         // The next hop, and the index of the last packet that shares its verdict.
         let mut cached: Option<(Arc<PeerState>, usize)> = None;
-        let mut pending: Option<(Arc<PeerState>, Range<usize>, usize)> = None;
+        let mut runs: Vec<Run> = Vec::new();
         for (index, Decrypted { packet, plaintext }) in decrypted.iter().enumerate() {
             let bytes = buffer.in_bounds(packet.clone());
             if cached.as_ref().is_none_or(|(_, last)| index > *last) {
@@ -378,7 +385,7 @@ impl Plane {
                 continue;
             }
             let length = range.len();
-            if let Some((of, datagrams, segment_size)) = &mut pending
+            if let Some(Run { peer: of, datagrams, segment_size }) = runs.last_mut()
                 && of.id == peer.id
                 && datagrams.end == range.start
                 && datagrams.len() % *segment_size == 0
@@ -388,9 +395,13 @@ impl Plane {
                 datagrams.end = range.end;
                 continue;
             }
-            self.send_pending(pending.replace((peer.clone(), range, length)), buffer, now_ms);
+            // A GSO packet gains nothing from waiting.
+            if runs.last().is_some_and(|run| run.datagrams.len() > run.segment_size) {
+                self.send_runs(&mut runs, buffer, now_ms);
+            }
+            runs.push(Run { peer: peer.clone(), datagrams: range, segment_size: length });
         }
-        self.send_pending(pending, buffer, now_ms);
+        self.send_runs(&mut runs, buffer, now_ms);
     }
 
     /// The peer to forward a packet to, if any.
@@ -413,15 +424,29 @@ impl Plane {
         peer.inspect_err(|reason| self.drops.add(*reason, 1)).ok()
     }
 
-    fn send_pending(
-        &self,
-        pending: Option<(Arc<PeerState>, Range<usize>, usize)>,
-        buffer: &[u8],
-        now_ms: u64,
-    ) {
-        let Some((peer, datagrams, segment_size)) = pending else { return };
-        let datagrams = buffer.in_bounds(datagrams);
-        self.send(&peer, datagrams, segment_size, DatagramKind::Data);
-        peer.record_sent(datagrams.len(), true, now_ms);
+    /// Sends the runs in order. Single datagrams share a system call, whichever peers they go to.
+    fn send_runs(&self, runs: &mut Vec<Run>, buffer: &[u8], now_ms: u64) {
+        let mut singles = Vec::with_capacity(runs.len());
+        let flush = |singles: &mut Vec<(SocketAddr, &[u8])>| {
+            let failed = self.socket.send_each(singles);
+            if failed > 0 {
+                self.drops.add(DropReason::SendFailed, failed);
+            }
+            singles.clear();
+        };
+        for Run { peer, datagrams, segment_size } in runs.drain(..) {
+            let datagrams = buffer.in_bounds(datagrams);
+            match peer.destination() {
+                Destination::Address(at) if datagrams.len() == segment_size => {
+                    singles.push((at, datagrams))
+                }
+                _ => {
+                    flush(&mut singles);
+                    self.send(&peer, datagrams, segment_size, DatagramKind::Data);
+                }
+            }
+            peer.record_sent(datagrams.len(), true, now_ms);
+        }
+        flush(&mut singles);
     }
 }

@@ -5,8 +5,9 @@ use super::wait::{StopSignal, WaitResult, wait};
 use crate::bounds::InBounds;
 use crate::datagram::DatagramSource;
 use crate::source_address::SourceAddresses;
-use nix::sys::socket::setsockopt;
+use nix::libc::{in6_addr, in6_pktinfo};
 use nix::sys::socket::sockopt::{Ipv6DontFrag, UdpGroSegment};
+use nix::sys::socket::{ControlMessage, MsgFlags, MultiHeaders, SockaddrIn6, sendmmsg, setsockopt};
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 use rustix::event::PollFlags;
 use rustix::net::sockopt::{
@@ -15,9 +16,10 @@ use rustix::net::sockopt::{
     set_socket_send_buffer_size_force,
 };
 use socket2::{Domain, Type};
-use std::io::{self, ErrorKind, IoSliceMut};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 /// Maximum size of one read, into which the kernel coalesces a sender's datagrams (GRO).
@@ -103,10 +105,7 @@ impl Socket {
     /// Sends equal-sized datagrams; the last may be shorter.
     pub fn send(&self, to: SocketAddr, bytes: &[u8], segment_size: usize) -> io::Result<()> {
         let source = self.called.table().source(bytes, to, self.mark);
-        let destination = match to {
-            SocketAddr::V4(at) if self.is_ipv6 => (at.ip().to_ipv6_mapped(), at.port()).into(),
-            at => at,
-        };
+        let destination = if self.is_ipv6 { mapped(to).into() } else { to };
         // A single datagram needs no GSO, which some paths do not support.
         let segment_size = (bytes.len() > segment_size).then_some(segment_size);
         let mut transmit =
@@ -121,6 +120,54 @@ impl Socket {
             }
             sent => sent,
         }
+    }
+
+    /// Sends single datagrams in order, with one system call while their source address is the same. Returns the number that failed.
+    pub fn send_each(&self, datagrams: &[(SocketAddr, &[u8])]) -> usize {
+        let mut rest = datagrams;
+        let mut failed = 0;
+        while let Some((to, bytes)) = rest.first() {
+            let sent = self.send_leading(rest).unwrap_or(0);
+            // `send` recovers from a full buffer and from a removed source address.
+            if sent == 0 && self.send(*to, bytes, bytes.len()).is_err() {
+                failed += 1;
+            }
+            rest = rest.in_bounds(sent.max(1)..);
+        }
+        failed
+    }
+
+    /// Sends the first datagrams that share a source address, up to one that fails. Returns their number.
+    fn send_leading(&self, datagrams: &[(SocketAddr, &[u8])]) -> Option<usize> {
+        if datagrams.len() < 2 || !self.is_ipv6 {
+            return None;
+        }
+        let mut table = self.called.table();
+        let mut sources = datagrams.iter().map(|(to, bytes)| table.source(bytes, *to, self.mark));
+        let source = sources.next()??;
+        let count = 1 + sources.take_while(|next| *next == Some(source)).count();
+        drop(table);
+
+        let leading = datagrams.iter().take(count);
+        let slices: Vec<_> = leading.clone().map(|(_, bytes)| [IoSlice::new(bytes)]).collect();
+        let destinations: Vec<_> =
+            leading.map(|(to, _)| Some(SockaddrIn6::from(mapped(*to)))).collect();
+        let s6_addr = match source {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+            IpAddr::V6(ip) => ip.octets(),
+        };
+        let info = in6_pktinfo { ipi6_addr: in6_addr { s6_addr }, ipi6_ifindex: 0 };
+        let control = [ControlMessage::Ipv6PacketInfo(&info)];
+        let mut headers = MultiHeaders::preallocate(count, Some(nix::cmsg_space!(in6_pktinfo)));
+        let sent = sendmmsg(
+            self.socket.as_raw_fd(),
+            &mut headers,
+            &slices,
+            &destinations,
+            control,
+            MsgFlags::empty(),
+        );
+        sent.ok().map(Iterator::count)
     }
 
     fn transmit(&self, transmit: &Transmit) -> io::Result<()> {
@@ -177,6 +224,14 @@ impl Socket {
     }
 }
 
+/// The address as a dual-stack socket takes it.
+fn mapped(at: SocketAddr) -> SocketAddrV6 {
+    match at {
+        SocketAddr::V4(at) => SocketAddrV6::new(at.ip().to_ipv6_mapped(), at.port(), 0, 0),
+        SocketAddr::V6(at) => at,
+    }
+}
+
 /// Returns true if the error suggests that the path accepts single datagrams but not GSO.
 pub(crate) fn is_gso_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| GSO_ERRORS.contains(&code))
@@ -186,7 +241,6 @@ pub(crate) fn is_gso_error(error: &io::Error) -> bool {
 mod tests {
     use super::*;
     use crate::source_address::HubEndpoints;
-    use std::net::IpAddr;
 
     /// A peer that accepts replies only from this address, as one behind NAT does.
     fn peer(called: SocketAddr) -> UdpSocket {
@@ -243,6 +297,26 @@ mod tests {
             }
         }
         assert_eq!(lengths, [(0, 1_000), (1, 1_000), (2, 500)]);
+    }
+
+    #[test]
+    fn a_batch_across_peers_keeps_its_order_and_sources_despite_a_failure() {
+        let socket = Socket::bind(0, None, SourceAddresses::default()).unwrap();
+        let called = ["127.0.0.2", "127.0.0.2", "127.0.0.3", "::1"];
+        let called = called.iter().filter(|ip| socket.is_ipv6 || !ip.contains(':'));
+        let peers: Vec<UdpSocket> =
+            called.map(|ip| peer(SocketAddr::new(ip.parse().unwrap(), socket.port()))).collect();
+        let oversized = vec![4; READ_BYTES];
+        let mut batch: Vec<(SocketAddr, &[u8])> = Vec::new();
+        for peer in &peers {
+            let to = peer.local_addr().unwrap();
+            socket.called.table().add(to, &[4], peer.peer_addr().unwrap().ip(), 1);
+            batch.extend([&[1_u8][..], &[2], &oversized, &[3]].map(|bytes| (to, bytes)));
+        }
+        assert_eq!(socket.send_each(&batch), peers.len());
+        for peer in &peers {
+            assert_eq!([byte(peer), byte(peer), byte(peer)], [1, 2, 3]);
+        }
     }
 
     #[test]
