@@ -3,9 +3,8 @@
 
 use super::Observer;
 use super::level_9::edit_of;
-use crate::dns::NameKind;
 use crate::event::timestamp_ms;
-use crate::id::{CommandId, GroupId, NameId, NodeId, RouteId, Seq};
+use crate::id::{CommandId, GroupId, NodeId, RouteId, Seq};
 use crate::nouns::node::subject_of;
 use crate::policy::rule::Rule;
 use crate::policy::selector::Term;
@@ -13,7 +12,7 @@ use crate::policy::ssh_rule::{SshRule, check_text};
 use crate::state::ledger::{Entry, EntryKey, EntryKind, Setting, Source};
 use crate::state::{Group, Route};
 use cvlan_proto::v1::event::Body;
-use cvlan_proto::v1::{self, change_event, cvlan_event, gateway_event, group_event, name_event};
+use cvlan_proto::v1::{self, change_event, cvlan_event, gateway_event, group_event};
 use cvlan_proto::v1::{node_event, policy_event, route_event};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,7 +111,7 @@ impl Observer<'_> {
         }
     }
 
-    fn replace(&mut self, key: EntryKey) {
+    pub(super) fn replace(&mut self, key: EntryKey) {
         self.edit(key, Vec::new());
     }
 
@@ -294,21 +293,6 @@ impl Observer<'_> {
                 self.overwrite_if_file(&setting_of(route));
                 self.replace(setting_of(route).whole());
             }
-        }
-    }
-
-    /// Only the deletion of a name takes access away. Its entry counts only while the name does not exist.
-    fn edit_name(&mut self, kind: &name_event::Kind) {
-        let id = match kind {
-            name_event::Kind::Set(_) | name_event::Kind::Challenged(_) => return,
-            name_event::Kind::Deleted(e) => NameId::of(&e.name_id),
-        };
-        if let Some(name) = self.tenant.names.get(id) {
-            let kind = match name.kind() {
-                NameKind::Record => "name",
-                NameKind::Domain => "domain",
-            };
-            self.replace(Setting::dns_name(kind, name.cvlan, &name.name.stored()).whole());
         }
     }
 

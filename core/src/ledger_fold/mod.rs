@@ -3,6 +3,7 @@
 //! The matches are exhaustive: a new noun or event does not compile without a decision. The ledger is part of the state's
 //! digest, so what a released level records never changes.
 
+mod dns;
 mod edits;
 mod helpdesk;
 mod level_9;

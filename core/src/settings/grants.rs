@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(super) enum Part {
     Whole,
     Field(String),
-    /// A tag, or a group's node or user.
+    /// A tag, a group's node or user, or a DNS record's target.
     Member {
         field: String,
         member: String,

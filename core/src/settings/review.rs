@@ -13,6 +13,7 @@ use crate::settings::grants::{Outlook, Part};
 use crate::settings::merge::{Conflict, conflicting_edits};
 use crate::settings::plan::Plan;
 use crate::settings::resource::{Lookup, new_value};
+use crate::settings::resources::dns::keep_targets;
 use crate::settings::revocation_fields::{RevocationField, restate_revocations};
 use crate::settings::step::note;
 use crate::settings::surplus::Surplus;
@@ -310,7 +311,10 @@ fn withhold<'c>(
             _ => item.fields.clear(),
         }
     }
-    omit_members(item, &members);
+    match ResourceKind::parse(&item.kind) {
+        Some(ResourceKind::Name) => keep_targets(item, &members),
+        _ => omit_members(item, &members),
+    }
 }
 
 fn set_value(item: &mut ResourceChange, field: &str, value: &str) {
@@ -418,7 +422,16 @@ pub(super) fn describe(
 /// The texts for a restriction that is kept, and for one that is undone.
 fn describe_edit(item: &ResourceChange, part: &Part) -> (&'static str, &'static str) {
     let is_added = |member| item.fields.iter().any(|it| it.is_set && it.after.contains(member));
+    let is_target = |member| item.fields.iter().any(|it| it.before.contains(member));
     match (part, Action::parse(&item.action)) {
+        (Part::Member { field, member }, _) if field == "to" && is_target(member) => (
+            "a target that a command added stays, because it replaces a removed one",
+            "a target that a command added is removed",
+        ),
+        (Part::Member { field, .. }, _) if field == "to" => (
+            "a target that a command removed stays out, because it could obtain certificates",
+            "a target that a command removed is added again, and can obtain certificates",
+        ),
         (Part::Member { member, .. }, _) if is_added(member) => {
             ("removed MEMBERS stay out", "MEMBERS that a command removed are added again")
         }

@@ -179,7 +179,7 @@ impl Setting {
         EntryKind::Edited.key(&self.0, name)
     }
 
-    /// A tag, or the id of a group's node or user.
+    /// A tag, the id of a group's node or user, or a DNS record's target.
     pub fn member(&self, member: &str) -> EntryKey {
         self.field(&format!("/{member}"))
     }

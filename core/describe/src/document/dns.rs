@@ -7,6 +7,8 @@ use cvlan_core::Command;
 use cvlan_core::dns::{DnsName, NameCommand, NameData, NameEntry, NameKind, parse_servers};
 use cvlan_core::id::{CvlanId, NameId};
 use cvlan_core::rejection::Rejection;
+use cvlan_core::settings::ResourceKind;
+use cvlan_core::state::ledger::Setting;
 use cvlan_proto::{StringList, v1};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -100,6 +102,10 @@ pub(super) fn plan_names(planner: &mut Planner, settings: &v1::Settings) -> Resu
         let path = entry.path;
         if let Some(other) = keys.insert((path.section, cvlan, name.stored()), path.name) {
             return Err(path.invalid(format!("{other} is the same name; remove one")));
+        }
+        if entry.kind == NameKind::Record {
+            let record = Setting::dns_name(ResourceKind::Name.as_str(), cvlan, &name.stored());
+            planner.listed_records.insert(record, entry.values.is_some());
         }
         plan_entry(planner, &entry, cvlan, name)?;
     }

@@ -9,6 +9,8 @@ mod access;
 #[cfg(test)]
 mod app_tests;
 pub mod carrier;
+#[cfg(test)]
+mod certificate_tests;
 mod dns;
 #[cfg(test)]
 mod dns_tests;

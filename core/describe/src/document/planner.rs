@@ -43,6 +43,8 @@ pub(super) struct Planner {
     pub seen: BTreeMap<String, BTreeSet<u64>>,
     /// The routes that the document lists.
     pub listed_routes: BTreeSet<Setting>,
+    /// The document's DNS records, and whether it lists their targets.
+    pub listed_records: BTreeMap<Setting, bool>,
     /// The tenant before the plan.
     pub original: Arc<TenantState>,
     pub notes: Vec<v1::ChangeNote>,
@@ -75,6 +77,7 @@ impl Planner {
             outline: 0,
             seen: BTreeMap::new(),
             listed_routes: BTreeSet::new(),
+            listed_records: BTreeMap::new(),
             next_id: first_id.as_u128(),
         })
     }

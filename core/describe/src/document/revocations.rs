@@ -362,7 +362,11 @@ fn is_stated(
             prunes(Section::Routes) || planner.listed_routes.contains(&Setting::new(kind, identity))
         }
         Some(ResourceKind::Gateway) => prunes(Section::Gateways),
-        Some(ResourceKind::Name) => prunes(Section::Names),
+        Some(ResourceKind::Name) => match planner.listed_records.get(&Setting::new(kind, identity))
+        {
+            Some(has_targets) if !field.is_empty() => *has_targets,
+            _ => prunes(Section::Names),
+        },
         Some(ResourceKind::Domain) => prunes(Section::Domains),
         Some(ResourceKind::Rule | ResourceKind::Service) => policy.is_some(),
         Some(ResourceKind::SshRule) => policy.is_some_and(|it| it.ssh.is_some()),

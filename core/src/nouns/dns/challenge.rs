@@ -5,10 +5,11 @@ use super::zone::{check_no_controller, zone_unknown};
 use crate::event::Stamp;
 use crate::id::{NameId, NodeId, TenantId, WgKey};
 use crate::meta::Actor;
+use crate::nouns::node::subject_of;
 use crate::rejection::Rejection;
 use crate::state::zone::{Challenge, LastChallenge, Zone};
 use crate::state::{Node, State, Status, TenantState};
-use cvlan_proto::v1::{self, Event, cvlan_event, event::Body, name_event, node_event};
+use cvlan_proto::v1::{self, Event, event::Body, name_event, node_event};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -132,35 +133,47 @@ pub(super) fn apply(tenant: &mut TenantState, stamp: Stamp, event: &v1::NameChal
     });
 }
 
-/// Forgets what belonged to a deleted node or record. A node's new machine or key does not inherit the former one's challenges.
+/// Withdraws the challenges whose entitlement has ended, so that none returns with it. A node's new machine or key does not
+/// inherit the former one's challenges.
 pub(super) fn follow(tenant: &mut TenantState, event: &Event) {
     use node_event::Kind;
     let Some(zone) = &mut tenant.zone else { return };
     match &event.body {
-        Some(Body::Node(v1::NodeEvent { kind: Some(Kind::Deleted(e)) })) => {
-            Arc::make_mut(zone).challenges.remove(&NodeId::of(&e.node_id));
+        Some(Body::Node(v1::NodeEvent { kind: Some(kind) })) => {
+            let node = NodeId::of(subject_of(kind));
+            match kind {
+                Kind::Deleted(_) => drop(Arc::make_mut(zone).challenges.remove(&node)),
+                Kind::Replaced(_) | Kind::LoggedIn(_) => withdraw_except(zone, node, &[]),
+                _ => withdraw_unentitled(tenant, node),
+            }
         }
-        Some(Body::Node(v1::NodeEvent { kind: Some(Kind::Replaced(e)) })) => {
-            withdraw(Arc::make_mut(zone), NodeId::of(&e.node_id));
-        }
-        Some(Body::Node(v1::NodeEvent { kind: Some(Kind::LoggedIn(e)) })) => {
-            withdraw(Arc::make_mut(zone), NodeId::of(&e.node_id));
-        }
-        Some(
-            Body::Name(v1::NameEvent { kind: Some(name_event::Kind::Deleted(_)) })
-            | Body::Cvlan(v1::CvlanEvent { kind: Some(cvlan_event::Kind::Deleted(_)) }),
-        ) => {
-            let kept =
-                zone.last_challenges.iter().filter(|(id, _)| tenant.names.get(**id).is_some());
-            let kept = kept.map(|(id, last)| (*id, *last)).collect();
-            Arc::make_mut(zone).last_challenges = kept;
+        Some(Body::Name(v1::NameEvent { kind: Some(name_event::Kind::Challenged(_)) })) => {}
+        Some(Body::Name(_) | Body::Cvlan(_) | Body::User(_)) => {
+            let records = zone.last_challenges.keys().copied();
+            for deleted in Vec::from_iter(records.filter(|id| tenant.names.get(*id).is_none())) {
+                Arc::make_mut(zone).last_challenges.remove(&deleted);
+            }
+            for node in Vec::from_iter(zone.challenges.keys().copied()) {
+                withdraw_unentitled(tenant, node);
+            }
         }
         _ => {}
     }
 }
 
-fn withdraw(zone: &mut Zone, node: NodeId) {
-    zone.challenges.get_mut(&node).into_iter().flatten().for_each(|it| it.value = None);
+fn withdraw_unentitled(tenant: &mut TenantState, node: NodeId) {
+    let Some(zone) = &mut tenant.zone else { return };
+    let is_active = tenant.nodes.get(&node).is_some_and(|it| it.status == Status::Active);
+    let records = tenant.names.targeting(node).filter(|_| is_active).map(|it| it.id);
+    withdraw_except(zone, node, &Vec::from_iter(records));
+}
+
+fn withdraw_except(zone: &mut Arc<Zone>, node: NodeId, records: &[NameId]) {
+    let ends = |it: &Challenge| it.value.is_some() && !records.contains(&it.record);
+    if zone.challenges.get(&node).is_some_and(|challenges| challenges.iter().any(ends)) {
+        let challenges = Arc::make_mut(zone).challenges.get_mut(&node).into_iter().flatten();
+        challenges.filter(|it| ends(it)).for_each(|it| it.value = None);
+    }
 }
 
 /// The values of the TXT record `txt_name`, which is in lower case. `now_ms` is not before the log's time.

@@ -15,6 +15,7 @@ use crate::testing::dns::{
     challenge, delete, delete_node, digest, edit, name_id, record, set_zone, words, world,
 };
 use crate::testing::fleet::{machine_with_token, token_with, update};
+use crate::testing::own::set_user;
 use crate::testing::{World, given_at, key, machine, node, tenant, token, user, user_create};
 use crate::{Actor, Command, Rejection, State};
 use cvlan_proto::v1;
@@ -143,16 +144,15 @@ fn only_a_target_of_the_record_publishes_its_challenge() {
 }
 
 #[test]
-fn a_machine_that_took_a_servers_name_gets_no_certificates_by_that_name() {
+fn a_machine_that_took_a_servers_name_gets_no_certificates_until_it_is_accepted() {
     let mut w = with_zone();
     w.ok(delete_node(1));
     w.admit(7, json!({"maxUses": 5}));
-    for command in [edit(1, "web", None), record(2, "*.apps.tls.example.net", "web")] {
-        assert_eq!(w.code(command), "node_id_required");
+    for command in [edit(1, "web", None), record(2, "*.apps.tls.example.net", &node(7).text())] {
+        assert_eq!(w.code(command), "name_unaccepted");
     }
 
     w.ok(record(3, "wiki.example.org", "web"));
-    w.ok(record(4, "git.tls.example.net", &node(7).text()));
     w.ok(Command::Node(NodeCommand::Approve { tenant: tenant(1), id: node(7) }));
     w.ok(edit(1, "web", None));
 }
@@ -194,6 +194,28 @@ fn a_challenge_ends_with_its_entitlement_or_its_lifetime() {
         end(&mut w);
         w.restart();
         assert_eq!(served(&w, WIKI), [""; 0], "ending {n}");
+    }
+}
+
+#[test]
+fn a_challenge_does_not_return_with_its_entitlement() {
+    let set_status = |status: &str| update(1, json!({"status": status}));
+    let web = node(1).text();
+    for [end, restore] in [
+        [edit(1, "mail", None), edit(1, &web, None)],
+        [delete(1), record(1, WIKI, &web)],
+        [set_status("disabled"), set_status("active")],
+        [set_user(1, false), set_user(1, true)],
+    ] {
+        let mut w = with_zone();
+        w.ok(user_create(Some(1), 1, "ann", "member"));
+        w.ok(update(1, json!({"owner": "ann"})));
+        publish(&mut w, 1, WIKI, 1).unwrap();
+        w.ok(end.clone());
+        w.restart();
+        w.ok(restore);
+        publish(&mut w, 1, WIKI, 2).unwrap();
+        assert_eq!(served(&w, WIKI), [digest(2)], "{end:?}");
     }
 }
 

@@ -65,9 +65,7 @@ pub(super) fn parse_targets(
         let node = node.filter(|node| node.cvlan == cvlan.record.id);
         let node = node.ok_or_else(|| target_unknown(text, cvlan))?;
         node.check_grant_target(state, text).map_err(|error| error.at_field("to"))?;
-        if by_id.is_none() {
-            tenant.check_named_target(record, node)?;
-        }
+        tenant.check_new_target(record, node)?;
         nodes.push(node.id);
     }
     Ok(canonical(&NameData::Record { nodes, addresses }))

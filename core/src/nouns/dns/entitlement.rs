@@ -21,26 +21,25 @@ impl TenantState {
         self.name_in_zone(&record.name).filter(|_| record.kind() == NameKind::Record)
     }
 
-    fn name_in_zone<'n>(&self, name: &'n DnsName) -> Option<&'n str> {
+    pub(crate) fn name_in_zone<'n>(&self, name: &'n DnsName) -> Option<&'n str> {
         let DnsName::Absolute(name) = name else { return None };
         let name = name.strip_prefix("*.").unwrap_or(name);
         self.zone.as_ref()?.contains(name).then_some(name)
     }
 
-    /// Checks a target that a request specifies by name. A machine must not get a server's certificates by taking its name.
-    pub(super) fn check_named_target(
-        &self,
-        record: &DnsName,
-        node: &Node,
-    ) -> Result<(), Rejection> {
-        if self.name_in_zone(record).is_none() || self.unaccepted_name(node).is_none() {
+    /// A machine must not get a server's certificates by taking its name. An id proves nothing here, because the web UI and
+    /// Terraform look it up by that name.
+    pub(super) fn check_new_target(&self, record: &DnsName, node: &Node) -> Result<(), Rejection> {
+        let is_grant = self.name_in_zone(record).is_some()
+            && self.names.targeting(node.id).all(|it| it.name != *record);
+        if !is_grant || self.unaccepted_name(node).is_none() {
             return Ok(());
         }
         let Node { name, id, .. } = node;
         let detail = format!(
-            "a machine enrolled as {name} by its own host name, and this record grants certificates; if you mean that machine, specify it by its id, {id}"
+            "this record grants certificates, and the machine {name} has taken that server's name from its own host name; if it is the right machine, first run `cvlanctl node approve {id}`"
         );
-        Err(Rejection::conflict("node_id_required", detail).at_field("to"))
+        Err(Rejection::conflict("name_unaccepted", detail).at_field("to"))
     }
 
     /// The nodes that the record entitles while they are active.

@@ -6,14 +6,15 @@ use crate::id::{CvlanId, Key, NameId, NodeId, TenantId};
 use crate::name::{DOMAIN, RESERVED_LABELS};
 use crate::nouns::Command;
 use crate::settings::fields::{Action, Fields, ResourceKind};
-use crate::settings::grants::{Grants, Outlook};
+use crate::settings::grants::{Grants, Outlook, Part};
 use crate::settings::resource::{
     Field, Lookup, Record, Reference, Resource, TenantRevert, new_value,
 };
 use crate::settings::step::Step;
 use crate::state::ledger::Setting;
 use crate::state::{Ambiguous, TenantState};
-use cvlan_proto::v1::ResourceChange;
+use cvlan_proto::v1::{FieldChange, ResourceChange};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub(super) const RECORD: Resource = Resource {
@@ -61,6 +62,12 @@ pub(super) const SPLIT_DOMAIN: Resource = Resource {
 };
 
 impl NameEntry {
+    /// The ids of a record's nodes, and then its addresses.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = String> {
+        let nodes = self.data.nodes().iter().map(NodeId::text);
+        nodes.chain(self.data.addresses().iter().map(IpAddr::to_string))
+    }
+
     /// Returns true if the text is the entry's id, or its name in any form that a request may use. `CVLAN/` may
     /// precede the name.
     pub fn is_named(&self, tenant: &TenantState, text: &str) -> bool {
@@ -92,12 +99,46 @@ fn read(lookup: Lookup<'_>, kind: NameKind, id: &str) -> Option<Record> {
     Some(Record::new(name, name_fields(entry)).in_cvlan(lookup, entry.cvlan))
 }
 
-fn grants(_: &Outlook<'_>, change: &ResourceChange) -> Grants {
-    let cvlan = new_value(change, "cvlan");
-    Grants {
-        setting: Setting::dns_name(&change.kind, cvlan, new_value(change, "name")),
-        ..Grants::whole_if(change, change.action == Action::Create.as_str())
+fn grants(outlook: &Outlook<'_>, change: &ResourceChange) -> Grants {
+    let tenant = outlook.lookup.tenant;
+    let current = tenant.names.get(NameId::of(&change.id));
+    let cvlan = current.map_or_else(|| CvlanId::of(new_value(change, "cvlan")), |it| it.cvlan);
+    let name = current
+        .map_or_else(|| DnsName::from_stored(new_value(change, "name")), |it| it.name.clone());
+    let setting = Setting::dns_name(&change.kind, cvlan, &name.stored());
+
+    let mut parts = Grants::whole_if(change, change.action == Action::Create.as_str()).parts;
+    if let Some(targets) = change.fields.iter().find(|it| it.field == "to")
+        && tenant.name_in_zone(&name).is_some()
+    {
+        parts.extend(certificate_grants(tenant, &setting, targets));
     }
+    Grants { setting, parts }
+}
+
+/// The new targets that could obtain certificates. If a command has removed one of them, the targets that it would displace
+/// count too: a stale file must not leave a service without a target after it has moved.
+fn certificate_grants(tenant: &TenantState, record: &Setting, targets: &FieldChange) -> Vec<Part> {
+    let FieldChange { field, before, after, .. } = targets;
+    let has_client = |id: NodeId| tenant.nodes.get(&id).is_none_or(|node| node.has_client());
+    let added = after.iter().filter(|it| !before.contains(it));
+    let mut members = Vec::from_iter(added.filter(|it| it.parse().is_ok_and(has_client)));
+    if members.iter().any(|it| tenant.ledger.edit(&record.member(it)).is_some()) {
+        members.extend(before.iter().filter(|it| !after.contains(it)));
+    }
+    let part = |it: &String| Part::Member { field: field.clone(), member: it.clone() };
+    members.into_iter().map(part).collect()
+}
+
+/// Leaves these targets of a record as they are, and keeps the rest of its change.
+pub(in crate::settings) fn keep_targets(change: &mut ResourceChange, kept: &BTreeSet<String>) {
+    for targets in change.fields.iter_mut().filter(|it| it.field == "to") {
+        targets.after.retain(|it| !kept.contains(it));
+        targets.after.extend(targets.before.iter().filter(|it| kept.contains(*it)).cloned());
+        // The order of `NameEntry::targets`.
+        targets.after.sort_by_cached_key(|it| (it.parse::<IpAddr>().ok(), it.clone()));
+    }
+    change.fields.retain(|it| it.before != it.after);
 }
 
 impl From<NameKind> for ResourceKind {
@@ -113,10 +154,8 @@ impl From<NameKind> for ResourceKind {
 /// keeps the ids of deleted nodes, as the record does.
 fn name_fields(entry: &NameEntry) -> Fields {
     let fields = Fields::default().with("name", entry.name.stored()).with("cvlan", entry.cvlan);
-    let nodes = entry.data.nodes().iter().map(NodeId::text);
-    let to = nodes.chain(entry.data.addresses().iter().map(IpAddr::to_string));
     fields
-        .with_list("to", to)
+        .with_list("to", entry.targets())
         .with_list("servers", entry.data.servers())
         .with("description", &entry.description)
 }
