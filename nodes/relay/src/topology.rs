@@ -121,11 +121,12 @@ impl Topology {
         }
     }
 
-    /// A reply confirms both directions of a link. An older relay sends none, and needs only a connection.
+    /// A reply confirms both directions of a link. An older relay sends none, so machines
+    /// keep the hashed order while it runs.
     pub fn is_confirmed(&self, member: u64, now_us: u64) -> bool {
         self.neighbours.get(&member).is_some_and(|it| {
             let replies = it.confirmed_us.is_some_and(|at_us| now_us < at_us + SILENCE_TIMEOUT_US);
-            it.state.is_none() || (replies && now_us >= it.held_until_us)
+            replies && now_us >= it.held_until_us
         })
     }
 
@@ -349,6 +350,15 @@ mod tests {
         triangle.topology.record_state(TO, LinkState::default(), triangle.now_us);
         triangle.probe(2, [10, 40, 80]);
         assert!(triangle.topology.is_confirmed(TO, triangle.now_us));
+    }
+
+    #[test]
+    fn the_link_to_an_older_relay_is_never_confirmed() {
+        let mut triangle = Triangle::new();
+        triangle.probe(10, [10, 40, 80]);
+        triangle.topology.record_older(TO);
+        assert!(triangle.topology.is_confirmed(VIA, triangle.now_us));
+        assert!(!triangle.topology.is_confirmed(TO, triangle.now_us));
     }
 
     #[test]

@@ -12,7 +12,8 @@ use cvlan_link::controller::{ControllerClient, ControllerUrl};
 use cvlan_link::https::{HttpsClient, HttpsOptions};
 use cvlan_link::proxy::process_proxy;
 use cvlan_link::tls;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
+use reqwest::header::HeaderMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -20,9 +21,7 @@ use tokio::time::Instant;
 
 /// Timeout for a request, including the connection that it may have to open.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Controllers gained this route in the same release as the mesh; 0.1.0 has neither.
-const MESH_RELEASE_PATH: &str = "/install/mesh";
-/// Lists the URLs of the controllers to which a relay has no link.
+/// Lists the URLs of the controllers to which a relay has no link. Only a relay before 0.5 omits it.
 const UNLINKED_HEADER: &str = "cvlan-unlinked";
 
 const OPTIONS: HttpsOptions = HttpsOptions {
@@ -55,10 +54,10 @@ impl Prober {
         Survey(probes.join_all().await.into_iter().flatten().collect())
     }
 
-    /// Returns true if one of these relays cannot forward packets to the others.
-    pub async fn any_lacks_mesh(&self, urls: &[ControllerUrl]) -> bool {
+    /// Returns true if one of these relays is older than 0.5, and thus reports no broken link.
+    pub async fn any_is_older(&self, urls: &[ControllerUrl]) -> bool {
         for url in urls {
-            if self.options(url, MESH_RELEASE_PATH).await == Some(StatusCode::NOT_FOUND) {
+            if self.options(url).await.is_some_and(|it| !it.contains_key(UNLINKED_HEADER)) {
                 return true;
             }
         }
@@ -71,18 +70,13 @@ impl Prober {
         url: &ControllerUrl,
         all: &[ControllerUrl],
     ) -> Option<Vec<ControllerUrl>> {
-        let request = self.https.request(Method::OPTIONS, format!("{url}{PATH}"));
-        let response = self.https.send(request, REQUEST_TIMEOUT).await.ok()?;
-        let header = response.headers().get(UNLINKED_HEADER).and_then(|it| it.to_str().ok());
-        let listed = header.unwrap_or_default().split_whitespace();
-        let urls = listed.filter_map(|it| it.parse::<ControllerUrl>().ok());
-        Some(urls.filter(|it| all.contains(it)).collect())
+        Some(parse_unlinked(&self.options(url).await?, all))
     }
 
     /// Returns true if one of these controllers is alive and has a relay.
     pub async fn any_relays(&self, urls: &[ControllerUrl]) -> bool {
         for url in urls {
-            if self.options(url, PATH).await.is_some_and(|status| status.is_success()) {
+            if self.options(url).await.is_some() {
                 return true;
             }
         }
@@ -112,17 +106,27 @@ impl Prober {
         let mut times = Vec::new();
         for _ in 0..PROBES_PER_ROUND {
             let started = Instant::now();
-            // A controller with `--relay off` responds with 404.
-            self.options(url, PATH).await.filter(StatusCode::is_success)?;
+            self.options(url).await?;
             times.push(started.elapsed());
         }
         times.into_iter().min()
     }
 
-    async fn options(&self, url: &ControllerUrl, path: &str) -> Option<StatusCode> {
-        let request = self.https.request(Method::OPTIONS, format!("{url}{path}"));
-        Some(self.https.send(request, REQUEST_TIMEOUT).await.ok()?.status())
+    /// Returns `None` unless a relay responds. A controller with `--relay off` responds with 404.
+    async fn options(&self, url: &ControllerUrl) -> Option<HeaderMap> {
+        let request = self.https.request(Method::OPTIONS, format!("{url}{PATH}"));
+        let response = self.https.send(request, REQUEST_TIMEOUT).await.ok()?;
+        response.status().is_success().then(|| response.headers().clone())
     }
+}
+
+/// A relay that does not report its links counts as having none.
+fn parse_unlinked(headers: &HeaderMap, all: &[ControllerUrl]) -> Vec<ControllerUrl> {
+    let Some(listed) = headers.get(UNLINKED_HEADER).and_then(|it| it.to_str().ok()) else {
+        return all.to_vec();
+    };
+    let urls = listed.split_whitespace().filter_map(|it| it.parse::<ControllerUrl>().ok());
+    urls.filter(|it| all.contains(it)).collect()
 }
 
 async fn stun_round_trip(at: SocketAddr) -> Option<Duration> {
@@ -137,4 +141,31 @@ async fn stun_round_trip(at: SocketAddr) -> Option<Duration> {
         }
     }
     times.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use reqwest::header::HeaderValue;
+
+    const ALL: &str = "https://a.example https://b.example";
+
+    fn urls(text: &str) -> Vec<ControllerUrl> {
+        text.split_whitespace().map(|url| url.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn a_relay_without_a_report_has_no_links() {
+        for (report, expected) in [
+            (None, ALL),
+            (Some(""), ""),
+            (Some("https://b.example https://unknown.example"), "https://b.example"),
+        ] {
+            let mut headers = HeaderMap::new();
+            if let Some(report) = report {
+                headers.insert(UNLINKED_HEADER, HeaderValue::from_static(report));
+            }
+            assert_eq!(parse_unlinked(&headers, &urls(ALL)), urls(expected), "{report:?}");
+        }
+    }
 }

@@ -1,14 +1,15 @@
 //! Decides when to measure the relays, and when to move to another one.
 //!
 //! ```text
-//!  survey due ─► one round ─► same order? ─ no ─► more rounds ─► mesh? ─► Ranking ─► relays to dial
-//!                                  └─ yes ──────────────────────────────────┘
+//!  survey due ─► one round ─► same order? ─ no ─► more rounds ─► older? ─► Ranking ─► relays to dial
+//!                                  └─ yes ───────────────────────────────────┘
 //! ```
 //! A broken connection starts no survey, so a restarting controller gets no burst of probes.
 //!
 //! A relay is split if it has no link to another relay that this machine reaches. A machine leaves a
 //! split relay for the hashed order, and never moves to one for its round trip. Two machines thus
-//! share a relay, or one of their relays has all its links.
+//! share a relay, or one of their relays has all its links. A relay before 0.5 confirms no link, so all
+//! relays are split while it runs.
 
 use super::probe::Prober;
 use super::ranking::{ROUND_INTERVAL, ROUNDS, Ranking};
@@ -119,7 +120,7 @@ impl Selector {
             sleep(ROUND_INTERVAL).await;
             *unlinked = None;
             if prober.is_split(in_use, all).await == Some(true) {
-                tracing::info!(%in_use, "relay: it has no link to another running controller");
+                tracing::info!(%in_use, "relay: it has no confirmed link to another running controller");
                 better.extend(hashed);
             }
         }
@@ -153,11 +154,11 @@ impl Selector {
             sleep(ROUND_INTERVAL).await;
             survey.add_round(&prober.round(survey.urls()).await);
         }
-        let lacks_mesh =
-            self.ranking.is_reordered_by(&survey) && prober.any_lacks_mesh(&survey.urls()).await;
+        let has_older =
+            self.ranking.is_reordered_by(&survey) && prober.any_is_older(&survey.urls()).await;
 
         self.ranking.record(&survey);
-        if lacks_mesh {
+        if has_older {
             tracing::info!("relay: keeping the common order until all controllers are upgraded");
             self.ranking.forget_round_trips();
         }
