@@ -131,7 +131,6 @@ pub async fn run_incoming(
 ) -> io::Result<()> {
     let from = Source { member, connection: relay.links.connections.fetch_add(1, Relaxed) };
     let _incoming = Incoming { links: &relay.links, from };
-    relay.links.topology.write().record_connection(member);
     let mut buffer = BytesMut::new();
     let mut is_first = true;
     loop {

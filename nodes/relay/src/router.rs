@@ -176,7 +176,7 @@ impl Relay {
         own.or_else(|| self.links.member_of(&(cvlan, key)))
     }
 
-    /// Returns the locations of the relays that have reported since this one started.
+    /// Returns the locations of the relays, or none unless all relays are linked to each other.
     pub fn locations(&self) -> RelayLocations {
         self.links.topology.read().locations(self.links.now_us())
     }
@@ -197,9 +197,9 @@ impl Relay {
         }
     }
 
-    /// Forgets the relays of removed cluster members.
-    pub fn retain_members(&self, is_member: impl Fn(u64) -> bool) {
-        self.links.topology.write().retain(is_member);
+    /// Sets the cluster members from which this relay expects probes, and forgets removed ones.
+    pub fn set_members(&self, members: &[u64]) {
+        self.links.topology.write().set_members(members);
     }
 
     pub(crate) fn register(

@@ -337,6 +337,7 @@ async fn an_older_relay_without_clients_hides_the_locations() {
     let cluster = Cluster::new();
     let relay = &cluster.relays[0];
     until_true("all locations are known", || relay.locations().len() == 3).await;
+    relay.set_members(&[0, 1, 2, 9]);
     let _silent = mesh_connection(relay, 9);
     until_true("the locations are hidden", || relay.locations().is_empty()).await;
 }

@@ -16,8 +16,6 @@ const SILENCE_TIMEOUT_US: u64 = 10 * PROBE_INTERVAL_US;
 const HOLD_DOWN_US: u64 = 60 * PROBE_INTERVAL_US;
 /// Apps keep their regions while a link is missing for less than this, as during a restart.
 const SPLIT_DELAY_US: u64 = 30 * PROBE_INTERVAL_US;
-/// A relay that no other reaches may be cut off or dead. It counts as dead after this time.
-const DEAD_AFTER_US: u64 = 600 * PROBE_INTERVAL_US;
 /// A link's round trip is unknown with fewer samples.
 const SAMPLES_MIN: usize = 8;
 const SAMPLES_MAX: usize = 60;
@@ -48,7 +46,7 @@ pub type RelayLocations = BTreeMap<String, RelayLocation>;
 
 #[derive(Default)]
 struct Neighbour {
-    /// Its last report, which outlasts the connection; `None` for a relay before 0.5.
+    /// Its last report, which outlasts the connection; `None` until its first probe, and for a relay before 0.5.
     state: Option<LinkState>,
     reported_us: u64,
     samples_us: VecDeque<u64>,
@@ -74,7 +72,7 @@ impl Neighbour {
 
 pub(crate) struct Topology {
     pub own: OwnMember,
-    /// The cluster members that have connected.
+    /// The other cluster members.
     neighbours: BTreeMap<u64, Neighbour>,
     /// The last time at which no link was missing, or a relay restarted.
     complete_us: u64,
@@ -97,11 +95,6 @@ impl Topology {
         neighbour.state = Some(state);
         neighbour.reported_us = now_us;
         self.select_paths(now_us);
-    }
-
-    /// A member counts as older until its first probe, because an older one without clients sends nothing.
-    pub fn record_connection(&mut self, member: u64) {
-        self.neighbours.entry(member).or_default();
     }
 
     /// Records that a member runs a release without probes.
@@ -139,19 +132,17 @@ impl Topology {
         }
     }
 
-    /// Returns true if this relay or a neighbour does not reach a relay that may be alive.
+    /// Returns true if this relay or a neighbour does not reach another relay.
+    ///
+    /// A silent relay counts for as long as it is a cluster member. It may be cut off and still have
+    /// clients, and no timeout can tell that from a dead one.
     fn lacks_link(&self, now_us: u64) -> bool {
         self.neighbours.iter().filter(|(_, it)| it.state.is_some()).any(|(member, target)| {
             let mut others = self
                 .neighbours
                 .iter()
                 .filter(|(id, it)| *id != member && it.round_trip_us(now_us).is_some());
-            if target.round_trip_us(now_us).is_some() {
-                others.any(|(_, it)| !it.reaches(*member))
-            } else {
-                now_us < target.reported_us + DEAD_AFTER_US
-                    || others.any(|(_, it)| it.reaches(*member))
-            }
+            target.round_trip_us(now_us).is_none() || others.any(|(_, it)| !it.reaches(*member))
         })
     }
 
@@ -163,8 +154,12 @@ impl Topology {
         self.select_paths(now_us);
     }
 
-    pub fn retain(&mut self, is_member: impl Fn(u64) -> bool) {
-        self.neighbours.retain(|member, _| is_member(*member));
+    /// The members come from the log, so a restart does not forget a relay that is cut off.
+    pub fn set_members(&mut self, members: &[u64]) {
+        self.neighbours.retain(|member, _| members.contains(member));
+        for member in members.iter().filter(|member| **member != self.own.id) {
+            self.neighbours.entry(*member).or_default();
+        }
     }
 
     pub fn own_state(&self, now_us: u64) -> LinkState {
@@ -182,8 +177,8 @@ impl Topology {
         self.neighbours.get(&to)?.detour
     }
 
-    /// Empty while a relay is older than 0.5. There, an app's connections to two regions would
-    /// keep displacing each other. Also empty while a link is missing, so that apps meet at one relay.
+    /// Empty while a link is missing or a member has not reported, so that apps meet at one relay. A relay
+    /// before 0.5 never reports. There, an app's connections to two regions would keep displacing each other.
     pub fn locations(&self, now_us: u64) -> RelayLocations {
         if now_us < self.split_until_us {
             return RelayLocations::new();
@@ -309,13 +304,14 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_link_hides_the_locations_unless_its_relay_is_dead() {
+    fn a_missing_link_hides_the_locations_until_it_returns() {
         for (case, rounds, times, is_hidden) in [
             ("a restart", 15, [10, 0, 0], false),
             ("its own link", 700, [10, 40, 0], true),
             ("the link between the others", 700, [10, 0, 80], true),
             ("cut off or dead", 40, [10, 0, 0], true),
-            ("dead", 700, [10, 0, 0], false),
+            ("cut off or dead for an hour", 3_600, [10, 0, 0], true),
+            ("this relay is cut off", 3_600, [0, 40, 0], true),
         ] {
             let mut triangle = Triangle::new();
             triangle.probe(10, [10, 40, 80]);
@@ -324,6 +320,22 @@ mod tests {
             triangle.probe(30, [10, 40, 80]);
             assert_eq!(triangle.locations().is_empty(), is_hidden, "{case}");
             triangle.probe(40, [10, 40, 80]);
+            assert_eq!(triangle.locations().len(), 2, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_silent_member_hides_the_locations_until_it_is_removed() {
+        for (case, linked_rounds) in [("it falls silent", 10), ("this relay starts later", 0)] {
+            let mut triangle = Triangle::new();
+            let own = triangle.topology.own.id;
+            triangle.topology.set_members(&[own, VIA, TO]);
+            triangle.probe(linked_rounds, [10, 40, 80]);
+            triangle.probe(3_600, [10, 0, 0]);
+            assert!(triangle.locations().is_empty(), "{case}");
+
+            triangle.topology.set_members(&[own, VIA]);
+            triangle.probe(60, [10, 0, 0]);
             assert_eq!(triangle.locations().len(), 2, "{case}");
         }
     }
@@ -383,7 +395,7 @@ mod tests {
 
         triangle.topology.record_older(VIA);
         assert!(triangle.locations().is_empty());
-        triangle.topology.retain(|member| member != VIA);
+        triangle.topology.set_members(&[TO]);
         assert_eq!(triangle.locations().len(), 2);
     }
 }

@@ -26,7 +26,7 @@ impl LinkTasks {
     pub fn reconcile(&mut self, app: &Arc<App>, relay: &Arc<Relay>) {
         let head = app.log.head();
         let addresses = &head.members.addresses;
-        relay.retain_members(|member| addresses.contains_key(&member));
+        relay.set_members(&addresses.keys().copied().collect::<Vec<u64>>());
         self.members.retain(|member, task| {
             let is_member = addresses.contains_key(member);
             if !is_member {
