@@ -31,10 +31,14 @@ const NEWCOMER_DELAY: Duration = Duration::from_millis(500);
 pub async fn watch(app: Arc<App>, presence_expiry: Duration) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        // An older member confirms no stall, so an election would look like a partition.
-        let divisor = if app.log.head().feature_level >= LEVEL_11 { EXPIRY_PER_DELAY } else { 1 };
-        redirect_while_stalled(&app, presence_expiry / divisor).await;
+        let delay = redirect_delay(app.log.head().feature_level, presence_expiry);
+        redirect_while_stalled(&app, delay).await;
     }
+}
+
+/// An older member confirms no stall, so with the short delay an election would look like a partition.
+fn redirect_delay(feature_level: u32, presence_expiry: Duration) -> Duration {
+    if feature_level >= LEVEL_11 { presence_expiry / EXPIRY_PER_DELAY } else { presence_expiry }
 }
 
 async fn redirect_while_stalled(app: &App, delay: Duration) {
@@ -114,6 +118,15 @@ pub fn redirect_urls(app: &App, node: NodeId) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cvlan_core::rules::LEVEL_10;
+
+    #[test]
+    fn the_redirect_delay_is_short_only_if_all_members_confirm_stalls() {
+        for (level, expected_s) in [(LEVEL_10, 60), (LEVEL_11, 6), (LEVEL_11 + 1, 6)] {
+            let delay = redirect_delay(level, Duration::from_secs(60));
+            assert_eq!(delay, Duration::from_secs(expected_s), "level {level}");
+        }
+    }
 
     #[test]
     fn machines_stay_unless_the_other_voters_can_be_a_majority() {
